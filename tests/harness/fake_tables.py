@@ -75,6 +75,12 @@ class FakeTables(tables_pb2_grpc.TablesServicer):
         record.options.moved_to = request.moved_to
         return pb.SetTableOptionsResponse(table=record, message=f"{request.name} is as it should be")
 
+    async def CreateInZone(self, request: pb.CreateInZoneRequest, context: Any) -> pb.CreateTableResponse:
+        raise NotImplementedError("this fake has no zones")
+
+    async def SetLeaderZone(self, request: pb.SetLeaderZoneRequest, context: Any) -> pb.SetTableOptionsResponse:
+        raise NotImplementedError("this fake has no zones")
+
     async def SetGrow(self, request: pb.SetGrowRequest, context: Any) -> pb.SetTableOptionsResponse:
         response = await self.SetOptions(request.options, context)
         self._records[request.options.name].options.grow = response.table.options.grow = request.grow
