@@ -171,6 +171,8 @@ class ShardWatches:
                 self._groups.catch_up(replica.group)
             if request.changes.after <= replica.applied_revision() and not request.changes.strong:
                 self._answer_or_wait(replica.group, poll)
+            elif (role := self._groups.role(replica.group)) is None or not role.leader:
+                answer([replies.not_leader(request, self._shards.hints, role)], 0)
             else:  # unless it is strong: this replica is behind, or the revision does not exist
                 self._after_barrier(replica, request, answer, partial(self._answer_or_wait, replica.group, poll))
 
