@@ -95,6 +95,7 @@ def _parts(url: object) -> re.Match[str]:
 def _system_ca() -> str:
     import ssl
 
-    if (path := ssl.get_default_verify_paths().cafile) is None:
-        raise InvalidArgumentError("the URL needs the option ca, since this system has no file of trusted CAs")
+    paths = ssl.get_default_verify_paths()
+    if (path := paths.cafile or paths.capath) is None:
+        raise InvalidArgumentError("the URL needs the option ca, since this system has no trusted CAs")
     return path

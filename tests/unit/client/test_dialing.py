@@ -11,7 +11,9 @@ from both_clients import ByTasks, ByThreads, one
 from certificates import Authority
 from flotta import UnavailableError
 from flotta.transport import dial
+from flotta.urls import parse_url
 from flotta_proto.kvdb.gateway_pb2 import PutResponse, Status
+from flotta_runtime.tls.process_tls import Tls
 from http2_peer import listening, serving
 
 both = pytest.mark.parametrize("kind", [ByTasks, ByThreads], ids=["tasks", "threads"])
@@ -166,3 +168,29 @@ def test_tls_server_name_is_also_the_authority(kind, server_name, is_proxied, na
         assert put(kind, "db.test:7000", tls=authority.files(None, server_name=server_name)) == 7
     assert (indicated, authorities(peers)) == ([server_name or "db.test"], [server_name or "db.test:7000"])
     assert peers[0].singles[0].headers[":scheme"] == "https"
+
+
+def serving_tls(authority):
+    pair, context = authority.sign("gateway", "DNS:db.test"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(pair.cert, pair.key)
+    context.set_alpn_protocols(["h2"])
+    return serving(stored, tls=context)
+
+
+@pytest.mark.parametrize("server_name", [None, "db.test."])
+def test_name_with_final_dot_matches_certificate(server_name, names, tmp_path):
+    with serving_tls(authority := Authority(tmp_path)) as (address, _):
+        names["db.test."] = [port_of(address)]
+        assert put(ByThreads, "db.test.:7000", tls=authority.files(None, server_name=server_name)) == 7
+
+
+def test_system_ca_directory_is_trusted(tmp_path, monkeypatch):
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "absent.pem"))
+    monkeypatch.setenv("SSL_CERT_DIR", str(tmp_path))
+    (tmp_path / "elsewhere").mkdir()
+    trusted, unlisted = Authority(tmp_path / "elsewhere", "trusted"), Authority(tmp_path, "unlisted")
+    (tmp_path / "0123abcd.0").symlink_to(tmp_path / "removed.pem")
+    (tmp_path / "0123abcd.1").symlink_to(trusted.cert)
+    with serving_tls(trusted) as (address, _):
+        assert put(ByThreads, f"flottas://{address}?server_name=db.test") == 7
+    assert unlisted.cert.read_bytes() not in Tls(parse_url("flottas://db.test").tls).content.ca

@@ -371,3 +371,13 @@ def test_tokens_of_any_length_arrive_and_are_never_logged(caplog, size):
     assert not [record for record in caplog.records if record.name.startswith("hpack")]
     wired.peer.receive(sent)
     assert wired.peer.singles[-1].headers["authorization"] == f"Bearer {token}"
+
+
+@pytest.mark.parametrize("details", ["denied: ", " denied", " "])
+def test_spaces_around_a_status_message_fail_only_its_call(wired, details):
+    wired.peer.h2.config.normalize_outbound_headers = False  # it would strip them
+    (denied, first), (other, second) = wired.start(), wired.start()
+    wired.peer.end(first, 7, details)
+    wired.peer.reply(second, b"answer")
+    wired.settle()
+    assert (denied.failure.code, denied.failure.details, other.reply) == (Code.PERMISSION_DENIED, details, b"answer")

@@ -150,7 +150,7 @@ class _Https(http.client.HTTPConnection):
 
     def connect(self) -> None:
         super().connect()
-        self.sock = self._context.wrap_socket(self.sock, server_hostname=self._name)
+        self.sock = self._context.wrap_socket(self.sock, server_hostname=self._name.removesuffix("."))
 
 
 def _raise(status: int, found: Any, key: str, *, reads: bool) -> NoReturn:

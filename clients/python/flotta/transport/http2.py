@@ -83,6 +83,7 @@ class Http2:
         config = H2Configuration(
             header_encoding="latin-1", validate_outbound_headers=False, normalize_outbound_headers=False
         )
+        config.validate_inbound_headers = False  # grpc-message may end in a space, for which h2 closes the connection
         self._h2 = _Connection(config)
         settings = {
             SettingCodes.ENABLE_PUSH: 0,

@@ -21,6 +21,7 @@ class TlsLayer:
 
     def __init__(self, sock: socket.socket, context: ssl.SSLContext, name: str) -> None:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        name = name.removesuffix(".")  # neither SNI (RFC 6066, section 3) nor a certificate has the final dot
         with _no_fork:
             self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=name)
         while True:

@@ -52,7 +52,7 @@ def probe_port(tls: Tls | None, address: str) -> PortProbe:
 
 
 def _probe_with_tls(tls: Tls, place: tuple[str, int]) -> PortProbe:
-    name = tls.files.server_name or place[0]
+    name = (tls.files.server_name or place[0]).removesuffix(".")
     try:
         with (
             socket.create_connection(place, LOOK_S) as plain,

@@ -222,7 +222,9 @@ def _read_one(setting: str, path: str | PathLike[str] | None, sign: bytes, what:
     from pathlib import Path
 
     try:
-        content = Path(path).read_bytes()
+        # In a CA directory, OpenSSL trusts only the names that `openssl rehash` creates.
+        hashed = Path(path).glob("[0-9a-f]" * 8 + ".[0-9]*") if setting == "tls_ca_file" else ()
+        content = b"\n".join(file.read_bytes() for file in sorted(filter(Path.is_file, hashed)) or [Path(path)])
     except OSError as error:
         raise TlsError(f"{setting} {path} cannot be read: {error.strerror or error}") from error
     if sign not in content:
