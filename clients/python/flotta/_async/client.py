@@ -98,7 +98,7 @@ class AsyncClient(AsyncTable[bytes]):
         files = tls_of(found if tls is None else tls)
         shown = token_of("" if isinstance(address, _NoGateway) else token)
         ids = WriteIds() if idempotent_writes else None
-        connections = AsyncConnections(partial(AsyncGateways, gateways, files, shown), gateways)
+        connections = AsyncConnections(partial(AsyncGateways, gateways, files, shown), gateways, address is _GATEWAY)
         super().__init__(AsyncCalls(connections, timeout_ms, ids))
 
     @classmethod
@@ -124,7 +124,9 @@ class AsyncClient(AsyncTable[bytes]):
         made = cls(_NoGateway("localhost"))
         coordinators, found = _addresses(coordinator, more, "coordinators", COORDINATOR_PORT)
         token, files = secret("internal_token", internal_token), tls_of(found if tls is None else tls)
-        connections = AsyncConnections(partial(AsyncLeaders, coordinators, token, files), coordinators)
+        connections = AsyncConnections(
+            partial(AsyncLeaders, coordinators, token, files), coordinators, coordinator is _COORDINATOR
+        )
         made._calls = AsyncCalls(connections, timeout_ms, WriteIds() if idempotent_writes else None)
         return made
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from flotta._async.channels import CLOSED
 from flotta._async.primitives import current_owner, is_gone
+from flotta._core import isolation
 from flotta.errors import UnavailableError
 
 if TYPE_CHECKING:
@@ -25,9 +26,12 @@ _copies: dict[bytes, tuple[Callable[[], object], dict[object, Cluster]]] = {}  #
 
 
 class AsyncConnections:
-    """`make` makes the connections for an owner that has none yet."""
+    """`make` makes the connections for an owner that has none yet. `is_implicit`: the program gave no address, so the
+    pytest fixtures may redirect the client."""
 
-    def __init__(self, make: Callable[[], Cluster], addresses: Sequence[str] = ()) -> None:
+    def __init__(self, make: Callable[[], Cluster], addresses: Sequence[str] = (), is_implicit: bool = False) -> None:
+        self._is_implicit = is_implicit
+        self._redirects: dict[str, AsyncConnections] = {}  # by the URL of a test server
         self._make = make
         self.addresses = ",".join(addresses)  # to show them
         self._identity = os.urandom(16)  # shared by its copies
@@ -36,11 +40,11 @@ class AsyncConnections:
         self.on_close: list[Callable[[], object]] = []
 
     def __getstate__(self) -> dict[str, object]:
-        return {**self.__dict__, "_by_owner": {}, "on_close": []}
+        return {**self.__dict__, "_by_owner": {}, "_redirects": {}, "on_close": []}
 
     def __setstate__(self, state: dict[str, object]) -> None:
         """A process pool unpickles the client for each task, so a copy inherits the connections of a dead twin."""
-        self.__dict__.update(state)
+        self.__dict__.update({"_is_implicit": False, "_redirects": {}} | state)  # earlier releases lack these
         twin, by_owner = _copies.pop(self._identity, (None, {}))
         if twin is not None and twin() is None:
             self._by_owner = by_owner
@@ -50,6 +54,8 @@ class AsyncConnections:
 
     def here(self) -> Cluster:
         """The connections of the current owner, made if it has none. After `close` none are made: UnavailableError."""
+        if isolation.url and self._is_implicit and self.addresses != isolation.addresses_in(isolation.url):
+            return self._redirect(isolation.url).here()
         owner = current_owner()
         found = self._by_owner.get(owner)
         if found is None:
@@ -60,6 +66,18 @@ class AsyncConnections:
             found = self._by_owner.setdefault(owner, self._make())
         return found
 
+    def _redirect(self, url: str) -> AsyncConnections:
+        if url not in self._redirects:
+            from flotta._async.client import AsyncClient  # it imports this module
+
+            self._redirects.setdefault(url, AsyncClient(url)._calls.connections)
+        self._redirects[url]._closed = self._closed
+        return self._redirects[url]
+
+    def salts_request_ids(self) -> bool:
+        """Whether requests go to a server that a pytest fixture has emptied."""
+        return bool(isolation.salt) and (self._is_implicit or self.addresses == isolation.addresses_in(isolation.url))
+
     def reopen(self) -> None:
         """Let a closed client be entered again."""
         self._closed = False
@@ -69,6 +87,8 @@ class AsyncConnections:
         self._closed = True
         while self.on_close:
             self.on_close.pop()()
+        for redirect in list(self._redirects.values()):
+            await redirect.close()
         found = self._by_owner.pop(current_owner(), None)
         if found is not None:
             await found.close()

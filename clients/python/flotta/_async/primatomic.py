@@ -72,7 +72,7 @@ class AsyncClient(AsyncLocks):
             raise InvalidArgument(str(error)) from error
         except FlottaError as error:
             raise primatomic_error(error) from error
-        self._connections = AsyncConnections(partial(AsyncGateways, gateways, files, shown))
+        self._connections = AsyncConnections(partial(AsyncGateways, gateways, files, shown), gateways, not endpoint)
         super().__init__()
 
     async def __aenter__(self) -> Self:

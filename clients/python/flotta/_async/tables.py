@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._async.sessions import AsyncKeyCalls, AsyncSession
 from flotta._core.arguments import data, flag
+from flotta._core.isolation import salt_request_id
 from flotta._core.messages import scan_request, sizes
 from flotta.models import Call, Consistency, Data, Duration, V
 
@@ -152,6 +153,8 @@ class AsyncTable(AsyncKeyCalls[V]):
         """
         from flotta._async import transact  # most programs have none
 
+        if request_id and self._calls.connections.salts_request_ids():
+            request_id = salt_request_id(request_id)
         return await transact.transact(self._calls, function, timeout_ms, request_id)
 
     async def update(

@@ -12,6 +12,7 @@ from flotta_proto.kvdb import gateway_pb2 as pb
 
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
+from flotta._core.isolation import salt_request_id
 from flotta._core.messages import Request, Response, answer_to, entry_of, request_of, requests_of, version_of
 from flotta._core.request_ids import WriteIds
 from flotta._core.retries import raise_in_doubt, renewed_id
@@ -74,6 +75,8 @@ class Calls:
 
     def write(self, write: Put | Delete, timeout_ms: Duration | None) -> int | None:
         """The version that a write made."""
+        if write.request_id and self.connections.salts_request_ids():
+            write = replace(write, request_id=salt_request_id(write.request_id))
         response = self._call(request_of(write, self.ids), write.request_id, timeout_ms)
         return version_of(cast("pb.PutResponse | pb.DeleteResponse", answer_to(write, response)))
 
@@ -85,6 +88,11 @@ class Calls:
         if self.values is not None:
             given = tuple(
                 replace(one, value=self.encode(one.key, one.value)) if isinstance(one, Put) else one for one in given
+            )
+        if self.connections.salts_request_ids():
+            given = tuple(
+                replace(item, request_id=salt_request_id(item.request_id)) if isinstance(item, Put | Delete) else item
+                for item in given
             )
         requests = requests_of(given, self.ids)
         if self._session is not None:

@@ -99,7 +99,7 @@ class Client(Table[bytes]):
         files = tls_of(found if tls is None else tls)
         shown = token_of("" if isinstance(address, _NoGateway) else token)
         ids = WriteIds() if idempotent_writes else None
-        connections = Connections(partial(Gateways, gateways, files, shown), gateways)
+        connections = Connections(partial(Gateways, gateways, files, shown), gateways, address is _GATEWAY)
         super().__init__(Calls(connections, timeout_ms, ids))
 
     @classmethod
@@ -125,7 +125,9 @@ class Client(Table[bytes]):
         made = cls(_NoGateway("localhost"))
         coordinators, found = _addresses(coordinator, more, "coordinators", COORDINATOR_PORT)
         token, files = secret("internal_token", internal_token), tls_of(found if tls is None else tls)
-        connections = Connections(partial(Leaders, coordinators, token, files), coordinators)
+        connections = Connections(
+            partial(Leaders, coordinators, token, files), coordinators, coordinator is _COORDINATOR
+        )
         made._calls = Calls(connections, timeout_ms, WriteIds() if idempotent_writes else None)
         return made
 

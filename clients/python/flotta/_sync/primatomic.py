@@ -73,7 +73,7 @@ class Client(Locks):
             raise InvalidArgument(str(error)) from error
         except FlottaError as error:
             raise primatomic_error(error) from error
-        self._connections = Connections(partial(Gateways, gateways, files, shown))
+        self._connections = Connections(partial(Gateways, gateways, files, shown), gateways, not endpoint)
         super().__init__()
 
     def __enter__(self) -> Self:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from flotta._core.arguments import data, flag
+from flotta._core.isolation import salt_request_id
 from flotta._core.messages import scan_request, sizes
 from flotta._sync.scans import Pager, Scan
 from flotta._sync.sessions import KeyCalls, Session
@@ -153,6 +154,8 @@ class Table(KeyCalls[V]):
         """
         from flotta._sync import transact  # most programs have none
 
+        if request_id and self._calls.connections.salts_request_ids():
+            request_id = salt_request_id(request_id)
         return transact.transact(self._calls, function, timeout_ms, request_id)
 
     def update(
