@@ -6,16 +6,19 @@ Invariants: nothing is sent before the first call, and no message or repr contai
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Awaitable, Callable
+import warnings
+from collections.abc import Awaitable, Callable, Iterable
 from functools import cache, cached_property
 from typing import TypeVar
 
 import flotta
 from flotta import InvalidArgumentError, NoTableError, split_url
+from flotta.urls import parse_url
 
 R = TypeVar("R")
 KEY_BYTES_MAX = 1024
 CREATE_TIMEOUT_MS = 10_000  # a new table has to elect its leaders, which an adapter's short timeout does not allow for
+OUTAGE_ERRORS = (flotta.UnavailableError, flotta.OutcomeUnknownError, flotta.RateLimitedError)
 
 
 class SharedTable:
@@ -25,16 +28,14 @@ class SharedTable:
         self._url, self.name = split_url(url)
         if not self.name:
             raise InvalidArgumentError("the URL has no path; it must name a table, as in flotta://localhost:7000/name")
-        options = self._url.partition("?")[2]
-        if "timeout_ms=" not in options:
-            self._url += f"{'&' if '?' in self._url else '?'}timeout_ms={timeout_ms}"
+        self.timeout_ms = parse_url(url).timeout_ms or timeout_ms
         self._tags = tags
-        self.client = flotta.Client(self._url)
+        self.client = flotta.Client(self._url, timeout_ms=self.timeout_ms)
         self.table = self.client.table(self.name)
 
     @cached_property
     def async_client(self) -> flotta.AsyncClient:
-        return flotta.AsyncClient(self._url)
+        return flotta.AsyncClient(self._url, timeout_ms=self.timeout_ms)
 
     def run(self, call: Callable[[flotta.Table[bytes]], R]) -> R:
         """Return `call(table)`. If the table is missing, create it and run `call` again.
@@ -71,6 +72,12 @@ def shared_table(url: str, *, timeout_ms: int = 5_000, tags: bool = False) -> Sh
     `timeout_ms` applies unless the URL has its own. A table that has to be created gets one shard, and `tags`.
     """
     return SharedTable(url, timeout_ms, tags)
+
+
+def warn_of_unknown_options(setting: str, names: Iterable[str], *known: str) -> None:
+    """Settings often remain from another backend. Their values may be passwords, so only names are shown."""
+    if unknown := sorted(set(names) - set(known)):
+        warnings.warn(f"Flotta ignores {', '.join(unknown)} in {setting}; it supports {', '.join(known)}", stacklevel=3)
 
 
 def fit_key(key: str | bytes, bytes_max: int = KEY_BYTES_MAX) -> bytes:

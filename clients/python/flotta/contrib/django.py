@@ -6,24 +6,28 @@ requires.
 
 from __future__ import annotations
 
+import copy
+import logging
 import math
 import pickle
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from asgiref.sync import sync_to_async
 from django.contrib.sessions.backends import cache as cache_sessions
+from django.contrib.sessions.backends.base import UpdateError
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
 from flotta import AlreadyExistsError, FlottaError, InvalidArgumentError, PreconditionFailedError, Table
-from flotta.contrib._tables import fit_key, shared_table
+from flotta.contrib._tables import OUTAGE_ERRORS, fit_key, shared_table, warn_of_unknown_options
 
 __all__ = ["Cache", "SessionStore"]
 
+logger = logging.getLogger(__name__)
+R = TypeVar("R")
 TIMEOUT_MS = 500
-KEYS_PER_WRITE = 1_000  # few enough for the short timeout
+KEYS_PER_WRITE, BYTES_PER_WRITE = 1_000, 1 << 20  # few enough for the short timeout
 _TTL_S_MAX = 4 * 10**9  # 126 years, which is within the limit of a TTL
 _INT64 = range(-(2**63), 2**63)
 
@@ -36,7 +40,10 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
         urls = [location] if isinstance(location, str) else location
         if len(urls) != 1:
             raise InvalidArgumentError("LOCATION must be one URL; list gateways in it: flotta://a:7000,b:7000/cache")
-        self._run = shared_table(urls[0], timeout_ms=TIMEOUT_MS).run
+        options = params.get("OPTIONS", {})
+        warn_of_unknown_options("the cache's OPTIONS", options, "IGNORE_EXCEPTIONS")
+        self._ignores_outages = bool(options.get("IGNORE_EXCEPTIONS"))
+        self._table = shared_table(urls[0], timeout_ms=TIMEOUT_MS)
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         name = self._key(key, version)
@@ -59,16 +66,15 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
             return not self.has_key(key, version)
         name, data = self._key(key, version), _encode(value)
         try:
-            self._run(lambda table: table.put(name, data, ttl_ms=ttl_ms, if_absent=True))
+            return self._run(lambda table: table.put(name, data, ttl_ms=ttl_ms, if_absent=True)) is not None
         except AlreadyExistsError:
             return False
-        return True
 
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         if (ttl_ms := self._ttl_ms(timeout)) is None:
             return self.delete(key, version)
         name = self._key(key, version)
-        return self._run(lambda table: table.touch(name, ttl_ms=ttl_ms))
+        return bool(self._run(lambda table: table.touch(name, ttl_ms=ttl_ms)))
 
     def delete(self, key: Any, version: int | None = None) -> bool:
         name = self._key(key, version)
@@ -82,17 +88,18 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
             if _is_int64(delta):
                 with suppress(PreconditionFailedError):  # the cluster adds only 64-bit integers
                     outcome = table.conditional().if_exists(name).increment(name, delta).commit()
-                    return outcome.results[0] if outcome.succeeded else None
-            data = table.update(name, lambda old: _encode(_decode(old) + delta))
-            return None if data is None else _decode(data)
+                    if not outcome.succeeded:
+                        raise ValueError(f"Key '{key}' not found")
+                    return outcome.results[0]
+            if (data := table.update(name, lambda old: _encode(_decode(old) + delta))) is None:
+                raise ValueError(f"Key '{key}' not found")
+            return _decode(data)
 
-        if (total := self._run(add)) is None:
-            raise ValueError(f"Key '{key}' not found")
-        return total
+        return self._run(add)
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         names = {key: self._key(key, version) for key in keys}
-        entries = self._run(lambda table: table.get_many(names.values()))
+        entries = self._run(lambda table: table.get_many(names.values())) or [None] * len(names)
         return {key: _decode(entry.value) for key, entry in zip(names, entries, strict=True) if entry is not None}
 
     def set_many(
@@ -102,11 +109,17 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
             self.delete_many(data, version)
             return []
         rows = [(self._key(key, version), _encode(value)) for key, value in data.items()]
-        for start in range(0, len(rows), KEYS_PER_WRITE):
-            entries = dict(rows[start : start + KEYS_PER_WRITE])
-            # Workers that refill the same keys would queue for each other's locks, and time out.
-            self._run(partial(Table.put_many, entries=entries, ttl_ms=ttl_ms, atomic=False))
-        return []
+        stored = 0
+
+        def store(table: Table[bytes]) -> None:
+            nonlocal stored
+            for chunk in _chunks(rows[stored:]):
+                # Workers that refill the same keys would queue for each other's locks, and time out.
+                table.put_many(dict(chunk), ttl_ms=ttl_ms, atomic=False)
+                stored += len(chunk)
+
+        self._run(store)
+        return list(data)[stored:]
 
     def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
         names = [self._key(key, version) for key in keys]
@@ -129,6 +142,24 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
     async def adelete_many(self, *arguments: Any, **options: Any) -> None:
         await sync_to_async(self.delete_many)(*arguments, **options)
 
+    def _run(self, call: Callable[[Table[bytes]], R]) -> R | None:
+        """None in an outage that IGNORE_EXCEPTIONS covers."""
+        try:
+            return self._table.run(call)
+        except OUTAGE_ERRORS as error:
+            if not self._ignores_outages:
+                raise
+            logger.warning("the cache table %s is unavailable: %s", self._table.name, error)
+            return None
+
+    def _replace(self, key: str, value: Any, timeout: float) -> bool:
+        """Set the key only if it exists, atomically."""
+        if (ttl_ms := self._ttl_ms(timeout)) is None:
+            return self.delete(key)
+        name = self._key(key, None)
+        replace = self._table.table.conditional().if_exists(name).put(name, _encode(value), ttl_ms=ttl_ms)
+        return self._table.run(lambda _: replace.commit()).succeeded
+
     def _key(self, key: Any, version: int | None) -> bytes:
         return fit_key(self.make_and_validate_key(key, version))
 
@@ -139,10 +170,27 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
 
 
 class SessionStore(cache_sessions.SessionStore):  # type: ignore[misc]
-    """Django's cache sessions, except that a request fails while the cluster does not answer.
+    """Django's cache sessions, except that a save cannot undo a concurrent logout, and an outage fails the request.
 
     Django's engine takes any error for a missing session and deletes the cookie, so a failover would log users out.
     """
+
+    _cache: Any
+
+    def __init__(self, session_key: str | None = None) -> None:
+        super().__init__(session_key)
+        if isinstance(self._cache, Cache) and self._cache._ignores_outages:  # a logout must not fail silently
+            self._cache = copy.copy(self._cache)
+            self._cache._ignores_outages = False
+
+    def save(self, must_create: bool = False) -> None:
+        if must_create or self.session_key is None or not isinstance(self._cache, Cache):
+            super().save(must_create)
+        elif not self._cache._replace(self.cache_key, self._get_session(), self.get_expiry_age()):
+            raise UpdateError
+
+    async def asave(self, must_create: bool = False) -> None:
+        await sync_to_async(self.save)(must_create)
 
     def load(self) -> Any:
         try:
@@ -157,6 +205,16 @@ class SessionStore(cache_sessions.SessionStore):  # type: ignore[misc]
 
     async def aload(self) -> Any:
         return await sync_to_async(self.load)()
+
+
+def _chunks(rows: list[tuple[bytes, bytes]]) -> Iterator[list[tuple[bytes, bytes]]]:
+    start = size = 0
+    for end, (key, value) in enumerate(rows):
+        if end - start == KEYS_PER_WRITE or (size and size + len(key) + len(value) > BYTES_PER_WRITE):
+            yield rows[start:end]
+            start, size = end, 0
+        size += len(key) + len(value)
+    yield rows[start:]
 
 
 def _is_int64(value: object) -> bool:
