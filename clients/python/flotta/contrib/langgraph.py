@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from datetime import timedelta
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
@@ -19,6 +20,7 @@ from urllib.parse import quote
 from langgraph.checkpoint.base import WRITES_IDX_MAP, BaseCheckpointSaver, CheckpointTuple, get_checkpoint_metadata
 
 from flotta import AsyncTable, AsyncTransaction, Entry, InvalidArgumentError, Table, Transaction
+from flotta._core import arguments
 from flotta.contrib._tables import fit_key, shared_table
 
 if TYPE_CHECKING:
@@ -30,40 +32,46 @@ __all__ = ["Saver"]
 
 PART_BYTES_MAX = 240  # a key has four such parts
 PAGE_SIZE = 100
+WRITES_MARGIN_MS = 3_600_000  # LangGraph may store writes before their checkpoint, and they must not expire before it
 Filter = dict[str, Any] | None
 Writes = Sequence[tuple[str, Any]]
 
 
 class Saver(BaseCheckpointSaver[int]):
-    """Stores checkpoints in the table that the path of `url` names. It serves blocking and asyncio graphs."""
+    """Stores checkpoints in the table that the path of `url` names. It serves blocking and asyncio graphs.
 
-    def __init__(self, url: str, *, serde: SerializerProtocol | None = None) -> None:
+    A checkpoint expires `ttl_ms` after it was stored; 0 means never.
+    """
+
+    def __init__(self, url: str, *, serde: SerializerProtocol | None = None, ttl_ms: float | timedelta = 0) -> None:
         super().__init__(serde=serde)
+        self._ttl_ms = arguments.ttl_ms(ttl_ms)
+        self._writes_ttl_ms = self._ttl_ms and self._ttl_ms + WRITES_MARGIN_MS
         self._table = shared_table(url, timeout_ms=10_000, tags=True)  # a run should outlast a failover
 
     def put(
         self, config: Config, checkpoint: Checkpoint, metadata: CheckpointMetadata, new_versions: ChannelVersions
     ) -> Config:
         place, value = self._checkpoint_row(config, checkpoint, metadata)
-        self._table.run(lambda table: table.put(_key("c", *place), value))
+        self._table.run(lambda table: table.put(_key("c", *place), value, ttl_ms=self._ttl_ms))
         return _config(*place)
 
     async def aput(
         self, config: Config, checkpoint: Checkpoint, metadata: CheckpointMetadata, new_versions: ChannelVersions
     ) -> Config:
         place, value = self._checkpoint_row(config, checkpoint, metadata)
-        await self._table.arun(lambda table: table.put(_key("c", *place), value))
+        await self._table.arun(lambda table: table.put(_key("c", *place), value, ttl_ms=self._ttl_ms))
         return _config(*place)
 
     def put_writes(self, config: Config, writes: Writes, task_id: str, task_path: str = "") -> None:
         rows, first_wins = self._write_rows(config, writes, task_id, task_path)
-        self._table.run(lambda table: table.transact(lambda t: _put_except(t, rows, t.get_many(first_wins))))
+        self._table.run(lambda table: table.transact(lambda t: self._put_except(t, rows, t.get_many(first_wins))))
 
     async def aput_writes(self, config: Config, writes: Writes, task_id: str, task_path: str = "") -> None:
         rows, first_wins = self._write_rows(config, writes, task_id, task_path)
 
         async def store(t: AsyncTransaction[bytes]) -> None:
-            _put_except(t, rows, await t.get_many(first_wins))
+            self._put_except(t, rows, await t.get_many(first_wins))
 
         await self._table.arun(lambda table: table.transact(store))
 
@@ -77,8 +85,8 @@ class Saver(BaseCheckpointSaver[int]):
         self, config: Config | None, *, filter: Filter = None, before: Config | None = None, limit: int | None = None
     ) -> Iterator[CheckpointTuple]:
         def read(table: Table[bytes]) -> Sequence[CheckpointTuple]:
-            rows = table.scan(**_scan_options(config, filter, before, limit))
-            matches = (saved for row in rows if (saved := self._match(row, config, filter, before)))
+            rows = _Query(config, filter, before, limit).read(table)
+            matches = (saved for row in rows if (saved := self._match(row, filter)))
             return [self._with_writes(saved, table.scan(_writes_key(saved))) for saved in islice(matches, limit)]
 
         yield from self._table.run(read)
@@ -88,8 +96,8 @@ class Saver(BaseCheckpointSaver[int]):
     ) -> AsyncIterator[CheckpointTuple]:
         async def read(table: AsyncTable[bytes]) -> Sequence[CheckpointTuple]:
             matches = []
-            async for row in table.scan(**_scan_options(config, filter, before, limit)):
-                if saved := self._match(row, config, filter, before):
+            async for row in _Query(config, filter, before, limit).aread(table):
+                if saved := self._match(row, filter):
                     matches.append(self._with_writes(saved, [write async for write in table.scan(_writes_key(saved))]))
                     if len(matches) == limit:
                         break
@@ -103,12 +111,13 @@ class Saver(BaseCheckpointSaver[int]):
 
     def copy_thread(self, source_thread_id: str, target_thread_id: str) -> None:
         def copy(table: Table[bytes]) -> None:
-            for kind in "wc":  # no checkpoint appears before its writes
+            # No checkpoint appears before its writes.
+            for kind, ttl_ms in (("w", self._writes_ttl_ms), ("c", self._ttl_ms)):
                 source, target = _key(kind, source_thread_id), _key(kind, target_thread_id)
                 for row in table.scan(source):
                     head, data = _split(row.value)
                     head["place"][0] = str(target_thread_id)
-                    table.put(target + row.key.removeprefix(source), _join(head, data))
+                    table.put(target + row.key.removeprefix(source), _join(head, data), ttl_ms=ttl_ms)
 
         self._table.run(copy)
 
@@ -153,7 +162,7 @@ class Saver(BaseCheckpointSaver[int]):
         return history
 
     def _delete(self, *place: str) -> None:
-        """Checkpoints go first, so that none is ever seen without its writes."""
+        """Checkpoints go first, so that a failure leaves none without its writes."""
         self._table.run(lambda table: [table.delete_range(_key(kind, *place), count=False) for kind in "cw"])
 
     def _checkpoint_row(
@@ -161,6 +170,8 @@ class Saver(BaseCheckpointSaver[int]):
     ) -> tuple[tuple[str, str, str], bytes]:
         thread, namespace, parent = _place(config)
         place, metadata = (thread, namespace, checkpoint["id"]), get_checkpoint_metadata(config, metadata)
+        if self._ttl_ms and metadata.get("counters_since_delta_snapshot"):
+            raise InvalidArgumentError("ttl_ms would expire checkpoints that a DeltaChannel still needs; use `prune`")
         return place, self._dump(
             [checkpoint, metadata], place=place, parent=parent, run=str(metadata.get("run_id", ""))
         )
@@ -178,13 +189,18 @@ class Saver(BaseCheckpointSaver[int]):
                 first_wins.append(key)
         return rows, first_wins
 
-    def _match(
-        self, row: Entry[bytes], config: Config | None, filter: Filter, before: Config | None
-    ) -> CheckpointTuple | None:
+    def _put_except(
+        self,
+        t: Transaction[bytes] | AsyncTransaction[bytes],
+        rows: dict[bytes, bytes],
+        stored: Iterable[Entry[bytes] | None],
+    ) -> None:
+        for key in rows.keys() - {entry.key for entry in stored if entry is not None}:
+            t.put(key, rows[key], ttl_ms=self._writes_ttl_ms)
+
+    def _match(self, row: Entry[bytes], filter: Filter) -> CheckpointTuple | None:
         head, data = _split(row.value)
         thread, namespace, checkpoint_id = head["place"]
-        if _id(config) not in ("", checkpoint_id) or "" < _id(before) <= checkpoint_id:
-            return None
         checkpoint, metadata = self.serde.loads_typed((head["type"], data))
         if any(metadata.get(name) != value for name, value in (filter or {}).items()):
             return None
@@ -202,28 +218,50 @@ class Saver(BaseCheckpointSaver[int]):
         return _join(head, data)
 
 
-def _put_except(
-    t: Transaction[bytes] | AsyncTransaction[bytes], rows: dict[bytes, bytes], stored: Iterable[Entry[bytes] | None]
-) -> None:
-    for key in rows.keys() - {entry.key for entry in stored if entry is not None}:
-        t.put(key, rows[key])
+class _Query:
+    """The narrowest scan that has all matches. Keys are in checkpoint order only within a namespace, so a query
+    across namespaces scans just the keys, sorts them, and then reads as many values as it needs."""
+
+    def __init__(self, config: Config | None, filter: Filter, before: Config | None, limit: int | None) -> None:
+        self._id, self._before = _id(config), _id(before)
+        self._page_size = min(limit, PAGE_SIZE) if limit and not filter else PAGE_SIZE
+        self._prefix, self._end, self._is_ordered = b"c/", b"", False
+        if config and (given := config.get("configurable", {})).get("thread_id") is not None:
+            thread, namespace, _ = _place(config)
+            self._prefix, self._is_ordered = _key("c", thread), given.get("checkpoint_ns") is not None
+            if self._is_ordered:
+                self._prefix = _key("c", thread, namespace, self._id) if self._id else _key("c", thread, namespace)
+                self._end = _key("c", thread, namespace, self._before) if self._before else b""
+
+    def read(self, table: Table[bytes]) -> Iterator[Entry[bytes]]:
+        if self._is_ordered:
+            yield from table.scan(self._prefix, end=self._end, reverse=True, page_size=self._page_size)
+        else:
+            for keys in self._pages(table.scan(self._prefix, keys_only=True)):
+                yield from filter(None, table.get_many(keys))
+
+    async def aread(self, table: AsyncTable[bytes]) -> AsyncIterator[Entry[bytes]]:
+        if self._is_ordered:
+            async for row in table.scan(self._prefix, end=self._end, reverse=True, page_size=self._page_size):
+                yield row
+        else:
+            for keys in self._pages([row async for row in table.scan(self._prefix, keys_only=True)]):
+                for row in filter(None, await table.get_many(keys)):
+                    yield row
+
+    def _pages(self, rows: Iterable[Entry[bytes]]) -> Iterator[list[bytes]]:
+        wanted, before = _part(self._id), _part(self._before)
+        ordered = sorted(((row.key.split(b"/")[-2], row.key) for row in rows), reverse=True)
+        keys = [key for part, key in ordered if wanted in (b"", part) and not b"" < before <= part]
+        return (keys[start : start + self._page_size] for start in range(0, len(keys), self._page_size))
 
 
-def _scan_options(config: Config | None, filter: Filter, before: Config | None, limit: int | None) -> dict[str, Any]:
-    """The narrowest scan that has all matches, newest first within each namespace."""
-    given, prefix, end = config.get("configurable", {}) if config else {}, b"c/", b""
-    if config and given.get("thread_id") is not None:
-        thread, namespace, checkpoint_id = _place(config)
-        prefix = _key("c", thread)
-        if given.get("checkpoint_ns") is not None:
-            prefix = _key("c", thread, namespace, checkpoint_id) if checkpoint_id else _key("c", thread, namespace)
-            end = _key("c", thread, namespace, _id(before)) if _id(before) else b""
-    page_size = min(limit, PAGE_SIZE) if limit and not filter else PAGE_SIZE
-    return {"prefix": prefix, "end": end, "reverse": True, "page_size": page_size}
+def _part(name: object) -> bytes:
+    return fit_key(quote(str(name), safe=":|"), PART_BYTES_MAX)
 
 
 def _key(kind: str, *parts: object) -> bytes:
-    thread, *rest = (fit_key(quote(str(part), safe=":|"), PART_BYTES_MAX) for part in parts)
+    thread, *rest = map(_part, parts)
     return b"/".join([kind.encode(), b"{%s}" % thread, *rest, b""])
 
 
