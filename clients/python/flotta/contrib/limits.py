@@ -1,7 +1,8 @@
 """Storage for the rate limiters of `limits`. Importing this module registers the URL schemes.
 
 Fixed and sliding windows are counters, which never conflict. A moving window is one row with the time and cost of each
-hit, changed in a transaction. Every row has a TTL.
+hit, changed in a transaction. Those queue in a burst, so they get a long timeout. A read with the short timeout comes
+first: it detects an outage, and keeps refused hits out of the queue. Every row has a TTL.
 """
 
 from __future__ import annotations
@@ -15,9 +16,10 @@ from limits.aio import storage as aio
 from limits.storage.base import TimestampedSlidingWindow
 
 import flotta
-from flotta.contrib._tables import fit_key, shared_table
+from flotta.contrib._tables import fit_key, shared_table, warn_of_unknown_options
 
 TIMEOUT_MS = 500  # a limiter is on the path of every request
+LONG_TIMEOUT_MS = 10_000  # for work that takes long on a healthy cluster
 PREFIX = "limits:"
 _HIT = struct.Struct("<dq")  # seconds since 1970, cost
 Row = flotta.Entry[bytes] | None
@@ -79,9 +81,11 @@ class Storage(
     STORAGE_SCHEME = ["flotta", "flottas"]  # noqa: RUF012
     base_exceptions = flotta.FlottaError
 
-    def __init__(self, uri: str, wrap_exceptions: bool = False) -> None:
+    def __init__(self, uri: str, wrap_exceptions: bool = False, **options: object) -> None:
         super().__init__(uri, wrap_exceptions)
-        self._run = shared_table(uri, timeout_ms=TIMEOUT_MS).run
+        warn_of_unknown_options("the storage options", options, "wrap_exceptions")
+        table = shared_table(uri, timeout_ms=TIMEOUT_MS)
+        self._run, self._long_ms = table.run, max(table.timeout_ms, LONG_TIMEOUT_MS)
 
     def incr(self, key: str, expiry: int, amount: int = 1) -> int:
         return self._run(lambda table: table.increment(_counter_key(key), amount, ttl_ms=expiry * 1000))
@@ -100,7 +104,9 @@ class Storage(
         return True
 
     def reset(self) -> int | None:
-        return self._run(lambda table: table.delete_range(PREFIX))
+        count = self._run(lambda table: table.count(PREFIX, timeout_ms=self._long_ms))
+        self._run(lambda table: table.delete_range(PREFIX, count=False, timeout_ms=self._long_ms))
+        return count
 
     def clear(self, key: str) -> None:
         self._run(lambda table: table.delete_many([_counter_key(key), _hits_key(key)]))
@@ -111,7 +117,9 @@ class Storage(
                 t.put(_hits_key(key), value, ttl_ms=expiry * 1000)
             return bool(value)
 
-        return self._run(lambda table: table.transact(acquire))
+        if not _with_hit(self._run(lambda table: table.get(_hits_key(key))), limit, expiry, amount):
+            return False
+        return self._run(lambda table: table.transact(acquire, timeout_ms=self._long_ms))
 
     def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
         return _moving_window(_hits(self._run(lambda table: table.get(_hits_key(key))), expiry))
@@ -142,9 +150,11 @@ class AsyncStorage(aio.Storage, aio.MovingWindowSupport, aio.SlidingWindowCounte
     STORAGE_SCHEME = ["async+flotta", "async+flottas"]  # noqa: RUF012
     base_exceptions = flotta.FlottaError
 
-    def __init__(self, uri: str, wrap_exceptions: bool = False) -> None:
+    def __init__(self, uri: str, wrap_exceptions: bool = False, **options: object) -> None:
         super().__init__(uri, wrap_exceptions)
-        self._run = shared_table(uri.removeprefix("async+"), timeout_ms=TIMEOUT_MS).arun
+        warn_of_unknown_options("the storage options", options, "wrap_exceptions")
+        table = shared_table(uri.removeprefix("async+"), timeout_ms=TIMEOUT_MS)
+        self._run, self._long_ms = table.arun, max(table.timeout_ms, LONG_TIMEOUT_MS)
 
     async def incr(self, key: str, expiry: int, amount: int = 1) -> int:
         return await self._run(lambda table: table.increment(_counter_key(key), amount, ttl_ms=expiry * 1000))
@@ -163,7 +173,9 @@ class AsyncStorage(aio.Storage, aio.MovingWindowSupport, aio.SlidingWindowCounte
         return True
 
     async def reset(self) -> int | None:
-        return await self._run(lambda table: table.delete_range(PREFIX))
+        count = await self._run(lambda table: table.count(PREFIX, timeout_ms=self._long_ms))
+        await self._run(lambda table: table.delete_range(PREFIX, count=False, timeout_ms=self._long_ms))
+        return count
 
     async def clear(self, key: str) -> None:
         await self._run(lambda table: table.delete_many([_counter_key(key), _hits_key(key)]))
@@ -174,7 +186,9 @@ class AsyncStorage(aio.Storage, aio.MovingWindowSupport, aio.SlidingWindowCounte
                 t.put(_hits_key(key), value, ttl_ms=expiry * 1000)
             return bool(value)
 
-        return await self._run(lambda table: table.transact(acquire))
+        if not _with_hit(await self._run(lambda table: table.get(_hits_key(key))), limit, expiry, amount):
+            return False
+        return await self._run(lambda table: table.transact(acquire, timeout_ms=self._long_ms))
 
     async def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
         return _moving_window(_hits(await self._run(lambda table: table.get(_hits_key(key))), expiry))
