@@ -10,25 +10,30 @@ import hashlib
 import json
 import logging
 import math
+import os
 import re
 import time
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from contextlib import ExitStack, closing, suppress
 from datetime import datetime
-from typing import Any
+from functools import cached_property
+from typing import Any, TypeVar
 
 from celery import beat, exceptions, maybe_signature, states
 from celery.backends.base import KeyValueStoreBackend
 from celery.result import GroupResult, allow_join_result, result_from_tuple
 from celery.utils.functional import _regen
+from celery.utils.time import get_exponential_backoff_interval
 
 import flotta
-from flotta.contrib._tables import SharedTable, fit_key, shared_table
+from flotta.contrib._tables import OUTAGE_ERRORS, SharedTable, fit_key, shared_table, warn_of_unknown_options
 
 logger = logging.getLogger(__name__)
 TIMEOUT_MS = 10_000  # outlasts a fail-over: a result that is not stored leaves its caller waiting
 CLAIM_TTL_MS = 60_000  # if the worker that completes a chord dies, a redelivered part may take over after this time
 RETRY_S = 1.0
+ZONE_KEY = "celery-timezone"  # a row of its own, because earlier releases reject further fields in an entry's row
+R = TypeVar("R")
 Hook = Callable[..., object] | None
 
 
@@ -52,6 +57,8 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
     def __init__(self, app: Any, url: str | None = None, **options: Any) -> None:
         super().__init__(app=app, url=url, **options)
         self._table = _table(url or "")
+        setting = "result_backend_transport_options"
+        warn_of_unknown_options(setting, app.conf.get(setting) or (), "global_keyprefix")
 
     def __reduce__(self, args: tuple[Any, ...] = (), kwargs: dict[str, Any] | None = None) -> Any:
         return super().__reduce__(args, {**(kwargs or {}), "url": self.url, "expires": self.expires})
@@ -60,18 +67,45 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         return str(self.url) if include_password else _masked(self.url)
 
     def exception_safe_to_retry(self, exc: Exception) -> bool:
-        return isinstance(exc, flotta.UnavailableError | flotta.OutcomeUnknownError | flotta.RateLimitedError)
+        return isinstance(exc, OUTAGE_ERRORS)
+
+    def _retry(self, call: Callable[[flotta.Table[bytes]], R]) -> R:
+        """Applies `result_backend_always_retry` where Celery does not. `call` must be idempotent."""
+        retries = 0
+        while True:
+            try:
+                return self._table.run(call)
+            except OUTAGE_ERRORS as error:
+                if not self.always_retry or retries >= self.max_retries:
+                    raise
+                logger.warning("the result backend is unavailable, retrying: %s", error)
+            retries += 1
+            base_ms, max_ms = self.base_sleep_between_retries_ms, self.max_sleep_between_retries_ms
+            time.sleep(get_exponential_backoff_interval(base_ms, retries, max_ms, full_jitter=True) / 1000)
 
     def get(self, key: bytes) -> bytes | None:
         entry = self._table.run(lambda table: table.get(fit_key(key)))
         return None if entry is None else entry.value
 
     def mget(self, keys: Collection[bytes]) -> list[bytes | None]:
-        entries = self._table.run(lambda table: table.get_many(map(fit_key, keys)))
+        entries = self._retry(lambda table: table.get_many(map(fit_key, keys)))
         return [None if entry is None else entry.value for entry in entries]
 
     def set(self, key: bytes, value: str | bytes) -> None:
         self._table.run(lambda table: table.put(fit_key(key), value, ttl_ms=_ttl_ms(self.expires)))
+
+    def _set_with_state(self, key: bytes, value: str | bytes, state: str) -> None:
+        """A success is final. Celery checks that in an earlier read, which races with a second delivery of the task."""
+        name, ttl_ms = fit_key(key), _ttl_ms(self.expires)
+
+        def store(t: flotta.Transaction[bytes]) -> None:
+            if (row := t.get(name)) is None or self.decode(row.value)["status"] != states.SUCCESS:
+                t.put(name, value, ttl_ms=ttl_ms)
+
+        try:
+            self._table.run(lambda table: table.put(name, value, ttl_ms=ttl_ms, if_absent=True))
+        except flotta.AlreadyExistsError:
+            self._table.table.transact(store)
 
     def delete(self, key: bytes) -> None:
         self._table.run(lambda table: table.delete(fit_key(key)))
@@ -141,16 +175,18 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         if not isinstance(results, _regen) and any(isinstance(result, GroupResult) for result in results):
             chord, ttl_ms = self._chord(group_id)
             header = self.encode(self.app.GroupResult(group_id, results).as_tuple())
-            self._table.run(lambda table: table.put(chord + "header", header, ttl_ms=ttl_ms))
+            self._retry(lambda table: table.put(chord + "header", header, ttl_ms=ttl_ms))
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
         chord, ttl_ms = self._chord(group_id)
-        self._table.run(lambda table: table.put(chord + "size", str(chord_size), ttl_ms=ttl_ms))
+        self._retry(lambda table: table.put(chord + "size", str(chord_size), ttl_ms=ttl_ms))
 
     def add_to_chord(self, group_id: str, result: Any) -> None:
         chord, ttl_ms = self._chord(group_id)
-        added = chord + "added"
-        self._table.run(lambda table: table.conditional().increment(added).touch(added, ttl_ms=ttl_ms).commit())
+        added, marker = chord + "added", f"{chord}added-{os.urandom(16).hex()}"  # with the marker, a retry counts once
+        commit = self._table.table.conditional().if_absent(marker).put(marker, b"", ttl_ms=ttl_ms)
+        commit.increment(added).touch(added, ttl_ms=ttl_ms)
+        self._retry(lambda _: commit.commit())
 
     def on_chord_part_return(self, request: Any, state: str, result: Any, **_: Any) -> None:
         if not request.id or not request.group:
@@ -166,38 +202,58 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         commit.get(chord + "size").get(chord + "added").get(chord + "returned")
         # A redelivered part may still have to complete the chord, if its first worker died after this commit.
         commit.otherwise().get(chord + "size").get(chord + "added").get(chord + "returned")
-        entries = self._table.run(lambda _: commit.commit()).results[-3:]
+        entries = self._retry(lambda _: commit.commit()).results[-3:]
         size, added, returned = (int(entry.value) if entry else 0 for entry in entries)
         if not size or returned != size + added:
             return
-        claim = self._table.table.conditional().if_exists(chord + "size").if_absent(chord + "claim")
-        if claim.put(chord + "claim", b"", ttl_ms=CLAIM_TTL_MS).commit().succeeded:
-            self._send_body(request, chord, returned)
-            self._table.table.delete_range(chord, count=False)
+        # Read before claiming, so that an outage cannot make the claim expire before the body is sent.
+        header, parts = self._retry(lambda table: (table.get(chord + "header"), list(table.scan(chord + "part-"))))
+        if self._claim(chord):
+            self._send_body(request, lambda: self._header_results(header, parts, returned))
+            try:
+                self._retry(lambda table: table.delete_range(chord, count=False))
+            except OUTAGE_ERRORS as error:  # the task and its chord have succeeded
+                logger.warning("the rows of chord %r may remain until they expire: %s", request.group, error)
 
-    def _send_body(self, request: Any, chord: str, size: int) -> None:
+    def _claim(self, chord: str) -> bool:
+        """Whether this caller sends the body. A retry recognises its own claim by the token."""
+        key, token = chord + "claim", os.urandom(16)
+        claim = self._table.table.conditional().if_exists(chord + "size").if_absent(key)
+        claim.put(key, token, ttl_ms=CLAIM_TTL_MS).get(key).otherwise().get(key)
+        holder = self._retry(lambda _: claim.commit()).results[-1]
+        return holder is not None and bool(holder.value == token)
+
+    def _send_body(self, request: Any, join: Callable[[], Any]) -> None:
         body = maybe_signature(request.chord, app=self.app)
         try:
-            body.delay(self._header_results(chord, size))
+            body.delay(join())
         except Exception as error:
             logger.exception("Chord %r raised: %r", request.group, error)
             if not isinstance(error, exceptions.ChordError):
                 error = exceptions.ChordError(f"Join error: {error!r}")
             self.chord_error_from_stack(body, error)
 
-    def _header_results(self, chord: str, size: int) -> Any:
-        if (row := self._table.table.get(chord + "header")) is not None:
-            header = result_from_tuple(self.decode(row.value), self.app)
-            with allow_join_result():
-                return header.join_native(timeout=self.app.conf.result_chord_join_timeout)
-        parts = [self.decode(entry.value) for entry in self._table.table.scan(chord + "part-")]
+    def _header_results(self, header: flotta.Entry[bytes] | None, rows: list[flotta.Entry[bytes]], size: int) -> Any:
+        parts = [self.decode(row.value) for row in rows]
         if len(parts) != size:
             raise exceptions.ChordError(f"{size - len(parts)} of the header's {size} results have expired")
         for task_id, state, value in parts:
             if state in states.PROPAGATE_STATES:
                 cause = self.exception_to_python(value)
                 raise exceptions.ChordError(f"Dependency {task_id} raised {cause!r}") from cause
-        return [value for _, _, value in parts]
+        if header is None:
+            return [value for _, _, value in parts]
+        values = {task_id: value for task_id, _, value in parts}
+        return self._nest(result_from_tuple(self.decode(header.value), self.app), values)
+
+    def _nest(self, result: Any, values: dict[str, Any]) -> Any:
+        """The parts in the header's shape. Celery's join would wait indefinitely for an expired nested result."""
+        if isinstance(result, GroupResult):
+            return [self._nest(child, values) for child in result.results]
+        if result.id in values:
+            return values[result.id]
+        with allow_join_result():
+            return result.get(timeout=self.app.conf.result_chord_join_timeout)
 
 
 class Scheduler(beat.Scheduler):  # type: ignore[misc]
@@ -210,6 +266,24 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
             raise exceptions.ImproperlyConfigured("set beat_dburi to a URL such as flotta://localhost:7000/celery")
         self._table = _table(self._url)
         super().__init__(app, *arguments, **options)
+
+    def setup_schedule(self) -> None:
+        self.merge_inplace(self.app.conf.beat_schedule)  # first, since it removes all other entries
+        self.install_default_entries(self.schedule)
+
+    @cached_property
+    def _zone_changed_s(self) -> float:
+        """When the time zone last changed, which restarts all schedules. A beat records its zone only once, so two
+        with different zones do not keep postponing the runs."""
+        zone = str(self.app.timezone)
+
+        def record(stored: bytes) -> bytes | str:
+            return stored if json.loads(stored)[0] == zone else json.dumps([zone, self.app.now().timestamp()])
+
+        first = json.dumps([zone, 0]).encode()
+        return float(
+            json.loads(self._table.run(lambda table: table.update(ZONE_KEY, record, default=first)) or first)[1]
+        )
 
     @property
     def info(self) -> str:
@@ -228,10 +302,11 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         return float(min([self.max_interval, *delays]))
 
     def _send_if_due(self, key: bytes, entry: Any, row: flotta.Entry[bytes] | None) -> float:
+        zone_changed_s = self._zone_changed_s
         try:
             if row is not None:
                 last_run_s, entry.total_run_count = json.loads(row.value)
-                entry.last_run_at = datetime.fromtimestamp(last_run_s, entry.default_now().tzinfo)
+                entry.last_run_at = datetime.fromtimestamp(max(last_run_s, zone_changed_s), entry.default_now().tzinfo)
             is_due, delay_s = self.is_due(entry)
         except Exception:  # one broken entry must not stop the others
             logger.exception("beat: cannot calculate the next run of %r", entry.name)
