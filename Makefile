@@ -158,7 +158,7 @@ installing: build ## test the documented installation methods, including compila
 	COMPILE=1 INTO=$(INTO) $(PYTHON) -m pytest -q tests/e2e/test_installing.py
 
 test-frameworks: build ## run upstream framework tests against flotta.contrib (minutes); ONLY=django selects one, INTO=python3.13 the interpreter
-	$(PYTHON) scripts/test_frameworks.py --only "$(ONLY)" --python "$(INTO)"
+	$(PYTHON) scripts/test_frameworks.py --only "$(ONLY)" --python "$(INTO)" $(SEEDS:%=--seeds %) $(SIM_BASE:%=--base %)
 
 kvdb-sequences: build ## replay the requests of KvDB's scripts and load tools; TRANSPORT=grpcio uses grpcio
 	FLOTTA_TEST_TRANSPORT=$(TRANSPORT) $(PYTHON) -m pytest -q -s tests/e2e/test_kvdb_sequences.py

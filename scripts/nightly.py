@@ -66,6 +66,7 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
     # In pytest's default directory, the next part would delete the logs and data of a failed cluster.
     keep_files = "PYTEST_ADDOPTS=--basetemp=build/nightly"
     bank = f"{keep_files}-bank BANK_SEED={base} make bank-cross-shard MINUTES={minutes}"
+    frameworks = f"make test-frameworks SEEDS={seeds} SIM_BASE={base}"
     mixed = f"make mixed-releases OTHER={shlex.quote(str(options.other or OTHER_RELEASE))}"
     if not options.other:
         mixed = f"{PYTHON} scripts/nightly.py --build-other-release && {mixed}"
@@ -79,7 +80,7 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
         Part("bank-cross-shard", bank, 15 + minutes, r"\d+ requests in serial order"),
         Part("growth", f"{keep_files}-growth make growth", 35, r"[\d,]+ rows, \d+ transfers, .* restores"),
         Part("limits", "make limits", 90, r"^\d+ limits hold.*"),
-        Part("frameworks", "make test-frameworks", 120, r"^.+: \d+ passed(?=, \d+ failed, .* left out$)"),
+        Part("frameworks", frameworks, 120 + seeds, r"^.+: \d+ passed(?=, \d+ failed, .* left out$)"),
         Part("mixed-releases", mixed, 60, r"^other release: .*|^a live copy has all \d+ rows"),
         Part("soak", soak, 15 + 2 * minutes, r"\d+ calls, \d+ failed|\d+ keys read back"),
     ]

@@ -102,6 +102,13 @@ class Environment:
         return Counts(suite, int(totals["tests"]) - failed - skipped, failed or int(status != 0), skipped, left_out)
 
 
+def compare_with_reference(environment: Environment, name: str, base: int, seeds: int) -> Counts:
+    """Runs tests/frameworks/comparison.py, which stops at the first seed that fails."""
+    with environment.dev() as url:
+        failed = environment.call(MODULES / "comparison.py", name, url, str(base), str(seeds)) != 0
+    return Counts(f"{name}: seeds of races and outages", 0 if failed else seeds, int(failed))
+
+
 def build_wheel() -> Path:
     """A wheel, and not the checkout, so that the suites also test the packaging and the entry points."""
     folder = BUILD / "wheel"
@@ -116,6 +123,8 @@ def main() -> int:
     parser = argparse.ArgumentParser(description="Run the frameworks' own tests against flotta.contrib.")
     parser.add_argument("--only", default="", help=f"some of {','.join(known)}")
     parser.add_argument("--python", default="", help="the interpreter for the frameworks; default: this one")
+    parser.add_argument("--seeds", type=int, default=10, help="how many generated comparisons each adapter runs")
+    parser.add_argument("--base", type=int, default=1, help="the first seed")
     options = parser.parse_args()
     names = options.only.split(",") if options.only else known
     if unknown := sorted(set(names) - set(known)):
@@ -130,6 +139,7 @@ def main() -> int:
             environment.pip("install", wheel, *module.requirements(environment.version))
             environment.pip("install", "--no-deps", "--force-reinstall", wheel)  # its version may be the same
             results.extend(module.run(environment))
+            results.append(compare_with_reference(environment, name, options.base, options.seeds))
     finally:
         print("", *results, sep="\n")
     return int(not results or any(counts.failed or not counts.passed for counts in results))

@@ -7,10 +7,14 @@ import unittest
 import warnings
 from concurrent.futures import ThreadPoolExecutor
 
+import comparison
 import pages
+import recorded_rows
 from django.conf import settings
+from django.contrib.sessions.backends.base import UpdateError
 from django.core.cache import CacheKeyWarning, cache
 from django.test import override_settings
+from django_subjects import SETTINGS
 from flotta import Client, InvalidArgumentError, UnavailableError
 from flotta.contrib import django as adapter
 from flotta.contrib.django import Cache, SessionStore
@@ -19,6 +23,12 @@ URL = sys.argv.pop(1)
 
 
 class Checks(unittest.TestCase):
+    def test_matches_django_under_races_and_outages(self) -> None:
+        comparison.compare_all("django", URL, range(1))
+
+    def test_reads_rows_of_earlier_releases(self) -> None:
+        recorded_rows.check("django", URL)
+
     def test_the_examples_print_what_the_page_says(self) -> None:
         pages.run_examples("django.md", URL)
 
@@ -75,10 +85,49 @@ class Checks(unittest.TestCase):
                 self.assertEqual(session.session_key, "a" * 32)
                 self.assertNotIn("secret", f"{caught.exception!r} {vars(session._cache)}")
 
+    def test_save_does_not_undo_a_logout(self) -> None:
+        class Cart:
+            def __reduce__(self) -> tuple:  # runs in the middle of the save
+                SessionStore(session.session_key).flush()
+                return list, ()
+
+        for save in (SessionStore.save, lambda session: asyncio.run(session.asave())):
+            session = SessionStore()
+            session.create()
+            session["cart"] = Cart()
+            self.assertRaises(UpdateError, save, session)
+            self.assertFalse(session.exists(session.session_key))
+
+    def test_ignored_outage_is_a_miss_except_for_sessions(self) -> None:
+        refusing = self.enterContext(socket.socket())
+        refusing.bind(("127.0.0.1", 0))
+        location = f"flotta://127.0.0.1:{refusing.getsockname()[1]}/cache?timeout_ms=10"
+        down = {**settings.CACHES["default"], "LOCATION": location, "OPTIONS": {"IGNORE_EXCEPTIONS": True}}
+        with (
+            override_settings(CACHES={"default": down}, SESSION_CACHE_ALIAS="default"),
+            self.assertLogs(adapter.logger),
+        ):
+            for call in (SessionStore.load, SessionStore.flush, SessionStore.create):
+                self.assertRaises(UnavailableError, call, SessionStore("a" * 32))
+            self.assertEqual([cache.get("a", 1), cache.get_or_set("a", 2), cache.get_many("a")], [1, 2, {}])
+            self.assertEqual([cache.add("a", 1), cache.touch("a"), cache.delete("a"), "a" in cache], [False] * 4)
+            self.assertEqual([cache.set("a", 1), cache.incr("a"), cache.delete_many("a"), cache.clear()], [None] * 4)
+            self.assertEqual(cache.set_many({"a": 1, "b": 2}), ["a", "b"])
+
+    def test_set_many_has_no_total_size_limit(self) -> None:
+        values = {f"large-{number}": bytes(1_500_000 if number % 2 else 400_000) for number in range(20)}
+        self.assertEqual(cache.set_many(values), [])
+        self.assertTrue(all(key in cache for key in values))
+
+    def test_unknown_option_warns(self) -> None:
+        with self.assertWarnsRegex(UserWarning, "ignores PASSWORD in") as caught:
+            Cache(f"{URL}/cache", {"OPTIONS": {"PASSWORD": "secret", "IGNORE_EXCEPTIONS": False}})
+        self.assertNotIn("secret", str(caught.warning))
+
 
 if __name__ == "__main__":
     adapter.TIMEOUT_MS = 30_000  # a busy machine must not fail the test
     documented: dict[str, object] = {}
     exec(pages.blocks("django.md", "python", URL), {}, documented)
-    settings.configure(SECRET_KEY="for tests", **documented)
+    settings.configure(**SETTINGS, **documented)
     unittest.main()

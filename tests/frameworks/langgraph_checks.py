@@ -3,11 +3,16 @@
 CI runs it too.
 """
 
+import asyncio
 import sys
 import unittest
+from datetime import timedelta
 from typing import Annotated, TypedDict
 
+import comparison
+import flotta
 import pages
+import recorded_rows
 from flotta.contrib.langgraph import Saver
 from langgraph.channels.delta import DeltaChannel
 from langgraph.checkpoint.base import empty_checkpoint
@@ -30,6 +35,12 @@ def config_of(thread: str, namespace: str = "") -> dict:
 
 
 class Checks(unittest.TestCase):
+    def test_matches_sqlite_under_races_and_outages(self) -> None:
+        comparison.compare_all("langgraph", URL, range(1))
+
+    def test_reads_rows_of_earlier_releases(self) -> None:
+        recorded_rows.check("langgraph", URL)
+
     def test_the_examples_print_what_the_page_says(self) -> None:
         pages.run_examples("langgraph.md", URL)
 
@@ -65,6 +76,22 @@ class Checks(unittest.TestCase):
 
     def test_the_token_is_not_shown(self) -> None:
         self.assertNotIn("secret", repr(vars(Saver(URL.replace("://", "://secret@") + "/checkpoints"))))
+
+    def test_ttl_covers_all_rows_and_writes_outlast_their_checkpoint(self) -> None:
+        expiring = Saver(f"{URL}/expiring", ttl_ms=timedelta(hours=5))
+        config = expiring.put(config_of("a"), empty_checkpoint(), {}, {})
+        asyncio.run(expiring.aput(config, empty_checkpoint(), {}, {}))
+        expiring.put_writes(config, [("n", 1)], "task")
+        expiring.copy_thread("a", "b")
+        with flotta.Client(URL) as client:
+            hours = [(row.expire_time_ms - row.create_time_ms) / 3_600_000 for row in client.table("expiring").scan()]
+        self.assertEqual(hours, [5, 5, 5, 5, 6, 6])
+
+    def test_ttl_is_rejected_with_a_delta_channel(self) -> None:
+        builder = StateGraph(Numbers).add_node("idle", lambda state: {}).add_edge(START, "idle")
+        graph = builder.compile(checkpointer=Saver(f"{URL}/checkpoints", ttl_ms=60_000))
+        with self.assertRaisesRegex(flotta.InvalidArgumentError, "DeltaChannel"):
+            graph.invoke({"items": [1]}, config_of("expiring deltas"))
 
 
 if __name__ == "__main__":

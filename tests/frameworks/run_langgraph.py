@@ -10,7 +10,8 @@ from scripts.test_frameworks import MODULES, Counts, Environment
 
 
 def requirements(python: tuple[int, int]) -> list[str]:
-    return ["langgraph==1.3.6", "langgraph-checkpoint==4.4.2", "langgraph-checkpoint-conformance==0.0.2"]
+    references = ["langgraph-checkpoint-conformance==0.0.2", "langgraph-checkpoint-sqlite==3.2.0"]
+    return ["langgraph==1.3.6", "langgraph-checkpoint==4.4.2", *references]
 
 
 def run(environment: Environment) -> Iterator[Counts]:

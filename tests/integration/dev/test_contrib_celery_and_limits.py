@@ -69,6 +69,12 @@ def test_the_examples_of_the_celery_page(gateway: str, tmp_path: Path) -> None:
     subprocess.run([sys.executable, "-c", WITH_A_WORKER], cwd=tmp_path, check=True, timeout=100)
 
 
+@pytest.mark.parametrize("framework", ["celery", "limits"])
+def test_the_adapter_passes_its_checks(framework: str, gateway: str) -> None:
+    checks = DOCS.parent / "tests" / "frameworks" / f"{framework}_checks.py"
+    subprocess.run([sys.executable, "-W", "error", checks, f"flotta://{gateway}"], check=True, timeout=100)
+
+
 def test_a_result_wakes_its_waiter_without_polling(gateway: str) -> None:
     backend = application(f"flotta://{gateway}/celery{PATIENT}").backend
     with pytest.raises(celery.exceptions.TimeoutError):
