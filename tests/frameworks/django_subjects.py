@@ -38,8 +38,8 @@ class Sessions(Subject):
     def generate(rng):
         for _ in range(6):
             yield [("login", rng.randrange(999)) for _ in range(2)]
-            saves = [(name, rng.randrange(999)) for name in ("save", "asave", "login")]
-            yield rng.sample([*saves, ("logout",), ("logout",), ("state",)], CALLERS)
+            other = rng.choice([("save", -1), ("asave", -2), ("login", -3), ("state",)])
+            yield [("save", rng.randrange(999)), other, ("logout",)]
 
     def _session(self, cart=None):
         session = (SessionStore if self._cache else db.SessionStore)(COOKIE)
@@ -80,8 +80,11 @@ class Caches(Subject):
 
     @staticmethod
     def generate(rng):
+        # No sum crosses 64 bits: after a lost message, that one increment raises OutcomeUnknownError.
+        yield [("set", "a", 1.5)]
+        yield from [[("incr", "a", 1)]] * 4
         for _ in range(12):
-            key, value, timeout = rng.choice("ab"), rng.choice([1, 7, 2**63 - 1]), rng.choice([None, 3600, 3600, 0])
+            key, value, timeout = rng.choice("ab"), rng.choice([1, 7, 1.5, 2**70]), rng.choice([None, 3600, 3600, 0])
             writes = [("set", key, value, timeout), ("add", key, value, timeout), ("set_many", {"a": value, "b": 2})]
             others = [("incr", key, 1), ("decr", key, 3), ("touch", key, timeout), ("get", key), ("delete", key)]
             yield rng.choices(writes + others, k=CALLERS)

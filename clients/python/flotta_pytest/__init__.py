@@ -9,7 +9,7 @@ import os
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Generator, Iterator
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
@@ -35,7 +35,7 @@ _OTHER_CLUSTERS = (
     *("FLOTTA_TLS_CA_FILE", "FLOTTA_TLS_CERT_FILE", "FLOTTA_TLS_KEY_FILE", "FLOTTA_TLS_SERVER_NAME"),
     *("PRIMATOMIC_ENDPOINT", "PRIMATOMIC_TOKEN"),
 )
-_REDIRECT = pytest.StashKey[Callable[[pytest.MonkeyPatch], None]]()  # present during a test that uses the server
+_REDIRECT = pytest.StashKey[partial[None]]()  # present during a test that uses the server
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -187,7 +187,6 @@ def test_name_with_final_dot_matches_certificate(server_name, names, tmp_path):
 def test_system_ca_directory_is_trusted(tmp_path, monkeypatch):
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "absent.pem"))
     monkeypatch.setenv("SSL_CERT_DIR", str(tmp_path))
-    (tmp_path / "elsewhere").mkdir()
     trusted, unlisted = Authority(tmp_path / "elsewhere", "trusted"), Authority(tmp_path, "unlisted")
     (tmp_path / "0123abcd.0").symlink_to(tmp_path / "removed.pem")
     (tmp_path / "0123abcd.1").symlink_to(trusted.cert)

@@ -86,11 +86,11 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
 
         def add(table: Table[bytes]) -> Any:
             if _is_int64(delta):
-                with suppress(PreconditionFailedError):  # the cluster adds only 64-bit integers
-                    outcome = table.conditional().if_exists(name).increment(name, delta).commit()
-                    if not outcome.succeeded:
-                        raise ValueError(f"Key '{key}' not found")
-                    return outcome.results[0]
+                # A pickle fails the condition. After a lost reply, an error would leave the outcome unknown.
+                with suppress(PreconditionFailedError):  # the sum exceeds 64 bits
+                    outcome = table.conditional().if_value(name, pickle.PROTO, "<").increment(name, delta).commit()
+                    if outcome.succeeded:
+                        return outcome.results[0]
             if (data := table.update(name, lambda old: _encode(_decode(old) + delta))) is None:
                 raise ValueError(f"Key '{key}' not found")
             return _decode(data)
