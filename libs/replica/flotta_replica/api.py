@@ -99,7 +99,7 @@ class Engine(Protocol):
     OSError the node must end, unless `compact` says otherwise."""
 
     def spaces(self) -> list[str]:
-        """All names, sorted."""
+        """All names, sorted. The caller must not change the list."""
 
     def create(self, space: str, *, small: bool = False) -> None:
         """Durable at return. ValueError if the space exists. Small spaces share memory, files, flushes and compactions,

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable
-from itertools import islice, takewhile
+from itertools import takewhile
 
 from flotta_replica import keys
 from flotta_replica.api import Engine
@@ -31,7 +31,8 @@ def check_name(name: str) -> None:
 def generations(engine: Engine, name: str) -> list[int]:
     """All generations of a machine in ascending order, complete or not."""
     spaces, own = engine.spaces(), name + SEPARATOR
-    of_this = takewhile(lambda space: space.startswith(own), islice(spaces, bisect_left(spaces, own), None))
+    following = (spaces[index] for index in range(bisect_left(spaces, own), len(spaces)))
+    of_this = takewhile(lambda space: space.startswith(own), following)
     return sorted(int(number) for space in of_this if (number := space[len(own) :]).isdecimal())
 
 

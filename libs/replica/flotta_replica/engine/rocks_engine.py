@@ -111,7 +111,7 @@ class RocksEngine:
             if name[0] != RESERVED
         }
         self._spaces: dict[str, Space] = {**own, **self._small.take_found()}
-        self._sorted = sorted(self._spaces)  # kept, because machines ask for it often
+        self._sorted = sorted(self._spaces)  # replaced, never changed: callers share it
         self._find_damaged()
 
     def _opened(self) -> ColumnFamilies:
@@ -164,7 +164,7 @@ class RocksEngine:
 
     def spaces(self) -> list[str]:
         self._families.db()
-        return list(self._sorted)
+        return self._sorted
 
     def create(self, space: str, *, small: bool = False) -> None:
         self.create_many((space,), small=small)

@@ -65,7 +65,7 @@ def open_machines(
     it is empty until a snapshot arrives."""
     machines = {}
     for group, record in records.state.replicas.items():
-        spaces, name = spaces_of(engine, record.table), space_name(group)
+        spaces, name = spaces_of(engine, record.table, record.shard_count), space_name(group)
         try:
             if current(engine, name) is not None:
                 machines[group] = Machine.open(spaces, name, registry, failpoints=failpoints)

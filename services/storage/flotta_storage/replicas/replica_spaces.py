@@ -1,8 +1,8 @@
 """Where the rows of this node's replicas are in the engine, and how new state machines begin.
 
-The table `default` has few, busy shards, so each of its replicas has a column family. All other tables together may
-have thousands of shards, most of them small and idle, so their replicas begin in a few shared column families. Those
-that have grown are moved to their own (`shared_files.py`).
+While the table `default` has few shards, which are then busy, each of its replicas has a column family. Creating one
+takes time in proportion to their number. So all other replicas, most of them small and idle, begin in a few shared
+column families. Those that have grown are moved to their own (`shared_files.py`).
 """
 
 from __future__ import annotations
@@ -22,6 +22,8 @@ from flotta_replica.registry import Registry
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.replica_decisions import LocalReplica, Origin
 
+FEW_SHARDS_MAX = 64
+
 
 def space_name(group: int) -> str:
     return f"group-{group}"
@@ -34,13 +36,13 @@ def group_of_space(space: str) -> int | None:
     return int(number) if separator and kind == "group" and number.isdecimal() else None
 
 
-def has_small_spaces(table: str) -> bool:
-    return table != DEFAULT_TABLE
+def has_small_spaces(table: str, shard_count: int) -> bool:
+    return table != DEFAULT_TABLE or shard_count > FEW_SHARDS_MAX
 
 
-def spaces_of(engine: Engine, table: str) -> Engine:
+def spaces_of(engine: Engine, table: str, shard_count: int) -> Engine:
     """The engine as the replicas of a table use it."""
-    return SmallEngine(engine) if has_small_spaces(table) else engine
+    return SmallEngine(engine) if has_small_spaces(table, shard_count) else engine
 
 
 def make_machines(
@@ -50,9 +52,9 @@ def make_machines(
     at return. Blocking. Many small ones take hardly longer than one."""
     made: dict[int, Machine] = {}
     for small in (False, True):
-        chosen = [record for record in records if has_small_spaces(record.table) is small]
+        chosen = [record for record in records if has_small_spaces(record.table, record.shard_count) is small]
         if chosen:
-            spaces = spaces_of(engine, chosen[0].table)
+            spaces = SmallEngine(engine) if small else engine
             new_machines = begin(spaces, [space_name(record.group) for record in chosen], failpoints)
             for new_machine, record in zip(new_machines, chosen, strict=True):
                 new_machine.write(_first_rows(record))

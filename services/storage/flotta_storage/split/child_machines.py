@@ -29,7 +29,7 @@ from flotta_storage.split.open_splits import OpenSplit, decode_open_split
 
 def begin_children(engine: Engine, plan: ChildPlan, failpoints: Failpoints, *, large: bool) -> dict[int, NewMachine]:
     """Create the children's spaces, by `shard_index`. Blocking. `large`: each gets its own column family at once."""
-    spaces = engine if large else spaces_of(engine, plan.table)
+    spaces = engine if large else spaces_of(engine, plan.table, plan.shard_count)
     begun = begin(spaces, [space_name(group) for group in plan.groups.values()], failpoints)
     return dict(zip(plan.groups, begun, strict=True))
 
@@ -63,7 +63,9 @@ def _open(
     headers = [Header(FIRST_INDEX, FIRST_TERM, time_ms, revision, Members(voters=one.voters)) for one in records]
     finish(list(zip(children, headers, strict=True)))
     return [
-        Machine.open(spaces_of(child.engine, record.table), child.name, registry, failpoints=child.failpoints)
+        Machine.open(
+            spaces_of(child.engine, record.table, record.shard_count), child.name, registry, failpoints=child.failpoints
+        )
         for child, record in zip(children, records, strict=True)
     ]
 

@@ -16,6 +16,7 @@ change nothing.
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import chain
 
 from flotta_cluster.hashing import shard_name
 
@@ -73,8 +74,11 @@ def reported(state: ClusterState, after: Shard, report: ShardReport) -> Shard:
 def settle(draft: Draft) -> None:
     """Act on reports: seal the sources or remove them, and begin the merge of a table that had to split first."""
     tables = draft.shards_by_table()
+    by_target: dict[str, list[str]] = {}
+    for shard in draft.remaining_shards(chain.from_iterable(tables.values())):
+        by_target.setdefault(shard.into, []).append(shard.shard_id)
     for shard in list(draft.shards.values()):
-        sources = [one for one in draft.remaining_shards(tables[shard.table]) if one.into == shard.shard_id]
+        sources = draft.remaining_shards(by_target.get(shard.shard_id, ()))
         if not sources:
             continue
         names = name_some([one.shard_id for one in sources])
