@@ -59,6 +59,7 @@ class LeaderSession:
         self.map_versions: dict[str, int] = {}  # the map version of each storage node, from its heartbeats
         self.advice: dict[str, tuple[ReportedNotice, ...]] = {}  # of each storage node, from its heartbeats
         self.disks: dict[str, DiskReport] = {}  # of the nodes that have reserved space, or lack it
+        self.all_disks: dict[str, DiskReport] = {}  # the last report of each node
         self.splits: dict[str, NodeReadiness] = {}  # by node: its replicas that prepare a split, from its heartbeats
         self.starts: dict[str, NodeStart] = {}  # the newest starts that storage nodes have shown to this leader
         self.copies: dict[str, tuple[str, int]] = {}  # by node: why a copy of its directory was refused, and when
@@ -101,6 +102,7 @@ class LeaderSession:
             for name, disk in self.disks.items()
             if name != node_id and name in state.nodes and state.nodes[name].status is NodeStatus.ALIVE
         }
+        self.all_disks[node_id] = own
         self.disks = others | ({node_id: own} if own.reserved_bytes or own.shortage else {})
         reserved = sum(disk.reserved_bytes for disk in others.values() if own.disk_id and disk.disk_id == own.disk_id)
         return reserved, {name: disk.shortage for name, disk in others.items() if disk.shortage}

@@ -13,6 +13,7 @@ from flotta_runtime.metrics import Metrics
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from flotta_coordinator.core.copy_space import file_bytes
 from flotta_coordinator.core.size_reports import SizeReports
 from flotta_coordinator.core.state import ClusterState, Shard, ShardPhase
 from flotta_coordinator.member import CoordinatorMember
@@ -88,6 +89,8 @@ async def read_sizes(
         answer.tables[table_id].CopyFrom(table_size(sizes))
         if number % SHARDS_AT_ONCE == 0:
             await asyncio.sleep(0)
+    if request.table_id:
+        answer.file_bytes = int(sum(file_bytes(state.shards_of(request.table_id), reports, now_ms())))
     for node_id in state.nodes:
         if node := reports.node(node_id, now_ms()):
             usage = pb.NodeUsage(disk_bytes=node.disk_bytes, disk_free_bytes=node.disk_free_bytes, busy=node.busy)

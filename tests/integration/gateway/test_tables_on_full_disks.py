@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import Any
 
 import flotta
 import pytest
+from flotta_proto.flotta.sizes_pb2 import ReadSizesRequest
+from flotta_proto.flotta.sizes_pb2_grpc import SizesStub
 from flotta_runtime.process import disk_watch
 from flotta_runtime.process.disk_space import DiskSpace
+from test_mirrors import begin, same, statuses
 from whole_cluster import WholeCluster, running, until
 
 GIB = 1 << 30
@@ -81,3 +85,58 @@ async def test_neighbour_learns_of_reservations_and_restore_avoids_full_node(
 
         await until(is_known)
         assert (await restored(cluster))["status"] == "DONE"
+
+
+async def set_spare_bytes(cluster: WholeCluster, size: int) -> None:
+    backend = cluster.nodes["node-1"].backend
+    backend.disk_account.spare_bytes, beats = lambda: size, backend.heartbeats.accepted
+
+    async def is_reported() -> bool:
+        return backend.heartbeats.accepted > beats + 1
+
+    await until(is_reported)
+
+
+async def test_copies_begin_only_if_their_total_fits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flotta_gateway.mirrors.mirrors.ROUND_MS", 250)
+    options = {"nodes": 1, "of_nodes": {"heartbeat_ms": 100, "report_ms": 100}}
+    async with (
+        running(tmp_path / "rome", backup_dir=tmp_path / "backups", **options) as rome,
+        running(tmp_path / "paris", backup_dir=None, **options) as paris,
+    ):
+        for site in (rome, paris):
+            await site.create(1, 1)
+        for name, make_value in (("orders", os.urandom), ("zeros", bytes)):
+            await rome.client.create_table(name, shards=2, replicas=1)
+            for key in "abcd":
+                await rome.client.table(name).put(key, make_value(1 << 20))
+        assert (await rome.ended(await rome.order("/admin/backups", directory="all")))["status"] == "DONE"
+        source = rome.gateway.core
+        request = ReadSizesRequest(table_id=source.maps.current.table("orders").table_id)
+
+        async def is_measured() -> bool:
+            link = rome.nodes["node-1"].backend.sizes._parts.link
+            return (await link.call(SizesStub, lambda stub: stub.Read, request)).file_bytes >= 4 << 20
+
+        await until(is_measured)
+        for site in (rome, paris):
+            await set_spare_bytes(site, 3 << 19)
+        lack = "needs about {}MiB more on the disk of node-1".format
+
+        assert f"the restore {lack(3)}" in (await restored(rome))["outcome"]
+        assert "back" not in [table.name for table in await rome.client.tables()]
+        compressible = await rome.order("/admin/restores", directory="all", tables=["zeros"], names={"zeros": "fits"})
+        assert (await rome.ended(compressible))["status"] == "DONE"
+        merge = await rome.web.post("/admin/tables/orders/shards", json={"num_shards": 1})
+        assert f"the merge {lack(1)}" in merge.text
+        await begin(rome, paris)
+
+        async def is_refused() -> bool:
+            return "orders" in statuses(paris) and f"the copy {lack(3)}" in statuses(paris)["orders"].problem
+
+        await until(is_refused)
+        for site in (rome, paris):
+            await set_spare_bytes(site, 5 << 20)
+        await until(same(rome, paris, "orders"))
+        assert (await restored(rome))["status"] == "DONE"
+        await rome.order("/admin/tables/orders/shards", num_shards=1)

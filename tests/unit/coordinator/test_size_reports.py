@@ -13,10 +13,12 @@ from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.size_display import reclaimable_cell, size_cells, size_json
 from flotta_coordinator.api.sizes_service import SizesService
 from flotta_coordinator.core.capacity_advice import SETTLED_MS, limit_warnings, merge_advice
+from flotta_coordinator.core.copy_space import file_bytes, merge_needs, missing_space
 from flotta_coordinator.core.size_reports import MEAN_MS, REPLICAS_AT_ONCE, STALE_MS, SizeReports
 from flotta_coordinator.core.state import ClusterState, PlacedReplica, Shard, ShardPhase, Table
 from flotta_coordinator.size_totals import TABLES_SHOWN, SizeMetrics, read_sizes
 from flotta_proto.flotta import sizes_pb2 as pb
+from flotta_proto.flotta.cluster_pb2 import DiskReport
 from flotta_runtime.metrics import Metrics
 from manual_clock import ManualClock
 
@@ -239,3 +241,33 @@ def test_warnings_come_before_limits():
     assert "a (400)" in replicas.text and "b (400)" in replicas.text and "at most 500" in replicas.text
     assert "8,000 credentials, and the limit is 10,000" in credentials.text
     assert not replicas.is_problem and not credentials.is_problem
+
+
+def test_copy_estimate_counts_compressed_live_rows():
+    sizes = SizeReports()
+    large = replica(1, count=rows(900), disk_bytes=500, reclaimable_bytes=100)
+    small = replica(2, count=rows(30)), replica(3, count=rows(10))
+    sizes.take(report(large, *small, usage=pb.NodeUsage(unattributed_bytes=100)), 0)
+    assert file_bytes([shard(group) for group in (1, 2, 3, 4)], sizes, 0) == [400, 75, 25, 0]
+
+
+@pytest.mark.parametrize(
+    ("num_shards", "needs"),
+    [(6, []), (1, [("a", 20), ("a", 40)]), (2, [("a", 20), ("b", 5), ("a", 10), ("b", 20)])],
+)
+def test_merge_targets_need_space_for_their_sources(num_shards, needs):
+    assert list(merge_needs("abc", [10, 20, 40], num_shards)) == needs
+
+
+@pytest.mark.parametrize(
+    ("second", "lack"),
+    [
+        (DiskReport(disk_id=2, unreserved_bytes=4 << 20), ""),
+        (DiskReport(disk_id=2), ""),  # an earlier release
+        (DiskReport(disk_id=2, unreserved_bytes=-1 << 20), "about 5MiB more on the disk of b"),
+        (DiskReport(disk_id=1, unreserved_bytes=5 << 20), "about 3MiB more on the disk of a, b"),
+    ],
+)
+def test_copy_must_fit_on_each_disk(second, lack):
+    disks = {"a": DiskReport(disk_id=1, unreserved_bytes=5 << 20), "b": second}
+    assert missing_space([(shard(1), 1 << 20), (shard(2), 3 << 20)], disks) == lack

@@ -13,6 +13,7 @@ from __future__ import annotations
 import hashlib
 import os
 import shutil
+import zlib
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -34,6 +35,8 @@ from flotta_backup.format.manifest import (
 )
 
 FIRST_LINE: Final = b"flotta shard rows 1\n"
+SAMPLES: Final = 32
+SAMPLE_BYTES: Final = 64 << 10
 READ_BYTES: Final = 256 << 10
 MADE_FILE: Final = "made-for-a-restore"
 """Marks a backup as made by a restore rather than by an operator, and records what it lacks."""
@@ -150,6 +153,18 @@ def understand(document: bytes) -> Manifest:
 def fingerprint(directory: Path) -> str:
     """Identifies a backup, wherever it is stored: its manifest contains the hashes of all files."""
     return hashlib.sha256((directory / MANIFEST_FILE).read_bytes()).hexdigest()
+
+
+def compressed_bytes(directory: Path, shards: Iterable[ShardFile]) -> int:
+    """Estimate the size of these rows on a storage node, from evenly spaced samples. zlib usually compresses better
+    than RocksDB's LZ4, so the estimate errs on the low side."""
+    total = 0
+    for shard in shards:
+        step = max(SAMPLE_BYTES, shard.file_bytes // SAMPLES)
+        with (directory / shard.file).open("rb") as file:
+            samples = [os.pread(file.fileno(), SAMPLE_BYTES, start) for start in range(0, shard.file_bytes, step)]
+        total += shard.file_bytes * sum(len(zlib.compress(one, 1)) for one in samples) // max(1, sum(map(len, samples)))
+    return total
 
 
 def read_rows(directory: Path, shard: ShardFile, piece_bytes: int = READ_BYTES) -> Iterator[list[SavedRow]]:

@@ -149,7 +149,7 @@ class Restore:
                 await earlier_coordinators.make_tables(self._coordinators, operation.number, wanted, above)
             else:
                 await restored_tables.make_tables(
-                    self._coordinators, client, operation.number, self._source, manifest, wanted, above
+                    self._coordinators, client, operation.number, self._source, manifest, wanted, above, directory
                 )
         except (Timeout, Unavailable) as error:  # the tables may exist by now
             raise RestoreBroken(f"{reason(error)}; {_remains(self._source, wanted)}") from error

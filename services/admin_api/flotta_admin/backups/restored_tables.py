@@ -10,8 +10,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, Final
 
+from flotta_backup.format.files import compressed_bytes
 from flotta_backup.format.manifest import Manifest
 from flotta_backup.format.saved_permissions import saved_grants
 from flotta_backup.restore_plan import Target
@@ -67,6 +69,7 @@ async def make_tables(
     manifest: Manifest,
     wanted: Sequence[Target],
     revision_base: int,
+    directory: Path,
 ) -> None:
     state = await coordinators.state(all_tables=True)
     if state.partitioning.num_shards and any(one.name == DEFAULT_TABLE and not one.goes_on for one in wanted):
@@ -74,6 +77,9 @@ async def make_tables(
         await check_unwritten(client, await coordinators.state(all_tables=True), to_the_end=True)
     here = manifest.cluster_id if manifest.cluster_id == state.cluster_id else ""
     tables = [_table(one, manifest, one.saved.table_id if here else "") for one in wanted]
+    for table, target in zip(tables, wanted, strict=True):
+        if not target.goes_on:  # a resumed table already holds an unknown share of its rows
+            table.file_bytes = await asyncio.to_thread(compressed_bytes, directory, target.saved.shards)
     request = pb.RestoreTablesRequest(
         number=number, backup=source.backup, directory=source.directory, tables=tables, revision_base=revision_base
     )

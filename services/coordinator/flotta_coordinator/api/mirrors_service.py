@@ -15,6 +15,7 @@ from flotta_cluster.permissions import Right
 from flotta_proto.flotta import mirror_pb2 as pb
 from flotta_proto.flotta import mirror_pb2_grpc
 
+from flotta_coordinator.api.space_check import check_space
 from flotta_coordinator.api.tables_service import (
     ANSWER_MS,
     LOOK_AGAIN_MS,
@@ -28,6 +29,7 @@ from flotta_coordinator.api.tables_service import (
 from flotta_coordinator.api.wait_for_nodes import submit_with_nodes
 from flotta_coordinator.core.commands import ClusterCommand, mirror_commands
 from flotta_coordinator.core.commands.table_commands import SetTableOptions
+from flotta_coordinator.core.copy_space import table_needs
 from flotta_coordinator.core.mirror_promotions import LEVEL as PROMOTIONS_LEVEL
 from flotta_coordinator.core.mirror_promotions import MOVED_OPTIONS_LEVEL
 from flotta_coordinator.core.mirror_rejoins import LEVEL as REJOINS_LEVEL
@@ -82,6 +84,9 @@ class MirrorsService(mirror_pb2_grpc.MirrorsServicer):
             if anonymous is not None:
                 check_coordinators(member, LIMITS_LEVEL, _LIMITS)
             check_nodes(member, living_nodes(member.store.state()), LEVEL, "mirrors")
+            check_space(
+                member, command, "the copy", lambda state: table_needs(state, {source.name: request.file_bytes})
+            )
         done = reply_of(await submit_with_nodes(member, command, context))
         table = mirror_of(member.store.state(), request.cluster_id, source.table_id)
         made = await wait_for_leaders(member, table, source.name, done.message, context)

@@ -15,6 +15,7 @@ from flotta_proto.flotta import operator_pb2_grpc
 from google.protobuf.message import Message
 
 from flotta_coordinator.api import split_switch, wire
+from flotta_coordinator.api.space_check import check_space
 from flotta_coordinator.api.tables_service import (
     TAGS_LEVEL,
     check_coordinators,
@@ -36,6 +37,7 @@ from flotta_coordinator.core.commands import (
     shard_commands,
     table_commands,
 )
+from flotta_coordinator.core.copy_space import file_bytes, merge_needs, table_needs
 from flotta_coordinator.core.operations.operation_ends import end_of_silent
 from flotta_coordinator.core.operations.operations import running_copy
 from flotta_coordinator.core.operations.restore_transitions import LEVEL as RESTORES_LEVEL
@@ -89,7 +91,13 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
     @at_leader()
     async def SetShardCount(self, request: pb.SetShardCountRequest, context: Context) -> pb.OrderResponse:
         prepare = self._member.level() >= PREPARE_LEVEL
-        return await self._submit(table_commands.SetShardCount(request.table, request.num_shards, prepare))
+        command = table_commands.SetShardCount(request.table, request.num_shards, prepare)
+        state, session = self._member.store.state(), self._member.leadership.session
+        if session is not None and (table := state.table_named(request.table)):
+            shards = state.shards_of(table.table_id)
+            sizes = file_bytes(shards, session.sizes, self._member.clock.monotonic_ms())
+            check_space(self._member, command, "the merge", lambda _: merge_needs(shards, sizes, request.num_shards))
+        return await self._submit(command)
 
     @at_leader()
     async def Rebalance(self, request: pb.RebalanceRequest, context: Context) -> pb.OrderResponse:
@@ -237,7 +245,9 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
             check_grow(self._member)
         receivers = filter(may_take_replicas, self._member.store.state().nodes.values())
         check_nodes(self._member, receivers, credentials.LEVEL, "credentials")  # some tables may be closed
-        return await self._submit_with_nodes(wire.restore_tables(request), context)
+        command, sizes = wire.restore_tables(request), {table.name: table.file_bytes for table in request.tables}
+        check_space(self._member, command, "the restore", lambda state: table_needs(state, sizes))
+        return await self._submit_with_nodes(command, context)
 
     @at_leader()
     async def FinishRestore(self, request: pb.FinishRestoreRequest, context: Context) -> pb.OrderResponse:

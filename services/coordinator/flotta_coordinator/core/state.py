@@ -440,6 +440,10 @@ class ClusterState:
     def default_table(self) -> Table | None:
         return self.tables.get(DEFAULT_TABLE)
 
+    def shards_of(self, table_id: str) -> list[Shard]:
+        """Ordered by index."""
+        return sorted((shard for shard in self.shards.values() if shard.table == table_id), key=lambda s: s.shard_index)
+
     def home_of(self, key_hash: int) -> Shard:
         """The shard of a key in the default table. KeyError if there are no shards."""
         num_shards = self.tables[DEFAULT_TABLE].num_shards

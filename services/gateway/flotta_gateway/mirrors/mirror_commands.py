@@ -129,7 +129,9 @@ class MirrorCommands:
             await self._check_unused(source, current)
             is_limited = source.HasField("anonymous") and source.anonymous < Right.ADMIN
             method = "CreateLimited" if is_limited else "Create"
-            await self._run_command(MirrorsStub, method, CreateMirrorRequest(cluster_id=cluster_id, source=source))
+            file_bytes = await self._parts.source.file_bytes(cluster_id, source.table_id)
+            request = CreateMirrorRequest(cluster_id=cluster_id, source=source, file_bytes=file_bytes)
+            await self._run_command(MirrorsStub, method, request)
         except (MirrorFailure, RequestFailed, ServiceError) as failure:
             return str(failure)
         return ""

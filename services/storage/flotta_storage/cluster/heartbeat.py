@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from math import isfinite
 
 from flotta_cluster.errors import ServiceError
 from flotta_consensus.api import Members, RoleChange
@@ -215,6 +216,7 @@ class Heartbeats:
                 disk_id=account.disk.disk_id if account.disk else 0,
                 reserved_bytes=sum(account.reserved.copy().values()),
                 shortage=account.reported_shortage(),
+                unreserved_bytes=int(unreserved) if isfinite(unreserved := account.unreserved_bytes()) else None,
             ),
             planned_restart=self._parts.directory.start.follows_clean_stop and not self.accepted,
         )

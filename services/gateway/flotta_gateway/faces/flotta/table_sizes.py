@@ -37,4 +37,5 @@ class TableSizesService(TableSizesServicer):
         may = self._gateway.permissions.may
         tables = {table_id: size for table_id, size in sizes.tables.items() if may(Right.READ, table_id)}
         shards = {shard_id: size for shard_id, size in sizes.shards.items() if table_of(shard_id) in tables}
-        return pb.ReadSizesResponse(cluster_id=sizes.cluster_id, tables=tables, shards=shards)
+        file_bytes = sizes.file_bytes if request.table_id in tables else 0
+        return pb.ReadSizesResponse(cluster_id=sizes.cluster_id, tables=tables, shards=shards, file_bytes=file_bytes)

@@ -78,6 +78,9 @@ class ArmadaSource:
     def shard(self, _cluster_id: str, table_id: str, name: str, _residue: Residue) -> ArmadaShard:
         return ArmadaShard(self._client, self._names.get(table_id, name), self._clock, self._spool)
 
+    async def file_bytes(self, _cluster_id: str, _table_id: str) -> int:
+        return 0  # unknown
+
     async def forbid_writes(self, _cluster_id: str, table: str, _moved_to: str, _deadline_ms: float) -> TableOptions:
         """Armada's tables cannot be made read-only. Raises PreconditionFailed if programs write to the table within
         `QUIET_MS`."""

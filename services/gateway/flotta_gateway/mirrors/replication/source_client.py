@@ -20,12 +20,15 @@ from flotta_cluster.errors import ServiceError, Timeout, Unavailable, Unexpected
 from flotta_cluster.grpc_errors import from_rpc_error
 from flotta_proto.flotta.mirror_pb2 import AskRequest, AskResponse, DescribeRequest, DescribeResponse
 from flotta_proto.flotta.mirror_pb2_grpc import SourcesStub
+from flotta_proto.flotta.sizes_pb2 import ReadSizesRequest
+from flotta_proto.flotta.sizes_pb2_grpc import TableSizesStub
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_proto.flotta.tables_pb2 import SetTableOptionsRequest, SetTableOptionsResponse
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.kvdb.coordinator_pb2 import TableOptions
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.clock import Clock
+from flotta_runtime.logging import get_logger
 from flotta_runtime.rpc.server import Channels, Dial
 from flotta_runtime.security.credentials import HEADER
 
@@ -83,6 +86,16 @@ class SourceClient:
     def shard(self, cluster_id: str, table_id: str, _name: str, residue: Residue) -> SourceShard:
         """One shard of a table of the source."""
         return SourceShard(partial(self.ask, cluster_id, table_id), residue, self._clock)
+
+    async def file_bytes(self, cluster_id: str, table_id: str) -> int:
+        """The estimated files of one copy of a table; 0: unknown. A source can be copied even if its coordinators are
+        down, or its release reports no sizes."""
+        request, deadline_ms = ReadSizesRequest(table_id=table_id), self._clock.monotonic_ms() + REACH_MS
+        try:
+            return int((await self._call(TableSizesStub, "Read", request, cluster_id, deadline_ms)).file_bytes)
+        except (SourceLost, ServiceError) as error:
+            get_logger("gateway.mirrors").info("the size of a source is unknown", table=table_id, reason=str(error))
+            return 0
 
     async def forbid_writes(self, cluster_id: str, table: str, moved_to: str, deadline_ms: float) -> TableOptions:
         """Make a table of the source read-only, because the cluster `moved_to` takes it over. Returns its options.
