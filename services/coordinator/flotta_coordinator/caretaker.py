@@ -34,6 +34,7 @@ from flotta_coordinator.pipeline import Pipeline
 from flotta_coordinator.store import MetadataStore, is_set_within
 
 REST_PERIODS = 5  # without work, the planner waits for a change, or for this many further periods
+REST_PER_WORK = 9  # a run reads every shard, and must leave a large cluster's coordinator time for requests
 
 
 class Caretaker:
@@ -55,6 +56,7 @@ class Caretaker:
         self._clock = clock
         self._policy = policy
         self._period_ms = period_ms
+        self._rest_ms = 0
         self._log = get_logger("coordinator.planner")
         self.looks = 0  # runs of the planner
         self.decided = 0  # its commands that were carried out
@@ -73,7 +75,7 @@ class Caretaker:
                     continue
                 changed.clear()
                 busy = await self._run_planner(session)
-                await asyncio.sleep(self._period_ms / 1000)
+                await asyncio.sleep(max(self._period_ms, self._rest_ms) / 1000)
                 if not busy:
                     await is_set_within(changed, self._period_ms * REST_PERIODS)
         finally:
@@ -129,12 +131,13 @@ class Caretaker:
 
     async def _run_planner(self, session: LeaderSession) -> bool:
         """Returns whether something was proposed or is in flight."""
-        state = self._store.state()
+        state, began_ms = self._store.state(), self._clock.monotonic_ms()
         view = self._view(session, state)
         decided = plan(view, self._policy)
         self.looks += 1
         decided += ended(state, view, self._policy, decided)
         self._waits = waits(state, view, session.memory.progress)
+        self._rest_ms = min(REST_PER_WORK * (self._clock.monotonic_ms() - began_ms), REST_PERIODS * self._period_ms)
         async with asyncio.TaskGroup() as tasks:
             for command in decided:
                 tasks.create_task(self._submit(session, view, command))

@@ -45,7 +45,7 @@ from flotta_coordinator.store import MetadataStore
 
 R = TypeVar("R")
 
-CALL_MS_MAX = 30_000  # for callers without a deadline, or with a later one
+CALL_MS_MAX = 60_000  # for callers without a deadline, or with a later one; gateways allow as much
 LOOK_AGAIN_MS = 100
 Context = Any  # grpc.aio.ServicerContext of any request and reply
 

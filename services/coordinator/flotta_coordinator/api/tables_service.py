@@ -81,8 +81,11 @@ class TablesService(tables_pb2_grpc.TablesServicer):
             check_receivers(member, tags=tags)
             if is_taken:
                 await wait_for_free_name(member, name, context)
-        done = reply_of(await member.pipeline.submit(command))
-        return await wait_for_leaders(member, member.store.state().table_named(name), name, done.message, context)
+        result = await member.pipeline.submit(command)
+        done, state = reply_of(result), member.store.state()
+        created = result.tables if isinstance(result, Applied) else ()  # none after a retry
+        table = state.tables.get(created[0]) if created else state.table_named(name)
+        return await wait_for_leaders(member, table, name, done.message, context)
 
     @at_leader()
     async def Drop(self, request: pb.DropTableRequest, context: Context) -> pb.DropTableResponse:
@@ -187,7 +190,8 @@ async def wait_for_leaders(
     found = state.tables.get(made)
     if found is None:
         raise NotFound(f"{name} was dropped while it was being created")
-    return pb.CreateTableResponse(table=_messages(state, [found])[0], map_version=state.map_version, message=done)
+    described = _message(state, found, list(_first_shards(state, made)), with_shards=False)
+    return pb.CreateTableResponse(table=described, map_version=state.map_version, message=done)
 
 
 async def wait_for_free_name(member: CoordinatorMember, name: str, context: Context) -> None:
@@ -261,10 +265,14 @@ def nodes_of_table(state: ClusterState, table_id: str) -> list[str]:
 
 def _has_leaders(state: ClusterState, table_id: str) -> bool:
     """Do all shards of a new table have leaders? Also true if the table is gone."""
+    return all(shard.phase is ShardPhase.ACTIVE and shard.leader for shard in _first_shards(state, table_id))
+
+
+def _first_shards(state: ClusterState, table_id: str) -> Iterable[Shard]:
+    """The shards of a new table, without a pass over those of all tables."""
     table = state.tables.get(table_id)
     names = (shard_name(table_id, index) for index in range(table.num_shards if table is not None else 0))
-    found = (state.shards.get(name) for name in names)
-    return all(shard is None or (shard.phase is ShardPhase.ACTIVE and bool(shard.leader)) for shard in found)
+    return filter(None, map(state.shards.get, names))
 
 
 def _messages(state: ClusterState, tables: Sequence[Table], *, with_shards: bool = False) -> list[pb.Table]:

@@ -110,8 +110,8 @@ def set_grant(draft: Draft, command: SetGrant) -> Applied:
     check_grant(command)
     subject = _described(draft, command.scope)
     grant = Grant(command.scope, command.right, command.rate, command.bytes, command.keys)
-    scopes = {ALL_TABLES, CLUSTER, *draft.base.tables}
-    there = {one.scope: one for one in known.grants if one.scope in scopes}
+    tables = draft.base.tables
+    there = {one.scope: one for one in known.grants if one.scope in tables or one.scope in (ALL_TABLES, CLUSTER)}
     if grant.scope not in there:
         if len(there) >= GRANTS_MAX:
             raise checks.unmet("table", f"{command.name} has {GRANTS_MAX} grants, the limit")

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
+from itertools import islice
 from typing import TypeVar
 
 from flotta_cluster.hashing import DEFAULT_TABLE
@@ -289,7 +290,7 @@ class Draft:
             nodes=_with(base.nodes, self.nodes, self._gone),
             tables=_with(base.tables, self.tables, self._dropped),
             shards=_with(base.shards, self.shards, self._removed_shards),
-            decisions=(*base.decisions, *decisions)[-DECISIONS_MAX:] if decisions else base.decisions,
+            decisions=(base.decisions + decisions)[-DECISIONS_MAX:],
             notes=_with(base.notes, self._notes),
             operations=_with(base.operations, self._operations),
             gone=_with(base.gone, {node_id: base.nodes[node_id] for node_id in self._gone}, self._recalled),
@@ -297,8 +298,9 @@ class Draft:
             former=self.former,
             credentials=self.credentials(),
             starts=_with(base.starts, self._starts, self._gone),
-            access_log=(*base.access_log, *access_log)[-ACCESS_LOG_MAX:],
+            access_log=(base.access_log + access_log)[-ACCESS_LOG_MAX:],
         )
+        state.share_names(base, self.tables.values())
         return Applied(
             state,
             reply,
@@ -329,6 +331,8 @@ def _with(base: Mapping[K, V], changed: Mapping[K, V | None], removed: Iterable[
     if not known and not gone:
         return base
     now = {**base, **known}
-    if len(now) > len(base) and (names := sorted(now)) != list(now):  # new tables and shards usually sort last
+    tail = list(islice(reversed(now), len(now) - len(base) + 1))
+    if tail != sorted(tail, reverse=True):  # new tables and shards usually sort last
+        names = sorted(now)
         now = dict(zip(names, map(now.__getitem__, names), strict=True))
     return {key: value for key, value in now.items() if key not in gone} if gone else now

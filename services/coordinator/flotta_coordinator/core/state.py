@@ -19,7 +19,7 @@ What must hold:
 from __future__ import annotations
 
 import enum
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from flotta_cluster.hashing import DEFAULT_TABLE, shard_modulus, shard_name
@@ -397,6 +397,10 @@ class Former:
         return next((one.version for one in self.names if one.name == name), self.version)
 
 
+def _names_of(tables: Iterable[Table]) -> Iterable[str]:
+    return (name for table in tables for name in (table.name, table.stands_for))
+
+
 @dataclass(frozen=True, slots=True)
 class ClusterState:
     cluster_id: str = ""
@@ -415,6 +419,19 @@ class ClusterState:
     credentials: Mapping[str, Credential] = field(default_factory=dict)  # by name; not part of the map
     starts: Mapping[str, NodeStart] = field(default_factory=dict)  # by node id; not part of the map
     access_log: tuple[Decision, ...] = ()  # changes of credentials, the newest ACCESS_LOG_MAX, oldest first
+    # A cache: every name and `stands_for` of a table is in it, so a search for a free name reads no table.
+    _names: set[str] = field(default_factory=set, init=False, compare=False, repr=False)
+
+    def share_names(self, base: ClusterState, changed: Iterable[Table]) -> None:
+        """Take over the cache of the previous state. Surplus names do no harm, until there are too many."""
+        if 0 < len(base._names) <= 4 * len(self.tables):
+            base._names.update(_names_of(changed))
+            object.__setattr__(self, "_names", base._names)
+
+    def _tables_to_search(self, name: str) -> Iterable[Table]:
+        if not self._names:
+            self._names.update(_names_of(self.tables.values()))
+        return self.tables.values() if name in self._names else ()
 
     def table_named(self, name: str) -> Table | None:
         """The table that clients find under this name."""
@@ -429,11 +446,11 @@ class ClusterState:
 
     def tables_named(self, name: str) -> list[Table]:
         """The table with this name, and earlier ones that are still being dropped."""
-        return [one for one in self.tables.values() if one.name == name]
+        return [one for one in self._tables_to_search(name) if one.name == name]
 
     def hidden_mirror(self, name: str) -> Table | None:
         """The mirror that gets this name once all rows are copied."""
-        found = (one for one in self.tables.values() if one.stands_for == name and one.mirror is not None)
+        found = (one for one in self._tables_to_search(name) if one.stands_for == name and one.mirror is not None)
         return next((one for one in found if not one.dropping), None)
 
     @property
