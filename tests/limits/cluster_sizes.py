@@ -2,6 +2,7 @@
 
 import socket
 import time
+from functools import partial
 
 from flotta import AsyncClient, PermissionDeniedError, PreconditionFailedError
 from limit_checks import Layout, check, for_each, make_rows, read_all, refused
@@ -10,6 +11,8 @@ from process_cluster import until
 
 (REPLICAS_PER_NODE,) = numbers_in(stated_limits()["replicas per node"])
 REGISTERED = Layout()
+NODES_MAX = 6  # the test cluster has no ports for more
+WIDE = Layout(nodes=NODES_MAX)
 
 
 async def post(target, path, **body):
@@ -26,6 +29,11 @@ async def write_and_read(table, count):
     rate = count / (time.monotonic() - began)
     assert rows.items() <= (await read_all(table)).items()
     return rate
+
+
+async def put_and_get(client, name):
+    await client.table(name).put("k", name)
+    assert (await client.table(name).get("k")).value == name.encode()
 
 
 def reserve_address(stack):
@@ -128,30 +136,37 @@ async def credentials(target, count):
     return "as stated; a grant to the last one is enforced"
 
 
-@check("shards per table", Layout())
+@check("shards per table", WIDE)
 async def shards_per_table(target, count):
     with refused(count):
         await target.new_table(count + 1)
     began = time.monotonic()
-    await target.client.create_table("wide", shards=count, timeout_ms=300_000)  # one node does the work of nine
+    await target.client.create_table("wide", shards=count, replicas=1, timeout_ms=60_000)
     seconds = time.monotonic() - began
     await write_and_read(target.client.table("wide"), count)
-    return f"as stated, on one node; created in {seconds:.0f} s, with a longer timeout"
+    return f"as stated, with one replica each on {NODES_MAX} nodes; created in {seconds:.0f} s, with a longer timeout"
 
 
-@check("tables", Layout())
-async def tables(target, count):
-    client, names = target.client, [f"table-{number}" for number in range(1, count)]  # `default` counts, too
-    await for_each(client.create_table, names, concurrency=64)
+@check("shards in total", WIDE)
+async def shards_in_total(target, count):
+    client = target.client
+    for left in range(count - sum(table.shards for table in await client.tables()), 0, -1_000):
+        await client.create_table(f"part-{left}", shards=min(left, 1_000), replicas=1, timeout_ms=60_000)
     with refused(count, PreconditionFailedError):
         await client.create_table("excess")
+    for table in await client.tables():
+        await put_and_get(client, table.name)
+    return f"as stated, with one replica each on {NODES_MAX} nodes and a longer timeout; each table written and read"
 
-    async def use(name):
-        await client.table(name).put("k", name)
-        assert (await client.table(name).get("k")).value == name.encode()
 
-    await for_each(use, names)
+@check("tables", Layout(nodes=NODES_MAX))
+async def tables(target, count):
+    client, names = target.client, [f"table-{number}" for number in range(1, count)]  # `default` counts, too
+    await for_each(partial(client.create_table, replicas=1), names, concurrency=64)
+    with refused(count, PreconditionFailedError):
+        await client.create_table("excess")
+    await for_each(partial(put_and_get, client), names)
     assert len(await client.tables()) == count
     await client.drop_table(names[0])
     await client.create_table("excess")
-    return "as stated, on one node; each written and read"
+    return f"as stated, with one replica each on {NODES_MAX} nodes; each written and read"

@@ -63,7 +63,6 @@ UNTESTED = {
     "rows per second": "has no fixed size",
     "snapshot lifetime": "takes an hour",
     "coordinators": "the other checks run with 1 or 3; the test cluster has no ports for 5",
-    "shards in total": "it needs 40 nodes, and so many idle replicas alone keep a core busy",
     "source clusters for mirrors": "the setting cannot name a second one",
     "Embedded: watch history": "takes an hour",
     **dict.fromkeys(("gRPC port", "gRPC message", "gRPC call", "gRPC connection"), _FLOOD),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from dataclasses import replace
 
 import pytest
@@ -11,11 +12,12 @@ from flotta_coordinator.api.cluster_service import news_in
 from flotta_coordinator.core import codec
 from flotta_coordinator.core.checks import SHARDS_IN_ALL_MAX
 from flotta_coordinator.core.commands.copy_commands import BeginCopy, CreateTablesForRestore, TableForRestore
-from flotta_coordinator.core.commands.shard_commands import ShardReport
+from flotta_coordinator.core.commands.shard_commands import ReportShards, ShardReport
 from flotta_coordinator.core.commands.table_commands import CreateTable, DropTable, SetShardCount, SetTableOptions
 from flotta_coordinator.core.deltas import Delta
 from flotta_coordinator.core.results import Applied, RejectCode
 from flotta_coordinator.core.state import Table, TableOptions
+from flotta_coordinator.core.transitions import apply
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from planner_world import World
 from test_coordinator_splits import begin, refused, world_of
@@ -175,3 +177,41 @@ def test_tables_with_tags_are_shown_to_those_who_know_tags(world: World) -> None
         shown = wire.in_scope(changed, scope)
         assert set(shown.shards) == {"shard-0", *(f"{table_id}-0" for table_id in tables)}
         assert bool(shown.tables) is (tagged.table_id in tables)
+
+
+def lines_executed(state, command) -> int:
+    events, previous = [], sys.gettrace()
+
+    def trace(frame, event, _):
+        if "flotta_coordinator" in frame.f_code.co_filename:
+            events.append(event)
+        return trace
+
+    assert apply(state, command, 1).changed  # the leader's dry run
+    sys.settrace(trace)
+    try:
+        apply(state, command, 1)
+    finally:
+        sys.settrace(previous)
+    return events.count("line")
+
+
+def test_creating_a_table_visits_no_other_table(world: World) -> None:
+    make(world, "first", 1)
+    among_few = lines_executed(world.state, CreateTable("new", 1, 3, ""))
+    for number in range(50):
+        make(world, f"table-{number}", 1)
+    assert lines_executed(world.state, CreateTable("newer", 1, 3, "")) == among_few
+    assert world.state.table_named("new") is None  # its id now belongs to another table
+
+
+def test_reports_of_new_shards_take_linear_work() -> None:
+    def work(count: int) -> int:
+        world = World()
+        world.join("a")
+        world.do(CreateTable("wide", count, 1, ""))
+        voters = {shard: shard.members[0].replica_id for shard in world.state.shards.values()}
+        reports = (ShardReport(s.shard_id, s.group_id, 1, 2, voter, (voter,), 0, False) for s, voter in voters.items())
+        return lines_executed(world.state, ReportShards("a", tuple(reports)))
+
+    assert work(100) <= 10 * work(10)

@@ -6,8 +6,12 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from flotta_consensus.api import NoFailpoints
 from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_replica.engine.rocks_options import RocksTuning, memtable_overhead, share_out
+from flotta_replica.registry import Registry
+from flotta_storage.core.replica_decisions import LocalReplica, Origin
+from flotta_storage.replicas.replica_spaces import make_machines
 from rocksdict import Options, Rdict
 
 REPLICAS = 500
@@ -45,3 +49,11 @@ def test_replicas_created_after_the_start_keep_small_writes_in_memory(tmp_path: 
     with closing(RocksEngine(tmp_path, tuning=tuning)) as engine:
         engine.create_many([f"s{number}" for number in range(20)])
         assert_small_writes_stay_in_memory(engine, tuning)
+
+
+@pytest.mark.parametrize(("shard_count", "own_families"), [(64, ["group-1@1"]), (65, [])])
+def test_default_table_with_many_shards_shares_families(tmp_path: Path, shard_count: int, own_families: list) -> None:
+    record = LocalReplica(1, 1, "shard-0", Origin.CREATION, (1,), shard_count=shard_count)
+    with closing(RocksEngine(tmp_path)) as engine:
+        make_machines(engine, [record], Registry(), NoFailpoints())
+        assert [name for name in Rdict.list_cf(str(tmp_path)) if name.startswith("group")] == own_families

@@ -19,7 +19,7 @@ from flotta_coordinator.core import checks, credentials, mirrors
 from flotta_coordinator.core.commands import node_commands, shard_commands
 from flotta_coordinator.core.results import Applied, CommandRefused
 from flotta_coordinator.core.shard_transitions import shard_after_report
-from flotta_coordinator.core.state import ClusterState, Node
+from flotta_coordinator.core.state import ClusterState, Node, Shard
 from flotta_coordinator.member import Context, CoordinatorMember, at_leader, refuse_bad_argument, require_text
 from flotta_coordinator.node_starts import NodeStarts
 
@@ -170,7 +170,9 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
 
     async def _take_reports(self, node: Node, reports: Sequence[pb.ShardReport]) -> None:
         """Log the reports that have something new; most have not. The progress of moves is kept only in memory."""
-        news = news_in(self._member.store.state(), node, wire.shard_reports(reports))
+        state = self._member.store.state()
+        changed = (report for report in reports if not _is_at_rest(state.shards.get(report.shard_id), report))
+        news = news_in(state, node, wire.shard_reports(changed))
         if news:
             await self._member.pipeline.submit(shard_commands.ReportShards(node.node_id, news))
         state = self._member.store.state()
@@ -179,6 +181,14 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
             shard = state.shards.get(said.shard_id)
             if shard is not None and (shard.leader, shard.leader_term) == (node.node_id, said.term):
                 memory.reported(said.shard_id, wire.progress(said))
+
+
+def _is_at_rest(shard: Shard | None, report: pb.ShardReport) -> bool:
+    """A quick test for reports without news. Every shard of the cluster reports every few seconds."""
+    if shard is None or shard.targets or shard.heir or shard.parent or shard.order or report.sealed:
+        return False
+    known = (shard.epoch, shard.leader_term, shard.conf_index, shard.shard_count)
+    return (report.epoch, report.term, report.conf_index, report.shard_count) == known
 
 
 def news_in(

@@ -81,11 +81,8 @@ class TablesService(tables_pb2_grpc.TablesServicer):
             check_receivers(member, tags=tags)
             if is_taken:
                 await wait_for_free_name(member, name, context)
-        result = await member.pipeline.submit(command)
-        done, state = reply_of(result), member.store.state()
-        created = result.tables if isinstance(result, Applied) else ()  # none after a retry
-        table = state.tables.get(created[0]) if created else state.table_named(name)
-        return await wait_for_leaders(member, table, name, done.message, context)
+        done = reply_of(await member.pipeline.submit(command))
+        return await wait_for_leaders(member, member.store.state().table_named(name), name, done.message, context)
 
     @at_leader()
     async def Drop(self, request: pb.DropTableRequest, context: Context) -> pb.DropTableResponse:

@@ -300,7 +300,8 @@ class Draft:
             starts=_with(base.starts, self._starts, self._gone),
             access_log=(base.access_log + access_log)[-ACCESS_LOG_MAX:],
         )
-        state.share_names(base, self.tables.values())
+        if not self._dropped:  # otherwise the index would grow without bound
+            state.share_index(base, self.tables.values())
         return Applied(
             state,
             reply,

@@ -397,10 +397,6 @@ class Former:
         return next((one.version for one in self.names if one.name == name), self.version)
 
 
-def _names_of(tables: Iterable[Table]) -> Iterable[str]:
-    return (name for table in tables for name in (table.name, table.stands_for))
-
-
 @dataclass(frozen=True, slots=True)
 class ClusterState:
     cluster_id: str = ""
@@ -419,19 +415,23 @@ class ClusterState:
     credentials: Mapping[str, Credential] = field(default_factory=dict)  # by name; not part of the map
     starts: Mapping[str, NodeStart] = field(default_factory=dict)  # by node id; not part of the map
     access_log: tuple[Decision, ...] = ()  # changes of credentials, the newest ACCESS_LOG_MAX, oldest first
-    # A cache: every name and `stands_for` of a table is in it, so a search for a free name reads no table.
-    _names: set[str] = field(default_factory=set, init=False, compare=False, repr=False)
+    # Table ids by `name` and `stands_for`, built on demand. States share this index, so it may have surplus ids.
+    _ids: dict[str, set[str]] = field(default_factory=dict, init=False, compare=False, repr=False)
 
-    def share_names(self, base: ClusterState, changed: Iterable[Table]) -> None:
-        """Take over the cache of the previous state. Surplus names do no harm, until there are too many."""
-        if 0 < len(base._names) <= 4 * len(self.tables):
-            base._names.update(_names_of(changed))
-            object.__setattr__(self, "_names", base._names)
+    def share_index(self, base: ClusterState, changed: Iterable[Table]) -> None:
+        if base._ids:
+            object.__setattr__(self, "_ids", base._ids)
+            self._index(changed)
+
+    def _index(self, tables: Iterable[Table]) -> None:
+        for table in tables:
+            for name in (table.name, table.stands_for):
+                self._ids.setdefault(name, set()).add(table.table_id)
 
     def _tables_to_search(self, name: str) -> Iterable[Table]:
-        if not self._names:
-            self._names.update(_names_of(self.tables.values()))
-        return self.tables.values() if name in self._names else ()
+        if not self._ids:
+            self._index(self.tables.values())
+        return filter(None, map(self.tables.get, sorted(self._ids.get(name, ()))))
 
     def table_named(self, name: str) -> Table | None:
         """The table that clients find under this name."""
