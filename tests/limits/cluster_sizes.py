@@ -1,18 +1,23 @@
 """Limits of clusters."""
 
+import asyncio
 import socket
 import time
 from functools import partial
 
 from flotta import AsyncClient, PermissionDeniedError, PreconditionFailedError
+from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
+from flotta_cluster.shard_map import ShardMap
+from flotta_coordinator.api.wire import MapScope, StateMessages
+from flotta_coordinator.core.commands.table_commands import CreateTable
 from limit_checks import Layout, check, for_each, make_rows, read_all, refused
 from limits_page import numbers_in, stated_limits
+from planner_world import World
 from process_cluster import until
 
 (REPLICAS_PER_NODE,) = numbers_in(stated_limits()["replicas per node"])
 REGISTERED = Layout()
 NODES_MAX = 6  # the test cluster has no ports for more
-WIDE = Layout(nodes=NODES_MAX)
 
 
 async def post(target, path, **body):
@@ -136,7 +141,7 @@ async def credentials(target, count):
     return "as stated; a grant to the last one is enforced"
 
 
-@check("shards per table", WIDE)
+@check("shards per table", Layout(nodes=NODES_MAX))
 async def shards_per_table(target, count):
     with refused(count):
         await target.new_table(count + 1)
@@ -147,19 +152,26 @@ async def shards_per_table(target, count):
     return f"as stated, with one replica each on {NODES_MAX} nodes; created in {seconds:.0f} s, with a longer timeout"
 
 
-@check("shards in total", WIDE)
-async def shards_in_total(target, count):
-    client = target.client
-    for left in range(count - sum(table.shards for table in await client.tables()), 0, -1_000):
-        await client.create_table(f"part-{left}", shards=min(left, 1_000), replicas=1, timeout_ms=60_000)
-    with refused(count, PreconditionFailedError):
-        await client.create_table("excess")
-    for table in await client.tables():
-        await put_and_get(client, table.name)
-    return f"as stated, with one replica each on {NODES_MAX} nodes and a longer timeout; each table written and read"
+@check("shards in total", gap="so many replicas need 120 nodes")
+async def shards_in_total(_, count):
+    await asyncio.to_thread(route_to_all_shards, count)
+    return f"{count:,} with 3 replicas each in the coordinator's state and the gateway's map, without processes"
 
 
-@check("tables", Layout(nodes=NODES_MAX))
+def route_to_all_shards(count):
+    world = World()
+    for number in range(3 * count // REPLICAS_PER_NODE):
+        world.join(f"node-{number}")
+    for left in range(count, 0, -4_000):
+        world.do(CreateTable(f"table-{left}", min(left, 4_000), 3, ""))
+    assert str(count) in world.submit(CreateTable("excess", 1, 3, "")).message
+    message = StateMessages().of(world.state, MapScope.ALL)
+    assert message.ByteSize() <= MESSAGE_BYTES_MAX
+    routes = [route for table in ShardMap().with_state(message).others.values() for route in table.routes]
+    assert [len(route.replicas) for route in routes] == [3] * count
+
+
+@check("tables", Layout(nodes=3))
 async def tables(target, count):
     client, names = target.client, [f"table-{number}" for number in range(1, count)]  # `default` counts, too
     await for_each(partial(client.create_table, replicas=1), names, concurrency=64)
@@ -169,4 +181,4 @@ async def tables(target, count):
     assert len(await client.tables()) == count
     await client.drop_table(names[0])
     await client.create_table("excess")
-    return f"as stated, with one replica each on {NODES_MAX} nodes; each written and read"
+    return "as stated, with one replica each on 3 nodes; each written and read"

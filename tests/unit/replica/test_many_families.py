@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -57,3 +58,15 @@ def test_default_table_with_many_shards_shares_families(tmp_path: Path, shard_co
     with closing(RocksEngine(tmp_path)) as engine:
         make_machines(engine, [record], Registry(), NoFailpoints())
         assert [name for name in Rdict.list_cf(str(tmp_path)) if name.startswith("group")] == own_families
+
+
+def test_files_of_new_small_spaces_overlap_so_that_rocksdb_merges_them(tmp_path: Path) -> None:
+    with closing(RocksEngine(tmp_path)) as engine:
+        for number in range(12):
+            engine.create(f"s{number}", small=True)
+            if number % 4 == 0:  # these share a family
+                engine.write(f"s{number}", [(b"k", b"v")], ())
+                engine.flush(f"s{number}")
+        files = engine._families.db().live_files()
+        ranges = sorted((file["end_key"], file["start_key"]) for file in files if file["end_key"].endswith(b"k"))
+        assert [start <= end for (end, _), (_, start) in pairwise(ranges)] == [True, True]

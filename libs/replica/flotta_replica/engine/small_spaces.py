@@ -96,7 +96,11 @@ class SmallSpaces:
             name: SmallSpace(name, location, self._damaged) for name, location in zip(names, locations, strict=True)
         }
         self._change([(_SPACE + name.encode(), self._row(space.location)) for name, space in made.items()], ())
-        self._fence([space.location for space in made.values()])
+        # RocksDB merges only files that overlap. Without the previous space's fence, each new space would keep a tiny
+        # file of its own, and reads would keep reopening them once they exceed the limit of open files.
+        previous = (location.number - SHARED for location in locations)
+        in_use = [number for number in previous if number in self._shared_of and number not in self._left]
+        self._fence([*locations, *(self._location(self._shared_of[number], number) for number in in_use)])
         return made
 
     def _shared_for(self, number: int) -> int:
