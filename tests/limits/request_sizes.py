@@ -135,7 +135,7 @@ async def watch_history(target, size):
     return f"resumed after {count} MiB, but not after {count + 3}"
 
 
-@check("unread messages per watch")
+@check("unread messages per watch", Layout())  # the changes of other checks would crowd its own out of the history
 async def unread_messages(target, size):
     table = await target.new_table()
     async with table.watch() as changes:
