@@ -1,15 +1,23 @@
 """Limits of clusters."""
 
+import asyncio
 import socket
 import time
+from functools import partial
 
 from flotta import AsyncClient, PermissionDeniedError, PreconditionFailedError
+from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
+from flotta_cluster.shard_map import ShardMap
+from flotta_coordinator.api.wire import MapScope, StateMessages
+from flotta_coordinator.core.commands.table_commands import CreateTable
 from limit_checks import Layout, check, for_each, make_rows, read_all, refused
 from limits_page import numbers_in, stated_limits
+from planner_world import World
 from process_cluster import until
 
 (REPLICAS_PER_NODE,) = numbers_in(stated_limits()["replicas per node"])
 REGISTERED = Layout()
+NODES_MAX = 6  # the test cluster has no ports for more
 
 
 async def post(target, path, **body):
@@ -26,6 +34,11 @@ async def write_and_read(table, count):
     rate = count / (time.monotonic() - began)
     assert rows.items() <= (await read_all(table)).items()
     return rate
+
+
+async def put_and_get(client, name):
+    await client.table(name).put("k", name)
+    assert (await client.table(name).get("k")).value == name.encode()
 
 
 def reserve_address(stack):
@@ -128,30 +141,44 @@ async def credentials(target, count):
     return "as stated; a grant to the last one is enforced"
 
 
-@check("shards per table", Layout())
+@check("shards per table", Layout(nodes=NODES_MAX))
 async def shards_per_table(target, count):
     with refused(count):
         await target.new_table(count + 1)
     began = time.monotonic()
-    await target.client.create_table("wide", shards=count, timeout_ms=300_000)  # one node does the work of nine
+    await target.client.create_table("wide", shards=count, replicas=1, timeout_ms=60_000)
     seconds = time.monotonic() - began
     await write_and_read(target.client.table("wide"), count)
-    return f"as stated, on one node; created in {seconds:.0f} s, with a longer timeout"
+    return f"as stated, with one replica each on {NODES_MAX} nodes; created in {seconds:.0f} s, with a longer timeout"
 
 
-@check("tables", Layout())
+@check("shards in total", gap="so many replicas need 120 nodes")
+async def shards_in_total(_, count):
+    await asyncio.to_thread(route_to_all_shards, count)
+    return f"{count:,} with 3 replicas each in the coordinator's state and the gateway's map, without processes"
+
+
+def route_to_all_shards(count):
+    world = World()
+    for number in range(3 * count // REPLICAS_PER_NODE):
+        world.join(f"node-{number}")
+    for left in range(count, 0, -4_000):
+        world.do(CreateTable(f"table-{left}", min(left, 4_000), 3, ""))
+    assert str(count) in world.submit(CreateTable("excess", 1, 3, "")).message
+    message = StateMessages().of(world.state, MapScope.ALL)
+    assert message.ByteSize() <= MESSAGE_BYTES_MAX
+    routes = [route for table in ShardMap().with_state(message).others.values() for route in table.routes]
+    assert [len(route.replicas) for route in routes] == [3] * count
+
+
+@check("tables", Layout(nodes=3))
 async def tables(target, count):
     client, names = target.client, [f"table-{number}" for number in range(1, count)]  # `default` counts, too
-    await for_each(client.create_table, names, concurrency=64)
+    await for_each(partial(client.create_table, replicas=1), names, concurrency=64)
     with refused(count, PreconditionFailedError):
         await client.create_table("excess")
-
-    async def use(name):
-        await client.table(name).put("k", name)
-        assert (await client.table(name).get("k")).value == name.encode()
-
-    await for_each(use, names)
+    await for_each(partial(put_and_get, client), names)
     assert len(await client.tables()) == count
     await client.drop_table(names[0])
     await client.create_table("excess")
-    return "as stated, on one node; each written and read"
+    return "as stated, with one replica each on 3 nodes; each written and read"

@@ -19,7 +19,7 @@ What must hold:
 from __future__ import annotations
 
 import enum
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from flotta_cluster.hashing import DEFAULT_TABLE, shard_modulus, shard_name
@@ -416,6 +416,23 @@ class ClusterState:
     credentials: Mapping[str, Credential] = field(default_factory=dict)  # by name; not part of the map
     starts: Mapping[str, NodeStart] = field(default_factory=dict)  # by node id; not part of the map
     access_log: tuple[Decision, ...] = ()  # changes of credentials, the newest ACCESS_LOG_MAX, oldest first
+    # Table ids by `name` and `stands_for`, built on demand. States share this index, so it may have surplus ids.
+    _ids: dict[str, set[str]] = field(default_factory=dict, init=False, compare=False, repr=False)
+
+    def share_index(self, base: ClusterState, changed: Iterable[Table]) -> None:
+        if base._ids:
+            object.__setattr__(self, "_ids", base._ids)
+            self._index(changed)
+
+    def _index(self, tables: Iterable[Table]) -> None:
+        for table in tables:
+            for name in (table.name, table.stands_for):
+                self._ids.setdefault(name, set()).add(table.table_id)
+
+    def _tables_to_search(self, name: str) -> Iterable[Table]:
+        if not self._ids:
+            self._index(self.tables.values())
+        return filter(None, map(self.tables.get, sorted(self._ids.get(name, ()))))
 
     def table_named(self, name: str) -> Table | None:
         """The table that clients find under this name."""
@@ -430,16 +447,20 @@ class ClusterState:
 
     def tables_named(self, name: str) -> list[Table]:
         """The table with this name, and earlier ones that are still being dropped."""
-        return [one for one in self.tables.values() if one.name == name]
+        return [one for one in self._tables_to_search(name) if one.name == name]
 
     def hidden_mirror(self, name: str) -> Table | None:
         """The mirror that gets this name once all rows are copied."""
-        found = (one for one in self.tables.values() if one.stands_for == name and one.mirror is not None)
+        found = (one for one in self._tables_to_search(name) if one.stands_for == name and one.mirror is not None)
         return next((one for one in found if not one.dropping), None)
 
     @property
     def default_table(self) -> Table | None:
         return self.tables.get(DEFAULT_TABLE)
+
+    def shards_of(self, table_id: str) -> list[Shard]:
+        """Ordered by index."""
+        return sorted((shard for shard in self.shards.values() if shard.table == table_id), key=lambda s: s.shard_index)
 
     def home_of(self, key_hash: int) -> Shard:
         """The shard of a key in the default table. KeyError if there are no shards."""
