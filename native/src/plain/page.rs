@@ -99,6 +99,9 @@ impl Page {
         let mut token_table = None;
         if !token.is_empty() {
             let (table, bound) = read_token(token, &identity)?;
+            if if reverse == 1 { !end.is_empty() && bound > &end[..] } else { bound < &start[..] } {
+                return None; // an edited token, which Python refuses
+            }
             token_table = Some(table.to_vec());
             *(if reverse == 1 { &mut end } else { &mut start }) = bound.to_vec();
         }
