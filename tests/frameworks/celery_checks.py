@@ -71,6 +71,13 @@ class Checks(unittest.TestCase):
         with losing_every_other_reply():
             self.assertEqual(group.get(), [7])
 
+    def test_group_can_be_saved_again(self):
+        group = self.app.GroupResult("growing", [self.app.AsyncResult("first")])
+        group.save()
+        group.add(self.app.AsyncResult("second"))
+        group.save()
+        self.assertEqual([result.id for result in self.app.backend.restore_group("growing")], ["first", "second"])
+
     def test_second_delivery_cannot_overwrite_a_success(self):
         self.results.store("twice", "SUCCESS", 7)
         with mock.patch.object(self.app.backend, "get", return_value=None):  # it read before the first one wrote

@@ -99,7 +99,8 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         name, ttl_ms = fit_key(key), _ttl_ms(self.expires)
 
         def store(t: flotta.Transaction[bytes]) -> None:
-            if (row := t.get(name)) is None or self.decode(row.value)["status"] != states.SUCCESS:
+            row = t.get(name)
+            if row is None or self.decode(row.value).get("status") != states.SUCCESS:  # groups have none
                 t.put(name, value, ttl_ms=ttl_ms)
 
         try:
