@@ -187,6 +187,20 @@ def test_if_value_sees_a_write_after_its_read(client, name, monkeypatch, first, 
     assert raw.get("n").value == (b"1" if expected else b"-1")
 
 
+def test_failed_if_value_reads_a_key_that_keeps_changing(client, name, monkeypatch):
+    table, commit, totals = client.table(name, Order), transactions.commit, []
+
+    def write_first(calls, txn, attempts):
+        assert len(totals) < 10, "the commit is starving"
+        totals.append(len(totals) + 1)
+        table.put("a", Order(totals[-1]))
+        return commit(calls, txn, attempts)
+
+    monkeypatch.setattr(transactions, "commit", write_first)
+    outcome = table.conditional().if_value("a", Order(0)).delete("a").otherwise().get("b").get("a").commit()
+    assert (outcome.succeeded, outcome.results[0], outcome.results[1].value) == (False, None, Order(totals[-1]))
+
+
 def test_any_number_of_keys_in_several_shards(client):
     keys = [f"many:{number}" for number in range(2_100)]
     client.put_many({key: key for key in keys[::2]})

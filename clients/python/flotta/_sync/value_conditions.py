@@ -28,6 +28,8 @@ def commit(calls: Calls, values: Values, txn: pb.Txn, attempts: Attempts) -> pb.
     conditions = [compare for compare in txn.compares if compare.target == pb.Compare.VALUE]
     others = [compare for compare in txn.compares if compare.target != pb.Compare.VALUE]
     rows: dict[bytes, bytes | None] = {compare.key: compare.value for compare in conditions}  # a guess, until read
+    failure_only_reads = all(step.HasField("get") for step in txn.failure)
+    failure_results: Sequence[pb.StepResult] = ()  # read together with `rows`
 
     def send(compares: Sequence[pb.Compare], **steps: Sequence[pb.Step]) -> pb.CommitResponse:
         request = pb.Txn(compares=compares, success=steps.get("success"), failure=steps.get("failure"))
@@ -41,19 +43,22 @@ def commit(calls: Calls, values: Values, txn: pb.Txn, attempts: Attempts) -> pb.
                 return response
             if others and not (response := send(others, failure=txn.failure)).succeeded:
                 return response
-        elif attempt and not txn.failure:
-            return pb.CommitResponse(succeeded=False)
+        elif attempt and len(failure_results) == len(txn.failure):
+            return pb.CommitResponse(succeeded=False, results=failure_results)
         elif attempt and (response := send(unchanged, success=txn.failure)).succeeded:
             response.succeeded = False
             return response
         if attempts.is_over() or (attempt >= _ATTEMPTS_AT_ONCE and not calls.cluster.rest(attempts)):
             break
-        # A read with a condition goes to a mirror's source, as the commit does.
         gets = [pb.Step(get=pb.GetStep(key=key)) for key in rows]
+        if attempt and failure_only_reads:  # only under contention, because both then share one size limit
+            gets += txn.failure
+        # A read with a condition goes to a mirror's source, as the commit does.
         read = pb.Txn(compares=[pb.Compare(key=conditions[0].key)], success=gets, failure=gets)
         with nothing_written():
             results = (transactions.commit(calls, read, attempts)).results
-        rows = {key: result.rows[0].value if result.rows else None for key, result in zip(rows, results, strict=True)}
+        failure_results = results[len(rows) :]
+        rows = {key: result.rows[0].value if result.rows else None for key, result in zip(rows, results, strict=False)}
     raise UnavailableError("nothing was done: other clients kept changing the keys of if_value until the timeout")
 
 
