@@ -3,7 +3,7 @@
 import copy
 import json
 from dataclasses import asdict, dataclass, field, make_dataclass, replace
-from typing import Annotated
+from typing import Annotated, Generic, NamedTuple, TypeVar
 
 import pydantic
 import pytest
@@ -149,6 +149,51 @@ def test_earlier_names_do_not_undo_the_update():
         User, {"userName": "a", "years": 1, "plan": "paid"}, lambda user: user.model_copy(update={"age": 2})
     )
     assert result == {"name": "a", "age": 2, "plan": "paid"}
+
+
+def test_computed_field_is_not_kept_with_a_stale_value():
+    class Bill(pydantic.BaseModel):
+        count: int
+
+        @pydantic.computed_field(alias="sum")
+        def total(self) -> int:
+            return self.count * 10
+
+    row = {"count": 1, "total": 10, "sum": 10, "x": 0}
+    assert updated(Bill, row, lambda _: Bill(count=2)) == {"count": 2, "x": 0}
+
+
+def test_dict_entries_that_a_validator_removes_stay_removed():
+    stock = Annotated[dict[str, int], pydantic.AfterValidator(lambda row: {sku: n for sku, n in row.items() if n})]
+
+    class Shelf(TypedDict):
+        counts: stock
+
+    assert updated(Shelf, {"counts": {"a": 0}, "x": 0}, copy.copy) == {"counts": {}, "x": 0}
+    assert updated(pydantic.RootModel[stock], {"a": 0, "b": 1}, copy.copy) == {"b": 1}
+
+
+def test_object_stored_under_an_alias_keeps_its_fields():
+    class Parcel(pydantic.BaseModel):
+        top_line: Line = pydantic.Field(alias="topLine")
+
+    assert updated(Parcel, {"topLine": noted("a")}, copy.copy) == {"top_line": noted("a")}
+
+
+def test_generic_model_keeps_its_fields_without_type_arguments():
+    T = TypeVar("T")
+
+    class Reply(pydantic.BaseModel, Generic[T]):
+        body: T
+
+    assert updated(Reply[int], {"body": 1, "x": 0}, lambda _: Reply(body=2)) == {"body": 2, "x": 0}
+
+
+def test_named_tuple_passes_fields_on_by_position():
+    class Offer(NamedTuple):
+        line: Line
+
+    assert updated(Offer, [noted("a")], lambda _: Offer(Line("b"))) == [noted("a") | {"sku": "b"}]
 
 
 def test_unknown_numbers_keep_every_digit():

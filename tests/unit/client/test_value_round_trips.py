@@ -9,7 +9,7 @@ from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from fractions import Fraction
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Generic, Literal, TypeVar
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -23,6 +23,12 @@ from hypothesis import strategies as st
 OSLO = ZoneInfo("Europe/Oslo")
 Colour = enum.StrEnum("Colour", "RED")
 Wine = enum.StrEnum("Wine", "RED")
+Size = enum.Enum("Size", {"BIG": "big"})
+T = TypeVar("T")
+
+
+class Envelope(pydantic.BaseModel, Generic[T]):
+    body: T
 
 
 class AlwaysEqual:
@@ -56,7 +62,8 @@ Cents = Annotated[Any, pydantic.AfterValidator(Money), pydantic.PlainSerializer(
 LOSSY = [
     (pydantic.SecretStr, pydantic.SecretStr("secret")),
     (time, time(9, tzinfo=OSLO)),
-    (Colour | str, Colour.RED),
+    (Size | str, Size.BIG),
+    (Envelope, Envelope[date](body=date.min)),
     (Colour | Wine, Wine.RED),
     (Any, date.min),
     (Any, Decimal(1)),
@@ -145,8 +152,11 @@ def test_lossy_value_is_rejected_at_any_depth(case):
         (dict[str, float], {Colour.RED: 1}),
         (int, True),
         (str | None, Colour.RED),
+        (Colour | str, Colour.RED),
+        (Envelope[int], Envelope(body=1)),
+        (Envelope, Envelope[int](body=1)),
         (str, type("Safe", (str,), {})("a")),
-        (tuple[Colour | None, str], (Colour.RED, Colour.RED)),
+        (tuple[Colour | int, str], (Colour.RED, Colour.RED)),
         (Annotated[Colour | str, pydantic.Field(union_mode="left_to_right")], "red"),
     ],
 )

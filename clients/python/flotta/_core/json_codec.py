@@ -9,8 +9,8 @@ from typing import Annotated, Any, get_origin
 import pydantic
 from typing_extensions import TypeAliasType
 
-from flotta._core.round_trips import enums_in_unions, first_change
-from flotta._core.unknown_fields import UnknownFields
+from flotta._core.round_trips import first_change
+from flotta._core.unknown_fields import UnknownFields, typed_dicts_in
 from flotta.errors import InvalidArgumentError
 
 _CONFIG = pydantic.ConfigDict(ser_json_bytes="base64", val_json_bytes="base64", ser_json_inf_nan="constants")
@@ -28,20 +28,20 @@ class JsonCodec:
             raise InvalidArgumentError(f"values of {kind!r} cannot be stored as JSON; give a codec: {error}") from error
         self.decode = partial(adapter.validator.validate_json, by_name=True)
         self._dump = partial(adapter.serializer.to_json, by_alias=False, round_trip=True)
-        self._enums = enums_in_unions(adapter.core_schema)
+        self._typed_dicts = set(typed_dicts_in(adapter.core_schema))
 
     def encode(self, value: Any) -> bytes:
         data = self._dump(value, warnings="error")
-        if where := first_change(value, self.decode(data), self._enums):
+        if where := first_change(value, self.decode(data)):
             raise TypeError(f"{where} would not survive a round trip")
         return data
 
     def is_same(self, value: Any, decoded: Any) -> bool:
-        return not first_change(value, decoded, self._enums)
+        return not first_change(value, decoded)
 
     def encoder_after(self, stored: bytes, value: Any, matches: Callable[[Any, bytes], bool]) -> Callable[[Any], bytes]:
         """Like `encode`, but keeps the unknown fields of `stored`, which has just been decoded to `value`."""
         if (known := self._dump(value, warnings=False)) == stored:
             return self.encode
-        unknown = UnknownFields(stored, known, value)
+        unknown = UnknownFields(stored, known, value, self._typed_dicts)
         return lambda new: unknown.add_to(self.encode(new), new, partial(matches, new))

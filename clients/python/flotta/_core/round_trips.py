@@ -8,7 +8,7 @@ from __future__ import annotations
 import marshal
 import sys
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping, Set
+from collections.abc import Iterable, Mapping, Set
 from dataclasses import fields, is_dataclass
 from datetime import date, datetime, time
 from enum import Enum
@@ -27,30 +27,17 @@ def _field_names(kind: Any) -> tuple[str, ...] | None:
     return tuple(kind.__pydantic_fields__) if hasattr(kind, "__pydantic_fields__") else None
 
 
-def enums_in_unions(schema: Mapping[str, Any]) -> set[type]:
-    """The enums that a pydantic core schema offers as an alternative to other types."""
-    nodes = list(_schemas_in(schema))
-    by_ref = {node["ref"]: node for node in nodes if "ref" in node}
-    choices = [choice for node in nodes if node["type"] == "union" for choice in node["choices"]]
-    choices = [choice[0] if isinstance(choice, tuple) else choice for choice in choices]  # without labels
-    return {node["cls"] for choice in choices if (node := by_ref.get(choice.get("schema_ref"), choice)).get("members")}
+def class_of(value: Any) -> Any:
+    """The class without type arguments. Pydantic makes `Box[int]` a subclass of `Box`."""
+    return getattr(type(value), "__pydantic_generic_metadata__", {}).get("origin") or type(value)
 
 
-def _schemas_in(node: Any) -> Iterator[dict[str, Any]]:
-    if isinstance(node, dict) and isinstance(node.get("type"), str):
-        yield node
-        node = [part for name, part in node.items() if name not in ("default", "metadata")]  # these hold user data
-    if isinstance(node, dict | list | tuple):
-        for part in node.values() if isinstance(node, dict) else node:
-            yield from _schemas_in(part)
-
-
-def first_change(before: Any, after: Any, enums: Set[type], name: str = "the value") -> str:
-    """The name of a field that differs; empty if none does. Members of `enums` must not become plain values."""
+def first_change(before: Any, after: Any, name: str = "the value") -> str:
+    """The name of a field that differs; empty if none does."""
     kind: type = type(before)
     pairs: Iterable[tuple[Any, Any]]
     if (names := _field_names(kind)) is not None:
-        if kind is not type(after):
+        if kind is not type(after) and class_of(before) is not class_of(after):
             return "its class"
         if getattr(before, "__pydantic_extra__", None) is not None:
             names = (*names, "model_extra")
@@ -58,7 +45,7 @@ def first_change(before: Any, after: Any, enums: Set[type], name: str = "the val
             old, new = getattr(before, field, _MISSING), getattr(after, field, _MISSING)
             if old is new or (type(old) in _SCALARS and type(old) is type(new) and old == new):
                 continue
-            if change := first_change(old, new, enums, field):
+            if change := first_change(old, new, field):
                 return change
         return ""
     if isinstance(before, datetime) and isinstance(after, datetime) and before.tzinfo and after.tzinfo:
@@ -68,7 +55,7 @@ def first_change(before: Any, after: Any, enums: Set[type], name: str = "the val
         return name if datetime.__sub__(before, after) else ""
     if before is after or (kind in (dict, list) and _is_same_plain_data(before, after)):
         return ""
-    if isinstance(before, Enum) and (kind in enums or isinstance(after, Enum)):
+    if isinstance(before, Enum) and isinstance(after, Enum):
         return f"{name} (an enum in a union)"
     if isinstance(before, list | tuple | deque) and isinstance(after, list | tuple | deque):
         if len(before) != len(after) or getattr(before, "maxlen", None) != getattr(after, "maxlen", None):
@@ -91,7 +78,7 @@ def first_change(before: Any, after: Any, enums: Set[type], name: str = "the val
     else:
         pairs = [(kind, type(after)), (_state(before), _state(after))]
     for old, new in pairs:
-        if change := first_change(old, new, enums, name):
+        if change := first_change(old, new, name):
             return change
     return ""
 

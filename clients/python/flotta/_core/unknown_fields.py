@@ -10,11 +10,14 @@ from __future__ import annotations
 
 import json
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Hashable, Iterable, Mapping, Set
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Set
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any
 
+from flotta._core.round_trips import class_of
+
+_Shape = tuple[frozenset[str], frozenset[str]]  # a TypedDict's required keys, and all its keys
 _Leaves = dict[tuple[str | int, ...], Any]
 _CONTAINERS = (dict, list)
 # A number that a float would alter stays text, as bytes.
@@ -42,7 +45,8 @@ class _Node:
 class UnknownFields:
     """Must be created before the update, which may change `value` in place. `known` is the encoding of `value`."""
 
-    def __init__(self, stored: bytes, known: bytes, value: Any) -> None:
+    def __init__(self, stored: bytes, known: bytes, value: Any, typed_dicts: Set[_Shape]) -> None:
+        self._typed_dicts = typed_dicts
         self._by_id: dict[int, _Node] = {}
         self._root = self._record(_parse(stored.decode()), _parse(known.decode()), value)
         self._additions: dict[tuple[type, str], list[tuple[dict[str, Any], Any]]] = defaultdict(list)
@@ -72,9 +76,10 @@ class UnknownFields:
             self._by_id[id(value)] = node
         children = _children(known, value)
         if type(stored) is type(known) is dict:
-            if names := stored.keys() - known.keys():
-                names -= _aliases(value.__class__)
-                node.unknown = {name: stored[name] for name in stored if name in names}
+            if (names := stored.keys() - known.keys()) and self._has_fields(value):
+                aliases = _aliases(value.__class__)
+                node.unknown = {name: stored[name] for name in stored if name in names and name not in aliases}
+                stored = {aliases[name]: stored[name] for name in stored if name in aliases} | stored
         elif type(stored) is not list or type(known) is not list or not children:
             stored = {}
         elif len(stored) == len(known) and all(map(_extends, stored, known)):
@@ -93,12 +98,19 @@ class UnknownFields:
             raise TypeError(_AMBIGUOUS)
         return node
 
+    def _has_fields(self, value: Any) -> bool:
+        """False for a dict that is no TypedDict. It takes any key, so a validator has removed those that it lacks."""
+        if getattr(type(value), "__pydantic_root_model__", False):
+            return self._has_fields(value.root)
+        return not isinstance(value, dict) or any(low <= value.keys() <= high for low, high in self._typed_dicts)
+
     def _plan(self, node: _Node | None, tree: Any, value: Any) -> None:
         """Fill `_additions`. `node` is what was at this place before."""
         node, children = self._by_id.get(id(value), node), _children(tree, value)
         sources: Mapping[Any, _Node] = {}
         if node is not None and type(node.known) is type(tree) is list and node.has_unknown():
-            sources = self._match_items(node.children, tree, children)
+            is_named_tuple = hasattr(value, "_fields") and type(value) is type(node.value)
+            sources = node.children if is_named_tuple else self._match_items(node.children, tree, children)
         elif node is not None and type(node.known) is type(tree) is dict and not _changes_class(node.value, value):
             sources = node.children
             for name, content in node.unknown.items():
@@ -138,6 +150,18 @@ class UnknownFields:
         return {index: nodes[source] for index, source in (equal | pairs).items()}
 
 
+def typed_dicts_in(schema: Any) -> Iterator[_Shape]:
+    """The TypedDicts of a pydantic core schema. Their instances are plain dicts."""
+    if isinstance(schema, dict) and isinstance(schema.get("type"), str):
+        if schema["type"] == "typed-dict":
+            fields = schema["fields"]
+            yield frozenset(name for name in fields if fields[name].get("required")), frozenset(fields)
+        schema = [part for name, part in schema.items() if name not in ("default", "metadata")]  # these hold user data
+    if isinstance(schema, dict | list | tuple):
+        for part in schema.values() if isinstance(schema, dict) else schema:
+            yield from typed_dicts_in(part)
+
+
 def _extends(stored: Any, known: Any) -> bool:
     return bool(stored.items() >= known.items() if type(stored) is type(known) is dict else stored == known)
 
@@ -171,18 +195,18 @@ def _may_be(tree: Any, item: Any) -> bool:
 
 
 def _changes_class(old: Any, new: Any) -> bool:
-    if old is None or new is None or type(old) is type(new):
+    if old is None or new is None or class_of(old) is class_of(new):
         return False
     return not (isinstance(old, Mapping) and isinstance(new, Mapping))
 
 
 @lru_cache(maxsize=1024)
-def _aliases(kind: Any) -> set[str]:
-    """Names that a model reads but may not write: those of its fields, and their aliases."""
-    names = []
+def _aliases(kind: Any) -> dict[str, str]:
+    """The field for each name that a model knows but may not write: fields, computed fields and their aliases."""
+    names = {name: [field.alias] for name, field in getattr(kind, "model_computed_fields", {}).items()}
     for name, field in getattr(kind, "__pydantic_fields__", {}).items():
-        names += [name, *getattr(field.validation_alias, "choices", [field.validation_alias])]
-    return {name for name in names if isinstance(name, str)}
+        names[name] = getattr(field.validation_alias, "choices", [field.validation_alias])
+    return {alias: name for name in names for alias in (name, *names[name]) if isinstance(alias, str)}
 
 
 def _leaves(tree: Any, path: tuple[str | int, ...] = ()) -> _Leaves:
