@@ -48,6 +48,7 @@ class Mix(NamedTuple):
     deletes: float = 0.1  # of writes
     expiring: float = 0
     ranges: float = 0.2  # of transactions with several keys
+    other_writes: float = 0.5  # of the keys of a transaction after its first
     reserving: float = 0.1  # of transactions
     holds_ms: Sequence[int] = (1, 20)  # of reservations
 
@@ -128,7 +129,7 @@ class ListClients(ABC):
             return
         rows |= guessed
         # Mostly the first key is written, which makes its shard the home.
-        writes = tuple(key for key in keys if rng.random() < (0.85 if key == keys[0] else 0.5))
+        writes = tuple(key for key in keys if rng.random() < (0.85 if key == keys[0] else self._mix.other_writes))
         writes = tuple(keys) if len(keys) == 1 else () if rng.random() < self._mix.read_only else writes
         began = next(self._events)
         request = Request(f"t{began}", _lists(rows), writes, began)

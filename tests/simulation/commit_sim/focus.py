@@ -31,6 +31,7 @@ class Focus:
 def draw_focus(seed: int, rng: Random) -> Focus:
     writers = Mix(rng.sample(KEYS, 5))
     queuers = Mix(writers.keys[:2], gets=0.3, read_only=0, expiring=0.1, ranges=0, reserving=1, holds_ms=(200,))
+    scanners = Mix(KEYS[2::4], gets=0.3, deletes=0, ranges=1, other_writes=0, reserving=0)
     swarm = Focus(
         "all faults",
         draw_mix(rng),
@@ -54,8 +55,8 @@ def draw_focus(seed: int, rng: Random) -> Focus:
             "duplicates", writers._replace(expiring=1), repeated=(PREPARE, DECIDE), ask_after_ms=5, forget_every_ms=500
         ),
         Focus("recovery", writers, late=(DECIDE,), deaths=0.15, late_maps=0.5, reshape_every_s=0.1, ask_after_ms=30),
-        # A write into a prepared range makes a cycle only if the home's key is read after it, and before the decide.
-        Focus("ranges", Mix(KEYS[2::4], gets=0.5, deletes=0, ranges=1, reserving=0), late=(DECIDE,), ask_after_ms=400),
+        # Write skew. A transaction that also wrote into its range would hide a missing range lock behind a key lock.
+        Focus("ranges", scanners, late=(DECIDE,), ask_after_ms=400),
         Focus("turns", queuers, reshape_every_s=0.3, log_s=0.008),
     )
     return choices[seed % len(choices)]
