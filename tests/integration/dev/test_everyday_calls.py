@@ -5,7 +5,7 @@ import itertools
 import math
 import re
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import dataclass, field, replace
 from types import SimpleNamespace
 
@@ -174,8 +174,8 @@ def test_if_value_compares_decoded_json(client, name):
 def test_if_value_sees_a_write_after_its_read(client, name, monkeypatch, first, then, expected):
     raw, commit, writes = client.table(name), transactions.commit, [then]
 
-    def write_after_read(calls, txn, attempts):
-        response = commit(calls, txn, attempts)
+    def write_after_read(calls, txn, *rest):
+        response = commit(calls, txn, *rest)
         if response.results and writes:
             raw.put("a", writes.pop())
         return response
@@ -190,15 +190,31 @@ def test_if_value_sees_a_write_after_its_read(client, name, monkeypatch, first, 
 def test_failed_if_value_reads_a_key_that_keeps_changing(client, name, monkeypatch):
     table, commit, totals = client.table(name, Order), transactions.commit, []
 
-    def write_first(calls, txn, attempts):
+    def write_first(calls, txn, *rest):
         assert len(totals) < 10, "the commit is starving"
         totals.append(len(totals) + 1)
         table.put("a", Order(totals[-1]))
-        return commit(calls, txn, attempts)
+        return commit(calls, txn, *rest)
 
     monkeypatch.setattr(transactions, "commit", write_first)
     outcome = table.conditional().if_value("a", Order(0)).delete("a").otherwise().get("b").get("a").commit()
     assert (outcome.succeeded, outcome.results[0], outcome.results[1].value) == (False, None, Order(totals[-1]))
+
+
+def test_if_value_gets_its_turn_at_a_hot_key(client, name, monkeypatch):
+    table, commit, puts = client.table(name, Order), transactions.commit, []
+
+    def write_first(calls, txn, *rest):
+        assert len(puts) < 30, "the commit is starving"
+        puts.append(writer.submit(table.put, "a", Order(len(puts) + 1)))
+        wait(puts, timeout=0.05)
+        return commit(calls, txn, *rest)
+
+    table.put("a", Order(-1))
+    monkeypatch.setattr(transactions, "commit", write_first)
+    with ThreadPoolExecutor(1) as writer:
+        assert table.conditional().if_value("a", Order(0), "!=").put("b", Order(7)).commit().succeeded
+    assert table.get("b").value == Order(7) and all(put.result() for put in puts)
 
 
 def test_any_number_of_keys_in_several_shards(client):
@@ -222,10 +238,10 @@ def test_values_that_exceed_one_response(client, name):
 def test_put_many_writes_its_shards_at_the_same_time(client, monkeypatch):
     answer_to, together = transactions.answer_to, threading.Barrier(4, timeout=60)
 
-    def meeting(calls, txn, attempts):
+    def meeting(calls, txn, *rest):
         if len(txn.success) < 40:
             together.wait()
-        return answer_to(calls, txn, attempts)
+        return answer_to(calls, txn, *rest)
 
     monkeypatch.setattr(transactions, "answer_to", meeting)
     client.put_many({f"wide:{number}": "v" for number in range(40)})

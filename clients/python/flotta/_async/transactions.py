@@ -38,17 +38,17 @@ _FUNCTIONS = service(pb, "Functions", "functions")
 _RESULT_TOO_LARGE = "the call succeeded, but its result did not fit in the response with the other results"
 
 
-async def commit(calls: AsyncCalls, txn: pb.Txn, attempts: Attempts) -> pb.CommitResponse:
+async def commit(calls: AsyncCalls, txn: pb.Txn, attempts: Attempts, ticket: int = 0) -> pb.CommitResponse:
     """The cluster's answer to a transaction that was carried out."""
-    response = await answer_to(calls, txn, attempts)
+    response = await answer_to(calls, txn, attempts, ticket)
     raise_unless_ok(response.status)
     return response
 
 
-async def answer_to(calls: AsyncCalls, txn: pb.Txn, attempts: Attempts) -> pb.CommitResponse:
+async def answer_to(calls: AsyncCalls, txn: pb.Txn, attempts: Attempts, ticket: int = 0) -> pb.CommitResponse:
     """The cluster's answer, a refusal included."""
     writes = any(step.WhichOneof("step") != "get" for step in (*txn.success, *txn.failure))
-    request = pb.CommitRequest(table=calls.table, txn=txn)
+    request = pb.CommitRequest(table=calls.table, txn=txn, ticket=ticket)
     response: pb.CommitResponse = await until_known(calls, COMMIT, request, attempts, writes=writes)
     return response
 

@@ -1,6 +1,6 @@
 """Conditional commits that compare JSON values. Shards compare bytes, but one value has many encodings: a set has no
 order, and an old row lacks new fields. So the client compares the values, and the shard checks that the bytes are
-still the ones that the client has compared.
+still the ones that the client has compared. If they keep changing, it reserves the keys first.
 
 Invariant: a branch runs at most once, and atomically with checks that prove it to be the right one.
 """
@@ -15,6 +15,7 @@ from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._async import transactions
 from flotta._async.calls import AsyncCalls
+from flotta._async.reservations import AsyncReservation
 from flotta._core.attempts import Attempts
 from flotta._core.retries import nothing_written
 from flotta.errors import UnavailableError
@@ -24,6 +25,16 @@ _ATTEMPTS_AT_ONCE = 3
 
 
 async def commit(calls: AsyncCalls, values: Values, txn: pb.Txn, attempts: Attempts) -> pb.CommitResponse:
+    reservation = AsyncReservation(calls, attempts, None)
+    try:
+        return await _commit(calls, values, txn, attempts, reservation)
+    finally:
+        await reservation.release()
+
+
+async def _commit(
+    calls: AsyncCalls, values: Values, txn: pb.Txn, attempts: Attempts, reservation: AsyncReservation
+) -> pb.CommitResponse:
     conditions = [compare for compare in txn.compares if compare.target == pb.Compare.VALUE]
     others = [compare for compare in txn.compares if compare.target != pb.Compare.VALUE]
     rows: dict[bytes, bytes | None] = {compare.key: compare.value for compare in conditions}  # a guess, until read
@@ -33,7 +44,7 @@ async def commit(calls: AsyncCalls, values: Values, txn: pb.Txn, attempts: Attem
     async def send(compares: Sequence[pb.Compare], **steps: Sequence[pb.Step]) -> pb.CommitResponse:
         request = pb.Txn(compares=compares, success=steps.get("success"), failure=steps.get("failure"))
         with nullcontext() if any(steps.values()) else nothing_written():
-            return await transactions.commit(calls, request, attempts)
+            return await transactions.commit(calls, request, attempts, reservation.ticket)
 
     for attempt in count():
         unchanged = [_has_bytes(key, data) for key, data in rows.items()]
@@ -47,8 +58,12 @@ async def commit(calls: AsyncCalls, values: Values, txn: pb.Txn, attempts: Attem
         elif attempt and (response := await send(unchanged, success=txn.failure)).succeeded:
             response.succeeded = False
             return response
+        await reservation.release()
         if attempts.is_over() or (attempt >= _ATTEMPTS_AT_ONCE and not await calls.cluster.rest(attempts)):
             break
+        if attempt > 1:
+            keys = pb.Txn(success=[pb.Step(delete=pb.DeleteStep(key=key)) for key in rows])
+            await reservation.take({calls.table: keys}, (), 0)
         gets = [pb.Step(get=pb.GetStep(key=key)) for key in rows]
         if attempt and failure_only_reads:  # only under contention, because both then share one size limit
             gets += txn.failure

@@ -39,17 +39,17 @@ _FUNCTIONS = service(pb, "Functions", "functions")
 _RESULT_TOO_LARGE = "the call succeeded, but its result did not fit in the response with the other results"
 
 
-def commit(calls: Calls, txn: pb.Txn, attempts: Attempts) -> pb.CommitResponse:
+def commit(calls: Calls, txn: pb.Txn, attempts: Attempts, ticket: int = 0) -> pb.CommitResponse:
     """The cluster's answer to a transaction that was carried out."""
-    response = answer_to(calls, txn, attempts)
+    response = answer_to(calls, txn, attempts, ticket)
     raise_unless_ok(response.status)
     return response
 
 
-def answer_to(calls: Calls, txn: pb.Txn, attempts: Attempts) -> pb.CommitResponse:
+def answer_to(calls: Calls, txn: pb.Txn, attempts: Attempts, ticket: int = 0) -> pb.CommitResponse:
     """The cluster's answer, a refusal included."""
     writes = any(step.WhichOneof("step") != "get" for step in (*txn.success, *txn.failure))
-    request = pb.CommitRequest(table=calls.table, txn=txn)
+    request = pb.CommitRequest(table=calls.table, txn=txn, ticket=ticket)
     response: pb.CommitResponse = until_known(calls, COMMIT, request, attempts, writes=writes)
     return response
 
