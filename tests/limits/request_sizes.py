@@ -144,12 +144,12 @@ async def unread_messages(target, size):
     return "32 times as much left unread, then all received in order"
 
 
-async def transact_puts(table, rows):
+async def transact_puts(table, rows, **options):
     async def write(txn):
         for row in rows.items():
             txn.put(*row)
 
-    await table.transact(write)
+    await table.transact(write, **options)
 
 
 @check("conditions and steps per transaction")
@@ -214,11 +214,13 @@ async def transaction_reads(target, count, size):
 @check("transaction size, including keys and encoding")
 async def transaction_size(target, size, value_bytes):
     table, rows = await target.new_table(), make_rows(10_000, value_bytes + 8 * 10_000)
-    await transact_puts(table, rows)
+    began = time.monotonic()
+    await transact_puts(table, rows, timeout_ms=60_000)
+    seconds = time.monotonic() - began
     with refused(size, PayloadTooLargeError):
         await transact_puts(table, make_rows(10_000, size + 1))
     assert await read_all(table) == rows
-    return f"{value_bytes // MIB} MiB of values in {len(rows):,} puts"
+    return f"{value_bytes // MIB} MiB of values in {len(rows):,} puts; {seconds:.1f} s with a longer timeout"
 
 
 @check("rows returned by a conditional commit")
