@@ -13,6 +13,8 @@ from flotta_embedded.testing.rpc import TOKEN
 from flotta_proto.flotta import cluster_pb2, operator_pb2
 from flotta_proto.flotta import tables_pb2 as pb
 from flotta_proto.flotta.cluster_pb2_grpc import ClusterStub
+from flotta_proto.flotta.kv_pb2 import ScanRequest
+from flotta_proto.flotta.kv_pb2_grpc import KvStub
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.kvdb import gateway_pb2 as kv
@@ -122,3 +124,17 @@ def test_reads_use_the_local_replica_and_fall_back(calm, gateway):
         check_reads(0.1)
     local.crash(power=False, why="zone outage")
     check_reads(0.5)
+
+
+def test_reads_do_not_wait_at_a_local_replica_without_a_leader(calm):
+    local, *remote = calm.world.storages
+    for node in remote:
+        calm.world.world.network.part(local.number, node.number)
+    calm.wait(5_000)
+    version = calm.call(KvGatewayStub, "Put", kv.PutRequest(key=b"k", value=b"v")).version
+    for gateway in calm.world.gateways:
+        for options in ({"max_staleness_ms": 1}, {"read_mode": kv.READ_YOUR_WRITES, "session_revision": version}):
+            request = kv.GetRequest(key=b"k", options={"consistency": kv.EVENTUAL, **options})
+            assert calm.call(KvGatewayStub, "Get", request, timeout=0.3, address=gateway.address).kv.value == b"v"
+        scan = ScanRequest(options={"consistency": kv.EVENTUAL, "max_staleness_ms": 1})
+        assert calm.call(KvStub, "Scan", scan, timeout=0.3, address=gateway.address).status.code == kv.Status.OK

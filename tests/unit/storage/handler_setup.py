@@ -66,7 +66,8 @@ class ScriptedGroups:
         self.plans: list[AnswerPlan] = []
         self.caught_up: list[int] = []
         self.wanted: list[int] = []
-        self.known_commit_index = 0  # what the host's answers are off by
+        self.index_offset = 0  # what the host's answers are off by
+        self.lag_entries = 0
 
     def propose_many_with(
         self, group: int, payloads: Sequence[bytes], done: Any, timeout_ms: int, plan: AnswerPlan | None = None
@@ -85,7 +86,7 @@ class ScriptedGroups:
             calls = list(plan.calls)
         done(
             [
-                AnsweredByHost(entry.index + self.known_commit_index, 2, result)
+                AnsweredByHost(entry.index + self.index_offset, 2, result)
                 if call
                 else Committed(entry.index, 2, result)
                 for entry, result, call in zip(entries, results, calls, strict=True)
@@ -105,6 +106,9 @@ class ScriptedGroups:
 
     def role(self, group: int) -> RoleChange:
         return RoleChange(group, self.leads, self.term, (1 if self.leads else 2) << 32 | 1)
+
+    def known_commit_index(self, group: int) -> int:
+        return self.machine.applied_index() + self.lag_entries
 
     def last_barrier_ms(self, group: int) -> int | None:
         return self.fresh

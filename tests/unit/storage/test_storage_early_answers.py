@@ -48,7 +48,7 @@ def test_plain_puts_of_a_link_are_answered_by_the_host_and_by_nobody_else() -> N
 
 def test_a_node_does_not_go_on_after_it_has_answered_something_else_than_it_did() -> None:
     setup = Setup()
-    setup.groups.known_commit_index = 1
+    setup.groups.index_offset = 1
     request = put(epoch=1, call=1, shard_id="shard-0")
     with pytest.raises(RuntimeError, match=r"answered with revision 3, but its result is .*revision=2"):
         setup.handler.handle([request], setup.into([]), link=3)

@@ -291,6 +291,18 @@ def test_a_session_read_is_answered_once_the_barrier_brought_its_revision() -> N
     assert (reply.code, reply.value, reply.guarantee) == (Status.OK, b"newer", pb.SESSION)
 
 
+@pytest.mark.parametrize(
+    ("leads", "lag_entries", "code"),
+    [(False, 10_000, Status.NOT_FOUND), (False, 10_001, Status.UNAVAILABLE), (True, 10_001, Status.NOT_FOUND)],
+)
+def test_a_follower_far_behind_refuses_bounded_reads(leads: bool, lag_entries: int, code: int) -> None:
+    setup = Setup()
+    setup.groups.leads, setup.groups.lag_entries = leads, lag_entries
+    assert setup.run(get(consistency=gateway_pb2.EVENTUAL, max_staleness_ms=50))[0].code == code
+    assert setup.run(get(consistency=gateway_pb2.EVENTUAL))[0].code == Status.NOT_FOUND
+    assert setup.budget.requests == 0
+
+
 def test_overload_is_refused_at_the_door() -> None:
     setup = Setup(requests_max=3)
     codes = [one.code for one in setup.run(*(put(b"%d" % n) for n in range(5)))]

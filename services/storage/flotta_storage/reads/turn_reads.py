@@ -87,7 +87,10 @@ class TurnReads:
         now_ms = self._groups.now_ms()
         for (request, size), wanted in zip(reads, demands, strict=True):
             met = wanted is not STRONG and wanted.met_locally(applied, last_barrier_ms, now_ms)
-            (local if met else for_barrier).append(_Read(request, wanted, answer, size))
+            if not met and wanted is not STRONG and (refusal := self._shards.refuse_if_behind(request, replica)):
+                answer([refusal], size)
+            else:
+                (local if met else for_barrier).append(_Read(request, wanted, answer, size))
         if for_barrier:
             if not self._waiting:
                 self._later(self._flush)

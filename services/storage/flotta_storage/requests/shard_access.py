@@ -27,6 +27,8 @@ from flotta_storage.requests.connection import Answer
 from flotta_storage.requests.deadlines import Deadlines
 from flotta_storage.requests.hints import Hints
 
+READ_LAG_ENTRIES_MAX = 10_000  # a follower that lacks more is catching up, not merely busy
+
 
 @dataclass(slots=True, eq=False)
 class ShardAccess:
@@ -82,6 +84,18 @@ class ShardAccess:
             text = f"a node of the shard runs a release that does not know {entries.name}, or has not reported one yet"
             return replies.unavailable(request, text)
         return replica, state, limits
+
+    def refuse_if_behind(self, request: Operation, replica: Replica) -> Reply | None:
+        """For a read that any replica may serve, but that needs a barrier here. Gateways send all such reads to their
+        zone's replica first, so it must not hold them while it is cut off or catching up."""
+        role = self.groups.role(replica.group)
+        if role is None or not role.leader:
+            return replies.unavailable(request, f"this replica of {replica.shard_id} knows no leader")
+        if not role.is_leader:
+            lag = self.groups.known_commit_index(replica.group) - replica.machine.applied_index()
+            if lag > READ_LAG_ENTRIES_MAX:
+                return replies.unavailable(request, f"this replica of {replica.shard_id} is {lag:,} entries behind")
+        return None
 
     def is_held(self, replica: Replica) -> bool:
         """Whether the shard takes no new attempts of transactions across shards."""

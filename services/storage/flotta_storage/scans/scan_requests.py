@@ -85,6 +85,8 @@ class ShardScanner:
                 self._queue(scan)
             elif has_barrier:
                 self._begin(scan)
+            elif wanted is not STRONG and (refusal := self._shards.refuse_if_behind(request, replica)):
+                self._answer(scan, refusal)
             else:
                 self._groups.read_barrier_with(replica.group, partial(self._after_barrier, scan), timeout_ms)
 
