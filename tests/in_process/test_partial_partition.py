@@ -2,6 +2,8 @@
 
 import pytest
 from calm_cluster import calm_cluster
+from flotta_proto.flotta.tables_pb2 import ListTablesRequest
+from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.kvdb.gateway_pb2 import STRONG, GetRequest, PutRequest, Status
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 
@@ -37,3 +39,15 @@ def test_a_dead_node_is_not_a_partition(power):
         cluster.wait(7_000)
         status = cluster.call(KvGatewayStub, "Put", PutRequest(key=b"k", value=b"v"), timeout=0.5).status
         assert (status.code, status.cut_off) == (Status.UNAVAILABLE, False)
+
+
+def test_listing_tables_does_not_wait_for_a_coordinator_that_is_cut_off():
+    with calm_cluster(shards=1) as cluster:
+        first, *others = cluster.world.coordinators
+        for other in others:
+            cluster.world.world.network.part(first.number, other.number)
+        scheduler = cluster.world.world.scheduler
+        began_ms = scheduler.now_ms
+        (table,) = cluster.call(TablesStub, "List", ListTablesRequest()).tables
+        assert table.name == "default"
+        assert scheduler.now_ms - began_ms < 1_500  # virtual time

@@ -15,6 +15,10 @@ from flotta_runtime.rpc.coordinator_link import CoordinatorLink, NotServed
 from flotta_runtime.rpc.server import Channel, Dial
 from flotta_runtime.security.requested_by import REQUESTED_BY
 
+# A coordinator that is cut off from its leader answers health checks, but holds calls for seconds. Changes of tables
+# have time for that. A list has the default timeout, and may safely run twice at once.
+LIST_HEDGE_MS = 1_000
+
 
 class CoordinatorChannels:
     """`client` returns the caller of the current task, for the coordinators' log, or an empty string."""
@@ -46,8 +50,11 @@ class CoordinatorChannels:
         def left_s() -> float:
             return (deadline_ms - self._clock.monotonic_ms()) / 1000
 
+        hedge_ms = LIST_HEDGE_MS if method == "List" else 0
         try:
-            return await self._link.call_until(send, left_s, retry_unknown=(ConnectionLost, Unfinished))
+            return await self._link.call_until(
+                send, left_s, retry_unknown=(ConnectionLost, Unfinished), hedge_ms=hedge_ms
+            )
         except NotServed as failures:
             error = failures.unknown or failures.refused
             if isinstance(error, NotLeader):

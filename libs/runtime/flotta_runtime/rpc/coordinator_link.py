@@ -109,10 +109,11 @@ class CoordinatorLink(CoordinatorChoice):
         *,
         retry_unknown: tuple[type[Timeout], ...],
         attempt_s: float = float("inf"),
+        hedge_ms: int = 0,
     ) -> T:
         """Rounds of `call(channel, timeout_s)`, with backoff, until one is served or `left_s()` runs out. Connecting
         and calling each take at most `attempt_s`. After an unknown outcome, the call is retried only if `retry_unknown`
-        has its class.
+        has its class. `hedge_ms` is as in `call`.
 
         Raises NotServed if it stops retrying. Any other error is a coordinator's answer."""
         failures = NotServed()
@@ -142,7 +143,7 @@ class CoordinatorLink(CoordinatorChoice):
 
         for rounds in count():
             try:
-                return await self._round(attempt, failures, may_retry=may_retry)
+                return await self._round(attempt, failures, hedge_ms=hedge_ms, may_retry=may_retry)
             except NotServed:
                 wait_s = backoff(rounds, BACKOFF_S, BACKOFF_S_MAX, self._jitter())
             if not may_retry() or wait_s >= left_s():
