@@ -2,7 +2,7 @@
 
 import pytest
 from calm_cluster import calm_cluster
-from flotta_proto.flotta.tables_pb2 import ListTablesRequest
+from flotta_proto.flotta.tables_pb2 import ListTablesRequest, SetTableOptionsRequest
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.kvdb.gateway_pb2 import STRONG, GetRequest, PutRequest, Status
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
@@ -51,3 +51,15 @@ def test_listing_tables_does_not_wait_for_a_coordinator_that_is_cut_off():
         (table,) = cluster.call(TablesStub, "List", ListTablesRequest()).tables
         assert table.name == "default"
         assert scheduler.now_ms - began_ms < 1_500  # virtual time
+
+
+def test_a_table_change_survives_the_silent_loss_of_the_leader_it_was_forwarded_to():
+    with calm_cluster(shards=1) as cluster:
+        world, leader = cluster.world, cluster.world.leader()
+        request = SetTableOptionsRequest(name="default", value_bytes_max=100)
+        world.world.network.part(world.gateways[0].number, leader.number)
+        cluster.call(TablesStub, "SetOptions", request, timeout=30)  # a follower now has a connection to the leader
+        for other in {*world.coordinators, *world.storages} - {leader}:
+            world.world.network.part(leader.number, other.number)
+        request.value_bytes_max = 200
+        assert cluster.call(TablesStub, "SetOptions", request, timeout=30).table.options.value_bytes_max == 200

@@ -1,6 +1,7 @@
 """Calls of faces and mirrors to the coordinators. Any coordinator will do: followers forward calls to the leader.
 
-These calls must be idempotent, because they are retried after a broken or silent connection.
+These calls must be idempotent, because they are retried after a broken or silent connection. That includes a
+follower's connection to the leader, whose loss arrives here as a plain Timeout.
 """
 
 from __future__ import annotations
@@ -8,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from flotta_cluster.errors import ConnectionLost, NotLeader, Unavailable, Unfinished
+from flotta_cluster.errors import NotLeader, Timeout, Unavailable
 from flotta_runtime.clock import Clock
 from flotta_runtime.connection_check import unless_silent
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink, NotServed
@@ -52,9 +53,7 @@ class CoordinatorChannels:
 
         hedge_ms = LIST_HEDGE_MS if method == "List" else 0
         try:
-            return await self._link.call_until(
-                send, left_s, retry_unknown=(ConnectionLost, Unfinished), hedge_ms=hedge_ms
-            )
+            return await self._link.call_until(send, left_s, retry_unknown=(Timeout,), hedge_ms=hedge_ms)
         except NotServed as failures:
             error = failures.unknown or failures.refused
             if isinstance(error, NotLeader):

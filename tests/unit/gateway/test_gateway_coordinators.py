@@ -108,6 +108,7 @@ async def test_the_error_tells_whether_the_call_may_have_arrived(
 
 async def test_a_later_reply_counts_whatever_came_before() -> None:
     assert await ask(UNREACHED, BROKEN, NotLeader(None), "answer") == "answer to this"
+    assert await ask(Timeout("the leader was lost"), "answer") == "answer to this"
 
 
 async def test_a_coordinator_of_an_earlier_release_is_named() -> None:
@@ -126,6 +127,6 @@ async def test_after_a_timeout_the_next_call_begins_at_another_coordinator() -> 
     members = {"a:1": Coordinator(clock, [Timeout("hangs")]), "b:1": Coordinator(clock, ["answer"])}
     coordinators = CoordinatorChannels(tuple(members), cast("Dial", members.get), clock, lambda: 0.0)
     with pytest.raises(Timeout, match="hangs"):
-        await coordinators.call(lambda channel: channel, "Ask", "this", DEADLINE_MS)
+        await coordinators.call(lambda channel: channel, "Ask", "this", TRY_MS)
     assert members["b:1"].calls == 0
     assert await coordinators.call(lambda channel: channel, "Ask", "this", 2 * DEADLINE_MS) == "answer to this"
