@@ -85,6 +85,17 @@ def test_a_gateway_that_is_cut_off_loses_only_its_slow_calls():
     assert (slow.failure.details, recent.failure) == ("it cannot reach a node", None)
 
 
+def test_a_call_in_failover_backoff_leaves_a_cut_off_gateway_later():
+    wired = Wired()
+    wired.peer.health_trailers = ((CUT_OFF, "it cannot reach a node"),)
+    call = sent(wired)
+    call.failover_delay_s = 4
+    wired.wait(3)
+    assert call.failure is None
+    wired.wait(2)
+    assert call.failure.is_failover
+
+
 def test_an_upload_over_a_slow_link_is_not_silence():
     """All of the value is in the socket buffer at once, and arrives at 100 KB/s."""
     wired = Wired(Kind.ALONE, Peer(settings={SettingCodes.INITIAL_WINDOW_SIZE: 1 << 24}))

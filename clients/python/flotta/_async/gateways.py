@@ -37,6 +37,7 @@ from flotta.transport.status import Code, RpcError
 REACH_S = 1.5  # then the next gateway is tried, while connecting continues in the background
 FAILOVER_REACH_S = 0.25  # the same soon after a failover: calls have lost time, and the next gateway may be dead too
 FAILOVER_LASTS_S = 5.0
+FAILOVER_BACKOFF_S = 4.0
 _METHODS: dict[type[Request], str] = {pb.GetRequest: "Get", pb.PutRequest: "Put", pb.DeleteRequest: "Delete"}
 _DEFAULT_TABLE = service(pb, "KvGateway") | service(kv_pb2, "Kv")
 _NAMED_TABLE = service(kv_tables_pb2, "Kv", "tables")
@@ -132,7 +133,9 @@ class AsyncGateways:
             address = self._address
             body = data + retry_fields if attempts.in_doubt else data
             call = Rpc(kind, method.path, body, attempts.deadline_s, shown(self._token), metadata, lane)
-            call.may_fail_over = is_safe and failovers <= len(self._addresses)
+            call.may_fail_over = is_safe
+            if failovers > len(self._addresses):  # all gateways may be cut off, or by now only this one
+                call.failover_delay_s = FAILOVER_BACKOFF_S * (failovers - len(self._addresses))
             try:
                 call = await self._channels.call(address, call, self._reach_s, check_age)
                 reply = method.parse(call.reply or b"")

@@ -36,6 +36,7 @@ class Rpc:
     stream: Stream | None = None  # set once a server may have the request
     is_abandoned = False
     may_fail_over = False  # its caller can retry it at another gateway, even after it was sent
+    failover_delay_s = 0.0  # but not before it has been open for so long
     submitted_s = 0.0
     parts: list[bytes] | None = None  # of a long reply
     reply: bytes | None = None
@@ -68,7 +69,7 @@ class Rpc:
     def again(self) -> Rpc:
         """The next attempt."""
         call = Rpc(self.kind, self.path, self.message, self.deadline_s, self.authorization, self.metadata, self.lane)
-        call.may_fail_over = self.may_fail_over
+        call.may_fail_over, call.failover_delay_s = self.may_fail_over, self.failover_delay_s
         return call
 
 
