@@ -1,6 +1,7 @@
 """Calls of faces and mirrors to the coordinators. Any coordinator will do: followers forward calls to the leader.
 
-These calls must be idempotent, because they are retried after a broken or silent connection.
+These calls must be idempotent, because they are retried after a broken or silent connection. That includes a
+follower's connection to the leader, whose loss arrives here as a plain Timeout.
 """
 
 from __future__ import annotations
@@ -8,12 +9,16 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from flotta_cluster.errors import ConnectionLost, NotLeader, Unavailable, Unfinished
+from flotta_cluster.errors import NotLeader, Timeout, Unavailable
 from flotta_runtime.clock import Clock
 from flotta_runtime.connection_check import unless_silent
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink, NotServed
 from flotta_runtime.rpc.server import Channel, Dial
 from flotta_runtime.security.requested_by import REQUESTED_BY
+
+# A coordinator that is cut off from its leader answers health checks, but holds calls for seconds. Changes of tables
+# have time for that. A list has the default timeout, and may safely run twice at once.
+LIST_HEDGE_MS = 1_000
 
 
 class CoordinatorChannels:
@@ -46,8 +51,9 @@ class CoordinatorChannels:
         def left_s() -> float:
             return (deadline_ms - self._clock.monotonic_ms()) / 1000
 
+        hedge_ms = LIST_HEDGE_MS if method == "List" else 0
         try:
-            return await self._link.call_until(send, left_s, retry_unknown=(ConnectionLost, Unfinished))
+            return await self._link.call_until(send, left_s, retry_unknown=(Timeout,), hedge_ms=hedge_ms)
         except NotServed as failures:
             error = failures.unknown or failures.refused
             if isinstance(error, NotLeader):
