@@ -20,6 +20,7 @@ from flotta.transport.liveness import TICK_S
 from flotta.transport.methods import HEALTH
 from flotta.transport.pipeline import PIPELINE
 from flotta.transport.status import RpcError
+from flotta_cluster.health.health_call import RELEASE
 from flotta_proto.flotta.pipeline_pb2 import Reply, ReplyFrame, Request, RequestFrame
 from h2 import events
 from h2.config import H2Configuration
@@ -67,7 +68,7 @@ class Peer:
         self.frames: list[RequestFrame] = []
         self.cancelled: list[int] = []
         self.pings = self.health_checks = 0
-        self.health_trailers: Metadata | None = ()  # None: health checks get no answer
+        self.health_trailers: Metadata | None = ((RELEASE, "test"),)  # None: health checks get no answer
         self._streams: dict[int, PeerStream] = {}
         self._output = b""
 

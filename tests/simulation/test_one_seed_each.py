@@ -12,7 +12,7 @@ RUNS = [
     (CLUSTER, 105, ("elections", "crashes")),
     (LOCKS, 102, ("locks_acquired", "calls_disturbed")),
     (SDK, 101, ("pipelined_calls", "changes_watched")),
-    (NETWORK, 101, ("calls", "cut_off_reports")),
+    (NETWORK, 215, ("calls", "cut_off_reports")),
     (ARCHIVE, 101, ("restores_compared", "archivers_killed")),
     (SPLIT, 101, ("children_checked",)),
     (GROWTH, 101, ("splits",)),

@@ -173,8 +173,9 @@ impl<T> Router<T> {
                 fate: None,
             });
         }
+        let transfer_us = (bytes as u64 >> 16) * 64_000; // as in Python: about 1 s for each MiB
         let is_repeatable = requests.first()?.is_repeatable();
-        let attempt_us = if is_repeatable { self.bounds.attempt_us } else { u64::MAX };
+        let attempt_us = if is_repeatable { self.bounds.attempt_us + transfer_us } else { u64::MAX };
         if !are_admitted(&mut self.rates, &requests, now_us) {
             return None;
         }

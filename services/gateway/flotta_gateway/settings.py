@@ -65,7 +65,8 @@ class GatewaySettings(TracedSettings, SignedTokenSettings, MirrorSettings):
     )
     attempt_ms: DurationMs = Field(
         default=1_500,
-        description="Reads, and writes with a request id, are retried after this long without a response.",
+        description="Reads, and writes with a request id, are retried after this long without a response, plus 1 s "
+        "for each MiB.",
     )
     cross_shard_transactions: bool = Field(
         default=True,

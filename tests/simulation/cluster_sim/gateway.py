@@ -6,7 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING, Any
 
 import grpc
-from flotta_cluster.health.health_call import CHECK, CUT_OFF, SERVING
+from flotta_cluster.health.health_call import CHECK, CUT_OFF, RELEASE, SERVING
 from flotta_embedded.testing.checkers import SafetyViolation
 from flotta_embedded.testing.cluster_node import ClusterNode, supervised
 from flotta_embedded.testing.loop import SimLoop
@@ -70,7 +70,7 @@ class GatewayProcess(ClusterNode):
         return self.dial(None)
 
     async def _serve_health(self, core: GatewayCore) -> None:
-        trailers: dict[str, str] = {}
+        trailers = {RELEASE: "simulated"}
 
         async def check(request: bytes, context: Any) -> bytes:
             self.world.transcript.count("cut_off_reports", bool(trailers.get(CUT_OFF)))

@@ -163,6 +163,9 @@ class Node:
             shards, (lambda action: action()) if at_once else self.turn.append, lambda delay_s, callback: None
         )
 
+    def role(self, group: int) -> RoleChange:
+        return RoleChange(group, True, 1, self.replica_id)
+
     def serve(self, machine: Machine) -> None:
         self.replica = Replica(SHARD, GROUP, self.replica_id, machine)
         self.table.add(self.replica)

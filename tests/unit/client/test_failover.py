@@ -54,6 +54,15 @@ def test_fast_calls_cause_no_probes():
     assert (wired.peer.pings, wired.peer.health_checks) == (0, 1)
 
 
+def test_other_grpc_servers_get_no_early_pings():
+    peer = Peer()
+    peer.health_trailers = ()
+    wired = Wired(Kind.ALONE, peer)
+    wired.start(bytes(1 << 20), timeout_s=60)
+    wired.wait(9)
+    assert peer.pings == 0
+
+
 def test_a_pause_of_the_program_is_not_silence():
     wired = Wired()
     call = sent(wired)

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from flotta_cluster.health.health_call import CHECK, CUT_OFF
+from flotta_cluster.health.health_call import CHECK, CUT_OFF, RELEASE
 from google.protobuf.message import DecodeError
 from h2.exceptions import ProtocolError
 
@@ -125,9 +125,9 @@ class Core:
             self._liveness.reset(now_s)
             return
         self._used_s = now_s
-        self._probe(now_s)
+        self._check_liveness(now_s)
 
-    def _probe(self, now_s: float) -> None:
+    def _check_liveness(self, now_s: float) -> None:
         liveness, http2 = self._liveness, self.http2
         if liveness.tick(now_s):
             http2.ping()
@@ -205,8 +205,7 @@ class Core:
             liveness.unchecked_s, self.http2.has_uploaded = 0.0, False
         if len(self.finished) > finished_before:
             if self._asked == 1:
-                liveness.round_trip_s = now_s - self.finished[-1].submitted_s
-                self._cut_off = self.finished[-1].trailers.get(CUT_OFF, "")
+                self._take_probe(self.finished[-1], now_s)
             self._answered_s, self._asked_then = now_s, self._asked
             self._owed_s = 0.0 if self._kind is Kind.STREAM or self.is_idle else now_s
         if self._check is not None and (status := self._check.status) is not None:
@@ -216,6 +215,13 @@ class Core:
         if self.http2.is_leaving or self._pipeline.is_leaving:
             # A GOAWAY is no reason to fail over: proxies send it routinely.
             self.is_leaving, self.is_retired = self._pipeline.is_leaving, True
+
+    def _take_probe(self, probe: Rpc, now_s: float) -> None:
+        self._liveness.round_trip_s = now_s - probe.submitted_s
+        self._cut_off = probe.trailers.get(CUT_OFF, "")
+        if RELEASE not in probe.trailers:  # by default, other gRPC servers close a connection after three early pings
+            self.http2.pings_uploads = False
+            self._liveness.probe_rarely()
 
     def _start(self, call: Rpc, now_s: float) -> None:
         self._queue.remove(call)

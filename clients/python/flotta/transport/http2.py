@@ -76,6 +76,7 @@ class Http2:
         self.streams: dict[int, Stream] = {}
         self.is_leaving = False  # the connection takes no further streams
         self.has_bytes = True  # whether `to_send` may return some
+        self.pings_uploads = True
         self.has_uploaded = False  # the server has confirmed a part of an upload; the owner resets this
         self._unpinged_bytes = 0
         self._window_bytes = window_bytes
@@ -183,7 +184,7 @@ class Http2:
 
     def _count_upload(self, size: int) -> None:
         self._unpinged_bytes += size
-        if self._unpinged_bytes >= _UPLOAD_PING_BYTES:
+        if self._unpinged_bytes >= _UPLOAD_PING_BYTES and self.pings_uploads:
             self._unpinged_bytes = 0
             self._frames.append(_UPLOAD_PING)
 

@@ -18,6 +18,7 @@ SLOW_S = 0.4  # a call that has been open for so long is slow
 PING_TIMEOUT_S = 0.9
 CHECK_TIMEOUT_S = 2.5  # without any reply, also to other calls
 ROUND_TRIPS = 4  # are added to both timeouts
+RARE_PING_S = 10.0
 DEAD_S = 15.0  # without a byte; then even calls that cannot be retried are given up
 _STEP_S_MAX = 2 * TICK_S
 # Silence before a ping, and the pause between health checks. Thousands of clients may wait for locks or changes.
@@ -34,6 +35,9 @@ class ServerLiveness:
         self._ping_after_s, self._check_every_s = _INTERVALS_S.get(kind, (SLOW_S, TICK_S))
         self._pinged_s = math.inf  # `silent_s` at the ping
         self._ticked_s = self.checked_s = now_s
+
+    def probe_rarely(self) -> None:
+        self._ping_after_s, self._check_every_s = RARE_PING_S, math.inf
 
     def reset(self, now_s: float) -> None:
         """The connection is idle, so the server owes nothing."""

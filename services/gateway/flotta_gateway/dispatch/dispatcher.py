@@ -246,7 +246,8 @@ class Dispatcher:
         kind = KINDS[call.kind]
         repeatable, expires_ms = not kind.is_write or bool(node_request.request_id), call.deadline_ms
         if repeatable and not call.is_patient:
-            expires_ms = min(expires_ms, now_ms + self._attempt_ms + call.extra_ms)
+            transfer_ms = (call.size >> 16) * 64  # an early retry of a large value would only congest a slow link
+            expires_ms = min(expires_ms, now_ms + self._attempt_ms + call.extra_ms + transfer_ms)
         # A function waits at the node for its turn, and a repeated call finds it there. So the node has all the time.
         until_ms = call.deadline_ms if kind.waits_for_turn else expires_ms
         self._number += 2  # the native router has the odd numbers
