@@ -131,7 +131,7 @@ def test_text_tokens_resume_a_scan(client, name):
 def test_edited_token_returns_no_rows_outside_the_prefix(client, bound, reverse):
     client.put_many({"of:ann": "1", "of:bob": "2", "of:cy": "3"})
     checksum = scans._checksum(scans._identity(ScanRequest(prefix=b"of:bob", reverse=reverse)), bound)
-    with pytest.raises(InvalidArgumentError, match="page_token leads outside the range"):
+    with pytest.raises(InvalidArgumentError, match="token leads outside the range"):
         list(client.scan("of:bob", reverse=reverse, token=scans._TOKEN_VERSION + checksum + bound))
 
 

@@ -6,7 +6,7 @@ A gateway that is cut off from the coordinators as well keeps its last map, so i
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Final
 
@@ -41,6 +41,10 @@ class PartitionDetector:
             for shard in current.shards.values()
         )
         self.report = f"it cannot reach {len(lost)} of the storage nodes" if is_cut_off else ""
+
+    def unreached(self, addresses: Iterable[str]) -> list[str]:
+        """Those of the nodes that another gateway may reach, but this one does not."""
+        return [address for address in addresses if address in self._since_ms]
 
     def explain(self, failure: Failure, route: Route | None) -> Failure | None:
         """The final answer, if a lasting partition is why a request has found no leader."""

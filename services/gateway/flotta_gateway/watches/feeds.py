@@ -297,6 +297,11 @@ class Feed(Generic[W]):
         if request.address:
             self._send_after(request, EVERY_MS)
             return
+        if request.too_old and (cut_off := self._dispatcher.partition.unreached(replicas)):
+            request.too_old, why = (
+                None,
+                Unavailable(f"this gateway cannot reach {cut_off[0]}, which may have the changes"),
+            )
         for watcher in self._finish(request.reading):
             watcher.end(request.too_old or why)
 

@@ -55,6 +55,7 @@ WAITING_MAX: Final = 20_000
 STEP_BYTES_MAX: Final = 32 << 20  # of all answers to one frame, one turn's changes, or one look at the deadlines
 REST_MS: Final = 20  # while shards change fast: time until the next look whether they still do
 EARLY_MS: Final = 1_000  # how long before its deadline a request is answered, but at most a quarter of its time
+FOLLOWER_BARRIER_MS: Final = 1_000
 SEALED_MS: Final = 60_000
 ADVICE_MS: Final = 120_000  # longer than the archive's requests wait
 CHANGE_BYTES_MAX: Final = MESSAGE_BYTES_MAX - (64 << 10)  # leaves room for the rest of a message
@@ -169,11 +170,14 @@ class ShardWatches:
                 self._advises_until_ms = self._groups.now_ms() + ADVICE_MS
             if request.changes.at_once:  # a write that was answered may not be applied yet
                 self._groups.catch_up(replica.group)
-            if request.changes.after <= replica.applied_revision() and not request.changes.strong:
+            role, applied = self._groups.role(replica.group), replica.applied_revision()
+            is_current = role is not None and role.is_leader
+            has_answer = request.changes.after < applied or (request.changes.after == applied and is_current)
+            if has_answer and not request.changes.strong:
                 self._answer_or_wait(replica.group, poll)
-            elif (role := self._groups.role(replica.group)) is None or not role.leader:
+            elif role is None or not role.leader:
                 answer([replies.not_leader(request, self._shards.hints, role)], 0)
-            else:  # unless it is strong: this replica is behind, or the revision does not exist
+            else:  # unless it is strong: this replica may be behind, or the revision does not exist
                 self._after_barrier(replica, request, answer, partial(self._answer_or_wait, replica.group, poll))
 
     def _dated(self, answer: Answer, answers: list[Reply], taken: int) -> None:
@@ -193,7 +197,10 @@ class ShardWatches:
             else:
                 answer([replies.without_result(request, outcome, self._shards.hints)], 0)
 
-        self._groups.read_barrier_with(replica.group, done, self._shards.deadlines.of(request))
+        timeout_ms, role = self._shards.deadlines.of(request), self._groups.role(replica.group)
+        if role is None or not role.is_leader:  # it may hear a leader that does not hear it
+            timeout_ms = min(timeout_ms, FOLLOWER_BARRIER_MS)
+        self._groups.read_barrier_with(replica.group, done, timeout_ms)
 
     def _shard_of(self, request: Operation) -> tuple[Replica | None, ShardState | None]:
         """The replica and its shard's record; no record if the shard is sealed, because it owns no keys then."""
