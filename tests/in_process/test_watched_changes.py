@@ -175,6 +175,7 @@ def test_a_watch_goes_on_when_a_leader_dies_and_a_shard_moves():
         put(cluster, b"a", b"1")
         leader = leader_of(cluster)
         leader.crash(power=False, why="the test kills it")
+        cluster.wait(50)  # a put without a request id must not overtake the reset
         put(cluster, b"a", b"2")
         assert watch.next(2) == [{b"a": b"1"}, {b"a": b"2"}]
         leader.start()
@@ -225,7 +226,7 @@ def test_a_gateway_that_is_cut_off_ends_its_watches_and_accepts_none(with_leader
         cluster.world.world.network.split([process.number for process in side])
         cut_s = watch.now_s()
         watch.until(lambda: watch.error is not None)
-        assert (watch.error.name, "no answer" in watch.error.message) == ("UNAVAILABLE", True)
+        assert (watch.error.name, "cut off from" in watch.error.message) == ("UNAVAILABLE", True)
         assert watch.heard_s[-1] <= cut_s + 10
         put(cluster, b"a", b"1")
         refused = Watch(cluster, gateway=1, after=watch.copy.position)
