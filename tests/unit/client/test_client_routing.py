@@ -69,7 +69,8 @@ def test_a_lost_request_is_sent_again_only_when_that_is_safe(outcome: RpcError |
 def test_doubt_about_a_write_stays(code: int) -> None:
     item = write(safe=True)
     settle(item, "a:1", lost("the stream broke"), ROUTE)
-    if settle(item, "a:1", told(code), ROUTE) is Step.LATER:
+    settle(item, "a:1", told(code), ROUTE)
+    if item.response is None:
         item.out_of_time()
     assert answered(item) == Status.TIMEOUT
     known = write(safe=True)

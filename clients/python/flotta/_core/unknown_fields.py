@@ -30,13 +30,13 @@ _AMBIGUOUS = (
 
 
 @dataclass(slots=True)
-class _Node:
+class _ValueNode:
     """A JSON object or array before the update."""
 
     value: Any  # the Python object, or None if a serializer hides it
     known: Any  # its JSON, as the type writes it
     unknown: dict[str, Any]
-    children: dict[Any, _Node]
+    children: dict[Any, _ValueNode]
 
     def has_unknown(self) -> bool:
         return bool(self.unknown) or any(child.has_unknown() for child in self.children.values())
@@ -47,7 +47,7 @@ class UnknownFields:
 
     def __init__(self, stored: bytes, known: bytes, value: Any, typed_dicts: Set[_Shape]) -> None:
         self._typed_dicts = typed_dicts
-        self._by_id: dict[int, _Node] = {}
+        self._by_id: dict[int, _ValueNode] = {}
         self._root = self._record(_parse(stored.decode()), _parse(known.decode()), value)
         self._additions: dict[tuple[type, str], list[tuple[dict[str, Any], Any]]] = defaultdict(list)
 
@@ -70,8 +70,8 @@ class UnknownFields:
             groups += [[field] for field in group if len(group) > 1]
         return data
 
-    def _record(self, stored: Any, known: Any, value: Any) -> _Node:
-        node, is_ambiguous = _Node(value, known, {}, {}), False
+    def _record(self, stored: Any, known: Any, value: Any) -> _ValueNode:
+        node, is_ambiguous = _ValueNode(value, known, {}, {}), False
         if value is not None:
             self._by_id[id(value)] = node
         children = _children(known, value)
@@ -104,10 +104,10 @@ class UnknownFields:
             return self._has_fields(value.root)
         return not isinstance(value, dict) or any(low <= value.keys() <= high for low, high in self._typed_dicts)
 
-    def _plan(self, node: _Node | None, tree: Any, value: Any) -> None:
+    def _plan(self, node: _ValueNode | None, tree: Any, value: Any) -> None:
         """Fill `_additions`. `node` is what was at this place before."""
         node, children = self._by_id.get(id(value), node), _children(tree, value)
-        sources: Mapping[Any, _Node] = {}
+        sources: Mapping[Any, _ValueNode] = {}
         if node is not None and type(node.known) is type(tree) is list and node.has_unknown():
             is_named_tuple = hasattr(value, "_fields") and type(value) is type(node.value)
             sources = node.children if is_named_tuple else self._match_items(node.children, tree, children)
@@ -119,7 +119,9 @@ class UnknownFields:
         for name, child in children.items():
             self._plan(sources.get(name), tree[name], child)
 
-    def _match_items(self, nodes: dict[int, _Node], tree: list[Any], items: dict[int, Any]) -> dict[int, _Node]:
+    def _match_items(
+        self, nodes: dict[int, _ValueNode], tree: list[Any], items: dict[int, Any]
+    ) -> dict[int, _ValueNode]:
         """The earlier item for each item of a list that the update has rebuilt, by the new index."""
         new = {index: _leaves(tree[index]) for index, item in items.items() if id(item) not in self._by_id}
         kept = {id(item) for item in items.values() if item is not None}
