@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from flotta_cluster.health.health_call import CHECK, CUT_OFF, RELEASE
+from flotta_cluster.health.health_call import CHECK, CUT_OFF, ISOLATED, RELEASE
 from google.protobuf.message import DecodeError
 from h2.exceptions import ProtocolError
 
@@ -153,7 +153,7 @@ class Core:
     def _fail_over(self, reason: str, submitted_s: float, now_s: float) -> None:
         """End the calls that were submitted by then, and can continue at another gateway."""
         for call in list(self._calls()):
-            is_due = now_s - call.submitted_s >= call.failover_delay_s
+            is_due = reason == ISOLATED or now_s - call.submitted_s >= call.failover_delay_s
             is_movable = (call.may_fail_over and is_due) or call.stream is None
             if is_movable and call.submitted_s <= submitted_s and call.deadline_s - now_s > FAILOVER_S:
                 failure = RpcError(Code.UNAVAILABLE, reason, was_sent=call.stream is not None)

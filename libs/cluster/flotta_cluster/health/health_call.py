@@ -17,6 +17,7 @@ NOT_READY = "x-flotta-not-ready"  # why the process cannot do its work
 CUT_OFF = "x-flotta-cut-off"  # why slow calls at this gateway should move to another one
 ADDRESS = "x-flotta-address"  # the address that a gateway reports to the coordinators
 CREDENTIALS = "x-flotta-credentials"  # "none": no credential exists yet, so tokens are not checked
+ISOLATED = "it cannot reach most storage nodes"  # a value of CUT_OFF: any other gateway is probably better
 
 
 def ask(service: str) -> bytes:

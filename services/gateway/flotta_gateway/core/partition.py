@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import Final
 
 from flotta_cluster.errors import KvCode
+from flotta_cluster.health.health_call import ISOLATED
 from flotta_cluster.retry import Failure, Fate
 from flotta_cluster.shard_map import Route, ShardMap
 from flotta_cluster.wording import name_some
@@ -41,6 +42,8 @@ class PartitionDetector:
             for shard in current.shards.values()
         )
         self.report = f"it cannot reach {len(lost)} of the storage nodes" if is_cut_off else ""
+        if 2 * len(lost) > len(alive):
+            self.report = ISOLATED
 
     def unreached(self, addresses: Iterable[str]) -> list[str]:
         """Those of the nodes that another gateway may reach, but this one does not."""
