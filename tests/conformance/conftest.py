@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from conformance_support import Doors
 from flotta_runtime.config.setting_types import Transport
-from process_cluster import ProcessCluster
+from process_cluster import ProcessCluster, until
 
 SURPRISES = ('"level": "error"', '"level": "critical"', "Traceback")
 
@@ -37,6 +37,7 @@ def all_doors(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Doors]:
     try:
         asyncio.run(cluster.start())
         asyncio.run(cluster.bootstrap())
+        asyncio.run(until(cluster.digests, "all nodes serve, also the one without replicas"))
         doors = Doors(cluster)
         yield doors
     except BaseException:

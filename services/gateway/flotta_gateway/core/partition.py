@@ -46,7 +46,7 @@ class PartitionDetector:
             self.report = ISOLATED
 
     def unreached(self, addresses: Iterable[str]) -> list[str]:
-        """Those of the nodes that another gateway may reach, but this one does not."""
+        """The given nodes that another gateway may reach, but this one does not."""
         return [address for address in addresses if address in self._since_ms]
 
     def explain(self, failure: Failure, route: Route | None) -> Failure | None:
