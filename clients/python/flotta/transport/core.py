@@ -137,17 +137,13 @@ class Core:
         elif problem := liveness.problem():
             self._fail_over(problem, now_s, now_s)
         elif self._asked > 1 and self._check is None:  # 1 is the probe
-            oldest = (next(iter(calls.values()), None) for calls in (self._pipeline.open, self._alone))
+            oldest = [next(iter(calls.values()), None) for calls in (self._pipeline.open, self._alone)]
+            oldest.append(self._queue.first())
             oldest_s = min((call.submitted_s for call in oldest if call is not None), default=now_s)
             # A full connection has no stream for a check, so a reply to any call has to do. Lock waits owe none.
             is_owed = http2.room > 0 or self._kind is not Kind.WAITING
             liveness.is_checking = is_owed and liveness.is_check_due(oldest_s, now_s)
-            if liveness.is_checking and http2.room > 0:
-                liveness.checked_s = now_s
-                self._check = http2.open(CHECK, ())
-                http2.write(self._check, b"")
-                http2.close(self._check)
-            elif liveness.is_checking and self._cut_off:
+            if liveness.is_checking and http2.room <= 0 and self._cut_off:
                 self._fail_over(self._cut_off, now_s - SLOW_S, now_s)
 
     def _fail_over(self, reason: str, submitted_s: float, now_s: float) -> None:
@@ -171,6 +167,10 @@ class Core:
         http2 = self.http2
         if self._pipeline.cancelled:  # first, because they make room
             self._pipeline.write_cancelled()
+        if self._liveness.is_checking and self._check is None and http2.room > 0:  # before calls take all streams
+            self._check, self._liveness.checked_s = http2.open(CHECK, ()), now_s
+            http2.write(self._check, b"")
+            http2.close(self._check)
         while self._queue.lanes and not self.is_retired and (call := self._queue.first()):
             if self._pipelines and call.number > 1 and self._pipeline.takes(call, now_s):  # 1 is the probe
                 if not self._pipeline.write(self._queue, now_s):
