@@ -135,7 +135,9 @@ class PipelineStream(ServerStream):
                 self._finish(StatusCode.UNAVAILABLE, "the server is stopping")
         super().send()
 
-    def _greet(self, *_: Any) -> None:
+    def _greet(self, kind: str, *_: Any) -> None:
+        if kind == "message":  # the health check counts as an open call until its end
+            return
         self._front.transcript.count("pipelines")
         self._requests_max, self._is_leaving = self._front.profile.requests_max, self._front.is_leaving
         self._write(ReplyFrame(requests_max=self._requests_max, leaving=self._is_leaving).SerializeToString())
