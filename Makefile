@@ -148,6 +148,9 @@ test-times: build ## record the CPU time of new test files, or of FILES="a b", a
 test-select: build ## measure all tests and choose the files of `make test` again (15 minutes; needs Python 3.12 or newer)
 	$(PYTHON) -m scripts.select_tests select
 
+test-dev: build ## test `flotta dev`, the pytest fixture and the embedded database; also for macOS
+	$(PYTHON) -m pytest --quiet --noconftest tests/platforms/local_development.py
+
 container-engine:
 	@python3 scripts/compose_test.py --check
 

@@ -5,6 +5,7 @@ Uses a running engine if there is one. Otherwise it starts its own in a temporar
 registry has the base image, it is made from Debian packages of the machine's own mirror.
 
 The test shows that:
+- one `docker run` starts `flotta dev`;
 - `up` needs nothing from the environment, and everything becomes healthy and bootstraps itself;
 - data, shard map and a backup survive a restart of every container, and a `down` followed by `up`;
 - `flotta check` finds nothing;
@@ -224,9 +225,8 @@ def check_backup(compose: Compose) -> None:
     print(f"backup: {said.splitlines()[-1]}; check: {found.strip().splitlines()[-1]}")
 
 
-def check_console(compose: Compose) -> None:
+def check_console(address: str) -> None:
     """The image has the console's files."""
-    address = compose.operator("console").strip()
     with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(address, timeout=30) as answer:
         if b"static/console.css" not in answer.read():
             raise SystemExit(f"error: the console at {answer.url} shows no page")
@@ -254,7 +254,7 @@ def scenario(compose: Compose) -> None:
     before = compose.admin_get("/admin/cluster/shard-map")
     print(f"up: {len(before['nodes'])} nodes, {len(before['shards'])} shards, all healthy")
     check_hardening(compose)
-    check_console(compose)
+    check_console(compose.operator("console").strip())
     with compose.client() as client:
         client.put_many({f"key {n}": value_of(n) for n in range(KEYS)})
     check_data(compose, "after the puts")
@@ -272,6 +272,31 @@ def scenario(compose: Compose) -> None:
     check_data(compose, "after kill -9, down and up")
     check_map(compose, before, "after kill -9, down and up")
     compose.run_in("admin", "test", "-s", f"/var/lib/flotta/{BACKUP}/manifest.json")
+
+
+def check_single_container() -> None:
+    """Runs the manual's `docker run`, with free ports."""
+    from flotta import Client
+
+    (documented,) = re.findall(r"^docker run (.*)", (ROOT / "docs" / "quickstart.md").read_text(), re.MULTILINE)
+    arguments = re.sub(r"127\.0\.0\.1:\d+", "127.0.0.1:", documented).replace("flotta:local", IMAGE)
+    container = run(DOCKER, "run", "--detach", *arguments.split()).strip()
+    try:
+        deadline = time.monotonic() + 240
+        while "Stop it" not in (output := run(DOCKER, "logs", container)) and time.monotonic() < deadline:
+            time.sleep(1)
+        link = re.search(r"http://127\.0\.0\.1:8089(/\S+)", output)
+        if "Warning: listening on 0.0.0.0" not in output or link is None:
+            raise SystemExit(f"error: `flotta dev` did not print its warning and the console's URL:\n{output}")
+        gateway, admin = (run(DOCKER, "port", container, port).strip() for port in ("7000", "8089"))
+        check_console(f"http://{admin}{link[1]}")
+        with Client(gateway, timeout_ms=60_000) as client:
+            client.put("greeting", "hello")
+        if run(DOCKER, "exec", container, "flotta", "get", "greeting") != "hello\n":
+            raise SystemExit("error: `flotta dev` in a container returned a wrong value")
+    finally:
+        answers(DOCKER, "rm", "--force", container)
+    print("one container serves clients on the host")
 
 
 def check_tools() -> None:
@@ -298,6 +323,7 @@ def main() -> int:
         print("image built from the host's wheels")
         compose = Compose()
         try:
+            check_single_container()
             scenario(compose)
         finally:
             compose("down", "-v", "-t", "0", "--remove-orphans")

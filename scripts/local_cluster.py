@@ -171,11 +171,20 @@ def expected(layout: Layout) -> list[Member]:
 
 def start_time(pid: int) -> str | None:
     """The kernel's start time of a process; None if it has ended (also as a zombie)."""
+    if not Path("/proc/self").exists():
+        return start_time_from_ps(pid)
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     except (FileNotFoundError, ProcessLookupError):
         return None
     return None if fields[0] == "Z" else fields[19]
+
+
+def start_time_from_ps(pid: int) -> str | None:
+    command = ["ps", "-o", "stat=", "-o", "lstart=", "-p", str(pid)]
+    environ = os.environ | {"LC_ALL": "C", "TZ": "UTC"}  # the result must not depend on the caller
+    fields = subprocess.run(command, env=environ, capture_output=True, text=True, check=False).stdout.split()
+    return " ".join(fields[1:]) if fields and not fields[0].startswith("Z") else None
 
 
 def pid_file(layout: Layout, member: Member) -> Path:

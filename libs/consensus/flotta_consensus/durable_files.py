@@ -6,6 +6,8 @@ import os
 from pathlib import Path
 from typing import Final, Protocol
 
+from flotta_runtime.system import sync_directory, sync_file
+
 
 class SmallFiles(Protocol):
     """The disk with these files. The simulator has one of its own."""
@@ -15,15 +17,6 @@ class SmallFiles(Protocol):
     def replace(self, path: Path, data: bytes) -> None: ...
     def delete(self, path: Path) -> None:
         """Not durable: after a power cut the file may be back."""
-
-
-def sync_directory(path: Path) -> None:
-    """Make the names in a directory durable."""
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def make_directory(path: Path) -> None:
@@ -41,7 +34,7 @@ def replace_file(path: Path, data: bytes) -> None:
     with os.fdopen(descriptor, "wb") as file:
         file.write(data)
         file.flush()
-        os.fsync(file.fileno())
+        sync_file(file.fileno())
     os.replace(beside, path)
     sync_directory(path.parent)
 

@@ -14,10 +14,11 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from flotta_runtime.process.disk_account import DiskAccount
+from flotta_runtime.system import sync_directory, sync_file
 
 from flotta_consensus.api import Failpoints, SnapshotSink, SnapshotSource
 from flotta_consensus.core.manifest import SnapshotManifest, built_name, incoming_name, is_superseded
-from flotta_consensus.durable_files import make_directory, sync_directory
+from flotta_consensus.durable_files import make_directory
 from flotta_consensus.snapshot_space import measure, stored_bytes
 
 SLICE_BYTES = 256 << 10
@@ -74,7 +75,7 @@ class SnapshotFiles:
                     append(file.fileno(), chunk, size)
                     digest.update(chunk)
                 self._failpoints.reach("consensus.before_snapshot_sync")
-                os.fsync(file.fileno())
+                sync_file(file.fileno())
             os.replace(part, path)
             sync_directory(self.built_dir)
         except OSError:
@@ -157,4 +158,4 @@ def append(descriptor: int, data: bytes, size_after: int) -> None:
     while view:
         view = view[os.write(descriptor, view) :]
     if size_after % SYNC_BYTES < len(data):
-        os.fsync(descriptor)
+        sync_file(descriptor)

@@ -17,12 +17,12 @@ from pathlib import Path
 
 from flotta_proto.flotta import raft_pb2
 from flotta_runtime.process.disk_account import DiskAccount
+from flotta_runtime.system import sync_directory
 from flotta_runtime.threads import to_thread
 
 from flotta_consensus.api import Failpoints
 from flotta_consensus.core.effects import SendSnapshot
 from flotta_consensus.core.manifest import SnapshotManifest, incoming_name
-from flotta_consensus.durable_files import sync_directory
 from flotta_consensus.snapshot_files import append
 from flotta_consensus.snapshot_space import measure
 

@@ -1,8 +1,8 @@
-"""Runs the whole system in one process: coordinator, storage node, gateway and admin service, on loopback.
+"""Runs the whole system in one process: coordinator, storage node, gateway and admin service.
 
 The services are those of a real cluster. The same functions start them, and they talk over ports. The user chooses the
-ports for clients and for the admin API; the others are any free ones. The command line finds the addresses that it
-needs in `endpoints.json` in the data directory.
+address and ports for clients and for the admin API; the others are free loopback ports. The command line finds the
+addresses in `endpoints.json` in the data directory.
 
 Invariant: services stop in the reverse order of their start.
 """
@@ -13,7 +13,6 @@ import asyncio
 import contextlib
 import os
 import shlex
-import socket
 import sys
 import time
 from collections.abc import Callable
@@ -29,16 +28,20 @@ from flotta_coordinator.settings import CoordinatorSettings
 from flotta_gateway.app import Gateway
 from flotta_gateway.app import start as start_gateway
 from flotta_gateway.settings import GatewaySettings
+from flotta_runtime import system
+from flotta_runtime.config.addresses import join_address
 from flotta_runtime.config.settings import TlsSettings
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
 from flotta_runtime.process.run import RunningService
 from flotta_runtime.rpc.server import channel
 from flotta_runtime.security.signed_tokens import SignedTokenSettings
+from flotta_runtime.threads import to_thread
 from flotta_storage.app import start as start_storage
 from flotta_storage.settings import StorageSettings
 from pydantic import SecretStr
 
+from flotta_dev import ports
 from flotta_dev.bootstrap import bootstrap, wait_until_reached
 from flotta_dev.secrets_file import API_KEY_FILE, TOKEN_FILE, read_or_make
 from flotta_dev.settings import DevSettings
@@ -51,6 +54,10 @@ ZONE = "local"
 # A single voter elects itself after one election timeout, so a short one makes the start fast.
 TICK_MS = 20
 ELECTION_TICKS = 5
+EXPOSED = (
+    "Warning: listening on {host}. Unless you set up credentials and TLS, anyone who can reach these ports can read, "
+    "change and delete all data. There is only one replica, so do not use this in production."
+)
 BACKUPS = "backups"
 OUR_FILES = (TOKEN_FILE, API_KEY_FILE, ENDPOINT_FILE, COORDINATOR_ID, NODE_ID, BACKUPS)
 
@@ -89,16 +96,25 @@ class DevCluster:
             await self.stop()
             raise
 
+    def _listen_address(self, port: int) -> str:
+        return join_address(str(self._settings.host), port)
+
+    def _client_address(self, port: int) -> str:
+        host = str(self._settings.host)
+        return join_address({"0.0.0.0": HOST, "::": "::1"}.get(host, host), port)
+
     async def _start_gateway(self, **shared: Any) -> Gateway:
         """Leaves out the port for Armada's clients if another program uses it."""
         settings = self._settings
-        given = {"listen": f"{HOST}:{settings.gateway_port}", "http_listen": ANY_PORT, **shared}
+        given = {"listen": self._listen_address(settings.gateway_port), "http_listen": ANY_PORT, **shared}
         given["cross_shard_transactions"] = settings.cross_shard_transactions
-        if _is_free(settings.regatta_port):
+        if not ports.is_taken(str(settings.host), settings.regatta_port):
             try:
-                return await start_gateway(GatewaySettings(**given, regatta_listen=f"{HOST}:{settings.regatta_port}"))
+                return await start_gateway(
+                    GatewaySettings(**given, regatta_listen=self._listen_address(settings.regatta_port))
+                )
             except StartupError:
-                if _is_free(settings.regatta_port):
+                if not ports.is_taken(str(settings.host), settings.regatta_port):
                     raise
         return await start_gateway(GatewaySettings(**given))
 
@@ -122,7 +138,7 @@ class DevCluster:
     def _admin_settings(self, directory: Path, api_key: SecretStr, shared: dict[str, Any]) -> AdminSettings:
         settings = self._settings
         return AdminSettings(
-            listen=f"{HOST}:{settings.admin_port}",
+            listen=self._listen_address(settings.admin_port),
             coordinators=(self.coordinator_address,),
             api_key=api_key,
             backup_dir=directory / BACKUPS,
@@ -137,7 +153,7 @@ class DevCluster:
         self, directory: Path, token: SecretStr, api_key: SecretStr, stack: contextlib.AsyncExitStack
     ) -> None:
         settings = self._settings
-        self.coordinator_address = f"{HOST}:{_reserve_port(stack)}"
+        self.coordinator_address = f"{HOST}:{system.reserve_port(HOST, stack)}"
         coordinators = (self.coordinator_address,)
         files = {name: getattr(settings, name) for name in TlsSettings.model_fields if name.startswith("tls_")}
         shared: dict[str, Any] = {**files, "internal_token": token}
@@ -154,6 +170,8 @@ class DevCluster:
             )
         )
         self._running.append(coordinator)
+        await to_thread(ports.require_free, str(settings.host), settings.gateway_port, "--gateway-port")
+        await to_thread(ports.require_free, str(settings.host), settings.admin_port, "--admin-port")
         # A new storage node waits for the coordinators without a timeout, so make sure that they answer.
         link = channel(self.coordinator_address, token.get_secret_value(), tls=settings.tls())
         stack.push_async_callback(link.close)
@@ -167,15 +185,15 @@ class DevCluster:
         gateway = await self._start_gateway(coordinators=coordinators, transport=settings.transport, **signed, **shared)
         self._running.append(gateway)
         self.metrics = tuple(f"http://{HOST}:{one.http_port}/metrics" for one in (coordinator, storage, gateway))
-        self.gateway_address = f"{HOST}:{gateway.port}"
+        self.gateway_address = self._client_address(gateway.port)
         self.regatta = (
-            f"{HOST}:{gateway.other_ports[0]}   (clients of Armada and Regatta)"
+            f"{self._client_address(gateway.other_ports[0])}   (clients of Armada and Regatta)"
             if gateway.other_ports
             else f"port {settings.regatta_port} is taken: clients of Armada and Regatta are not served"
         )
         admin = await start_admin(self._admin_settings(directory, api_key, signed | shared))
         self._running.append(admin)
-        self.admin_url = f"{'https' if settings.tls_cert_file else 'http'}://{HOST}:{admin.port}"
+        self.admin_url = f"{'https' if settings.tls_cert_file else 'http'}://{self._client_address(admin.port)}"
         state = await bootstrap(link, NODE_ID, self.storage_address, ZONE, settings.shards, settings.ready_timeout_ms)
         self.shards = len(state.shards)
         if self.shards != settings.shards:
@@ -219,25 +237,6 @@ def _keep_out_of_git(directory: Path) -> None:
         file.writelines(f"/{name}\n" for name in (".gitignore", *OUR_FILES))
 
 
-def _reserve_port(stack: contextlib.AsyncExitStack) -> int:
-    """A loopback port for the coordinator, which must know its address before it binds it. While a socket is bound to
-    the port, Linux assigns it to no other. With SO_REUSEADDR on both, the coordinator can still listen there."""
-    reserved = stack.enter_context(socket.socket())
-    reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    reserved.bind((HOST, 0))
-    return int(reserved.getsockname()[1])
-
-
-def _is_free(port: int) -> bool:
-    with socket.socket() as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            probe.bind((HOST, port))
-        except OSError:
-            return False
-        return True
-
-
 def _endpoints(cluster: DevCluster, tls_ca_file: Path | None) -> dict[str, str]:
     content = {
         "pid": str(os.getpid()),
@@ -275,6 +274,8 @@ async def start(settings: DevSettings, say: Callable[[str], object] | None = Non
     cluster = DevCluster(settings)
     await cluster.start()
     text = announcement(cluster, settings.data_dir, time.monotonic() - began)
+    if not settings.host.is_loopback:
+        text = f"{EXPOSED.format(host=settings.host)}\n{text}"
     if say is None:
         sys.stdout.write(text + "\n")
         sys.stdout.flush()

@@ -11,7 +11,7 @@ from flotta.command_line.support import Exit, fail
 from flotta.local_cluster import DATA_DIR_DEFAULT, DATA_VARIABLE
 from flotta_runtime.process.program import how_to_install, wrong_native
 
-SETTINGS_OF_FLAGS = ("data_dir", "gateway_port", "admin_port", "regatta_port", "shards", "log_level")
+SETTINGS_OF_FLAGS = ("data_dir", "host", "gateway_port", "admin_port", "regatta_port", "shards", "log_level")
 """The command has flags for these settings, and always sets them: variables such as FLOTTA_DEV_SHARDS change nothing.
 `values` in `dev` has the same order."""
 
@@ -23,6 +23,14 @@ def dev(
             "--data", metavar="DIR", envvar=DATA_VARIABLE, help="Data directory; created if it does not exist."
         ),
     ] = Path(DATA_DIR_DEFAULT),
+    host: Annotated[
+        str,
+        typer.Option(
+            "--host",
+            metavar="IP",
+            help="Address to listen on. 0.0.0.0, as in a container, opens all data to the network.",
+        ),
+    ] = "127.0.0.1",
     gateway_port: Annotated[
         int,
         typer.Option(
@@ -55,7 +63,7 @@ def dev(
 ) -> None:
     """Run a local development cluster.
 
-    Runs all services in one process, on loopback, until Ctrl-C. Requires the server packages.
+    Runs all services in one process until Ctrl-C. Requires the server packages.
 
     Examples:
         flotta dev
@@ -72,6 +80,6 @@ def dev(
     except ImportError as error:
         fail(f"`flotta dev` needs the server packages: {error}", Exit.USAGE, how_to_install("server"))
     ports = (str(gateway_port), str(admin_port), str(regatta_port))
-    values = (str(data), *ports, str(shards), "info" if verbose else "warning")
+    values = (str(data), host, *ports, str(shards), "info" if verbose else "warning")
     flags = zip(SETTINGS_OF_FLAGS, values, strict=True)
     sys.exit(run.main(DevSettings, start, [part for name, value in flags for part in (flag(name), value)]))

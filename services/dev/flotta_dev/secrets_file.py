@@ -8,6 +8,7 @@ from pathlib import Path
 
 from flotta_runtime.config.texts import secret_in
 from flotta_runtime.errors import StartupError
+from flotta_runtime.system import sync_file
 
 TOKEN_FILE = "internal-grpc-token"
 API_KEY_FILE = "admin-api-key"
@@ -26,7 +27,7 @@ def read_or_make(path: Path) -> str:
     with os.fdopen(handle, "w", encoding="ascii") as file:
         file.write(secret + "\n")
         file.flush()
-        os.fsync(file.fileno())
+        sync_file(file.fileno())
     return secret
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ipaddress import IPv4Address
 from pathlib import Path
 from typing import ClassVar, Self
 
@@ -11,7 +12,7 @@ from flotta_runtime.config.setting_types import DurationMs, LongDuration, Transp
 from flotta_runtime.config.settings import TlsSettings
 from flotta_runtime.security.signed_tokens import SignedTokenSettings
 from flotta_storage.settings import MemoryBytes
-from pydantic import Field, model_validator
+from pydantic import Field, IPvAnyAddress, model_validator
 
 
 class DevSettings(TlsSettings, SignedTokenSettings):
@@ -20,17 +21,18 @@ class DevSettings(TlsSettings, SignedTokenSettings):
     service: ClassVar[str] = "dev"
 
     data_dir: Path = Field(default=Path("flotta-data"), description="Directory for all data.")
-    gateway_port: int = Field(
-        default=7000, ge=0, le=65_535, description="Loopback port of the gateway; 0 picks a free one."
+    host: IPvAnyAddress = Field(
+        default=IPv4Address("127.0.0.1"), description="IP address for clients and the admin API."
     )
+    gateway_port: int = Field(default=7000, ge=0, le=65_535, description="Port of the gateway; 0 picks a free one.")
     admin_port: int = Field(
-        default=8089, ge=0, le=65_535, description="Loopback port of the HTTP admin API; 0 picks a free one."
+        default=8089, ge=0, le=65_535, description="Port of the HTTP admin API; 0 picks a free one."
     )
     regatta_port: int = Field(
         default=8443,
         ge=0,
         le=65_535,
-        description="Loopback port for clients of Armada and Regatta, which are not served if another program uses it; "
+        description="Port for clients of Armada and Regatta, which are not served if another program uses it; "
         "0 picks a free one.",
     )
     shards: int = Field(default=8, ge=1, le=1024, description="Number of shards; applies only to a new data directory.")

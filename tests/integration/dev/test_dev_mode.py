@@ -127,8 +127,8 @@ async def test_a_port_for_armada_that_is_taken_at_the_last_moment(
     with socket.socket() as other:
         other.bind(("127.0.0.1", 0))
         other.listen()
-        looks = iter((True, False))
-        monkeypatch.setattr(app, "_is_free", lambda port: next(looks))
+        looks = iter((False, True))
+        monkeypatch.setattr(app.ports, "is_taken", lambda host, port: port != 0 and next(looks))
         settings = DevSettings(
             data_dir=tmp_path, gateway_port=0, admin_port=0, shards=1, regatta_port=other.getsockname()[1]
         )
@@ -269,7 +269,21 @@ def test_a_taken_port_is_named(tmp_path: Path) -> None:
             assert run.announced() == ""
             assert run.process.wait(timeout=90) == 1
             assert run.process.stderr is not None
-            assert f"cannot listen on 127.0.0.1:{port}".encode() in run.process.stderr.read()
+            message = run.process.stderr.read().decode()
+            assert f"cannot listen on 127.0.0.1:{port}" in message and "another port with --gateway-port" in message
+
+
+async def test_host_applies_only_to_the_public_ports(tmp_path: Path) -> None:
+    settings = DevSettings(data_dir=tmp_path, host="127.0.0.2", gateway_port=0, admin_port=0, regatta_port=0, shards=1)
+    printed: list[str] = []
+    cluster = await app.start(settings, printed.append)
+    try:
+        async with AsyncClient(cluster.gateway_address) as client:
+            assert await client.put("a", "1") > 0
+    finally:
+        await cluster.stop()
+    assert printed[0].count("127.0.0.2:") == 4 and "Warning" not in printed[0]
+    assert {split_address(cluster.coordinator_address)[0], split_address(cluster.storage_address)[0]} == {"127.0.0.1"}
 
 
 def test_a_secret_that_others_can_read_stops_the_start(tmp_path: Path) -> None:

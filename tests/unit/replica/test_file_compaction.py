@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from flotta_embedded import AsyncDatabase
-from flotta_replica.engine.rocks_options import COMPACTION_THREAD, EXTRA_NICE, lower_compaction_priority
+from flotta_replica.engine.rocks_options import COMPACTION_THREAD, EXTRA_NICE
 
 
 def merging() -> list[int]:
@@ -27,7 +27,3 @@ async def test_merges_are_nicer_than_the_program_however_often_a_database_is_ope
             found = merging()
             assert found and set(found) == {min(nice + EXTRA_NICE, 19)}
     assert os.getpriority(os.PRIO_PROCESS, 0) == nice
-
-
-def test_a_system_without_such_threads_is_left_alone(tmp_path: Path) -> None:
-    lower_compaction_priority(tmp_path / "missing")

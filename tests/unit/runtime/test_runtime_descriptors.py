@@ -32,7 +32,7 @@ def test_the_soft_limit_becomes_the_hard_one(limits: Limits) -> None:
     descriptors.raise_soft_limit()
     soft, still = resource.getrlimit(resource.RLIMIT_NOFILE)
     assert still == hard
-    assert soft == (descriptors.ENOUGH if hard == resource.RLIM_INFINITY else min(hard, descriptors.ENOUGH))
+    assert soft == (1 << 20 if hard == resource.RLIM_INFINITY else min(hard, 1 << 20))
 
 
 def test_a_soft_limit_that_is_higher_than_needed_stays(limits: Limits, monkeypatch: pytest.MonkeyPatch) -> None:

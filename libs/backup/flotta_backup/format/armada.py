@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import hashlib
 import heapq
-import os
 from collections.abc import Collection, Iterator
 from itertools import chain
 from pathlib import Path
@@ -19,6 +18,7 @@ from typing import Final
 from flotta_cluster.errors import PreconditionFailed
 from flotta_runtime.armada_rows import Packer, UnfitKey, Unpacker
 from flotta_runtime.saved_rows import SavedRow, encode_row
+from flotta_runtime.system import sync_file
 
 from flotta_backup.format import armada_manifest, files, manifest
 from flotta_backup.format.armada_manifest import SavedFile
@@ -72,7 +72,7 @@ class Packing:
                     yield
             write(packer.finish())
             file.flush()
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
         rights = table.options.get("rights", {}) if self._saved.has_rights else None
         self._files.append(SavedFile(name=table.name, file_name=file_name, md5=hashed.hexdigest(), rights=rights))
         yield

@@ -22,6 +22,7 @@ from flotta_cluster.errors import NotFound, PreconditionFailed
 from flotta_cluster.hashing import hashed_parts, table_of
 from flotta_native import key_hashes
 from flotta_runtime.saved_rows import RowReader, SavedRow
+from flotta_runtime.system import sync_directory, sync_file
 
 from flotta_backup.format import armada_manifest
 from flotta_backup.format.manifest import (
@@ -69,7 +70,7 @@ class RowFile:
     def finish(self) -> str:
         """Put the file on disk; returns its SHA-256."""
         self._file.flush()
-        os.fsync(self._file.fileno())
+        sync_file(self._file.fileno())
         self._file.close()
         return self._hash.hexdigest()
 
@@ -99,7 +100,7 @@ def complete(directory: Path, document: bytes) -> None:
     with make_file(growing / MANIFEST_FILE) as file:
         file.write(document)
         file.flush()
-        os.fsync(file.fileno())
+        sync_file(file.fileno())
     sync_directory(growing)
     growing.rename(directory)
     try:
@@ -217,11 +218,3 @@ def make_file(path: Path) -> BinaryIO:
     file = path.open("xb")
     os.fchmod(file.fileno(), path.parent.stat().st_mode & 0o664)
     return file
-
-
-def sync_directory(directory: Path) -> None:
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

@@ -17,8 +17,9 @@ from types import TracebackType
 from typing import Final, Protocol, Self
 
 from flotta_cluster.errors import ServiceError
+from flotta_runtime.system import sync_directory, sync_file
 
-from flotta_backup.format.files import make_directory, make_file, sync_directory
+from flotta_backup.format.files import make_directory, make_file
 from flotta_backup.format.manifest import PARTIAL
 
 READ_BYTES: Final = 256 << 10
@@ -155,7 +156,7 @@ class _FolderFile:
 
     def finish(self) -> None:
         self._file.flush()
-        os.fsync(self._file.fileno())
+        sync_file(self._file.fileno())
         self._file.close()
         self._growing.rename(self._path)
         try:

@@ -13,17 +13,14 @@ deadlock.
 from __future__ import annotations
 
 import ctypes
-import mmap
 import os
-from contextlib import suppress
 from typing import Final
+
+from flotta_runtime import system
 
 from flotta_embedded.errors import CannotStart
 
-_WIPE_ON_FORK: Final = 18  # MADV_WIPEONFORK of Linux, for which `mmap` has no name
-_page: Final = mmap.mmap(-1, mmap.PAGESIZE, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
-with suppress(OSError):  # before Linux 4.14, only forks made by Python are detected
-    _page.madvise(_WIPE_ON_FORK)
+_page: Final = system.page_cleared_on_fork()  # where it is not cleared, only forks made by Python are detected
 _page[0] = 1
 _generation = 0
 _opened = 0

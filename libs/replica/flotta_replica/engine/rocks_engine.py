@@ -27,6 +27,7 @@ from typing import NamedTuple
 
 from flotta_consensus.api import Failpoints, NoFailpoints, StateDamaged
 from flotta_consensus.durable_files import make_directory
+from flotta_runtime import system
 from flotta_runtime.errors import RestartNeeded
 from flotta_runtime.process.disk_account import DiskAccount
 from rocksdict import (
@@ -252,6 +253,7 @@ class RocksEngine:
         self._failpoints.reach("engine.before_flush")
         try:
             found.flush()
+            system.flush_drive_cache(self._path)  # rocksdict's RocksDB is built without F_FULLFSYNC
         except Exception as error:
             if found.dropped:
                 raise KeyError(f"space {space!r} was dropped while it was flushed") from None

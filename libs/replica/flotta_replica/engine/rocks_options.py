@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import contextlib
-import os
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Final
 
+from flotta_runtime import system
 from rocksdict import BlockBasedOptions, Cache, DBCompressionType, Options
 
 
@@ -127,15 +125,7 @@ EXTRA_NICE: Final = 5
 """With a nice value this much higher, a compaction thread gets a quarter of a core that another one wants too."""
 
 
-def lower_compaction_priority(tasks: Path = Path("/proc/self/task")) -> None:
+def lower_compaction_priority() -> None:
     """Let compactions wait while the process needs the cores, because Flotta is embedded in an application. A
-    compaction takes seconds of a core. Call this once an engine is open. Threads with a higher nice value keep it. Only
-    Linux has nice values for threads; on other systems nothing changes."""
-    if not tasks.exists():
-        return
-    nice = min(os.getpriority(os.PRIO_PROCESS, 0) + EXTRA_NICE, 19)
-    for thread in tasks.iterdir():
-        with contextlib.suppress(OSError):  # the thread has just ended, or the system does not allow the change
-            is_merging = (thread / "comm").read_text().strip() == COMPACTION_THREAD
-            if is_merging and os.getpriority(os.PRIO_PROCESS, int(thread.name)) < nice:
-                os.setpriority(os.PRIO_PROCESS, int(thread.name), nice)
+    compaction takes seconds of a core. Call this once an engine is open. Threads with a higher nice value keep it."""
+    system.lower_thread_priority(COMPACTION_THREAD, EXTRA_NICE)

@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import resource
 
-ENOUGH = 1 << 20
-"""Some libraries loop over all possible descriptors, so the limit is not raised further."""
+from flotta_runtime.system import open_files_max
 
 
 def raise_soft_limit() -> None:
     """Raises the soft limit, often 1,024 for programs that use select(2), to the hard limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = ENOUGH if hard == resource.RLIM_INFINITY else min(hard, ENOUGH)
+    wanted = open_files_max() if hard == resource.RLIM_INFINITY else min(hard, open_files_max())
     if soft != resource.RLIM_INFINITY and soft < wanted:
         resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
@@ -29,4 +28,4 @@ def connections_max(wanted: int) -> int:
 def database_files_max() -> int:
     """A quarter of the descriptors."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return (ENOUGH if soft == resource.RLIM_INFINITY else soft) // 4
+    return (open_files_max() if soft == resource.RLIM_INFINITY else soft) // 4

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import os
-import socket
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -17,6 +16,7 @@ from typing import Final
 
 import flotta_native
 
+from flotta_runtime import system
 from flotta_runtime.clock import Clock
 from flotta_runtime.metrics import Metrics
 from flotta_runtime.process.disk_space import DiskSpace, free_space_text
@@ -25,7 +25,6 @@ from flotta_runtime.process.slow_syncs import SLOW_MS, SlowSyncs
 from flotta_runtime.threads import to_thread
 
 LOOK_MS: Final = 500
-_BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 _QUICK_SLOTS: Final = sum(bound_us <= SLOW_MS * 1_000 for bound_us in flotta_native.TIME_BOUNDS_US)
 
 
@@ -39,8 +38,7 @@ def disk_space_of(folder: Path, reserve_max_bytes: int) -> DiskSpace:
 def disk_id_of(folder: Path) -> int:
     """Identifies the file system across machines; blocking. Containers share their host's boot id and device numbers.
     The file system's own id would not do, because disks made from one image share it."""
-    kernel = _BOOT_ID.read_text() if os.access(_BOOT_ID, os.R_OK) else socket.gethostname()
-    return int.from_bytes(hashlib.sha256(f"{kernel} {folder.stat().st_dev}".encode()).digest()[:8])
+    return int.from_bytes(hashlib.sha256(f"{system.kernel_id()} {folder.stat().st_dev}".encode()).digest()[:8])
 
 
 class DiskWatch:

@@ -3,23 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import time
 from collections.abc import Callable, Mapping
-from math import nan
 from typing import Any, Final
 from uuid import uuid4
 
 from flotta_proto.flotta.figures_pb2 import Figure, ReadFiguresRequest, ReadFiguresResponse
 from flotta_proto.flotta.figures_pb2_grpc import FiguresServicer
 
+from flotta_runtime import system
 from flotta_runtime.clock import SYSTEM_CLOCK, Clock
 from flotta_runtime.stats.growth import Rate
 from flotta_runtime.stats.history import PERIOD_MS, StatsHistory
 
 LOOK_S: Final = 2.5
 """How often the delay of the event loop is measured. Each time wakes the process, which takes 0.1 ms."""
-_PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 
 Measure = Callable[[int], Mapping[str, float]]
 """Returns statistics by name. It receives the current time, for `Rate.at`."""
@@ -74,13 +72,4 @@ class StatsRecorder(FiguresServicer):
     def _of_process(self, now_ms: int) -> dict[str, float]:
         delay_ms, self._delay_ms = self._delay_ms, 0.0
         cpu = 100 * self._cpu.at(now_ms, time.process_time())
-        return {"cpu": cpu, "memory_bytes": _memory_bytes(), "loop_delay_ms": delay_ms}
-
-
-def _memory_bytes() -> float:
-    """Without memory that was swapped out; NaN outside of Linux."""
-    try:
-        with open("/proc/self/statm", "rb") as file:
-            return int(file.read().split()[1]) * _PAGE_BYTES
-    except OSError:
-        return nan
+        return {"cpu": cpu, "memory_bytes": system.resident_bytes(), "loop_delay_ms": delay_ms}

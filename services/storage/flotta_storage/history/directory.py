@@ -10,7 +10,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import BinaryIO, Final, Protocol
 
-from flotta_consensus.durable_files import make_directory, sync_directory
+from flotta_consensus.durable_files import make_directory
+from flotta_runtime.system import sync_directory, sync_file
 
 DESCRIPTORS_MAX: Final = 256  # a node may have thousands of replicas, and exits if RocksDB cannot open a file
 _APPEND: Final = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC
@@ -64,7 +65,7 @@ class HistoryDirectory:
         for name in names:
             # Retention may have deleted the file.
             with contextlib.suppress(FileNotFoundError), (self.path / name).open("rb", buffering=0) as file:
-                os.fsync(file.fileno())
+                sync_file(file.fileno())
         sync_directory(self.path)
 
     def delete(self, names: Iterable[str]) -> None:

@@ -12,6 +12,7 @@ import os
 from pathlib import Path
 from typing import Final
 
+from flotta_runtime import system
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
 from flotta_runtime.process.disk_account import DiskAccount
@@ -37,7 +38,7 @@ def release_if_full(data_dir: Path) -> None:
 
 
 async def create_when_needed(disk: DiskWatch, account: DiskAccount) -> None:
-    while hasattr(os, "posix_fallocate"):  # macOS lacks it
+    while True:
         await disk.refresh()
         space = disk.room
         size_bytes = min(SEGMENTS * segment_bytes(space.total_bytes), space.reserve_bytes // 2)
@@ -67,4 +68,4 @@ async def _create(path: Path, size_bytes: int, account: DiskAccount) -> None:
 def _allocate(path: Path, size_bytes: int) -> None:
     path.touch()
     with path.open("r+b") as file:
-        os.posix_fallocate(file.fileno(), 0, size_bytes)
+        system.allocate(file, size_bytes)
