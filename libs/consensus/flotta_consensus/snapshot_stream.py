@@ -17,7 +17,7 @@ from pathlib import Path
 
 from flotta_proto.flotta import raft_pb2
 from flotta_runtime.process.disk_account import DiskAccount
-from flotta_runtime.system import sync_directory
+from flotta_runtime.system import sync_directory, sync_file
 from flotta_runtime.threads import to_thread
 
 from flotta_consensus.api import Failpoints
@@ -163,7 +163,7 @@ class SnapshotReceiver:
                 f"the snapshot is corrupt: {size} of {header.total_bytes} bytes arrived, or the checksum is wrong"
             )
         self._failpoints.reach("consensus.before_incoming_sync")
-        await to_thread(os.fsync, descriptor)
+        await to_thread(sync_file, descriptor)
 
 
 async def _header(chunks: AsyncIterator[raft_pb2.SnapshotChunk], node_num: int) -> raft_pb2.SnapshotChunk.Header:

@@ -7,6 +7,7 @@ import re
 import socket
 import subprocess
 
+from flotta_runtime import system
 from flotta_runtime.config.addresses import join_address
 from flotta_runtime.errors import StartupError
 
@@ -15,8 +16,14 @@ LOOKUP_TIMEOUT_S = 5
 
 def is_taken(host: str, port: int) -> bool:
     """Other bind errors are left to the service, which reports them."""
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
-        socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET).close()
+        # macOS lets a socket share the port of one that listens on all addresses, as AirPlay does. Clients of
+        # `localhost` would then reach either program.
+        for address in (host,) if system.IS_LINUX else (host, ""):
+            with socket.socket(family) as probe:
+                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                probe.bind((address, port))
     except OSError as error:
         return error.errno == errno.EADDRINUSE
     return False
