@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import os
 import re
+import runpy
 import sys
 import tempfile
 import tomllib
@@ -77,7 +78,7 @@ def _stubs(staging: Path) -> dict[str, str]:
     for source in sources:
         target = staging / PACKAGE / source.relative_to(PROTO)
         target.parent.mkdir(parents=True, exist_ok=True)
-        target.write_text(own_imports.sub(f'import "{PACKAGE}/', source.read_text()))
+        target.write_text(own_imports.sub(f'import "{PACKAGE}/', source.read_text("utf-8")), "utf-8")
     out = staging / "out"
     out.mkdir()
     well_known = str(resources.files("grpc_tools") / "_proto")
@@ -101,8 +102,8 @@ def _stubs(staging: Path) -> dict[str, str]:
             text = _from_descriptor(text)
         elif name.name.endswith("_pb2_grpc.py"):
             text = GRPCIO_CHECK.sub(f"GRPC_GENERATED_VERSION = {_oldest_grpcio()!r}", text)
-        made[str(name)] = text
-        made[str(name.parent / "__init__.py")] = MARKER
+        made[name.as_posix()] = text
+        made[name.with_name("__init__.py").as_posix()] = MARKER
     return made
 
 
@@ -118,7 +119,7 @@ def bring_up_to_date(made: dict[str, str]) -> None:
         written.write_text(text, "utf-8")
         written.replace(target)
     for old in [*OUT.rglob("*_pb2*.py"), *OUT.rglob("*_pb2*.pyi")]:
-        if str(old.relative_to(OUT)) not in made:
+        if old.relative_to(OUT).as_posix() not in made:
             old.unlink()
 
 
@@ -151,6 +152,12 @@ class CustomBuildHook(BuildHookInterface[Any]):
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         generate()
+        # The plain version in pyproject.toml would match the native module of any development build.
+        native = runpy.run_path(str(ROOT / "version.py"))["native_version"]()
+        if "+" in native:
+            build_data["dependencies"] += [
+                f"flotta-native=={native}; extra == '{extra}'" for extra in ("embedded", "server")
+            ]
 
 
 if __name__ == "__main__":

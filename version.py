@@ -1,4 +1,5 @@
-"""The release number: this file is its only source. `make build` writes it everywhere else.
+"""Package versions. The sources of a release have its plain number. Any other sources add their hash, because pip
+replaces a package only with another version.
 
 Uses only the standard library, because it runs before anything is installed.
 """
@@ -9,28 +10,49 @@ import hashlib
 from collections.abc import Iterable
 from pathlib import Path
 
+# `make release` writes these two.
 RELEASE = "0.4.0"
+RELEASE_HASHES = ""
 ROOT = Path(__file__).resolve().parent
 
 
 def digest(paths: Iterable[Path]) -> str:
-    """The digest of names and contents, since every checkout changes the times of files."""
-    found = hashlib.sha256()
-    for path in sorted(paths):
-        content = path.read_bytes()
-        found.update(f"{path.relative_to(ROOT)}\0{len(content)}\0".encode() + content)
-    return found.hexdigest()
+    """A hash of names and contents that is the same in every checkout, even with Windows line endings."""
+    result = hashlib.sha256()
+    for name in sorted(path.relative_to(ROOT).as_posix() for path in paths):
+        content = (ROOT / name).read_bytes().replace(b"\r\n", b"\n")
+        result.update(f"{name}\0{len(content)}\0".encode() + content)
+    return result.hexdigest()[:8]
 
 
-def of_sources(paths: Iterable[Path]) -> str:
-    """A version suffix that changes with the sources, because pip replaces a package only by another version."""
-    return f"{RELEASE}+s{digest(paths)[:8]}"
+def native_sources() -> list[Path]:
+    folder = ROOT / "native"
+    others = [folder / name for name in ("Cargo.toml", "Cargo.lock", "flotta_native.pyi", "pyproject.toml")]
+    return [*(folder / "src").rglob("[!.]*.rs"), *others]
+
+
+def all_sources() -> list[Path]:
+    """Includes the native sources, because `flotta` requires their exact version."""
+    generated = ROOT / "libs" / "proto" / "flotta_proto"
+    paths = [path for part in ("libs", "services", "clients") for path in (ROOT / part).rglob("[!.]*.py")]
+    paths = [path for path in paths if generated not in path.parents]
+    paths += [path for name in ("templates", "static") for path in (ROOT / "services").rglob(f"{name}/[!.]*")]
+    paths += [*(ROOT / "proto").rglob("*.proto"), ROOT / "pyproject.toml", ROOT / "hatch_build.py"]
+    return [*paths, *native_sources()]
+
+
+def _version_of(sources: Iterable[Path]) -> str:
+    source_hash = digest(sources)
+    return RELEASE if source_hash in RELEASE_HASHES.split() else f"{RELEASE}+s{source_hash}"
 
 
 def version() -> str:
-    """The version of the Python packages."""
-    generated = ROOT / "libs" / "proto" / "flotta_proto"
-    found = [path for part in ("libs", "services", "clients") for path in (ROOT / part).rglob("*.py")]
-    found = [path for path in found if generated not in path.parents]
-    found += [path for name in ("templates", "static") for path in (ROOT / "services").rglob(f"{name}/*")]
-    return of_sources([*found, *(ROOT / "proto").rglob("*.proto"), ROOT / "pyproject.toml"])
+    return _version_of(all_sources())
+
+
+def native_version() -> str:
+    return _version_of(native_sources())
+
+
+if __name__ == "__main__":
+    print(version())  # noqa: T201

@@ -13,7 +13,7 @@ WORKDIR /build/source
 COPY constraints.txt pyproject.toml hatch_build.py version.py README.md LICENSE ./
 RUN /build/venv/bin/pip install --quiet maturin==1.16.0
 COPY native native
-RUN /build/venv/bin/maturin build --release --locked --manifest-path native/Cargo.toml --interpreter /build/venv/bin/python --out /build/native
+RUN PATH=/build/venv/bin:$PATH pip wheel --no-build-isolation --wheel-dir /build/native ./native
 COPY proto proto
 COPY libs libs
 COPY services services

@@ -3,9 +3,8 @@
     python3 scripts/build.py              for this machine and for tests: compiles quickly
     python3 scripts/build.py --release    for releases and benchmarks: compiles longer, runs faster
 
-Unchanged parts are not built again, and a release build is used for all purposes. If the native sources or the release
-number changed, the script updates versions in several files: commit them together. It uses only the standard library,
-because it runs before anything is installed.
+Unchanged parts are not built again, and a release build is used for all purposes. No tracked file is changed.
+It uses only the standard library, because it runs before anything is installed.
 """
 
 from __future__ import annotations
@@ -25,13 +24,14 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from version import RELEASE, digest, of_sources
+from native.build_backend import copy_crate
+from scripts.rust_toolchain import ensure_rust
+from version import digest, native_version
 
 ROOT = Path(__file__).resolve().parents[1]
 VENV = ROOT / ".venv"
 PYTHON = VENV / "bin" / "python"
-MANIFEST = ROOT / "native" / "Cargo.toml"
-NATIVE_PROJECT = MANIFEST.with_name("pyproject.toml")
+MANIFEST = ROOT / "build" / "crate" / "Cargo.toml"  # of the copy that has the version
 WHEELS = {"release": ROOT / "build" / "native", "quick": ROOT / "build" / "native-quick"}
 PACKAGES_STAMP, NATIVE_STAMP = VENV / ".packages", VENV / ".native"
 PROGRESS_EVERY_S = 10
@@ -42,36 +42,8 @@ IRRELEVANT_PIP_SETTINGS = {
 }
 
 
-class BuildError(Exception):
+class BuildError(OSError):
     """The text is the whole message for the terminal."""
-
-
-def native_sources() -> list[Path]:
-    folder = MANIFEST.parent
-    beside = [folder / name for name in ("Cargo.toml", "Cargo.lock", "flotta_native.pyi", "pyproject.toml")]
-    return [*(folder / "src").rglob("*.rs"), *folder.glob("*.rs"), *beside]
-
-
-def native_version() -> str:
-    return of_sources(path for path in native_sources() if path != NATIVE_PROJECT)
-
-
-def write_versions() -> None:
-    """Writes the version of the native half and the release number into all files that contain them."""
-    native = native_version()
-    for path, before, value in (
-        (NATIVE_PROJECT, '^version = "', native),
-        (ROOT / "pyproject.toml", '^ *"flotta-native==', native),
-        (ROOT / "docker-compose.yml", r"^  image: \$\{FLOTTA_IMAGE:-flotta:", RELEASE),
-        (ROOT / "deploy" / "helm" / "flotta" / "Chart.yaml", '^(?:version|appVersion): "', RELEASE),
-        (ROOT / "docs" / "kubernetes.md", r"registry\.example/flotta:", RELEASE),
-        (ROOT / "README.md", r"^- \*\*Status:\*\* \[release ", RELEASE),
-    ):
-        text = path.read_text()
-        written = re.sub(f'({before})[^]"}}]*', rf"\g<1>{value}", text, flags=re.MULTILINE)
-        if written != text:
-            path.write_text(written)
-            say(f"{path.relative_to(ROOT)} now contains {value}; commit this change")
 
 
 def package_sources() -> list[Path]:
@@ -145,7 +117,7 @@ class Native:
         self.libraries_done = threading.Event()
         self._total = self._crates()
         WHEELS[kind].mkdir(parents=True, exist_ok=True)
-        for old in WHEELS[kind].glob("*.whl"):
+        for old in (ROOT / "build").glob("native*/*.whl"):  # pip would prefer an old hash to a plain version
             old.unlink()
         command = [
             *(VENV / "bin" / "maturin", "build", "--profile", kind, "--locked", "--manifest-path", MANIFEST),
@@ -221,15 +193,15 @@ def compile_bytecode() -> None:
     subprocess.run([PYTHON, "-m", "compileall", "-q", "libs", "services", "clients/python"], cwd=ROOT, check=False)
 
 
-def install_build_tools() -> None:
+def install_build_tools(*more: str) -> None:
     if not PYTHON.exists():
         run(sys.executable, "-m", "venv", VENV)
-    pip("--constraint", "constraints.txt", "maturin", "uv")
+    pip("--constraint", "constraints.txt", "maturin", "uv", *more)
 
 
 def build(kind: str) -> None:
-    write_versions()
-    packages, native = digest(package_sources()), digest(native_sources())
+    native = native_version()
+    packages = f"{digest(package_sources())} {native}"  # their metadata requires the native version
     packages_due = stamped(PACKAGES_STAMP) != packages or not PYTHON.exists()
     native_due = stamped(NATIVE_STAMP) not in {f"release {native}", f"{kind} {native}"}
     if not any(list(WHEELS[one].glob("*.whl")) for one in {kind, "release"}):
@@ -238,6 +210,9 @@ def build(kind: str) -> None:
     try:
         if native_due:
             NATIVE_STAMP.unlink(missing_ok=True)
+            os.environ.update(ensure_rust(PYTHON, lambda: install_build_tools("puccinialin")))
+            os.environ.setdefault("CARGO_TARGET_DIR", str(ROOT / "native" / "target"))
+            copy_crate(MANIFEST.parent)
             with ThreadPoolExecutor() as pool:  # compile a first library until maturin is installed
                 options = ("--profile", kind, "--locked", "--manifest-path", MANIFEST, "--package", "protobuf")
                 library = pool.submit(run, "cargo", "build", *options)
@@ -264,11 +239,10 @@ def build(kind: str) -> None:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--release", action="store_true", help="compile the native extension for a release")
-    parser.add_argument("--versions", action="store_true", help="only write the versions")
     chosen = parser.parse_args()
     try:
-        write_versions() if chosen.versions else build("release" if chosen.release else "quick")
-    except (BuildError, OSError) as error:  # such as FileNotFoundError without cargo
+        build("release" if chosen.release else "quick")
+    except OSError as error:
         print(f"error: {error}", file=sys.stderr)
         return 1
     return 0

@@ -11,10 +11,10 @@ need() { # command, why, how
 }
 need python3 "Python 3.11 to 3.14" "your package manager, e.g. apt-get install python3 python3-venv"
 if [ "${1:-}" != python ]; then
-    need cargo "Rust 1.85 or newer, for the native half" "rustup (https://rustup.rs) or your package manager"
-    need cc "a C linker" "your package manager, e.g. apt-get install gcc"
+    need cc "a C compiler" "your package manager, e.g. apt-get install gcc; on macOS: xcode-select --install"
 fi
 if [ "${1:-}" = test-full ]; then
+    need cargo "your own Rust toolchain, for the Rust tests" "rustup (https://rustup.rs) or your package manager"
     for component in clippy fmt; do
         cargo "$component" --version >/dev/null 2>&1 || {
             echo "missing: cargo $component, to lint the Rust code. Install it with: rustup component add clippy rustfmt" >&2

@@ -19,8 +19,8 @@ import venv
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from scripts.build import PACKAGES_STAMP, PYTHON, ROOT, VENV, BuildError, build, native_version, run, say, stamped
-from version import version
+from scripts.build import PACKAGES_STAMP, PYTHON, ROOT, VENV, BuildError, build, run, say, stamped
+from version import native_version, version
 
 PACKAGES = ROOT / "dist" / "wheels"
 PIP = "pip-*.whl"
@@ -68,7 +68,7 @@ def get_ready() -> None:
 def main() -> None:
     try:
         get_ready()
-    except (BuildError, OSError) as error:
+    except OSError as error:
         sys.exit(f"error: {error}")
     program = VENV / "bin" / "flotta"
     os.execv(program, [str(program), "dev", *sys.argv[1:]])

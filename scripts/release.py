@@ -12,10 +12,29 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from version import RELEASE, ROOT
+from version import RELEASE, ROOT, all_sources, digest, native_sources
 
 UNRELEASED = "## Unreleased\n"
 NUMBER = re.compile(r"(0|[1-9]\d*)\.(0|[1-9]\d*)\.(0|[1-9]\d*)")
+MENTIONS = {
+    "version.py": '^RELEASE = "',
+    "pyproject.toml": '^ *"flotta-native==',
+    "docker-compose.yml": r"^  image: \$\{FLOTTA_IMAGE:-flotta:",
+    "deploy/helm/flotta/Chart.yaml": '^(?:version|appVersion): "',
+    "docs/kubernetes.md": r"registry\.example/flotta:",
+    "README.md": r"^- \*\*Status:\*\* \[release ",
+}
+"""The files that contain the release number, and the pattern that precedes it."""
+MENTION = r'[^]"}]*'
+
+
+def write_after(name: str, prefix: str, value: str) -> None:
+    path = ROOT / name
+    path.write_text(re.sub(f"({prefix}){MENTION}", rf"\g<1>{value}", path.read_text(), flags=re.MULTILINE))
+
+
+def source_hashes() -> str:
+    return f"{digest(all_sources())} {digest(native_sources())}"
 
 
 def parts(number: str) -> tuple[int, ...]:
@@ -33,8 +52,7 @@ def dated(changelog: str, number: str, day: str) -> str:
 
 def main() -> int:
     number = sys.argv[1] if len(sys.argv) == 2 else ""
-    places = ROOT / "version.py", ROOT / "CHANGELOG.md"
-    code, changelog = (place.read_text() for place in places)
+    changelog = (ROOT / "CHANGELOG.md").read_text()
     try:
         if not NUMBER.fullmatch(number) or parts(number) <= parts(RELEASE):
             raise ValueError(f"VERSION is {number!r}; it must be three numbers such as 1.2.3, and above {RELEASE}")
@@ -42,10 +60,11 @@ def main() -> int:
     except ValueError as error:
         print(f"error: {error}", file=sys.stderr)
         return 1
-    code = code.replace(f'RELEASE = "{RELEASE}"', f'RELEASE = "{number}"')
-    for place, text in zip(places, (code, changelog), strict=True):
-        place.write_text(text)
-    print(f"version.py and CHANGELOG.md are those of {number}")
+    (ROOT / "CHANGELOG.md").write_text(changelog)
+    for name, prefix in MENTIONS.items():
+        write_after(name, prefix, number)
+    write_after("version.py", '^RELEASE_HASHES = "', source_hashes())
+    print(f"these sources are now release {number}")
     return 0
 
 

@@ -20,6 +20,8 @@ from pathlib import Path
 import httpx
 import pytest
 
+from version import native_version
+
 pytestmark = pytest.mark.system
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs" / "quickstart.md").read_text()
@@ -49,8 +51,7 @@ PYTHON = os.environ.get("INTO") or sys.executable
 
 def compiled() -> str:
     """The native half that `make build` has made."""
-    version = tomllib.loads((ROOT / "native" / "pyproject.toml").read_text())["project"]["version"]
-    return str(next((ROOT / "build").glob(f"native*/flotta_native-{version}-*.whl")))
+    return str(next((ROOT / "build").glob(f"native*/flotta_native-{native_version()}-*.whl")))
 
 
 def native_half() -> str:
@@ -125,7 +126,6 @@ def test_the_documented_commands_install_what_they_say(tmp_path: Path) -> None:
     cloned = Place(tmp_path / "git", repository)
     cloned.pip(*SDK[1:])
     before = cloned.run("flotta", "--version")
-    assert "+s" in before
     output = cloned.run("flotta-gateway", "--help", code=2)
     assert "the server packages are not installed" in output
     assert f'"flotta[server] @ git+file://{repository}@' in output
@@ -140,7 +140,7 @@ def test_the_documented_commands_install_what_they_say(tmp_path: Path) -> None:
     subprocess.run(["git", "-C", repository, *author, "commit", "--quiet", "--all", "--message", "Change"], check=True)
     cloned.pip(*SERVER[1:])
     after = cloned.run("flotta", "--version")
-    assert after != before, "pip left the old one in place"
+    assert after != before and "+s" in after, "pip left the old one in place"
     assert cloned.run("python", str(ROOT / "examples" / "one_node.py")) == "b'hello'\n"
     if WHOLE:
         cloned.serves()

@@ -79,7 +79,7 @@ def test_every_program_tells_its_release(monkeypatch: pytest.MonkeyPatch, capsys
 
 
 def test_the_wanted_version_is_the_one_that_the_package_names() -> None:
-    assert wanted_native(WANTS) == "0.1.0+s11111111"
+    assert wanted_native(["flotta-native==0.1.0", *WANTS]) == "0.1.0+s11111111"
     assert wanted_native(["flotta-native<0.2,>=0.1.0; extra == 'embedded'"]) == ""
 
 

@@ -11,7 +11,7 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[3]
 PAGE = (ROOT / "docs" / "releasing.md").read_text()
-ELSEWHERE = ("make test", "make mixed-releases", "make wheels", ".venv/bin/python", "git push")
+ELSEWHERE = ("make test", "make mixed-releases", "make dist", ".venv/bin/python", "git push")
 ELSEWHERE += ("make kubernetes-test", "make alerts-test")
 """They take minutes, or change another place. That these targets and files are there, other tests see."""
 pytestmark = pytest.mark.system
@@ -47,6 +47,10 @@ def test_the_documented_commands_make_a_release(clone: Path) -> None:
         assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
     shown = run("git status --short; git show HEAD:version.py HEAD:README.md HEAD:docker-compose.yml", clone).stdout
     assert 'RELEASE = "0.3.0"' in shown and "[release 0.3.0](CHANGELOG.md)" in shown and ":-flotta:0.3.0}" in shown
+    assert run("python3 version.py", clone).stdout == "0.3.0\n"
+    assert run("scripts/publish.sh check v0.3.0", clone).returncode == 0
+    changed = run("echo >> native/src/lib.rs; scripts/publish.sh check v0.3.0", clone)
+    assert changed.returncode == 1 and "these sources are 0.3.0+s" in changed.stderr
     changelog = (clone / "CHANGELOG.md").read_text()
     assert re.search(r"## Unreleased\n\n## 0\.3\.0 - \d{4}-\d\d-\d\d\n\n- News\.\n\n## 0\.2\.0", changelog), changelog
 

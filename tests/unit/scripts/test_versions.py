@@ -1,68 +1,59 @@
-"""Each change of either half is another version: pip replaces no package by one of the same version."""
+"""A release has a plain version, and every other source tree has a version of its own."""
 
-from __future__ import annotations
-
-import importlib.util
 import re
-import sys
 import tomllib
-from pathlib import Path
-from types import ModuleType
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3]))
 import version
-
-ROOT = Path(__file__).resolve().parents[3]
-CHART, ITS_PAGE = "deploy/helm/flotta/Chart.yaml", "docs/kubernetes.md"
-WITH_THE_RELEASE = ("pyproject.toml", "docker-compose.yml", "README.md", CHART, ITS_PAGE)
+from native import build_backend
+from scripts import release
 
 
-def loaded(path: str) -> ModuleType:
-    spec = importlib.util.spec_from_file_location(Path(path).stem, ROOT / path)
-    assert spec is not None and spec.loader is not None
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    return module
-
-
-def test_the_native_half_has_the_version_of_its_sources_and_the_server_asks_for_it() -> None:
-    wanted = loaded("scripts/build.py").native_version()
-    native = tomllib.loads((ROOT / "native" / "pyproject.toml").read_text())["project"]["version"]
-    extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
-    assert native == wanted, "run `make build` and commit what it wrote: native/ has changed"
-    assert f"flotta-native=={wanted}" in extras["embedded"]
-
-
-def test_another_byte_is_another_version(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    build = loaded("scripts/build.py")
-    for name in ("Cargo.toml", "Cargo.lock", "flotta_native.pyi", "pyproject.toml"):
-        (tmp_path / "native" / "src").mkdir(parents=True, exist_ok=True)
-        (tmp_path / "native" / name).write_bytes((ROOT / "native" / name).read_bytes())
-    for name in WITH_THE_RELEASE:
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_bytes((ROOT / name).read_bytes())
+@pytest.fixture
+def released(tmp_path, monkeypatch):
     monkeypatch.setattr(version, "ROOT", tmp_path)
-    build.ROOT = tmp_path
-    build.MANIFEST = tmp_path / "native" / "Cargo.toml"
-    build.NATIVE_PROJECT = tmp_path / "native" / "pyproject.toml"
-    (tmp_path / "services").mkdir()
+    for path in (*version.all_sources(), tmp_path / "native/src/lib.rs", tmp_path / "services/app.py"):
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text("source\n")
+    monkeypatch.setattr(version, "RELEASE_HASHES", release.source_hashes())
+    return tmp_path
+
+
+def test_release_is_plain_in_windows_and_mac_checkouts(released):
+    for path in version.all_sources():
+        path.write_bytes(b"source\r\n")
+    (released / "services/static").mkdir()
+    (released / "services/static/.DS_Store").touch()
+    assert version.version() == version.native_version() == version.RELEASE
+
+
+def test_python_change_keeps_the_native_version(released):
+    (released / "services/app.py").write_text("changed")
+    assert version.version() != version.native_version() == version.RELEASE
+
+
+def test_each_rust_change_gives_both_packages_new_versions(released):
     versions = set()
-    for text in ("a", "b"):
-        (tmp_path / "native" / "src" / "lib.rs").write_text(text)
-        (tmp_path / "services" / "app.py").write_text(text)
-        versions |= {build.native_version(), version.version()}
-        build.write_versions()
-        assert build.native_version() in build.NATIVE_PROJECT.read_text()
-        assert f'"flotta-native=={build.native_version()}"' in (tmp_path / "pyproject.toml").read_text()
+    for text in "ab":
+        (released / "native/src/lib.rs").write_text(text)
+        versions |= {version.version(), version.native_version()}
     assert len(versions) == 4
-    assert all(re.fullmatch(r"\d+\.\d+\.\d+\+s[0-9a-f]{8}", one) for one in versions)
+    assert all(re.fullmatch(r"\d+\.\d+\.\d+\+s[0-9a-f]{8}", text) for text in versions)
 
 
-def test_the_release_has_one_place_and_is_written_wherever_else_it_stands() -> None:
-    assert f"image: ${{FLOTTA_IMAGE:-flotta:{version.RELEASE}}}" in (ROOT / "docker-compose.yml").read_text()
-    assert f"[release {version.RELEASE}](CHANGELOG.md)" in (ROOT / "README.md").read_text()
-    assert f'\nversion: "{version.RELEASE}"\nappVersion: "{version.RELEASE}"\n' in (ROOT / CHART).read_text()
-    assert (ROOT / ITS_PAGE).read_text().count(f'"registry.example/flotta:{version.RELEASE}"') == 2
-    assert f"\n## {version.RELEASE} " in (ROOT / "CHANGELOG.md").read_text()
+def test_crate_copy_has_its_version_and_needs_only_maturin(tmp_path):
+    build_backend.copy_crate(tmp_path)
+    project = tomllib.loads((tmp_path / "pyproject.toml").read_text())
+    assert project["project"]["version"] == version.native_version()
+    assert project["build-system"]["build-backend"] == "maturin"
+
+
+@pytest.mark.parametrize(("name", "prefix"), release.MENTIONS.items())
+def test_tracked_files_contain_the_plain_release(name, prefix):
+    numbers = re.findall(f"{prefix}({release.MENTION})", (version.ROOT / name).read_text(), re.MULTILINE)
+    assert set(numbers) == {version.RELEASE}
+
+
+def test_changelog_has_the_release():
+    assert f"\n## {version.RELEASE} " in (version.ROOT / "CHANGELOG.md").read_text()

@@ -32,7 +32,7 @@ def server_parts(program: str) -> Iterator[None]:
 def wanted_native(requirements: Iterable[str]) -> str:
     """The version of the native package that the server parts require; empty if they name none."""
     found = (re.match(rf"{NATIVE}\s*==\s*([^\s;,]+)", requirement) for requirement in requirements)
-    return next((match[1] for match in found if match), "")
+    return max((match[1] for match in found if match), key=len, default="")  # a development build adds its hash
 
 
 def wrong_native() -> str:
