@@ -95,6 +95,11 @@ wheels: $(if $(QUICK),build,build-release) ## build all wheels for a server imag
 	rm -rf dist/wheels && mkdir -p dist/wheels
 	$(PYTHON) -m pip wheel --quiet --wheel-dir dist/wheels --constraint constraints.txt $(if $(QUICK),--no-build-isolation $$(printf -- '--find-links %s ' build/native*),--find-links build/native) ".[server,s3]" pip
 
+.PHONY: dist test-dist test-dev check-platforms lint-workflows
+
+dist: ## build and check sdists, and Linux wheels for x86-64 and arm64, in dist/release (needs rustup or micromamba)
+	scripts/dist.sh
+
 proto: built ## generate the protobuf stubs
 	$(PYTHON) hatch_build.py
 
@@ -125,6 +130,11 @@ lint: build ## check style, types and import rules
 	$(VENV)/bin/lint-imports
 	cargo fmt --check --manifest-path native/Cargo.toml
 
+lint-workflows: ## check .github/workflows with actionlint and zizmor (needs micromamba)
+	test -d build/workflow-tools || micromamba create --yes --quiet --prefix ./build/workflow-tools --channel conda-forge actionlint zizmor
+	PATH="$$PWD/build/workflow-tools/bin:$$PATH" actionlint
+	build/workflow-tools/bin/zizmor --offline .github/workflows
+
 test-native: ## run the Rust tests and clippy
 	scripts/test_native.sh
 
@@ -150,6 +160,9 @@ test-select: build ## measure all tests and choose the files of `make test` agai
 
 test-dev: build ## test `flotta dev`, the pytest fixture and the embedded database; also for macOS
 	$(PYTHON) -m pytest --quiet --noconftest tests/platforms/local_development.py
+
+test-dist: ## test the wheels of `make dist` without a compiler; ARCH=aarch64 emulates arm64
+	scripts/test_dist.sh $(ARCH)
 
 container-engine:
 	@python3 scripts/compose_test.py --check
@@ -327,7 +340,6 @@ console-pictures: build ## retake the screenshots in docs/console.md on a tempor
 
 release: ## set VERSION=1.2.3 and date its changelog entry; see docs/releasing.md
 	@python3 -B scripts/release.py "$(VERSION)"  # it edits a module that it imports, so write no bytecode
-	@python3 scripts/build.py --versions
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^##@/ {printf "%s%s\n", gap, substr($$0, 5); gap = "\n"} \
