@@ -51,7 +51,7 @@ groups:
       description: >-
         Do not restart gateways that are still serving; with credentials, they stop after an hour. Start the
         coordinators that `flotta status` reports as down. If their disks are lost, see "Disaster recovery" in
-        docs/operations.md. If it shows a leader, Prometheus is not scraping that coordinator.
+        docs/disaster-recovery.md. If it shows a leader, Prometheus is not scraping that coordinator.
 
   - alert: FlottaShardsWithoutLeader
     expr: max by (namespace, flotta_cluster) (flotta_coordinator_shards_without_leader) > 0
@@ -61,7 +61,7 @@ groups:
       summary: 'Shards without a leader: {{ $value }}. Their keys cannot be written.'
       description: >-
         Start the nodes that `flotta status` reports as down. If their disks are lost, see "Disaster recovery" in
-        docs/operations.md.
+        docs/disaster-recovery.md.
 
   - alert: FlottaRequestsFail
     expr: |-
@@ -171,7 +171,7 @@ groups:
       summary: 'Coordinators that are down or not scraped: {{ $value }}.'
       description: >-
         `flotta status` lists those that are down. Start them with their data directories. If a disk is lost, see
-        "Disaster recovery" in docs/operations.md.
+        "Disaster recovery" in docs/disaster-recovery.md.
 
   # The Prometheus Operator has a target label `service`, which renames the metric's own to `exported_service`.
   - alert: FlottaAdminMissing

@@ -56,7 +56,7 @@ def test_the_table_of_headers_stays_in_step() -> None:
 
 
 def test_a_host_in_huffmans_code_is_taken_and_several_are_not() -> None:
-    """What remains, as docs/upgrading.md says."""
+    """What remains, as docs/troubleshooting.md says."""
     with served() as running, raw(running.port) as client:
         for stream, authority in ((1, "kv.example.com:7000"), (3, "10.0.0.1:7000,10.0.0.2:7000")):
             head = h2.call_headers(UNARY, "").replace(h2.literal(":authority", ""), b"")
