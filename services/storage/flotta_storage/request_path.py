@@ -26,7 +26,7 @@ from flotta_storage.backend import Backend
 from flotta_storage.backups.backups_service import BackupsService
 from flotta_storage.calls.call_requests import Calls
 from flotta_storage.calls.functions import Functions
-from flotta_storage.clears.clear_requests import Clears
+from flotta_storage.clears.clear_requests import check_bounds, serve_clear
 from flotta_storage.clocks.stamps import Stamps
 from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.core.limits import Limits
@@ -34,9 +34,9 @@ from flotta_storage.cross_shard.part_requests import PartRequests
 from flotta_storage.history.upkeep import HistoryUpkeep, record_to_files
 from flotta_storage.locks.lock_requests import Locks
 from flotta_storage.metrics.node_metrics import NodeMetrics
-from flotta_storage.mirrors.mirror_requests import MirrorSteps
-from flotta_storage.mirrors.request_id_requests import RequestIdTransfers
-from flotta_storage.mirrors.term_requests import TermRequests
+from flotta_storage.mirrors.mirror_requests import serve_mirror_step
+from flotta_storage.mirrors.request_id_requests import serve_id_transfer
+from flotta_storage.mirrors.term_requests import serve_term_log
 from flotta_storage.reads.plain_gets import PlainGets
 from flotta_storage.reads.turn_reads import TurnReads
 from flotta_storage.replicas.full_disk import refusal
@@ -49,7 +49,7 @@ from flotta_storage.requests.hints import Hints
 from flotta_storage.requests.kvservice import KvService, ReplicationService
 from flotta_storage.requests.request_handler import RequestHandler, RequestPart
 from flotta_storage.requests.request_links import serve_links
-from flotta_storage.requests.shard_access import ShardAccess
+from flotta_storage.requests.shard_access import ShardAccess, UnbatchedRequests
 from flotta_storage.requests.shards_service import ShardsService
 from flotta_storage.requests.tracing import RequestTracer
 from flotta_storage.scans.scan_requests import ShardScanner
@@ -189,11 +189,11 @@ def request_parts(
         "transactions": Transactions(shards),
         "parts": PartRequests(shards),
         "calls": calls,
-        "clears": Clears(shards),
+        "clears": UnbatchedRequests(shards, serve_clear, check_bounds),
         "views": views,
         "locks": locks,
         "watches": watches,
-        "mirrors": MirrorSteps(shards),
-        "terms": TermRequests(shards),
-        "request ids": RequestIdTransfers(shards),
+        "mirrors": UnbatchedRequests(shards, serve_mirror_step),
+        "terms": UnbatchedRequests(shards, serve_term_log),
+        "request ids": UnbatchedRequests(shards, serve_id_transfer),
     }

@@ -7,8 +7,9 @@ from flotta_proto.flotta.storage_pb2 import CALL, CALL_MANY, Operation, Reply
 from flotta_proto.flotta.txn_pb2 import CallManyResponse, CallRequest, CallResponse, Invocation, Value
 from flotta_proto.kvdb.gateway_pb2 import RequestContext, Status
 from flotta_storage.calls.functions import Functions, Prepared
-from flotta_storage.calls.waiting_calls import CallOfMany, ManyAnswers, Outbox, WaitingCall
+from flotta_storage.calls.waiting_calls import CallOfMany, ManyAnswers, WaitingCall
 from flotta_storage.requests import replies
+from flotta_storage.requests.connection import Outbox
 from shop_functions import registry
 
 PREPARED = Functions(registry, 1_000).prepared(Invocation(function="nap", arguments=[value_of(0)]))

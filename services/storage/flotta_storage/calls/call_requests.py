@@ -27,12 +27,12 @@ from google.protobuf.message import DecodeError
 
 from flotta_storage.calls.function_runs import Offload, ProposedRound, Rounds
 from flotta_storage.calls.functions import Functions, Prepared
-from flotta_storage.calls.waiting_calls import CallOfMany, ManyAnswers, Outbox, WaitingCall
+from flotta_storage.calls.waiting_calls import CallOfMany, ManyAnswers, WaitingCall
 from flotta_storage.core.limits import Refusal, check_conditions, check_key, check_writable
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES
-from flotta_storage.requests.connection import Answer
+from flotta_storage.requests.connection import Answer, Outbox
 from flotta_storage.requests.shard_access import ShardAccess
 
 ROUND_CALLS: Final = 256  # calls in one round, so that no round takes long

@@ -26,12 +26,13 @@ from flotta_runtime.logging import get_logger
 from flotta_storage.calls.call_txn import Round
 from flotta_storage.calls.calls_command import RoundKind, RoundOutcome, calls_payload, done_of, footprint_of_round
 from flotta_storage.calls.functions import Functions, Ran
-from flotta_storage.calls.waiting_calls import Outbox, WaitingCall, each_id_once
+from flotta_storage.calls.waiting_calls import WaitingCall, each_id_once
 from flotta_storage.core.key_locks import Footprint
 from flotta_storage.core.limits import check_writable
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
+from flotta_storage.requests.connection import Outbox
 from flotta_storage.requests.shard_access import ShardAccess, request_limits
 from flotta_storage.txns.txn_command import TxnKind, TxnOutcome
 from flotta_storage.txns.txn_replies import txn_reply

@@ -16,29 +16,10 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta_storage.calls.functions import Prepared
 from flotta_storage.requests import replies
-from flotta_storage.requests.connection import Answer
+from flotta_storage.requests.connection import Answer, Outbox
 
 ELSEWHERE: Final = frozenset((Status.NOT_LEADER, Status.SHARD_MOVED, Status.UNAVAILABLE))
 """Codes of calls that were not done. Another node may do such a call, or this node later."""
-
-
-class Outbox:
-    """Replies that are sent together."""
-
-    def __init__(self) -> None:
-        self._answers: dict[Answer, tuple[list[Reply], list[int]]] = {}
-
-    def put(self, to: Answer, reply: Reply, size: int) -> None:
-        found = self._answers.get(to)
-        if found is None:
-            found = self._answers[to] = ([], [])
-        found[0].append(reply)
-        found[1].append(size)
-
-    def send(self) -> None:
-        answers, self._answers = self._answers, {}
-        for answer, (found, sizes) in answers.items():
-            answer(found, sum(sizes))
 
 
 class WaitingCall:

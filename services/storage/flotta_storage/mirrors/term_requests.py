@@ -6,13 +6,9 @@ records its term. A term whose leader failed before it could do so is recorded a
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from functools import partial
-
 from flotta_cluster.requests.request_kinds import TERM_ENTRIES
 from flotta_consensus.groups import Groups
 from flotta_proto.flotta.mirror_pb2 import Term, TermLog
-from flotta_proto.flotta.storage_pb2 import Operation, Reply
 
 from flotta_storage.clocks.stamps import Stamps
 from flotta_storage.core.keys import TERMS_KEY
@@ -20,9 +16,7 @@ from flotta_storage.core.shard_state import ShardState
 from flotta_storage.mirrors.term_log import TermRecord, decode_terms, logged_revision, term_payload
 from flotta_storage.replicas.replica_table import Levels, Replica
 from flotta_storage.requests import replies
-from flotta_storage.requests.budget import OVERHEAD_BYTES
-from flotta_storage.requests.connection import Answer
-from flotta_storage.requests.shard_access import ShardAccess
+from flotta_storage.requests.shard_access import LeaderRequest
 
 
 def due_term_payload(
@@ -50,50 +44,34 @@ def _unrecorded_start(replica: Replica, row: bytes) -> int:
     return next((start for start in replica.machine.term_starts if start > logged), 0)
 
 
-class TermRequests:
+def serve_term_log(request: LeaderRequest, no_puts: str) -> None:
     """An answer covers the current term. It is empty while the shard cannot start its log, as during an upgrade."""
+    shards, replica = request.shards, request.replica
 
-    def __init__(self, shards: ShardAccess) -> None:
-        self._shards = shards
-
-    def take(self, requests: Sequence[Operation], answer: Answer, no_puts: str) -> None:
-        for request in requests:
-            admitted = self._shards.admit(request, has_key=False)
-            if isinstance(admitted, Reply):
-                answer([admitted], 0)
-            elif not self._shards.budget.take(OVERHEAD_BYTES):
-                answer([replies.rate_limited(request)], 0)
-            else:
-                replica = admitted[0]
-                self._shards.after_barrier(request, replica, partial(self._record, request, replica, answer))
-
-    def _record(self, request: Operation, replica: Replica, answer: Answer, state: ShardState | Reply) -> None:
-        def reply(state: ShardState | Reply) -> None:
-            answer([state if isinstance(state, Reply) else self._term_log(request, replica, state)], OVERHEAD_BYTES)
-
-        shards = self._shards
-        payload = None
-        if not isinstance(state, Reply):
-            payload = due_term_payload(replica, shards.groups, shards.stamps, shards.levels, starts_log=True)
+    def record_term(state: ShardState) -> None:
+        payload = due_term_payload(replica, shards.groups, shards.stamps, shards.levels, starts_log=True)
         if payload is None:
             reply(state)
             return
         # The second barrier reports a lost leadership or an exceeded deadline.
-        shards.groups.propose_many_with(
-            replica.group,
-            [payload],
-            lambda _: shards.after_barrier(request, replica, reply),
-            shards.deadlines.of(request),
-        )
+        timeout_ms = shards.deadlines.of(request.operation)
+        shards.groups.propose_many_with(replica.group, [payload], lambda _: request.after_barrier(reply), timeout_ms)
 
-    def _term_log(self, request: Operation, replica: Replica, state: ShardState) -> Reply:
-        row = replica.machine.kept_row(TERMS_KEY)
-        records = decode_terms(row or b"")
-        if row is not None and (start := _unrecorded_start(replica, row)):  # as while a split is open
-            started_ms = self._shards.stamps.started_ms(replica)
-            records.append(TermRecord(start, started_ms, state.shard_index, state.shard_count, 0))
-        terms = [Term(**record._asdict()) for record in records]
-        log = TermLog(terms=terms, shard_index=state.shard_index, shard_count=state.shard_count)
-        log.time_ms = max(replica.machine.group_time_ms(), self._shards.stamps.of(replica))
-        log.promoted_ms = replica.promoted_ms()
-        return replies.done(request, log.SerializeToString())
+    def reply(state: ShardState) -> None:
+        request.reply(replies.done(request.operation, _term_log(replica, state, shards.stamps).SerializeToString()))
+
+    if request.take_budget():
+        request.after_barrier(record_term)
+
+
+def _term_log(replica: Replica, state: ShardState, stamps: Stamps) -> TermLog:
+    row = replica.machine.kept_row(TERMS_KEY)
+    records = decode_terms(row or b"")
+    if row is not None and (start := _unrecorded_start(replica, row)):  # as while a split is open
+        started_ms = stamps.started_ms(replica)
+        records.append(TermRecord(start, started_ms, state.shard_index, state.shard_count, 0))
+    terms = [Term(**record._asdict()) for record in records]
+    log = TermLog(terms=terms, shard_index=state.shard_index, shard_count=state.shard_count)
+    log.time_ms = max(replica.machine.group_time_ms(), stamps.of(replica))
+    log.promoted_ms = replica.promoted_ms()
+    return log

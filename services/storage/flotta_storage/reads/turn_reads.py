@@ -29,7 +29,7 @@ from flotta_storage.reads.row_reads import Miss, read_many
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import Admitted
-from flotta_storage.requests.connection import Answer
+from flotta_storage.requests.connection import Answer, Outbox
 from flotta_storage.requests.shard_access import ShardAccess
 
 Later = Callable[[Callable[[], None]], object]
@@ -216,12 +216,7 @@ def _awaits_commit(read: _Read, replica: Replica) -> bool:
 
 
 def _answer(answered: Sequence[tuple[_Read, Reply]]) -> None:
-    by_way: dict[Answer, tuple[list[Reply], list[int]]] = {}
+    outbox = Outbox()
     for read, reply in answered:
-        found = by_way.get(read.answer)
-        if found is None:
-            found = by_way[read.answer] = ([], [])
-        found[0].append(reply)
-        found[1].append(read.size)
-    for answer, (replies_found, sizes) in by_way.items():
-        answer(replies_found, sum(sizes))
+        outbox.put(read.answer, reply, read.size)
+    outbox.send()

@@ -26,6 +26,25 @@ Answer = Callable[[list[Reply], int], None]
 """Takes replies, and gives back the bytes that their requests took of the budget. 0: they took none."""
 
 
+class Outbox:
+    """Replies that are sent together."""
+
+    def __init__(self) -> None:
+        self._answers: dict[Answer, tuple[list[Reply], list[int]]] = {}
+
+    def put(self, to: Answer, reply: Reply, size: int) -> None:
+        found = self._answers.get(to)
+        if found is None:
+            found = self._answers[to] = ([], [])
+        found[0].append(reply)
+        found[1].append(size)
+
+    def send(self) -> None:
+        answers, self._answers = self._answers, {}
+        for answer, (found, sizes) in answers.items():
+            answer(found, sum(sizes))
+
+
 class FrameObserver(Protocol):
     def frame(self, requests: int) -> None: ...
 

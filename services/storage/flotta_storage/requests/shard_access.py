@@ -5,11 +5,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
 from flotta_cluster.requests.request_checks import RequestLimits as RequestLimits
 from flotta_cluster.requests.request_kinds import CROSS_SHARD_ENTRIES, KINDS
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
-from flotta_consensus.api import ReadOutcome, ReadReady, StateDamaged
+from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, StateDamaged
 from flotta_consensus.groups import Groups
 from flotta_proto.flotta.cross_shard_pb2 import Decide
 from flotta_proto.flotta.storage_pb2 import DECIDE, Operation, Reply
@@ -22,7 +23,7 @@ from flotta_storage.cross_shard.parking import Parking
 from flotta_storage.cross_shard.part_commands import stored_part
 from flotta_storage.replicas.replica_table import Levels, Replica, ReplicaTable
 from flotta_storage.requests import replies
-from flotta_storage.requests.budget import Budget
+from flotta_storage.requests.budget import OVERHEAD_BYTES, Budget
 from flotta_storage.requests.connection import Answer
 from flotta_storage.requests.deadlines import Deadlines
 from flotta_storage.requests.hints import Hints
@@ -147,6 +148,63 @@ class ShardAccess:
                 done(replies.moved(request, self.hints) if state is None or state.sealed else state)
 
         self.groups.read_barrier_with(replica.group, passed, self.deadlines.of(request))
+
+
+@dataclass(slots=True, eq=False)
+class LeaderRequest:
+    """A request that `ShardAccess.admit` has accepted. A step that fails sends the reply itself."""
+
+    shards: ShardAccess
+    operation: Operation
+    answer: Answer
+    replica: Replica
+    state: ShardState  # at admission
+    limits: Limits
+    size: int = 0  # bytes taken from the budget
+
+    def reply(self, reply: Reply) -> None:
+        self.answer([reply], self.size)
+
+    def take_budget(self, payload_bytes: int = 0) -> bool:
+        if has_capacity := self.shards.budget.take(OVERHEAD_BYTES + payload_bytes):
+            self.size = OVERHEAD_BYTES + payload_bytes
+        else:
+            self.reply(replies.rate_limited(self.operation))
+        return has_capacity
+
+    def propose(self, payloads: Sequence[bytes], then: Callable[[Any], None]) -> None:
+        """Call `then` with the result of the last entry, once that is committed."""
+
+        def decided(outcomes: list[Outcome]) -> None:
+            if isinstance(outcome := outcomes[-1], Committed):
+                then(outcome.result)
+            else:
+                self.reply(replies.without_result(self.operation, outcome, self.shards.hints))
+
+        timeout_ms = self.shards.deadlines.of(self.operation)
+        self.shards.groups.propose_many_with(self.replica.group, payloads, decided, timeout_ms)
+
+    def after_barrier(self, then: Callable[[ShardState], None]) -> None:
+        self.shards.after_barrier(
+            self.operation, self.replica, lambda state: self.reply(state) if isinstance(state, Reply) else then(state)
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class UnbatchedRequests:
+    """The `RequestPart` for requests that have no key, and are too rare to be worth batching."""
+
+    shards: ShardAccess
+    serve: Callable[[LeaderRequest, str], None]  # also gets `no_puts`
+    check: Callable[[Operation], Reply | None] = lambda operation: None  # may refuse a request before its admission
+
+    def take(self, requests: Sequence[Operation], answer: Answer, no_puts: str) -> None:
+        for operation in requests:
+            admitted = self.check(operation) or self.shards.admit(operation, has_key=False)
+            if isinstance(admitted, Reply):
+                answer([admitted], 0)
+            else:
+                self.serve(LeaderRequest(self.shards, operation, answer, *admitted), no_puts)
 
 
 def request_limits(limits: Limits) -> RequestLimits:
