@@ -43,3 +43,8 @@ def sentence(error: BaseException) -> str:
     except Exception as worse:
         text = f"(its message is unavailable: {type(worse).__name__})"
     return text[:SENTENCE_CHARS_MAX].encode("utf-8", "replace").decode()
+
+
+def failure_text(name: str, error: BaseException) -> str:
+    """The message for callers of a function that raised an unexpected error."""
+    return f"{name} raised {type(error).__name__}: {sentence(error)}"

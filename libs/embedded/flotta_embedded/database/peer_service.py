@@ -10,6 +10,7 @@ from flotta_cluster.errors import InvalidArgument
 from flotta_consensus.api import node_of
 from flotta_proto.flotta import database_pb2 as pb
 from flotta_proto.flotta import database_pb2_grpc
+from flotta_replica.errors import failure_text
 
 from flotta_embedded.database.command_queue import CommandAnswer, QueuedCommand
 from flotta_embedded.database.database_core import DatabaseCore
@@ -17,7 +18,7 @@ from flotta_embedded.database.layout import MEMBERS
 from flotta_embedded.database.members import MemberList
 from flotta_embedded.database.request_fingerprints import fingerprint_of
 from flotta_embedded.database.request_ids import text_of
-from flotta_embedded.database.rounds import FAILED, failure, refused
+from flotta_embedded.database.rounds import FAILED, refused
 from flotta_embedded.database.values import unpack
 from flotta_embedded.errors import CommandError, DatabaseError
 
@@ -93,7 +94,7 @@ def _call(core: DatabaseCore, command: pb.Command, until_ms: int) -> QueuedComma
         arguments = unpack(command.arguments)
         text_of(command.request_id)
     except TypeError as error:  # a dict with a tuple as a key; the other commands can run
-        return CommandAnswer(pb.Outcome.REFUSED, value=refused(FAILED, failure(command.name, error)).value)
+        return CommandAnswer(pb.Outcome.REFUSED, value=refused(FAILED, failure_text(command.name, error)).value)
     except (ValueError, struct.error) as error:
         raise InvalidArgument(f"commands: {error}") from error
     if not isinstance(arguments, list):

@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple
 from flotta_native import pack_round
 from flotta_proto.flotta.database_pb2 import Round
 from flotta_replica.api import Row, View
-from flotta_replica.errors import sentence
+from flotta_replica.errors import failure_text, sentence
 from flotta_replica.function_watch import FunctionWatch, Runs, TimeUp
 from flotta_replica.overlay import Layer
 from flotta_replica.state_reads import StateReads
@@ -312,7 +312,7 @@ class Runner:
             except (TypeError, ValueError) as error:
                 return refused(FAILED, f"the refusal of {function.name} cannot be encoded: {sentence(error)}")
         except BaseException as error:  # even `SystemExit` is only the command's failure
-            return refused(FAILED, failure(function.name, error))
+            return refused(FAILED, failure_text(function.name, error))
 
 
 def stored_result(row: bytes) -> Any:
@@ -327,8 +327,3 @@ def is_in_command() -> bool:
 def refused(code: str, message: str, detail: Any = None) -> CommandResult:
     """The result of a command that refused or failed, and so changed nothing."""
     return CommandResult(pack_result([code, message, detail]), refused=True)
-
-
-def failure(name: str, error: BaseException) -> str:
-    """The message for callers of a command that raised an unexpected error."""
-    return f"{name} raised {type(error).__name__}: {sentence(error)}"

@@ -21,6 +21,7 @@ from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_cluster.requests.txn_checks import RANGES_MAX, STEPS_MAX
 from flotta_proto.flotta.calls_pb2 import CallRound, ReadRange
 from flotta_replica.api import View
+from flotta_replica.view import Row
 
 from flotta_storage.core import keys
 from flotta_storage.core.rows import header_of, value_of
@@ -29,8 +30,6 @@ from flotta_storage.txns.txn_steps import READ_BYTES_MAX, ROWS_MAX
 
 ROUND_BYTES: Final = 8 << 20  # size of a round's log entry; the last call may exceed it
 ROUND_KEYS: Final = 20_000  # keys that a round reads or writes; the last call may exceed it
-
-Row = tuple[bytes, bytes]
 
 
 class TooEarly(BaseException):
@@ -207,9 +206,8 @@ class CallTxn:
         found = self._round
         rows: dict[bytes, bytes] = {}
         versions: list[tuple[bytes, int]] = []
-        high = keys.data_key(end) if end else keys.DATA_END
         passed = left = 0
-        for row_key, raw in found.view.scan(keys.data_key(start), high, reverse=reverse):
+        for row_key, raw in found.view.scan(*keys.data_bounds(start, end), reverse=reverse):
             if most is not None and left == most:
                 break
             passed += 1

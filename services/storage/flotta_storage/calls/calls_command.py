@@ -142,9 +142,8 @@ def _revision_of(overlay: Overlay, name: bytes) -> int:
 
 def _is_as_read(overlay: Overlay, wanted: ReadRange, now_ms: int) -> bool:
     """Whether a range has the same rows and versions as when it was read. One extra row decides it."""
-    high = keys.data_key(wanted.range_end) if wanted.range_end else keys.DATA_END
     versions = []
-    for place, (row, raw) in enumerate(overlay.pass_over(keys.data_key(wanted.key), high)):
+    for place, (row, raw) in enumerate(overlay.pass_over(*keys.data_bounds(wanted.key, wanted.range_end))):
         if place == wanted.rows:
             return False
         header = header_of(raw)

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 from flotta_cluster.values import python_of, value_of
 from flotta_consensus.api import StateDamaged
 from flotta_proto.flotta.txn_pb2 import Invocation, Told, Value
-from flotta_replica.errors import CommandError, sentence
+from flotta_replica.errors import CommandError, failure_text, sentence
 from flotta_replica.function_watch import FunctionWatch, Runs, TimeUp
 from flotta_replica.registry import Registry, by_short_name, check_args
 from flotta_runtime.errors import StartupError
@@ -133,7 +133,7 @@ class Functions:
         except CommandError as refused:
             return sentence(refused) or f"{name} refused"
         except BaseException as error:  # whatever it is, `SystemExit` included, it is the function's own
-            return f"{name} raised {type(error).__name__}: {sentence(error)}"
+            return failure_text(name, error)
         if len(told) > ANSWER_BYTES_MAX:
             return f"{name} returned {len(told)} bytes; the limit is {ANSWER_BYTES_MAX}"
         return told

@@ -21,9 +21,8 @@ from flotta_storage.core import keys
 from flotta_storage.core.key_locks import Footprint, blocker
 from flotta_storage.core.ledger import read_ledger
 from flotta_storage.core.noted_changes import NotedChange
-from flotta_storage.core.rows import header_of
 from flotta_storage.core.shard_state import Stage, read_state
-from flotta_storage.split.open_splits import holds_shard
+from flotta_storage.split.open_splits import DATA, holds_shard
 
 CLEAR: Final = "kv.clear"
 CLEAR_VERSION: Final = 1
@@ -72,9 +71,7 @@ def _clear(overlay: Overlay, command: Command) -> ClearKind:
         delete_range(overlay, low, high)
     else:
         for row_key, row in few.items():
-            if expire_ms := header_of(row).expire_ms:
-                overlay.delete(keys.expiry_key(expire_ms, row_key[len(keys.DATA_PREFIX) :]))
-            overlay.delete(row_key)
+            DATA.replace_row(overlay, row_key, row, None)
     if few is None or few:
         overlay.note(NotedChange(command.revision, command.now_ms, (), (start, end)))
     return ClearKind.DONE

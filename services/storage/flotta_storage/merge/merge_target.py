@@ -175,28 +175,12 @@ def copy(overlay: Overlay, command: Command) -> bool:
     if [source.token or token, int(source.phase), source.cursor] != before or token != before[0]:
         return False
     for key, row in rows:  # one by one, because the rows that they replace may be long
-        _replace_row(overlay, key, row)
+        kind = DATA if key.startswith(DATA.low) else DEDUP
+        kind.replace_row(overlay, key, overlay.get(key), row)
     landed = replace(source, token=token, phase=CopyPhase(phase), cursor=cursor, revision=revision)
     sources = tuple(landed if one is source else one for one in found.sources)
     overlay.put(keys.MERGE_KEY, encode_open_merge(replace(found, sources=sources)))
     return True
-
-
-def _replace_row(overlay: Overlay, key: bytes, row: bytes | None) -> None:
-    """Put the copied row, with its index row, in the place of an earlier copy. None: the source has deleted it."""
-    kind = DATA if key.startswith(DATA.low) else DEDUP
-    earlier = overlay.get(key)
-    if earlier is not None:
-        beside = kind.beside(key, earlier)
-        if beside is not None:
-            overlay.delete(beside)
-    if row is None:
-        overlay.delete(key)
-        return
-    beside = kind.beside(key, row)
-    if beside is not None:
-        overlay.put(beside, b"")
-    overlay.put(key, row)
 
 
 def merge(overlay: Overlay, command: Command) -> MergeKind:

@@ -36,7 +36,7 @@ from flotta_storage.clears.clear_command import FEW_BYTES, FEW_ROWS, delete_rang
 from flotta_storage.core import keys
 from flotta_storage.core.ledger import read_ledger
 from flotta_storage.core.noted_changes import NotedChange
-from flotta_storage.core.rows import READ_AT_ONCE, encode_row, header_of
+from flotta_storage.core.rows import READ_AT_ONCE, encode_row
 from flotta_storage.core.shard_state import ShardState, Stage, read_state
 from flotta_storage.mirrors.mirror_progress import (
     NOTHING_COPIED,
@@ -50,7 +50,7 @@ from flotta_storage.mirrors.mirror_progress import (
     row_for_children,
     takes,
 )
-from flotta_storage.split.open_splits import decode_open_split, holds_shard
+from flotta_storage.split.open_splits import DATA, decode_open_split, holds_shard
 
 MIRROR: Final = "kv.mirror"
 REOPEN: Final = "kv.reopen"
@@ -188,11 +188,11 @@ def _write(overlay: Overlay, command: Command, step: Step, unpruned: ShardState 
         else:
             there = found if unpruned is None else _own_rows(unpruned, found)
             rows = dict.fromkeys(there) | rows
-    changed = [
-        (row_key, rows[row_key])
-        for row_key, earlier in _earlier(overlay, rows, there, low, high)
-        if _replace(overlay, row_key, earlier, rows[row_key])
-    ]
+    changed: list[tuple[bytes, bytes | None]] = []
+    for row_key, earlier in _earlier(overlay, rows, there, low, high):
+        if earlier != (row := rows[row_key]):
+            DATA.replace_row(overlay, row_key, earlier, row)
+            changed.append((row_key, row))
     if changed or cleared:
         overlay.note(NotedChange(command.revision, command.now_ms, changed, cleared))
 
@@ -214,22 +214,6 @@ def _earlier(
     for first in range(0, len(others), READ_AT_ONCE):
         some = others[first : first + READ_AT_ONCE]
         yield from zip(some, overlay.peek_many(some), strict=True)
-
-
-def _replace(overlay: Overlay, row_key: bytes, earlier: bytes | None, row: bytes | None) -> bool:
-    """Write a row and its entry in the expiry index; None: there is no row. Returns whether the two rows differ."""
-    if earlier == row:
-        return False
-    key = row_key[len(keys.DATA_PREFIX) :]
-    if earlier is not None and (expire_ms := header_of(earlier).expire_ms):
-        overlay.delete(keys.expiry_key(expire_ms, key))
-    if row is None:
-        overlay.delete(row_key)
-        return True
-    overlay.put(row_key, row)
-    if expire_ms := header_of(row).expire_ms:
-        overlay.put(keys.expiry_key(expire_ms, key), b"")
-    return True
 
 
 def _stored(row: Row, now_ms: int) -> bytes | None:

@@ -28,6 +28,7 @@ from flotta_storage.core.timed_ids import attempt_ms
 from flotta_storage.core.writes import WriteKind
 from flotta_storage.mirrors.mirror_command import StepKind, must_wait
 from flotta_storage.mirrors.mirror_progress import decode_progress
+from flotta_storage.split.open_splits import DEDUP
 from flotta_storage.txns.txn_command import TxnKind
 from flotta_storage.txns.txn_steps import Why
 
@@ -167,9 +168,5 @@ def import_ids(overlay: Overlay, command: Command) -> StepKind:
 def _store(overlay: Overlay, row_key: bytes, record: RequestRecord, at_ms: int) -> None:
     at_ms = max(1, at_ms, (attempt_ms(record.request_id) or 0) - SKEW_MS)
     earlier = overlay.get(row_key)
-    if earlier is not None:
-        if dedup.decode_record(earlier)[0] >= at_ms:
-            return
-        overlay.delete(dedup.index_of(row_key, earlier))
-    overlay.put(row_key, dedup.encode_record(at_ms, record.fingerprint, record.outcome))
-    overlay.put(dedup.expiry_key(at_ms, row_key), b"")
+    if earlier is None or dedup.decode_record(earlier)[0] < at_ms:
+        DEDUP.replace_row(overlay, row_key, earlier, dedup.encode_record(at_ms, record.fingerprint, record.outcome))

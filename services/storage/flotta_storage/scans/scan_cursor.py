@@ -16,6 +16,7 @@ from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_native import take_rows
 from flotta_proto.flotta.storage_pb2 import ScanPart, ScanRange
 from flotta_replica.api import View
+from flotta_replica.view import Row
 
 from flotta_storage.core import keys
 from flotta_storage.core.limits import Refusal
@@ -26,7 +27,6 @@ STEP_BYTES: Final = 256 << 10
 SCAN_ROWS_MAX: Final = 1 << 16
 SCAN_BYTES_MAX: Final = 8 << 20  # except for a single row; a reply is one message, and has each key twice
 
-Row = tuple[bytes, bytes]
 _KEY_AT: Final = len(keys.DATA_PREFIX)
 
 
@@ -42,11 +42,6 @@ def check_scan(scan: ScanRange) -> Refusal | None:
     return None
 
 
-def end_of(scan: ScanRange) -> bytes:
-    """The key before which the rows of a piece end."""
-    return keys.data_key(scan.end) if scan.end else keys.DATA_END
-
-
 class Cursor:
     """A piece under way. `part` describes the rows found so far, which only `serialised` includes."""
 
@@ -58,8 +53,7 @@ class Cursor:
         self._scan = scan
         self._group_time_ms = group_time_ms
         self._wall_ms = wall_ms
-        self._low = keys.data_key(scan.start)
-        self._high = end_of(scan)
+        self._low, self._high = keys.data_bounds(scan.start, scan.end)
         self._bytes_left = scan.bytes_max
         self.part = ScanPart(
             shard_id=state.shard_id, shard_index=state.shard_index, shard_count=state.shard_count, count=0

@@ -22,9 +22,10 @@ from typing import Final, NamedTuple
 
 from flotta_consensus.api import node_of, replica_id
 from flotta_replica import dedup
-from flotta_replica.api import View
+from flotta_replica.api import Overlay, View
 from flotta_replica.codec import decode_value, encode_value
 from flotta_replica.keys import prefix_end
+from flotta_replica.view import Row
 
 from flotta_storage.core import keys, timed_ids
 from flotta_storage.core.rows import header_of
@@ -33,8 +34,6 @@ FORMAT: Final = 1
 RELEASED_FORMAT: Final = 2
 SLICE_ROWS: Final = 512
 SLICE_BYTES: Final = 1 << 20
-
-Row = tuple[bytes, bytes]
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,6 +108,17 @@ class RowKind(NamedTuple):
     beside: Callable[[bytes, bytes], bytes | None]  # (key, row) -> key of its index row
     index_prefix: bytes | None  # None: they have no index
     row_of_index: Callable[[bytes], bytes]  # key of an index row -> key of its row
+
+    def replace_row(self, overlay: Overlay, key: bytes, earlier: bytes | None, row: bytes | None) -> None:
+        """Replace `earlier` with `row`, and update the index. None stands for an absent row."""
+        if earlier is not None and (index_key := self.beside(key, earlier)) is not None:
+            overlay.delete(index_key)
+        if row is None:
+            overlay.delete(key)
+            return
+        overlay.put(key, row)
+        if (index_key := self.beside(key, row)) is not None:
+            overlay.put(index_key, b"")
 
 
 def _key_of_data(row_key: bytes) -> bytes:

@@ -135,10 +135,7 @@ def prune_rows(overlay: Overlay, command: Command, *, release: bool = False) -> 
         owned = state.own([kind.key_of(row_key) for row_key, _ in rows])
         for (row_key, row), keep in zip(rows, owned, strict=True):
             if not keep:
-                beside = kind.beside(row_key, row)
-                if beside is not None:
-                    overlay.delete(beside)
-                overlay.delete(row_key)
+                kind.replace_row(overlay, row_key, row, None)
                 deleted += 1
         left -= len(rows)
         if not ended:

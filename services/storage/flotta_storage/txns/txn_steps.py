@@ -96,8 +96,7 @@ class TxnRows:
         self._passed -= len(self.changed)
         if self._passed < 0:
             raise StepRefused(Why.TOO_MUCH_READ)
-        high = keys.data_key(end) if end else keys.DATA_END
-        for row_key_, raw in self._layer.scan(keys.data_key(start), high, reverse=reverse):
+        for row_key_, raw in self._layer.scan(*keys.data_bounds(start, end), reverse=reverse):
             self._rows -= 1
             if self._rows < 0:
                 raise StepRefused(Why.TOO_MUCH_READ)
