@@ -7,7 +7,6 @@ with an error that the process must not survive, such as a failed flush. By then
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -22,7 +21,7 @@ from flotta_consensus.core.effects import Effects
 from flotta_consensus.groups import Groups, HostClosed
 from flotta_consensus.opening import HostOptions, MissingMachine, Opened, open_replicas
 from flotta_consensus.slow_work import SlowWork, Threads, Work
-from flotta_consensus.tasks import start_in
+from flotta_consensus.tasks import start_in, wait_for_event
 from flotta_consensus.transport import Transport
 
 __all__ = ["GroupHost", "HostClosed", "HostOptions", "MissingMachine"]
@@ -253,9 +252,6 @@ class GroupHost(Groups):
             self._has_requests.clear()
             if self._driver.waiting():
                 await asyncio.sleep(beat_s)
-            else:
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(beat_s * IDLE_BEATS):
-                        await self._has_requests.wait()
-                    continue
+            elif await wait_for_event(self._has_requests, beat_s * IDLE_BEATS):
+                continue
             self._turn()

@@ -187,6 +187,11 @@ class Groups(ABC):
     async def recover_group(self, group: int, recovery: UnsafeRecovery) -> None:
         await self._until(lambda done: self._driver.recover_group(group, recovery, done))
 
+    def is_leader(self, group: int) -> bool:
+        """Whether this node led the group at the last turn."""
+        role = self.role(group)
+        return role is not None and role.is_leader
+
     def tombstones(self) -> dict[int, list[int]]:
         """By group: the ids of removed replicas of this node, and those that replicas had before an unsafe recovery."""
         return self._host.tombstones()

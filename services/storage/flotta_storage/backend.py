@@ -135,7 +135,7 @@ class Backend:
         self.health = HealthMonitor(host, parts.replicas, parts.stamps, catching_up)
         self.recovery = PartRecovery(parts, host)
         self._add_replica_notices()
-        self.sizes = SizeReporter(parts, self._leads, figures)
+        self.sizes = SizeReporter(parts, host.is_leader, figures)
         host.on_role(self.heartbeats.role_changed)
         host.on_event(self._event)
 
@@ -189,10 +189,6 @@ class Backend:
     def _name_of(self, group: int) -> str:
         shard = self._parts.model.view.shards.get(group)
         return f"group {group}" if shard is None else shard.shard_id
-
-    def _leads(self, group: int) -> bool:
-        role = self.host.role(group)
-        return role is not None and role.is_leader
 
     def _map_changed(self, following: ShardMap, delta: ShardMapDelta | None) -> None:
         self._parts.model.take(following, delta)

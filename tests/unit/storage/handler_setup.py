@@ -21,6 +21,7 @@ from flotta_consensus.api import (
     RoleChange,
 )
 from flotta_consensus.core.clock_bounds import PeerClocks
+from flotta_consensus.groups import Groups
 from flotta_embedded.testing import SimEngine
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.kvdb import coordinator_pb2
@@ -103,6 +104,8 @@ class ScriptedGroups:
 
     def want_next(self, group: int) -> None:
         self.wanted.append(group)
+
+    is_leader = Groups.is_leader
 
     def role(self, group: int) -> RoleChange:
         return RoleChange(group, self.leads, self.term, (1 if self.leads else 2) << 32 | 1)

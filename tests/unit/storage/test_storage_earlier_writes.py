@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 from flotta_consensus.api import Committed, Outcome, Rejected, RejectReason, Unknown
+from flotta_consensus.groups import Groups
 from flotta_storage.cluster.earlier_writes import EarlierWrites
 from flotta_storage.core.limits import TableRule
 
@@ -26,6 +27,8 @@ class World:
 
     def tell(self) -> None:
         self.told += 1
+
+    is_leader = Groups.is_leader
 
     def role(self, group: int) -> SimpleNamespace:
         return SimpleNamespace(is_leader=group in self.leads)

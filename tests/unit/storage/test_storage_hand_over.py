@@ -9,6 +9,7 @@ from typing import Any
 import flotta_native
 import pytest
 from flotta_consensus.api import Members, Rejected, RejectReason, RoleChange, replica_id
+from flotta_consensus.groups import Groups
 from flotta_consensus.levels import LEVEL
 from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.core.replica_decisions import MappedShard, MapView
@@ -27,6 +28,8 @@ class Host:
         self.looks: list[list[int]] = []
         self.transfers: list[tuple[int, int]] = []
         self.proposed: list[tuple[int, int]] = []  # (group, stamp)
+
+    is_leader = Groups.is_leader
 
     def role(self, group: int) -> RoleChange:
         return RoleChange(group, True, 3, VOTERS[0])

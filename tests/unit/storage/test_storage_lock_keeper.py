@@ -39,7 +39,7 @@ class World:
         )
         groups = SimpleNamespace(
             now_ms=lambda: 1_000,
-            role=lambda _: SimpleNamespace(is_leader=True),
+            is_leader=lambda _: True,
             propose_many_with=self._propose,
             read_barrier_with=lambda group, done, timeout_ms: done(ReadReady(1)),
         )

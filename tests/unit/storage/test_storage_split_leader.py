@@ -7,6 +7,7 @@ from typing import Any, cast
 
 import pytest
 from flotta_consensus.api import Committed, Members, Outcome, Rejected, RejectReason, RoleChange, replica_id
+from flotta_consensus.groups import Groups
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.core import keys
@@ -42,6 +43,8 @@ class Host:
         shard = self.shards[group]
         result = shard.do(payload)
         return Committed(shard.index, 1, result)
+
+    is_leader = Groups.is_leader
 
     def role(self, group: int) -> RoleChange | None:
         return self.roles.get(group)

@@ -25,6 +25,7 @@ from flotta_consensus.groups import HostClosed
 from flotta_consensus.identity import DataDirectory, IdentityError
 from flotta_consensus.link_transport import LINK_KEEPALIVE_MS, LinkTransport
 from flotta_consensus.snapshot_files import SnapshotDamaged
+from flotta_consensus.tasks import wait_for_event
 from flotta_runtime.clock import Clock
 from flotta_runtime.errors import StartupError
 from flotta_runtime.links import open_links
@@ -311,11 +312,7 @@ class GroupNode:
         host.transfer_leader(self._options.group, max(others, key=lambda number: matched.get(number, 0)))
         give_up_ms = self._clock.monotonic_ms() + HAND_OVER_MS
         while self.role.leads(term) and self._clock.monotonic_ms() < give_up_ms:
-            try:
-                async with asyncio.timeout(HAND_OVER_MS / 10_000):
-                    await self._role_changed.wait()
-            except TimeoutError:
-                continue
+            await wait_for_event(self._role_changed, HAND_OVER_MS / 10_000)
 
     async def stop_serving(self) -> None:
         """Take no new calls. Those in progress, which may still need the other members, can finish within

@@ -52,7 +52,7 @@ class EarlierWrites:
             return
         closed = {table_id for table_id, rule in self._rules.items() if _stops_writes(before.get(table_id), rule)}
         for replica in self._replicas if closed else ():
-            if table_of(replica.shard_id) in closed and self._leads(replica.group):
+            if table_of(replica.shard_id) in closed and self._groups.is_leader(replica.group):
                 self._waiting.setdefault(replica.group, earlier)
                 self._log_entry(replica.group)
 
@@ -61,7 +61,7 @@ class EarlierWrites:
 
     def _decided(self, group: int, outcomes: list[Outcome]) -> None:
         (outcome,) = outcomes
-        if isinstance(outcome, Unknown) and self._leads(group):
+        if isinstance(outcome, Unknown) and self._groups.is_leader(group):
             self._log_entry(group)
             return
         # A leader also refuses entries while it hands the shard over, and may remain the leader.
@@ -69,16 +69,12 @@ class EarlierWrites:
             RejectReason.OVERLOADED,
             RejectReason.NOT_LEADER,
         )
-        if is_refused and self._leads(group):
+        if is_refused and self._groups.is_leader(group):
             asyncio.get_running_loop().call_later(PAUSE_S, self._log_entry, group)
             return
         # The entries of a leader that was replaced are decided before the next leader answers a STRONG read.
         if self._waiting.pop(group, None) is not None and not self._waiting:
             self._on_end()
-
-    def _leads(self, group: int) -> bool:
-        role = self._groups.role(group)
-        return role is not None and role.is_leader
 
 
 def _stops_writes(before: TableRule | None, rule: TableRule) -> bool:

@@ -17,6 +17,7 @@ from flotta_cluster.errors import ServiceError
 from flotta_consensus.api import Members, RoleChange
 from flotta_consensus.groups import Groups
 from flotta_consensus.levels import LEVEL
+from flotta_consensus.tasks import wait_for_event
 from flotta_proto.flotta import cluster_pb2 as pb
 from flotta_proto.flotta.cluster_pb2_grpc import ClusterStub
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
@@ -176,10 +177,7 @@ class Heartbeats:
     async def run(self) -> None:
         while True:
             await self._beat()
-            try:
-                async with asyncio.timeout(self._heartbeat_ms / 1000):
-                    await self._news.wait()
-            except TimeoutError:
+            if not await wait_for_event(self._news, self._heartbeat_ms / 1000):
                 self._all_ms = None
             self._news.clear()
 
@@ -273,8 +271,7 @@ class Heartbeats:
         return {group: facts for group, (_, facts) in self._seen.items()}
 
     def _facts_of(self, groups: Iterable[int]) -> dict[int, Facts]:
-        roles = ((group, self._roles.role(group)) for group in groups)
-        led = (self._replicas.of_group(group) for group, role in roles if role is not None and role.is_leader)
+        led = map(self._replicas.of_group, filter(self._roles.is_leader, groups))
         return {replica.group: self._facts(replica) for replica in led if replica is not None}
 
     def _facts(self, replica: Replica) -> Facts:

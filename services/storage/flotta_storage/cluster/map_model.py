@@ -6,12 +6,12 @@ Values are replaced, never changed, so a view stays as it was when it was handed
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.shard_map import ShardMap
+from flotta_consensus.tasks import wait_for_event
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 from flotta_storage.core.limits import TableRule
@@ -44,9 +44,7 @@ class MapModel:
         return self.map.version
 
     async def known(self, timeout_ms: int) -> bool:
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(timeout_ms / 1000):
-                await self._known.wait()
+        await wait_for_event(self._known, timeout_ms / 1000)
         return self._known.is_set()
 
     def shard(self, shard_id: str) -> MappedShard | None:

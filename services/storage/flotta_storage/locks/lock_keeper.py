@@ -412,8 +412,7 @@ class LockKeeper:
         if self.is_over or at_ms != self._wakes_ms:
             return  # an earlier check was planned since
         self._wakes_ms = 0
-        role = self._shards.groups.role(self._replica.group)
-        if role is None or not role.is_leader or self._has_left():
+        if not self._shards.groups.is_leader(self._replica.group) or self._has_left():
             self.close()
             return
         now_ms, time_ms = self._times()

@@ -199,8 +199,7 @@ class LeaderDuties:
         return self._progress.get(group)
 
     def leads(self, replica: Replica) -> bool:
-        role = self._host.role(replica.group)
-        return role is not None and role.is_leader
+        return self._host.is_leader(replica.group)
 
     def _intent(self, replica: Replica) -> Intent | None:
         """The wishes of the map for a shard; None: they are fulfilled, which is the usual case, and quick to see."""

@@ -20,6 +20,7 @@ from functools import partial
 
 from flotta_consensus.api import Failpoints, StateDamaged, UnsafeRecovery
 from flotta_consensus.groups import Groups
+from flotta_consensus.tasks import wait_for_event
 from flotta_replica.api import Engine
 from flotta_replica.generations import current
 from flotta_replica.machine import Machine
@@ -144,11 +145,7 @@ class ReplicaManager:
         while True:
             self._wake.clear()
             await self.review()
-            try:
-                async with asyncio.timeout(REVIEW_MS / 1000):
-                    await self._wake.wait()
-            except TimeoutError:
-                continue
+            await wait_for_event(self._wake, REVIEW_MS / 1000)
 
     async def review(self) -> None:
         await self._make_children()

@@ -10,10 +10,10 @@ The native half sends its own replies to plain puts. Invariants:
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, Protocol
 
+from flotta_consensus.tasks import wait_for_event
 from flotta_proto.flotta.storage_pb2 import Reply, ReplyFrame
 
 from flotta_storage.requests.budget import OVERHEAD_BYTES, Budget
@@ -197,9 +197,7 @@ class Connections:
             connection.leave()
         self._gone.clear()
         if self._open:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(grace_ms / 1000):
-                    await self._gone.wait()
+            await wait_for_event(self._gone, grace_ms / 1000)
 
 
 def _bytes_of(replies: Iterable[Reply]) -> int:

@@ -130,8 +130,7 @@ class ShardsService(ShardsServicer):
             return pb.MembershipResponse(known=False)
         host = backend.host
         outcome = await host.read_barrier(request.group_id, BARRIER_TIMEOUT_MS)
-        role = host.role(request.group_id)
-        if not isinstance(outcome, ReadReady) or role is None or not role.is_leader:
+        if not isinstance(outcome, ReadReady) or not host.is_leader(request.group_id):
             return pb.MembershipResponse(known=False)
         member = request.replica_id in replica.machine.members()
         if not member:

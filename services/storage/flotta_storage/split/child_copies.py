@@ -19,6 +19,7 @@ from collections.abc import Awaitable, Callable, Collection, Container, Iterable
 from typing import Final
 
 from flotta_consensus.api import StateDamaged
+from flotta_consensus.tasks import wait_for_event
 from flotta_proto.flotta.cluster_pb2 import SplitReadiness
 from flotta_replica.api import Engine
 from flotta_replica.engine.rocks_engine import RocksEngine
@@ -294,7 +295,7 @@ class ChildCopies:
                 while copy.is_valid and copy.pending and await self._check_disk():
                     await self._copy_slice(group, copy)
                     await self._flush(copy)
-            await _wait(self._has_work, CHECK_S if self._copies else None)
+            await wait_for_event(self._has_work, CHECK_S if self._copies else None)
 
     async def _copy_slice(self, group: int, copy: EarlyCopy) -> None:
         began_ms, own_ms = self._now_ms(), 0
@@ -340,7 +341,7 @@ class ChildCopies:
     async def _check_readiness(self) -> None:
         """A replica that is behind its log would make its children late, however complete its copy is."""
         while True:
-            await _wait(self._has_finished, CHECK_S if self._copies else None)
+            await wait_for_event(self._has_finished, CHECK_S if self._copies else None)
             self._has_finished.clear()
             done = {group: copy for group, copy in self._copies.items() if copy.is_valid and not copy.pending}
             replicas = [one for group in done if (one := self._replicas.of_group(group)) is not None]
@@ -363,9 +364,3 @@ def _bytes_left(parent: int, plan: ChildPlan, sizes: Mapping[int, int]) -> int:
 
 def _is_congested(engine: Engine, copy: EarlyCopy, space: str) -> bool:
     return copy.is_valid and isinstance(engine, RocksEngine) and engine.flushed_files(space) >= FLUSHED_FILES_MAX
-
-
-async def _wait(event: asyncio.Event, timeout_s: float | None) -> None:
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(timeout_s):
-            await event.wait()

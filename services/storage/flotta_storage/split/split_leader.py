@@ -132,17 +132,13 @@ class Splitting:
         other = self._replicas.of_group(self._turn)
         if other is replica:
             return True
-        if other is not None and self._leads(other) and now_ms - self._turn_since_ms < TURN_MS:
+        if other is not None and self._groups.is_leader(other.group) and now_ms - self._turn_since_ms < TURN_MS:
             open_split = other.open_split()
             has_leaders = open_split is None or all(map(self._is_led, open_split.children))
             if self._wanted_count(other) or not has_leaders:
                 return False
         self._turn, self._turn_since_ms = replica.group, now_ms
         return True
-
-    def _leads(self, replica: Replica) -> bool:
-        role = self._groups.role(replica.group)
-        return role is not None and role.is_leader
 
     def _is_led(self, child: Child) -> bool:
         """Whether the child has a leader, as far as its replica here or the map knows."""
