@@ -20,7 +20,7 @@ from flotta_consensus.api import Failpoints, NoFailpoints, StateMachine
 from flotta_consensus.core.effects import Effects
 from flotta_consensus.groups import Groups, HostClosed
 from flotta_consensus.opening import HostOptions, MissingMachine, Opened, open_replicas
-from flotta_consensus.slow_work import SlowWork, Threads, Work
+from flotta_consensus.slow_work import SlowWork, Work
 from flotta_consensus.tasks import start_in, wait_for_event
 from flotta_consensus.transport import Transport
 
@@ -37,13 +37,11 @@ class GroupHost(Groups):
         self, opened: Opened, transport: Transport, options: HostOptions, failpoints: Failpoints, turns: Turns
     ) -> None:
         super().__init__(opened.host, opened.driver, options.apply_delay_ms)
-        self.orphans = opened.orphans  # machines given to `open` whose group is not in the log
         self._incoming_dir = opened.files.incoming_dir
         self._transport = transport
         self._options = options
         self._turns = turns
-        self._threads = Threads()
-        self._slow_work = SlowWork(opened, transport, self._threads, failpoints, self._report)
+        self._slow_work = SlowWork(opened, transport, failpoints, self._report)
         self._tasks: asyncio.TaskGroup | None = None
         self._ending = asyncio.Event()
         self._ended = asyncio.Event()
@@ -67,7 +65,7 @@ class GroupHost(Groups):
     ) -> GroupHost:
         """Open the log under `data_dir` and attach the machines, by group. Blocks.
 
-        `orphans` gets the machines whose group is not in the log. Such a replica was either being created: call
+        A machine whose group is not in the log is ignored. Such a replica was either being created: call
         `create_group` again. Or it was being removed: `tombstones` has its id, and the state must be destroyed.
 
         Requests that are made during a turn of `turns` go to the host together, at the end of that turn.
@@ -152,7 +150,7 @@ class GroupHost(Groups):
             raise cancelled
 
     def _stop_threads(self) -> None:
-        self._threads.shutdown()
+        self._slow_work.shutdown()
         self._host.stop()
 
     def _end(self, reason: str) -> None:

@@ -51,7 +51,6 @@ class Opened:
     host: flotta_native.RaftHost
     driver: Driver
     files: SnapshotFiles
-    orphans: dict[int, StateMachine]  # machines whose group is not in the log; `GroupHost.open` says what to do
 
 
 def open_replicas(
@@ -101,7 +100,7 @@ def open_replicas(
             driver.open_group(group, machines[group], is_lost=group in lost)
         files = SnapshotFiles(data_dir / "snapshots", data_dir / "incoming", failpoints, options.disk_account)
         files.prepare(pending)
-        return Opened(host, driver, files, {number: each for number, each in machines.items() if number not in known})
+        return Opened(host, driver, files)
     except BaseException:
         host.stop()
         raise

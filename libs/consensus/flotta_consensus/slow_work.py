@@ -25,33 +25,17 @@ Work = Coroutine[Any, Any, None]
 BUILD_PROGRESS_SECONDS = 1.0
 
 
-class Threads:
-    """Two pools, so that a flush never waits for a large snapshot."""
-
-    def __init__(self) -> None:
-        self.short = ThreadPool(2, "flotta-short")
-        self.bulk = ThreadPool(2, "flotta-bulk")
-
-    def shutdown(self) -> None:
-        """Block until running work has ended. Work that has not begun is dropped."""
-        self.short.shutdown(wait=True, cancel_futures=True)
-        self.bulk.shutdown(wait=True, cancel_futures=True)
-
-
 class SlowWork:
     def __init__(
-        self,
-        opened: Opened,
-        transport: Transport,
-        threads: Threads,
-        failpoints: Failpoints,
-        report: Callable[[HostEvent], None],
+        self, opened: Opened, transport: Transport, failpoints: Failpoints, report: Callable[[HostEvent], None]
     ) -> None:
         self._host = opened.host
         self._driver = opened.driver
         self._files = opened.files
         self._transport = transport
-        self._threads = threads
+        # Two pools, so that a flush never waits for a large snapshot.
+        self._short = ThreadPool(2, "flotta-short")
+        self._bulk = ThreadPool(2, "flotta-bulk")
         self._failpoints = failpoints
         self._report = report
 
@@ -64,13 +48,18 @@ class SlowWork:
             yield self._check(effects.checks)
         yield from (self._delete(group, first_kept) for group, first_kept in effects.superseded)
 
+    def shutdown(self) -> None:
+        """Block until running work has ended. Work that has not begun is dropped."""
+        self._short.shutdown(wait=True, cancel_futures=True)
+        self._bulk.shutdown(wait=True, cancel_futures=True)
+
     async def statuses(self, groups: Sequence[int] | None) -> list[flotta_native.GroupStatus]:
         """The status of each of these groups that still exists; None: of all. A thread asks the host, which answers
         after its present sync."""
         return await self._in_thread(self._host.status, groups)
 
     async def _in_thread(self, function: Callable[..., T], *arguments: Any) -> T:
-        return await asyncio.get_running_loop().run_in_executor(self._threads.short, function, *arguments)
+        return await asyncio.get_running_loop().run_in_executor(self._short, function, *arguments)
 
     async def _flush(self, flush: Flush) -> None:
         def work() -> int:
@@ -90,8 +79,7 @@ class SlowWork:
         self._driver.checked(groups, await self.statuses(groups), free)
 
     async def _build(self, build: BuildSnapshot) -> None:
-        loop, bulk = asyncio.get_running_loop(), self._threads.bulk
-        writing = loop.run_in_executor(bulk, self._files.build, build.group, build.source)
+        writing = asyncio.get_running_loop().run_in_executor(self._bulk, self._files.build, build.group, build.source)
         try:
             # The write always ends, and so does the work that its thread does first. So waiting counts as progress.
             while not (await asyncio.wait({writing}, timeout=BUILD_PROGRESS_SECONDS))[0]:
@@ -119,8 +107,7 @@ class SlowWork:
     async def _install(self, install: InstallSnapshot) -> None:
         self._failpoints.reach("consensus.before_install")
         sink = install.machine.restore(install.manifest.size_bytes)
-        loop, bulk = asyncio.get_running_loop(), self._threads.bulk
-        await loop.run_in_executor(bulk, self._files.feed, install.manifest, sink)
+        await asyncio.get_running_loop().run_in_executor(self._bulk, self._files.feed, install.manifest, sink)
         self._failpoints.reach("consensus.before_install_commit")
         self._driver.install(install.group, sink)
         self._failpoints.reach("consensus.after_install_commit")

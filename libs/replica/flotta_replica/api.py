@@ -175,3 +175,24 @@ BulkHandler = Callable[[LiveView, Mapping[bytes, bytes | None], Sequence[bytes],
 """(view, kept rows, payloads, revision of the first entry, group time before it): a faster way to apply entries that
 are much alike. The outcome must be exactly that of the commands' own handlers. With None the handler declines, and the
 commands' own handlers run instead."""
+
+
+class WriteFollower(Protocol):
+    def wrote(self, puts: Sequence[Row], deletes: Sequence[bytes], cleared: Sequence[tuple[bytes, bytes]]) -> None:
+        """The engine has taken this write (`Engine.write`)."""
+
+
+class Recorder(Protocol):
+    """Is notified of everything that a machine's entries change, in the same step, right after the engine's write. So
+    it knows exactly the changes that can be read. Invariant: the machine works the same with and without a recorder."""
+
+    def applied(self, notes: Sequence[Any]) -> None:
+        """Entries were applied by the handlers of their commands. `notes`: what these gave to `Overlay.note`, in the
+        order of the entries."""
+
+    def applied_in_bulk(self, revision: int, now_ms: int, payloads: Sequence[bytes], results: Sequence[Any]) -> None:
+        """Entries were applied by a bulk handler, with these results. `revision`: that of the first one. `now_ms`: the
+        group time before it."""
+
+    def replaced(self) -> None:
+        """A snapshot has replaced all rows."""

@@ -24,7 +24,7 @@ from typing import Any
 from flotta_consensus.api import EntryKind, EntryRun, Failpoints, LogEntry, Members, NoFailpoints, StateDamaged
 
 from flotta_replica import keys
-from flotta_replica.api import Engine, FrozenView, LiveView, Row, View
+from flotta_replica.api import Engine, FrozenView, LiveView, Recorder, Row, View, WriteFollower
 from flotta_replica.durable_index import DurableIndex
 from flotta_replica.engine.gaps import FrozenGapView, Gaps, GapView
 from flotta_replica.engine.read_errors import DamagedView, RemovedView
@@ -41,7 +41,6 @@ from flotta_replica.errors import MachineError
 from flotta_replica.generations import check_name, current, drop, generations, space_of, sweep
 from flotta_replica.machine_header import Header, encode_members, encode_state, read_header
 from flotta_replica.new_machine import FIRST_INDEX, FIRST_TERM, begin, finish
-from flotta_replica.recorder import Recorder, WriteFollower
 from flotta_replica.registry import Registry
 from flotta_replica.snapshot import FrozenSnapshot, MachineSink
 
@@ -214,9 +213,6 @@ class Machine:
         """The rows below `high` as they are now, for the machine's own thread. Scans use known gaps, as those of `view`
         do. It must be closed."""
         return FrozenGapView(self._engine.freeze(self._space, high), self._view, self._gaps)
-
-    def bytes_unflushed(self) -> int:
-        return self._engine.bytes_unflushed(self._space)
 
     def prepare_entry(self, payload: bytes, term: int) -> None:
         """Execute an entry that was just proposed, while the log makes it durable. The next `apply_many` uses the

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 
 import flotta_native
 from flotta_cluster.shard_map import ShardMap
@@ -45,7 +46,7 @@ from flotta_storage.cluster.notices import Notices
 from flotta_storage.command_registry import new_registry
 from flotta_storage.corruption.renewals import Renewals
 from flotta_storage.cross_shard.recovery import PartRecovery
-from flotta_storage.merge.source_pages import SourcePages
+from flotta_storage.merge.source_pages import fetch_page
 from flotta_storage.metrics.engine_stats import EngineStats
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.replicas.auto_compaction import AutoCompactor
@@ -76,9 +77,7 @@ class Backend:
         registry: Registry,
         machines: Mapping[int, Machine],
         host: Groups,
-        figures: EngineStats | None = None,
         disk: DiskWatch | None = None,
-        upkeep: SharedFiles | None = None,
         meet: Callable[[Iterable[int]], None] = lambda node_nums: None,
         coming: Coming | None = None,
     ) -> None:
@@ -94,7 +93,7 @@ class Backend:
         self._throttle = Throttle(parts.clock)
         self._meet = meet
         self.host = host
-        page = SourcePages(parts.asker.nodes, parts.model).page
+        page = partial(fetch_page, parts.asker.nodes, parts.model)
         self.duties = LeaderDuties(parts, host, lambda: self.heartbeats.news(), page)
         self.watch = MapWatch(
             *(parts.link, self._map_changed, parts.clock),
@@ -102,7 +101,7 @@ class Backend:
             poll_ms=settings.map_poll_ms,
             cluster_id=parts.model.map.cluster_id,
         )
-        self.figures = figures  # None: the engine has no counters
+        self.figures = figures = EngineStats(engine) if isinstance(engine, RocksEngine) else None
         self.notices = Notices(identity.node_id)
         self.notices.add("clock-out-of-bounds", parts.stamps.notice)
         if figures is not None:
@@ -112,7 +111,7 @@ class Backend:
             self.renewals = Renewals(parts, engine, host, self.duties)
             self.notices.add(ROWS_UNREADABLE, self.renewals.problem)
             self.notices.add(DISK_FAILING, self.renewals.failing)
-        self._upkeep = upkeep  # None: the engine shares no files
+        self._upkeep = SharedFiles(engine, parts.clock) if isinstance(engine, RocksEngine) else None
         self.disk = disk  # None: no disk is watched
         self.disk_account = parts.disk_account
         self.disk_account.name_of, self.disk_account.publish = self._name_of, lambda: self.heartbeats.soon()
@@ -276,16 +275,4 @@ def open_backend(parts: NodeParts, transport: LinkTransport, disk: DiskWatch) ->
     except BaseException:
         close_engine(engine)
         raise
-    return Backend(
-        parts,
-        engine,
-        records,
-        registry,
-        machines,
-        host,
-        EngineStats(engine),
-        disk,
-        SharedFiles(engine, parts.clock),
-        transport.meet,
-        transport.snapshots_coming,
-    )
+    return Backend(parts, engine, records, registry, machines, host, disk, transport.meet, transport.snapshots_coming)

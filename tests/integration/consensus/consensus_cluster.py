@@ -110,6 +110,7 @@ class Process:
         )
         state = self.root / "state"
         machines = {int(path.name): DiskMachine(path) for path in state.iterdir()} if state.exists() else {}
+        self.opened_machines = machines
         try:
             self.host = GroupHost.open(
                 self.root, self.node_num, machines, transport, options=options, failpoints=points, turns=turns

@@ -299,13 +299,13 @@ async def test_a_log_without_its_state_stops_the_start(cluster: Cluster) -> None
         await process.start()
 
 
-async def test_machines_the_log_does_not_know_are_handed_back(cluster: Cluster) -> None:
+async def test_interrupted_creation_can_be_retried(cluster: Cluster) -> None:
     process = await cluster.add(1)
     await process.stop()
     process.new_machine(5, first_voters=[replica(1)])
     await process.start()
-    assert list(process.host.orphans) == [5] and process.host.groups() == []
-    machine = process.host.orphans[5]
+    assert process.host.groups() == []
+    machine = process.opened_machines[5]
     await process.host.create_group(5, replica(1), [replica(1)], machine)
     outcome: object = None
     while not isinstance(outcome, Committed):

@@ -171,7 +171,7 @@ async def test_dying_while_a_removed_replica_is_destroyed(cluster: Cluster, fail
     assert victim.host.groups() == []
     assert victim.host.tombstones() == {GROUP: [replica(victim.node_num)]}
     if failpoint.startswith("consensus.before_destroy"):
-        victim.host.orphans[GROUP].destroy()
+        victim.opened_machines[GROUP].destroy()
     assert not (victim.root / "state" / str(GROUP)).exists()
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from flotta_proto.flotta.storage_pb2 import ChangesWanted, ShardChanges
-from flotta_replica.recorder import Recorder
+from flotta_replica.api import Recorder
 from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.shard_state import new_shard_state
 from flotta_storage.history.records import NoteRecord, Record

@@ -40,9 +40,8 @@ def jobs_on(files: Any, told: list[HostEvent], **driven: Callable[..., Any]) -> 
     driver = SimpleNamespace(**driven)
     opened: Any = SimpleNamespace(host=None, driver=driver, files=files)
     pool = ThreadPoolExecutor(1)
-    threads: Any = SimpleNamespace(short=pool, bulk=pool)
     transport: Any = None
-    return SlowWork(opened, transport, threads, NoFailpoints(), told.append)
+    return SlowWork(opened, transport, NoFailpoints(), told.append)
 
 
 def one_build() -> Effects:

@@ -264,7 +264,7 @@ class AsyncDatabase(AsyncDatabaseCalls):
         """End what still uses the directory after `close`, because the next database needs it."""
         self._closed = "the code that opened it has run again; use the database that was opened then"
         if self._core is not None:
-            self._core.end_snapshots()
+            self._core.snapshots.close()
 
     async def __aenter__(self) -> Self:
         await self.start()

@@ -32,7 +32,6 @@ from flotta_embedded.database.request_ids import NAMED, WINDOW_MS
 from flotta_embedded.database.round_applier import RoundApplier
 from flotta_embedded.database.rounds import AT_ONCE_S, Runner
 from flotta_embedded.database.snapshots import Consistency, OpenSnapshots, Snapshot
-from flotta_embedded.database.watches import HistoryReader, KeepHistory
 from flotta_embedded.errors import CommandError, DatabaseError, Unavailable
 
 FREEZE_TRIES: Final = 5
@@ -94,7 +93,7 @@ class DatabaseCore:
         self._group = group
         self._clock = clock
         self._cursor = b""
-        self._shown = OpenSnapshots()
+        self.snapshots = OpenSnapshots()
 
     def tasks(self) -> dict[str, Callable[[], Coroutine[Any, Any, None]]]:
         return {"commands": self.queue.run, "forwarding": self.client.run, "upkeep": self._upkeep}
@@ -117,19 +116,12 @@ class DatabaseCore:
         for left in range(FREEZE_TRIES, 0, -1):
             try:
                 view = self.machine.freeze()
-                self._shown.add(view)
+                self.snapshots.add(view)
                 return Snapshot(view)
             except KeyError:  # a snapshot has just replaced the whole state
                 if left == 1:
                     raise
         raise AssertionError("unreachable")
-
-    def end_snapshots(self) -> None:
-        """Close all snapshots after the end of the database, because they keep the directory locked."""
-        self._shown.close()
-
-    def history(self, table: str, prefix: bytes, after: int | None, keep: KeepHistory) -> HistoryReader:
-        return HistoryReader(self.machine, self.applied, keep, self.groups.now_ms, table, prefix, after)
 
     async def _upkeep(self) -> None:
         ages = AgeTracker(WINDOW_MS)

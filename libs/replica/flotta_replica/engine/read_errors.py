@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from itertools import islice
 from typing import NoReturn
 
@@ -112,11 +112,5 @@ class DamagedView:
 
     def _rows(self, low: bytes, high: bytes | None, reverse: bool) -> Iterator[Row]:
         rows = self._view.scan(low, high, reverse=reverse)
-        while True:
-            try:
-                row = next(rows, None)
-            except StateDamaged:
-                return
-            if row is None:
-                return
-            yield row
+        with suppress(StateDamaged):
+            yield from rows

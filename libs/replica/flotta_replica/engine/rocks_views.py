@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
 from itertools import chain, islice, repeat
 from typing import Any
 
@@ -22,33 +23,22 @@ from flotta_replica.engine.read_errors import ReadErrors
 BLOCK_ROWS = 256
 
 
+@dataclass(slots=True, eq=False, weakref_slot=True)
 class Family:
     """The handles of one column family, and how much of it is on disk. Every write to a space draws a number when it is
     done, every flush before it begins. So a completed flush covers all writes with lower numbers, whichever threads
     they came from. All families of an engine share one sequence of numbers."""
 
-    __slots__ = (
-        "__weakref__",
-        "_numbers",
-        "column",
-        "compacted",
-        "deletes",
-        "flushed",
-        "flushing",
-        "name",
-        "range_deletes",
-        "rows",
-    )
-
-    def __init__(self, name: str, rows: Rdict, column: ColumnFamily, numbers: Iterator[int]) -> None:
-        self.name = name
-        self.rows: Rdict | None = rows
-        self.column: ColumnFamily | None = column
-        self.flushing = threading.Lock()  # after waiting for it, there may be nothing left to flush
-        self.flushed = 0  # the number of the last completed flush
-        self.compacted = 0  # the number of the last compaction that an operator ordered
-        self.deletes = self.range_deletes = 0  # see `garbage.Deletes`
-        self._numbers = numbers
+    name: str
+    rows: Rdict | None
+    column: ColumnFamily | None
+    _numbers: Iterator[int]
+    # After waiting for it, there may be nothing left to flush.
+    flushing: threading.Lock = field(default_factory=threading.Lock)
+    flushed: int = 0  # the number of the last completed flush
+    compacted: int = 0  # the number of the last compaction that an operator ordered
+    deletes: int = 0  # see `garbage.Deletes`
+    range_deletes: int = 0
 
     def draw(self) -> int:
         return next(self._numbers)

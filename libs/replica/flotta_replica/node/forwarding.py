@@ -8,7 +8,7 @@ an error that says so.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Protocol, TypeVar
+from typing import Any, TypeVar
 
 import grpc
 import grpc.aio
@@ -16,12 +16,9 @@ from flotta_cluster.errors import NotLeader, PreconditionFailed, ServiceError, T
 from flotta_cluster.grpc_errors import from_rpc_error
 from flotta_runtime.connection_check import unless_silent
 from flotta_runtime.rpc.server import Channels, Dial
+from google.protobuf.message import Message
 
 FORWARDED = "x-flotta-forwarded"
-
-
-class Message(Protocol):
-    def SerializeToString(self) -> bytes: ...
 
 
 R = TypeVar("R")

@@ -11,12 +11,12 @@ Otherwise stamps are the cluster's time, and may be less than group time, which 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from statistics import median_low
-from typing import Final, Protocol
+from typing import Final
 
 from flotta_cluster.machines import shared_machines
-from flotta_consensus.core.clock_bounds import out_of_bounds
+from flotta_consensus.core.clock_bounds import PeerClocks, out_of_bounds
 from flotta_proto.kvdb.coordinator_pb2 import NodeRecord
 from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
@@ -37,14 +37,6 @@ def upkeep_stamp_ms(stamp_ms: StampSource, replica: Replica) -> int:
     return stamp_ms(replica) if replica.machine.group_time_ms() else NO_STAMP
 
 
-class PeerWalls(Protocol):
-    def walls_ms(self, monotonic_ms: int) -> Sequence[int]:
-        """The present time by the clocks of all peers that were heard from lately."""
-        ...
-
-    def set_machines(self, machines: Mapping[int, Hashable], own_num: int) -> None: ...
-
-
 class SteadyClock:
     """The clock of this node without short leaps ahead. Its peers get the same time."""
 
@@ -60,7 +52,7 @@ class SteadyClock:
 class Stamps:
     """`problem`: the notice about this node's clock; empty while it agrees with most peers."""
 
-    def __init__(self, clock: SteadyClock, peers: PeerWalls, skew_max_ms: int, node_id: str) -> None:
+    def __init__(self, clock: SteadyClock, peers: PeerClocks, skew_max_ms: int, node_id: str) -> None:
         self._clock = clock
         self._peers = peers
         self._skew_max_ms = skew_max_ms

@@ -245,9 +245,8 @@ class LockKeeper:
         if listen.keeper == self._name:
             gateway.has_heard(listen.heard)
         elif not listen.all:
-            self._reply_with_grants(
-                caller, gateway
-            )  # the gateway learns who the keeper is, and then names all of its claims
+            # The gateway learns who the keeper is, and then names all of its claims.
+            self._reply_with_grants(caller, gateway)
             return
         if listen.all:
             named = {*listen.claims, *(one.claim for one in listen.waiting)}

@@ -44,34 +44,29 @@ def page_response(replica: Replica | None, request: pb.FollowRequest, stamp_ms: 
     )
 
 
-class SourcePages:
-    def __init__(self, nodes: Nodes, model: MapModel) -> None:
-        self._nodes = nodes
-        self._model = model
-
-    async def page(self, source: MergeSource, drain: bool) -> SourcePage | None:
-        """The next page of a source; None if its leader is unknown or does not answer, or if there is none yet.
-        `drain`: the source is to take no new transactions across shards."""
-        shard = self._model.shard(source.shard_id)
-        address = self._model.address(shard.leader) if shard is not None and shard.group == source.group else ""
-        request = pb.FollowRequest(
-            group_id=source.group,
-            token=source.token,
-            phase=pb.FollowPhase.ValueType(source.phase),
-            cursor=source.cursor,
-            drain=drain,
-        )
-        answer = await self._nodes.ask(address, lambda stub: stub.Follow, request, PAGE_TIMEOUT_MS)
-        if answer is None or not answer.followed:
-            return None
-        return SourcePage(
-            answer.token,
-            answer.revision,
-            answer.group_time_ms,
-            CopyPhase(answer.phase),
-            answer.cursor,
-            answer.more,
-            tuple((one.key, None if one.gone else one.row) for one in answer.rows),
-            answer.time_ms,
-            answer.undrained,
-        )
+async def fetch_page(nodes: Nodes, model: MapModel, source: MergeSource, drain: bool) -> SourcePage | None:
+    """The next page of a source; None if its leader is unknown or does not answer, or if there is none yet.
+    `drain`: the source is to take no new transactions across shards."""
+    shard = model.shard(source.shard_id)
+    address = model.address(shard.leader) if shard is not None and shard.group == source.group else ""
+    request = pb.FollowRequest(
+        group_id=source.group,
+        token=source.token,
+        phase=pb.FollowPhase.ValueType(source.phase),
+        cursor=source.cursor,
+        drain=drain,
+    )
+    answer = await nodes.ask(address, lambda stub: stub.Follow, request, PAGE_TIMEOUT_MS)
+    if answer is None or not answer.followed:
+        return None
+    return SourcePage(
+        answer.token,
+        answer.revision,
+        answer.group_time_ms,
+        CopyPhase(answer.phase),
+        answer.cursor,
+        answer.more,
+        tuple((one.key, None if one.gone else one.row) for one in answer.rows),
+        answer.time_ms,
+        answer.undrained,
+    )

@@ -39,9 +39,8 @@ PAGE_READS: Final = 4_096
 PAGE_BYTES: Final = 1 << 20  # the last record may exceed it
 
 _BOTH: Final = 0xFF  # no cursor of the index alone begins with it
-_CURSORS = struct.Struct(
-    ">BQQQI"
-)  # _BOTH, the numbers of a `_TimedCursor`, and the length of its key; both keys follow
+# _BOTH, the numbers of a `_TimedCursor`, and the length of its key. Both keys follow.
+_CURSORS = struct.Struct(">BQQQI")
 _EPOCH = struct.Struct(">Q")
 _TXN_HEADER_BYTES: Final = 9  # the kind and revision in a transaction's outcome
 _REJECTED: Final = (WriteKind.NOT_FOUND, WriteKind.ALREADY_EXISTS, WriteKind.VERSION_MISMATCH)

@@ -20,9 +20,9 @@ from bisect import bisect_right
 from collections.abc import Callable, Container, Sequence
 from copy import copy
 from operator import itemgetter
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
-from flotta_replica.recorder import Recorder
+from flotta_replica.machine import Machine
 
 from flotta_storage.core.noted_changes import HistoryBegins, HistoryEnds, HistorySplits, NotedChange
 from flotta_storage.core.write_runs import WriteResults
@@ -39,23 +39,13 @@ ROW_BYTES: Final = 200
 _LAST: Final = itemgetter(0)
 
 
-class Recorded(Protocol):
-    """The machine of a replica."""
-
-    def record(self, recorder: Recorder | None) -> None: ...
-
-    def applied_index(self) -> int: ...
-
-    def revision(self, index: int) -> int: ...
-
-
 class History:
     """The history of one replica: the `Recorder` of its machine. `since`: the revision after which it is complete in
     memory. `files` may reach further back."""
 
     __slots__ = ("_group", "_machine", "_records", "_share", "_splits", "files", "since", "size")
 
-    def __init__(self, group: int, machine: Recorded, share: Histories, files: ReplicaFiles | None = None) -> None:
+    def __init__(self, group: int, machine: Machine, share: Histories, files: ReplicaFiles | None = None) -> None:
         self._group = group
         self._machine = machine
         self._share = share
@@ -170,9 +160,7 @@ class Histories:
         self._by_group: dict[int, History] = {}
         self._sealed: list[History] = []
 
-    def begin(
-        self, group: int, machine: Recorded, open_files: Callable[[], ReplicaFiles | None] = lambda: None
-    ) -> None:
+    def begin(self, group: int, machine: Machine, open_files: Callable[[], ReplicaFiles | None] = lambda: None) -> None:
         """Keep a history of the replica from now on."""
         self._forget(group)
         history = self._by_group[group] = History(group, machine, self, open_files())

@@ -25,9 +25,10 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
+from itertools import chain
 from typing import Final, NamedTuple
 
 from flotta_cluster.change_rate import ChangeRate
@@ -397,7 +398,7 @@ class ShardWatches:
         for poll in [poll for poll in self._file_reads.queue if poll.until_ms <= now_ms]:
             self._file_reads.fail(poll, "reading the history files takes too long")
         if self._waiting or self._file_reads.queue:
-            self._plan_look(min(_deadlines([*self._waiting.values(), self._file_reads.queue])))
+            self._plan_look(min(poll.until_ms for poll in chain(*self._waiting.values(), self._file_reads.queue)))
 
     def _nothing(self, one: Poll) -> Reply:
         replica, state = self._shard_of(one.request)
@@ -409,10 +410,6 @@ class ShardWatches:
         if role is None or not role.leader:
             return replies.not_leader(one.request, self._shards.hints, role)
         return _done(one.request, state, one.seen)
-
-
-def _deadlines(waiting: Iterable[Iterable[Poll]]) -> Iterable[int]:
-    return (one.until_ms for some in waiting for one in some)
 
 
 def _split_message(split: HistorySplits) -> bytes:
