@@ -19,7 +19,6 @@ import flotta_native
 from flotta_consensus.api import Members, replica_id
 from flotta_consensus.core.driver import Driver
 from flotta_consensus.core.effects import SendSnapshot
-from flotta_consensus.core.host import HostCodes
 from flotta_consensus.group_host import GroupHost
 from flotta_proto.flotta.storage_pb2 import GET, PUT, Operation, OperationFrame, ReplyFrame
 from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, Status
@@ -257,7 +256,7 @@ class FollowerApply:
         self._machine = Machine.create(self._engine, "g100", new_registry(), members=members, rows=rows)
         Histories().begin(100, self._machine)
         self._host = ScriptedHost()
-        self._driver = Driver(cast("Any", self._host), HostCodes.of(flotta_native), send=lambda node, frame: None)
+        self._driver = Driver(cast("Any", self._host), send=lambda node, frame: None)
         self._driver.open_group(100, self._machine)
         self._batches: list[list[tuple[int, int, int, int, int, bytes]]] = []
         self._last = 0

@@ -20,7 +20,6 @@ from flotta_runtime.process.disk_account import DiskAccount
 
 from flotta_consensus.api import Failpoints, StateMachine
 from flotta_consensus.core.driver import Driver, DriverLimits, Send
-from flotta_consensus.core.host import HostCodes
 from flotta_consensus.core.manifest import SnapshotManifest
 from flotta_consensus.durable_files import make_directory
 from flotta_consensus.snapshot_files import SnapshotFiles
@@ -89,9 +88,8 @@ def open_replicas(
         without_state = [group for group in known if not machines[group].applied_index()]
         statuses = host.status(without_state) if without_state else ()
         lost = {status.group for status in statuses if status.first_index > 1}
-        codes = HostCodes.of(flotta_native)
         limits = replace(options.limits, entry_bytes_max=options.entry_bytes_max)
-        driver = Driver(host, codes, send=send, limits=limits, failpoints=failpoints)
+        driver = Driver(host, send=send, limits=limits, failpoints=failpoints)
         pending = []
         for group in known:
             install = host.pending_install(group)

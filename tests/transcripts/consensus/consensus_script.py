@@ -22,7 +22,7 @@ import flotta_native
 from flotta_consensus.api import Committed, Members, Outcome, ReadOutcome, ReadReady, Rejected, node_of, replica_id
 from flotta_consensus.core.driver import Driver, DriverLimits
 from flotta_consensus.core.effects import Effects, SendSnapshot
-from flotta_consensus.core.host import HostCodes, MembershipChange
+from flotta_consensus.core.host import MembershipChange
 from flotta_consensus.core.log_compaction import LogPolicy
 from flotta_consensus.core.manifest import SnapshotManifest
 from flotta_embedded.testing import SimEngine
@@ -82,7 +82,7 @@ class Node:
             snapshot_timeout_ticks=30,
         )
         policy = LogPolicy(bytes_max=1 << 20, entries_max=8, reserve_entries=2, spill_bytes_max=0)
-        self.driver = Driver(self.host, HostCodes.of(flotta_native), send=self._send, limits=DriverLimits(log=policy))
+        self.driver = Driver(self.host, send=self._send, limits=DriverLimits(log=policy))
         if GROUP in self.host.groups() and machine is not None:
             self.driver.open_group(GROUP, machine)
         elif self.replica:

@@ -2,34 +2,13 @@
 
 from __future__ import annotations
 
-import types
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+import flotta_native
 from flotta_consensus.api import EntryKind, LogEntry, Members
 from flotta_consensus.core.driver import Driver, DriverLimits
-from flotta_consensus.core.host import HostCodes
-
-# Numbers unlike the native ones, so that nothing gets by without `HostCodes`.
-CODES = types.SimpleNamespace(
-    APPLY_NORMAL=40,
-    APPLY_EMPTY=41,
-    APPLY_CONF=42,
-    APPLY_SNAPSHOT=43,
-    APPLY_ANSWERED=44,
-    APPLY_PLAIN_PUT=45,
-    APPLY_RUN=46,
-    DROP_NOT_LEADER=50,
-    DROP_OVERLOADED=51,
-    DROP_UNKNOWN_GROUP=52,
-    DROP_CONF_PENDING=53,
-    DROP_LOST=54,
-    DROP_NO_LEADER=55,
-    DROP_INVALID=56,
-    ROLE_FOLLOWER=60,
-    ROLE_LEADER=61,
-)
 
 
 @dataclass
@@ -226,9 +205,7 @@ class Bench:
     def __init__(self, limits: DriverLimits | None = None, group: int = 7) -> None:
         self.host = FakeHost()
         self.sent: list[tuple[int, bytes]] = []
-        self.driver = Driver(
-            self.host, HostCodes.of(CODES), send=lambda node, frame: self.sent.append((node, frame)), limits=limits
-        )
+        self.driver = Driver(self.host, send=lambda node, frame: self.sent.append((node, frame)), limits=limits)
         self.group = group
         self.machine = ListMachine()
         self.host.known = [group]
@@ -250,4 +227,6 @@ class Bench:
         """Script entries (request id, payload) as committed from the machine's next index on."""
         index = self.machine.index + 1 if first is None else first
         for offset, (request_id, payload) in enumerate(entries):
-            self.host.polled.applies.append((self.group, index + offset, term, request_id, CODES.APPLY_NORMAL, payload))
+            self.host.polled.applies.append(
+                (self.group, index + offset, term, request_id, flotta_native.APPLY_NORMAL, payload)
+            )

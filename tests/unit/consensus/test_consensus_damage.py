@@ -6,8 +6,9 @@ import errno
 from collections.abc import Sequence
 from typing import Any
 
+import flotta_native
 import pytest
-from consensus_fakes import CODES, Bench, FakeMembership, ListMachine
+from consensus_fakes import Bench, FakeMembership, ListMachine
 from flotta_consensus.api import LogEntry, ReadOutcome, Rejected, RejectReason, StateDamaged, Unknown
 from flotta_consensus.core.driver import DriverLimits
 from flotta_consensus.core.manifest import SnapshotManifest
@@ -41,8 +42,8 @@ def test_damage_met_by_an_entry_leaves_its_outcome_open_and_a_snapshot_mends_it(
     assert bench.host.called("request_snapshot") == [(bench.group,)]
     bench.commit((0, b"covered"), first=3)
     bench.host.polled.applies += [
-        (bench.group, 9, 1, 0, CODES.APPLY_SNAPSHOT, (FakeMembership([1]), SNAPSHOT.encode())),
-        (bench.group, 10, 1, 0, CODES.APPLY_NORMAL, b"after"),
+        (bench.group, 9, 1, 0, flotta_native.APPLY_SNAPSHOT, (FakeMembership([1]), SNAPSHOT.encode())),
+        (bench.group, 10, 1, 0, flotta_native.APPLY_NORMAL, b"after"),
     ]
     (install,) = bench.driver.turn(2).installs
     del bench.machine.apply_many  # type: ignore[attr-defined]
@@ -58,7 +59,7 @@ def test_a_snapshot_of_the_very_index_that_was_applied_counts() -> None:
     bench.machine.index = 9
     bench.driver.renew(bench.group)
     membership = (FakeMembership([1]), SNAPSHOT.encode())
-    bench.host.polled.applies.append((bench.group, 9, 1, 0, CODES.APPLY_SNAPSHOT, membership))
+    bench.host.polled.applies.append((bench.group, 9, 1, 0, flotta_native.APPLY_SNAPSHOT, membership))
     assert len(bench.driver.turn(1).installs) == 1
 
 
@@ -75,6 +76,6 @@ def test_a_replica_without_state_waits_for_one() -> None:
     machine = ListMachine(0, ())
     bench.host.known.append(8)
     bench.driver.open_group(8, machine, is_lost=True)
-    bench.host.polled.applies.append((8, 5, 1, 0, CODES.APPLY_NORMAL, b"left out"))
+    bench.host.polled.applies.append((8, 5, 1, 0, flotta_native.APPLY_NORMAL, b"left out"))
     bench.driver.turn(1)
     assert bench.driver.is_damaged(8) and not machine.batches

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import flotta_native
 import pytest
-from consensus_fakes import CODES, Bench, FakeMembership, FakeStatus, ListMachine
+from consensus_fakes import Bench, FakeMembership, FakeStatus, ListMachine
 from flotta_consensus.api import (
     AnsweredByHost,
     AnswerPlan,
@@ -48,8 +49,8 @@ def test_what_the_host_has_answered_is_told_apart() -> None:
     first, second = bench.proposed_ids()
     assert plans == [(first, *plan)]
     bench.host.polled.applies += [
-        (bench.group, 2, 1, first, CODES.APPLY_ANSWERED, b"a"),
-        (bench.group, 3, 1, second, CODES.APPLY_NORMAL, b"b"),
+        (bench.group, 2, 1, first, flotta_native.APPLY_ANSWERED, b"a"),
+        (bench.group, 3, 1, second, flotta_native.APPLY_NORMAL, b"b"),
     ]
     bench.driver.turn(1)
     assert outcomes == [AnsweredByHost(2, 1, (2, b"a")), Committed(3, 1, (3, b"b"))]
@@ -62,7 +63,7 @@ def test_proposals_made_together_are_answered_once_in_their_order() -> None:
     bench.driver.propose_many(bench.group, [b"a", b"b", b"c"], answers.append, 1_000)
     bench.driver.turn(0)
     first, second, third = bench.proposed_ids()
-    bench.host.polled.dropped.append((bench.group, second, CODES.DROP_LOST, 9))
+    bench.host.polled.dropped.append((bench.group, second, flotta_native.DROP_LOST, 9))
     bench.commit((first, b"a"))
     bench.driver.turn(1)
     assert answers == []
@@ -81,13 +82,13 @@ def test_no_proposals_are_answered_at_once() -> None:
 @pytest.mark.parametrize(
     ("code", "reason"),
     [
-        (CODES.DROP_NOT_LEADER, RejectReason.NOT_LEADER),
-        (CODES.DROP_OVERLOADED, RejectReason.OVERLOADED),
-        (CODES.DROP_UNKNOWN_GROUP, RejectReason.UNKNOWN_GROUP),
-        (CODES.DROP_CONF_PENDING, RejectReason.CONF_PENDING),
-        (CODES.DROP_LOST, RejectReason.LOST),
-        (CODES.DROP_NO_LEADER, RejectReason.NO_LEADER),
-        (CODES.DROP_INVALID, RejectReason.INVALID),
+        (flotta_native.DROP_NOT_LEADER, RejectReason.NOT_LEADER),
+        (flotta_native.DROP_OVERLOADED, RejectReason.OVERLOADED),
+        (flotta_native.DROP_UNKNOWN_GROUP, RejectReason.UNKNOWN_GROUP),
+        (flotta_native.DROP_CONF_PENDING, RejectReason.CONF_PENDING),
+        (flotta_native.DROP_LOST, RejectReason.LOST),
+        (flotta_native.DROP_NO_LEADER, RejectReason.NO_LEADER),
+        (flotta_native.DROP_INVALID, RejectReason.INVALID),
     ],
 )
 def test_what_the_host_drops_is_a_certain_rejection_with_a_hint(code: int, reason: RejectReason) -> None:
@@ -208,7 +209,9 @@ def test_entries_that_are_alike_come_and_are_applied_as_one() -> None:
     bench.driver.on_plain(lambda revisions, results: events.append((list(revisions), list(results))))
 
     def come(*runs: tuple[int, int, list[bytes]]) -> None:
-        items = [(bench.group, index, 1, revision, CODES.APPLY_RUN, payloads) for index, revision, payloads in runs]
+        items = [
+            (bench.group, index, 1, revision, flotta_native.APPLY_RUN, payloads) for index, revision, payloads in runs
+        ]
         bench.host.polled.applies += items
         bench.driver.turn(0)
 
@@ -229,13 +232,13 @@ def test_undecided_writes_are_answered_with_their_results_or_with_none_if_they_w
     bench, seen, sent = Bench(DriverLimits(apply_entries_max=2)), list[object](), list[object]()
     bench.driver.on_undecided(lambda group, frame, results: seen.append((group, list(results.items()))) or frame)
     bench.driver.on_answer = lambda *answer: sent.append(answer)
-    bench.host.polled.applies.append((bench.group, 2, 1, 0, CODES.APPLY_RUN, [b"a", b"b", b"c"]))
+    bench.host.polled.applies.append((bench.group, 2, 1, 0, flotta_native.APPLY_RUN, [b"a", b"b", b"c"]))
     bench.host.polled.undecided += [(bench.group, 7, [2, 4], b"x"), (bench.group, 8, [3], b"y")]
     bench.driver.turn(0)
     assert seen == [(bench.group, [(2, (2, b"a")), (4, (4, b"c"))]), (bench.group, [(3, (3, b"b"))])]
     assert sent == [(7, b"x", False), (8, b"y", False)]
     bench.driver.remove_group(bench.group, lambda: None)
-    bench.host.polled.applies.append((bench.group, 5, 1, 0, CODES.APPLY_RUN, [b"d"]))
+    bench.host.polled.applies.append((bench.group, 5, 1, 0, flotta_native.APPLY_RUN, [b"d"]))
     bench.host.polled.undecided.append((bench.group, 7, [5], b"z"))
     bench.driver.turn(1)
     assert seen[2:] == [(bench.group, [(5, None)])]
@@ -243,7 +246,7 @@ def test_undecided_writes_are_answered_with_their_results_or_with_none_if_they_w
 
 def test_entries_for_a_group_without_a_machine_are_fatal() -> None:
     bench = Bench()
-    bench.host.polled.applies.append((99, 2, 1, 0, CODES.APPLY_NORMAL, b"x"))
+    bench.host.polled.applies.append((99, 2, 1, 0, flotta_native.APPLY_NORMAL, b"x"))
     with pytest.raises(GroupError, match="no state machine"):
         bench.driver.turn(0)
 
@@ -264,8 +267,10 @@ def test_membership_changes_are_applied_in_order_and_answer_with_the_members() -
     ((group, request_id, changes),) = bench.host.called("change_membership")
     assert (group, changes) == (bench.group, [("learner", 5)])
     bench.commit((0, b"before"))
-    bench.host.polled.applies.append((bench.group, 3, 1, request_id, CODES.APPLY_CONF, FakeMembership([2, 1], [5], [])))
-    bench.host.polled.applies.append((bench.group, 4, 1, 0, CODES.APPLY_EMPTY, b""))
+    bench.host.polled.applies.append(
+        (bench.group, 3, 1, request_id, flotta_native.APPLY_CONF, FakeMembership([2, 1], [5], []))
+    )
+    bench.host.polled.applies.append((bench.group, 4, 1, 0, flotta_native.APPLY_EMPTY, b""))
     bench.driver.turn(0)
     members = Members(voters=(1, 2), learners=(5,))
     assert bench.outcomes == [Committed(3, 1, members)]
@@ -286,12 +291,12 @@ def test_membership_changes_that_the_host_refuses_are_invalid() -> None:
 def test_roles_are_told_after_what_came_with_them() -> None:
     bench = Bench()
     bench.commit((0, b"x"))
-    bench.host.polled.roles.append((bench.group, CODES.ROLE_LEADER, 4, 1))
+    bench.host.polled.roles.append((bench.group, flotta_native.ROLE_LEADER, 4, 1))
     effects = bench.driver.turn(0)
     assert effects.roles == [RoleChange(bench.group, True, 4, 1)]
     assert bench.driver.role(bench.group) == RoleChange(bench.group, True, 4, 1)
     assert bench.machine.index == 2
-    bench.host.polled.roles.append((bench.group, CODES.ROLE_FOLLOWER, 5, 0))
+    bench.host.polled.roles.append((bench.group, flotta_native.ROLE_FOLLOWER, 5, 0))
     bench.driver.turn(1)
     assert bench.driver.role(bench.group) == RoleChange(bench.group, False, 5, 0)
 
@@ -350,13 +355,13 @@ def test_a_barrier_without_a_leader_waits_for_one_until_its_deadline() -> None:
     bench = Bench()
     bench.driver.read_barrier(bench.group, bench.outcomes.append, 500)
     bench.driver.turn(0)
-    bench.host.polled.dropped.append((bench.group, bench.read_ids()[0], CODES.DROP_NO_LEADER, 0))
+    bench.host.polled.dropped.append((bench.group, bench.read_ids()[0], flotta_native.DROP_NO_LEADER, 0))
     bench.driver.turn(1)
     bench.driver.turn(20)
     assert len(bench.read_ids()) == 1  # not at once
     bench.driver.turn(60)
     assert len(bench.read_ids()) == 2
-    bench.host.polled.dropped.append((bench.group, bench.read_ids()[1], CODES.DROP_NO_LEADER, 0))
+    bench.host.polled.dropped.append((bench.group, bench.read_ids()[1], flotta_native.DROP_NO_LEADER, 0))
     bench.driver.turn(61)
     bench.driver.turn(501)
     assert bench.outcomes == [Rejected(RejectReason.NO_LEADER)]
@@ -367,7 +372,7 @@ def test_a_barrier_that_is_refused_for_good_is_answered_at_once() -> None:
     bench = Bench()
     bench.driver.read_barrier(bench.group, bench.outcomes.append, 500)
     bench.driver.turn(0)
-    bench.host.polled.dropped.append((bench.group, bench.read_ids()[0], CODES.DROP_OVERLOADED, 0))
+    bench.host.polled.dropped.append((bench.group, bench.read_ids()[0], flotta_native.DROP_OVERLOADED, 0))
     bench.driver.turn(1)
     assert bench.outcomes == [Rejected(RejectReason.OVERLOADED)]
 
@@ -440,7 +445,7 @@ def test_removing_answers_tombstones_and_then_destroys() -> None:
     assert bench.machine.destroyed and done == ["removed"]
     assert bench.driver.groups() == []
     assert (bench.group, 0) in [*effects.superseded, *bench.driver.turn(3).superseded]
-    bench.host.polled.roles.append((bench.group, CODES.ROLE_FOLLOWER, 2, 0))
+    bench.host.polled.roles.append((bench.group, flotta_native.ROLE_FOLLOWER, 2, 0))
     assert bench.driver.turn(4).roles == []
 
 

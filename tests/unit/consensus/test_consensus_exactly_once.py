@@ -7,6 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+import flotta_native
 import pytest
 from consensus_fakes import CODES, Bench, FakeMembership, FakeStatus
 from flotta_consensus.api import Committed, ReadReady, Rejected, Unknown
@@ -86,9 +87,11 @@ class Life:
                 self.index += 1
                 if payload:
                     self.committed_payloads[self.index] = payload
-                    polled.applies.append((group, self.index, 1, number, CODES.APPLY_NORMAL, payload))
+                    polled.applies.append((group, self.index, 1, number, flotta_native.APPLY_NORMAL, payload))
                 else:
-                    polled.applies.append((group, self.index, 1, number, CODES.APPLY_CONF, FakeMembership([1], [5])))
+                    polled.applies.append(
+                        (group, self.index, 1, number, flotta_native.APPLY_CONF, FakeMembership([1], [5]))
+                    )
             elif self.waiting and fate < 0.8:
                 number, _ = self.waiting.pop()
                 polled.dropped.append((group, number, self.random.choice(DROPS), 0))
@@ -96,7 +99,7 @@ class Life:
                 self.index += self.random.randrange(1, 9)
                 manifest = SnapshotManifest(group, self.index, 0, bytes(32), built_name(group, self.index))
                 content = (FakeMembership([1]), manifest.encode())
-                polled.applies.append((group, self.index, 1, 0, CODES.APPLY_SNAPSHOT, content))
+                polled.applies.append((group, self.index, 1, 0, flotta_native.APPLY_SNAPSHOT, content))
                 for number, _ in self.waiting:
                     polled.events.append((group, "outcome_unknown", number, "jumped over"))
                 self.waiting.clear()
@@ -106,7 +109,7 @@ class Life:
                 polled.compactions_wanted.append((group, self.index))
             else:
                 self.index += 1
-                polled.applies.append((group, self.index, 2, 0, CODES.APPLY_EMPTY, b""))
+                polled.applies.append((group, self.index, 2, 0, flotta_native.APPLY_EMPTY, b""))
 
     def turn(self, work: list[Callable[[], None]]) -> None:
         driver = self.bench.driver

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+import flotta_native
 import pytest
-from consensus_fakes import CODES, Bench, FakeHost, FakeMembership, FakeStatus, ListMachine
+from consensus_fakes import Bench, FakeHost, FakeMembership, FakeStatus, ListMachine
 from flotta_consensus.api import Committed, Members, ReadReady, Unknown
 from flotta_consensus.core.driver import Driver, DriverLimits
 from flotta_consensus.core.effects import SendSnapshot
 from flotta_consensus.core.group import GroupError
-from flotta_consensus.core.host import HostCodes
 from flotta_consensus.core.log_compaction import LogDecision, LogPolicy, LogView, decide
 from flotta_consensus.core.manifest import ManifestError, SnapshotManifest, built_name, incoming_name
 
@@ -21,7 +21,7 @@ def manifest(group: int, index: int) -> SnapshotManifest:
 
 def offer_install(bench: Bench, index: int) -> None:
     payload = (FakeMembership([1, 2]), manifest(bench.group, index).encode())
-    bench.host.polled.applies.append((bench.group, index, 3, 0, CODES.APPLY_SNAPSHOT, payload))
+    bench.host.polled.applies.append((bench.group, index, 3, 0, flotta_native.APPLY_SNAPSHOT, payload))
 
 
 def test_a_manifest_survives_its_bytes_and_nothing_else_does() -> None:
@@ -158,14 +158,14 @@ def test_an_install_holds_back_what_comes_after_it() -> None:
     bench.driver.turn(0)
     bench.commit((0, b"a"))
     offer_install(bench, 10)
-    bench.host.polled.applies.append((bench.group, 11, 3, 0, CODES.APPLY_NORMAL, b"k"))
+    bench.host.polled.applies.append((bench.group, 11, 3, 0, flotta_native.APPLY_NORMAL, b"k"))
     bench.host.polled.reads.append((bench.group, bench.read_ids()[0], 12))
     bench.host.polled.events.append((bench.group, "outcome_unknown", bench.proposed_ids()[0], "jumped over"))
     effects = bench.driver.turn(1)
     (install,) = effects.installs
     assert bench.outcomes == [Unknown("jumped over")] and effects.events == []
     assert bench.machine.rows == [b"a"] and bench.driver.installing(bench.group)
-    bench.host.polled.applies.append((bench.group, 12, 3, 0, CODES.APPLY_NORMAL, b"l"))
+    bench.host.polled.applies.append((bench.group, 12, 3, 0, flotta_native.APPLY_NORMAL, b"l"))
     effects = bench.driver.turn(2)
     assert effects.installs == [] and bench.machine.rows == [b"a"]
     sink = install.machine.restore()
@@ -213,16 +213,16 @@ def test_a_pending_install_is_taken_up_at_open() -> None:
     host = FakeHost()
     host.known = [7]
     host.installs[7] = (10, 3, FakeMembership([1, 2]), manifest(7, 10).encode())
-    driver = Driver(host, HostCodes.of(CODES), send=lambda node, frame: None)
+    driver = Driver(host, send=lambda node, frame: None)
     machine = ListMachine()
     driver.open_group(7, machine)
-    host.polled.applies.append((7, 11, 3, 0, CODES.APPLY_NORMAL, b"after"))
+    host.polled.applies.append((7, 11, 3, 0, flotta_native.APPLY_NORMAL, b"after"))
     (install,) = driver.turn(0).installs
     assert (install.index, install.term, install.members) == (10, 3, Members(voters=(1, 2)))
     driver.install(7, install.machine.restore())
     assert (machine.index, machine.rows) == (11, [b"after"])
     done = ListMachine(index=10, voters=(1, 2))
-    again = Driver(host, HostCodes.of(CODES), send=lambda node, frame: None)
+    again = Driver(host, send=lambda node, frame: None)
     again.open_group(7, done)
     assert again.turn(0).installs == []
 

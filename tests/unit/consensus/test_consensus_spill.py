@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import flotta_native
 import pytest
-from consensus_fakes import CODES, Bench, FakeFollower, FakeHost, FakeMembership, FakeStatus, ListMachine
+from consensus_fakes import Bench, FakeFollower, FakeHost, FakeMembership, FakeStatus, ListMachine
 from flotta_consensus.core.driver import SPILL_CHECK_MS, Driver, DriverLimits
-from flotta_consensus.core.host import HostCodes
 from flotta_consensus.core.log_compaction import LogPolicy
 from flotta_consensus.core.spill import SpillDecision, SpillFollower, SpillView, decide_spill, disk_budget, group_budget
 
@@ -62,7 +62,7 @@ def driver_of(*groups: int) -> tuple[Driver, FakeHost]:
     host = FakeHost()
     host.known = list(groups)
     limits = DriverLimits(log=LogPolicy(entries_max=50, reserve_entries=10, disk_reserve_bytes=0))
-    driver = Driver(host, HostCodes.of(CODES), send=lambda node, frame: None, limits=limits)
+    driver = Driver(host, send=lambda node, frame: None, limits=limits)
     for group in groups:
         driver.open_group(group, ListMachine(index=101))
     return driver, host
@@ -126,6 +126,6 @@ def test_a_follower_is_starved_from_the_second_drop_until_it_catches_up_or_goes(
 
 def test_the_host_learns_of_a_snapshot_that_the_state_already_has() -> None:
     bench = Bench()
-    bench.host.polled.applies.append((bench.group, 1, 1, 0, CODES.APPLY_SNAPSHOT, (FakeMembership([1]), b"")))
+    bench.host.polled.applies.append((bench.group, 1, 1, 0, flotta_native.APPLY_SNAPSHOT, (FakeMembership([1]), b"")))
     assert bench.driver.turn(0).installs == []
     assert bench.host.called("snapshot_installed") == [(bench.group, 1)]

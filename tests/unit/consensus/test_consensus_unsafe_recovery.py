@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import flotta_native
 import pytest
-from consensus_fakes import CODES, Bench, FakeMembership, FakePolled
+from consensus_fakes import Bench, FakeMembership, FakePolled
 from flotta_consensus.api import EntryKind, Members, Rejected, RejectReason, Unknown, UnsafeRecovery
 
 RECOVERY = UnsafeRecovery(from_replica=1, replica=9, term_min=7, payloads=(b"one", b"two"))
@@ -12,7 +13,7 @@ RECOVERY = UnsafeRecovery(from_replica=1, replica=9, term_min=7, payloads=(b"one
 def test_it_is_done_once_the_host_has_it_durably_and_its_log_goes_on() -> None:
     bench = Bench()
     done: list[str] = []
-    bench.host.polled = FakePolled(roles=[(bench.group, CODES.ROLE_LEADER, 3, 1)])
+    bench.host.polled = FakePolled(roles=[(bench.group, flotta_native.ROLE_LEADER, 3, 1)])
     bench.driver.turn(0)
     bench.driver.recover_group(bench.group, RECOVERY, lambda: done.append("recovered"))
     assert bench.host.called("recover_group") == [(bench.group, 1, 9, 7, (b"one", b"two"))]
@@ -22,10 +23,10 @@ def test_it_is_done_once_the_host_has_it_durably_and_its_log_goes_on() -> None:
     bench.host.polled = FakePolled(
         events=[(bench.group, "recovered", 9, "")],
         applies=[
-            (bench.group, 2, 8, 0, CODES.APPLY_CONF, FakeMembership([9])),
-            (bench.group, 3, 8, 0, CODES.APPLY_NORMAL, b"one"),
+            (bench.group, 2, 8, 0, flotta_native.APPLY_CONF, FakeMembership([9])),
+            (bench.group, 3, 8, 0, flotta_native.APPLY_NORMAL, b"one"),
         ],
-        roles=[(bench.group, CODES.ROLE_FOLLOWER, 8, 0)],
+        roles=[(bench.group, flotta_native.ROLE_FOLLOWER, 8, 0)],
     )
     bench.driver.turn(2)
     assert done == ["recovered"]

@@ -20,7 +20,7 @@ from collections.abc import Callable, Sequence
 from itertools import repeat
 from typing import Any, Final
 
-from flotta_native import GroupStatus, Polled, RaftHost
+from flotta_native import ROLE_LEADER, GroupStatus, Polled, RaftHost
 
 from flotta_consensus.api import (
     AnswerPlan,
@@ -36,7 +36,7 @@ from flotta_consensus.api import (
 )
 from flotta_consensus.core.effects import Effects, HostEvent, SendSnapshot
 from flotta_consensus.core.group import Group, GroupError, GroupPhase, HostApply, PlainApplied, UndecidedApplied
-from flotta_consensus.core.host import HostCodes, HostPlan, MembershipChange
+from flotta_consensus.core.host import DROP_REASONS, HostPlan, MembershipChange
 from flotta_consensus.core.log_compaction import compact_log
 from flotta_consensus.core.open_proposals import ProposeManyDone
 from flotta_consensus.core.replicas import DriverLimits, refuse_damaged
@@ -57,16 +57,9 @@ class Driver(GroupSnapshots):
     `now_ms`."""
 
     def __init__(
-        self,
-        host: RaftHost,
-        codes: HostCodes,
-        *,
-        send: Send,
-        limits: DriverLimits | None = None,
-        failpoints: Failpoints | None = None,
+        self, host: RaftHost, *, send: Send, limits: DriverLimits | None = None, failpoints: Failpoints | None = None
     ) -> None:
-        super().__init__(host, codes, limits, failpoints)
-        self._codes = codes
+        super().__init__(host, limits, failpoints)
         self._send = send
         self._proposals: list[tuple[int, int, bytes]] = []  # for the next `submit`: group, number, payload
         self._plans: list[HostPlan] = []
@@ -264,13 +257,13 @@ class Driver(GroupSnapshots):
             if (found := self._groups.get(number)) is not None:
                 self._barriers.answered(found.reads, read_id, index, found.machine.applied_index())
         for number, request_id, reason, leader in polled.dropped:
-            rejected = Rejected(self._codes.drop_reasons[reason], leader)
+            rejected = Rejected(DROP_REASONS[reason], leader)
             # Proposals and read barriers share one numbering.
             if not self._waiters.resolve(request_id, rejected) and (found := self._groups.get(number)) is not None:
                 self._barriers.dropped(number, found.reads, request_id, rejected, self._now_ms)
         for number, role, term, leader in polled.roles:
             if (found := self._groups.get(number)) is not None:
-                found.role = RoleChange(number, role == self._codes.role_leader, term, leader)
+                found.role = RoleChange(number, role == ROLE_LEADER, term, leader)
                 (self._led.add if found.role.is_leader else self._led.discard)(number)
                 self._effects.roles.append(found.role)
         for number, minimum, _ in polled.snapshots_wanted:

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+import flotta_native
 from flotta_native import Membership, RaftHost
 
 from flotta_consensus.api import (
@@ -26,14 +27,14 @@ from flotta_consensus.api import (
     StateMachine,
 )
 from flotta_consensus.core.effects import Effects, InstallSnapshot
-from flotta_consensus.core.host import HostCodes, members_of
+from flotta_consensus.core.host import members_of
 from flotta_consensus.core.manifest import SnapshotManifest
 from flotta_consensus.core.open_proposals import Waiters
 from flotta_consensus.core.read_barriers import GroupReads
 
 _NORMAL = EntryKind.NORMAL
 HostApply = tuple[int, int, int, int, int, Any]
-"""(group, index, term, request id, kind, payload), as `RaftHost.poll` returns it. The kinds are in `HostCodes`. Plain
+"""(group, index, term, request id, kind, payload), as `RaftHost.poll` returns it. The kinds are `APPLY_*`. Plain
 puts have the revision that their client received in place of the request id."""
 PlainApplied = Callable[[Sequence[int], Sequence[Any]], None]
 """(revisions, results): the revisions that the host returned to clients, and the state machine's results for their
@@ -141,11 +142,8 @@ class Group:
 
 
 class Applier:
-    def __init__(
-        self, host: RaftHost, codes: HostCodes, waiters: Waiters, failpoints: Failpoints, entries_max: int
-    ) -> None:
+    def __init__(self, host: RaftHost, waiters: Waiters, failpoints: Failpoints, entries_max: int) -> None:
         self._host = host
-        self._codes = codes
         self._waiters = waiters
         self._failpoints = failpoints
         self._entries_max = entries_max
@@ -161,10 +159,10 @@ class Applier:
             return
         if len(items) == 1 and items[0][1] == group.machine.applied_index() + 1:  # nearly always
             _, index, term, number, kind, payload = items[0]
-            if kind == self._codes.apply_run:
+            if kind == flotta_native.APPLY_RUN:
                 self._apply_run(group, EntryRun(index, term, payload), number)
                 return
-            if kind == self._codes.apply_normal:
+            if kind == flotta_native.APPLY_NORMAL:
                 group.bytes_unchecked += len(payload)
                 self._run(group, [LogEntry(index, term, _NORMAL, payload)], [number], {})
                 return
@@ -173,29 +171,27 @@ class Applier:
         requests: list[int] = []
         next_index = group.machine.applied_index() + 1
         size = 0
-        codes = self._codes
-        normal, told, plain = codes.apply_normal, codes.apply_told, codes.apply_plain
         answered: dict[int, int] = {}  # plain puts: the revision that the client received, by index
         for position, (_, index, term, request_id, kind, payload) in enumerate(items):
             if index < next_index:
-                if kind == codes.apply_snapshot:
+                if kind == flotta_native.APPLY_SNAPSHOT:
                     self._host.snapshot_installed(group.number, index)
                 continue  # delivered again after a restart
-            if kind == codes.apply_snapshot:
+            if kind == flotta_native.APPLY_SNAPSHOT:
                 self._run(group, entries, requests, answered)
                 membership, manifest = payload
                 group.begin_install(index, term, membership, manifest, items[position + 1 :])
                 return
             if index != next_index:
                 raise GroupError(f"group {group.number}: entry {index} delivered, {next_index} expected")
-            if kind in (normal, told, plain):
+            if kind in (flotta_native.APPLY_NORMAL, flotta_native.APPLY_ANSWERED, flotta_native.APPLY_PLAIN_PUT):
                 entries.append(LogEntry(index, term, _NORMAL, payload))
                 size += len(payload)
-                if kind == told:
+                if kind == flotta_native.APPLY_ANSWERED:
                     request_id = -request_id  # signals to `Waiters.committed` that the client has its answer
-                elif kind == plain:
+                elif kind == flotta_native.APPLY_PLAIN_PUT:
                     answered[index], request_id = request_id, 0
-            elif kind == codes.apply_conf:
+            elif kind == flotta_native.APPLY_CONF:
                 entries.append(LogEntry(index, term, EntryKind.CONF, b"", members_of(payload)))
             else:
                 entries.append(LogEntry(index, term, EntryKind.EMPTY, b""))
@@ -207,7 +203,7 @@ class Applier:
     def _await_snapshot(self, group: Group, items: Sequence[HostApply]) -> None:
         """Drop entries until a snapshot comes. The log still has them."""
         for place, (_, index, term, _, kind, payload) in enumerate(items):
-            if kind == self._codes.apply_snapshot:
+            if kind == flotta_native.APPLY_SNAPSHOT:
                 membership, manifest = payload
                 group.begin_install(index, term, membership, manifest, items[place + 1 :])
                 return
@@ -220,13 +216,12 @@ class Applier:
         return result
 
     def _without_runs(self, items: Sequence[HostApply]) -> Iterator[HostApply]:
-        codes = self._codes
         for item in items:
-            if item[4] != codes.apply_run:
+            if item[4] != flotta_native.APPLY_RUN:
                 yield item
                 continue
             group, index, term, revision, _, payloads = item
-            kind = codes.apply_plain if revision else codes.apply_normal
+            kind = flotta_native.APPLY_PLAIN_PUT if revision else flotta_native.APPLY_NORMAL
             for place, payload in enumerate(payloads):
                 yield group, index + place, term, revision and revision + place, kind, payload
 

@@ -24,7 +24,6 @@ from flotta_consensus.api import (
 )
 from flotta_consensus.core.effects import Effects, HostEvent
 from flotta_consensus.core.group import Applier, Group, GroupPhase, HostApply
-from flotta_consensus.core.host import HostCodes
 from flotta_consensus.core.log_compaction import LogPolicy
 from flotta_consensus.core.open_proposals import Waiters
 from flotta_consensus.core.read_barriers import Barriers, GroupReads, ReadRetry
@@ -47,7 +46,7 @@ class Replicas:
     """The lowest layer of the driver. `GroupSnapshots` builds on it, and `Driver` on that."""
 
     def __init__(
-        self, host: RaftHost, codes: HostCodes, limits: DriverLimits | None = None, failpoints: Failpoints | None = None
+        self, host: RaftHost, limits: DriverLimits | None = None, failpoints: Failpoints | None = None
     ) -> None:
         self._host = host
         self._limits = limits or DriverLimits()
@@ -58,7 +57,7 @@ class Replicas:
         self._spilling: dict[int, Group] = {}  # groups with a spill, or with followers whose spill was dropped
         self._waiters = Waiters(self._limits.waiters_max)
         self._barriers = Barriers(self._limits.reads_max, self._waiters.new_id)
-        self._applier = Applier(host, codes, self._waiters, self._failpoints, self._limits.apply_entries_max)
+        self._applier = Applier(host, self._waiters, self._failpoints, self._limits.apply_entries_max)
         self._effects = Effects()
         self._closed = False
         self.renews = self._limits.renews

@@ -19,7 +19,6 @@ from functools import partial
 import flotta_native
 from flotta_consensus.core.driver import Driver, DriverLimits
 from flotta_consensus.core.effects import Effects
-from flotta_consensus.core.host import HostCodes
 from flotta_consensus.core.log_compaction import LogPolicy
 
 from flotta_embedded.testing.checkers import SafetyViolation
@@ -190,7 +189,6 @@ class SimNode(ABC):
         )  # fmt: skip
         self._driver = Driver(
             self._host,
-            HostCodes.of(flotta_native),
             send=self._send,
             limits=DriverLimits(
                 waiters_max=500, reads_max=500, apply_entries_max=self.rng.choice((1, 7, 4096)), log=policy
