@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import threading
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from types import SimpleNamespace
 from typing import Any
@@ -39,7 +38,6 @@ class SlowFiles:
 def jobs_on(files: Any, told: list[HostEvent], **driven: Callable[..., Any]) -> SlowWork:
     driver = SimpleNamespace(**driven)
     opened: Any = SimpleNamespace(host=None, driver=driver, files=files)
-    pool = ThreadPoolExecutor(1)
     transport: Any = None
     return SlowWork(opened, transport, NoFailpoints(), told.append)
 
