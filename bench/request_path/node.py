@@ -26,8 +26,8 @@ from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_replica.machine import Machine
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.metrics import Metrics
-from flotta_storage.clocks.stamps import Stamps, SteadyClock
 from flotta_storage.cluster.map_model import MapModel
+from flotta_storage.cluster.stamps import Stamps, SteadyClock
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.limits import Limits

@@ -24,7 +24,7 @@ from flotta_storage.core import dedup
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.shard_state import read_state
 from flotta_storage.core.writes import write_payload
-from flotta_storage.expiry.expire_command import expire_payload
+from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.merge import merge_source
 from flotta_storage.reads.row_reads import next_expiries_ms
 from flotta_storage.scans.scan_cursor import Cursor, end_of

@@ -6,7 +6,7 @@ from flotta_proto.flotta.kv_tables_pb2 import PutRequest
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
 from flotta_proto.flotta.tables_pb2 import CreateTableRequest
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
-from flotta_storage.expiry.expire_command import TIMED_IDS_LEVEL
+from flotta_storage.deletion.expire_command import TIMED_IDS_LEVEL
 
 
 def test_a_shard_waits_for_older_nodes_also_if_they_have_no_replica(monkeypatch):
@@ -19,7 +19,7 @@ def test_a_shard_waits_for_older_nodes_also_if_they_have_no_replica(monkeypatch)
         cluster.wait(1_000)
         return leader.table.of_shard(shard_id).state().has_timed_ids
 
-    monkeypatch.setattr("flotta_storage.expiry.sweep_times.IDS_SWITCH_MS", 0)
+    monkeypatch.setattr("flotta_storage.deletion.sweep_schedule.IDS_SWITCH_MS", 0)
     with small_cluster(nodes=3) as cluster:
         created = cluster.call(TablesStub, "Create", CreateTableRequest(name="t", num_shards=1, replication_factor=2))
         shard_id, nodes, levels = f"{created.table.table_id}-0", cluster.world.storages, {}

@@ -9,7 +9,7 @@ from itertools import count
 import flotta
 import pytest
 from faults import fill, small_disk
-from flotta_storage.replicas.ballast import BALLAST_FILE
+from flotta_storage.disk.ballast import BALLAST_FILE
 from process_cluster import running, until
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(300)]

@@ -44,7 +44,7 @@ from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.kvdb import gateway_pb2 as kv
-from flotta_storage.clocks.clock_filter import LEAP_MS
+from flotta_storage.cluster.clock_filter import LEAP_MS
 from shard_sim.world import RunResult
 
 RUN_MS = 40_000

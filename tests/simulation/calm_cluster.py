@@ -24,7 +24,7 @@ from flotta_embedded.testing.network import NetworkProfile
 from flotta_embedded.testing.outsider import Outsider
 from flotta_embedded.testing.rpc import SimChannel
 from flotta_embedded.testing.world import RaftProfile
-from flotta_storage.clocks.clock_filter import LEAP_MS
+from flotta_storage.cluster.clock_filter import LEAP_MS
 from sim.profile import ClockProfile, FaultProfile
 
 OUTSIDER = 2_001

@@ -23,7 +23,7 @@ from flotta_embedded.testing.clock import US_PER_MS, US_PER_S, stream
 from flotta_embedded.testing.muted_logs import muted_logs
 from flotta_proto.flotta.tables_pb2 import SetTableOptionsRequest
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
-from flotta_storage.clocks.clock_filter import LEAP_MS
+from flotta_storage.cluster.clock_filter import LEAP_MS
 from lock_sdk import LOSSES, NO_HEARTBEATS, Faults, LossyFront
 from lock_users import SHARED, LockChecks, LockUser
 from sdk_sim.process import ClientProcess, simulated_sdk

@@ -31,7 +31,6 @@ from flotta_proto.flotta.cluster_pb2 import SplitReadiness
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_replica.machine import Machine
 from flotta_runtime.process.disk_account import DiskAccount
-from flotta_storage.clears.clear_command import clear_payload
 from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core import keys
@@ -39,7 +38,8 @@ from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.replica_decisions import AskMembership, MembershipAnswer
 from flotta_storage.core.shard_state import read_state
 from flotta_storage.core.writes import write_payload
-from flotta_storage.expiry.expire_command import expire_payload, held_sweep_payload
+from flotta_storage.deletion.clear_command import clear_payload
+from flotta_storage.deletion.expire_command import expire_payload, held_sweep_payload
 from flotta_storage.replicas.records import NodeRecords
 from flotta_storage.replicas.replica_manager import ReplicaManager, open_machines
 from flotta_storage.replicas.replica_spaces import group_of_space

@@ -50,20 +50,20 @@ from flotta_runtime.web.server import HttpServer, status_server
 
 from flotta_storage.backend import Backend, open_backend
 from flotta_storage.calls.functions import load
-from flotta_storage.clocks.stamps import Stamps, SteadyClock
 from flotta_storage.cluster.hello import NodeRefused, ask_all, say_hello
 from flotta_storage.cluster.map_model import MapModel
+from flotta_storage.cluster.stamps import Stamps, SteadyClock
+from flotta_storage.disk import ballast
+from flotta_storage.disk.full_disk import close_engine
 from flotta_storage.metrics.node_stats import NodeStats
+from flotta_storage.metrics.size_reports import UsageMeter
 from flotta_storage.node_parts import NodeParts
-from flotta_storage.replicas import ballast
-from flotta_storage.replicas.full_disk import close_engine
 from flotta_storage.replicas.membership import MembershipAsker
 from flotta_storage.replicas.replica_manager import FAILPOINTS
 from flotta_storage.replicas.replica_table import ReplicaTable
 from flotta_storage.request_path import RequestPath
 from flotta_storage.requests.connection import UNSENT_BYTES_MAX
 from flotta_storage.settings import StorageSettings
-from flotta_storage.sizes.reporter import UsageMeter
 
 DATA_SERVICES = ("flotta.storage.v1.Shards", "kvdb.kvstore.KVService")  # not healthy before the node is ready
 

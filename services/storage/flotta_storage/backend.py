@@ -40,26 +40,26 @@ from flotta_runtime.process.tasks import Supervisor
 from flotta_runtime.rpc.map_watch import MapWatch
 from flotta_runtime.throttle import Throttle
 
-from flotta_storage.cluster.earlier_writes import EarlierWrites
 from flotta_storage.cluster.heartbeat import Heartbeats
 from flotta_storage.cluster.notices import Notices
+from flotta_storage.cluster.write_drain import EarlierWrites
 from flotta_storage.command_registry import new_registry
-from flotta_storage.corruption.renewals import Renewals
 from flotta_storage.cross_shard.recovery import PartRecovery
+from flotta_storage.disk.auto_compaction import AutoCompactor
+from flotta_storage.disk.compaction import Compactor
+from flotta_storage.disk.full_disk import add_notices, close_engine, remedy
+from flotta_storage.disk.repairs import Renewals
+from flotta_storage.disk.shared_files import SharedFiles
 from flotta_storage.merge.source_pages import fetch_page
 from flotta_storage.metrics.engine_stats import EngineStats
+from flotta_storage.metrics.size_reports import SizeReporter
 from flotta_storage.node_parts import NodeParts
-from flotta_storage.replicas.auto_compaction import AutoCompactor
 from flotta_storage.replicas.catching_up import CatchingUp, Coming, starved_notice
-from flotta_storage.replicas.compaction import Compactor
 from flotta_storage.replicas.first_leaders import FirstLeaders
-from flotta_storage.replicas.full_disk import add_notices, close_engine, remedy
 from flotta_storage.replicas.health import HealthMonitor
 from flotta_storage.replicas.leader_duties import LeaderDuties
 from flotta_storage.replicas.records import NodeRecords, RecordsError
 from flotta_storage.replicas.replica_manager import ReplicaManager, open_machines
-from flotta_storage.replicas.shared_files import SharedFiles
-from flotta_storage.sizes.reporter import SizeReporter
 from flotta_storage.split.child_copies import ChildCopies
 
 ENGINE_DIR = "rocks"

@@ -11,7 +11,6 @@ from flotta_replica.registry import Registry
 
 from flotta_storage.backups.restored_rows import LOAD, LOAD_VERSION, load_rows
 from flotta_storage.calls.calls_command import CALLS, CALLS_VERSION, apply_calls
-from flotta_storage.clears.clear_command import CLEAR, CLEAR_VERSION, apply_clears
 from flotta_storage.core import keys
 from flotta_storage.core.commands import apply_members, apply_writes
 from flotta_storage.core.shard_state import Stage
@@ -20,7 +19,8 @@ from flotta_storage.core.write_runs import apply_write_runs
 from flotta_storage.core.writes import WRITE, WRITE_VERSION
 from flotta_storage.cross_shard import home_commands, part_commands
 from flotta_storage.cross_shard.simple_parts import apply_parts
-from flotta_storage.expiry.expire_command import (
+from flotta_storage.deletion.clear_command import CLEAR, CLEAR_VERSION, apply_clears
+from flotta_storage.deletion.expire_command import (
     EXPIRE,
     apply_careful_expiries,
     apply_expiries,

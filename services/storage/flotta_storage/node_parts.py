@@ -12,8 +12,8 @@ from flotta_runtime.process.disk_account import DiskAccount
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink
 from flotta_runtime.rpc.turns import Turns
 
-from flotta_storage.clocks.stamps import Stamps
 from flotta_storage.cluster.map_model import MapModel
+from flotta_storage.cluster.stamps import Stamps
 from flotta_storage.replicas.membership import MembershipAsker
 from flotta_storage.replicas.replica_table import Levels, ReplicaTable
 from flotta_storage.settings import StorageSettings

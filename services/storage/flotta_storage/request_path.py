@@ -26,11 +26,12 @@ from flotta_storage.backend import Backend
 from flotta_storage.backups.backups_service import BackupsService
 from flotta_storage.calls.call_requests import Calls
 from flotta_storage.calls.functions import Functions
-from flotta_storage.clears.clear_requests import check_bounds, serve_clear
-from flotta_storage.clocks.stamps import Stamps
 from flotta_storage.cluster.map_model import MapModel
+from flotta_storage.cluster.stamps import Stamps
 from flotta_storage.core.limits import Limits
 from flotta_storage.cross_shard.part_requests import PartRequests
+from flotta_storage.deletion.clear_requests import check_bounds, serve_clear
+from flotta_storage.disk.full_disk import refusal
 from flotta_storage.history.upkeep import HistoryUpkeep, record_to_files
 from flotta_storage.locks.lock_requests import Locks
 from flotta_storage.metrics.node_metrics import NodeMetrics
@@ -39,7 +40,6 @@ from flotta_storage.mirrors.request_id_requests import serve_id_transfer
 from flotta_storage.mirrors.term_requests import serve_term_log
 from flotta_storage.reads.plain_gets import PlainGets
 from flotta_storage.reads.turn_reads import TurnReads
-from flotta_storage.replicas.full_disk import refusal
 from flotta_storage.replicas.replica_table import Levels, ReplicaTable
 from flotta_storage.requests.budget import Budget
 from flotta_storage.requests.closed_tables import ClosedTables

@@ -9,7 +9,7 @@ from pathlib import Path
 import grpc.aio
 import pytest
 from flotta_proto.flotta import storage_pb2, storage_pb2_grpc
-from flotta_storage.corruption.renewals import Renewals
+from flotta_storage.disk.repairs import Renewals
 from storage_cluster import METADATA, OK, Cluster, Code, get, put
 from test_storage_moves_live import fill
 from test_storage_nodes import THREE, equal_digests
@@ -19,7 +19,7 @@ ROWS = 400
 
 @pytest.fixture(autouse=True)
 def quick_renewals(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flotta_storage.corruption.renewals.LOOK_S", 0.1)
+    monkeypatch.setattr("flotta_storage.disk.repairs.LOOK_S", 0.1)
 
 
 def damage(folder: Path, begin: float, end: float) -> None:

@@ -9,7 +9,7 @@ from test_storage_small_replicas import engine
 
 
 async def test_files_shrink_after_deletes(cluster: Cluster, monkeypatch) -> None:
-    monkeypatch.setattr("flotta_storage.replicas.auto_compaction.POLL_S", 0.05)
+    monkeypatch.setattr("flotta_storage.disk.auto_compaction.POLL_S", 0.05)
     monkeypatch.setattr("flotta_replica.engine.garbage.CHECK_MS", 0)
     await cluster.open(1)
     await cluster.create_shards(1, ["node-1"])

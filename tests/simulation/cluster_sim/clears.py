@@ -11,7 +11,7 @@ from random import Random
 
 from flotta_embedded.testing.checkers import SafetyViolation
 from flotta_proto.flotta import txn_pb2 as pb
-from flotta_storage.clears import clear_command
+from flotta_storage.deletion import clear_command
 
 KEYS = (b"z0", b"z1", b"z2")
 END = b"z9"

@@ -37,9 +37,9 @@ from flotta_storage.backend import Backend
 from flotta_storage.backups.backups_service import BackupsService
 from flotta_storage.calls.call_requests import Calls
 from flotta_storage.calls.functions import Functions
-from flotta_storage.clocks.stamps import Stamps, SteadyClock
 from flotta_storage.cluster.hello import NodeRefused, ask_all, say_hello
 from flotta_storage.cluster.map_model import MapModel
+from flotta_storage.cluster.stamps import Stamps, SteadyClock
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core.limits import Limits
 from flotta_storage.core.timed_ids import TIMED_PREFIX

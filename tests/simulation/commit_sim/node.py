@@ -23,8 +23,8 @@ from flotta_consensus.api import (
 from flotta_consensus.core.clock_bounds import PeerClocks
 from flotta_consensus.levels import LEVEL
 from flotta_proto.flotta.cross_shard_pb2 import ResolveRequest
-from flotta_storage.clocks.stamps import Stamps, SteadyClock
 from flotta_storage.cluster.map_model import MapModel
+from flotta_storage.cluster.stamps import Stamps, SteadyClock
 from flotta_storage.core.keys import LEDGER_KEY
 from flotta_storage.core.limits import Limits
 from flotta_storage.cross_shard.part_requests import PartRequests

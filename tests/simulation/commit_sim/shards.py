@@ -19,7 +19,7 @@ from flotta_replica.registry import raise_revisions
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.cross_shard.holds import RESHAPING
-from flotta_storage.expiry.expire_command import expire_payload
+from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.merge.merge_source import page_of, seal_payload, start_history_payload
 from flotta_storage.merge.merge_target import MergeSource, OpenMerge, copy_payload, merge_payload, start_merge_payload
 from flotta_storage.replicas.replica_table import Replica

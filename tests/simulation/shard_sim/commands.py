@@ -13,7 +13,7 @@ from flotta_replica.codec import decode_value, encode_value
 from flotta_replica.registry import Registry
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core.writes import WRITE, WRITE_VERSION, Write, decode_write
-from flotta_storage.expiry.expire_command import EXPIRE
+from flotta_storage.deletion.expire_command import EXPIRE
 from flotta_storage.mirrors.term_log import TERM, TERM_VERSION
 from flotta_storage.split.split_commands import PRUNE, SPLIT, SPLIT_VERSION
 from kv_writes import encode_payload, encode_write, fingerprint

@@ -16,11 +16,11 @@ from flotta_embedded.testing.observed import ObservedMachine
 from flotta_replica.codec import encode_command, encode_value
 from flotta_replica.keys import table_prefix
 from flotta_replica.machine import Machine
-from flotta_storage.clocks.stamps import Stamps, SteadyClock
+from flotta_storage.cluster.stamps import Stamps, SteadyClock
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import read_state
 from flotta_storage.core.writes import Write, WriteResult
-from flotta_storage.expiry.expire_command import expire_payload
+from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.reads.row_reads import Miss, read_many
 from flotta_storage.replicas.replica_table import Replica
 from sim.history import Verdict

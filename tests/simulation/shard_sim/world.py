@@ -23,7 +23,7 @@ from flotta_embedded.testing.observed import InvariantChecker, ObservedMachine
 from flotta_embedded.testing.transcript import Transcript
 from flotta_embedded.testing.world import World
 from flotta_replica.machine import Machine
-from flotta_storage.clocks.stamps import Stamps
+from flotta_storage.cluster.stamps import Stamps
 from flotta_storage.core import keys as shard_keys
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import read_state

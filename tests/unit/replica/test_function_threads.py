@@ -12,7 +12,7 @@ from random import Random
 import pytest
 from flotta_replica import function_watch
 from flotta_replica.function_threads import FunctionThreads
-from flotta_replica.function_watch import FunctionWatch, Runs, TimeUp
+from flotta_replica.function_watchdog import FunctionWatch, Runs, TimeUp
 
 NEAR_S = 0.0002
 
@@ -97,7 +97,7 @@ def test_a_tracer_still_works_after_a_function_was_ended() -> None:
     """Debuggers and coverage trace. The program has a process of its own, because the fault is an endless loop."""
     program = """
 import sys
-from flotta_replica.function_watch import FunctionWatch, TimeUp
+from flotta_replica.function_watchdog import FunctionWatch, TimeUp
 with FunctionWatch(0.001).runs() as runs:
     try:
         runs.begin()

@@ -28,8 +28,8 @@ from flotta_proto.kvdb import coordinator_pb2
 from flotta_replica.machine import Machine
 from flotta_runtime.tracing import Tracer
 from flotta_storage.calls.call_requests import Calls
-from flotta_storage.clocks.stamps import Stamps, SteadyClock
 from flotta_storage.cluster.map_model import MapModel
+from flotta_storage.cluster.stamps import Stamps, SteadyClock
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.limits import Limits

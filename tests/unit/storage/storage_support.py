@@ -18,7 +18,7 @@ from flotta_storage.core import commands
 from flotta_storage.core.keys import MERGE_KEY, SHARD_KEY
 from flotta_storage.core.shard_state import ShardState, decode_state
 from flotta_storage.core.writes import Write
-from flotta_storage.expiry import expire_command
+from flotta_storage.deletion import expire_command
 from flotta_storage.merge import merge_target
 from flotta_storage.reads.row_reads import Miss, read_many
 from flotta_storage.split import split_commands

@@ -15,8 +15,8 @@ import pytest
 from flotta_replica.engine import garbage, properties
 from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_replica.engine.rocks_options import RocksTuning
-from flotta_storage.replicas import auto_compaction
-from flotta_storage.replicas.auto_compaction import AutoCompactor
+from flotta_storage.disk import auto_compaction
+from flotta_storage.disk.auto_compaction import AutoCompactor
 
 KEYS = [b"d%03d" % number for number in range(200)]
 VALUE_BYTES = 5_000

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 from flotta_runtime.process.disk_account import DiskAccount
 from flotta_runtime.process.disk_watch import DiskWatch
-from flotta_storage.replicas import ballast
+from flotta_storage.disk import ballast
 from manual_clock import ManualClock
 
 MIB = 1 << 20

@@ -13,13 +13,13 @@ from flotta_embedded.testing import SimEngine
 from flotta_replica.codec import decode_value
 from flotta_replica.generations import generations
 from flotta_replica.machine import Machine
-from flotta_storage.clears.clear_command import ClearKind, clear_payload
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core import keys
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.replica_decisions import LocalReplica, Origin
 from flotta_storage.core.writes import write_payload
-from flotta_storage.expiry.expire_command import expire_payload
+from flotta_storage.deletion.clear_command import ClearKind, clear_payload
+from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.mirrors.mirror_progress import MirrorProgress, decode_progress, encode_progress
 from flotta_storage.split.child_machines import begin_children, complete_children
 from flotta_storage.split.early_copy import ChildPlan, EarlyCopy, Ranges

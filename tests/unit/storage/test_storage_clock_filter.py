@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from flotta_storage.clocks.clock_filter import SteadyTime
+from flotta_storage.cluster.clock_filter import SteadyTime
 
 NOON_MS = 1_700_000_000_000
 HOUR_MS = 3_600_000

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any, cast
 
 import pytest
-from flotta_storage.replicas.compaction import Compactor
+from flotta_storage.disk.compaction import Compactor
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
 
 

@@ -15,7 +15,7 @@ from flotta_runtime.process.disk_space import (
 from flotta_runtime.process.disk_watch import DiskWatch
 from flotta_runtime.process.slow_syncs import FORGOTTEN_MS, QUICK_MIN, WINDOW_MS, SlowSyncs
 from flotta_storage.cluster.notices import Notices
-from flotta_storage.replicas.full_disk import add_notices
+from flotta_storage.disk.full_disk import add_notices
 from manual_clock import ManualClock
 
 MIB, GIB = 1 << 20, 1 << 30

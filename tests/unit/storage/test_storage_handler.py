@@ -19,7 +19,7 @@ from flotta_proto.kvdb import coordinator_pb2, gateway_pb2
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.core.limits import Limits, TableRule
-from flotta_storage.expiry.expire_command import EXPIRE_ROWS_MAX
+from flotta_storage.deletion.expire_command import EXPIRE_ROWS_MAX
 from flotta_storage.requests.admission import check_request
 from handler_setup import Setup, get, put
 

@@ -22,7 +22,7 @@ from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.rows import encode_row, header_of, value_of
 from flotta_storage.core.shard_state import ShardState, Stage, decode_state, encode_state
 from flotta_storage.core.unsafe_recovery import epoch_payload
-from flotta_storage.expiry.expire_command import expire_payload
+from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.merge import merge_source
 from flotta_storage.merge.merge_source import CopyPhase, SourcePage
 from flotta_storage.merge.merge_target import MergeSource, OpenMerge, copy_payload, merge_payload, start_merge_payload

@@ -13,7 +13,6 @@ from flotta_embedded.testing import SimEngine
 from flotta_proto.flotta.mirror_pb2 import Progress, Step
 from flotta_proto.flotta.watch_pb2 import Row
 from flotta_replica.machine import Machine
-from flotta_storage.clears.clear_command import FEW_BYTES, FEW_ROWS
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core import keys
 from flotta_storage.core.commands import new_shard_rows
@@ -21,7 +20,8 @@ from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import Stage, decode_state, encode_state
 from flotta_storage.core.writes import Write
-from flotta_storage.expiry.expire_command import expire_payload
+from flotta_storage.deletion.clear_command import FEW_BYTES, FEW_ROWS
+from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.mirrors.mirror_command import StepKind, begin_payload, mirror_payload
 from flotta_storage.mirrors.mirror_progress import MirrorProgress, decode_progress, encode_progress
 from flotta_storage.split.open_splits import Child, OpenSplit, encode_open_split

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 from flotta_consensus.api import StateDamaged
-from flotta_storage.replicas import shared_files
-from flotta_storage.replicas.shared_files import SharedFiles
+from flotta_storage.disk import shared_files
+from flotta_storage.disk.shared_files import SharedFiles
 
 
 class Engine:

@@ -18,18 +18,18 @@ from flotta_proto.flotta import sizes_pb2 as pb
 from flotta_proto.flotta import storage_pb2
 from flotta_replica.machine import Machine
 from flotta_runtime.process.disk_watch import DiskWatch
-from flotta_storage.clears.clear_command import clear_payload
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.keys import data_key
 from flotta_storage.core.rows import encode_row
 from flotta_storage.core.writes import Write
+from flotta_storage.deletion.clear_command import clear_payload
+from flotta_storage.metrics import row_counts
+from flotta_storage.metrics.row_counts import STEP_BYTES, STEP_ROWS, Count
+from flotta_storage.metrics.size_reports import SizeReporter, UsageMeter
 from flotta_storage.reads.plain_gets import PlainGets
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
 from flotta_storage.requests.connection import Connection
-from flotta_storage.sizes import row_counts
-from flotta_storage.sizes.reporter import SizeReporter, UsageMeter
-from flotta_storage.sizes.row_counts import STEP_BYTES, STEP_ROWS, Count
 from handler_setup import Setup, Silent, get, put
 from kv_writes import encode_payload, encode_write
 from manual_clock import ManualClock

@@ -22,7 +22,7 @@ from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import read_state
 from flotta_storage.core.timed_ids import TIMED_ROWS
 from flotta_storage.core.writes import Write, WriteKind
-from flotta_storage.expiry.expire_command import expire_payload, held_sweep_payload
+from flotta_storage.deletion.expire_command import expire_payload, held_sweep_payload
 from flotta_storage.merge.merge_source import direct_seal_payload
 from flotta_storage.reads.row_reads import Miss, next_expiries_ms, read_many
 from flotta_storage.replicas.replica_table import Replica

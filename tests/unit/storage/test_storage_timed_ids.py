@@ -11,14 +11,14 @@ from flotta_storage.core import dedup, keys
 from flotta_storage.core.dedup import SINGLE_DELETES_MAX, SKEW_MS, SWEEP_STEP_MS, WINDOW_MS
 from flotta_storage.core.timed_ids import PROMPT_MS, TIMED_ROWS
 from flotta_storage.core.writes import WriteKind
-from flotta_storage.expiry.expire_command import expire_payload
-from flotta_storage.expiry.sweep_times import IDS_SWITCH_MS, IDS_WAIT_MS, SweepTimes
+from flotta_storage.deletion.expire_command import expire_payload
+from flotta_storage.deletion.sweep_schedule import IDS_SWITCH_MS, IDS_WAIT_MS, SweepTimes
 from flotta_storage.merge.merge_target import MergeKind
 from flotta_storage.mirrors import request_ids
 from flotta_storage.split.open_splits import OpenSplit, encode_open_split
 from storage_support import ShardModel
 from test_storage_merges import KEYS, Merge, write_of
-from test_storage_sweep_times import replica_of
+from test_storage_sweep_schedule import replica_of
 
 T0 = 10 * WINDOW_MS
 

@@ -26,7 +26,7 @@ from flotta_storage.core import keys
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.shard_state import Stage, decode_state
 from flotta_storage.core.writes import Write
-from flotta_storage.expiry.expire_command import expire_payload
+from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.merge import merge_source
 from flotta_storage.split.open_splits import Child
 from flotta_storage.split.split_commands import Split, SplitKind, split_payload

@@ -2,7 +2,7 @@
 
 Such a command uses only its transaction, its arguments, and plain values and functions of Python: no file, no lock, no
 other thread. At worst it computes for long. That can be interrupted outside native code
-(`flotta_replica/function_watch.py`).
+(`flotta_replica/function_watchdog.py`).
 
 Everything that is not understood here counts as waiting. Global names are looked up when commands are registered with
 a database, so a later change of what they mean is not noticed.

@@ -21,7 +21,7 @@ from flotta_native import pack_round
 from flotta_proto.flotta.database_pb2 import Round
 from flotta_replica.api import Row, View
 from flotta_replica.errors import failure_text, sentence
-from flotta_replica.function_watch import FunctionWatch, Runs, TimeUp
+from flotta_replica.function_watchdog import FunctionWatch, Runs, TimeUp
 from flotta_replica.overlay import Layer
 from flotta_replica.state_reads import StateReads
 from flotta_runtime.clock import Clock

@@ -8,7 +8,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Any, Final
 
-from flotta_replica.function_watch import TimeUp
+from flotta_replica.function_watchdog import TimeUp
 from flotta_replica.registry import Registry
 
 from flotta_embedded.database.built_in_commands import built_in

@@ -1,7 +1,7 @@
 """Calls of operators' functions, from the request to the reply.
 
 The shard's leader runs a function in a thread, and logs what it has read and written. Waiting calls of a shard run
-together in rounds (`function_runs.py`), and each round becomes one `kv.calls` entry. The entry takes effect only if all
+together in rounds (`call_rounds.py`), and each round becomes one `kv.calls` entry. The entry takes effect only if all
 rows that the functions have read are still the same; otherwise the calls without an answer run again. So followers
 never run a function, and it may behave differently on each machine.
 
@@ -25,7 +25,7 @@ from flotta_proto.flotta.txn_pb2 import CallManyRequest, CallRequest, Invocation
 from flotta_runtime.logging import get_logger
 from google.protobuf.message import DecodeError
 
-from flotta_storage.calls.function_runs import Offload, ProposedRound, Rounds
+from flotta_storage.calls.call_rounds import Offload, ProposedRound, Rounds
 from flotta_storage.calls.functions import Functions, Prepared
 from flotta_storage.calls.waiting_calls import CallOfMany, ManyAnswers, WaitingCall
 from flotta_storage.core.limits import Refusal, check_conditions, check_key, check_writable

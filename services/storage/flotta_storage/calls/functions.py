@@ -15,7 +15,7 @@ from flotta_cluster.values import python_of, value_of
 from flotta_consensus.api import StateDamaged
 from flotta_proto.flotta.txn_pb2 import Invocation, Told, Value
 from flotta_replica.errors import CommandError, failure_text, sentence
-from flotta_replica.function_watch import FunctionWatch, Runs, TimeUp
+from flotta_replica.function_watchdog import FunctionWatch, Runs, TimeUp
 from flotta_replica.registry import Registry, by_short_name, check_args
 from flotta_runtime.errors import StartupError
 
@@ -56,7 +56,7 @@ class Prepared(NamedTuple):
 
 class Functions:
     """The functions that clients may call, by `name@version`, or by `name` for the newest version. A function that runs
-    for more than `limit_ms` is ended by an exception in its Python code (`flotta_replica/function_watch.py`), and
+    for more than `limit_ms` is ended by an exception in its Python code (`flotta_replica/function_watchdog.py`), and
     writes nothing."""
 
     def __init__(self, registry: Registry, limit_ms: int) -> None:

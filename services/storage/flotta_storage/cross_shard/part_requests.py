@@ -22,7 +22,7 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_replica.dedup import FINGERPRINT_BYTES, REQUEST_ID_BYTES_MAX
 from google.protobuf.message import DecodeError
 
-from flotta_storage.clocks.stamps import upkeep_stamp_ms
+from flotta_storage.cluster.stamps import upkeep_stamp_ms
 from flotta_storage.core.key_locks import footprint_of
 from flotta_storage.core.ledger import ATTEMPT_ID_BYTES
 from flotta_storage.core.limits import Limits, Refusal, check_key, check_writable

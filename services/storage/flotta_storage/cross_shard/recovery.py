@@ -20,7 +20,7 @@ from flotta_consensus.groups import Groups
 from flotta_proto.flotta import cross_shard_pb2 as pb
 from flotta_replica.keys import prefix_end
 
-from flotta_storage.clocks.stamps import NO_STAMP, upkeep_stamp_ms
+from flotta_storage.cluster.stamps import NO_STAMP, upkeep_stamp_ms
 from flotta_storage.core import keys
 from flotta_storage.cross_shard.home_commands import fence_payload
 from flotta_storage.cross_shard.incomplete import IncompleteTransactions

@@ -16,10 +16,10 @@ from flotta_proto.flotta.storage_pb2 import CLEAR, DELETE, PREPARE, PUT, RESERVE
 from flotta_proto.flotta.txn_pb2 import Txn
 from google.protobuf.message import DecodeError
 
-from flotta_storage.clocks.stamps import upkeep_stamp_ms
+from flotta_storage.cluster.stamps import upkeep_stamp_ms
 from flotta_storage.core.key_locks import Footprint, footprint_of
 from flotta_storage.core.limits import Refusal
-from flotta_storage.expiry.expire_command import expire_payload
+from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES

@@ -24,7 +24,7 @@ from flotta_consensus.groups import Groups
 from flotta_replica.registry import raise_revisions
 from flotta_runtime.logging import get_logger
 
-from flotta_storage.clocks.stamps import NO_STAMP, upkeep_stamp_ms
+from flotta_storage.cluster.stamps import NO_STAMP, upkeep_stamp_ms
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.merge.expiry_times import time_difference_ms, with_earlier_times
 from flotta_storage.merge.merge_source import (

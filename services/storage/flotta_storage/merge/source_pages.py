@@ -12,8 +12,8 @@ from typing import Final
 
 from flotta_proto.flotta import storage_pb2 as pb
 
-from flotta_storage.clocks.stamps import StampSource
 from flotta_storage.cluster.map_model import MapModel
+from flotta_storage.cluster.stamps import StampSource
 from flotta_storage.merge.merge_source import CopyPhase, SourcePage, page_of
 from flotta_storage.merge.merge_target import MergeSource
 from flotta_storage.replicas.membership import Nodes

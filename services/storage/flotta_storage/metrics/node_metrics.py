@@ -12,7 +12,7 @@ from flotta_runtime.metrics import SIZE_BUCKETS, BeforeScrape, Metrics
 from prometheus_client.registry import Collector
 
 from flotta_storage.backend import Backend
-from flotta_storage.clocks.stamps import Stamps
+from flotta_storage.cluster.stamps import Stamps
 from flotta_storage.metrics.armada_metrics import ArmadaMetrics
 from flotta_storage.metrics.engine_stats import EngineStats
 from flotta_storage.metrics.table_metrics import TableMetrics

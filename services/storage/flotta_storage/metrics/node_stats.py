@@ -9,7 +9,7 @@ from typing import Final
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.stats.growth import Rate
 
-from flotta_storage.clocks.stamps import Stamps
+from flotta_storage.cluster.stamps import Stamps
 from flotta_storage.metrics.node_metrics import NodeMetrics
 from flotta_storage.replicas.replica_table import ReplicaTable
 

@@ -32,12 +32,12 @@ from flotta_proto.flotta.watch_pb2 import Row
 from flotta_replica.api import Command, Overlay
 from flotta_replica.codec import command_encoder
 
-from flotta_storage.clears.clear_command import FEW_BYTES, FEW_ROWS, delete_range, few_rows
 from flotta_storage.core import keys
 from flotta_storage.core.ledger import read_ledger
 from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import READ_AT_ONCE, encode_row
 from flotta_storage.core.shard_state import ShardState, Stage, read_state
+from flotta_storage.deletion.clear_command import FEW_BYTES, FEW_ROWS, delete_range, few_rows
 from flotta_storage.mirrors.mirror_progress import (
     NOTHING_COPIED,
     MirrorProgress,
@@ -92,7 +92,7 @@ def split_step_payload(stamp_ms: int, epoch: int, step: bytes) -> bytes:
 
 def begin_payload(epoch: int) -> bytes:
     """The log entry that makes the shard a mirror's. It has no stamp, so that a shard without a write still has no
-    group time (`clocks/stamps.py`)."""
+    group time (`cluster/stamps.py`)."""
     return mirror_payload(0, epoch, b"")
 
 

@@ -10,7 +10,7 @@ from flotta_cluster.requests.request_kinds import TERM_ENTRIES
 from flotta_consensus.groups import Groups
 from flotta_proto.flotta.mirror_pb2 import Term, TermLog
 
-from flotta_storage.clocks.stamps import Stamps
+from flotta_storage.cluster.stamps import Stamps
 from flotta_storage.core.keys import TERMS_KEY
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.mirrors.term_log import TermRecord, decode_terms, logged_revision, term_payload

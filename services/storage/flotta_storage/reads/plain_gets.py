@@ -14,7 +14,7 @@ from flotta_consensus.groups import Groups
 from flotta_native import GetRun
 from flotta_proto.flotta.storage_pb2 import SCAN, OperationFrame
 
-from flotta_storage.clocks.stamps import StampSource
+from flotta_storage.cluster.stamps import StampSource
 from flotta_storage.core.key_locks import writers_of
 from flotta_storage.core.keys import DATA_PREFIX
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable

@@ -23,7 +23,7 @@ from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, Rej
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 
 from flotta_storage.core.key_locks import writers_of
-from flotta_storage.expiry.expire_command import expire_payload
+from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.reads.guarantees import STRONG, Demand, ReadConsistency, demand
 from flotta_storage.reads.row_reads import Miss, read_many
 from flotta_storage.replicas.replica_table import Replica

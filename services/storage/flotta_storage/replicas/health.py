@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 import flotta_native
 from flotta_consensus.groups import Groups
 
-from flotta_storage.clocks.stamps import Stamps
+from flotta_storage.cluster.stamps import Stamps
 from flotta_storage.replicas.catching_up import CatchingUp, summary
 from flotta_storage.replicas.replica_table import ReplicaTable
 

@@ -39,7 +39,7 @@ from flotta_storage.core.moves import (
 )
 from flotta_storage.core.replica_decisions import MappedShard
 from flotta_storage.core.unsafe_recovery import epoch_payload
-from flotta_storage.expiry.expire_command import (
+from flotta_storage.deletion.expire_command import (
     EXPIRE_ROWS_MAX,
     HELD_SWEEP_LEVEL,
     TIMED_IDS_LEVEL,
@@ -47,7 +47,7 @@ from flotta_storage.expiry.expire_command import (
     held_sweep_payload,
     sweep_payload,
 )
-from flotta_storage.expiry.sweep_times import SweepTimes
+from flotta_storage.deletion.sweep_schedule import SweepTimes
 from flotta_storage.merge.merge_leader import AskPage, Merging
 from flotta_storage.mirrors.term_requests import due_term_payload
 from flotta_storage.node_parts import NodeParts

@@ -10,7 +10,7 @@ from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, REQUEST_ID_BYT
 from flotta_consensus.api import AnswerPlan, RoleChange
 from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT, SCAN, Operation, Reply
 
-from flotta_storage.clocks.stamps import FrameStamps
+from flotta_storage.cluster.stamps import FrameStamps
 from flotta_storage.core import limits as checks
 from flotta_storage.core.limits import CONSISTENCIES, READ_MODES, Limits, Refusal
 from flotta_storage.core.shard_state import ShardState

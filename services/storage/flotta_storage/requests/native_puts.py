@@ -19,7 +19,7 @@ from flotta_native import PlainPuts
 from flotta_replica.dedup import EXPIRY, EXPIRY_END, recorded_ms
 from flotta_replica.machine import Machine
 
-from flotta_storage.clocks.stamps import FrameStamps
+from flotta_storage.cluster.stamps import FrameStamps
 from flotta_storage.core.dedup import SKEW_MS
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests.shard_access import ShardAccess

@@ -36,7 +36,7 @@ from flotta_proto.flotta.storage_pb2 import (
 )
 from flotta_proto.kvdb.gateway_pb2 import Status
 
-from flotta_storage.clocks.stamps import FrameStamps
+from flotta_storage.cluster.stamps import FrameStamps
 from flotta_storage.core.key_locks import Footprint
 from flotta_storage.core.write_runs import WriteResults
 from flotta_storage.core.writes import WriteKind, WriteResult

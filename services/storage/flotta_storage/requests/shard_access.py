@@ -15,7 +15,7 @@ from flotta_consensus.groups import Groups
 from flotta_proto.flotta.cross_shard_pb2 import Decide
 from flotta_proto.flotta.storage_pb2 import DECIDE, Operation, Reply
 
-from flotta_storage.clocks.stamps import Stamps
+from flotta_storage.cluster.stamps import Stamps
 from flotta_storage.core.key_locks import Footprint
 from flotta_storage.core.limits import Limits
 from flotta_storage.core.shard_state import ShardState

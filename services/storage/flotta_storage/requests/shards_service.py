@@ -21,9 +21,9 @@ from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.storage_pb2_grpc import ShardsServicer
 
 from flotta_storage.backend import Backend
-from flotta_storage.clocks.stamps import StampSource
+from flotta_storage.cluster.stamps import StampSource
 from flotta_storage.cross_shard.holds import RESHAPING
-from flotta_storage.expiry.expire_command import expire_payload
+from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.merge.source_pages import page_response
 from flotta_storage.replicas.digest import digest
 from flotta_storage.replicas.replica_table import ReplicaTable

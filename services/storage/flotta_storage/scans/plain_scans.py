@@ -13,7 +13,7 @@ from flotta_cluster.wire import field_head
 from flotta_consensus.api import StateDamaged
 from flotta_proto.flotta.storage_pb2 import LINEARIZABLE, Operation, Reply, ReplyFrame
 
-from flotta_storage.clocks.stamps import StampSource
+from flotta_storage.cluster.stamps import StampSource
 from flotta_storage.core.key_locks import first_unreadable
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies

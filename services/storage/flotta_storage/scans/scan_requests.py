@@ -25,7 +25,7 @@ from flotta_replica.api import FrozenView
 from flotta_storage.core.key_locks import Footprint, first_unreadable
 from flotta_storage.core.keys import data_bounds
 from flotta_storage.core.limits import Refusal
-from flotta_storage.expiry.expire_command import expire_payload
+from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.reads.guarantees import STRONG, Demand, ReadConsistency
 from flotta_storage.reads.turn_reads import Later, demand_of
 from flotta_storage.replicas.replica_table import Replica
@@ -35,7 +35,7 @@ from flotta_storage.requests.connection import Answer
 from flotta_storage.requests.replies import NOT_SERVING
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.scans.scan_cursor import Cursor
-from flotta_storage.views.kept_view import KeptView, KeyFilter
+from flotta_storage.views.client_view import KeptView, KeyFilter
 
 RUNNING_MAX: Final = 4  # each holds a frozen view
 WAITING_MAX: Final = 1_024

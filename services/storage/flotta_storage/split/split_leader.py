@@ -20,7 +20,7 @@ from flotta_consensus.api import Committed
 from flotta_consensus.groups import Groups
 from flotta_runtime.logging import get_logger
 
-from flotta_storage.clocks.stamps import NO_STAMP, upkeep_stamp_ms
+from flotta_storage.cluster.stamps import NO_STAMP, upkeep_stamp_ms
 from flotta_storage.core.moves import LeaderView
 from flotta_storage.cross_shard.holds import RESHAPING
 from flotta_storage.merge.merge_source import DIRECT_SEAL_LEVEL

@@ -32,10 +32,10 @@ from flotta_cluster.requests.request_limits import (
 from flotta_consensus.api import Committed, Outcome
 from flotta_proto.flotta.storage_pb2 import CLOSE_VIEW, CONFIRM_VIEW, OPEN_VIEW, Operation, Reply, ViewOpened
 
-from flotta_storage.clocks.stamps import NO_STAMP, upkeep_stamp_ms
+from flotta_storage.cluster.stamps import NO_STAMP, upkeep_stamp_ms
 from flotta_storage.core.limits import Refusal
 from flotta_storage.core.shard_state import ShardState
-from flotta_storage.expiry.expire_command import expire_payload
+from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES
@@ -43,7 +43,7 @@ from flotta_storage.requests.connection import Answer
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.scans.scan_cursor import check_scan
 from flotta_storage.scans.scan_requests import ShardScanner
-from flotta_storage.views.kept_view import KeptView
+from flotta_storage.views.client_view import KeptView
 
 VIEWS_MAX: Final = 4_096  # on one node; a snapshot of a table has one for each of its shards
 IDLE_MS: Final = SNAPSHOT_IDLE_MS

@@ -10,9 +10,16 @@ import pytest
 from flotta_consensus.api import Members, RoleChange, replica_id
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_storage.core.moves import LeaderView
-from flotta_storage.corruption import renewals
-from flotta_storage.corruption.limits import DAY_MS, SAME_SHARD_MAX, Damage, is_failing, others_suffice, with_damage
-from flotta_storage.corruption.renewals import DAMAGE_FILE, Renewals
+from flotta_storage.disk import repairs as renewals
+from flotta_storage.disk.corruption_limits import (
+    DAY_MS,
+    SAME_SHARD_MAX,
+    Damage,
+    is_failing,
+    others_suffice,
+    with_damage,
+)
+from flotta_storage.disk.repairs import DAMAGE_FILE, Renewals
 from flotta_storage.replicas.replica_spaces import group_of_space
 
 MINE, OTHER, THIRD = (replica_id(number, 1) for number in (1, 2, 3))

@@ -35,7 +35,7 @@ from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.logging import get_logger
 
 from flotta_storage.core.moves import next_leader
-from flotta_storage.corruption.limits import Damage, is_failing, others_suffice, recent, with_damage
+from flotta_storage.disk.corruption_limits import Damage, is_failing, others_suffice, recent, with_damage
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.replicas.leader_duties import LeaderDuties
 from flotta_storage.replicas.replica_spaces import group_of_space

@@ -8,7 +8,7 @@ from typing import Any
 
 from flotta_storage.core.dedup import WINDOW_MS
 from flotta_storage.core.writes import Write
-from flotta_storage.expiry.sweep_times import IDS_LATE_MS, IDS_WAIT_MS, SWEEP_EVERY_MS, SweepTimes
+from flotta_storage.deletion.sweep_schedule import IDS_LATE_MS, IDS_WAIT_MS, SWEEP_EVERY_MS, SweepTimes
 from flotta_storage.replicas.replica_table import Replica
 from storage_support import DictView, ShardModel
 

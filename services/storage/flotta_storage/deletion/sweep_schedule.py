@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from flotta_storage.core.dedup import WINDOW_MS
-from flotta_storage.expiry.expire_command import EXPIRE_ROWS_MAX
+from flotta_storage.deletion.expire_command import EXPIRE_ROWS_MAX
 from flotta_storage.reads.row_reads import next_expiries_ms
 from flotta_storage.replicas.replica_table import Replica
 

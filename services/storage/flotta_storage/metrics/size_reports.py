@@ -21,10 +21,10 @@ from flotta_runtime.logging import get_logger
 from flotta_runtime.process.disk_watch import DiskWatch
 
 from flotta_storage.metrics.engine_stats import EngineStats
+from flotta_storage.metrics.row_counts import Count, RowCounter
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.replicas.replica_spaces import group_of_space
 from flotta_storage.replicas.replica_table import Replica
-from flotta_storage.sizes.row_counts import Count, RowCounter
 
 PERIOD_MS_MAX: Final = 10_000  # well below the time after which coordinators ignore a report
 DISK_EVERY: Final = 6  # reports; reading the sizes of spaces lists all files

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from flotta_consensus.api import Committed, Outcome, Rejected, RejectReason, Unknown
 from flotta_consensus.groups import Groups
-from flotta_storage.cluster.earlier_writes import EarlierWrites
+from flotta_storage.cluster.write_drain import EarlierWrites
 from flotta_storage.core.limits import TableRule
 
 

@@ -1,1 +1,0 @@
-"""Deletions of key ranges."""

@@ -1,1 +1,0 @@
-"""The time that a leader writes into a shard's log."""

@@ -1,1 +1,0 @@
-"""Replicas whose rows cannot be read: detection, and repair by copying from another replica."""

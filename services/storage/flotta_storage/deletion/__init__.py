@@ -1,0 +1,1 @@
+"""Bulk deletion: clearing key ranges, and sweeping expired rows."""

@@ -1,0 +1,1 @@
+"""The node's disk: compaction, a full disk, and the repair of corrupt replicas."""

@@ -1,1 +1,0 @@
-"""Removal of rows whose time to live is over."""

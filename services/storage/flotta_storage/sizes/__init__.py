@@ -1,1 +1,0 @@
-"""Measures the sizes and rates of replicas, and reports them to the coordinators."""
