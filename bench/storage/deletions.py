@@ -149,12 +149,12 @@ def cost(replica: Replica, look: Look) -> Cost:
     began = time.perf_counter()
     look()
     first_ms = (time.perf_counter() - began) * 1e3
-    before, times = replica.engine.looks().passed, []
+    before, times = replica.engine.scan_counts().passed, []
     for _ in range(LOOKS):
         began = time.perf_counter()
         look()
         times.append(time.perf_counter() - began)
-    return Cost(first_ms, median(times) * 1e6, (replica.engine.looks().passed - before) / LOOKS)
+    return Cost(first_ms, median(times) * 1e6, (replica.engine.scan_counts().passed - before) / LOOKS)
 
 
 def _row(few: Cost, after: Cost) -> list[tuple[float, int]]:
@@ -169,10 +169,10 @@ def run(given: Namespace, folder: Path) -> Result:
     for rows in (FEW, many):
         for place in (queue, request_ids, expiries, history):
             replica = Replica(engine, f"{place.__name__}-{rows}")
-            looks = place(replica, rows)
+            scan_counts = place(replica, rows)
             # As after a restart: the replica forgets the gaps that it has learnt during the deletions.
             replica.machine = Machine.open(engine, replica.name, replica.registry)
-            for name, look in looks.items():
+            for name, look in scan_counts.items():
                 found.setdefault(name, []).append(cost(replica, look))
     engine.close()
     table = [

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 from flotta_consensus import group_host
-from flotta_consensus.opening import Opened, open_replicas
+from flotta_consensus.opening import OpenedLog, open_replicas
 
 SEGMENT_BYTES = 1 << 20  # a log segment is filled with zeros when it is created, and read whole at each restart
 PERIODS = {
@@ -25,7 +25,7 @@ PERIODS = {
 
 def _open_with_small_segments(
     data_dir: Any, node_num: int, machines: Any, send: Any, options: Any, failpoints: Any
-) -> Opened:
+) -> OpenedLog:
     small = replace(options, segment_bytes=min(options.segment_bytes, SEGMENT_BYTES))
     return open_replicas(data_dir, node_num, machines, send, small, failpoints)
 

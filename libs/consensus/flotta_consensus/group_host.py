@@ -19,7 +19,7 @@ from flotta_runtime.threads import to_thread
 from flotta_consensus.api import Failpoints, NoFailpoints, StateMachine
 from flotta_consensus.core.effects import Effects
 from flotta_consensus.groups import Groups, HostClosed
-from flotta_consensus.opening import HostOptions, MissingMachine, Opened, open_replicas
+from flotta_consensus.opening import HostOptions, MissingMachine, OpenedLog, open_replicas
 from flotta_consensus.slow_work import SlowWork, Work
 from flotta_consensus.tasks import start_in, wait_for_event
 from flotta_consensus.transport import Transport
@@ -34,7 +34,7 @@ class GroupHost(Groups):
     """All replicas of one data directory. Make it with `open`, then keep `run` going."""
 
     def __init__(
-        self, opened: Opened, transport: Transport, options: HostOptions, failpoints: Failpoints, turns: Turns
+        self, opened: OpenedLog, transport: Transport, options: HostOptions, failpoints: Failpoints, turns: Turns
     ) -> None:
         super().__init__(opened.host, opened.driver, options.apply_delay_ms)
         self._incoming_dir = opened.files.incoming_dir

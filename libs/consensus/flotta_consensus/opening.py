@@ -46,7 +46,7 @@ class HostOptions:
 
 
 @dataclass(frozen=True, slots=True)
-class Opened:
+class OpenedLog:
     host: flotta_native.RaftHost
     driver: Driver
     files: SnapshotFiles
@@ -59,7 +59,7 @@ def open_replicas(
     send: Send,
     options: HostOptions,
     failpoints: Failpoints,
-) -> Opened:
+) -> OpenedLog:
     """Blocks. MissingMachine, SnapshotDamaged, flotta_native.LogCorruption and OSError stop the start."""
     make_directory(data_dir)
     make_directory(data_dir / "raft")
@@ -98,7 +98,7 @@ def open_replicas(
             driver.open_group(group, machines[group], is_lost=group in lost)
         files = SnapshotFiles(data_dir / "snapshots", data_dir / "incoming", failpoints, options.disk_account)
         files.prepare(pending)
-        return Opened(host, driver, files)
+        return OpenedLog(host, driver, files)
     except BaseException:
         host.stop()
         raise

@@ -16,7 +16,7 @@ from flotta_runtime.threads import ThreadPool
 from flotta_consensus.api import Failpoints, StateDamaged
 from flotta_consensus.core.effects import BuildSnapshot, Effects, Flush, HostEvent, InstallSnapshot, SendSnapshot
 from flotta_consensus.core.manifest import SnapshotManifest
-from flotta_consensus.opening import Opened
+from flotta_consensus.opening import OpenedLog
 from flotta_consensus.snapshot_space import free_bytes
 from flotta_consensus.transport import Transport
 
@@ -27,7 +27,7 @@ BUILD_PROGRESS_SECONDS = 1.0
 
 class SlowWork:
     def __init__(
-        self, opened: Opened, transport: Transport, failpoints: Failpoints, report: Callable[[HostEvent], None]
+        self, opened: OpenedLog, transport: Transport, failpoints: Failpoints, report: Callable[[HostEvent], None]
     ) -> None:
         self._host = opened.host
         self._driver = opened.driver

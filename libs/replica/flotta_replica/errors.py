@@ -36,7 +36,7 @@ class CommandError(Exception):
         return reduce_error(self)
 
 
-def sentence(error: BaseException) -> str:
+def error_text(error: BaseException) -> str:
     """The message of an error in a user's function, limited and safe to encode."""
     try:
         text = str(error)
@@ -47,4 +47,4 @@ def sentence(error: BaseException) -> str:
 
 def failure_text(name: str, error: BaseException) -> str:
     """The message for callers of a function that raised an unexpected error."""
-    return f"{name} raised {type(error).__name__}: {sentence(error)}"
+    return f"{name} raised {type(error).__name__}: {error_text(error)}"

@@ -20,7 +20,7 @@ class TimeUp(BaseException):
     """Not an `Exception`, so that few functions catch it by accident."""
 
 
-class Runs:
+class WatchedThread:
     """One thread that runs functions one after the other. Use it as a context manager. `due_s` is the time at which the
     current function must end. `begin` and `end` take no lock, unless an exception is on its way or the watch sleeps.
     This is safe because both sides announce what they do before they look: the watch first marks that it may raise, or
@@ -28,7 +28,7 @@ class Runs:
 
     __slots__ = ("_watch", "due_s", "is_raised", "limit_s", "thread", "was_late")
 
-    def __init__(self, watch: FunctionWatch, limit_s: float) -> None:
+    def __init__(self, watch: FunctionWatchdog, limit_s: float) -> None:
         self._watch = watch
         self.limit_s = limit_s
         self.thread = threading.get_ident()
@@ -54,13 +54,13 @@ class Runs:
         self.due_s = NEVER
         if self.is_raised:
             with self._watch.lock:
-                self.due_s = NEVER  # `look` may have set it again
-                if self.is_raised:  # `look` may have found that the function had ended
+                self.due_s = NEVER  # `interrupt_if_late` may have set it again
+                if self.is_raised:  # `interrupt_if_late` may have found that the function had ended
                     self._withdraw()
                     self.was_late = True
                     self.is_raised = False
 
-    def look(self, now_s: float) -> None:
+    def interrupt_if_late(self, now_s: float) -> None:
         """End the current function if its time is up. The caller holds the watch's lock."""
         due_s = self.due_s
         if now_s < due_s:
@@ -85,27 +85,27 @@ class Runs:
             pass
 
 
-class FunctionWatch:
-    """Watches all `Runs` from a thread of its own, which sleeps while no function runs. It must be closed."""
+class FunctionWatchdog:
+    """Checks each `WatchedThread` from its own thread, which sleeps while no function runs. It must be closed."""
 
     def __init__(self, limit_s: float) -> None:
         self._limit_s = limit_s
         self.lock = threading.Lock()  # held while an exception is raised or withdrawn
-        self.running: set[Runs] = set()
+        self.running: set[WatchedThread] = set()
         self.is_awake = False
         self._busy = threading.Event()
         self._is_closed = False
         self._thread: threading.Thread | None = None
 
-    def runs(self, limit_s: float | None = None) -> Runs:
-        """Make the `Runs` of the calling thread. `limit_s` replaces the watch's own limit for each function."""
-        return Runs(self, limit_s or self._limit_s)
+    def runs(self, limit_s: float | None = None) -> WatchedThread:
+        """Watch the calling thread. `limit_s` replaces the watch's own limit for each function."""
+        return WatchedThread(self, limit_s or self._limit_s)
 
     def wake(self) -> None:
         """Called when a function begins while the watch sleeps."""
         with self.lock:
             if self._thread is None:
-                self._thread = threading.Thread(target=self._look, name="function watch", daemon=True)
+                self._thread = threading.Thread(target=self._watch_deadlines, name="function watch", daemon=True)
                 self._thread.start()
             self.is_awake = True
             self._busy.set()
@@ -116,7 +116,7 @@ class FunctionWatch:
             self._is_closed = True
             self._busy.set()
 
-    def _look(self) -> None:
+    def _watch_deadlines(self) -> None:
         while True:
             self._busy.wait()
             time.sleep(LOOK_EVERY_S)
@@ -130,4 +130,4 @@ class FunctionWatch:
                     self._busy.clear()
                 now_s = time.monotonic()
                 for runs in tuple(self.running):
-                    runs.look(now_s)
+                    runs.interrupt_if_late(now_s)

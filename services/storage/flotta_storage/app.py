@@ -58,7 +58,7 @@ from flotta_storage.disk.full_disk import close_engine
 from flotta_storage.metrics.node_stats import NodeStats
 from flotta_storage.metrics.size_reports import UsageMeter
 from flotta_storage.node_parts import NodeParts
-from flotta_storage.replicas.membership import MembershipAsker
+from flotta_storage.replicas.membership import MembershipClient
 from flotta_storage.replicas.replica_manager import FAILPOINTS
 from flotta_storage.replicas.replica_table import ReplicaTable
 from flotta_storage.request_path import RequestPath
@@ -105,7 +105,7 @@ class StorageNode:
         dial = dialer(token, self._tls, self._own)
         self._list = CoordinatorList(self._own, settings.coordinators, dial)
         self._link = CoordinatorLink(settings.coordinators, dial, self._own.objection)
-        self._asker = MembershipAsker(dial)
+        self._asker = MembershipClient(dial)
         self._turns = Turns()
         self._links = open_links(
             self._turns,
@@ -136,13 +136,13 @@ class StorageNode:
             account=self._account,
         )
         self.handler = self._requests.handler
-        self._figures = StatsRecorder()
-        self._figures.watch(NodeStats(self._requests.telemetry, self.replicas, self._stamps).measure)
+        self._stats = StatsRecorder()
+        self._stats.watch(NodeStats(self._requests.telemetry, self.replicas, self._stamps).measure)
         self._server = build_server(
             [
                 *self._requests.services(self.directory.identity, self.request_stop),
                 service_of(self._transport.service),
-                service_of(self._figures),
+                service_of(self._stats),
             ],
             listen=settings.listen,
             token=access,
@@ -174,7 +174,7 @@ class StorageNode:
         if self._tracer is not None:
             self._supervisor.spawn("tracing", self._tracer.run())
         self._supervisor.spawn("links", self._links.run())
-        self._supervisor.spawn("figures", self._figures.run(), critical=False)
+        self._supervisor.spawn("figures", self._stats.run(), critical=False)
         try:
             await self._list.check()
             self._supervisor.spawn("coordinators", self._list.run())
@@ -265,8 +265,8 @@ class StorageNode:
         if (disk := backend.disk) is not None:
             disk.add_to(self.metrics, free="flotta_storage_disk_free_bytes", total="flotta_storage_disk_bytes")
             backend.sizes.usage = UsageMeter(disk, self._clock)
-            self._figures.watch(lambda _: {"led": backend.health.led})
-            self._figures.watch(LogDiskStats(backend.host.sync_times, disk, lambda: backend.health.log_bytes).measure)
+            self._stats.watch(lambda _: {"led": backend.health.led})
+            self._stats.watch(LogDiskStats(backend.host.sync_times, disk, lambda: backend.health.log_bytes).measure)
             check = partial(self._requests.check_disk, disk)
             self._supervisor.spawn("disk", disk.run(backend.host.sync_times, check))
             self._supervisor.spawn("ballast", ballast.create_when_needed(disk, self._account), critical=False)

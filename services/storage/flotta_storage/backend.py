@@ -27,7 +27,7 @@ from flotta_consensus.snapshot_files import SnapshotDamaged
 from flotta_proto.kvdb.coordinator_pb2 import ShardMapDelta
 from flotta_replica.api import Engine
 from flotta_replica.engine.rocks_engine import RocksEngine
-from flotta_replica.engine.rocks_options import share_out
+from flotta_replica.engine.rocks_options import tuning_for_memory
 from flotta_replica.machine import Machine
 from flotta_replica.registry import Registry
 from flotta_runtime.errors import StartupError
@@ -42,19 +42,19 @@ from flotta_runtime.throttle import Throttle
 
 from flotta_storage.cluster.heartbeat import Heartbeats
 from flotta_storage.cluster.notices import Notices
-from flotta_storage.cluster.write_drain import EarlierWrites
+from flotta_storage.cluster.write_drain import WriteDrain
 from flotta_storage.command_registry import new_registry
 from flotta_storage.cross_shard.recovery import PartRecovery
 from flotta_storage.disk.auto_compaction import AutoCompactor
 from flotta_storage.disk.compaction import Compactor
 from flotta_storage.disk.full_disk import add_notices, close_engine, remedy
-from flotta_storage.disk.repairs import Renewals
+from flotta_storage.disk.repairs import ReplicaRepairs
 from flotta_storage.disk.shared_files import SharedFiles
 from flotta_storage.merge.source_pages import fetch_page
 from flotta_storage.metrics.engine_stats import EngineStats
 from flotta_storage.metrics.size_reports import SizeReporter
 from flotta_storage.node_parts import NodeParts
-from flotta_storage.replicas.catching_up import CatchingUp, Coming, starved_notice
+from flotta_storage.replicas.catching_up import CatchUpTracker, IncomingSnapshots, starved_notice
 from flotta_storage.replicas.first_leaders import FirstLeaders
 from flotta_storage.replicas.health import HealthMonitor
 from flotta_storage.replicas.leader_duties import LeaderDuties
@@ -79,7 +79,7 @@ class Backend:
         host: Groups,
         disk: DiskWatch | None = None,
         meet: Callable[[Iterable[int]], None] = lambda node_nums: None,
-        coming: Coming | None = None,
+        coming: IncomingSnapshots | None = None,
     ) -> None:
         """`meet` connects to other nodes, by number. `coming`: snapshots that are being received."""
         settings, identity = parts.settings, parts.directory.identity
@@ -94,23 +94,23 @@ class Backend:
         self._meet = meet
         self.host = host
         page = partial(fetch_page, parts.asker.nodes, parts.model)
-        self.duties = LeaderDuties(parts, host, lambda: self.heartbeats.news(), page)
+        self.duties = LeaderDuties(parts, host, lambda: self.heartbeats.report_changes(), page)
         self.watch = MapWatch(
             *(parts.link, self._map_changed, parts.clock),
             idle_ms=settings.map_idle_ms,
             poll_ms=settings.map_poll_ms,
             cluster_id=parts.model.map.cluster_id,
         )
-        self.figures = figures = EngineStats(engine) if isinstance(engine, RocksEngine) else None
+        self.stats = stats = EngineStats(engine) if isinstance(engine, RocksEngine) else None
         self.notices = Notices(identity.node_id)
         self.notices.add("clock-out-of-bounds", parts.stamps.notice)
-        if figures is not None:
-            self.notices.add("marks-passed", figures.problem)
-        self.renewals: Renewals | None = None  # None: the engine has no files
+        if stats is not None:
+            self.notices.add("marks-passed", stats.problem)
+        self.repairs: ReplicaRepairs | None = None  # None: the engine has no files
         if isinstance(engine, RocksEngine):
-            self.renewals = Renewals(parts, engine, host, self.duties)
-            self.notices.add(ROWS_UNREADABLE, self.renewals.problem)
-            self.notices.add(DISK_FAILING, self.renewals.failing)
+            self.repairs = ReplicaRepairs(parts, engine, host, self.duties)
+            self.notices.add(ROWS_UNREADABLE, self.repairs.problem)
+            self.notices.add(DISK_FAILING, self.repairs.failing)
         self._upkeep = SharedFiles(engine, parts.clock) if isinstance(engine, RocksEngine) else None
         self.disk = disk  # None: no disk is watched
         self.disk_account = parts.disk_account
@@ -118,23 +118,25 @@ class Backend:
         self.notices.add(DISK_SPACE_NEEDED, self.disk_account.notice)
         if disk is not None:
             add_notices(self.notices, disk)
-        self._earlier_writes = EarlierWrites(parts.model, parts.replicas, host, lambda: self.heartbeats.news())
+        self._write_drain = WriteDrain(parts.model, parts.replicas, host, lambda: self.heartbeats.report_changes())
         self.heartbeats = Heartbeats(
             *(parts, host, self.duties, self.notices.now, self.watch.expect),
-            map_version=lambda: self._earlier_writes.confirmed,
+            map_version=lambda: self._write_drain.confirmed,
             splits=lambda: self.copies.reports(),
             advice=self.notices.advice,
         )
         self.first_leaders = FirstLeaders(host, parts.replicas)
-        catching_up = CatchingUp(host, parts.replicas, coming or {})
-        self.copies = ChildCopies(parts, engine, registry, self.disk_account, catching_up.confirm, self.heartbeats.news)
+        catching_up = CatchUpTracker(host, parts.replicas, coming or {})
+        self.copies = ChildCopies(
+            parts, engine, registry, self.disk_account, catching_up.confirm, self.heartbeats.report_changes
+        )
         self.duties.splitting.has_space = self.copies.has_space
         self.manager = ReplicaManager(parts, engine, registry, records, host, self.first_leaders, self.copies)
         self.compactor = Compactor(parts.replicas, engine.reclaim if isinstance(engine, RocksEngine) else None)
         self.health = HealthMonitor(host, parts.replicas, parts.stamps, catching_up)
         self.recovery = PartRecovery(parts, host)
         self._add_replica_notices()
-        self.sizes = SizeReporter(parts, host.is_leader, figures)
+        self.sizes = SizeReporter(parts, host.is_leader, stats)
         host.on_role(self.heartbeats.role_changed)
         host.on_event(self._event)
 
@@ -176,7 +178,7 @@ class Backend:
             supervisor.spawn("automatic compaction", auto_compactor.run())
         supervisor.spawn("size reports", self.sizes.run(), critical=False)
         supervisor.spawn("row counts", self.sizes.counter.run(), critical=False)
-        for name, part in (("engine stats", self.figures), ("renewals", self.renewals), ("upkeep", self._upkeep)):
+        for name, part in (("engine stats", self.stats), ("renewals", self.repairs), ("upkeep", self._upkeep)):
             if part is not None:
                 supervisor.spawn(name, part.run())
 
@@ -202,7 +204,7 @@ class Backend:
         model = self._parts.model
         self._records.remember_rules(model.rules, model.rules_version)
         self.manager.map_changed()
-        self._earlier_writes.map_changed()
+        self._write_drain.map_changed()
         self.heartbeats.map_changed()
         self._connect_to_members()
 
@@ -229,7 +231,9 @@ def open_backend(parts: NodeParts, transport: LinkTransport, disk: DiskWatch) ->
     directory = parts.directory
     identity = directory.identity
     try:
-        tuning = share_out(parts.settings.memory_bytes, files_max=database_files_max(), cores=os.cpu_count() or 1)
+        tuning = tuning_for_memory(
+            parts.settings.memory_bytes, files_max=database_files_max(), cores=os.cpu_count() or 1
+        )
         engine = RocksEngine(
             str(directory.path / ENGINE_DIR), tuning=tuning, failpoints=parts.failpoints, account=parts.disk_account
         )

@@ -14,7 +14,7 @@ from flotta_runtime.rpc.turns import Turns
 
 from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.cluster.stamps import Stamps
-from flotta_storage.replicas.membership import MembershipAsker
+from flotta_storage.replicas.membership import MembershipClient
 from flotta_storage.replicas.replica_table import Levels, ReplicaTable
 from flotta_storage.settings import StorageSettings
 
@@ -24,7 +24,7 @@ class NodeParts:
     settings: StorageSettings
     directory: DataDirectory
     link: CoordinatorLink
-    asker: MembershipAsker
+    asker: MembershipClient
     model: MapModel
     replicas: ReplicaTable
     clock: Clock

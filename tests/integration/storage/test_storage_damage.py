@@ -9,7 +9,7 @@ from pathlib import Path
 import grpc.aio
 import pytest
 from flotta_proto.flotta import storage_pb2, storage_pb2_grpc
-from flotta_storage.disk.repairs import Renewals
+from flotta_storage.disk.repairs import ReplicaRepairs
 from storage_cluster import METADATA, OK, Cluster, Code, get, put
 from test_storage_moves_live import fill
 from test_storage_nodes import THREE, equal_digests
@@ -59,8 +59,8 @@ async def damaged_node(cluster: Cluster, table: str, begin: float, end: float, *
 
 async def is_whole(cluster: Cluster) -> None:
     """The replica was made anew, and all three hold the same."""
-    await cluster.until(lambda: renewals(cluster).renewed)
-    assert "shard-0" in renewals(cluster).problem(), "it is told for a while"
+    await cluster.until(lambda: repairs(cluster).renewed)
+    assert "shard-0" in repairs(cluster).problem(), "it is told for a while"
     digests = await equal_digests(cluster, "shard-0", THREE)
     assert digests[0].keys == ROWS
 
@@ -140,7 +140,7 @@ async def test_a_snapshot_and_a_backup_of_a_damaged_leader_come_from_another_one
             pass
     await cluster.set_targets("shard-0", ["node-1", "node-3", "node-4"])
     await cluster.until(lambda: cluster.voters("shard-0") == {"node-1", "node-3", "node-4"})
-    await cluster.until(lambda: renewals(cluster).renewed)
+    await cluster.until(lambda: repairs(cluster).renewed)
     assert (await equal_digests(cluster, "shard-0", ["node-1", "node-3", "node-4"]))[0].keys == ROWS
 
 
@@ -166,15 +166,15 @@ async def test_a_damaged_shard_splits_and_merges(cluster: Cluster, leads: bool) 
 
 def found(cluster: Cluster) -> int:
     """Replicas of the third node that were found damaged since its start."""
-    return renewals(cluster).found
+    return repairs(cluster).found
 
 
 def damaged(cluster: Cluster) -> int:
     """Those that are to be made anew."""
-    return renewals(cluster).open
+    return repairs(cluster).open
 
 
-def renewals(cluster: Cluster) -> Renewals:
+def repairs(cluster: Cluster) -> ReplicaRepairs:
     backend = cluster.nodes["node-3"].backend
-    assert backend is not None and backend.renewals is not None
-    return backend.renewals
+    assert backend is not None and backend.repairs is not None
+    return backend.repairs

@@ -147,24 +147,24 @@ async def test_a_node_says_when_deleted_rows_cost_too_much_and_a_compaction_ends
     keys = [b"%d" % number for number in range(300)]
     await cluster.settle_all(*(put(key, b"v") for key in keys))
     await cluster.settle_all(*(delete(key) for key in keys))
-    assert node.backend is not None and node.backend.figures is not None
-    figures = node.backend.figures
+    assert node.backend is not None and node.backend.stats is not None
+    stats = node.backend.stats
 
     async def passed() -> int:
         """Marks that one look at all rows passes."""
-        figures.read()
-        before = figures.looks.passed
+        stats.read()
+        before = stats.scan_counts.passed
         await cluster.digests("shard-0", ["node-1"])
-        figures.read()
-        return figures.looks.passed - before
+        stats.read()
+        return stats.scan_counts.passed - before
 
     with mock.patch.multiple(engine_stats, TOMBSTONES_MAX=len(keys), TOMBSTONES_PER_ROW_MAX=0):
         assert await passed() >= len(keys)
         await cluster.until(lambda: "marks-passed" in cluster.coordinator.notices["node-1"])
     assert "node-1: reads in the last minute skipped" in cluster.coordinator.notices["node-1"]["marks-passed"]
     value_of = node.metrics.registry.get_sample_value
-    assert value_of("flotta_storage_marks_passed_total") == figures.looks.passed
-    assert value_of("flotta_storage_rows_returned_total") == figures.looks.returned > 0
+    assert value_of("flotta_storage_marks_passed_total") == stats.scan_counts.passed
+    assert value_of("flotta_storage_rows_returned_total") == stats.scan_counts.returned > 0
     assert (value_of("flotta_storage_memtable_bytes") or 0) > 0
     await cluster.shards("node-1").Compact(pb.CompactRequest(), metadata=token_metadata(TOKEN))
     await cluster.until(lambda: value_of("flotta_storage_compactions") == 1)

@@ -50,7 +50,7 @@ from flotta_storage.locks.lock_requests import Locks
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.reads.plain_gets import PlainGets
 from flotta_storage.reads.turn_reads import TurnReads
-from flotta_storage.replicas.membership import MembershipAsker
+from flotta_storage.replicas.membership import MembershipClient
 from flotta_storage.replicas.records import NodeRecords
 from flotta_storage.replicas.replica_manager import open_machines
 from flotta_storage.replicas.replica_table import ReplicaTable
@@ -248,7 +248,7 @@ class StorageProcess(ClusterNode):
         self.table = replicas = ReportingReplicas(self.cluster.cross_shard.changes) if is_followed else ReplicaTable()
         self.peers = PeerClocks()
         link = CoordinatorLink(settings.coordinators, self.dial())
-        asker = MembershipAsker(self.dial())
+        asker = MembershipClient(self.dial())
         self.steady = self._steady()
         self.stamps = stamps = self._stamps()
         if self.history_files is not None:

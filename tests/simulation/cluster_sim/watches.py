@@ -349,7 +349,7 @@ class WatchClients:
             for key, row in parent.machine.view().scan(kind.low, kind.high):
                 theirs = rows.setdefault(shard_index(kind.key_of(key), split.shard_count), [])
                 theirs.append((key, row))
-                if (index_key := kind.beside(key, row)) is not None:
+                if (index_key := kind.index_key(key, row)) is not None:
                     theirs.append((index_key, b""))
         for child in split.children:
             shard = self._cluster.map_rules.newest.shards[child.shard_id]

@@ -10,9 +10,9 @@ import time
 from random import Random
 
 import pytest
-from flotta_replica import function_watch
+from flotta_replica import function_watchdog
 from flotta_replica.function_threads import FunctionThreads
-from flotta_replica.function_watchdog import FunctionWatch, Runs, TimeUp
+from flotta_replica.function_watchdog import FunctionWatchdog, TimeUp, WatchedThread
 
 NEAR_S = 0.0002
 
@@ -52,15 +52,15 @@ async def test_functions_run_again_after_a_close_over_one_that_hangs() -> None:
 
 def test_time_is_up_for_functions_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     """Many end just when they are to be ended. What their thread does next must not be ended for them."""
-    monkeypatch.setattr(function_watch, "LOOK_EVERY_S", 0.0002)
-    watch, ended, outside = FunctionWatch(0.001), [0, 0], list[BaseException]()
+    monkeypatch.setattr(function_watchdog, "LOOK_EVERY_S", 0.0002)
+    watch, ended, outside = FunctionWatchdog(0.001), [0, 0], list[BaseException]()
 
     def spin(until_s: float) -> None:
         """A call, as in the product: Python 3.13.0 compiles the jump of a `while` loop outside the enclosing `try`."""
         while time.monotonic() < until_s:
             pass
 
-    def one(runs: Runs, sleep_s: float) -> bool:
+    def one(runs: WatchedThread, sleep_s: float) -> bool:
         until_s = time.monotonic() + sleep_s
         try:
             try:
@@ -97,8 +97,8 @@ def test_a_tracer_still_works_after_a_function_was_ended() -> None:
     """Debuggers and coverage trace. The program has a process of its own, because the fault is an endless loop."""
     program = """
 import sys
-from flotta_replica.function_watchdog import FunctionWatch, TimeUp
-with FunctionWatch(0.001).runs() as runs:
+from flotta_replica.function_watchdog import FunctionWatchdog, TimeUp
+with FunctionWatchdog(0.001).runs() as runs:
     try:
         runs.begin()
         while True:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from flotta_consensus.api import NoFailpoints
 from flotta_replica.engine.rocks_engine import RocksEngine
-from flotta_replica.engine.rocks_options import RocksTuning, memtable_overhead, share_out
+from flotta_replica.engine.rocks_options import RocksTuning, memtable_overhead, tuning_for_memory
 from flotta_replica.registry import Registry
 from flotta_storage.core.replica_decisions import LocalReplica, Origin
 from flotta_storage.replicas.replica_spaces import make_machines
@@ -32,7 +32,7 @@ def test_500_replicas_keep_small_writes_in_memory(tmp_path: Path) -> None:
     options = Options(raw_mode=True)
     options.create_missing_column_families(True)
     Rdict(str(tmp_path), options, column_families={f"s{number}": options for number in range(REPLICAS)}).close()
-    tuning = share_out(REPLICAS * BYTES_PER_REPLICA)
+    tuning = tuning_for_memory(REPLICAS * BYTES_PER_REPLICA)
     with closing(RocksEngine(tmp_path, tuning=tuning)) as engine:
         assert len(engine.spaces()) == REPLICAS
         assert_small_writes_stay_in_memory(engine, tuning)
@@ -40,7 +40,7 @@ def test_500_replicas_keep_small_writes_in_memory(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("memory_mib", [80, 250, 512, 1024, 8192])
 def test_500_replicas_created_one_by_one_leave_half_of_the_budget(memory_mib: int) -> None:
-    tuning = share_out(memory_mib << 20)
+    tuning = tuning_for_memory(memory_mib << 20)
     overhead = sum(sum(memtable_overhead(tuning, families)) for families in range(1, REPLICAS + 2))
     assert overhead < tuning.write_buffers_bytes / 2
 

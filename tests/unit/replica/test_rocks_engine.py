@@ -217,9 +217,9 @@ def test_a_compaction_leaves_no_mark_of_a_deleted_row(tmp_path: Path) -> None:
         engine.write("s", [(key, b"v") for key in keys], ())
         engine.write("s", (), keys)
         engine.compact("s")
-    before = engine.looks()
+    before = engine.scan_counts()
     assert list(engine.view("s").scan(b"", None)) == []
-    assert engine.looks() == before
+    assert engine.scan_counts() == before
     engine.close()
 
 

@@ -77,9 +77,9 @@ def test_a_look_below_the_first_row_does_not_walk_over_what_a_neighbour_deleted(
     for name in names:
         engine.write(name, [(b"k", b"v"), *((key, b"v") for key in keys)], ())
         engine.write(name, (), keys)
-    before = engine.looks()
+    before = engine.scan_counts()
     assert all(next(iter(engine.view(name).scan(b"a", b"l", reverse=True))) == (b"k", b"v") for name in names)
-    assert engine.looks().passed - before.passed < 100
+    assert engine.scan_counts().passed - before.passed < 100
     engine.close()
 
 

@@ -227,14 +227,14 @@ def test_counting_kept_rows_skips_one_file_at_a_time(node: Node, monkeypatch, lo
     skipped, below = [], properties.below
 
     def before_iterator(bound: bytes | None):
-        skipped.append(node.engine.looks().passed)
+        skipped.append(node.engine.scan_counts().passed)
         return below(bound)
 
     node.fill(deleted=180)
     monkeypatch.setattr(properties, "below", before_iterator)
     size = properties.kept_bytes(node.engine.writes("s").family, low, high, 1 << 30)
     assert round(size / VALUE_BYTES) == rows
-    assert 0 < max(after - before for before, after in pairwise([*skipped, node.engine.looks().passed])) < 100
+    assert 0 < max(after - before for before, after in pairwise([*skipped, node.engine.scan_counts().passed])) < 100
 
 
 @pytest.mark.parametrize("how", ["automatic", "requested"])

@@ -142,7 +142,7 @@ def test_a_repeat_is_answered_as_the_first_time_and_the_others_run_again() -> No
     assert once(b"call")[1].kind is RoundKind.DONE
     outcome = once(b"call", done_of(b"k", "new", b"call", b""))[1]
     assert outcome.kind is RoundKind.ANSWERED and [place for place, _ in outcome.earlier] == [0]
-    assert Told.FromString(CommitResponse.FromString(outcome.earlier[0][1].said).answer).refusal == "told"
+    assert Told.FromString(CommitResponse.FromString(outcome.earlier[0][1].encoded).answer).refusal == "told"
     assert once(b"another call")[1].earlier[0][1].kind is TxnKind.DEDUP_CONFLICT
     assert shard.values() == {b"a": b"1"}
     twice = done_of(b"k", "twice", b"call", b"")

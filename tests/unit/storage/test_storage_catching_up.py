@@ -9,7 +9,7 @@ from typing import Any, cast
 
 import pytest
 from flotta_consensus.api import ReadOutcome, ReadReady, Unknown, replica_id
-from flotta_storage.replicas.catching_up import CatchingUp, starved_notice, summary
+from flotta_storage.replicas.catching_up import CatchUpTracker, starved_notice, summary
 from flotta_storage.replicas.health import SILENT_CHECKS_MAX, HealthMonitor
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
 
@@ -53,7 +53,7 @@ class Node:
         for group in (1, 2):
             replicas.add(Replica(f"shard-{group}", group, 5, cast(Any, machine)))
         self.replicas = replicas
-        self.catching_up = CatchingUp(self.host, replicas, self.coming)
+        self.catching_up = CatchUpTracker(self.host, replicas, self.coming)
         stamps = cast(Any, SimpleNamespace(now_ms=lambda: 1, problem=""))
         self.health = HealthMonitor(cast(Any, self.host), replicas, stamps, self.catching_up)
 

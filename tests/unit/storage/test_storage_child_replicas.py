@@ -10,7 +10,7 @@ from flotta_storage.core.replica_decisions import Create, LocalReplica, LocalSta
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.replicas.records import NodeRecords
 from flotta_storage.split import child_replicas
-from flotta_storage.split.child_replicas import DueReplicas, Local
+from flotta_storage.split.child_replicas import DueReplicas, ParentReplica
 from flotta_storage.split.open_splits import Child, OpenSplit, decode_open_split, encode_open_split
 
 PARENT, CHILD, OTHER = 10, 21, 22
@@ -19,7 +19,7 @@ CHILDREN = (Child("shard-1", CHILD, 1, 50), Child("shard-2", OTHER, 2, 51))
 OPEN_SPLIT = OpenSplit(3, 77, 1_000, VOTERS, CHILDREN)
 BEFORE = ShardState("shard-0", "t", 4, 0, 1, 2)
 AFTER = replace(BEFORE, epoch=5, shard_count=3)
-SPLITTING = Local(PARENT, AFTER, OPEN_SPLIT)
+SPLITTING = ParentReplica(PARENT, AFTER, OPEN_SPLIT)
 
 
 def node(number: int, *replicas: LocalReplica, tombstones: frozenset[int] = frozenset()) -> LocalState:
@@ -58,9 +58,9 @@ def test_each_first_voter_here_is_made_once_with_all_its_facts() -> None:
 def test_rows_that_are_being_pruned_make_nothing() -> None:
     for parent in (
         replace(SPLITTING, open_split=replace(OPEN_SPLIT, cursor=b"dx")),
-        Local(PARENT, AFTER, None),
-        Local(PARENT, BEFORE, None),
-        Local(PARENT, None, None),
+        ParentReplica(PARENT, AFTER, None),
+        ParentReplica(PARENT, BEFORE, None),
+        ParentReplica(PARENT, None, None),
     ):
         assert child_replicas.due([parent], node(2)) == DueReplicas({})
 
@@ -68,11 +68,11 @@ def test_rows_that_are_being_pruned_make_nothing() -> None:
 def test_a_replica_that_cannot_be_made_any_more_begins_empty_but_not_before_that_is_certain() -> None:
     begun = made(2, CHILD, 50, is_made=False)
     empty = replace(begun, origin=Origin.EMPTY, voters=(), parent=0)
-    waits = Local(PARENT, BEFORE, None)  # a power cut took the split back; the log will bring it again
+    waits = ParentReplica(PARENT, BEFORE, None)  # a power cut took the split back; the log will bring it again
     assert child_replicas.due([waits], node(2, begun)) == DueReplicas({})
     for parents in (
         [],
-        [Local(PARENT, AFTER, None)],
+        [ParentReplica(PARENT, AFTER, None)],
         [replace(SPLITTING, open_split=replace(OPEN_SPLIT, cursor=b"d"))],
     ):
         assert child_replicas.due(parents, node(2, begun)) == DueReplicas({}, (empty,))
@@ -93,22 +93,22 @@ def kept_parent(number: int) -> LocalReplica:
     return LocalReplica(PARENT, VOTERS[number - 1], "shard-0", Origin.CREATION, made=True)
 
 
-def actions(parent: Local, number: int, found: MapView) -> list[object]:
+def actions(parent: ParentReplica, number: int, found: MapView) -> list[object]:
     local = node(number, *([kept_parent(number)] if number < 4 else []))
     return list(decide(found, local, child_replicas.expected(found, [parent], local.node_id)))
 
 
 def test_nobody_makes_an_awaited_child_by_the_map() -> None:
     awaited = view(awaited=True)
-    assert actions(Local(PARENT, BEFORE, None), 2, awaited) == []
+    assert actions(ParentReplica(PARENT, BEFORE, None), 2, awaited) == []
     assert list(decide(awaited, node(2, kept_parent(2), made(2, CHILD, 50)))) == []
 
 
 def test_a_first_voter_waits_for_the_rows_that_may_still_come_and_begins_empty_when_they_cannot() -> None:
-    for parent in (Local(PARENT, BEFORE, None), SPLITTING):
+    for parent in (ParentReplica(PARENT, BEFORE, None), SPLITTING):
         assert actions(parent, 2, view()) == []
-    for parent in (Local(PARENT, AFTER, None), replace(SPLITTING, open_split=replace(OPEN_SPLIT, cursor=b"d")),
-                   Local(PARENT, None, None)):  # fmt: skip
+    for parent in (ParentReplica(PARENT, AFTER, None), replace(SPLITTING, open_split=replace(OPEN_SPLIT, cursor=b"d")),
+                   ParentReplica(PARENT, None, None)):  # fmt: skip
         (action,) = actions(parent, 2, view())
         assert isinstance(action, Create)
         assert (action.replica.origin, action.replica.replica) == (Origin.EMPTY, replica_id(2, 50))
@@ -116,7 +116,7 @@ def test_a_first_voter_waits_for_the_rows_that_may_still_come_and_begins_empty_w
 
 def test_a_replica_that_is_no_first_voter_waits_for_nothing() -> None:
     later = view(targets={replica_id(1, 50): "node-1", replica_id(4, 60): "node-4"})
-    (action,) = actions(Local(PARENT, BEFORE, None), 4, later)
+    (action,) = actions(ParentReplica(PARENT, BEFORE, None), 4, later)
     assert isinstance(action, Create) and action.replica.origin is Origin.EMPTY
     assert child_replicas.expected(view(parent=""), [SPLITTING], "node-2") == frozenset()
 

@@ -126,7 +126,7 @@ def test_what_is_over_takes_no_memory() -> None:
     for number in range(lock_table.KEPT_MAX):
         table.create(Name(f"user-{number}", read_write=False), number)
     store()
-    table.tidy()
+    table.trim()
     assert len(table._locks) == 1, "that which somebody has"
     found = table.find(Name("user-7", read_write=False))
     assert found is not None and found.ttl_ms == 7 and table.find(Name("user-7", read_write=True)) is None
@@ -143,7 +143,7 @@ def test_a_lock_stays_in_memory_while_any_of_its_copied_readers_is_left() -> Non
     table.drop(table.claims["8"], lock_table.RESTS_MS, 1)
     for number in range(lock_table.KEPT_MAX):
         table.create(Name(f"user-{number}", read_write=False), 0)
-    table.tidy()
+    table.trim()
     lock = table.find(data)
     assert lock is not None and list(lock.holders) == ["7"]
 

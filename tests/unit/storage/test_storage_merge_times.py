@@ -12,7 +12,7 @@ from flotta_replica.dedup import row_key
 from flotta_storage.core.dedup import SKEW_MS, WINDOW_MS
 from flotta_storage.merge import merge_leader
 from flotta_storage.merge.expiry_times import with_earlier_times
-from flotta_storage.merge.merge_leader import Merging
+from flotta_storage.merge.merge_leader import MergeLeader
 from flotta_storage.merge.merge_source import CopyPhase, SourcePage
 from flotta_storage.merge.merge_target import MergeSource
 from manual_clock import ManualClock
@@ -50,7 +50,7 @@ async def test_a_copy_that_begins_anew_moves_times_by_what_the_shards_are_apart_
     stamps = SimpleNamespace(of=lambda _: now_ms)
     parts: Any = SimpleNamespace(model=None, clock=ManualClock(), stamps=stamps, levels=None, disk_account=None)
     groups: Any = SimpleNamespace(propose=propose)
-    copying = Merging(parts, groups, page, lambda: None)
+    copying = MergeLeader(parts, groups, page, lambda: None)
     machine = SimpleNamespace(group_time_ms=lambda: now_ms)
     replica: Any = SimpleNamespace(group=1, shard_id="shard-0", machine=machine)
     # Another node leads in between, and copies the first pages anew.

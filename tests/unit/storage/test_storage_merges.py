@@ -131,7 +131,7 @@ class Merge:
         }
         assert {k for k in rows if k.startswith(keys.EXPIRY_PREFIX)} == expiring
         indexed = {k for k in rows if k.startswith(b"q") and not k.startswith(open_splits.DEDUP.low)}
-        assert indexed == {open_splits.DEDUP.beside(k, v) for k, v in dedup.items()}
+        assert indexed == {open_splits.DEDUP.index_key(k, v) for k, v in dedup.items()}
 
 
 def _user_key(key: bytes) -> bytes:

@@ -15,7 +15,7 @@ from flotta_replica.codec import encode_value
 from flotta_runtime.config.settings_load import SettingsError, load_settings
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink
 from flotta_runtime.rpc.server import Channel
-from flotta_storage.cluster.heartbeat import ReportBook, report_of
+from flotta_storage.cluster.heartbeat import ReportSchedule, report_of
 from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.core.limits import TableRule
 from flotta_storage.core.moves import LearnerProgress
@@ -154,7 +154,7 @@ def test_nodes_that_were_removed_are_not_present() -> None:
 
 
 def test_reports_are_sent_when_they_changed_or_are_old() -> None:
-    book = ReportBook(report_ms=5_000)
+    book = ReportSchedule(report_ms=5_000)
     led = {1: ("term 2",)}
     assert book.due(led, 0) == led
     assert book.due(led, 1) == led, "not accepted yet"

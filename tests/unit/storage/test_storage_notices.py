@@ -46,7 +46,7 @@ class Engine:
     def __init__(self) -> None:
         self.total = ScanCounts(1_000, 10**12)  # long ago
 
-    def looks(self) -> ScanCounts:
+    def scan_counts(self) -> ScanCounts:
         return self.total
 
     def statistics(self) -> dict[str, int]:
@@ -64,7 +64,7 @@ def test_only_the_last_minute_counts() -> None:
         assert "skipped 25,000,000 tombstones to return 12 rows; a compaction" in figures.problem()
     figures.read()
     assert not figures.problem()
-    assert figures.looks == engine.total
+    assert figures.scan_counts == engine.total
 
 
 def test_a_notice_names_the_node_and_is_there_as_long_as_its_problem() -> None:

@@ -55,7 +55,7 @@ def test_reading_comes_to_what_the_log_entry_would(seed: int) -> None:
         shard.now_ms = group_ms
         read = read_txn(view, state, txn, machine.revision(machine.applied_index()), group_ms, group_ms)
         logged = shard.run(txn)
-        assert (read.kind, read.said) == (logged.kind, logged.said)
+        assert (read.kind, read.encoded) == (logged.kind, logged.encoded)
 
 
 def txn(*steps: Step, **more: object) -> pb.Operation:
@@ -154,4 +154,4 @@ def test_an_overdue_row_matters_only_where_it_is_looked_at() -> None:
             with pytest.raises(Overdue):
                 read_txn(view, state, asked, 1, group_ms, group_ms + 1_000)
         else:
-            assert read_txn(view, state, asked, 1, group_ms, group_ms + 1_000).said
+            assert read_txn(view, state, asked, 1, group_ms, group_ms + 1_000).encoded

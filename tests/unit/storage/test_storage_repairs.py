@@ -10,7 +10,7 @@ import pytest
 from flotta_consensus.api import Members, RoleChange, replica_id
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_storage.core.moves import LeaderView
-from flotta_storage.disk import repairs as renewals
+from flotta_storage.disk import repairs
 from flotta_storage.disk.corruption_limits import (
     DAY_MS,
     SAME_SHARD_MAX,
@@ -19,7 +19,7 @@ from flotta_storage.disk.corruption_limits import (
     others_suffice,
     with_damage,
 )
-from flotta_storage.disk.repairs import DAMAGE_FILE, Renewals
+from flotta_storage.disk.repairs import DAMAGE_FILE, ReplicaRepairs
 from flotta_storage.replicas.replica_spaces import group_of_space
 
 MINE, OTHER, THIRD = (replica_id(number, 1) for number in (1, 2, 3))
@@ -45,7 +45,7 @@ class Setup:
         asker, directory = SimpleNamespace(nodes=self), SimpleNamespace(path=folder)
         parts: Any = SimpleNamespace(replicas=table, model=model, asker=asker, directory=directory)
         node: Any = self
-        self.renewals = Renewals(parts, node, node, node)
+        self.repairs = ReplicaRepairs(parts, node, node, node)
 
     def spaces(self) -> list[str]:
         return ["group-7@1", "group-7@2"]
@@ -78,44 +78,44 @@ class Setup:
         is_damaged = one in self.damaged_there
         return pb.SurveyResponse(replica_id=one, leader_replica=OTHER, copy=self.there[one], damaged=is_damaged)
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """A moment later."""
         self.now_s += 2
-        await self.renewals.look()
+        await self.repairs.poll()
 
 
 @pytest.fixture
 def setup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Setup:
     setup = Setup(tmp_path, {MINE: "node-1", OTHER: "node-2", THIRD: "node-3"})
-    monkeypatch.setattr(renewals, "time", SimpleNamespace(monotonic=lambda: setup.now_s))
-    monkeypatch.setattr(renewals, "SYSTEM_CLOCK", SimpleNamespace(wall_ms=lambda: 10**12))
+    monkeypatch.setattr(repairs, "time", SimpleNamespace(monotonic=lambda: setup.now_s))
+    monkeypatch.setattr(repairs, "SYSTEM_CLOCK", SimpleNamespace(wall_ms=lambda: 10**12))
     return setup
 
 
 async def test_a_leader_hands_over_first_and_is_then_copied(setup: Setup) -> None:
     setup.is_leader = True
-    await setup.look()
+    await setup.poll()
     assert (setup.transfers, setup.renewed, len(setup.noted)) == ([OTHER], [], 1)
     setup.is_leader = False
-    await setup.look()
-    assert setup.renewed == [7] and "are being copied again" in setup.renewals.problem()
+    await setup.poll()
+    assert setup.renewed == [7] and "are being copied again" in setup.repairs.problem()
     setup.damaged.clear()
-    await setup.look()
-    assert setup.renewals.renewed == 0, "the snapshot is not in place yet"
+    await setup.poll()
+    assert setup.repairs.renewed == 0, "the snapshot is not in place yet"
     setup.is_renewing = False
-    await setup.look()
-    assert (setup.renewals.renewed, setup.renewals.open) == (1, 0) and "nothing is lost" in setup.renewals.problem()
-    setup.now_s += renewals.NOTICE_KEPT_S
-    await setup.look()
-    assert setup.renewals.problem() == ""
+    await setup.poll()
+    assert (setup.repairs.renewed, setup.repairs.open) == (1, 0) and "nothing is lost" in setup.repairs.problem()
+    setup.now_s += repairs.NOTICE_KEPT_S
+    await setup.poll()
+    assert setup.repairs.problem() == ""
 
 
 async def test_nothing_is_copied_while_the_others_are_no_quorum(setup: Setup) -> None:
     del setup.there[THIRD]
-    await setup.look()
-    assert setup.renewed == [] and "no quorum without it" in setup.renewals.problem()
+    await setup.poll()
+    assert setup.renewed == [] and "no quorum without it" in setup.repairs.problem()
     setup.there[THIRD] = NONE
-    await setup.look()
+    await setup.poll()
     assert setup.renewed == [7]
 
 
@@ -126,22 +126,22 @@ async def test_of_two_damaged_replicas_one_is_copied_after_the_other(
     """Both have read the same shard at one moment, as for `flotta check`."""
     setup.replica.replica = replica_id(mine, 1)
     setup.there = {MINE: other, OTHER: NONE, THIRD: other}
-    await setup.look()
+    await setup.poll()
     assert setup.renewed == [7] * copied
     setup.there = dict.fromkeys(setup.there, NONE)
-    await setup.look()
+    await setup.poll()
     assert setup.renewed[-1:] == [7], "the other one is whole again"
 
 
 async def test_a_damaged_replica_is_not_given_the_lead(setup: Setup) -> None:
     setup.is_leader, setup.there = True, {OTHER: WANTED, THIRD: WANTED}
-    await setup.look()
-    assert setup.transfers == [] and "no other replica can lead" in setup.renewals.problem()
+    await setup.poll()
+    assert setup.transfers == [] and "no other replica can lead" in setup.repairs.problem()
     setup.there[OTHER], setup.damaged_there = NONE, {OTHER}
-    await setup.look()
+    await setup.poll()
     assert setup.transfers == [], "on a failing disk"
     setup.damaged_there = set()
-    await setup.look()
+    await setup.poll()
     assert setup.transfers == [OTHER]
 
 
@@ -151,51 +151,51 @@ async def test_nothing_is_copied_from_a_damaged_leader(
 ) -> None:
     """A shard with two voters would have no quorum for good."""
     setup = Setup(tmp_path, {MINE: "node-1", OTHER: "node-2"})
-    monkeypatch.setattr(renewals, "time", SimpleNamespace(monotonic=lambda: setup.now_s))
+    monkeypatch.setattr(repairs, "time", SimpleNamespace(monotonic=lambda: setup.now_s))
     setup.there, setup.damaged_there = {OTHER: copy}, {OTHER}
-    await setup.look()
-    assert setup.renewed == [] and "the leader of its shard has unreadable rows" in setup.renewals.problem()
+    await setup.poll()
+    assert setup.renewed == [] and "the leader of its shard has unreadable rows" in setup.repairs.problem()
     setup.there, setup.damaged_there = {OTHER: NONE}, set()
-    await setup.look()
+    await setup.poll()
     assert setup.renewed == [7]
 
 
 async def test_a_replica_says_whether_it_is_to_be_copied(setup: Setup) -> None:
-    assert setup.renewals.copy_of(7) == NONE
+    assert setup.repairs.copy_of(7) == NONE
     setup.there = {}
-    await setup.look()
-    assert setup.renewals.copy_of(7) == WANTED and setup.renewals.is_damaged(7)
+    await setup.poll()
+    assert setup.repairs.copy_of(7) == WANTED and setup.repairs.is_damaged(7)
     setup.is_renewing = True
-    assert setup.renewals.copy_of(7) == UNDER_WAY
+    assert setup.repairs.copy_of(7) == UNDER_WAY
 
 
 async def test_the_only_replica_is_left_as_it_is(tmp_path: Path) -> None:
     setup = Setup(tmp_path, {MINE: "node-1"})
     setup.is_leader = True
-    await setup.renewals.look()
+    await setup.repairs.poll()
     assert (setup.transfers, setup.renewed) == ([], [])
-    assert "no other replica has them" in setup.renewals.problem()
+    assert "no other replica has them" in setup.repairs.problem()
 
 
 async def test_a_disk_that_damages_the_same_shard_again_and_again_gets_no_more_copies(setup: Setup) -> None:
     for number in range(1, SAME_SHARD_MAX + 2):
         setup.damaged = {f"group-7@{number}": "bad"}
         setup.spaces = lambda: list(setup.damaged)  # type: ignore[method-assign]
-        await setup.look()
+        await setup.poll()
         assert setup.renewed == [7] * min(number, SAME_SHARD_MAX)
         setup.is_renewing = False
         if number <= SAME_SHARD_MAX:
             setup.damaged = {}
-            await setup.look()
-    assert "replace the disk" in setup.renewals.failing()
-    assert setup.renewals.copy_of(7) == NONE and setup.renewals.is_damaged(7)
-    assert (setup.renewals._folder / DAMAGE_FILE).exists(), "a restart forgets nothing of it"
+            await setup.poll()
+    assert "replace the disk" in setup.repairs.failing()
+    assert setup.repairs.copy_of(7) == NONE and setup.repairs.is_damaged(7)
+    assert (setup.repairs._folder / DAMAGE_FILE).exists(), "a restart forgets nothing of it"
 
 
 def test_the_notice_about_a_failing_disk_counts_the_damage_of_a_day(setup: Setup) -> None:
     times_ms = [10**12 - DAY_MS, *range(10**12 - SAME_SHARD_MAX, 10**12 + 1)]
-    setup.renewals._known = tuple(Damage(f"group-7@{time_ms}", "shard-0", time_ms) for time_ms in times_ms)
-    assert f"corrupted replicas {SAME_SHARD_MAX + 1} times within a day" in setup.renewals.failing()
+    setup.repairs._known = tuple(Damage(f"group-7@{time_ms}", "shard-0", time_ms) for time_ms in times_ms)
+    assert f"corrupted replicas {SAME_SHARD_MAX + 1} times within a day" in setup.repairs.failing()
 
 
 def test_damage_counts_once_for_each_copy_and_for_a_day() -> None:

@@ -7,10 +7,10 @@ import pytest
 from flotta_consensus.api import replica_id
 from flotta_storage.core.replica_decisions import (
     AskMembership,
-    Complain,
     Create,
     LocalReplica,
     LocalState,
+    LogProblem,
     MappedShard,
     MapView,
     MembershipAnswer,
@@ -89,7 +89,7 @@ def test_a_late_voter_begins_as_it_would_have_at_the_creation() -> None:
 
 def test_no_voter_is_created_late_that_was_here_or_that_the_shard_did_without() -> None:
     (action,) = decide(cluster(ACTIVE), node(1, tombstones=frozenset({rid(1, 1)})))
-    assert isinstance(action, Complain), "it took part"
+    assert isinstance(action, LogProblem), "it took part"
     moved_on = replace(ACTIVE, members=placed(rid(2, 2), rid(3, 3), rid(4, 4)))
     assert decide(cluster(moved_on), node(1)) == []
     new = replace(ACTIVE, members=placed(rid(1, 9), rid(2, 2), rid(3, 3)))
@@ -158,7 +158,7 @@ def test_old_and_foreign_maps_decide_nothing(view: MapView, local: LocalState) -
 )
 def test_maps_that_ask_for_harm_are_complained_about(view: MapView, local: LocalState, words: str) -> None:
     (action,) = decide(view, local)
-    assert isinstance(action, Complain)
+    assert isinstance(action, LogProblem)
     assert words in action.reason
 
 

@@ -25,7 +25,7 @@ from flotta_storage.core.rows import encode_row
 from flotta_storage.core.writes import Write
 from flotta_storage.deletion.clear_command import clear_payload
 from flotta_storage.metrics import row_counts
-from flotta_storage.metrics.row_counts import STEP_BYTES, STEP_ROWS, Count
+from flotta_storage.metrics.row_counts import STEP_BYTES, STEP_ROWS, CountPass
 from flotta_storage.metrics.size_reports import SizeReporter, UsageMeter
 from flotta_storage.reads.plain_gets import PlainGets
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
@@ -143,7 +143,7 @@ def test_a_shard_is_counted_again_after_a_tenth_a_range_delete_or_a_while():
     node.count()
     assert node.counted(1).rows == 101
     node.clock.advance(10**9)
-    with mock.patch.object(Count, "step", side_effect=AssertionError("an unchanged shard was counted")):
+    with mock.patch.object(CountPass, "step", side_effect=AssertionError("an unchanged shard was counted")):
         node.count()
 
 
@@ -177,7 +177,7 @@ def test_a_count_is_abandoned(change):
 
 @pytest.mark.parametrize(("table", "files", "rest_s"), [("t1", 200, 0.147), ("t2", 120, 0.147), ("t2", 200, 0.027)])
 async def test_counting_takes_a_fiftieth_of_the_time_or_a_tenth_while_a_table_grows(table, files, rest_s):
-    node, rests, step = Node(), [], Count.step
+    node, rests, step = Node(), [], CountPass.step
     node.add(1, numbered(3 * STEP_ROWS), table)
     node.counter.disk_bytes[1] = 100
     node.count()
@@ -194,7 +194,7 @@ async def test_counting_takes_a_fiftieth_of_the_time_or_a_tenth_while_a_table_gr
         if node.counted(1).unchanged:
             finished.set()
 
-    with mock.patch.object(Count, "step", slow_step), mock.patch.object(row_counts.asyncio, "sleep", rest):
+    with mock.patch.object(CountPass, "step", slow_step), mock.patch.object(row_counts.asyncio, "sleep", rest):
         node.counter.plan()
         task = asyncio.create_task(node.counter.run())
         await finished.wait()

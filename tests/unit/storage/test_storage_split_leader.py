@@ -16,7 +16,7 @@ from flotta_storage.core.writes import Write
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
 from flotta_storage.split import split_leader
 from flotta_storage.split.early_copy import ChildPlan, EarlyCopy
-from flotta_storage.split.split_leader import CAMPAIGN_PAUSE_MS, TURN_MS, Splitting
+from flotta_storage.split.split_leader import CAMPAIGN_PAUSE_MS, TURN_MS, SplitLeader
 from log_commands import decode_command
 from manual_clock import ManualClock
 from storage_support import ShardModel
@@ -75,7 +75,7 @@ class Cluster:
         self.older: set[int] = set()
         parts.levels = lambda nodes: 16 if self.older.intersection(nodes) else self.level
         self.model.connected_until_ms = 1 << 40
-        self.splitting = Splitting(parts, cast(Any, self.host), self.leader_view, self.told)
+        self.splitting = SplitLeader(parts, cast(Any, self.host), self.leader_view, self.told)
 
     def told(self) -> None:
         self.news += 1

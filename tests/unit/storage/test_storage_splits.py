@@ -166,9 +166,9 @@ def index_rows(shard: ShardModel) -> tuple[set[bytes], set[bytes]]:
     wanted = set()
     for kind in (open_splits.DATA, open_splits.DEDUP):
         for row_key_, row in shard.view.scan(kind.low, kind.high):
-            beside = kind.beside(row_key_, row)
-            if beside is not None:
-                wanted.add(beside)
+            index_key = kind.index_key(row_key_, row)
+            if index_key is not None:
+                wanted.add(index_key)
     return there, wanted
 
 

@@ -16,9 +16,9 @@ from flotta_storage.core.replica_decisions import (
     MappedShard,
     MapView,
     Origin,
+    RecoverAlone,
     RecoverySurvivor,
     Retire,
-    Survive,
     decide,
 )
 from flotta_storage.core.shard_state import decode_state, new_shard_state
@@ -42,7 +42,7 @@ def node(number: int, *replicas: int) -> LocalState:
 
 
 def test_the_survivor_goes_on_once() -> None:
-    assert decide(map_of(), node(3, replica_id(3, 3))) == [Survive(10, SURVIVOR)]
+    assert decide(map_of(), node(3, replica_id(3, 3))) == [RecoverAlone(10, SURVIVOR)]
     assert decide(map_of(), node(3, replica_id(3, 9))) == []
     reported = map_of(members={SURVIVOR.replica: "node-3"}, survivor=None)
     assert decide(reported, node(3, replica_id(3, 9))) == []

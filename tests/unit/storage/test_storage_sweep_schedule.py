@@ -8,7 +8,7 @@ from typing import Any
 
 from flotta_storage.core.dedup import WINDOW_MS
 from flotta_storage.core.writes import Write
-from flotta_storage.deletion.sweep_schedule import IDS_LATE_MS, IDS_WAIT_MS, SWEEP_EVERY_MS, SweepTimes
+from flotta_storage.deletion.sweep_schedule import IDS_LATE_MS, IDS_WAIT_MS, SWEEP_EVERY_MS, SweepSchedule
 from flotta_storage.replicas.replica_table import Replica
 from storage_support import DictView, ShardModel
 
@@ -29,7 +29,7 @@ def replica_of(shard: ShardModel, number: int = 7) -> Any:
 
 
 def test_rows_are_looked_at_once_for_each_state() -> None:
-    shard, expiries = ShardModel(), SweepTimes(lambda _: False)
+    shard, expiries = ShardModel(), SweepSchedule(lambda _: False)
     replica = replica_of(shard)
     CountingView.scans = 0
     assert not any(expiries.rows_due(replica, 10_000, 0) for _ in range(5))
@@ -43,7 +43,7 @@ def test_rows_are_looked_at_once_for_each_state() -> None:
 
 
 def test_another_replica_of_the_same_group_is_another_state() -> None:
-    shard, empty, expiries = ShardModel(), ShardModel(), SweepTimes(lambda _: False)
+    shard, empty, expiries = ShardModel(), ShardModel(), SweepSchedule(lambda _: False)
     shard.write(Write(b"k", b"v", ttl_ms=100), at_ms=1_000)
     empty.index = shard.index
     assert expiries.rows_due(replica_of(shard), 5_000, 0)
@@ -55,7 +55,7 @@ def test_another_replica_of_the_same_group_is_another_state() -> None:
 
 def test_a_shard_is_swept_every_few_seconds_unless_more_is_due() -> None:
     """Under load a row is always due, and every sweep costs each replica a look."""
-    shard, expiries = ShardModel(), SweepTimes(lambda _: False)
+    shard, expiries = ShardModel(), SweepSchedule(lambda _: False)
     shard.write(Write(b"k", b"v", ttl_ms=100), at_ms=1_000)
     replica = replica_of(shard)
     assert expiries.rows_due(replica, 5_000, 1_000)
@@ -67,7 +67,7 @@ def test_a_shard_is_swept_every_few_seconds_unless_more_is_due() -> None:
 
 
 def test_request_ids_are_swept_in_small_steps_with_rests_unless_they_pile_up() -> None:
-    shard, expiries = ShardModel(), SweepTimes(lambda _: False)
+    shard, expiries = ShardModel(), SweepSchedule(lambda _: False)
     shard.write(Write(b"k", b"v", request_id=b"id", fingerprint=bytes(16)), at_ms=1_000)
     replica, due_ms = replica_of(shard), 1_000 + WINDOW_MS + IDS_WAIT_MS
     assert [expiries.rows_due(replica, stamp_ms, 0) for stamp_ms in (due_ms - 1, due_ms)] == [0, 1024]

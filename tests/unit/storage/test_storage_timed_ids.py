@@ -12,7 +12,7 @@ from flotta_storage.core.dedup import SINGLE_DELETES_MAX, SKEW_MS, SWEEP_STEP_MS
 from flotta_storage.core.timed_ids import PROMPT_MS, TIMED_ROWS
 from flotta_storage.core.writes import WriteKind
 from flotta_storage.deletion.expire_command import expire_payload
-from flotta_storage.deletion.sweep_schedule import IDS_SWITCH_MS, IDS_WAIT_MS, SweepTimes
+from flotta_storage.deletion.sweep_schedule import IDS_SWITCH_MS, IDS_WAIT_MS, SweepSchedule
 from flotta_storage.merge.merge_target import MergeKind
 from flotta_storage.mirrors import request_ids
 from flotta_storage.split.open_splits import OpenSplit, encode_open_split
@@ -63,7 +63,7 @@ def test_only_a_prompt_attempt_needs_no_index(late_ms, rows):
 
 @pytest.mark.parametrize("first_ms", [T0 + SWEEP_STEP_MS - 1, T0 + SWEEP_STEP_MS])
 def test_an_id_is_kept_for_the_whole_window_and_is_gone_when_its_sweep_is_due(first_ms):
-    shard, times, end_ms = switched(), SweepTimes(lambda _: False), first_ms + PROMPT_MS + WINDOW_MS
+    shard, times, end_ms = switched(), SweepSchedule(lambda _: False), first_ms + PROMPT_MS + WINDOW_MS
     shard.write(timed(first_ms), at_ms=first_ms + PROMPT_MS)
     shard.expire(end_ms - 1)
     assert shard.write(timed(first_ms))[0].duplicate
@@ -87,7 +87,7 @@ def test_many_ids_expire_as_one_range(ids, ranges):
 
 
 def test_a_shard_switches_soon_after_its_first_id_but_not_while_a_split_holds_it():
-    shard, times = ShardModel(), SweepTimes(lambda _: not shard.state().has_timed_ids)
+    shard, times = ShardModel(), SweepSchedule(lambda _: not shard.state().has_timed_ids)
     assert not times.rows_due(replica_of(shard), T0, 0)
     shard.write(timed(T0), at_ms=T0)
     due = [times.rows_due(replica_of(shard), T0 + ms, 0) for ms in (IDS_SWITCH_MS - 1, IDS_SWITCH_MS)]

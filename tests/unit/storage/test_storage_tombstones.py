@@ -88,9 +88,9 @@ class Shard:
         return cursor.part.count
 
     def passed(self, work: Callable[[], Any]) -> int:
-        before = self.engine.looks().passed
+        before = self.engine.scan_counts().passed
         work()
-        return self.engine.looks().passed - before
+        return self.engine.scan_counts().passed - before
 
 
 @pytest.fixture

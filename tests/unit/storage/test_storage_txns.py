@@ -31,7 +31,7 @@ from flotta_storage.merge import merge_source
 from flotta_storage.split.open_splits import Child
 from flotta_storage.split.split_commands import Split, SplitKind, split_payload
 from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, txn_payload
-from flotta_storage.txns.txn_steps import ROWS_MAX, Why
+from flotta_storage.txns.txn_steps import ROWS_MAX, StepFailure
 from kv_writes import encode_payload, encode_write
 
 NOW_MS = 1_700_000_000_000
@@ -65,7 +65,7 @@ class Shard:
     def done(self, txn: Txn, request_id: str = "") -> CommitResponse:
         outcome = self.run(txn, request_id)
         assert outcome.kind is TxnKind.DONE, outcome
-        return CommitResponse.FromString(outcome.said)
+        return CommitResponse.FromString(outcome.encoded)
 
     def holds(self, **compare: Any) -> bool:
         return self.done(Txn(compares=[Compare(**compare)])).succeeded
@@ -212,19 +212,19 @@ def test_an_expired_row_is_not_there_and_can_be_replaced() -> None:
 @pytest.mark.parametrize(
     ("step", "said"),
     [
-        (Step(add=AddStep(key=b"text", number=1)), bytes((Why.NO_NUMBER,)) + b"text"),
-        (Step(add=AddStep(key=b"most", number=1)), bytes((Why.TOO_GREAT,)) + b"most"),
-        (get(b"", range_end=b""), bytes((Why.TOO_MUCH_READ,))),
+        (Step(add=AddStep(key=b"text", number=1)), bytes((StepFailure.NO_NUMBER,)) + b"text"),
+        (Step(add=AddStep(key=b"most", number=1)), bytes((StepFailure.TOO_GREAT,)) + b"most"),
+        (get(b"", range_end=b""), bytes((StepFailure.TOO_MUCH_READ,))),
     ],
 )
-def test_what_cannot_be_done_on_these_rows_changes_nothing(step: Step, said: bytes) -> None:
+def test_what_cannot_be_done_on_these_rows_changes_nothing(step: Step, encoded: bytes) -> None:
     shard = Shard()
     shard.put(b"text", b"1.5")
     shard.put(b"most", b"%d" % ((1 << 63) - 1))
     if step.HasField("get"):
         shard.apply(*(encode_payload(NOW_MS, encode_write(Write(b"%d" % n))) for n in range(ROWS_MAX)))
     outcome = shard.run(Txn(success=[put(b"first", b"1"), step]))
-    assert (outcome.kind, outcome.said) == (TxnKind.REFUSED, said)
+    assert (outcome.kind, outcome.encoded) == (TxnKind.REFUSED, encoded)
     assert not shard.holds(key=b"first")
 
 
@@ -234,7 +234,7 @@ def test_a_repeat_is_answered_as_the_first_time() -> None:
     first = shard.run(add, "id")
     shard.now_ms += 599_000
     again = shard.run(add, "id")
-    assert (again.duplicate, again.said, again.revision) == (True, first.said, first.revision)
+    assert (again.duplicate, again.encoded, again.revision) == (True, first.encoded, first.revision)
     other = shard.run(Txn(success=[Step(add=AddStep(key=b"k", number=2))]), "id")
     assert other.kind is TxnKind.DEDUP_CONFLICT
     shard.now_ms += 1_000
@@ -300,7 +300,7 @@ def test_a_repeat_after_a_split_is_answered_as_before_it() -> None:
     (kind,) = shard.apply(split_payload(NOW_MS, Split(2, state.conf_index, (1 << 32 | 1,), (Child("t1-1", 9, 1, 1),))))
     assert kind is SplitKind.SPLIT
     assert decode_state(shard.machine.view().get(keys.SHARD_KEY) or b"").owns(b"k"), "by which it was routed"
-    assert (shard.run(spread, "id").said, shard.run(spread, "other").kind) == (first.said, TxnKind.SPREAD)
+    assert (shard.run(spread, "id").encoded, shard.run(spread, "other").kind) == (first.encoded, TxnKind.SPREAD)
 
 
 def test_work_and_memory_have_a_bound() -> None:
@@ -308,7 +308,7 @@ def test_work_and_memory_have_a_bound() -> None:
     shard.apply(*(encode_payload(NOW_MS, encode_write(Write(b"%04d" % n))) for n in range(6_000)))
     counts = [get(b"", range_end=b"", count_only=True)] * 9
     again = shard.run(Txn(success=[delete(b"", range_end=b""), *counts]))
-    assert (again.kind, again.said) == (TxnKind.REFUSED, bytes((Why.TOO_MUCH_READ,)))
+    assert (again.kind, again.encoded) == (TxnKind.REFUSED, bytes((StepFailure.TOO_MUCH_READ,)))
     for number in range(70):
         shard.put(b"long%d" % number, b"x" * (1 << 20))
     for count, kind in ((60, TxnKind.DONE), (70, TxnKind.REFUSED)):

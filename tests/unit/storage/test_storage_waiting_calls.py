@@ -6,8 +6,8 @@ from flotta_cluster.values import value_of
 from flotta_proto.flotta.storage_pb2 import CALL, CALL_MANY, Operation, Reply
 from flotta_proto.flotta.txn_pb2 import CallManyResponse, CallRequest, CallResponse, Invocation, Value
 from flotta_proto.kvdb.gateway_pb2 import RequestContext, Status
-from flotta_storage.calls.functions import Functions, Prepared
-from flotta_storage.calls.waiting_calls import CallOfMany, ManyAnswers, WaitingCall
+from flotta_storage.calls.functions import Functions, PreparedCall
+from flotta_storage.calls.waiting_calls import BatchedCall, BatchReply, WaitingCall
 from flotta_storage.requests import replies
 from flotta_storage.requests.connection import Outbox
 from shop_functions import registry
@@ -29,14 +29,14 @@ class Node:
         self.bytes += size
 
     def alone(self, call: int, until_ms: int = 100) -> WaitingCall:
-        assert isinstance(PREPARED, Prepared)
+        assert isinstance(PREPARED, PreparedCall)
         request = Operation(call=call, kind=CALL, request_id="r", value=ONE.call.SerializeToString())
         return WaitingCall(request, 1, PREPARED, until_ms, self.out, self.answer, 10)
 
-    def together(self, call: int, count: int) -> list[CallOfMany]:
-        assert isinstance(PREPARED, Prepared)
-        answers = ManyAnswers(Operation(call=call, kind=CALL_MANY), count, 1, self.out, self.answer, 10)
-        return [CallOfMany(ONE, b"", f"r{place}", place, 1, PREPARED, 100, answers) for place in range(count)]
+    def together(self, call: int, count: int) -> list[BatchedCall]:
+        assert isinstance(PREPARED, PreparedCall)
+        answers = BatchReply(Operation(call=call, kind=CALL_MANY), count, 1, self.out, self.answer, 10)
+        return [BatchedCall(ONE, b"", f"r{place}", place, 1, PREPARED, 100, answers) for place in range(count)]
 
 
 def result(number: int) -> bytes:

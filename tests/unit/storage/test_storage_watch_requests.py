@@ -189,7 +189,7 @@ def test_a_request_that_waits_misses_nothing_when_the_history_forgets_what_it_ha
         node.write(b"absent", delete=True, epoch=1)
     history = node.replicas.histories.of(GROUP)
     assert history is not None
-    history.let_go(1 << 20)
+    history.evict(1 << 20)
     assert history.since == node.revision
     node.write(b"a")
     assert keys_of(waits) == [b"a"]
@@ -273,7 +273,7 @@ def test_a_split_is_not_passed_with_the_wrong_keys_or_without_the_history() -> N
         assert told(node.ask(1, follows_splits=follows_splits, shard_count=2)).compacted
         assert told(node.ask(revision, follows_splits=follows_splits, shard_count=1)).compacted
     history = node.replicas.histories.of(GROUP)
-    history.let_go(1)
+    history.evict(1)
     assert told(node.ask(1, follows_splits=True)).compacted
     assert told(node.ask(2, follows_splits=True)).split.revision == revision
     history.replaced()

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from flotta_consensus.api import Committed, Outcome, Rejected, RejectReason, Unknown
 from flotta_consensus.groups import Groups
-from flotta_storage.cluster.write_drain import EarlierWrites
+from flotta_storage.cluster.write_drain import WriteDrain
 from flotta_storage.core.limits import TableRule
 
 
@@ -23,7 +23,7 @@ class World:
         self.told = 0
         self.proposed = asyncio.Event()
         replicas = [SimpleNamespace(group=group, shard_id=f"t10001-{group - 1}") for group in (1, 2, 3)]
-        self.writes = EarlierWrites(self.model, replicas, self, self.tell)  # type: ignore[arg-type]
+        self.writes = WriteDrain(self.model, replicas, self, self.tell)  # type: ignore[arg-type]
 
     def tell(self) -> None:
         self.told += 1

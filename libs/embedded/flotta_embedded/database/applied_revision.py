@@ -27,8 +27,8 @@ class AppliedRevision:
         """Session reads of this process must contain this revision. Commands that ran here may have a higher one, which
         the state then has."""
         self._is_closed = False
-        self._look()
-        machine.watch_kept(self._look)
+        self._update()
+        machine.watch_kept(self._update)
 
     def close(self) -> None:
         """The state no longer changes. Callers waiting for a later revision get DatabaseClosed."""
@@ -56,7 +56,7 @@ class AppliedRevision:
         """A command with this revision was acknowledged to the program, so its later session reads must contain it."""
         self.required = max(self.required, revision)
 
-    def _look(self) -> None:
+    def _update(self) -> None:
         self.revision = revision_of(self._machine.kept_row(HEAD))
         while self._waiting and self._waiting[0][0] <= self.revision:
             _, _, future = heapq.heappop(self._waiting)

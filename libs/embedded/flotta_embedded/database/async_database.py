@@ -73,7 +73,7 @@ class Opening:
     def is_top_level(self) -> bool:
         return self._names is not None
 
-    def is_again(self, earlier: Opening) -> bool:
+    def is_rerun_of(self, earlier: Opening) -> bool:
         """Whether the same top-level code has opened the same directory before."""
         return self._names is not None and self._names is earlier._names and self._folder == earlier._folder
 
@@ -173,10 +173,10 @@ class AsyncDatabase(AsyncDatabaseCalls):
             raise RuntimeError("this database is already running")
         self._generation = forks.begin_opening()
         for earlier in tuple(_started):
-            if self._opening.is_again(earlier._opening):
+            if self._opening.is_rerun_of(earlier._opening):
                 with suppress(WrongLoop):  # the earlier database stays open, and its directory is refused below
                     await earlier.close()
-                    earlier._give_way()
+                    earlier._release_directory()
         if self._opening.is_top_level:
             _started.add(self)
         get_logger("database", node=self._founders.node_id).info("starting", release=release())
@@ -260,7 +260,7 @@ class AsyncDatabase(AsyncDatabaseCalls):
             await self._forwarder.close()
         self._threads.close()
 
-    def _give_way(self) -> None:
+    def _release_directory(self) -> None:
         """End what still uses the directory after `close`, because the next database needs it."""
         self._closed = "the code that opened it has run again; use the database that was opened then"
         if self._core is not None:

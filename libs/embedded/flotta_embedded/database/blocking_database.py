@@ -77,9 +77,9 @@ class Database:
         )
         self._opening = Opening(path, sys._getframe(1))
         for earlier in tuple(_open):
-            if self._opening.is_again(earlier._opening):
+            if self._opening.is_rerun_of(earlier._opening):
                 earlier.close()
-                earlier._database._give_way()
+                earlier._database._release_directory()
         self._pid = os.getpid()
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=_serve, args=(self._loop,), name="database", daemon=True)

@@ -19,11 +19,11 @@ from flotta_embedded.database.layout import (
     OUTCOMES_END,
     HistoryExtent,
     MemberRow,
+    decode_history_row,
     decode_members,
     encode_members,
     history_key,
     outcomes_before,
-    parts_of_history_row,
 )
 from flotta_embedded.database.request_ids import NAMED, WINDOW_MS
 from flotta_embedded.errors import CommandError
@@ -212,7 +212,7 @@ def _first_kept(txn: CommandTxn, since: int) -> int:
     last = rows.get(history_key(txn.revision - 1))
     if last is None:
         return since
-    _, written_bytes, _ = parts_of_history_row(last)
+    _, written_bytes, _ = decode_history_row(last)
     low, high = since + 1, txn.revision - 1
     while low < high:
         middle = (low + high) // 2
@@ -220,7 +220,7 @@ def _first_kept(txn: CommandTxn, since: int) -> int:
         if row is None:
             low = middle + 1
             continue
-        time_ms, until_then, _ = parts_of_history_row(row)
+        time_ms, until_then, _ = decode_history_row(row)
         if written_bytes - until_then > HISTORY_BYTES_MAX or time_ms < txn.now_ms - HISTORY_MS_MAX:
             low = middle + 1
         else:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from flotta_embedded.database.layout import outcome_key
-from flotta_embedded.database.request_ids import PLACE, whole_of
+from flotta_embedded.database.request_ids import PLACE, batch_id_of
 from flotta_embedded.database.values import PACKED_NONE, pack, unpack
 from flotta_embedded.errors import CommandError, CommandUnavailable
 
@@ -85,7 +85,7 @@ def stored_outcome(get: Callable[[bytes], bytes | None], request_id: bytes) -> b
     """The row with the result of a command, also if the command was part of a batch. None if it was not done, or if
     nothing was written."""
     row = get(outcome_key(request_id))
-    whole = whole_of(request_id)
+    whole = batch_id_of(request_id)
     if row is not None or whole is None:
         return row
     row = get(outcome_key(whole))

@@ -43,7 +43,7 @@ LONE_CALLS_MIN: Final = 8
 """After this many commands in a row from the same task, it is probably the only one that sends any."""
 
 
-_Away = tuple[Command, int, "asyncio.Future[CommandAnswer]"]
+_Forwarded = tuple[Command, int, "asyncio.Future[CommandAnswer]"]
 """A command for a leader on another node, its deadline on the host's clock, and the future of its answer."""
 
 
@@ -71,8 +71,8 @@ class CommandClient:
         self._loop = self.home.loop
         self._no_future: asyncio.Future[CommandAnswer] = self._loop.create_future()
         self._numbers = itertools.count()
-        self._away: deque[_Away] = deque()
-        self._sent: dict[asyncio.Task[None], tuple[str | None, Sequence[_Away]]] = {}  # with the leader's address
+        self._unsent: deque[_Forwarded] = deque()
+        self._sent: dict[asyncio.Task[None], tuple[str | None, Sequence[_Forwarded]]] = {}  # with the leader's address
         self._wanted = asyncio.Event()
         self._is_closed = False
         self._last_caller: Callable[[], asyncio.Task[Any] | None] = lambda: None
@@ -139,7 +139,7 @@ class CommandClient:
                 self._queue.add(QueuedCommand(function, given, request_id, is_new, fingerprint, until_ms, future))
                 answer = await future
             elif self._role.leader_address:
-                answer = await self._there(name, given, request_id, until_ms)
+                answer = await self._forward(name, given, request_id, until_ms)
                 is_new = False
             else:
                 answer = CommandAnswer(Wire.AGAIN, text="there is no leader")
@@ -187,7 +187,7 @@ class CommandClient:
         left = len(commands) - len(answers)
         return answers + [Unavailable("it timed out, or the database was closed, before it was sent")] * left
 
-    async def _there(
+    async def _forward(
         self, name: str, given: bytes | tuple[Any, ...], request_id: bytes, until_ms: int
     ) -> CommandAnswer:
         """Send a command to a leader on another node, together with others."""
@@ -196,7 +196,7 @@ class CommandClient:
         packed = given if isinstance(given, bytes) else pack(given)
         command = Command(name=name, arguments=packed, request_id=request_id)
         future: asyncio.Future[CommandAnswer] = asyncio.get_running_loop().create_future()
-        self._away.append((command, until_ms, future))
+        self._unsent.append((command, until_ms, future))
         self._wanted.set()
         return await future
 
@@ -212,16 +212,16 @@ class CommandClient:
             async with asyncio.TaskGroup() as sending:
                 sending.create_task(self._expire_calls())
                 while True:
-                    if not self._away:
+                    if not self._unsent:
                         self._wanted.clear()
                         await self._wanted.wait()
                     await free.acquire()
-                    batch: list[_Away] = []
+                    batch: list[_Forwarded] = []
                     size = 0
-                    while self._away and len(batch) < SENT_COMMANDS and size < SENT_BYTES:
-                        if batch and size + len(self._away[0][0].arguments) > SENT_BYTES:
+                    while self._unsent and len(batch) < SENT_COMMANDS and size < SENT_BYTES:
+                        if batch and size + len(self._unsent[0][0].arguments) > SENT_BYTES:
                             break  # a large command travels alone, because a message has a limited size
-                        one = self._away.popleft()
+                        one = self._unsent.popleft()
                         if not one[2].done():  # the caller may already have an error that says nothing was done
                             batch.append(one)
                             size += len(one[0].arguments)
@@ -233,7 +233,7 @@ class CommandClient:
                     task.add_done_callback(ended)
         finally:
             self._is_closed = True
-            _resolve_all(self._away, CommandAnswer(Wire.AGAIN, text="the database is closed"))
+            _resolve_all(self._unsent, CommandAnswer(Wire.AGAIN, text="the database is closed"))
             self._applied.close()
 
     async def _expire_calls(self) -> None:
@@ -244,7 +244,7 @@ class CommandClient:
                 await self._wanted.wait()
             await asyncio.sleep(LOOK_EVERY_S)
             now_ms = self._now_ms()
-            late = [one for one in self._away if now_ms >= one[1]]
+            late = [one for one in self._unsent if now_ms >= one[1]]
             _resolve_all(late, CommandAnswer(Wire.AGAIN, text="it timed out before it was sent"))
             for task, (leader, batch) in tuple(self._sent.items()):
                 if self._role.leader_address != leader:
@@ -252,7 +252,7 @@ class CommandClient:
                 late = [one for one in batch if now_ms >= one[1]]
                 _resolve_all(late, CommandAnswer(Wire.UNKNOWN, text="it timed out before the leader answered"))
 
-    async def _send(self, batch: Sequence[_Away]) -> None:
+    async def _send(self, batch: Sequence[_Forwarded]) -> None:
         answer = CommandAnswer(
             Wire.UNKNOWN, text="the leader changed, or the database was closed, before the answer came"
         )
@@ -284,7 +284,7 @@ def _unavailable(request_id: bytes, reason: str, *, in_doubt: bool) -> CommandUn
     return CommandUnavailable(reason)
 
 
-def _resolve_all(waiting: Iterable[_Away], answer: CommandAnswer) -> None:
+def _resolve_all(waiting: Iterable[_Forwarded], answer: CommandAnswer) -> None:
     for _, _, future in waiting:
         if not future.done():
             future.set_result(answer)

@@ -128,7 +128,7 @@ def history_row(time_ms: int, written_bytes: int, entry: bytes) -> bytes:
     return _NAME.pack(time_ms, written_bytes) + entry
 
 
-def parts_of_history_row(row: bytes) -> tuple[int, int, bytes]:
+def decode_history_row(row: bytes) -> tuple[int, int, bytes]:
     """The inverse of `history_row`."""
     time_ms, written_bytes = _NAME.unpack_from(row)
     return time_ms, written_bytes, row[_NAME.size :]

@@ -91,7 +91,7 @@ class NodeTasks:
         node.waits_for = "waiting for another node to name the members"
         while True:
             for name, address in self._founders.members:
-                if name != self._founders.node_id and (found := await _look(node, address)).roster:
+                if name != self._founders.node_id and (found := await _fetch_status(node, address)).roster:
                     self._members.learn(found.roster)
                     return
             await asyncio.sleep(LOOK_S / 10)
@@ -113,7 +113,7 @@ class NodeTasks:
             await asyncio.sleep(COMPARE_S)
             voters = core.machine.members().voters
             numbers = [node_of(voter) for voter in voters if node_of(voter) != node.directory.identity.node_num]
-            looks = await asyncio.gather(*(_look(node, self._members.address(number)) for number in numbers))
+            looks = await asyncio.gather(*(_fetch_status(node, self._members.address(number)) for number in numbers))
             others = [{mark.revision: mark.digest for mark in look.marks} for look in looks]
             self.disagreement, is_out = compare_digests(dict(core.applier.digests), others, len(voters))
             if is_out:
@@ -141,13 +141,13 @@ class NodeTasks:
     async def _is_gone(self, number: int) -> bool:
         """Whether another node says that this one was removed."""
         for row in self._members.rows().values():
-            found = await _look(self._node, self._members.address(row.number))
+            found = await _fetch_status(self._node, self._members.address(row.number))
             if found.members and number not in found.members:
                 return True
         return False
 
 
-async def _look(node: GroupNode, address: str | None) -> pb.LookReply:
+async def _fetch_status(node: GroupNode, address: str | None) -> pb.LookReply:
     """The status of another node; empty if it does not answer."""
     if not address:
         return pb.LookReply()

@@ -26,7 +26,7 @@ new_request_id: Final = _ID.pack
 """(time_ms, origin, number): `origin` are eight bytes that no other process has."""
 
 
-def whole_of(request_id: bytes) -> bytes | None:
+def batch_id_of(request_id: bytes) -> bytes | None:
     """The id of the batch that a command belongs to; None if it belongs to none."""
     is_part = len(request_id) == _ID.size + PLACE.size and not request_id.startswith(NAMED)
     return request_id[: _ID.size] if is_part else None
@@ -36,7 +36,7 @@ def text_of(request_id: bytes) -> str:
     """The form that programs see."""
     if request_id.startswith(NAMED):
         return request_id[len(NAMED) :].decode()
-    whole = whole_of(request_id)
+    whole = batch_id_of(request_id)
     time_ms, origin, number = _ID.unpack(whole or request_id)
     text = f"~{time_ms:x}.{origin.hex()}.{number:x}"
     return text if whole is None else f"{text}.{PLACE.unpack_from(request_id, _ID.size)[0]:x}"

@@ -20,8 +20,8 @@ from typing import Any, Final, NamedTuple
 from flotta_native import pack_round
 from flotta_proto.flotta.database_pb2 import Round
 from flotta_replica.api import Row, View
-from flotta_replica.errors import failure_text, sentence
-from flotta_replica.function_watchdog import FunctionWatch, Runs, TimeUp
+from flotta_replica.errors import error_text, failure_text
+from flotta_replica.function_watchdog import FunctionWatchdog, TimeUp, WatchedThread
 from flotta_replica.overlay import Layer
 from flotta_replica.state_reads import StateReads
 from flotta_runtime.clock import Clock
@@ -157,8 +157,8 @@ class Runner:
         self._limit_ms = limit_ms
         self._clock = clock
         self._at_once_s = at_once_s
-        self._watch = FunctionWatch(limit_ms / 1000)
-        self._here: Runs | None = None  # for the event loop's thread
+        self._watch = FunctionWatchdog(limit_ms / 1000)
+        self._here: WatchedThread | None = None  # for the event loop's thread
         self._long = 0  # consecutive rounds that blocked the event loop for too long
 
     def run_at_once(self, state: RoundState, calls: Sequence[CommandCall], results: list[CommandResult]) -> bool:
@@ -187,7 +187,7 @@ class Runner:
             self._run_all(state, runs, calls, results)
 
     def _run_all(
-        self, state: RoundState, runs: Runs, calls: Sequence[CommandCall], results: list[CommandResult]
+        self, state: RoundState, runs: WatchedThread, calls: Sequence[CommandCall], results: list[CommandResult]
     ) -> None:
         now_ms = self._clock.monotonic_ms
         until_ms = now_ms() + ROUND_MS
@@ -207,7 +207,7 @@ class Runner:
     def close(self) -> None:
         self._watch.close()
 
-    def _run(self, state: RoundState, runs: Runs, call: CommandCall, until_ms: int) -> CommandResult:
+    def _run(self, state: RoundState, runs: WatchedThread, call: CommandCall, until_ms: int) -> CommandResult:
         if not call.is_new:
             row = stored_outcome(state.layer.get, call.request_id)
             if row is not None:
@@ -230,7 +230,7 @@ class Runner:
             state.layer.put(key, row)
         return CommandResult(result.value, wrote=True)
 
-    def _run_many(self, state: RoundState, runs: Runs, call: CommandCall, until_ms: int) -> CommandResult:
+    def _run_many(self, state: RoundState, runs: WatchedThread, call: CommandCall, until_ms: int) -> CommandResult:
         """Run the command `db.many`; see `command_batches.py`."""
         given = call.arguments
         commands = (unpack(given) if isinstance(given, bytes) else given)[0]
@@ -254,13 +254,15 @@ class Runner:
                 break
         return CommandResult(pack(outcomes))
 
-    def _run_batched(self, state: RoundState, runs: Runs, command: Command, request_id: bytes) -> PackedOutcome:
+    def _run_batched(
+        self, state: RoundState, runs: WatchedThread, command: Command, request_id: bytes
+    ) -> PackedOutcome:
         try:
             given = unpack(command) if isinstance(command, bytes) else command
             arguments = given[1:]
             function = self._functions.find(given[0], arguments)
         except (TypeError, ValueError, LookupError) as error:
-            return packed_unavailable(f"this is no command: {sentence(error)}")
+            return packed_unavailable(f"this is no command: {error_text(error)}")
         if isinstance(function, str):
             return packed_unavailable(function)
         if function.run is many:
@@ -271,7 +273,7 @@ class Runner:
     def _run_one(
         self,
         state: RoundState,
-        runs: Runs,
+        runs: WatchedThread,
         function: RegisteredCommand,
         arguments: bytes | Sequence[Any],
         request_id: bytes,
@@ -292,7 +294,7 @@ class Runner:
         return result
 
     def _call(
-        self, txn: CommandTxn, runs: Runs, function: RegisteredCommand, given: bytes | Sequence[Any]
+        self, txn: CommandTxn, runs: WatchedThread, function: RegisteredCommand, given: bytes | Sequence[Any]
     ) -> CommandResult:
         """The command's packed result, or its refusal."""
         try:
@@ -310,7 +312,7 @@ class Runner:
             try:
                 return refused(no.code, no.message, no.detail)
             except (TypeError, ValueError) as error:
-                return refused(FAILED, f"the refusal of {function.name} cannot be encoded: {sentence(error)}")
+                return refused(FAILED, f"the refusal of {function.name} cannot be encoded: {error_text(error)}")
         except BaseException as error:  # even `SystemExit` is only the command's failure
             return refused(FAILED, failure_text(function.name, error))
 

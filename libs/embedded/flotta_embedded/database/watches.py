@@ -19,7 +19,7 @@ from flotta_replica.keys import prefix_end
 from flotta_replica.machine import Machine
 
 from flotta_embedded.database.applied_revision import AppliedRevision
-from flotta_embedded.database.layout import HISTORY_EXTENT, HistoryExtent, history_key, parts_of_history_row, prefix_of
+from flotta_embedded.database.layout import HISTORY_EXTENT, HistoryExtent, decode_history_row, history_key, prefix_of
 from flotta_embedded.errors import Compacted, OutcomeUnknown, Unavailable
 
 KEEP_MS: Final = 120_000
@@ -169,7 +169,7 @@ class Watch:
 
 def _change(revision: int, row: bytes, table_bytes: int, low: bytes, high: bytes) -> Change | None:
     """The part of a history row that lies between `low` and `high`; None if there is none."""
-    time_ms, _, entry = parts_of_history_row(row)
+    time_ms, _, entry = decode_history_row(row)
     done = Round.FromString(entry)
     rows: list[tuple[bytes, bytes | None]] = [(key[table_bytes:], None) for key in done.deleted if low <= key < high]
     rows += [(key[table_bytes:], value) for key, value in zip(done.put, done.values, strict=True) if low <= key < high]

@@ -500,7 +500,7 @@ class RocksEngine:
                 estimates[name] = int(contents.file_bytes * contents.deleted_share)
         return estimates
 
-    def looks(self) -> ScanCounts:
+    def scan_counts(self) -> ScanCounts:
         """RocksDB adds an iterator's counts when the iterator is closed."""
         self._families.db()
         text = self._counting.get_statistics() or ""

@@ -94,7 +94,7 @@ BYTES_PER_JOB = 1 << 30
 BACKGROUND_JOBS_MAX = 8
 
 
-def share_out(memory_bytes: int, *, files_max: int = 0, cores: int = 0) -> RocksTuning:
+def tuning_for_memory(memory_bytes: int, *, files_max: int = 0, cores: int = 0) -> RocksTuning:
     """Divide the memory for RocksDB between write buffers and the read cache.
 
     Write buffers get three fifths, because all spaces share them, and a small share causes many tiny flushes. With

@@ -53,9 +53,9 @@ class MemberChanges:
                 members = self._host.machine(self._group).members()
                 wanted = self._wanted(members)
                 if wanted is not None and (wanted.going or wanted.coming):
-                    await self._look(wanted, members)
+                    await self._reconcile(wanted, members)
 
-    async def _look(self, wanted: MemberTargets, members: Members) -> None:
+    async def _reconcile(self, wanted: MemberTargets, members: Members) -> None:
         status = await self._host.status(self._group)
         if status is None or members.outgoing:
             return

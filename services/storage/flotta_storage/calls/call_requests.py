@@ -26,8 +26,8 @@ from flotta_runtime.logging import get_logger
 from google.protobuf.message import DecodeError
 
 from flotta_storage.calls.call_rounds import Offload, ProposedRound, Rounds
-from flotta_storage.calls.functions import Functions, Prepared
-from flotta_storage.calls.waiting_calls import CallOfMany, ManyAnswers, WaitingCall
+from flotta_storage.calls.functions import Functions, PreparedCall
+from flotta_storage.calls.waiting_calls import BatchedCall, BatchReply, WaitingCall
 from flotta_storage.core.limits import Refusal, check_conditions, check_key, check_writable
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
@@ -94,7 +94,7 @@ class Calls:
             elif self._is_full(shard_id, len(many)) or not budget.take(size):
                 refused.append(replies.rate_limited(request))
             else:
-                answers = ManyAnswers(request, len(many), shard_count, self._out, answer, size)
+                answers = BatchReply(request, len(many), shard_count, self._out, answer, size)
                 self._wait(shard_id, self._prepared_many(many, epoch if shard_count == 1 else 0, until_ms, answers))
         self._out.send()
         if refused:
@@ -161,7 +161,7 @@ class Calls:
         if self._waiting or self._open:
             self._timer = asyncio.get_running_loop().call_later(LOOK_EVERY_S, self._check_deadlines)
 
-    def _prepared(self, request_id: str, value: bytes | Invocation) -> Prepared | Refusal:
+    def _prepared(self, request_id: str, value: bytes | Invocation) -> PreparedCall | Refusal:
         refusal = check_conditions(0, 0, False, request_id) if request_id else None
         if refusal is not None:
             return refusal
@@ -176,7 +176,7 @@ class Calls:
         return self._functions.prepared(call)
 
     def _prepared_many(
-        self, many: Sequence[CallRequest], epoch: int, until_ms: int, answers: ManyAnswers
+        self, many: Sequence[CallRequest], epoch: int, until_ms: int, answers: BatchReply
     ) -> list[WaitingCall]:
         """The calls of a request that can run; all others are answered. Without an epoch, the key of each call decides
         whether the shard takes it."""
@@ -187,7 +187,7 @@ class Calls:
             if isinstance(prepared, Refusal):
                 answers.answer(place, replies.refused(answers.request, prepared))
             else:
-                found.append(CallOfMany(one, key, request_id, place, epoch, prepared, until_ms, answers))
+                found.append(BatchedCall(one, key, request_id, place, epoch, prepared, until_ms, answers))
         return found
 
     async def run(self) -> None:

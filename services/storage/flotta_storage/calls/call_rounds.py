@@ -25,8 +25,8 @@ from flotta_runtime.logging import get_logger
 
 from flotta_storage.calls.call_txn import Round
 from flotta_storage.calls.calls_command import RoundKind, RoundOutcome, calls_payload, done_of, footprint_of_round
-from flotta_storage.calls.functions import Functions, Ran
-from flotta_storage.calls.waiting_calls import WaitingCall, each_id_once
+from flotta_storage.calls.functions import FunctionOutcome, Functions
+from flotta_storage.calls.waiting_calls import WaitingCall, separate_retries
 from flotta_storage.core.key_locks import Footprint
 from flotta_storage.core.limits import check_writable
 from flotta_storage.core.shard_state import ShardState
@@ -39,7 +39,7 @@ from flotta_storage.txns.txn_replies import txn_reply
 
 _NAME: Final = struct.Struct(">QQ")
 
-Offload = Callable[[Callable[[], list[Ran | None]]], Awaitable[list[Ran | None]]]
+Offload = Callable[[Callable[[], list[FunctionOutcome | None]]], Awaitable[list[FunctionOutcome | None]]]
 """Runs a function in a thread, and returns its result."""
 
 
@@ -47,7 +47,7 @@ class ProposedRound:
     """A round whose entry is proposed. `settled`: the calls that have to run again; all others are answered by then."""
 
     def __init__(
-        self, replica: Replica, joint: Round, calls: Sequence[WaitingCall], ran: Sequence[Ran], now_ms: int
+        self, replica: Replica, joint: Round, calls: Sequence[WaitingCall], ran: Sequence[FunctionOutcome], now_ms: int
     ) -> None:
         self.replica = replica
         self.joint = joint
@@ -95,7 +95,7 @@ class Rounds:
             return None, []
         self._refuse_misplaced(calls, replica, state, role.term)
         known = before.guarded if before is not None else ()
-        turn, repeats = each_id_once([call for call in calls if not call.is_answered], known)
+        turn, repeats = separate_retries([call for call in calls if not call.is_answered], known)
         if not turn or self._functions is None:
             return None, repeats
         if replica.level(self._shards.levels) < CALL_ENTRIES.level:  # a node has joined since the calls arrived
@@ -149,7 +149,9 @@ class Rounds:
                 if refused is not None:
                     call.answer(refused)
 
-    def _propose(self, logged: ProposedRound, done: Sequence[tuple[WaitingCall, Ran]], stamp_ms: int) -> None:
+    def _propose(
+        self, logged: ProposedRound, done: Sequence[tuple[WaitingCall, FunctionOutcome]], stamp_ms: int
+    ) -> None:
         replica, entry = logged.replica, logged.joint.entry()
         entry.done.extend(
             done_of(call.key, call.request_id, call.value(), found.told()) for call, found in done if call.request_id
@@ -233,9 +235,9 @@ class Rounds:
     def _reply_to_repeat(self, request: Operation, earlier: TxnOutcome, now_ms: int, group_ms: int) -> Reply:
         """The reply to a repeated call: that of the first attempt, or why there is none."""
         if earlier.kind is TxnKind.DONE:
-            told = Told.FromString(CommitResponse.FromString(earlier.said).answer)
+            told = Told.FromString(CommitResponse.FromString(earlier.encoded).answer)
             if told.refusal:
                 return replies.decided(request, told.refusal, spreads=told.spreads, revision=earlier.revision)
-            said = told.result.SerializeToString()
-            earlier = TxnOutcome(earlier.kind, earlier.revision, said, earlier.duplicate)
+            encoded = told.result.SerializeToString()
+            earlier = TxnOutcome(earlier.kind, earlier.revision, encoded, earlier.duplicate)
         return txn_reply(request, earlier, self._shards.hints, now_ms, group_ms)

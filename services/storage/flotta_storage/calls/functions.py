@@ -14,8 +14,8 @@ from typing import Any, Final, NamedTuple
 from flotta_cluster.values import python_of, value_of
 from flotta_consensus.api import StateDamaged
 from flotta_proto.flotta.txn_pb2 import Invocation, Told, Value
-from flotta_replica.errors import CommandError, failure_text, sentence
-from flotta_replica.function_watchdog import FunctionWatch, Runs, TimeUp
+from flotta_replica.errors import CommandError, error_text, failure_text
+from flotta_replica.function_watchdog import FunctionWatchdog, TimeUp, WatchedThread
 from flotta_replica.registry import Registry, by_short_name, check_args
 from flotta_runtime.errors import StartupError
 
@@ -26,7 +26,7 @@ from flotta_storage.txns.txn_replies import SPREAD
 ANSWER_BYTES_MAX: Final = 512 << 10
 
 
-class Ran(NamedTuple):
+class FunctionOutcome(NamedTuple):
     """The outcome of a function: its result, a serialised `Value`, or why it did nothing. `spreads`: it touched keys of
     other shards."""
 
@@ -47,7 +47,7 @@ class _Function(NamedTuple):
     check: Callable[[Sequence[Any]], str | None]  # what is wrong with the arguments
 
 
-class Prepared(NamedTuple):
+class PreparedCall(NamedTuple):
     """A call of a known function with valid arguments."""
 
     function: _Function
@@ -67,23 +67,25 @@ class Functions:
         self._names = sorted(found)
         self._functions = by_short_name(found)
         self._limit_ms = limit_ms
-        self._watch = FunctionWatch(limit_ms / 1000)
+        self._watch = FunctionWatchdog(limit_ms / 1000)
 
-    def prepared(self, call: Invocation) -> Prepared | Refusal:
+    def prepared(self, call: Invocation) -> PreparedCall | Refusal:
         """The valid call, or what is wrong with it."""
         function, arguments = self._functions.get(call.function), call.arguments
         if function is None:
             known = ", ".join(self._names[:8])
             return Refusal("function", f"there is no function {call.function[:64]!r}; there are {known}")
         wrong = function.check(arguments)
-        return Refusal("arguments", wrong) if wrong is not None else Prepared(function, arguments)
+        return Refusal("arguments", wrong) if wrong is not None else PreparedCall(function, arguments)
 
-    def run(self, its_round: Round, calls: Sequence[Prepared], is_wanted: Callable[[int], bool]) -> list[Ran | None]:
+    def run(
+        self, its_round: Round, calls: Sequence[PreparedCall], is_wanted: Callable[[int], bool]
+    ) -> list[FunctionOutcome | None]:
         """Run calls one after the other over one state, in the thread of the caller. The round ends early if it takes
         long, becomes large, or comes to a call that needs the versions of the round before. Then there are fewer
         results than calls. `is_wanted`: whether the call at this place still has to run; otherwise its result is
         None."""
-        ran: list[Ran | None] = []
+        ran: list[FunctionOutcome | None] = []
         until_s = time.monotonic() + self._limit_ms / 1000
         with self._watch.runs() as runs:
             for place, call in enumerate(calls):
@@ -98,22 +100,22 @@ class Functions:
                     break
         return ran
 
-    def _run(self, runs: Runs, txn: CallTxn, call: Prepared) -> Ran | None:
+    def _run(self, runs: WatchedThread, txn: CallTxn, call: PreparedCall) -> FunctionOutcome | None:
         """The outcome; None: the call has to wait until the round before is done."""
-        said = self._result(runs, txn, call)
+        encoded = self._result(runs, txn, call)
         if txn.is_early:
             txn.fail()
             return None
         if txn.spreads():
             txn.fail()
-            return Ran(refusal=SPREAD, spreads=True)
-        if isinstance(said, str):
+            return FunctionOutcome(refusal=SPREAD, spreads=True)
+        if isinstance(encoded, str):
             txn.fail()
-            return Ran(refusal=said)
-        wrong = txn.end(len(said))
-        return Ran(refusal=f"{call.function.name} {wrong}") if wrong else Ran(said)
+            return FunctionOutcome(refusal=encoded)
+        wrong = txn.end(len(encoded))
+        return FunctionOutcome(refusal=f"{call.function.name} {wrong}") if wrong else FunctionOutcome(encoded)
 
-    def _result(self, runs: Runs, txn: CallTxn, call: Prepared) -> bytes | str:
+    def _result(self, runs: WatchedThread, txn: CallTxn, call: PreparedCall) -> bytes | str:
         """The serialised result, or why there is none."""
         name, began_s = call.function.name, time.monotonic()
         try:
@@ -131,7 +133,7 @@ class Functions:
         except StateDamaged:
             raise  # not the function's error: it runs again where the rows can be read
         except CommandError as refused:
-            return sentence(refused) or f"{name} refused"
+            return error_text(refused) or f"{name} refused"
         except BaseException as error:  # whatever it is, `SystemExit` included, it is the function's own
             return failure_text(name, error)
         if len(told) > ANSWER_BYTES_MAX:

@@ -14,7 +14,7 @@ from flotta_proto.flotta.storage_pb2 import CALL, Operation, Reply
 from flotta_proto.flotta.txn_pb2 import CallRequest, CallResponse, Value
 from flotta_proto.kvdb.gateway_pb2 import Status
 
-from flotta_storage.calls.functions import Prepared
+from flotta_storage.calls.functions import PreparedCall
 from flotta_storage.requests import replies
 from flotta_storage.requests.connection import Answer, Outbox
 
@@ -33,7 +33,7 @@ class WaitingCall:
     repeats: Sequence[WaitingCall]
 
     def __init__(
-        self, request: Operation, epoch: int, prepared: Prepared, until_ms: int, out: Outbox, to: Answer, size: int
+        self, request: Operation, epoch: int, prepared: PreparedCall, until_ms: int, out: Outbox, to: Answer, size: int
     ) -> None:
         self.request = request
         self.key = request.key
@@ -97,7 +97,7 @@ class WaitingCall:
         self._give(reply)
 
 
-class ManyAnswers:
+class BatchReply:
     """The results of all calls of one request. Its reply has a serialised `CallManyResponse`.
 
     `revision`: covers what the calls that are answered have written and read.
@@ -164,7 +164,7 @@ class ManyAnswers:
         self._out.put(self._to, reply, self._size)
 
 
-class CallOfMany(WaitingCall):
+class BatchedCall(WaitingCall):
     __slots__ = ("_answers", "_one", "_place")
 
     def __init__(
@@ -174,9 +174,9 @@ class CallOfMany(WaitingCall):
         request_id: str,
         place: int,
         epoch: int,
-        prepared: Prepared,
+        prepared: PreparedCall,
         until_ms: int,
-        answers: ManyAnswers,
+        answers: BatchReply,
     ) -> None:
         self.key = key
         self.request_id = request_id
@@ -228,7 +228,7 @@ class CallOfMany(WaitingCall):
         self._answers.done(self._place, result, revision, now_ms if self.request_id else 0)
 
 
-def each_id_once(
+def separate_retries(
     calls: Sequence[WaitingCall], others: Sequence[WaitingCall] = ()
 ) -> tuple[list[WaitingCall], list[WaitingCall]]:
     """The calls that may run in one round, and those that have to wait because they repeat one of them or of `others`.

@@ -1,1 +1,1 @@
-"""Messages between this node and the coordinators."""
+"""What this node shares with its cluster: the shard map, heartbeats and the time."""

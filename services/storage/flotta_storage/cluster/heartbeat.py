@@ -81,13 +81,13 @@ def _progress_message(progress: LearnerProgress | None) -> pb.MoveProgress | Non
     )
 
 
-_Sight = tuple[object, ...]
+_FactInputs = tuple[object, ...]
 """Cheap values from which the facts of a shard follow, unless it splits or merges."""
 Facts = tuple[object, ...]
 """Everything in the report of a shard except for how far its log has come. If they change, the report is due."""
 
 
-class ReportBook:
+class ReportSchedule:
     """Tracks which shards are due: their facts have changed since the last accepted report, or it is `report_ms`
     old."""
 
@@ -138,9 +138,9 @@ class Heartbeats:
         self._map_version = map_version
         self._splits = splits
         self._heartbeat_ms = parts.settings.heartbeat_ms
-        self._book = ReportBook(parts.settings.report_ms)
-        self._seen: dict[int, tuple[_Sight, Facts]] = {}  # by group, as it was at the last beat
-        self._news = asyncio.Event()
+        self._book = ReportSchedule(parts.settings.report_ms)
+        self._seen: dict[int, tuple[_FactInputs, Facts]] = {}  # by group, as it was at the last beat
+        self._wake = asyncio.Event()
         self._fresh: set[int] = set()  # groups to look at for the next heartbeat
         self._all_ms: int | None = None  # when all groups were looked at; None: the next heartbeat does it
         self._rules = parts.model.rules
@@ -149,20 +149,20 @@ class Heartbeats:
         self.accepted = 0  # number of heartbeats that the coordinators have accepted
         self.removed = ""  # why the node no longer gets requests; empty: it is on the map, as far as is known
 
-    def news(self) -> None:
+    def report_changes(self) -> None:
         """Send a heartbeat at once, because something to report may have changed."""
         self._all_ms = None
-        self._news.set()
+        self._wake.set()
 
     def soon(self) -> None:
         """Send a heartbeat at once, although no shard has changed."""
-        self._news.set()
+        self._wake.set()
 
     def role_changed(self, change: RoleChange) -> None:
         """Report a shard at once if this node leads it now."""
         if change.is_leader:
             self._fresh.add(change.group)
-            self._news.set()
+            self._wake.set()
 
     def map_changed(self) -> None:
         """Send a heartbeat at once if the map has changed what is to be reported of a shard led here, or the rules of a
@@ -172,14 +172,14 @@ class Heartbeats:
         rules, self._rules = self._rules, self._model.rules
         self._fresh.update(fresh)
         if fresh or rules is not self._rules:
-            self._news.set()
+            self._wake.set()
 
     async def run(self) -> None:
         while True:
             await self._beat()
-            if not await wait_for_event(self._news, self._heartbeat_ms / 1000):
+            if not await wait_for_event(self._wake, self._heartbeat_ms / 1000):
                 self._all_ms = None
-            self._news.clear()
+            self._wake.clear()
 
     def _due(self) -> dict[int, Facts]:
         now_ms, fresh, self._fresh = self._clock.monotonic_ms(), self._fresh, set()

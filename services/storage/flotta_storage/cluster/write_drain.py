@@ -27,7 +27,7 @@ TIMEOUT_MS: Final = 5_000
 PAUSE_S: Final = 0.1  # before another try, while the node has too much to replicate
 
 
-class EarlierWrites:
+class WriteDrain:
     """`on_end` is called when a newer version may be confirmed."""
 
     def __init__(self, model: MapModel, replicas: ReplicaTable, groups: Groups, on_end: Callable[[], None]) -> None:

@@ -146,7 +146,7 @@ class Create:
 
 
 @dataclass(frozen=True, slots=True)
-class Survive:
+class RecoverAlone:
     """Let the replica here continue alone, as the survivor."""
 
     group: int
@@ -179,14 +179,14 @@ class Drop:
 
 
 @dataclass(frozen=True, slots=True)
-class Complain:
+class LogProblem:
     """Log an error: this node cannot do what the map asks for, for now or ever. No notice reports it."""
 
     group: int
     reason: str
 
 
-Action = Create | Survive | Retire | AskMembership | Drop | Complain
+Action = Create | RecoverAlone | Retire | AskMembership | Drop | LogProblem
 
 
 def decides(view: MapView, local: LocalState) -> bool:
@@ -230,15 +230,17 @@ def _for_shard(shard: MappedShard, local: LocalState) -> list[Action]:
         return []
     if len(wanted) > 1:
         ids = ", ".join(str(replica) for replica in sorted(wanted))
-        return [Complain(shard.group, f"the map places replicas {ids} of shard {shard.shard_id} on this one node")]
+        return [LogProblem(shard.group, f"the map places replicas {ids} of shard {shard.shard_id} on this one node")]
     (replica,) = wanted
     if replica in local.tombstones:
         return [
-            Complain(shard.group, f"replica {replica} of shard {shard.shard_id} was permanently removed from this node")
+            LogProblem(
+                shard.group, f"replica {replica} of shard {shard.shard_id} was permanently removed from this node"
+            )
         ]
     if node_of(replica) != local.node_num:
         text = f"replica {replica} of shard {shard.shard_id} is not numbered for node {local.node_num}"
-        return [Complain(shard.group, text)]
+        return [LogProblem(shard.group, text)]
     return [Create(_new_replica(shard, replica, wanted[replica]))]
 
 
@@ -249,7 +251,7 @@ def _for_kept(shard: MappedShard, kept: LocalReplica, local: LocalState) -> list
         and survivor.node_id == local.node_id
         and kept.replica in (survivor.from_replica, survivor.replica)
     ):
-        return [Survive(shard.group, survivor)] if kept.replica == survivor.from_replica else []
+        return [RecoverAlone(shard.group, survivor)] if kept.replica == survivor.from_replica else []
     named = {*shard.members, *shard.targets, *(shard.first_voters if shard.creating else ())}
     if kept.replica in named and not given_up:
         return []

@@ -122,7 +122,7 @@ def _verdict_of(outcome: TxnOutcome, ledger: Ledger) -> Verdict | TxnOutcome:
     """The answer from the record of a request id. It has no decision, so the parts of this attempt abort."""
     if outcome.kind is not TxnKind.DONE:
         return outcome
-    response = CommitResponse.FromString(outcome.said)
+    response = CommitResponse.FromString(outcome.encoded)
     kind = Verdict.COMMITTED if response.succeeded else Verdict.CONFLICT
     return Verdict(kind=kind, version=response.version, fence=ledger.fence, answer=response.answer)
 

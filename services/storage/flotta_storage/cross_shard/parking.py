@@ -62,7 +62,7 @@ class Parking:
         self.reservations: dict[Replica, dict[int, Waiter]] = {}  # by ticket; no entry is empty
         self._changed: set[Replica] = set()
         self._timer: asyncio.TimerHandle | None = None
-        replicas.ledger_watchers.append(self._look_soon)
+        replicas.ledger_watchers.append(self._schedule_wake)
 
     def __len__(self) -> int:
         return sum(map(len, self._waiting.values()))
@@ -98,7 +98,7 @@ class Parking:
         """Wait for the keys, and then keep claiming them for `hold_ms`. A known ticket keeps its place and keys."""
         if (known := self.reservation(replica, ticket)) is not None:
             replaced, known.done, known.until_ms = known.done, done, until_ms
-            self._look_soon(replica)
+            self._schedule_wake(replica)
             if replaced is not None:
                 replaced(-1)
         elif self.is_full(replica) or len(self.reservations.get(replica, ())) >= RESERVATIONS_MAX:
@@ -120,15 +120,15 @@ class Parking:
         if any(other.ahead is own for other in queue):
             replica.holds.committing[ticket] = own.claim.writes
             self._unclaim(replica, own)
-            self._look_soon(replica)
+            self._schedule_wake(replica)
 
     def release(self, replica: Replica, ticket: int) -> None:
         """End a reservation, granted or not."""
         if replica.holds.committing.pop(ticket, None) is not None:
-            self._look_soon(replica)
+            self._schedule_wake(replica)
         if (waiter := self.reservation(replica, ticket)) is not None:
             self._unclaim(replica, waiter)
-            self._look_soon(replica)
+            self._schedule_wake(replica)
 
     def is_full(self, replica: Replica) -> bool:
         return len(self._waiting.get(replica, ())) >= WAITERS_MAX
@@ -164,9 +164,9 @@ class Parking:
             waiter.done(self._waiting[replica][-1].vote or -1)
             return
         self._waiting.setdefault(replica, []).append(waiter)
-        self._look_soon(replica)
+        self._schedule_wake(replica)
         if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(LOOK_EVERY_S, self._look_at_all)
+            self._timer = asyncio.get_running_loop().call_later(LOOK_EVERY_S, self._wake_all)
 
     def _unclaim(self, replica: Replica, waiter: Waiter) -> None:
         if waiter.ticket and waiter.claim is not None:
@@ -175,19 +175,19 @@ class Parking:
                 del self.reservations[replica]
         waiter.claim = waiter.ahead = None
 
-    def _look_soon(self, replica: Replica) -> None:
+    def _schedule_wake(self, replica: Replica) -> None:
         if replica in self._waiting and replica not in self._changed:
             self._changed.add(replica)
-            asyncio.get_running_loop().call_soon(self._look, replica)
+            asyncio.get_running_loop().call_soon(self._wake_waiters, replica)
 
-    def _look_at_all(self) -> None:
+    def _wake_all(self) -> None:
         self._timer = None
         for replica in list(self._waiting):
-            self._look(replica)
+            self._wake_waiters(replica)
         if self._waiting and self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(LOOK_EVERY_S, self._look_at_all)
+            self._timer = asyncio.get_running_loop().call_later(LOOK_EVERY_S, self._wake_all)
 
-    def _look(self, replica: Replica) -> None:
+    def _wake_waiters(self, replica: Replica) -> None:
         self._changed.discard(replica)
         is_here, now_ms = self._replicas.of_group(replica.group) is replica, self._now_ms()
         open_votes, stuck_vote = {part.vote for part in replica.ledger().parts}, replica.holds.stuck_vote

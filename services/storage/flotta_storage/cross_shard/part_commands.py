@@ -28,7 +28,7 @@ from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import header_of, headers_of
 from flotta_storage.core.shard_state import ShardState, Stage, read_state
 from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, add_to_history, owns_all, run_steps
-from flotta_storage.txns.txn_steps import KEPT_ANSWER_BYTES_MAX, Passing, TxnRows
+from flotta_storage.txns.txn_steps import KEPT_ANSWER_BYTES_MAX, TxnRows, UncachedView
 
 PREPARE: Final = "kv.prepare"
 FINISH: Final = "kv.finish"
@@ -115,7 +115,7 @@ def vote_of(state: ShardState, group: int, revision: int, changes: Changes) -> V
     )
 
 
-def changes_of(below: Passing, command: Command, txn: Txn) -> Changes | Verdict | TxnOutcome:
+def changes_of(below: UncachedView, command: Command, txn: Txn) -> Changes | Verdict | TxnOutcome:
     """The rows that a shard's part would write now, or why it cannot. Nothing is written."""
     layer = Layer(below)
     rows = TxnRows(layer, command, KEPT_ANSWER_BYTES_MAX)
@@ -153,9 +153,9 @@ def owns_part(state: ShardState, txn: Txn, version: int) -> bool:
     return owns_all(state, txn) if version == 1 else all(state.own(list(point_keys(txn))))
 
 
-def rows_below(overlay: Overlay, state: ShardState, version: int) -> Passing:
+def rows_below(overlay: Overlay, state: ShardState, version: int) -> UncachedView:
     """The rows that a part sees. Around a split or merge, a shard also stores rows that it does not own."""
-    rows = Passing(overlay)
+    rows = UncachedView(overlay)
     if version > 1 and state.shard_count > 1:
         rows.scan = lambda *bounds, **options: (
             row for row in overlay.pass_over(*bounds, **options) if state.owns(row[0][len(keys.DATA_PREFIX) :])
@@ -163,7 +163,7 @@ def rows_below(overlay: Overlay, state: ShardState, version: int) -> Passing:
     return rows
 
 
-def _expiry_times(overlay: Overlay, rows: Passing, wanted: Footprint, now_ms: int) -> dict[bytes, int]:
+def _expiry_times(overlay: Overlay, rows: UncachedView, wanted: Footprint, now_ms: int) -> dict[bytes, int]:
     """By key, of the live rows with a TTL that a part only reads. The compares have held, so the ranges are short."""
     headers = headers_of(overlay, map(keys.data_key, wanted.reads))
     for start, end in wanted.scans:

@@ -74,9 +74,9 @@ class PartRecovery:
             while await self._has_work.wait():
                 due_ms = self._groups.now_ms() + ROUND_MS
                 await asyncio.sleep(ROUND_MS / 1000)
-                self._look(tasks, max(0, self._groups.now_ms() - due_ms))
+                self._check_ledgers(tasks, max(0, self._groups.now_ms() - due_ms))
 
-    def _look(self, tasks: asyncio.TaskGroup, stalled_ms: int) -> None:
+    def _check_ledgers(self, tasks: asyncio.TaskGroup, stalled_ms: int) -> None:
         """Parts do not age while this node stalls, because their finishes and renewals may be waiting to be read."""
         now_ms = self._groups.now_ms()
         for replica, watched in list(self._watched.items()):

@@ -66,7 +66,7 @@ def _clear(overlay: Overlay, command: Command) -> ClearKind:
     if blocker(overlay, read_ledger(overlay), Footprint(clears=[(start, end)])):
         return ClearKind.LOCKED
     low, high = keys.data_bounds(start, end)
-    few = few_rows(overlay, low, high, FEW_ROWS, FEW_BYTES)
+    few = read_small_range(overlay, low, high, FEW_ROWS, FEW_BYTES)
     if few is None:
         delete_range(overlay, low, high)
     else:
@@ -77,7 +77,9 @@ def _clear(overlay: Overlay, command: Command) -> ClearKind:
     return ClearKind.DONE
 
 
-def few_rows(overlay: Overlay, low: bytes, high: bytes, rows_max: int, bytes_max: int) -> dict[bytes, bytes] | None:
+def read_small_range(
+    overlay: Overlay, low: bytes, high: bytes, rows_max: int, bytes_max: int
+) -> dict[bytes, bytes] | None:
     """The rows with low <= key < high; None if there are more than `rows_max`, or if they are longer than `bytes_max`
     together."""
     found: dict[bytes, bytes] = {}

@@ -34,7 +34,7 @@ class _Lookup(NamedTuple):
     id_ms: int | None
 
 
-class SweepTimes:
+class SweepSchedule:
     """`stamp_ms` is group time, and `now_ms` is monotonic. `may_switch`: whether a sweep would make a shard store
     request ids by their time."""
 

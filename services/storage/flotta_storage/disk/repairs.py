@@ -62,7 +62,7 @@ class _DamagedReplica:
     ended_s: float | None = None  # when the replica was whole again; None: it is still damaged
 
 
-class Renewals:
+class ReplicaRepairs:
     """`run()` is its one task."""
 
     def __init__(self, parts: NodeParts, engine: RocksEngine, host: Groups, duties: LeaderDuties) -> None:
@@ -79,10 +79,10 @@ class Renewals:
 
     async def run(self) -> None:
         while True:
-            await self.look()
+            await self.poll()
             await asyncio.sleep(LOOK_S)
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """One round. It costs nothing while no replica is damaged."""
         if not self._engine.damaged and not self._cases:
             return
@@ -231,17 +231,17 @@ class Renewals:
         if alone:
             return (
                 f"rows of {_names(alone)} cannot be read, and no other replica has them: reads of these rows fail, "
-                f"other reads work; restore the table from a backup, and check the disk ({_where(alone[0])})"
+                f"other reads work; restore the table from a backup, and check the disk ({_corrupt_file(alone[0])})"
             )
         waiting = [case for case in cases if case.ended_s is None]
         if not waiting:
             return (
                 f"rows of {_names(cases)} could not be read, and were copied from another replica: nothing is lost; "
-                f"check the disk ({_where(cases[0])})"
+                f"check the disk ({_corrupt_file(cases[0])})"
             )
         why = next((case.waits_for for case in waiting if case.waits_for), "")
         then = f"will be copied from another replica when possible: {why}" if why else "are being copied again"
-        return f"rows of {_names(waiting)} cannot be read, and {then}; check the disk ({_where(waiting[0])})"
+        return f"rows of {_names(waiting)} cannot be read, and {then}; check the disk ({_corrupt_file(waiting[0])})"
 
     def failing(self) -> str:
         """The notice about a disk that has damaged too much; empty if all is well."""
@@ -286,7 +286,7 @@ def _record_damage(folder: Path, known: Sequence[Damage]) -> None:
         get_logger("storage.damage").warning("cannot record the corruption", file=str(path), reason=str(error))
 
 
-def _where(case: _DamagedReplica) -> str:
+def _corrupt_file(case: _DamagedReplica) -> str:
     """The damaged file, as far as the error names it."""
     found = _FILE.search(case.reason)
     return f"corrupt file: {found[0]}" if found else case.reason

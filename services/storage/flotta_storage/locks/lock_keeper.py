@@ -423,7 +423,7 @@ class LockKeeper:
             self._drop(self._gateways.silent(now_ms), now_ms, time_ms)
             self._table.expire(now_ms, time_ms)
             if not self._turns and not self._table.changes:
-                self._table.tidy()
+                self._table.trim()
         except StateDamaged:
             self._cannot_read()
             return
@@ -433,7 +433,7 @@ class LockKeeper:
 def _all_succeeded(outcomes: Sequence[Outcome | ReadOutcome]) -> bool:
     """Whether all entries were committed and did what they should, and all read barriers are done."""
     return all(
-        outcome.result.kind is TxnKind.DONE and CommitResponse.FromString(outcome.result.said).succeeded
+        outcome.result.kind is TxnKind.DONE and CommitResponse.FromString(outcome.result.encoded).succeeded
         if isinstance(outcome, Committed)
         else isinstance(outcome, ReadReady)
         for outcome in outcomes

@@ -95,7 +95,7 @@ class Lock:
             heappop(self.queue)
         return None
 
-    def tidy(self) -> None:
+    def trim(self) -> None:
         if len(self.queue) > 2 * len(self.waiting) + SLACK:
             self.queue = [(claim.place, claim.claim_id) for claim in self.waiting.values()]
             heapify(self.queue)
@@ -272,7 +272,7 @@ class LockTable:
             self._end(claim)
             self._grant_to_waiting(claim.lock, now_ms, time_ms)
 
-    def tidy(self) -> None:
+    def trim(self) -> None:
         """Forget unused locks, if there are many. All changes must be stored, because these locks are read
         from their rows again."""
         if len(self._locks) > KEPT_MAX:
@@ -350,7 +350,7 @@ class LockTable:
             self.changes[_row_of(claim)] = None
         else:
             del lock.waiting[claim.claim_id]
-            lock.tidy()
+            lock.trim()
 
     def _store(self, lock: Lock) -> None:
         stored = StoredLock(ttl_ms=lock.ttl_ms, token=lock.token, releases=lock.releases, transient=lock.transient)

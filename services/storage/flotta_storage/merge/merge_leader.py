@@ -56,7 +56,7 @@ PAGES_MAX: Final = 4  # pages that one target asks its sources for at the same t
 AskPage = Callable[[MergeSource, bool], Awaitable[SourcePage | None]]
 
 
-class Merging:
+class MergeLeader:
     """Takes part in the rounds of `LeaderDuties`: `is_due` is cheap, and `work` takes the next steps. `on_change` is
     called when there is something to report."""
 

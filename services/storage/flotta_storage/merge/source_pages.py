@@ -16,7 +16,7 @@ from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.cluster.stamps import StampSource
 from flotta_storage.merge.merge_source import CopyPhase, SourcePage, page_of
 from flotta_storage.merge.merge_target import MergeSource
-from flotta_storage.replicas.membership import Nodes
+from flotta_storage.replicas.membership import NodeClient
 from flotta_storage.replicas.replica_table import Replica
 
 PAGE_TIMEOUT_MS: Final = 5_000
@@ -44,7 +44,7 @@ def page_response(replica: Replica | None, request: pb.FollowRequest, stamp_ms: 
     )
 
 
-async def fetch_page(nodes: Nodes, model: MapModel, source: MergeSource, drain: bool) -> SourcePage | None:
+async def fetch_page(nodes: NodeClient, model: MapModel, source: MergeSource, drain: bool) -> SourcePage | None:
     """The next page of a source; None if its leader is unknown or does not answer, or if there is none yet.
     `drain`: the source is to take no new transactions across shards."""
     shard = model.shard(source.shard_id)

@@ -1,1 +1,1 @@
-"""The metrics of a storage node."""
+"""The metrics and size reports of a storage node."""

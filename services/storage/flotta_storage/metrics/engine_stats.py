@@ -45,7 +45,7 @@ class EngineStats:
             self.read()
 
     def read(self) -> None:
-        self._window.append(self._engine.looks())
+        self._window.append(self._engine.scan_counts())
         self.bytes = self._engine.statistics()  # by name; also the number of background errors
 
     def bytes_of_spaces(self) -> dict[str, int]:
@@ -63,7 +63,7 @@ class EngineStats:
             return {}
 
     @property
-    def looks(self) -> ScanCounts:
+    def scan_counts(self) -> ScanCounts:
         """The counts since the engine was opened, as of the last reading."""
         return self._window[-1]
 

@@ -95,7 +95,7 @@ class NodeMetrics:
         health, duties, compactor = backend.health, backend.duties, backend.compactor
         collectors: list[Collector] = [TableMetrics(replicas, health, name_of_table)]
         if armada:
-            sizes = backend.figures.bytes_of_spaces if backend.figures is not None else dict[str, int]
+            sizes = backend.stats.bytes_of_spaces if backend.stats is not None else dict[str, int]
             named = ArmadaMetrics(replicas, health, name_of_table, sizes)
             self._metrics.before_scrape(named.measure)
             collectors.append(named)
@@ -134,28 +134,28 @@ class NodeMetrics:
         )
         for name, text, read in grown:
             self._metrics.read_counter(name, text, read, formerly=name.removesuffix("_total"))
-        if (renewals := backend.renewals) is not None:
+        if (repairs := backend.repairs) is not None:
             gauge("flotta_storage_damaged_replicas", "Replicas with rows that cannot be read.").set_function(
-                lambda: renewals.open
+                lambda: repairs.open
             )
             self._metrics.read_counter(
-                "flotta_storage_damage_found_total", "Replicas found to be corrupt.", lambda: renewals.found
+                "flotta_storage_damage_found_total", "Replicas found to be corrupt.", lambda: repairs.found
             )
-        if backend.figures is not None:
-            self._watch_engine(backend.figures)
+        if backend.stats is not None:
+            self._watch_engine(backend.stats)
 
-    def _watch_engine(self, figures: EngineStats) -> None:
+    def _watch_engine(self, stats: EngineStats) -> None:
         gauge, counter = self._metrics.gauge, self._metrics.read_counter
         returned = "Rows that RocksDB's iterators returned."
-        counter("flotta_storage_rows_returned_total", returned, lambda: figures.looks.returned)
+        counter("flotta_storage_rows_returned_total", returned, lambda: stats.scan_counts.returned)
         passed = "Tombstones and overwritten rows that RocksDB's iterators skipped."
-        counter("flotta_storage_marks_passed_total", passed, lambda: figures.looks.passed)
+        counter("flotta_storage_marks_passed_total", passed, lambda: stats.scan_counts.passed)
         gauge("flotta_storage_memtable_bytes", "Bytes of rows in memory, not yet in files.").set_function(
-            lambda: figures.bytes["memtable_bytes"]
+            lambda: stats.bytes["memtable_bytes"]
         )
         gauge("flotta_storage_block_cache_bytes", "Bytes of files kept in memory.").set_function(
-            lambda: figures.bytes["block_cache_bytes"]
+            lambda: stats.bytes["block_cache_bytes"]
         )
         gauge("flotta_storage_table_bytes", "Bytes of RocksDB's data files.").set_function(
-            lambda: figures.bytes["table_bytes"]
+            lambda: stats.bytes["table_bytes"]
         )

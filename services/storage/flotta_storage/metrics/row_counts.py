@@ -35,7 +35,7 @@ SPLIT_FACTORS: Final = (2, 3, 5)
 _CLASSES: Final = 30  # a multiple of each factor
 
 
-class Count:
+class CountPass:
     """One pass over the keys that a shard owns."""
 
     def __init__(self, replica: Replica, state: ShardState, now_ms: int, disk_bytes: int = 0) -> None:
@@ -113,13 +113,13 @@ class RowCounter:
         self.disk_bytes = Counter[int | None]()  # of the replicas' files, by group; the owner keeps it current
         self._is_urgent = False
         self._clock = clock
-        self._finished: dict[int, Count] = {}  # by group
-        self._running: dict[int, Count] = {}
-        self._new, self._long = deque[Count](), deque[Count]()
+        self._finished: dict[int, CountPass] = {}  # by group
+        self._running: dict[int, CountPass] = {}
+        self._new, self._long = deque[CountPass](), deque[CountPass]()
         self._prefers_new = False
         self._has_work = asyncio.Event()
 
-    def best(self, group: int) -> Count | None:
+    def best(self, group: int) -> CountPass | None:
         """The last finished count of a shard that is led here, or the running one once that has found more. Under
         steady inserts a count may never finish, and must still show the growth."""
         finished, running = self._finished.get(group), self._running.get(group)
@@ -137,7 +137,7 @@ class RowCounter:
                 continue
             state = replica.state()
             if state is not None and not state.sealed and (last is None or last.is_outdated(now_ms)):
-                count = self._running[replica.group] = Count(replica, state, now_ms, self.disk_bytes[replica.group])
+                count = self._running[replica.group] = CountPass(replica, state, now_ms, self.disk_bytes[replica.group])
                 self._new.append(count)
                 self._has_work.set()
         self._is_urgent = any(
@@ -183,7 +183,7 @@ class RowCounter:
         last = self._finished.get(group)
         return self.disk_bytes[group] > URGENT_GROWTH * (last.disk_bytes if last else 0)
 
-    def _applies(self, count: Count) -> bool:
+    def _applies(self, count: CountPass) -> bool:
         """Whether the replica is still here, and owns the same keys."""
         replica = count.replica
         state = replica.state() if self._replicas.of_group(replica.group) is replica else None

@@ -21,7 +21,7 @@ from flotta_runtime.logging import get_logger
 from flotta_runtime.process.disk_watch import DiskWatch
 
 from flotta_storage.metrics.engine_stats import EngineStats
-from flotta_storage.metrics.row_counts import Count, RowCounter
+from flotta_storage.metrics.row_counts import CountPass, RowCounter
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.replicas.replica_spaces import group_of_space
 from flotta_storage.replicas.replica_table import Replica
@@ -37,7 +37,7 @@ class _Values(NamedTuple):
     reads: float
     writes: float
     disk_bytes: int
-    rows: Count | None
+    rows: CountPass | None
     progress: tuple[int, bool, bool] | None  # the fields of `rows` that change
     reclaimable_bytes: int | None
 

@@ -50,7 +50,7 @@ class TableMetrics(ReplicaMetrics):
         self._seen: dict[int, int] = {}  # by replica: entries that it had applied at the last scrape
 
     def collect(self) -> Iterator[Metric]:
-        replicas, led = self._look()
+        replicas, led = self._count_replicas()
         applied = [({"table": name}, count) for (name,), count in self._written.look()]
         shown = {labels["table"] for labels, _ in applied}
         if self._written.others:
@@ -74,7 +74,7 @@ class TableMetrics(ReplicaMetrics):
                 gauge.add_metric((table,), count)
             yield gauge
 
-    def _look(self) -> tuple[Counter[str], Counter[str]]:
+    def _count_replicas(self) -> tuple[Counter[str], Counter[str]]:
         """The numbers of replicas here, and of shards led here, by the names of their tables."""
         replicas, led = Counter[str](), Counter[str]()
         leading, seen = self._health.leading, self._seen

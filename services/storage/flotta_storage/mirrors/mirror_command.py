@@ -37,7 +37,7 @@ from flotta_storage.core.ledger import read_ledger
 from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import READ_AT_ONCE, encode_row
 from flotta_storage.core.shard_state import ShardState, Stage, read_state
-from flotta_storage.deletion.clear_command import FEW_BYTES, FEW_ROWS, delete_range, few_rows
+from flotta_storage.deletion.clear_command import FEW_BYTES, FEW_ROWS, delete_range, read_small_range
 from flotta_storage.mirrors.mirror_progress import (
     NOTHING_COPIED,
     MirrorProgress,
@@ -181,7 +181,7 @@ def _write(overlay: Overlay, command: Command, step: Step, unpruned: ShardState 
     low, high = keys.data_bounds(step.cleared.start, step.cleared.end) if step.HasField("cleared") else (b"", b"")
     if low < high:
         rows_max, bytes_max = max(FEW_ROWS, 2 * len(rows)), max(FEW_BYTES, 2 * len(command.args))
-        found = few_rows(overlay, low, high, rows_max, bytes_max)
+        found = read_small_range(overlay, low, high, rows_max, bytes_max)
         if found is None:
             delete_range(overlay, low, high)
             cleared = (step.cleared.start, step.cleared.end)

@@ -30,7 +30,7 @@ from flotta_storage.mirrors.mirror_command import StepKind, must_wait
 from flotta_storage.mirrors.mirror_progress import decode_progress
 from flotta_storage.split.open_splits import DEDUP
 from flotta_storage.txns.txn_command import TxnKind
-from flotta_storage.txns.txn_steps import Why
+from flotta_storage.txns.txn_steps import StepFailure
 
 IMPORT: Final = "kv.import_ids"
 IMPORT_VERSION: Final = 1
@@ -130,7 +130,7 @@ def _is_outcome(outcome: bytes) -> bool:
     if len(outcome) < _TXN_HEADER_BYTES:
         return False
     if outcome[0] == TxnKind.REFUSED:
-        return len(outcome) > _TXN_HEADER_BYTES and outcome[_TXN_HEADER_BYTES] in tuple(Why)
+        return len(outcome) > _TXN_HEADER_BYTES and outcome[_TXN_HEADER_BYTES] in tuple(StepFailure)
     return outcome[0] == TxnKind.DONE or (outcome[0] in _REJECTED and len(outcome) == OUTCOME_BYTES)
 
 

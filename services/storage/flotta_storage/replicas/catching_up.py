@@ -4,7 +4,7 @@ A leader sends a replica that was away only the commits that are in the replica'
 looks up to date at once. Only a read barrier reveals what it is missing: the barrier names an index, and is done when
 the state has it.
 
-Invariant: a replica counts as caught up only after a barrier, and until `look` finds it damaged or without a leader.
+Invariant: a replica counts as caught up only after a barrier, and until `poll` finds it damaged or without a leader.
 """
 
 from __future__ import annotations
@@ -24,38 +24,38 @@ BARRIER_MS: Final = 2_000
 ASKED_AT_ONCE: Final = 2_000  # a node may have thousands of replicas, and all are asked about after a start
 MB: Final = 1_000_000
 
-Coming = Mapping[int, tuple[int, int]]
+IncomingSnapshots = Mapping[int, tuple[int, int]]
 """Snapshots that are being received, by group: received bytes, and all bytes."""
 
 
-class CatchingUp:
-    """Call `look` regularly: it asks the leaders of replicas that have not caught up."""
+class CatchUpTracker:
+    """Call `poll` regularly: it asks the leaders of replicas that have not caught up."""
 
-    def __init__(self, host: Groups, replicas: ReplicaTable, coming: Coming) -> None:
+    def __init__(self, host: Groups, replicas: ReplicaTable, coming: IncomingSnapshots) -> None:
         self._host = host
         self._replicas = replicas
         self._coming = coming
-        self._there: set[int] = set()  # groups that have caught up
+        self._caught_up: set[int] = set()  # groups that have caught up
         self._asked: set[int] = set()  # groups with a read barrier under way
 
-    def look(self, statuses: Sequence[flotta_native.GroupStatus]) -> dict[int, str]:
+    def poll(self, statuses: Sequence[flotta_native.GroupStatus]) -> dict[int, str]:
         """Sentences about the voting replicas that do not count as caught up, by group. Replicas without a leader are
         left out."""
         voters = {status.group for status in statuses if status.replica in status.membership.voters and status.leader}
-        self._there &= voters
-        self._there = {group for group in self._there if not self._host.is_damaged(group)}
-        late = sorted(voters - self._there)
+        self._caught_up &= voters
+        self._caught_up = {group for group in self._caught_up if not self._host.is_damaged(group)}
+        late = sorted(voters - self._caught_up)
         for group in late[:ASKED_AT_ONCE]:
             if group not in self._asked:
                 self._asked.add(group)
                 self._host.read_barrier_with(group, partial(self._answered, group), BARRIER_MS)
-        replicas = (self._replicas.of_group(group) for group in sorted(voters - self._there))
-        return {one.group: self.lack(one) for one in replicas if one is not None}
+        replicas = (self._replicas.of_group(group) for group in sorted(voters - self._caught_up))
+        return {one.group: self.describe_lag(one) for one in replicas if one is not None}
 
     def _answered(self, group: int, outcome: ReadOutcome) -> None:
         self._asked.discard(group)
         if isinstance(outcome, ReadReady):
-            self._there.add(group)
+            self._caught_up.add(group)
 
     def lag(self, replica: Replica) -> int:
         return max(0, self._host.known_commit_index(replica.group) - replica.machine.applied_index())
@@ -67,7 +67,7 @@ class CatchingUp:
             group in self._coming or self._host.is_damaged(group) or bool(self.lag(replica))
         )
 
-    def lack(self, replica: Replica) -> str:
+    def describe_lag(self, replica: Replica) -> str:
         """Says what the replica lacks, or that its leader has yet to answer."""
         here, total = self._coming.get(replica.group, (0, 0))
         if total:
@@ -87,7 +87,7 @@ class CatchingUp:
         asked = list(replicas)
         outcomes = await asyncio.gather(*(self._host.read_barrier(one.group, BARRIER_MS) for one in asked))
         answered = zip(asked, outcomes, strict=True)
-        return {one.shard_id: self.lack(one) for one, outcome in answered if not isinstance(outcome, ReadReady)}
+        return {one.shard_id: self.describe_lag(one) for one, outcome in answered if not isinstance(outcome, ReadReady)}
 
 
 def starved_notice(starved: Mapping[int, Sequence[int]], replicas: ReplicaTable, node_ids: Mapping[int, str]) -> str:

@@ -21,7 +21,7 @@ from flotta_storage.core import keys
 from flotta_storage.core.rows import header_of
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.replicas.replica_table import Replica
-from flotta_storage.split.open_splits import DATA, DEDUP, TIMED_IDS, Row, RowKind, some_rows
+from flotta_storage.split.open_splits import DATA, DEDUP, TIMED_IDS, Row, RowKind, read_page
 
 SLICE_ROWS: Final = 256
 
@@ -40,7 +40,7 @@ async def digest(replica: Replica) -> ReplicaDigest:
         for kind, name in ((DATA, "TTL index"), (DEDUP, "index of request ids")):
             expected = _KeySet(kind, owner)
             async for rows in _slices(view, kind.low, kind.high):
-                expected.add([beside for row in rows if (beside := kind.beside(*row)) is not None])
+                expected.add([index_key for row in rows if (index_key := kind.index_key(*row)) is not None])
                 if kind is DEDUP:
                     indexes.update(_encoded(rows))
                     continue
@@ -95,7 +95,7 @@ def _encoded(rows: list[Row]) -> bytes:
 
 async def _slices(view: View, low: bytes, high: bytes) -> AsyncIterator[list[Row]]:
     while True:
-        rows, ended = some_rows(view, low, high, SLICE_ROWS)
+        rows, ended = read_page(view, low, high, SLICE_ROWS)
         yield rows
         if ended:
             return

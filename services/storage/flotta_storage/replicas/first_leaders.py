@@ -26,7 +26,7 @@ class FirstLeaders:
         self._pauses_ms: dict[int, int] = {}  # by group
         self._wanted = asyncio.Event()
 
-    def stand(self, group: int) -> None:
+    def campaign(self, group: int) -> None:
         self._host.campaign(group)
         self._pauses_ms[group] = PAUSE_MS
         self._wanted.set()

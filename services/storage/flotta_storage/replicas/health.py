@@ -14,7 +14,7 @@ import flotta_native
 from flotta_consensus.groups import Groups
 
 from flotta_storage.cluster.stamps import Stamps
-from flotta_storage.replicas.catching_up import CatchingUp, summary
+from flotta_storage.replicas.catching_up import CatchUpTracker, summary
 from flotta_storage.replicas.replica_table import ReplicaTable
 
 CHECK_MS = 500
@@ -44,7 +44,7 @@ class HealthMonitor:
     """`run()` looks at all replicas now and then; `readiness` returns what it saw last."""
 
     def __init__(
-        self, host: Groups, replicas: ReplicaTable, stamps: Stamps, catching_up: CatchingUp | None = None
+        self, host: Groups, replicas: ReplicaTable, stamps: Stamps, catching_up: CatchUpTracker | None = None
     ) -> None:
         self._host = host
         self._replicas = replicas
@@ -53,7 +53,7 @@ class HealthMonitor:
         self._leaderless = 0  # replicas that vote and know no leader
         self._leaderless_checks = 0  # in a row that found such replicas
         self.statuses: Mapping[int, flotta_native.GroupStatus] = {}  # by group
-        self.catching_up = catching_up or CatchingUp(host, replicas, {})
+        self.catching_up = catching_up or CatchUpTracker(host, replicas, {})
         self.behind = ""  # how far this node is from having caught up; empty: it has
         self.notice = ""  # `behind` for operators, without new shards, whose leaders answer in a moment
         self._unanswered = 0  # checks in a row that found replicas behind
@@ -69,7 +69,7 @@ class HealthMonitor:
         self._stamps.now_ms()  # compares the clocks, also on an idle node
         statuses = await self._host.statuses()
         applied = {replica.group: replica.machine.applied_index() for replica in self._replicas}
-        lacking = self.catching_up.look(statuses)
+        lacking = self.catching_up.poll(statuses)
         lags = {replica.group: self.catching_up.lag(replica) for replica in self._replicas}
         self.behind = summary(lacking, sum(lags[group] for group in lacking))
         self._unanswered = self._unanswered + 1 if lacking else 0

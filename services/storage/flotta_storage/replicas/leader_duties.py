@@ -47,12 +47,12 @@ from flotta_storage.deletion.expire_command import (
     held_sweep_payload,
     sweep_payload,
 )
-from flotta_storage.deletion.sweep_schedule import SweepTimes
-from flotta_storage.merge.merge_leader import AskPage, Merging
+from flotta_storage.deletion.sweep_schedule import SweepSchedule
+from flotta_storage.merge.merge_leader import AskPage, MergeLeader
 from flotta_storage.mirrors.term_requests import due_term_payload
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.replicas.replica_table import Replica
-from flotta_storage.split.split_leader import Splitting
+from flotta_storage.split.split_leader import SplitLeader
 
 CHANGE_TIMEOUT_MS = 10_000
 EXPIRE_TIMEOUT_MS = 5_000
@@ -77,10 +77,10 @@ class LeaderDuties:
         self._busy: set[int] = set()
         self._seen: dict[int, tuple[int, MappedShard | None]] = {}  # by group: applied index, and record on the map
         self._last_indexes: dict[int, tuple[int, int]] = {}  # by group: when a move saw which last index
-        self._sweep_times = SweepTimes(self._may_switch_ids)
+        self._sweeps = SweepSchedule(self._may_switch_ids)
         self._progress: dict[int, LearnerProgress] = {}
-        self.splitting = Splitting(parts, host, self.leader_view, on_change)
-        self.merging = Merging(parts, host, page, on_change)
+        self.splitting = SplitLeader(parts, host, self.leader_view, on_change)
+        self.merging = MergeLeader(parts, host, page, on_change)
         self._log = get_logger("storage.moves")
         self.transfers = 0
         self.swept = 0  # expired rows and records of request ids (`ExpireResult.swept`)
@@ -90,17 +90,17 @@ class LeaderDuties:
         async with asyncio.TaskGroup() as tasks:
             for number in count():
                 await asyncio.sleep(self._duties_ms / 1000)
-                self._look(number, tasks)
+                self._run_round(number, tasks)
 
-    def _look(self, number: int, tasks: asyncio.TaskGroup) -> None:
+    def _run_round(self, number: int, tasks: asyncio.TaskGroup) -> None:
         """One round. It keeps no replica in a variable afterwards, because one may be removed."""
         clocks_ms, now_ms = self._stamps.now_ms(), self._clock.monotonic_ms()
-        for replica in self._to_look_at(number):
+        for replica in self._due_replicas(number):
             stamp_ms = self._stamps.of(replica, clocks_ms)  # for followers, too: a new leader continues from it
             if replica.group in self._busy:
                 continue
             if not self.leads(replica):
-                self._sweep_times.forget(replica.group)
+                self._sweeps.forget(replica.group)
                 self._last_indexes.pop(replica.group, None)
                 continue
             intent = self._intent(replica)
@@ -124,7 +124,7 @@ class LeaderDuties:
         if replica.is_held_by_split() and replica.level(self._levels) < HELD_SWEEP_LEVEL:
             return 0
         try:
-            return self._sweep_times.rows_due(replica, stamp_ms, now_ms)
+            return self._sweeps.rows_due(replica, stamp_ms, now_ms)
         except StateDamaged:
             return 0  # the next leader sweeps
 
@@ -138,7 +138,7 @@ class LeaderDuties:
             return False
         return not any(0 <= self._levels((node,)) < TIMED_IDS_LEVEL for node in self._model.view.numbers)
 
-    def _to_look_at(self, number: int) -> list[Replica]:
+    def _due_replicas(self, number: int) -> list[Replica]:
         """The replicas to look at in this round. An idle node with a thousand replicas would spend most of its time on
         looks at all of them."""
         shards = self._model.view.shards
@@ -316,7 +316,7 @@ class LeaderDuties:
         if isinstance(outcome, Committed):
             self.swept += outcome.result.swept
             now_ms = self._clock.monotonic_ms()
-            self._sweep_times.swept(replica.group, now_ms, more=outcome.result.more, took_ms=now_ms - began_ms)
+            self._sweeps.swept(replica.group, now_ms, more=outcome.result.more, took_ms=now_ms - began_ms)
 
 
 def _view_of(

@@ -24,7 +24,7 @@ ASK_TIMEOUT_MS = 4_000  # the asked node does a read barrier
 ASKING_MAX = 8
 
 
-class Nodes:
+class NodeClient:
     """Connections to other nodes, made when they are first needed."""
 
     def __init__(self, dial: Dial) -> None:
@@ -52,11 +52,11 @@ class Nodes:
         await self._channels.close()
 
 
-class MembershipAsker:
+class MembershipClient:
     """Asks the nodes that may lead the shard one after the other, until one of them does."""
 
     def __init__(self, dial: Dial) -> None:
-        self.nodes = Nodes(dial)
+        self.nodes = NodeClient(dial)
         self._slots = asyncio.Semaphore(ASKING_MAX)
 
     async def ask(self, question: AskMembership, view: MapView) -> MembershipAnswer:

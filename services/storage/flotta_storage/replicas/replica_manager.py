@@ -31,14 +31,14 @@ from flotta_runtime.logging import get_logger
 from flotta_storage.core.keys import LEDGER_KEY
 from flotta_storage.core.replica_decisions import (
     AskMembership,
-    Complain,
     Create,
     Drop,
     LocalReplica,
     LocalState,
+    LogProblem,
     Origin,
+    RecoverAlone,
     Retire,
-    Survive,
     decide,
     decides,
     may_remove,
@@ -171,9 +171,9 @@ class ReplicaManager:
             batch = creations[start : start + CREATIONS_AT_ONCE]
             await self._make(batch, await self._new_machines(batch))
         for action in actions:
-            if isinstance(action, Complain):
+            if isinstance(action, LogProblem):
                 self._complain(action)
-            elif isinstance(action, Survive):
+            elif isinstance(action, RecoverAlone):
                 await self._survive(action, view.version)
             elif isinstance(action, Retire):
                 replica = self._replicas.of_group(action.group)
@@ -190,7 +190,7 @@ class ReplicaManager:
                 if answer.group not in self._records.begun:  # the host does not hold it yet: a later review removes it
                     await self._remove(answer.group, view.version)
 
-    def _parents(self) -> list[child_replicas.Local]:
+    def _parents(self) -> list[child_replicas.ParentReplica]:
         while self._rewritten:
             group = self._rewritten.popleft()
             replica = self._replicas.of_group(group)
@@ -201,7 +201,9 @@ class ReplicaManager:
         begun = (self._replicas.of_group(records[group].parent) for group in self._records.begun)
         splitting = (self._replicas.of_group(group) for group in self._splitting)
         found = {one.group: one for one in (*named, *begun, *splitting) if one is not None}
-        return [child_replicas.Local(group, one.state(), one.open_split()) for group, one in sorted(found.items())]
+        return [
+            child_replicas.ParentReplica(group, one.state(), one.open_split()) for group, one in sorted(found.items())
+        ]
 
     async def _make_children(self) -> None:
         parents = self._parents()
@@ -219,7 +221,7 @@ class ReplicaManager:
                 machines = await self._copies.finish(parent, records)
             except StateDamaged as damage:  # a later review makes them of the rows of the repaired parent
                 self._complain(
-                    Complain(group, f"the children of {parent.shard_id} wait for its rows: {damage.strerror}")
+                    LogProblem(group, f"the children of {parent.shard_id} wait for its rows: {damage.strerror}")
                 )
                 continue
             if machines is not None:
@@ -227,7 +229,7 @@ class ReplicaManager:
         self._records.record_creation(found.empty, 0)
         await self._make(found.empty, await self._new_machines(found.empty))
 
-    async def _survive(self, action: Survive, map_version: int) -> None:
+    async def _survive(self, action: RecoverAlone, map_version: int) -> None:
         """Let a replica continue alone after an unsafe recovery. ValueError of the host means "not yet": the next
         review tries again."""
         group, survivor = action.group, action.survivor
@@ -236,7 +238,7 @@ class ReplicaManager:
         state = replica.state() if replica is not None else None
         if replica is None or state is None:
             self._complain(
-                Complain(group, f"{record.shard_id} cannot be recovered from this node: its replica is still empty")
+                LogProblem(group, f"{record.shard_id} cannot be recovered from this node: its replica is still empty")
             )
             return
         self._records.record_recovery(group, survivor.replica, map_version)
@@ -246,7 +248,7 @@ class ReplicaManager:
                 group, UnsafeRecovery(survivor.from_replica, survivor.replica, survivor.term_min, payloads)
             )
         except ValueError as error:
-            self._complain(Complain(group, f"{record.shard_id} cannot be recovered from this node yet: {error}"))
+            self._complain(LogProblem(group, f"{record.shard_id} cannot be recovered from this node yet: {error}"))
             return
         self._failpoints.reach("storage.taken_over")
         self._records.mark_recovered(group)
@@ -272,7 +274,7 @@ class ReplicaManager:
         for record, machine in made:
             self._serve(record, machine, has_history=True)
             if self._should_lead(record):
-                self._first_leaders.stand(record.group)
+                self._first_leaders.campaign(record.group)
             self._log.info("replica created", shard=record.shard_id, replica=record.replica, origin=record.origin.value)
 
     def _should_lead(self, record: LocalReplica) -> bool:
@@ -317,7 +319,7 @@ class ReplicaManager:
         self._rewritten.append(group)
         self._wake.set()
 
-    def _complain(self, complaint: Complain) -> None:
+    def _complain(self, complaint: LogProblem) -> None:
         if complaint.reason not in self._complaints:
             self._complaints.add(complaint.reason)
             self._log.error("this node cannot do what the shard map asks for", reason=complaint.reason)

@@ -71,7 +71,7 @@ class Proposal:
         self.plan: AnswerPlan | None = None
 
 
-class Sorted(NamedTuple):
+class AdmissionResult(NamedTuple):
     reads: list[Admitted]
     scans: list[Admitted]
     proposals: dict[int, Proposal]  # by their timeout in milliseconds
@@ -98,9 +98,9 @@ class Admission:
         role: RoleChange | None,
         stamp: FrameStamps,
         limits: Limits,
-    ) -> Sorted:
+    ) -> AdmissionResult:
         """Check requests for one shard, and encode the writes as log entries. `limits`: of the shard's table."""
-        reads, scans, proposals, refused = found = Sorted([], [], {}, [])
+        reads, scans, proposals, refused = found = AdmissionResult([], [], {}, [])
         splitting = state.sealed or replica.open_split() is not None
         leads, no_puts = role is not None and role.is_leader, self.no_puts_for(replica.shard_id)
         budget, deadlines, hints = self._shards.budget, self._shards.deadlines, self._shards.hints

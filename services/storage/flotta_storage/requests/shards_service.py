@@ -157,7 +157,7 @@ class ShardsService(ShardsServicer):
         """The state of this node's replica, whether or not it leads the shard."""
         backend, replica = self._open_backend(), self._replicas.kept_of_shard(request.shard_id)
         status = await backend.host.status(replica.group) if replica is not None else None
-        map_version, renewals = backend.watch.current.version, backend.renewals
+        map_version, repairs = backend.watch.current.version, backend.repairs
         if replica is None or status is None:
             return pb.SurveyResponse(map_version=map_version)
         state = replica.state()
@@ -175,8 +175,8 @@ class ShardsService(ShardsServicer):
             shard_index=state.shard_index if state is not None else 0,
             shard_count=state.shard_count if state is not None else 0,
             map_version=map_version,
-            copy=renewals.copy_of(replica.group) if renewals is not None else pb.SurveyResponse.NONE,
-            damaged=renewals is not None and renewals.is_damaged(replica.group),
+            copy=repairs.copy_of(replica.group) if repairs is not None else pb.SurveyResponse.NONE,
+            damaged=repairs is not None and repairs.is_damaged(replica.group),
         )
 
     async def Compact(self, request: pb.CompactRequest, context: object) -> pb.CompactResponse:

@@ -35,7 +35,7 @@ from flotta_storage.requests.connection import Answer
 from flotta_storage.requests.replies import NOT_SERVING
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.scans.scan_cursor import Cursor
-from flotta_storage.views.client_view import KeptView, KeyFilter
+from flotta_storage.views.client_view import ClientView, KeyFilter
 
 RUNNING_MAX: Final = 4  # each holds a frozen view
 WAITING_MAX: Final = 1_024
@@ -54,7 +54,7 @@ class _Scan:
     wall_ms: int | None = None
     view: FrozenView | None = None
     cursor: Cursor | None = None
-    kept: KeptView | None = None  # the view that a client has opened, if this reads one
+    kept: ClientView | None = None  # the view that a client has opened, if this reads one
     locked: bytes | None = None  # the first key of the range that is locked in the view
     has_waited: bool = False  # for a lock
 
@@ -91,7 +91,7 @@ class ShardScanner:
             else:
                 self._groups.read_barrier_with(replica.group, partial(self._after_barrier, scan), timeout_ms)
 
-    def add_kept(self, view: KeptView, request: Operation, size: int, answer: Answer) -> None:
+    def add_kept(self, view: ClientView, request: Operation, size: int, answer: Answer) -> None:
         """Begin a scan of a view that a client has opened. The reply ends this use of the view."""
         stop_ms = self._groups.now_ms() + self._shards.deadlines.of(request) // 2
         self._queue(_Scan(view.replica, request, demand_of(request), answer, size, stop_ms, kept=view))

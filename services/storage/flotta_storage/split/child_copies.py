@@ -107,7 +107,7 @@ class ChildCopies:
         replica here."""
         await self.discard([group for group in self._copies if not self._is_wanted(group)])
         if self._account.spare_bytes() < 0:
-            await self._give_way()
+            await self._free_space()
         self._damaged &= self._model.preparing.keys()
         replicas = (self._replicas.of_group(group) for group in self._model.preparing if group not in self._copies)
         due = [(one, plan) for one in replicas if one is not None and (plan := self._plan(one)) is not None]
@@ -220,7 +220,7 @@ class ChildCopies:
         retry_bytes, until_ms = self._retry_needs.get(min(plan.groups.values()), (0, 0))
         return max(_bytes_left(parent, plan, sizes), retry_bytes if self._now_ms() < until_ms else 0)
 
-    async def _give_way(self) -> None:
+    async def _free_space(self) -> None:
         """Drop the copies whose splits can wait. That frees space which they would fill again, so each retry needs
         twice as much."""
         sizes, now_ms = await self._sizes() if self._copies else {}, self._now_ms()

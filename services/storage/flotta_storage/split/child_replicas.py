@@ -21,7 +21,7 @@ from flotta_storage.split.open_splits import OpenSplit
 
 
 @dataclass(frozen=True, slots=True)
-class Local:
+class ParentReplica:
     """A running replica, with its shard's record as applied here (None: it is empty) and its open split."""
 
     group: int
@@ -38,7 +38,7 @@ class DueReplicas:
     empty: tuple[LocalReplica, ...] = ()
 
 
-def due(parents: Iterable[Local], local: LocalState) -> DueReplicas:
+def due(parents: Iterable[ParentReplica], local: LocalState) -> DueReplicas:
     by_group = {parent.group: parent for parent in parents}
     made_of: dict[int, tuple[LocalReplica, ...]] = {}
     for parent in by_group.values():
@@ -50,7 +50,7 @@ def due(parents: Iterable[Local], local: LocalState) -> DueReplicas:
     return DueReplicas(made_of, tuple(replace(one, origin=Origin.EMPTY, voters=(), parent=0) for one in lost))
 
 
-def expected(view: MapView, parents: Iterable[Local], node_id: str) -> frozenset[int]:
+def expected(view: MapView, parents: Iterable[ParentReplica], node_id: str) -> frozenset[int]:
     """Groups of the map whose replica here may still be made from the rows of a shard that splits. It must not begin
     empty before that is ruled out."""
     children = [shard for shard in view.shards.values() if shard.parent]
@@ -66,7 +66,7 @@ def expected(view: MapView, parents: Iterable[Local], node_id: str) -> frozenset
     )
 
 
-def _may_come(parent: Local | None, group: int, shard_count: int) -> bool:
+def _may_come(parent: ParentReplica | None, group: int, shard_count: int) -> bool:
     """Whether the parent's replica here may still have the rows for a replica of the child."""
     if parent is None or parent.state is None:
         return False
@@ -76,7 +76,7 @@ def _may_come(parent: Local | None, group: int, shard_count: int) -> bool:
     return open_split is not None and not open_split.cursor and open_split.child_of(group) is not None
 
 
-def _wanted(parent: Local, local: LocalState) -> Iterable[LocalReplica]:
+def _wanted(parent: ParentReplica, local: LocalState) -> Iterable[LocalReplica]:
     state, open_split = parent.state, parent.open_split
     if state is None or open_split is None or open_split.cursor:
         return

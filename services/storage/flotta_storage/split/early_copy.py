@@ -27,7 +27,7 @@ from flotta_native import key_hashes
 from flotta_replica.machine import Machine
 from flotta_replica.new_machine import NewMachine
 
-from flotta_storage.split.open_splits import Row, RowKind, row_kinds, some_rows
+from flotta_storage.split.open_splits import Row, RowKind, read_page, row_kinds
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,14 +89,14 @@ class EarlyCopy:
         """Copy up to `rows_max` pending rows. Raises StateDamaged if rows cannot be read."""
         low, high = self.pending.first()
         kind = next(kind for kind in row_kinds() if low < kind.high)
-        pages = [some_rows(self.parent.view(), low, high, rows_max)]
+        pages = [read_page(self.parent.view(), low, high, rows_max)]
         if self._has_stale_rows:
             share = max(1, rows_max // len(self.children))
-            pages += [some_rows(one.engine.view(one.space), low, high, share) for one in self.children.values()]
+            pages += [read_page(one.engine.view(one.space), low, high, share) for one in self.children.values()]
         end = min(high if ended else rows[-1][0] + b"\x00" for rows, ended in pages)
         current, *stale = ([row for row in rows if row[0] < end] for rows, _ in pages)
         self.bytes_read += sum(len(key) + len(row) for key, row in current)
-        deletes = [(key, one) for rows in stale for key, row in rows for one in (key, kind.beside(key, row)) if one]
+        deletes = [(key, one) for rows in stale for key, row in rows for one in (key, kind.index_key(key, row)) if one]
         self._store(kind, current, deletes)
         self.pending.remove_below(end)
         self.rows_read += len(current)
@@ -130,8 +130,8 @@ class EarlyCopy:
         for row, index in zip(puts, self._indexes(kind, puts), strict=True):
             if index in children:
                 new[index].append(row)
-                if (beside := kind.beside(*row)) is not None:
-                    new[index].append((beside, b""))
+                if (index_key := kind.index_key(*row)) is not None:
+                    new[index].append((index_key, b""))
         gone: defaultdict[int, set[bytes]] = defaultdict(set)
         for (_, key), index in zip(deletes, self._indexes(kind, deletes), strict=True):
             if index in children:

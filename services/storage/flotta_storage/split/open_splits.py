@@ -105,19 +105,19 @@ class RowKind(NamedTuple):
     low: bytes
     high: bytes
     key_of: Callable[[bytes], bytes]
-    beside: Callable[[bytes, bytes], bytes | None]  # (key, row) -> key of its index row
+    index_key: Callable[[bytes, bytes], bytes | None]  # (key, row) -> key of its index row
     index_prefix: bytes | None  # None: they have no index
     row_of_index: Callable[[bytes], bytes]  # key of an index row -> key of its row
 
     def replace_row(self, overlay: Overlay, key: bytes, earlier: bytes | None, row: bytes | None) -> None:
         """Replace `earlier` with `row`, and update the index. None stands for an absent row."""
-        if earlier is not None and (index_key := self.beside(key, earlier)) is not None:
+        if earlier is not None and (index_key := self.index_key(key, earlier)) is not None:
             overlay.delete(index_key)
         if row is None:
             overlay.delete(key)
             return
         overlay.put(key, row)
-        if (index_key := self.beside(key, row)) is not None:
+        if (index_key := self.index_key(key, row)) is not None:
             overlay.put(index_key, b"")
 
 
@@ -156,7 +156,7 @@ def row_kinds() -> tuple[RowKind, ...]:
     return DATA, DEDUP, TIMED_IDS
 
 
-def some_rows(view: View, low: bytes, high: bytes, rows_max: int) -> tuple[list[Row], bool]:
+def read_page(view: View, low: bytes, high: bytes, rows_max: int) -> tuple[list[Row], bool]:
     """The first rows of a range, as many as may lie in memory together, and whether they are certainly all."""
     rows: list[Row] = []
     size = 0

@@ -29,8 +29,8 @@ from flotta_storage.split.open_splits import (
     OpenSplit,
     decode_open_split,
     encode_open_split,
+    read_page,
     row_kinds,
-    some_rows,
 )
 
 SPLIT: Final = "kv.split"
@@ -131,7 +131,7 @@ def prune_rows(overlay: Overlay, command: Command, *, release: bool = False) -> 
         low = max(open_split.cursor, kind.low)
         if low >= kind.high:
             continue
-        rows, ended = some_rows(overlay, low, kind.high, left)
+        rows, ended = read_page(overlay, low, kind.high, left)
         owned = state.own([kind.key_of(row_key) for row_key, _ in rows])
         for (row_key, row), keep in zip(rows, owned, strict=True):
             if not keep:

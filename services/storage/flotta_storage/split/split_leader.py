@@ -52,7 +52,7 @@ CAMPAIGN_PAUSE_MS: Final = 300
 TURN_MS: Final = 10_000  # how long the next shard waits for the children of the last one
 
 
-class Splitting:
+class SplitLeader:
     """Takes part in the rounds of `LeaderDuties`: `is_due` is cheap, and `work` takes the next steps. `on_change` is
     called when there is something to report."""
 

@@ -38,9 +38,9 @@ from flotta_storage.txns.txn_steps import (
     ANSWER_BYTES_MAX,
     KEPT_ANSWER_BYTES_MAX,
     STEPS,
-    Passing,
     StepRefused,
     TxnRows,
+    UncachedView,
     holds,
 )
 
@@ -59,18 +59,18 @@ class TxnKind(enum.IntEnum):
     SHARD_MOVED = 2
     DEDUP_CONFLICT = 3  # another payload under the same request id
     DEDUP_UNTIMELY = 4  # the request id's own time is too far from the shard's for exactly-once to be certain
-    REFUSED = 5  # it cannot be done on these rows; `said` says why
+    REFUSED = 5  # it cannot be done on these rows; `encoded` says why
     SPREAD = 6  # the shard does not own all of its keys
     LOCKED = 7  # by a transaction across shards; the request id is not recorded
 
 
 @dataclass(slots=True)
 class TxnOutcome:
-    """`said`: a part of a `CommitResponse` if the transaction is DONE, and a `Why` with its key if it is REFUSED."""
+    """`encoded`: a part of a `CommitResponse` if the transaction is DONE, and a `Why` with its key if it is REFUSED."""
 
     kind: TxnKind
     revision: int
-    said: bytes = b""
+    encoded: bytes = b""
     duplicate: bool = False
 
 
@@ -151,7 +151,7 @@ def add_to_history(overlay: Overlay, revision: int, rows: Sequence[bytes]) -> No
 
 
 def kept_outcome(outcome: TxnOutcome) -> bytes:
-    return _OUTCOME.pack(outcome.kind, outcome.revision) + outcome.said
+    return _OUTCOME.pack(outcome.kind, outcome.revision) + outcome.encoded
 
 
 def earlier_outcome(
@@ -177,16 +177,16 @@ def _run_simple(overlay: Overlay, command: Command, txn: bytes) -> tuple[TxnOutc
     done = run_simple_txn(txn, [overlay.peek(key) for key in row_keys], command.revision, command.now_ms)
     if done is None:
         return None
-    said, changed, index = done
+    encoded, changed, index = done
     if changed:
         overlay.note(NotedChange(command.revision, command.now_ms, changed))
         overlay.write(dict(index + changed))
-    return TxnOutcome(TxnKind.DONE, command.revision, said), [key for key, _ in changed], bool(said)
+    return TxnOutcome(TxnKind.DONE, command.revision, encoded), [key for key, _ in changed], bool(encoded)
 
 
 def _run(overlay: Overlay, command: Command, txn: LoggedTxn) -> tuple[TxnOutcome, list[bytes], bool]:
     """The outcome, the keys of changed rows, and whether the transaction is DONE and the compares held."""
-    layer = Layer(Passing(overlay))
+    layer = Layer(UncachedView(overlay))
     rows = TxnRows(layer, command, KEPT_ANSWER_BYTES_MAX if txn.request_id else ANSWER_BYTES_MAX)
     outcome, succeeded = run_steps(rows, txn.txn, command.revision)
     if outcome.kind is not TxnKind.DONE:
@@ -206,7 +206,7 @@ def run_steps(rows: TxnRows, txn: Txn, revision: int) -> tuple[TxnOutcome, bool]
         steps = txn.success if succeeded else txn.failure
         results = [STEPS[step.WhichOneof("step")](rows, step) for step in steps]
     except StepRefused as refused:
-        return TxnOutcome(TxnKind.REFUSED, revision, refused.said), False
+        return TxnOutcome(TxnKind.REFUSED, revision, refused.encoded), False
     version = revision if rows.changed else 0
     told = txn.answer if succeeded else b""
     answer = CommitResponse(succeeded=succeeded, results=results, version=version, answer=told)

@@ -16,7 +16,7 @@ from flotta_storage.txns.txn_steps import (
     READ_BYTES_MAX,
     REWRITTEN_BYTES_MAX,
     ROWS_MAX,
-    Why,
+    StepFailure,
 )
 
 SPREAD: Final = (
@@ -41,9 +41,9 @@ def txn_reply(request: Operation, outcome: TxnOutcome, hints: Hints, now_ms: int
         time_ms=now_ms if request.request_id else 0,
     )
     if outcome.kind is TxnKind.DONE:
-        reply.code, reply.value = Status.OK, outcome.said
+        reply.code, reply.value = Status.OK, outcome.encoded
     elif outcome.kind is TxnKind.REFUSED:
-        reply.code, reply.message = Status.PRECONDITION_FAILED, _refusal_text(outcome.said)
+        reply.code, reply.message = Status.PRECONDITION_FAILED, _refusal_text(outcome.encoded)
     elif outcome.kind is TxnKind.SPREAD:
         reply.code, reply.message = Status.INVALID_ARGUMENT, SPREAD
     else:
@@ -51,13 +51,14 @@ def txn_reply(request: Operation, outcome: TxnOutcome, hints: Hints, now_ms: int
     return reply
 
 
-def _refusal_text(said: bytes) -> str:
-    why, key = Why(said[0]), said[1:65]
+def _refusal_text(encoded: bytes) -> str:
+    why, key = StepFailure(encoded[0]), encoded[1:65]
     return {
-        Why.NO_NUMBER: f"the value of key {key!r} is not a whole number of at most 19 digits",
-        Why.TOO_GREAT: f"the value of key {key!r} would be out of range: a number has 63 bits and a sign",
-        Why.TOO_MUCH_READ: f"the transaction scans more than {ROWS_MAX} rows of ranges, or more than "
+        StepFailure.NO_NUMBER: f"the value of key {key!r} is not a whole number of at most 19 digits",
+        StepFailure.TOO_GREAT: f"the value of key {key!r} would be out of range: a number has 63 bits and a sign",
+        StepFailure.TOO_MUCH_READ: f"the transaction scans more than {ROWS_MAX} rows of ranges, or more than "
         f"{READ_BYTES_MAX >> 20} MiB of rows, or touches more than {REWRITTEN_BYTES_MAX >> 20} MiB of values",
-        Why.ANSWER_TOO_LARGE: "the answer to the transaction would be too large: get fewer rows, or get them alone"
-        f" (the limit is {ANSWER_BYTES_MAX >> 20} MiB, or {KEPT_ANSWER_BYTES_MAX >> 20} MiB with a request id)",
+        StepFailure.ANSWER_TOO_LARGE: "the answer to the transaction would be too large: get fewer rows, or get"
+        f" them alone (the limit is {ANSWER_BYTES_MAX >> 20} MiB,"
+        f" or {KEPT_ANSWER_BYTES_MAX >> 20} MiB with a request id)",
     }[why]

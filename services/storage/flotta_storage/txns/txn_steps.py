@@ -32,7 +32,7 @@ NUMBER_MAX: Final = (1 << 63) - 1
 _NUMBER = re.compile(rb"-?[0-9]{1,19}")
 
 
-class Why(enum.IntEnum):
+class StepFailure(enum.IntEnum):
     """Why a transaction cannot be done on the present rows."""
 
     NO_NUMBER = 1
@@ -42,12 +42,12 @@ class Why(enum.IntEnum):
 
 
 class StepRefused(Exception):
-    def __init__(self, why: Why, key: bytes = b"") -> None:
+    def __init__(self, why: StepFailure, key: bytes = b"") -> None:
         super().__init__(why.name)
-        self.said = bytes((why,)) + key
+        self.encoded = bytes((why,)) + key
 
 
-class Passing:
+class UncachedView:
     """The state below the layer of a transaction. The layer keeps the rows that the transaction reads, until the
     transaction ends. `Overlay.get` would keep them until all entries are applied that share the overlay."""
 
@@ -95,11 +95,11 @@ class TxnRows:
         """The rows of a range that have not expired, each with its key."""
         self._passed -= len(self.changed)
         if self._passed < 0:
-            raise StepRefused(Why.TOO_MUCH_READ)
+            raise StepRefused(StepFailure.TOO_MUCH_READ)
         for row_key_, raw in self._layer.scan(*keys.data_bounds(start, end), reverse=reverse):
             self._rows -= 1
             if self._rows < 0:
-                raise StepRefused(Why.TOO_MUCH_READ)
+                raise StepRefused(StepFailure.TOO_MUCH_READ)
             self._count(raw)
             header = header_of(raw)
             if not header.expired(self._command.now_ms):
@@ -115,13 +115,13 @@ class TxnRows:
     def _count(self, raw: bytes) -> None:
         self._read_bytes -= len(raw)
         if self._read_bytes < 0:
-            raise StepRefused(Why.TOO_MUCH_READ)
+            raise StepRefused(StepFailure.TOO_MUCH_READ)
 
     def rewrite(self, key: bytes, value: bytes, ttl_ms: int) -> None:
         """Write the stored value again, with a new time to live."""
         self._rewritten_bytes -= len(value)
         if self._rewritten_bytes < 0:
-            raise StepRefused(Why.TOO_MUCH_READ)
+            raise StepRefused(StepFailure.TOO_MUCH_READ)
         self.put(key, value, ttl_ms)
 
     def put(self, key: bytes, value: bytes, ttl_ms: int) -> None:
@@ -155,7 +155,7 @@ class TxnRows:
         """The row as the answer shows it."""
         self._answer_bytes -= len(key) + len(value)
         if self._answer_bytes < 0:
-            raise StepRefused(Why.ANSWER_TOO_LARGE)
+            raise StepRefused(StepFailure.ANSWER_TOO_LARGE)
         return KeyValue(
             key=key,
             value=value,
@@ -257,10 +257,10 @@ def _add(rows: TxnRows, step: Any) -> StepResult:
     one = rows.row(add.key)
     text, expire_ms = (b"0", 0) if one is None else (value_of(one[1]), one[0].expire_ms)
     if _NUMBER.fullmatch(text) is None:
-        raise StepRefused(Why.NO_NUMBER, add.key)
+        raise StepRefused(StepFailure.NO_NUMBER, add.key)
     number = int(text) + add.number
     if not -NUMBER_MAX <= number <= NUMBER_MAX:
-        raise StepRefused(Why.TOO_GREAT, add.key)
+        raise StepRefused(StepFailure.TOO_GREAT, add.key)
     rows.write(add.key, b"%d" % number, expire_ms)
     return StepResult(number=number)
 

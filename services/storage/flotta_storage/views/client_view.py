@@ -16,7 +16,7 @@ from flotta_storage.replicas.replica_table import Replica
 
 
 @dataclass(slots=True, eq=False)
-class KeptView:
+class ClientView:
     frozen: FrozenView
     replica: Replica
     state: ShardState

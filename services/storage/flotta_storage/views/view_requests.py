@@ -43,7 +43,7 @@ from flotta_storage.requests.connection import Answer
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.scans.scan_cursor import check_scan
 from flotta_storage.scans.scan_requests import ShardScanner
-from flotta_storage.views.client_view import KeptView
+from flotta_storage.views.client_view import ClientView
 
 VIEWS_MAX: Final = 4_096  # on one node; a snapshot of a table has one for each of its shards
 IDLE_MS: Final = SNAPSHOT_IDLE_MS
@@ -67,7 +67,7 @@ class Views:
         self._groups = shards.groups
         self._scans = scans
         self._later = later
-        self._open: dict[int, KeptView] = {}
+        self._open: dict[int, ClientView] = {}
         self._opening = 0
         self._scheduled = self._closed = False
 
@@ -170,7 +170,7 @@ class Views:
         self._opening -= 1
         now_ms, machine = self._groups.now_ms(), replica.machine
         revision = replica.applied_revision()
-        view = KeptView(machine.freeze(), replica, state, machine.group_time_ms(), revision, now_ms, now_ms)
+        view = ClientView(machine.freeze(), replica, state, machine.group_time_ms(), revision, now_ms, now_ms)
         if request.pause_ms:
             view.strict_ledger = replica.ledger()
             view.read_ms -= IDLE_MS - 2 * WRITE_PAUSE_MS_MAX  # expires early unless it is confirmed
@@ -206,7 +206,7 @@ class Views:
 
         self._shards.after_barrier(request, view.replica, done)
 
-    def _is_unchanged(self, view: KeptView) -> bool:
+    def _is_unchanged(self, view: ClientView) -> bool:
         """Whether the shard's rows and locks have stayed those of the view."""
         history = self._shards.replicas.histories.of(view.replica.group)
         has_same_rows = history is not None and history.since <= view.revision and not history.after(view.revision)

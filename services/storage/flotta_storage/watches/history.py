@@ -103,7 +103,7 @@ class History:
         if share.size > share.bytes_max:
             share.shrink()
         if self._group in share.awaited:
-            share.on_news(self._group)
+            share.on_change(self._group)
 
     def replaced(self) -> None:
         self._begin(self.revision())
@@ -121,7 +121,7 @@ class History:
             self.files.delete()
             self.files = None
 
-    def let_go(self, size: int) -> None:
+    def evict(self, size: int) -> None:
         """Forget the oldest changes, at least this many bytes of them."""
         end = freed = 0
         while freed < size and end < len(self._records):
@@ -155,7 +155,7 @@ class Histories:
         self.bytes_max = bytes_max
         self.size = 0
         self.awaited: Container[int] = ()
-        self.on_news: Callable[[int], None] = lambda group: None
+        self.on_change: Callable[[int], None] = lambda group: None
         self.on_sealed: Callable[[int, History, int], None] = lambda group, history, _: self.forget_sealed(history)
         self._by_group: dict[int, History] = {}
         self._sealed: list[History] = []
@@ -178,7 +178,7 @@ class Histories:
 
     def forget_sealed(self, history: History) -> None:
         self._sealed.remove(history)
-        history.let_go(history.size)
+        history.evict(history.size)
         history.delete_files()
 
     def of(self, group: int) -> History | None:
@@ -186,13 +186,13 @@ class Histories:
 
     def notify(self, group: int) -> None:
         if group in self.awaited:
-            self.on_news(group)
+            self.on_change(group)
 
     def shrink(self) -> None:
         """Make room for new changes."""
         share = self.bytes_max // SLACK
         while self.size > self.bytes_max - share:
-            max((*self._by_group.values(), *self._sealed), key=lambda history: history.size).let_go(share or 1)
+            max((*self._by_group.values(), *self._sealed), key=lambda history: history.size).evict(share or 1)
 
     def _forget(self, group: int) -> None:
         history = self._by_group.pop(group, None)

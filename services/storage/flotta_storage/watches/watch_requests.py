@@ -79,7 +79,7 @@ class ShardWatches:
         self._later = later
         self._timer = timer
         self._waiting: dict[int, list[Poll]] = {}  # by group
-        self._histories.awaited, self._histories.on_news = self._waiting, self._news
+        self._histories.awaited, self._histories.on_change = self._waiting, self._on_change
         self._sealed: dict[str, _Sealed] = {}  # by shard id
         self._histories.on_sealed = self._keep_sealed
         self._file_reads = FileReads(self._files_for, self._resume)
@@ -89,7 +89,7 @@ class ShardWatches:
         self._wakes_ms = 0  # when the next look at the deadlines is due; 0: none is planned
         self._rate = ChangeRate(self._groups.now_ms())
         self._counted: dict[int, int] = {}  # by group: up to which revision its changes are in the rate
-        self._planned: set[int] = set()  # groups with a timer of `_hurry`
+        self._planned: set[int] = set()  # groups with a timer of `_apply_early`
         self._advises_until_ms = 0
         self._is_closed = False
 
@@ -101,7 +101,9 @@ class ShardWatches:
         for request in requests:
             timeout_ms = self._shards.deadlines.of(request)
             until_ms = self._groups.now_ms() + timeout_ms - min(EARLY_MS, timeout_ms // 4)
-            poll = Poll(request, partial(self._dated, answer) if request.changes.strong else answer, until_ms)
+            poll = Poll(
+                request, partial(self._answer_with_time, answer) if request.changes.strong else answer, until_ms
+            )
             if not self._reads_files(poll):
                 self._start(poll)
 
@@ -181,7 +183,7 @@ class ShardWatches:
             else:  # unless it is strong: this replica may be behind, or the revision does not exist
                 self._after_barrier(replica, request, answer, partial(self._answer_or_wait, replica.group, poll))
 
-    def _dated(self, answer: Answer, answers: list[Reply], taken: int) -> None:
+    def _answer_with_time(self, answer: Answer, answers: list[Reply], taken: int) -> None:
         for reply in answers:
             if reply.code == Status.OK:
                 reply.value += ShardChanges(now_ms=self._shards.stamps.now_ms()).SerializeToString()
@@ -214,7 +216,7 @@ class ShardWatches:
             return
         role = self._groups.role(group)
         may_wait = role is not None and role.leader and not one.request.changes.at_once
-        reply = self._reply(one) if may_wait else self._nothing(one)
+        reply = self._reply(one) if may_wait else self._final_reply(one)
         if reply is None and self._is_closed:
             reply = replies.unavailable(one.request, STOPPING)
         if reply is not None:
@@ -222,8 +224,8 @@ class ShardWatches:
             return
         self._waiting.setdefault(group, []).append(one)
         self._count += 1
-        self._plan_look(one.until_ms)
-        self._hurry(group)
+        self._schedule_timeout(one.until_ms)
+        self._apply_early(group)
 
     def _reply(self, one: Poll) -> Reply | None:
         """The answer to a request; None: there is nothing to return yet."""
@@ -295,7 +297,7 @@ class ShardWatches:
         """Queue a request if it has to wait for files. Returns whether it does."""
         if self._is_closed or not self._file_reads.take(poll):
             return False
-        self._plan_look(poll.until_ms)
+        self._schedule_timeout(poll.until_ms)
         return True
 
     def _files_for(self, poll: Poll) -> tuple[ReplicaFiles, ShardState] | None:
@@ -328,7 +330,7 @@ class ShardWatches:
 
         self._timer(SEALED_MS / 1000, forget)
 
-    def _news(self, group: int) -> None:
+    def _on_change(self, group: int) -> None:
         is_first = not self._changed
         self._changed[group] = None
         if is_first:
@@ -337,11 +339,11 @@ class ShardWatches:
     def _answer_changed(self) -> None:
         changed, self._changed, self._step_bytes = self._changed, {}, 0
         for group in changed:
-            self._look(group, self._reply)
+            self._answer_polls(group, self._reply)
             if group in self._waiting:
-                self._hurry(group)
+                self._apply_early(group)
 
-    def _hurry(self, group: int) -> None:
+    def _apply_early(self, group: int) -> None:
         """Have the next change of a shard applied at once, unless this node's watched shards change fast."""
         history = self._histories.of(group)
         if history is None or group in self._planned:
@@ -351,16 +353,16 @@ class ShardWatches:
         self._counted[group] = revision
         if self._rate.is_fast(self._groups.now_ms()):
             self._planned.add(group)
-            self._timer(REST_MS / 1000, lambda: self._hurry_later(group))
+            self._timer(REST_MS / 1000, lambda: self._retry_apply_early(group))
         else:
             self._groups.want_next(group)
 
-    def _hurry_later(self, group: int) -> None:
+    def _retry_apply_early(self, group: int) -> None:
         self._planned.discard(group)
         if group in self._waiting:
-            self._hurry(group)
+            self._apply_early(group)
 
-    def _look(self, group: int, reply_to: Callable[[Poll], Reply | None]) -> None:
+    def _answer_polls(self, group: int, reply_to: Callable[[Poll], Reply | None]) -> None:
         """Answer the requests of a group that have a reply."""
         waiting = self._waiting.pop(group, [])
         left = []
@@ -378,11 +380,11 @@ class ShardWatches:
 
     def _end(self, group: int, reply_to: Callable[[Operation], Reply]) -> None:
         self._counted.pop(group, None)
-        self._look(group, lambda one: reply_to(one.request))
+        self._answer_polls(group, lambda one: reply_to(one.request))
 
     # --- deadlines
 
-    def _plan_look(self, at_ms: int) -> None:
+    def _schedule_timeout(self, at_ms: int) -> None:
         if not self._wakes_ms or at_ms < self._wakes_ms:
             self._wakes_ms = at_ms
             self._timer(max(at_ms - self._groups.now_ms(), 1) / 1000, lambda: self._end_late(at_ms))
@@ -394,13 +396,15 @@ class ShardWatches:
         self._wakes_ms = self._step_bytes = 0
         now_ms = self._groups.now_ms()
         for group in list(self._waiting):
-            self._look(group, lambda one: self._nothing(one) if one.until_ms <= now_ms else None)
+            self._answer_polls(group, lambda one: self._final_reply(one) if one.until_ms <= now_ms else None)
         for poll in [poll for poll in self._file_reads.queue if poll.until_ms <= now_ms]:
             self._file_reads.fail(poll, "reading the history files takes too long")
         if self._waiting or self._file_reads.queue:
-            self._plan_look(min(poll.until_ms for poll in chain(*self._waiting.values(), self._file_reads.queue)))
+            self._schedule_timeout(
+                min(poll.until_ms for poll in chain(*self._waiting.values(), self._file_reads.queue))
+            )
 
-    def _nothing(self, one: Poll) -> Reply:
+    def _final_reply(self, one: Poll) -> Reply:
         replica, state = self._shard_of(one.request)
         if replica is None or state is None:
             return self._without_shard(one)
