@@ -10,13 +10,13 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import Sequence
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
 import flotta_native
 from flotta_consensus.api import Members, replica_id
+from flotta_consensus.core.clock_bounds import PeerClocks
 from flotta_consensus.core.driver import Driver
 from flotta_consensus.core.effects import SendSnapshot
 from flotta_consensus.group_host import GroupHost
@@ -64,13 +64,6 @@ class NoPeers:
     async def run(self) -> None:
         await asyncio.Event().wait()
 
-    def walls_ms(self, monotonic_ms: int) -> Sequence[int]:
-        """Two peers whose clocks agree with this one."""
-        wall_ms = SYSTEM_CLOCK.wall_ms()
-        return (wall_ms, wall_ms)
-
-    def set_machines(self, machines: object, own_num: int) -> None: ...
-
 
 class Node:
     """A storage node with one voter for each shard."""
@@ -82,7 +75,7 @@ class Node:
         self._running = asyncio.create_task(self.host.run())
         self.replicas = ReplicaTable()
         hints = Hints(MapModel(), "node-1")
-        stamps = Stamps(SteadyClock(SYSTEM_CLOCK), transport, 500, "node-1")
+        stamps = Stamps(SteadyClock(SYSTEM_CLOCK), PeerClocks(), 500, "node-1")
         budget = Budget(100_000, 1 << 30)
         deadlines = Deadlines()
         telemetry = NodeMetrics(Metrics("bench"))

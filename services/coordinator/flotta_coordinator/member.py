@@ -25,11 +25,12 @@ from flotta_cluster.errors import (
 )
 from flotta_cluster.grpc_errors import LEADER_HINT
 from flotta_consensus.api import Rejected, Unknown
-from flotta_replica.node.forwarding import Forwarder, Message, is_forwarded
+from flotta_replica.node.forwarding import Forwarder, is_forwarded
 from flotta_replica.node.group import ReplicatedGroup, Role
 from flotta_runtime.clock import Clock
 from flotta_runtime.rpc.server import described
 from flotta_runtime.security.requested_by import REQUESTED_BY, author_of
+from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from flotta_coordinator.api import wire

@@ -210,7 +210,7 @@ def test_an_expired_row_is_not_there_and_can_be_replaced() -> None:
 
 
 @pytest.mark.parametrize(
-    ("step", "said"),
+    ("step", "encoded"),
     [
         (Step(add=AddStep(key=b"text", number=1)), bytes((StepFailure.NO_NUMBER,)) + b"text"),
         (Step(add=AddStep(key=b"most", number=1)), bytes((StepFailure.TOO_GREAT,)) + b"most"),

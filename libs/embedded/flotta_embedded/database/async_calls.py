@@ -8,13 +8,13 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
-from flotta_embedded.database.command_batches import OUTCOME, stored_outcome
+from flotta_embedded.database.command_batches import stored_outcome
 from flotta_embedded.database.command_txn import checked_key, checked_value
 from flotta_embedded.database.database_core import DatabaseCore
 from flotta_embedded.database.request_ids import request_id_of
+from flotta_embedded.database.rounds import stored_result
 from flotta_embedded.database.snapshots import Consistency, Snapshot
-from flotta_embedded.database.values import unpack
-from flotta_embedded.database.watches import KEEP_MS, AsyncWatch, Change, HistoryReader, Peek
+from flotta_embedded.database.watches import KEEP_MS, AsyncWatch, Change, Peek
 from flotta_embedded.errors import DatabaseClosed
 
 TIMEOUT_MS: Final = 10_000
@@ -60,7 +60,7 @@ class AsyncDatabaseCalls(ABC):
         number = request_id_of(request_id)
         async with self.read("linearizable") as now:
             row = stored_outcome(now.row, number)
-        return None if row is None else (unpack(row[OUTCOME.size :]),)
+        return None if row is None else (stored_result(row),)
 
     async def put(self, key: bytes, value: bytes, *, table: str = "") -> None:
         """Store a value."""
@@ -146,8 +146,7 @@ class AsyncDatabaseCalls(ABC):
         async def keep(for_ms: int) -> int:
             return await self.keep_history(for_ms / 1000)
 
-        core = self._open()
-        return HistoryReader(core.machine, core.applied, keep, core.groups.now_ms, table, prefix, after).peek
+        return self._open().history(table, prefix, after, keep).peek
 
     @property
     def is_leader(self) -> bool:

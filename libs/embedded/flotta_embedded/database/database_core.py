@@ -32,6 +32,7 @@ from flotta_embedded.database.request_ids import NAMED, WINDOW_MS
 from flotta_embedded.database.round_applier import RoundApplier
 from flotta_embedded.database.rounds import AT_ONCE_S, Runner
 from flotta_embedded.database.snapshots import Consistency, OpenSnapshots, Snapshot
+from flotta_embedded.database.watches import HistoryReader, KeepHistory
 from flotta_embedded.errors import CommandError, DatabaseError, Unavailable
 
 FREEZE_TRIES: Final = 5
@@ -122,6 +123,9 @@ class DatabaseCore:
                 if left == 1:
                     raise
         raise AssertionError("unreachable")
+
+    def history(self, table: str, prefix: bytes, after: int | None, keep: KeepHistory) -> HistoryReader:
+        return HistoryReader(self.machine, self.applied, keep, self.groups.now_ms, table, prefix, after)
 
     async def _upkeep(self) -> None:
         ages = AgeTracker(WINDOW_MS)

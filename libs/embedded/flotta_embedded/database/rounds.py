@@ -317,6 +317,10 @@ class Runner:
             return refused(FAILED, failure_text(function.name, error))
 
 
+def stored_result(row: bytes) -> Any:
+    return unpack(row[OUTCOME.size :])
+
+
 def is_in_command() -> bool:
     """Whether this thread runs a command just now."""
     return getattr(_RUNNING, "now", False)

@@ -8,12 +8,12 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Any, Final
 
+from flotta_replica.errors import failure_text
 from flotta_replica.function_watchdog import TimeUp
 from flotta_replica.registry import Registry
 
 from flotta_embedded.database.built_in_commands import built_in
 from flotta_embedded.database.registered_commands import RegisteredCommands
-from flotta_embedded.database.rounds import failure
 from flotta_embedded.errors import CommandError
 
 KEPT_MAX: Final = 100
@@ -48,7 +48,7 @@ class Failures:
             except CommandError:
                 raise
             except Exception as error:
-                self._raised[failure(name, error)] = error
+                self._raised[failure_text(name, error)] = error
                 if len(self._raised) > KEPT_MAX:
                     self._raised.popitem(last=False)
                 raise

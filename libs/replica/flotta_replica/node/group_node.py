@@ -245,7 +245,7 @@ class GroupNode:
         host.on_role(lambda _: self._wake_leave())
         host.on_event(self._on_event)
         self.tasks.spawn("raft", host.run())
-        if group in host.orphans:
+        if group not in host.groups():
             voters = self.machine.members().voters
             await host.create_group(group, replica_id(number, 1), voters, self.machine)
         self.directory.mark_formed()

@@ -16,12 +16,13 @@ from typing import Final
 from flotta_proto.flotta.storage_pb2 import ReplicaDigest
 from flotta_replica.api import View
 from flotta_replica.keys import prefix_end
+from flotta_replica.view import Row
 
 from flotta_storage.core import keys
 from flotta_storage.core.rows import header_of
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.replicas.replica_table import Replica
-from flotta_storage.split.open_splits import DATA, DEDUP, TIMED_IDS, Row, RowKind, read_page
+from flotta_storage.split.open_splits import DATA, DEDUP, TIMED_IDS, RowKind, read_page
 
 SLICE_ROWS: Final = 256
 

@@ -42,6 +42,11 @@ def check_scan(scan: ScanRange) -> Refusal | None:
     return None
 
 
+def end_of(scan: ScanRange) -> bytes:
+    """The key before which the rows of a piece end."""
+    return keys.data_key(scan.end) if scan.end else keys.DATA_END
+
+
 class Cursor:
     """A piece under way. `part` describes the rows found so far, which only `serialised` includes."""
 
@@ -53,7 +58,8 @@ class Cursor:
         self._scan = scan
         self._group_time_ms = group_time_ms
         self._wall_ms = wall_ms
-        self._low, self._high = keys.data_bounds(scan.start, scan.end)
+        self._low = keys.data_key(scan.start)
+        self._high = end_of(scan)
         self._bytes_left = scan.bytes_max
         self.part = ScanPart(
             shard_id=state.shard_id, shard_index=state.shard_index, shard_count=state.shard_count, count=0

@@ -23,7 +23,6 @@ from flotta_proto.flotta.storage_pb2 import ANY, Operation, Reply
 from flotta_replica.api import FrozenView
 
 from flotta_storage.core.key_locks import Footprint, first_unreadable
-from flotta_storage.core.keys import data_bounds
 from flotta_storage.core.limits import Refusal
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.reads.guarantees import STRONG, Demand, ReadConsistency
@@ -34,7 +33,7 @@ from flotta_storage.requests.budget import Admitted
 from flotta_storage.requests.connection import Answer
 from flotta_storage.requests.replies import NOT_SERVING
 from flotta_storage.requests.shard_access import ShardAccess
-from flotta_storage.scans.scan_cursor import Cursor
+from flotta_storage.scans.scan_cursor import Cursor, end_of
 from flotta_storage.views.client_view import ClientView, KeyFilter
 
 RUNNING_MAX: Final = 4  # each holds a frozen view
@@ -188,7 +187,7 @@ class ShardScanner:
             cursor.part.revision, cursor.part.guarantee = kept.revision, ANY
             return cursor
         try:
-            view = scan.view = replica.machine.freeze_below(data_bounds(b"", request.scan.end)[1])
+            view = scan.view = replica.machine.freeze_below(end_of(request.scan))
         except KeyError:  # the replica was removed meanwhile
             self._answer(scan, replies.moved(request, self._shards.hints))
             return None

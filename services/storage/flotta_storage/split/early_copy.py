@@ -26,8 +26,9 @@ from flotta_cluster.hashing import hashed_parts
 from flotta_native import key_hashes
 from flotta_replica.machine import Machine
 from flotta_replica.new_machine import NewMachine
+from flotta_replica.view import Row
 
-from flotta_storage.split.open_splits import Row, RowKind, read_page, row_kinds
+from flotta_storage.split.open_splits import RowKind, read_page, row_kinds
 
 
 @dataclass(frozen=True, slots=True)
