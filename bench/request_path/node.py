@@ -10,16 +10,15 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import Sequence
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
 import flotta_native
 from flotta_consensus.api import Members, replica_id
+from flotta_consensus.core.clock_bounds import PeerClocks
 from flotta_consensus.core.driver import Driver
 from flotta_consensus.core.effects import SendSnapshot
-from flotta_consensus.core.host import HostCodes
 from flotta_consensus.group_host import GroupHost
 from flotta_proto.flotta.storage_pb2 import GET, PUT, Operation, OperationFrame, ReplyFrame
 from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, Status
@@ -27,8 +26,8 @@ from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_replica.machine import Machine
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.metrics import Metrics
-from flotta_storage.clocks.stamps import Stamps, SteadyClock
 from flotta_storage.cluster.map_model import MapModel
+from flotta_storage.cluster.stamps import Stamps, SteadyClock
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.limits import Limits
@@ -65,13 +64,6 @@ class NoPeers:
     async def run(self) -> None:
         await asyncio.Event().wait()
 
-    def walls_ms(self, monotonic_ms: int) -> Sequence[int]:
-        """Two peers whose clocks agree with this one."""
-        wall_ms = SYSTEM_CLOCK.wall_ms()
-        return (wall_ms, wall_ms)
-
-    def set_machines(self, machines: object, own_num: int) -> None: ...
-
 
 class Node:
     """A storage node with one voter for each shard."""
@@ -83,7 +75,7 @@ class Node:
         self._running = asyncio.create_task(self.host.run())
         self.replicas = ReplicaTable()
         hints = Hints(MapModel(), "node-1")
-        stamps = Stamps(SteadyClock(SYSTEM_CLOCK), transport, 500, "node-1")
+        stamps = Stamps(SteadyClock(SYSTEM_CLOCK), PeerClocks(), 500, "node-1")
         budget = Budget(100_000, 1 << 30)
         deadlines = Deadlines()
         telemetry = NodeMetrics(Metrics("bench"))
@@ -257,7 +249,7 @@ class FollowerApply:
         self._machine = Machine.create(self._engine, "g100", new_registry(), members=members, rows=rows)
         Histories().begin(100, self._machine)
         self._host = ScriptedHost()
-        self._driver = Driver(cast("Any", self._host), HostCodes.of(flotta_native), send=lambda node, frame: None)
+        self._driver = Driver(cast("Any", self._host), send=lambda node, frame: None)
         self._driver.open_group(100, self._machine)
         self._batches: list[list[tuple[int, int, int, int, int, bytes]]] = []
         self._last = 0

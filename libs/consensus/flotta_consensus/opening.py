@@ -20,7 +20,6 @@ from flotta_runtime.process.disk_account import DiskAccount
 
 from flotta_consensus.api import Failpoints, StateMachine
 from flotta_consensus.core.driver import Driver, DriverLimits, Send
-from flotta_consensus.core.host import HostCodes
 from flotta_consensus.core.manifest import SnapshotManifest
 from flotta_consensus.durable_files import make_directory
 from flotta_consensus.snapshot_files import SnapshotFiles
@@ -47,11 +46,10 @@ class HostOptions:
 
 
 @dataclass(frozen=True, slots=True)
-class Opened:
+class OpenedLog:
     host: flotta_native.RaftHost
     driver: Driver
     files: SnapshotFiles
-    orphans: dict[int, StateMachine]  # machines whose group is not in the log; `GroupHost.open` says what to do
 
 
 def open_replicas(
@@ -61,7 +59,7 @@ def open_replicas(
     send: Send,
     options: HostOptions,
     failpoints: Failpoints,
-) -> Opened:
+) -> OpenedLog:
     """Blocks. MissingMachine, SnapshotDamaged, flotta_native.LogCorruption and OSError stop the start."""
     make_directory(data_dir)
     make_directory(data_dir / "raft")
@@ -90,9 +88,8 @@ def open_replicas(
         without_state = [group for group in known if not machines[group].applied_index()]
         statuses = host.status(without_state) if without_state else ()
         lost = {status.group for status in statuses if status.first_index > 1}
-        codes = HostCodes.of(flotta_native)
         limits = replace(options.limits, entry_bytes_max=options.entry_bytes_max)
-        driver = Driver(host, codes, send=send, limits=limits, failpoints=failpoints)
+        driver = Driver(host, send=send, limits=limits, failpoints=failpoints)
         pending = []
         for group in known:
             install = host.pending_install(group)
@@ -101,7 +98,7 @@ def open_replicas(
             driver.open_group(group, machines[group], is_lost=group in lost)
         files = SnapshotFiles(data_dir / "snapshots", data_dir / "incoming", failpoints, options.disk_account)
         files.prepare(pending)
-        return Opened(host, driver, files, {number: each for number, each in machines.items() if number not in known})
+        return OpenedLog(host, driver, files)
     except BaseException:
         host.stop()
         raise

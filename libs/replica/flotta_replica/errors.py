@@ -36,10 +36,15 @@ class CommandError(Exception):
         return reduce_error(self)
 
 
-def sentence(error: BaseException) -> str:
+def error_text(error: BaseException) -> str:
     """The message of an error in a user's function, limited and safe to encode."""
     try:
         text = str(error)
     except Exception as worse:
         text = f"(its message is unavailable: {type(worse).__name__})"
     return text[:SENTENCE_CHARS_MAX].encode("utf-8", "replace").decode()
+
+
+def failure_text(name: str, error: BaseException) -> str:
+    """The message for callers of a function that raised an unexpected error."""
+    return f"{name} raised {type(error).__name__}: {error_text(error)}"

@@ -37,9 +37,9 @@ from flotta_storage.backend import Backend
 from flotta_storage.backups.backups_service import BackupsService
 from flotta_storage.calls.call_requests import Calls
 from flotta_storage.calls.functions import Functions
-from flotta_storage.clocks.stamps import Stamps, SteadyClock
 from flotta_storage.cluster.hello import NodeRefused, ask_all, say_hello
 from flotta_storage.cluster.map_model import MapModel
+from flotta_storage.cluster.stamps import Stamps, SteadyClock
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core.limits import Limits
 from flotta_storage.core.timed_ids import TIMED_PREFIX
@@ -50,7 +50,7 @@ from flotta_storage.locks.lock_requests import Locks
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.reads.plain_gets import PlainGets
 from flotta_storage.reads.turn_reads import TurnReads
-from flotta_storage.replicas.membership import MembershipAsker
+from flotta_storage.replicas.membership import MembershipClient
 from flotta_storage.replicas.records import NodeRecords
 from flotta_storage.replicas.replica_manager import open_machines
 from flotta_storage.replicas.replica_table import ReplicaTable
@@ -248,7 +248,7 @@ class StorageProcess(ClusterNode):
         self.table = replicas = ReportingReplicas(self.cluster.cross_shard.changes) if is_followed else ReplicaTable()
         self.peers = PeerClocks()
         link = CoordinatorLink(settings.coordinators, self.dial())
-        asker = MembershipAsker(self.dial())
+        asker = MembershipClient(self.dial())
         self.steady = self._steady()
         self.stamps = stamps = self._stamps()
         if self.history_files is not None:

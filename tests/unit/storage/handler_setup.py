@@ -21,14 +21,15 @@ from flotta_consensus.api import (
     RoleChange,
 )
 from flotta_consensus.core.clock_bounds import PeerClocks
+from flotta_consensus.groups import Groups
 from flotta_embedded.testing import SimEngine
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.kvdb import coordinator_pb2
 from flotta_replica.machine import Machine
 from flotta_runtime.tracing import Tracer
 from flotta_storage.calls.call_requests import Calls
-from flotta_storage.clocks.stamps import Stamps, SteadyClock
 from flotta_storage.cluster.map_model import MapModel
+from flotta_storage.cluster.stamps import Stamps, SteadyClock
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.limits import Limits
@@ -103,6 +104,8 @@ class ScriptedGroups:
 
     def want_next(self, group: int) -> None:
         self.wanted.append(group)
+
+    is_leader = Groups.is_leader
 
     def role(self, group: int) -> RoleChange:
         return RoleChange(group, self.leads, self.term, (1 if self.leads else 2) << 32 | 1)

@@ -15,8 +15,8 @@ import pytest
 from flotta_replica.engine import garbage, properties
 from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_replica.engine.rocks_options import RocksTuning
-from flotta_storage.replicas import auto_compaction
-from flotta_storage.replicas.auto_compaction import AutoCompactor
+from flotta_storage.disk import auto_compaction
+from flotta_storage.disk.auto_compaction import AutoCompactor
 
 KEYS = [b"d%03d" % number for number in range(200)]
 VALUE_BYTES = 5_000
@@ -227,14 +227,14 @@ def test_counting_kept_rows_skips_one_file_at_a_time(node: Node, monkeypatch, lo
     skipped, below = [], properties.below
 
     def before_iterator(bound: bytes | None):
-        skipped.append(node.engine.looks().passed)
+        skipped.append(node.engine.scan_counts().passed)
         return below(bound)
 
     node.fill(deleted=180)
     monkeypatch.setattr(properties, "below", before_iterator)
     size = properties.kept_bytes(node.engine.writes("s").family, low, high, 1 << 30)
     assert round(size / VALUE_BYTES) == rows
-    assert 0 < max(after - before for before, after in pairwise([*skipped, node.engine.looks().passed])) < 100
+    assert 0 < max(after - before for before, after in pairwise([*skipped, node.engine.scan_counts().passed])) < 100
 
 
 @pytest.mark.parametrize("how", ["automatic", "requested"])

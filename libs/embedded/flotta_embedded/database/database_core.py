@@ -94,7 +94,7 @@ class DatabaseCore:
         self._group = group
         self._clock = clock
         self._cursor = b""
-        self._shown = OpenSnapshots()
+        self.snapshots = OpenSnapshots()
 
     def tasks(self) -> dict[str, Callable[[], Coroutine[Any, Any, None]]]:
         return {"commands": self.queue.run, "forwarding": self.client.run, "upkeep": self._upkeep}
@@ -117,16 +117,12 @@ class DatabaseCore:
         for left in range(FREEZE_TRIES, 0, -1):
             try:
                 view = self.machine.freeze()
-                self._shown.add(view)
+                self.snapshots.add(view)
                 return Snapshot(view)
             except KeyError:  # a snapshot has just replaced the whole state
                 if left == 1:
                     raise
         raise AssertionError("unreachable")
-
-    def end_snapshots(self) -> None:
-        """Close all snapshots after the end of the database, because they keep the directory locked."""
-        self._shown.close()
 
     def history(self, table: str, prefix: bytes, after: int | None, keep: KeepHistory) -> HistoryReader:
         return HistoryReader(self.machine, self.applied, keep, self.groups.now_ms, table, prefix, after)

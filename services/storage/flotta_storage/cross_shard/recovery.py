@@ -20,7 +20,7 @@ from flotta_consensus.groups import Groups
 from flotta_proto.flotta import cross_shard_pb2 as pb
 from flotta_replica.keys import prefix_end
 
-from flotta_storage.clocks.stamps import NO_STAMP, upkeep_stamp_ms
+from flotta_storage.cluster.stamps import NO_STAMP, upkeep_stamp_ms
 from flotta_storage.core import keys
 from flotta_storage.cross_shard.home_commands import fence_payload
 from flotta_storage.cross_shard.incomplete import IncompleteTransactions
@@ -74,9 +74,9 @@ class PartRecovery:
             while await self._has_work.wait():
                 due_ms = self._groups.now_ms() + ROUND_MS
                 await asyncio.sleep(ROUND_MS / 1000)
-                self._look(tasks, max(0, self._groups.now_ms() - due_ms))
+                self._check_ledgers(tasks, max(0, self._groups.now_ms() - due_ms))
 
-    def _look(self, tasks: asyncio.TaskGroup, stalled_ms: int) -> None:
+    def _check_ledgers(self, tasks: asyncio.TaskGroup, stalled_ms: int) -> None:
         """Parts do not age while this node stalls, because their finishes and renewals may be waiting to be read."""
         now_ms = self._groups.now_ms()
         for replica, watched in list(self._watched.items()):

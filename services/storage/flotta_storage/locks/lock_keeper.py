@@ -245,9 +245,8 @@ class LockKeeper:
         if listen.keeper == self._name:
             gateway.has_heard(listen.heard)
         elif not listen.all:
-            self._reply_with_grants(
-                caller, gateway
-            )  # the gateway learns who the keeper is, and then names all of its claims
+            # The gateway learns who the keeper is, and then names all of its claims.
+            self._reply_with_grants(caller, gateway)
             return
         if listen.all:
             named = {*listen.claims, *(one.claim for one in listen.waiting)}
@@ -412,8 +411,7 @@ class LockKeeper:
         if self.is_over or at_ms != self._wakes_ms:
             return  # an earlier check was planned since
         self._wakes_ms = 0
-        role = self._shards.groups.role(self._replica.group)
-        if role is None or not role.is_leader or self._has_left():
+        if not self._shards.groups.is_leader(self._replica.group) or self._has_left():
             self.close()
             return
         now_ms, time_ms = self._times()
@@ -425,7 +423,7 @@ class LockKeeper:
             self._drop(self._gateways.silent(now_ms), now_ms, time_ms)
             self._table.expire(now_ms, time_ms)
             if not self._turns and not self._table.changes:
-                self._table.tidy()
+                self._table.trim()
         except StateDamaged:
             self._cannot_read()
             return
@@ -435,7 +433,7 @@ class LockKeeper:
 def _all_succeeded(outcomes: Sequence[Outcome | ReadOutcome]) -> bool:
     """Whether all entries were committed and did what they should, and all read barriers are done."""
     return all(
-        outcome.result.kind is TxnKind.DONE and CommitResponse.FromString(outcome.result.said).succeeded
+        outcome.result.kind is TxnKind.DONE and CommitResponse.FromString(outcome.result.encoded).succeeded
         if isinstance(outcome, Committed)
         else isinstance(outcome, ReadReady)
         for outcome in outcomes

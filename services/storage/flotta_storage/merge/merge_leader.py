@@ -24,7 +24,7 @@ from flotta_consensus.groups import Groups
 from flotta_replica.registry import raise_revisions
 from flotta_runtime.logging import get_logger
 
-from flotta_storage.clocks.stamps import NO_STAMP, upkeep_stamp_ms
+from flotta_storage.cluster.stamps import NO_STAMP, upkeep_stamp_ms
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.merge.expiry_times import time_difference_ms, with_earlier_times
 from flotta_storage.merge.merge_source import (
@@ -56,7 +56,7 @@ PAGES_MAX: Final = 4  # pages that one target asks its sources for at the same t
 AskPage = Callable[[MergeSource, bool], Awaitable[SourcePage | None]]
 
 
-class Merging:
+class MergeLeader:
     """Takes part in the rounds of `LeaderDuties`: `is_due` is cheap, and `work` takes the next steps. `on_change` is
     called when there is something to report."""
 

@@ -28,8 +28,9 @@ from flotta_storage.core.timed_ids import attempt_ms
 from flotta_storage.core.writes import WriteKind
 from flotta_storage.mirrors.mirror_command import StepKind, must_wait
 from flotta_storage.mirrors.mirror_progress import decode_progress
+from flotta_storage.split.open_splits import DEDUP
 from flotta_storage.txns.txn_command import TxnKind
-from flotta_storage.txns.txn_steps import Why
+from flotta_storage.txns.txn_steps import StepFailure
 
 IMPORT: Final = "kv.import_ids"
 IMPORT_VERSION: Final = 1
@@ -38,9 +39,8 @@ PAGE_READS: Final = 4_096
 PAGE_BYTES: Final = 1 << 20  # the last record may exceed it
 
 _BOTH: Final = 0xFF  # no cursor of the index alone begins with it
-_CURSORS = struct.Struct(
-    ">BQQQI"
-)  # _BOTH, the numbers of a `_TimedCursor`, and the length of its key; both keys follow
+# _BOTH, the numbers of a `_TimedCursor`, and the length of its key. Both keys follow.
+_CURSORS = struct.Struct(">BQQQI")
 _EPOCH = struct.Struct(">Q")
 _TXN_HEADER_BYTES: Final = 9  # the kind and revision in a transaction's outcome
 _REJECTED: Final = (WriteKind.NOT_FOUND, WriteKind.ALREADY_EXISTS, WriteKind.VERSION_MISMATCH)
@@ -130,7 +130,7 @@ def _is_outcome(outcome: bytes) -> bool:
     if len(outcome) < _TXN_HEADER_BYTES:
         return False
     if outcome[0] == TxnKind.REFUSED:
-        return len(outcome) > _TXN_HEADER_BYTES and outcome[_TXN_HEADER_BYTES] in tuple(Why)
+        return len(outcome) > _TXN_HEADER_BYTES and outcome[_TXN_HEADER_BYTES] in tuple(StepFailure)
     return outcome[0] == TxnKind.DONE or (outcome[0] in _REJECTED and len(outcome) == OUTCOME_BYTES)
 
 
@@ -167,9 +167,5 @@ def import_ids(overlay: Overlay, command: Command) -> StepKind:
 def _store(overlay: Overlay, row_key: bytes, record: RequestRecord, at_ms: int) -> None:
     at_ms = max(1, at_ms, (attempt_ms(record.request_id) or 0) - SKEW_MS)
     earlier = overlay.get(row_key)
-    if earlier is not None:
-        if dedup.decode_record(earlier)[0] >= at_ms:
-            return
-        overlay.delete(dedup.index_of(row_key, earlier))
-    overlay.put(row_key, dedup.encode_record(at_ms, record.fingerprint, record.outcome))
-    overlay.put(dedup.expiry_key(at_ms, row_key), b"")
+    if earlier is None or dedup.decode_record(earlier)[0] < at_ms:
+        DEDUP.replace_row(overlay, row_key, earlier, dedup.encode_record(at_ms, record.fingerprint, record.outcome))

@@ -10,7 +10,7 @@ from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, REQUEST_ID_BYT
 from flotta_consensus.api import AnswerPlan, RoleChange
 from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT, SCAN, Operation, Reply
 
-from flotta_storage.clocks.stamps import FrameStamps
+from flotta_storage.cluster.stamps import FrameStamps
 from flotta_storage.core import limits as checks
 from flotta_storage.core.limits import CONSISTENCIES, READ_MODES, Limits, Refusal
 from flotta_storage.core.shard_state import ShardState
@@ -71,7 +71,7 @@ class Proposal:
         self.plan: AnswerPlan | None = None
 
 
-class Sorted(NamedTuple):
+class AdmissionResult(NamedTuple):
     reads: list[Admitted]
     scans: list[Admitted]
     proposals: dict[int, Proposal]  # by their timeout in milliseconds
@@ -98,9 +98,9 @@ class Admission:
         role: RoleChange | None,
         stamp: FrameStamps,
         limits: Limits,
-    ) -> Sorted:
+    ) -> AdmissionResult:
         """Check requests for one shard, and encode the writes as log entries. `limits`: of the shard's table."""
-        reads, scans, proposals, refused = found = Sorted([], [], {}, [])
+        reads, scans, proposals, refused = found = AdmissionResult([], [], {}, [])
         splitting = state.sealed or replica.open_split() is not None
         leads, no_puts = role is not None and role.is_leader, self.no_puts_for(replica.shard_id)
         budget, deadlines, hints = self._shards.budget, self._shards.deadlines, self._shards.hints

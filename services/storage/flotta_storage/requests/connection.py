@@ -10,10 +10,10 @@ The native half sends its own replies to plain puts. Invariants:
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, Protocol
 
+from flotta_consensus.tasks import wait_for_event
 from flotta_proto.flotta.storage_pb2 import Reply, ReplyFrame
 
 from flotta_storage.requests.budget import OVERHEAD_BYTES, Budget
@@ -24,6 +24,25 @@ STOPPING: Final = "the storage node is stopping"
 
 Answer = Callable[[list[Reply], int], None]
 """Takes replies, and gives back the bytes that their requests took of the budget. 0: they took none."""
+
+
+class Outbox:
+    """Replies that are sent together."""
+
+    def __init__(self) -> None:
+        self._answers: dict[Answer, tuple[list[Reply], list[int]]] = {}
+
+    def put(self, to: Answer, reply: Reply, size: int) -> None:
+        found = self._answers.get(to)
+        if found is None:
+            found = self._answers[to] = ([], [])
+        found[0].append(reply)
+        found[1].append(size)
+
+    def send(self) -> None:
+        answers, self._answers = self._answers, {}
+        for answer, (found, sizes) in answers.items():
+            answer(found, sum(sizes))
 
 
 class FrameObserver(Protocol):
@@ -178,9 +197,7 @@ class Connections:
             connection.leave()
         self._gone.clear()
         if self._open:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(grace_ms / 1000):
-                    await self._gone.wait()
+            await wait_for_event(self._gone, grace_ms / 1000)
 
 
 def _bytes_of(replies: Iterable[Reply]) -> int:

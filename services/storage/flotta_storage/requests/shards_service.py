@@ -21,9 +21,9 @@ from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.storage_pb2_grpc import ShardsServicer
 
 from flotta_storage.backend import Backend
-from flotta_storage.clocks.stamps import StampSource
+from flotta_storage.cluster.stamps import StampSource
 from flotta_storage.cross_shard.holds import RESHAPING
-from flotta_storage.expiry.expire_command import expire_payload
+from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.merge.source_pages import page_response
 from flotta_storage.replicas.digest import digest
 from flotta_storage.replicas.replica_table import ReplicaTable
@@ -130,8 +130,7 @@ class ShardsService(ShardsServicer):
             return pb.MembershipResponse(known=False)
         host = backend.host
         outcome = await host.read_barrier(request.group_id, BARRIER_TIMEOUT_MS)
-        role = host.role(request.group_id)
-        if not isinstance(outcome, ReadReady) or role is None or not role.is_leader:
+        if not isinstance(outcome, ReadReady) or not host.is_leader(request.group_id):
             return pb.MembershipResponse(known=False)
         member = request.replica_id in replica.machine.members()
         if not member:
@@ -158,7 +157,7 @@ class ShardsService(ShardsServicer):
         """The state of this node's replica, whether or not it leads the shard."""
         backend, replica = self._open_backend(), self._replicas.kept_of_shard(request.shard_id)
         status = await backend.host.status(replica.group) if replica is not None else None
-        map_version, renewals = backend.watch.current.version, backend.renewals
+        map_version, repairs = backend.watch.current.version, backend.repairs
         if replica is None or status is None:
             return pb.SurveyResponse(map_version=map_version)
         state = replica.state()
@@ -176,8 +175,8 @@ class ShardsService(ShardsServicer):
             shard_index=state.shard_index if state is not None else 0,
             shard_count=state.shard_count if state is not None else 0,
             map_version=map_version,
-            copy=renewals.copy_of(replica.group) if renewals is not None else pb.SurveyResponse.NONE,
-            damaged=renewals is not None and renewals.is_damaged(replica.group),
+            copy=repairs.copy_of(replica.group) if repairs is not None else pb.SurveyResponse.NONE,
+            damaged=repairs is not None and repairs.is_damaged(replica.group),
         )
 
     async def Compact(self, request: pb.CompactRequest, context: object) -> pb.CompactResponse:

@@ -16,6 +16,7 @@ from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_native import take_rows
 from flotta_proto.flotta.storage_pb2 import ScanPart, ScanRange
 from flotta_replica.api import View
+from flotta_replica.view import Row
 
 from flotta_storage.core import keys
 from flotta_storage.core.limits import Refusal
@@ -26,7 +27,6 @@ STEP_BYTES: Final = 256 << 10
 SCAN_ROWS_MAX: Final = 1 << 16
 SCAN_BYTES_MAX: Final = 8 << 20  # except for a single row; a reply is one message, and has each key twice
 
-Row = tuple[bytes, bytes]
 _KEY_AT: Final = len(keys.DATA_PREFIX)
 
 

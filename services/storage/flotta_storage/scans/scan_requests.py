@@ -24,7 +24,7 @@ from flotta_replica.api import FrozenView
 
 from flotta_storage.core.key_locks import Footprint, first_unreadable
 from flotta_storage.core.limits import Refusal
-from flotta_storage.expiry.expire_command import expire_payload
+from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.reads.guarantees import STRONG, Demand, ReadConsistency
 from flotta_storage.reads.turn_reads import Later, demand_of
 from flotta_storage.replicas.replica_table import Replica
@@ -34,7 +34,7 @@ from flotta_storage.requests.connection import Answer
 from flotta_storage.requests.replies import NOT_SERVING
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.scans.scan_cursor import Cursor, end_of
-from flotta_storage.views.kept_view import KeptView, KeyFilter
+from flotta_storage.views.client_view import ClientView, KeyFilter
 
 RUNNING_MAX: Final = 4  # each holds a frozen view
 WAITING_MAX: Final = 1_024
@@ -53,7 +53,7 @@ class _Scan:
     wall_ms: int | None = None
     view: FrozenView | None = None
     cursor: Cursor | None = None
-    kept: KeptView | None = None  # the view that a client has opened, if this reads one
+    kept: ClientView | None = None  # the view that a client has opened, if this reads one
     locked: bytes | None = None  # the first key of the range that is locked in the view
     has_waited: bool = False  # for a lock
 
@@ -90,7 +90,7 @@ class ShardScanner:
             else:
                 self._groups.read_barrier_with(replica.group, partial(self._after_barrier, scan), timeout_ms)
 
-    def add_kept(self, view: KeptView, request: Operation, size: int, answer: Answer) -> None:
+    def add_kept(self, view: ClientView, request: Operation, size: int, answer: Answer) -> None:
         """Begin a scan of a view that a client has opened. The reply ends this use of the view."""
         stop_ms = self._groups.now_ms() + self._shards.deadlines.of(request) // 2
         self._queue(_Scan(view.replica, request, demand_of(request), answer, size, stop_ms, kept=view))

@@ -29,8 +29,8 @@ from flotta_storage.split.open_splits import (
     OpenSplit,
     decode_open_split,
     encode_open_split,
+    read_page,
     row_kinds,
-    some_rows,
 )
 
 SPLIT: Final = "kv.split"
@@ -131,14 +131,11 @@ def prune_rows(overlay: Overlay, command: Command, *, release: bool = False) -> 
         low = max(open_split.cursor, kind.low)
         if low >= kind.high:
             continue
-        rows, ended = some_rows(overlay, low, kind.high, left)
+        rows, ended = read_page(overlay, low, kind.high, left)
         owned = state.own([kind.key_of(row_key) for row_key, _ in rows])
         for (row_key, row), keep in zip(rows, owned, strict=True):
             if not keep:
-                beside = kind.beside(row_key, row)
-                if beside is not None:
-                    overlay.delete(beside)
-                overlay.delete(row_key)
+                kind.replace_row(overlay, row_key, row, None)
                 deleted += 1
         left -= len(rows)
         if not ended:

@@ -20,7 +20,7 @@ from flotta_consensus.api import Committed
 from flotta_consensus.groups import Groups
 from flotta_runtime.logging import get_logger
 
-from flotta_storage.clocks.stamps import NO_STAMP, upkeep_stamp_ms
+from flotta_storage.cluster.stamps import NO_STAMP, upkeep_stamp_ms
 from flotta_storage.core.moves import LeaderView
 from flotta_storage.cross_shard.holds import RESHAPING
 from flotta_storage.merge.merge_source import DIRECT_SEAL_LEVEL
@@ -52,7 +52,7 @@ CAMPAIGN_PAUSE_MS: Final = 300
 TURN_MS: Final = 10_000  # how long the next shard waits for the children of the last one
 
 
-class Splitting:
+class SplitLeader:
     """Takes part in the rounds of `LeaderDuties`: `is_due` is cheap, and `work` takes the next steps. `on_change` is
     called when there is something to report."""
 
@@ -132,17 +132,13 @@ class Splitting:
         other = self._replicas.of_group(self._turn)
         if other is replica:
             return True
-        if other is not None and self._leads(other) and now_ms - self._turn_since_ms < TURN_MS:
+        if other is not None and self._groups.is_leader(other.group) and now_ms - self._turn_since_ms < TURN_MS:
             open_split = other.open_split()
             has_leaders = open_split is None or all(map(self._is_led, open_split.children))
             if self._wanted_count(other) or not has_leaders:
                 return False
         self._turn, self._turn_since_ms = replica.group, now_ms
         return True
-
-    def _leads(self, replica: Replica) -> bool:
-        role = self._groups.role(replica.group)
-        return role is not None and role.is_leader
 
     def _is_led(self, child: Child) -> bool:
         """Whether the child has a leader, as far as its replica here or the map knows."""

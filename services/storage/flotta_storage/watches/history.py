@@ -20,9 +20,9 @@ from bisect import bisect_right
 from collections.abc import Callable, Container, Sequence
 from copy import copy
 from operator import itemgetter
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
-from flotta_replica.recorder import Recorder
+from flotta_replica.machine import Machine
 
 from flotta_storage.core.noted_changes import HistoryBegins, HistoryEnds, HistorySplits, NotedChange
 from flotta_storage.core.write_runs import WriteResults
@@ -39,23 +39,13 @@ ROW_BYTES: Final = 200
 _LAST: Final = itemgetter(0)
 
 
-class Recorded(Protocol):
-    """The machine of a replica."""
-
-    def record(self, recorder: Recorder | None) -> None: ...
-
-    def applied_index(self) -> int: ...
-
-    def revision(self, index: int) -> int: ...
-
-
 class History:
     """The history of one replica: the `Recorder` of its machine. `since`: the revision after which it is complete in
     memory. `files` may reach further back."""
 
     __slots__ = ("_group", "_machine", "_records", "_share", "_splits", "files", "since", "size")
 
-    def __init__(self, group: int, machine: Recorded, share: Histories, files: ReplicaFiles | None = None) -> None:
+    def __init__(self, group: int, machine: Machine, share: Histories, files: ReplicaFiles | None = None) -> None:
         self._group = group
         self._machine = machine
         self._share = share
@@ -113,7 +103,7 @@ class History:
         if share.size > share.bytes_max:
             share.shrink()
         if self._group in share.awaited:
-            share.on_news(self._group)
+            share.on_change(self._group)
 
     def replaced(self) -> None:
         self._begin(self.revision())
@@ -131,7 +121,7 @@ class History:
             self.files.delete()
             self.files = None
 
-    def let_go(self, size: int) -> None:
+    def evict(self, size: int) -> None:
         """Forget the oldest changes, at least this many bytes of them."""
         end = freed = 0
         while freed < size and end < len(self._records):
@@ -165,14 +155,12 @@ class Histories:
         self.bytes_max = bytes_max
         self.size = 0
         self.awaited: Container[int] = ()
-        self.on_news: Callable[[int], None] = lambda group: None
+        self.on_change: Callable[[int], None] = lambda group: None
         self.on_sealed: Callable[[int, History, int], None] = lambda group, history, _: self.forget_sealed(history)
         self._by_group: dict[int, History] = {}
         self._sealed: list[History] = []
 
-    def begin(
-        self, group: int, machine: Recorded, open_files: Callable[[], ReplicaFiles | None] = lambda: None
-    ) -> None:
+    def begin(self, group: int, machine: Machine, open_files: Callable[[], ReplicaFiles | None] = lambda: None) -> None:
         """Keep a history of the replica from now on."""
         self._forget(group)
         history = self._by_group[group] = History(group, machine, self, open_files())
@@ -190,7 +178,7 @@ class Histories:
 
     def forget_sealed(self, history: History) -> None:
         self._sealed.remove(history)
-        history.let_go(history.size)
+        history.evict(history.size)
         history.delete_files()
 
     def of(self, group: int) -> History | None:
@@ -198,13 +186,13 @@ class Histories:
 
     def notify(self, group: int) -> None:
         if group in self.awaited:
-            self.on_news(group)
+            self.on_change(group)
 
     def shrink(self) -> None:
         """Make room for new changes."""
         share = self.bytes_max // SLACK
         while self.size > self.bytes_max - share:
-            max((*self._by_group.values(), *self._sealed), key=lambda history: history.size).let_go(share or 1)
+            max((*self._by_group.values(), *self._sealed), key=lambda history: history.size).evict(share or 1)
 
     def _forget(self, group: int) -> None:
         history = self._by_group.pop(group, None)

@@ -21,9 +21,8 @@ from flotta_storage.core import keys
 from flotta_storage.core.key_locks import Footprint, blocker
 from flotta_storage.core.ledger import read_ledger
 from flotta_storage.core.noted_changes import NotedChange
-from flotta_storage.core.rows import header_of
 from flotta_storage.core.shard_state import Stage, read_state
-from flotta_storage.split.open_splits import holds_shard
+from flotta_storage.split.open_splits import DATA, holds_shard
 
 CLEAR: Final = "kv.clear"
 CLEAR_VERSION: Final = 1
@@ -67,20 +66,20 @@ def _clear(overlay: Overlay, command: Command) -> ClearKind:
     if blocker(overlay, read_ledger(overlay), Footprint(clears=[(start, end)])):
         return ClearKind.LOCKED
     low, high = keys.data_bounds(start, end)
-    few = few_rows(overlay, low, high, FEW_ROWS, FEW_BYTES)
+    few = read_small_range(overlay, low, high, FEW_ROWS, FEW_BYTES)
     if few is None:
         delete_range(overlay, low, high)
     else:
         for row_key, row in few.items():
-            if expire_ms := header_of(row).expire_ms:
-                overlay.delete(keys.expiry_key(expire_ms, row_key[len(keys.DATA_PREFIX) :]))
-            overlay.delete(row_key)
+            DATA.replace_row(overlay, row_key, row, None)
     if few is None or few:
         overlay.note(NotedChange(command.revision, command.now_ms, (), (start, end)))
     return ClearKind.DONE
 
 
-def few_rows(overlay: Overlay, low: bytes, high: bytes, rows_max: int, bytes_max: int) -> dict[bytes, bytes] | None:
+def read_small_range(
+    overlay: Overlay, low: bytes, high: bytes, rows_max: int, bytes_max: int
+) -> dict[bytes, bytes] | None:
     """The rows with low <= key < high; None if there are more than `rows_max`, or if they are longer than `bytes_max`
     together."""
     found: dict[bytes, bytes] = {}
