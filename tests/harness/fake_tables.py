@@ -81,6 +81,12 @@ class FakeTables(tables_pb2_grpc.TablesServicer):
     async def SetLeaderZone(self, request: pb.SetLeaderZoneRequest, context: Any) -> pb.SetTableOptionsResponse:
         raise NotImplementedError("this fake has no zones")
 
+    async def CreateWithOptions(self, request: pb.CreateWithOptionsRequest, context: Any) -> pb.CreateTableResponse:
+        raise NotImplementedError("this fake serves only the older methods")
+
+    async def Alter(self, request: pb.AlterTableRequest, context: Any) -> pb.SetTableOptionsResponse:
+        raise NotImplementedError("this fake serves only the older methods")
+
     async def SetGrow(self, request: pb.SetGrowRequest, context: Any) -> pb.SetTableOptionsResponse:
         response = await self.SetOptions(request.options, context)
         self._records[request.options.name].options.grow = response.table.options.grow = request.grow

@@ -12,7 +12,7 @@ import pytest
 from calm_cluster import CalmCluster, small_cluster
 from calm_site import CalmSite
 from flotta_cluster.permissions import ANONYMOUS
-from flotta_coordinator.api import mirrors_service
+from flotta_coordinator.api import mirrors_service, tables_service
 from flotta_embedded.testing.disk_image import ProcessImage
 from flotta_embedded.testing.observed import InvariantChecker
 from flotta_embedded.testing.rpc import TOKEN
@@ -361,7 +361,19 @@ def test_a_mirror_reports_how_long_its_source_has_been_silent(rome: Place, paris
     assert 20_000 <= status.silent_ms <= 32_500 and status.newest_change_age_ms >= 31_000
 
 
-def test_planned_move_keeps_the_options(rome: Place, paris: Place) -> None:
+def test_planned_move_refuses_an_unknown_option(rome: Place, paris: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tables_service, "encode_options", lambda _: tables_pb2.OptionSet(level=999, names=["colour"]))
+    paris.order(MirrorsStub, "Promote", mirror_pb2.PromoteMirrorRequest(name=DEFAULT))
+    paris.until(lambda: "colour needs release level 999" in str(paris.status()))
+    paris.order(MirrorsStub, "Cancel", mirror_pb2.MirrorRequest(table_id=DEFAULT))
+
+
+@pytest.mark.parametrize("older_source", [False, True])
+def test_planned_move_keeps_the_options(
+    rome: Place, paris: Place, monkeypatch: pytest.MonkeyPatch, older_source: bool
+) -> None:
+    if older_source:
+        monkeypatch.setattr(tables_service, "encode_options", lambda _: None)
     limit = tables_pb2.SetTableOptionsRequest(name=DEFAULT, value_bytes_max=16)
     rome.order(TablesStub, "SetGrow", tables_pb2.SetGrowRequest(options=limit, grow=True))
     paris.promote()

@@ -2,12 +2,14 @@
 has the native router."""
 
 from contextlib import contextmanager
+from functools import partial
 
 import grpc
 import pytest
 from calm_cluster import small_cluster
 from cluster_sim import settings, world
 from flotta_cluster.health.findings import findings_of_notes
+from flotta_cluster.table_options import encode_options
 from flotta_coordinator.member import CoordinatorMember
 from flotta_embedded.testing.rpc import TOKEN
 from flotta_proto.flotta import cluster_pb2, operator_pb2
@@ -83,6 +85,19 @@ def test_leader_zone_survives_split_outage_and_merge(calm):
     until(calm, lambda: leaders(calm) == [node.name] * 4 and not problems(calm))
     ask(calm, OperatorStub, "SetShardCount", operator_pb2.SetShardCountRequest(table="default", num_shards=2))
     until(calm, lambda: leaders(calm) == [node.name] * 2)
+
+
+def test_gateway_and_coordinator_apply_or_refuse_option_sets(calm):
+    for name, call in (("gateway", calm.call), ("coordinator", partial(ask, calm))):
+        create = partial(pb.CreateWithOptionsRequest, table={"name": name})
+        alter = partial(pb.AlterTableRequest, name=name)
+        with pytest.raises(grpc.aio.AioRpcError, match="read_only can be set only after"):
+            call(TablesStub, "CreateWithOptions", create(options=encode_options({"read_only": True})))
+        for method, request, zone in (("CreateWithOptions", create, "b"), ("Alter", alter, "")):
+            with pytest.raises(grpc.aio.AioRpcError, match="colour needs release level 999"):
+                call(TablesStub, method, request(options={"level": 999, "names": ["colour"]}))
+            reply = call(TablesStub, method, request(options=encode_options({"leader_zone": zone})))
+            assert reply.table.options.leader_zone == zone
 
 
 def test_leader_zone_needs_upgraded_coordinators(calm, monkeypatch):

@@ -213,10 +213,13 @@ async def _tables(cluster: MatrixCluster, method: str, variant: str) -> Fields |
         case "Drop":
             table = await cluster.new_table()
             return {"table_id": cluster.table_id(table)} if variant else {"name": table}
-        case "CreateGrowing" | "CreateInZone":
+        case "CreateGrowing" | "CreateInZone" | "CreateWithOptions":
             return {"table": {"name": cluster.unique()}}
         case "SetGrow" | "SetLeaderZone":
             return {"options": {"name": TABLE, "value_bytes_max": 100_000 + cluster.number()}}
+        case "Alter":
+            values = {"value_bytes_max": 100_000 + cluster.number()}
+            return {"name": TABLE, "options": {"names": list(values), "values": values}}
         case "SetOptions":
             return {"name": TABLE, "value_bytes_max": 100_000 + cluster.number()}
         case "List":
@@ -325,6 +328,7 @@ async def _mirror(cluster: MatrixCluster, method: str) -> Fields:
     if method == "Limit":
         return {"table_id": (await cluster.call("Mirrors/CreateLimited", **limited)).table_id, "anonymous": 0}
     name, table_id = await cluster.new_mirror(shown=method != "Show")
+    method = method.removesuffix("WithOptions")
     if method in ("Commit", "Cancel", "Finish"):
         await cluster.call("Mirrors/Promote", name=name, unsafe=method == "Finish")
     mirror = cluster.state.tables[table_id].mirror

@@ -166,12 +166,11 @@ def _run_server(folder: Path) -> Iterator[str]:
 
 
 def _delete_all_data(client: Client) -> None:
+    from flotta_cluster.table_options import OPTIONS  # pytest loads this plugin in every run
+
     for table in client.tables():
         if table.name != "default":
             client.drop_table(table.name)
-        elif table.read_only or table.value_bytes_max or table.grow:
-            grow = False if table.grow else None  # earlier releases do not know the option
-            client.set_table_options(table.name, read_only=False, value_bytes_max=0, grow=grow)
-        if table.name == "default" and table.leader_zone:
-            client.set_table_options(table.name, leader_zone="")
+        elif defaults := {name: option.kind() for name, option in OPTIONS.items() if getattr(table, name)}:
+            client.set_table_options(table.name, **defaults)
     client.delete_range(count=False)

@@ -9,18 +9,16 @@ from typing import Final
 from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed
 from flotta_cluster.hashing import DEFAULT_TABLE, has_tags
 from flotta_cluster.namespaces import any_table_name_fault, is_of_namespace
+from flotta_cluster.table_options import (
+    OPTIONS,
+    OptionValues,
+)
 from flotta_cluster.wording import name_some
 
 from flotta_backup.format.manifest import Manifest, SavedTable
 from flotta_backup.format.saved_permissions import saved_grants
 
-OPTIONS: Final[Mapping[str, type]] = {
-    "read_only": bool,
-    "value_bytes_max": int,
-    "grow": bool,
-    "leader_zone": str,
-    "rights": dict,
-}
+_SAVED_TYPES: Final = {name: option.kind for name, option in OPTIONS.items()} | {"rights": dict}
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +50,10 @@ class Target:
     def has_tags(self) -> bool:
         return has_tags(self.saved.table_id)
 
+    @property
+    def options(self) -> OptionValues:
+        return {name: value for name, value in self.saved.options.items() if value and name in OPTIONS}
+
 
 def targets(manifest: Manifest, ordered: RestoreSpec) -> list[Target]:
     """The tables to create in an empty cluster. Raises ServiceError for a request that is impossible even there."""
@@ -61,7 +63,7 @@ def targets(manifest: Manifest, ordered: RestoreSpec) -> list[Target]:
         if name not in there:
             raise NotFound(f"tables: the backup has no table {name!r:.100}; it has {name_some(list(there))}")
         for option, value in there[name].options.items():
-            if type(value) is not OPTIONS.get(option):
+            if type(value) is not _SAVED_TYPES.get(option):
                 text = f"tables: {name} has the option {option}, which this release does not know"
                 raise PreconditionFailed(f"{text}; upgrade it, or restore the other tables")
         _check_permissions(there[name])

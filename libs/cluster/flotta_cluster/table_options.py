@@ -1,15 +1,82 @@
-"""Reads the options of tables as the shard map has them, and chooses the calls that set them. Pure.
+"""The options that users can give a table, and the message that carries them. Pure.
 
-Tags, `grow` and `leader_zone` have their own methods, because a server of an earlier release would ignore a new field.
+Creating, altering, backing up, restoring and promoting all follow `OPTIONS`. Protobuf skips unknown fields, so an
+`OptionSet` names its options and their release level, and a process refuses one that it cannot apply completely.
 """
 
 from __future__ import annotations
 
-from flotta_proto.flotta import tables_pb2 as pb
-from flotta_proto.kvdb.coordinator_pb2 import TableOptions
-from google.protobuf.message import Message
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple
 
+from flotta_proto.flotta.tables_pb2 import OptionSet
+from flotta_proto.kvdb.coordinator_pb2 import TableOptions
+
+from flotta_cluster.errors import InvalidArgument, PreconditionFailed
 from flotta_cluster.hashing import has_tags
+from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
+
+OptionValues = Mapping[str, Any]
+"""Values by option name. False, 0 and "" are the defaults."""
+
+
+class TableOption(NamedTuple):
+    kind: type  # bool, int or str
+    level: int  # the release level that added it (`flotta_consensus.levels`)
+    label: str  # for lists of tables; {} is the value
+    needs_nodes: bool = True  # storage nodes need that level too, not only coordinators
+    at_creation: bool = True  # a new table can have it
+    moves: bool = True  # a planned promotion copies it from the source to the mirror
+    maximum: int = (1 << 63) - 1  # of an int
+
+
+FIRST_LEVEL: Final = 4
+OPTIONS: Final = {
+    "grow": TableOption(bool, 17, "grow"),
+    "leader_zone": TableOption(str, 21, "leader zone {}", needs_nodes=False, moves=False),
+    "read_only": TableOption(bool, FIRST_LEVEL, "read-only", at_creation=False, moves=False),
+    "value_bytes_max": TableOption(
+        int, FIRST_LEVEL, "values up to {} bytes", at_creation=False, maximum=VALUE_BYTES_MAX
+    ),
+}
+
+
+def encode_options(values: OptionValues) -> OptionSet:
+    level = max((OPTIONS[name].level for name in values), default=0)
+    return OptionSet(level=level, names=list(values), values=TableOptions(**values))
+
+
+def decode_options(message: OptionSet) -> dict[str, Any]:
+    """Raises PreconditionFailed for options of a later release, and InvalidArgument for an inconsistent message."""
+    unknown = ", ".join(name for name in message.names if name not in OPTIONS)
+    if message.level > max(option.level for option in OPTIONS.values()):
+        text = f"options: {unknown or 'this request':.100} needs release level {message.level}"
+        raise PreconditionFailed(f"{text}: upgrade the gateways and coordinators first")
+    if not OPTIONS.keys() >= set(message.names):
+        raise InvalidArgument(f"options.names has {unknown!r:.100}; this release can set {', '.join(OPTIONS)}")
+    values = {name: getattr(message.values, name) for name in message.names}
+    if TableOptions(**values).ByteSize() != message.values.ByteSize():  # the size includes unknown fields
+        raise InvalidArgument("options.values has a field that options.names does not list")
+    return values
+
+
+def options_in(record: object) -> dict[str, Any]:
+    """The options that a request or command has as attributes, except those that are None."""
+    return {name: value for name in OPTIONS if (value := getattr(record, name, None)) is not None}
+
+
+def without_defaults(values: OptionValues) -> dict[str, Any]:
+    """A new table needs only these, so older releases can still create tables that use no newer option."""
+    return {name: value for name, value in values.items() if value}
+
+
+def moving_options(values: OptionValues) -> dict[str, Any]:
+    return {name: value for name, value in values.items() if value and OPTIONS[name].moves}
+
+
+def configured_options(options: TableOptions) -> dict[str, Any]:
+    """Every option of a table on the shard map, as users see it."""
+    return options_in(options) | {"read_only": is_read_only(options)}
 
 
 def is_read_only(options: TableOptions) -> bool:
@@ -20,30 +87,12 @@ def is_read_only(options: TableOptions) -> bool:
 
 def options_in_words(table_id: str, options: TableOptions) -> list[str]:
     """What differs from an ordinary table, such as `read-only`."""
-    found = ["tags"] if has_tags(table_id) else []
-    found += ["grow"] if options.grow else []
-    found += [f"leader zone {options.leader_zone}"] if options.leader_zone else []
-    if options.HasField("mirror"):
-        name = options.mirror.name
-        found.append(f"first copy of the mirror {name}" if name else "mirror")
-    found += ["read-only"] if is_read_only(options) else []
-    found += [f"moved to cluster {options.moved_to}"] if options.moved_to else []
-    return [*found, *([f"values up to {options.value_bytes_max} bytes"] if options.value_bytes_max else [])]
-
-
-def create_call(request: pb.CreateTableRequest, *, tags: bool, grow: bool, leader_zone: str) -> tuple[str, Message]:
-    """The method of `Tables` that creates such a table, and its request."""
-    if leader_zone:
-        return "CreateInZone", pb.CreateInZoneRequest(table=request, tags=tags, grow=grow, leader_zone=leader_zone)
-    if grow:
-        return "CreateGrowing", pb.CreateGrowingRequest(table=request, tags=tags)
-    return "CreateWithTags" if tags else "Create", request
-
-
-def set_options_call(
-    request: pb.SetTableOptionsRequest, grow: bool | None, leader_zone: str | None
-) -> tuple[str, Message]:
-    """The method of `Tables` that sets these options, and its request. None: unchanged."""
-    if leader_zone is not None:
-        return "SetLeaderZone", pb.SetLeaderZoneRequest(options=request, grow=grow, leader_zone=leader_zone)
-    return ("SetOptions", request) if grow is None else ("SetGrow", pb.SetGrowRequest(options=request, grow=grow))
+    labels = ["tags"] if has_tags(table_id) else []
+    for name, value in configured_options(options).items():
+        if name == "read_only" and options.HasField("mirror"):
+            labels.append(f"first copy of the mirror {options.mirror.name}" if options.mirror.name else "mirror")
+        if value:
+            labels.append(OPTIONS[name].label.format(value))
+        if name == "read_only" and options.moved_to:
+            labels.append(f"moved to cluster {options.moved_to}")
+    return labels

@@ -43,6 +43,7 @@ BY_RIGHT = {
     *(f"/flotta.kv.v2.Kv/{name}" for name in ("Get", "Put", "Delete", "Batch", "Scan")),
     *(f"/flotta.tables.v1.Tables/{name}" for name in ("Create", "CreateWithTags", "Drop", "List", "SetOptions")),
     *(f"/flotta.tables.v1.Tables/{name}" for name in ("CreateGrowing", "SetGrow", "CreateInZone", "SetLeaderZone")),
+    *(f"/flotta.tables.v1.Tables/{name}" for name in ("CreateWithOptions", "Alter")),
 }
 
 

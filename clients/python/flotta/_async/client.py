@@ -238,9 +238,10 @@ class AsyncClient(AsyncTable[bytes]):
         """
         from flotta._async import table_admin  # most programs manage no tables
 
+        options = {"grow": grow, "leader_zone": leader_zone}
         if arguments.flag("exist_ok", exist_ok):
-            return await table_admin.ensure(self._calls, name, shards, replicas, tags, timeout_ms, grow, leader_zone)
-        made = await table_admin.create(self._calls, name, shards, replicas, tags, timeout_ms, grow, leader_zone)
+            return await table_admin.ensure(self._calls, name, shards, replicas, tags, timeout_ms, **options)
+        made = await table_admin.create(self._calls, name, shards, replicas, tags, timeout_ms, **options)
         return table_admin.info_of(made.table)
 
     async def set_table_options(
@@ -267,9 +268,8 @@ class AsyncClient(AsyncTable[bytes]):
         """
         from flotta._async import table_admin
 
-        done = await table_admin.set_options(
-            self._calls, name, read_only, value_bytes_max, timeout_ms, grow, leader_zone
-        )
+        options = {"read_only": read_only, "value_bytes_max": value_bytes_max, "grow": grow, "leader_zone": leader_zone}
+        done = await table_admin.set_options(self._calls, name, timeout_ms, **options)
         return table_admin.info_of(done.table)
 
     async def drop_table(self, name: str, *, timeout_ms: Duration = TABLE_TIMEOUT_MS) -> None:

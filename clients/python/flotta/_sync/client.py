@@ -239,9 +239,10 @@ class Client(Table[bytes]):
         """
         from flotta._sync import table_admin  # most programs manage no tables
 
+        options = {"grow": grow, "leader_zone": leader_zone}
         if arguments.flag("exist_ok", exist_ok):
-            return table_admin.ensure(self._calls, name, shards, replicas, tags, timeout_ms, grow, leader_zone)
-        made = table_admin.create(self._calls, name, shards, replicas, tags, timeout_ms, grow, leader_zone)
+            return table_admin.ensure(self._calls, name, shards, replicas, tags, timeout_ms, **options)
+        made = table_admin.create(self._calls, name, shards, replicas, tags, timeout_ms, **options)
         return table_admin.info_of(made.table)
 
     def set_table_options(
@@ -268,7 +269,8 @@ class Client(Table[bytes]):
         """
         from flotta._sync import table_admin
 
-        done = table_admin.set_options(self._calls, name, read_only, value_bytes_max, timeout_ms, grow, leader_zone)
+        options = {"read_only": read_only, "value_bytes_max": value_bytes_max, "grow": grow, "leader_zone": leader_zone}
+        done = table_admin.set_options(self._calls, name, timeout_ms, **options)
         return table_admin.info_of(done.table)
 
     def drop_table(self, name: str, *, timeout_ms: Duration = TABLE_TIMEOUT_MS) -> None:

@@ -13,9 +13,15 @@ import secrets
 from collections.abc import Sequence
 from typing import Any
 
+from flotta_cluster import deprecated
 from flotta_cluster.hashing import has_tags
-from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
-from flotta_cluster.table_options import create_call, is_read_only, set_options_call
+from flotta_cluster.table_options import (
+    OPTIONS,
+    OptionValues,
+    configured_options,
+    encode_options,
+    without_defaults,
+)
 from flotta_proto.flotta import tables_pb2 as pb
 from google.protobuf.message import Message
 
@@ -28,12 +34,17 @@ from flotta.models import Duration, TableInfo
 from flotta.transport.methods import service
 
 _TABLES = service(pb, "Tables", "tables")
-_TABLES["CreateWithTags"] = _TABLES["CreateWithTags"]._replace(feature="tables with tags")
-_TABLES["SetOptions"] = _TABLES["SetOptions"]._replace(feature="table options")
-_TABLES["CreateGrowing"] = _TABLES["CreateGrowing"]._replace(feature="the table option grow")
-_TABLES["SetGrow"] = _TABLES["SetGrow"]._replace(feature="the table option grow")
-_TABLES["CreateInZone"] = _TABLES["CreateInZone"]._replace(feature="the table option leader_zone")
-_TABLES["SetLeaderZone"] = _TABLES["SetLeaderZone"]._replace(feature="the table option leader_zone")
+_FEATURES = {
+    "CreateWithOptions": "these table options",
+    "Alter": "these table options",
+    "CreateWithTags": "tables with tags",
+    "SetOptions": "table options",
+    "CreateGrowing": "the table option grow",
+    "SetGrow": "the table option grow",
+    "CreateInZone": "the table option leader_zone",
+    "SetLeaderZone": "the table option leader_zone",
+}
+_TABLES |= {method: _TABLES[method]._replace(feature=feature) for method, feature in _FEATURES.items()}
 
 
 def create(
@@ -43,19 +54,18 @@ def create(
     replicas: int | None,
     tags: bool,
     timeout_ms: Duration | None,
-    grow: bool = False,
-    leader_zone: str | None = None,
+    **options: object,
 ) -> pb.CreateTableResponse:
     """Return once every shard has a leader. With `replicas` None the coordinators' setting decides."""
-    request = pb.CreateTableRequest(
+    table = pb.CreateTableRequest(
         name=arguments.table(name),
         num_shards=arguments.positive("shards", shards),
         replication_factor=0 if replicas is None else arguments.positive("replicas", replicas),
         token=secrets.token_hex(16),
     )
-    zone = arguments.text("leader_zone", leader_zone)
-    call = create_call(request, tags=arguments.flag("tags", tags), grow=arguments.flag("grow", grow), leader_zone=zone)
-    response: pb.CreateTableResponse = _ask(calls, *call, calls.attempts(timeout_ms))
+    encoded = encode_options(without_defaults(_checked(options)))
+    request = pb.CreateWithOptionsRequest(table=table, tags=arguments.flag("tags", tags), options=encoded)
+    response: pb.CreateTableResponse = _ask(calls, *deprecated.create_call(request), calls.attempts(timeout_ms))
     return response
 
 
@@ -74,8 +84,7 @@ def ensure(
     replicas: int | None,
     tags: bool,
     timeout_ms: Duration | None,
-    grow: bool,
-    leader_zone: str | None,
+    **options: object,
 ) -> TableInfo:
     """The table, created if it is missing. It is looked up first, because creating needs another permission."""
     attempts, request = calls.attempts(timeout_ms), pb.ListTablesRequest(name=arguments.table(name))
@@ -83,7 +92,7 @@ def ensure(
         table = _found(calls, request, attempts)
     except NoTableError:
         try:
-            table = (create(calls, name, shards, replicas, tags, attempts.left_s() * 1000, grow, leader_zone)).table
+            table = (create(calls, name, shards, replicas, tags, attempts.left_s() * 1000, **options)).table
         except AlreadyExistsError:  # another process was faster
             table = _found(calls, request, attempts)
     if tags and not has_tags(table.table_id):
@@ -91,25 +100,10 @@ def ensure(
     return info_of(table)
 
 
-def set_options(
-    calls: Calls,
-    name: str,
-    read_only: bool | None,
-    value_bytes_max: int | None,
-    timeout_ms: Duration | None,
-    grow: bool | None = None,
-    leader_zone: str | None = None,
-) -> pb.SetTableOptionsResponse:
+def set_options(calls: Calls, name: str, timeout_ms: Duration | None, **options: object) -> pb.SetTableOptionsResponse:
     """Return once the table's live nodes enforce the options. None leaves an option as it is."""
-    if value_bytes_max is not None:
-        value_bytes_max = arguments.count(
-            "value_bytes_max", value_bytes_max, VALUE_BYTES_MAX, "for the cluster's limit"
-        )
-    request = pb.SetTableOptionsRequest(
-        name=arguments.table(name), read_only=read_only, value_bytes_max=value_bytes_max
-    )
-    zone = None if leader_zone is None else arguments.text("leader_zone", leader_zone)
-    call = set_options_call(request, None if grow is None else arguments.flag("grow", grow), zone)
+    request = pb.AlterTableRequest(name=arguments.table(name), options=encode_options(_checked(options)))
+    call = deprecated.alter_call(request)
     response: pb.SetTableOptionsResponse = _ask(calls, *call, calls.attempts(timeout_ms))
     return response
 
@@ -142,18 +136,28 @@ def _ask(calls: Calls, method: str, request: Message, attempts: Attempts) -> Any
     return calls.cluster.exchange(_TABLES[method], request, attempts, changes=changes, outlasts_overload=True)
 
 
+def _checked(options: OptionValues) -> OptionValues:
+    """The options that are not None."""
+    return {name: _checked_value(name, value) for name, value in options.items() if value is not None}
+
+
+def _checked_value(name: str, value: Any) -> object:
+    option = OPTIONS[name]
+    if option.kind is int:
+        return arguments.count(name, value, option.maximum, "for the cluster's limit")
+    if name == "read_only" and isinstance(value, int):  # existing programs may pass 0 or 1
+        return bool(value)
+    return arguments.flag(name, value) if option.kind is bool else arguments.text(name, value)
+
+
 def info_of(table: pb.Table) -> TableInfo:
-    options = table.options
     return TableInfo(
         table.name,
         table.table_id,
         table.num_shards,
         table.replication_factor,
-        is_read_only(options),
-        options.value_bytes_max,
-        has_tags(table.table_id),
-        table.replicas,
-        options.HasField("mirror"),
-        options.grow,
-        options.leader_zone,
+        tags=has_tags(table.table_id),
+        replicas_now=table.replicas,
+        mirror=table.options.HasField("mirror"),
+        **configured_options(table.options),
     )

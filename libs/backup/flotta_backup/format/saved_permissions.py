@@ -11,14 +11,16 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
-from flotta_cluster.table_options import is_read_only
+from flotta_cluster.table_options import (
+    OPTIONS,
+    is_read_only,
+)
 from flotta_proto.flotta import access_pb2 as access
 from flotta_proto.flotta import operator_pb2 as pb
 from flotta_proto.kvdb.coordinator_pb2 import TableRecord
 
 from flotta_backup.format.manifest import SavedCredential
 
-RULED: Final = ("read_only", "value_bytes_max", "grow", "leader_zone")
 SCOPES: Final = {ALL_TABLES: access.ALL_TABLES, CLUSTER: access.CLUSTER}
 LIMITS: Final = ("rate", "bytes", "keys")
 LIMIT_MAX: Final = 1 << 50
@@ -86,9 +88,9 @@ def _limits(grant: access.Grant) -> dict[str, int]:
 
 
 def options_of(table: TableRecord, state: access.AccessState) -> dict[str, Any]:
-    """The options of a table for its backup: those in `RULED`, and its rights unless everybody may do everything
+    """The options of a table for its backup: those in `OPTIONS`, and its rights unless everybody may do everything
     without limits. A mirror is saved as an ordinary table."""
-    ruled = {field.name: value for field, value in table.options.ListFields() if field.name in RULED}
+    ruled = {field.name: value for field, value in table.options.ListFields() if field.name in OPTIONS}
     if not is_read_only(table.options):
         ruled.pop("read_only", None)
     rights = permissions_of(state, table.table_id)

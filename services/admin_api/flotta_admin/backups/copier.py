@@ -201,10 +201,7 @@ class Copier:
             return PlannedRestore(chosen, wanted, request, self._restore(chosen, wanted, remembered=False))
         backup = "" if chosen.wanted is not None else await asyncio.to_thread(files.fingerprint, path)
         wanted = wanted_tables(manifest, ordered, backup, unfinished.tables, state)
-        if not unfinished.keeps_grow:
-            earlier_coordinators.refuse_option("grow", wanted)
-        if not unfinished.keeps_leader_zone:
-            earlier_coordinators.refuse_option("leader_zone", wanted)
+        earlier_coordinators.check_options(wanted, unfinished)
         if ordered.credentials:
             restored_credentials.saved_ids(manifest, wanted, state)
         if any(one.name == DEFAULT_TABLE and not one.goes_on for one in wanted):

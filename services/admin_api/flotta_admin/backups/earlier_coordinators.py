@@ -9,10 +9,13 @@ from typing import Any
 from flotta_backup.restore_plan import Target
 from flotta_cluster.errors import AlreadyExists, PreconditionFailed
 from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.table_options import (
+    FIRST_LEVEL,
+    OPTIONS,
+)
 from flotta_cluster.table_records import tables_of
 from flotta_cluster.wording import name_some
 from flotta_proto.flotta import operator_pb2 as pb
-from flotta_proto.flotta import tables_pb2
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
 
 from flotta_admin.backups.restored_tables import send_with_retries
@@ -22,8 +25,7 @@ from flotta_admin.cluster.coordinator import CoordinatorClient
 def check_possible(wanted: Sequence[Target], state: ClusterState) -> None:
     """AlreadyExists if a table is in the way; if `default` is restored too, the coordinators find that later.
     PreconditionFailed if a restored table would be open to more clients than the saved one."""
-    refuse_option("grow", wanted)
-    refuse_option("leader_zone", wanted)
+    check_options(wanted, pb.ListUnfinishedResponse())
     closed = [one.saved.name for one in wanted if "rights" in one.saved.options]
     if closed:
         text = (
@@ -39,11 +41,14 @@ def check_possible(wanted: Sequence[Target], state: ClusterState) -> None:
         )
 
 
-def refuse_option(option: str, wanted: Sequence[Target]) -> None:
-    """PreconditionFailed if a table has this option, which coordinators of earlier releases would ignore."""
-    if names := [one.saved.name for one in wanted if one.saved.options.get(option)]:
-        text = f"tables: the option {option} of {name_some(names)} cannot be restored"
-        raise PreconditionFailed(f"{text}, because some coordinators run an older release: upgrade them first")
+def check_options(wanted: Sequence[Target], reported: pb.ListUnfinishedResponse) -> None:
+    """PreconditionFailed if a table has an option that some coordinator would ignore."""
+    kept = {"grow": reported.keeps_grow, "leader_zone": reported.keeps_leader_zone}
+    for name, option in OPTIONS.items():
+        tables = [target.saved.name for target in wanted if name in target.options]
+        if tables and option.level > max(reported.level, FIRST_LEVEL) and not kept.get(name):
+            text = f"tables: the option {name} of {name_some(tables)} cannot be restored"
+            raise PreconditionFailed(f"{text}, because some coordinators run an older release: upgrade them first")
 
 
 async def make_tables(
@@ -56,9 +61,8 @@ async def make_tables(
 async def finish(coordinators: CoordinatorClient, wanted: Sequence[Target]) -> None:
     """Give the tables their saved options."""
     for one in wanted:
-        if one.saved.options:
-            request = tables_pb2.SetTableOptionsRequest(name=one.name, **one.saved.options)
-            await coordinators.set_table_options(request)
+        if one.options:
+            await coordinators.set_table_options(one.name, one.options)
 
 
 def remains(wanted: Sequence[Target]) -> str:

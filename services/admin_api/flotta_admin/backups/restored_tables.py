@@ -17,9 +17,13 @@ from flotta_backup.format.files import compressed_bytes
 from flotta_backup.format.manifest import Manifest
 from flotta_backup.format.saved_permissions import saved_grants
 from flotta_backup.restore_plan import Target
+from flotta_cluster import deprecated
 from flotta_cluster.errors import PreconditionFailed, ServiceError, Timeout, Unavailable
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.health.findings import drop_lost_advice
+from flotta_cluster.table_options import (
+    encode_options,
+)
 from flotta_cluster.table_records import shards_of
 from flotta_proto.flotta import operator_pb2 as pb
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
@@ -78,6 +82,7 @@ async def make_tables(
     here = manifest.cluster_id if manifest.cluster_id == state.cluster_id else ""
     tables = [_table(one, manifest, one.saved.table_id if here else "") for one in wanted]
     for table, target in zip(tables, wanted, strict=True):
+        deprecated.write_options(table, encode_options(target.options))
         if not target.goes_on:  # a resumed table already holds an unknown share of its rows
             table.file_bytes = await asyncio.to_thread(compressed_bytes, directory, target.saved.shards)
     request = pb.RestoreTablesRequest(
@@ -102,10 +107,6 @@ def _table(one: Target, manifest: Manifest, source_id: str) -> pb.RestoreTablesR
         tags=one.has_tags,
         saved_name=one.saved.name,
         source_id=source_id,
-        read_only=options.get("read_only", False),
-        value_bytes_max=options.get("value_bytes_max", 0),
-        grow=options.get("grow", False),
-        leader_zone=options.get("leader_zone", ""),
         has_rights=manifest.has_rights or "rights" in options,
         grants=saved_grants(options.get("rights", {})),
     )

@@ -10,7 +10,9 @@ from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, table_of
 from flotta_cluster.health import findings as cluster_findings
 from flotta_cluster.health.findings import NO_SHARDS
 from flotta_cluster.health.map_survey import quorum_of
-from flotta_cluster.table_options import is_read_only
+from flotta_cluster.table_options import (
+    configured_options,
+)
 from flotta_cluster.table_records import shards_of, tables_by_name, tables_of
 from flotta_proto.flotta import operator_pb2, tables_pb2
 from flotta_proto.kvdb import coordinator_pb2
@@ -90,12 +92,9 @@ def table_facts(found: coordinator_pb2.TableRecord | tables_pb2.Table) -> Table:
         table_id=found.table_id,
         num_shards=found.num_shards,
         replication_factor=found.replication_factor,
-        read_only=is_read_only(found.options),
-        value_bytes_max=found.options.value_bytes_max,
         tags=has_tags(found.table_id),
         mirror=found.options.HasField("mirror"),
-        grow=found.options.grow,
-        leader_zone=found.options.leader_zone,
+        **configured_options(found.options),
     )
 
 

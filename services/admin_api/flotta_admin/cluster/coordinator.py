@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeVar
 
 import grpc.aio
+from flotta_cluster import deprecated
 from flotta_cluster.errors import (
     AlreadyExists,
     InvalidArgument,
@@ -28,7 +29,10 @@ from flotta_cluster.grpc_errors import from_rpc_error
 from flotta_cluster.health.findings import ClusterFinding, findings_of_notes, judge
 from flotta_cluster.health.mirror_reports import reports_of_list, with_mirrors
 from flotta_cluster.shard_map import RECORDS_METADATA
-from flotta_cluster.table_options import create_call, set_options_call
+from flotta_cluster.table_options import (
+    OptionValues,
+    encode_options,
+)
 from flotta_proto.flotta import (
     access_pb2,
     access_pb2_grpc,
@@ -241,13 +245,11 @@ class CoordinatorClient:
         )
         return listed.nodes
 
-    async def create_table(
-        self, request: tables_pb2.CreateTableRequest, *, tags: bool = False, grow: bool = False, leader_zone: str = ""
-    ) -> tables_pb2.CreateTableResponse:
-        """Return the table when its shards have leaders. The caller sets `request.token` to a new random text. By this
+    async def create_table(self, request: tables_pb2.CreateWithOptionsRequest) -> tables_pb2.CreateTableResponse:
+        """Return the table when its shards have leaders. The caller sets `table.token` to a new random text. By this
         text the coordinators recognise a repeated request, which succeeds and creates nothing. Without it, a repeat
         raises AlreadyExists if the first request has created the table."""
-        method, sent = create_call(request, tags=tags, grow=grow, leader_zone=leader_zone)
+        method, sent = deprecated.create_call(request)
         return await self._send(tables_pb2_grpc.TablesStub, lambda stub: getattr(stub, method), sent, takes_long=True)
 
     async def drop_table(self, table_id: str) -> tables_pb2.DropTableResponse:
@@ -268,11 +270,9 @@ class CoordinatorClient:
                 raise
             return tables_pb2.DropTableResponse(table_id=table_id, map_version=(await self.state()).map_version)
 
-    async def set_table_options(
-        self, request: tables_pb2.SetTableOptionsRequest, grow: bool | None = None, leader_zone: str | None = None
-    ) -> tables_pb2.SetTableOptionsResponse:
+    async def set_table_options(self, name: str, options: OptionValues) -> tables_pb2.SetTableOptionsResponse:
         """Return when the nodes of the table enforce the options. A DEAD one is waited for only if it leads there."""
-        method, sent = set_options_call(request, grow, leader_zone)
+        method, sent = deprecated.alter_call(tables_pb2.AlterTableRequest(name=name, options=encode_options(options)))
         return await self._send(tables_pb2_grpc.TablesStub, lambda stub: getattr(stub, method), sent, takes_long=True)
 
     async def sizes(self, table_id: str = "") -> sizes_pb2.ReadSizesResponse:

@@ -6,34 +6,31 @@ import uuid
 
 from flotta_cluster.errors import NotFound, PreconditionFailed
 from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.table_options import (
+    encode_options,
+    options_in,
+    without_defaults,
+)
 from flotta_cluster.table_records import tables_of
 from flotta_proto.flotta import operator_pb2, tables_pb2
 
 from flotta_admin.cluster import convert
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.models.operations import Order
-from flotta_admin.models.tables import CreateTableRequest, DroppedTable, TableOptionsRequest
+from flotta_admin.models.tables import CreateTableRequest, DroppedTable
 
 
 async def create_table(coordinators: CoordinatorClient, wanted: CreateTableRequest) -> tables_pb2.CreateTableResponse:
     """Return once each shard has a leader."""
-    request = tables_pb2.CreateTableRequest(
+    table = tables_pb2.CreateTableRequest(
         name=wanted.name,
         num_shards=wanted.num_shards,
         replication_factor=wanted.replication_factor or 0,
         token=uuid.uuid4().hex,
     )
-    return await coordinators.create_table(request, tags=wanted.tags, grow=wanted.grow, leader_zone=wanted.leader_zone)
-
-
-async def set_table_options(
-    coordinators: CoordinatorClient, name: str, wanted: TableOptionsRequest
-) -> tables_pb2.SetTableOptionsResponse:
-    """Return once the table's nodes apply the options."""
-    request = tables_pb2.SetTableOptionsRequest(
-        name=name, read_only=wanted.read_only, value_bytes_max=wanted.value_bytes_max
-    )
-    return await coordinators.set_table_options(request, wanted.grow, wanted.leader_zone)
+    options = encode_options(without_defaults(options_in(wanted)))
+    request = tables_pb2.CreateWithOptionsRequest(table=table, tags=wanted.tags, options=options)
+    return await coordinators.create_table(request)
 
 
 async def drop_table(coordinators: CoordinatorClient, name: str, table_id: str = "") -> DroppedTable:

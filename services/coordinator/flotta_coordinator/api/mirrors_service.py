@@ -9,9 +9,13 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from flotta_cluster.errors import NotFound, PreconditionFailed, Unavailable
+from flotta_cluster import deprecated
+from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed, Unavailable
 from flotta_cluster.health.mirror_reports import SILENCE
 from flotta_cluster.permissions import Right
+from flotta_cluster.table_options import (
+    moving_options,
+)
 from flotta_proto.flotta import mirror_pb2 as pb
 from flotta_proto.flotta import mirror_pb2_grpc
 
@@ -21,6 +25,7 @@ from flotta_coordinator.api.tables_service import (
     LOOK_AGAIN_MS,
     check_coordinators,
     check_nodes,
+    check_option_levels,
     is_done,
     living_nodes,
     wait_for_leaders,
@@ -181,10 +186,22 @@ class MirrorsService(mirror_pb2_grpc.MirrorsServicer):
 
     @at_leader()
     async def Commit(self, request: pb.CommitMirrorRequest, context: Context) -> pb.MirrorResponse:
+        return await self._commit(request)
+
+    @at_leader()
+    async def CommitWithOptions(self, request: pb.CommitMirrorRequest, context: Context) -> pb.MirrorResponse:
+        return await self._commit(request)
+
+    async def _commit(self, request: pb.CommitMirrorRequest) -> pb.MirrorResponse:
         await self._member.ready_session()
         moved_at = request.moved_at if self._member.level() >= REJOINS_LEVEL else 0
-        options = (request.value_bytes_max, request.grow) if self._member.level() >= MOVED_OPTIONS_LEVEL else (0, False)
-        command = mirror_commands.CommitMirror(request.table_id, request.began, moved_at, *options)
+        options = deprecated.read_options(request)
+        if staying := sorted(options.keys() - moving_options(options).keys()):
+            raise InvalidArgument(f"options: {staying[0]} does not move with a table")
+        check_option_levels(self._member, options, above=MOVED_OPTIONS_LEVEL)
+        if self._member.level() < MOVED_OPTIONS_LEVEL:
+            options = {}
+        command = mirror_commands.CommitMirror(request.table_id, request.began, moved_at, **options)
         if not request.has_request_ids and not is_done(self._member, command):
             raise PreconditionFailed(OLD_GATEWAY)
         return _answer(await self._submit(command, PROMOTIONS_LEVEL))

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from typing import Any
 
+from flotta_cluster import deprecated
 from flotta_cluster.errors import Unavailable, Unfinished
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.namespaces import is_of_namespace
@@ -19,9 +20,8 @@ from flotta_coordinator.api.space_check import check_space
 from flotta_coordinator.api.tables_service import (
     TAGS_LEVEL,
     check_coordinators,
-    check_grow,
-    check_leader_zones,
     check_nodes,
+    check_option_levels,
     check_receivers,
     living_nodes,
     nodes_of_table,
@@ -227,9 +227,10 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
     @at_leader()
     async def ListUnfinished(self, request: pb.ListUnfinishedRequest, context: Context) -> pb.ListUnfinishedResponse:
         await self._member.ready_session()
-        state, available = await self._member.fresh(context), self._member.level() >= RESTORES_LEVEL
+        state, level = await self._member.fresh(context), self._member.level()
+        available = level >= RESTORES_LEVEL
         return pb.ListUnfinishedResponse(
-            tables=wire.unfinished(state), available=available, keeps_grow=True, keeps_leader_zone=True
+            tables=wire.unfinished(state), available=available, keeps_grow=True, keeps_leader_zone=True, level=level
         )
 
     @at_leader()
@@ -244,10 +245,8 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
     @at_leader()
     async def RestoreTables(self, request: pb.RestoreTablesRequest, context: Context) -> pb.OrderResponse:
         check_coordinators(self._member, RESTORES_LEVEL, RESTORES)
-        if any(table.grow for table in request.tables):
-            check_grow(self._member)
-        if any(table.leader_zone for table in request.tables):
-            check_leader_zones(self._member)
+        for table in request.tables:
+            check_option_levels(self._member, deprecated.read_options(table))
         receivers = filter(may_take_replicas, self._member.store.state().nodes.values())
         check_nodes(self._member, receivers, credentials.LEVEL, "credentials")  # some tables may be closed
         command, sizes = wire.restore_tables(request), {table.name: table.file_bytes for table in request.tables}

@@ -10,10 +10,23 @@ change that another caller made meanwhile.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from typing import Any
 
-from flotta_cluster.errors import NotFound, PreconditionFailed, Unavailable, Unfinished
+from flotta_cluster import deprecated
+from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed, Unavailable, Unfinished
 from flotta_cluster.hashing import shard_name
 from flotta_cluster.permissions import ALL_TABLES
+from flotta_cluster.table_options import (
+    FIRST_LEVEL,
+    OPTIONS,
+    OptionValues,
+    decode_options,
+    encode_options,
+    moving_options,
+    options_in,
+    without_defaults,
+)
 from flotta_proto.flotta import tables_pb2 as pb
 from flotta_proto.flotta import tables_pb2_grpc
 
@@ -26,18 +39,28 @@ from flotta_coordinator.core.planner.automatic_splits import running_split
 from flotta_coordinator.core.planner.placement import may_take_replicas
 from flotta_coordinator.core.results import Applied, Reply
 from flotta_coordinator.core.state import ClusterState, Node, NodeStatus, Shard, ShardPhase, Table
-from flotta_coordinator.core.tables.growing_tables import LEVEL as GROW_LEVEL
 from flotta_coordinator.core.tables.table_transitions import drop_progress
 from flotta_coordinator.core.transitions import apply
 from flotta_coordinator.core.wording import name_some
 from flotta_coordinator.member import Context, CoordinatorMember, at_leader, reply_of, time_left_ms
 
 LEVEL = 2  # first release level that knows tables
-OPTIONS_LEVEL = TAGS_LEVEL = 4  # first one that knows options of tables, and tables with tags
-LEADER_ZONE_LEVEL = 21
+TAGS_LEVEL = 4  # first one that knows tables with tags
 GROWING_SHARDS = 3  # a growing table never has the guarantees of a single shard, so no program can rely on them
 LOOK_AGAIN_MS = 20
 ANSWER_MS = 200  # part of the caller's time that is kept for the answer
+
+
+def _older(method: str) -> Any:
+    """An older form of CreateWithOptions or Alter. It is forwarded unchanged, since the leader may know no other."""
+
+    async def serve(self: TablesService, request: Any, context: Context) -> Any:
+        if method.startswith("Create"):
+            return await self._create(deprecated.create_request(method, request), context)
+        return await self._alter(deprecated.alter_request(request), context)
+
+    serve.__name__ = method
+    return at_leader()(serve)
 
 
 class TablesService(tables_pb2_grpc.TablesServicer):
@@ -47,41 +70,34 @@ class TablesService(tables_pb2_grpc.TablesServicer):
         self._replicas = replicas
         self._member = member
 
-    @at_leader()
-    async def Create(self, request: pb.CreateTableRequest, context: Context) -> pb.CreateTableResponse:
-        return await self._create(request, context, tags=False)
+    Create = _older("Create")
+    CreateWithTags = _older("CreateWithTags")
+    CreateGrowing = _older("CreateGrowing")
+    CreateInZone = _older("CreateInZone")
+    SetOptions = _older("SetOptions")
+    SetGrow = _older("SetGrow")
+    SetLeaderZone = _older("SetLeaderZone")
 
     @at_leader()
-    async def CreateWithTags(self, request: pb.CreateTableRequest, context: Context) -> pb.CreateTableResponse:
-        return await self._create(request, context, tags=True)
+    async def CreateWithOptions(self, request: pb.CreateWithOptionsRequest, context: Context) -> pb.CreateTableResponse:
+        return await self._create(request, context)
 
-    @at_leader()
-    async def CreateGrowing(self, request: pb.CreateGrowingRequest, context: Context) -> pb.CreateTableResponse:
-        return await self._create(request.table, context, tags=request.tags, grow=True)
-
-    @at_leader()
-    async def CreateInZone(self, request: pb.CreateInZoneRequest, context: Context) -> pb.CreateTableResponse:
-        return await self._create(
-            request.table, context, tags=request.tags, grow=request.grow, leader_zone=request.leader_zone
-        )
-
-    async def _create(
-        self, request: pb.CreateTableRequest, context: Context, *, tags: bool, grow: bool = False, leader_zone: str = ""
-    ) -> pb.CreateTableResponse:
-        member, name = self._member, request.name
+    async def _create(self, request: pb.CreateWithOptionsRequest, context: Context) -> pb.CreateTableResponse:
+        member, table, name, tags = self._member, request.table, request.table.name, request.tags
+        options = without_defaults(decode_options(request.options))
+        for option in options:
+            if not OPTIONS[option].at_creation:
+                raise InvalidArgument(f"options: {option} can be set only after the table is created")
         await member.ready_session()
-        if grow and request.num_shards <= 1:
-            request.num_shards = GROWING_SHARDS
-        size = (request.num_shards or 1, request.replication_factor or self._replicas)
-        command = table_commands.CreateTable(name, *size, request.token, tags, grow=grow, leader_zone=leader_zone)
+        if "grow" in options and table.num_shards <= 1:
+            table.num_shards = GROWING_SHARDS
+        size = (table.num_shards or 1, table.replication_factor or self._replicas)
+        command = table_commands.CreateTable(name, *size, table.token, tags, **options)
         state = member.store.state()
         is_taken = bool(state.tables_named(name))
         if not (is_taken and is_done(member, command)):
-            if leader_zone:
-                check_leader_zones(member)
-            if grow:
-                check_grow(member)
-            elif tags:
+            check_option_levels(member, options)
+            if tags:
                 check_coordinators(member, TAGS_LEVEL, "tables with tags")
             elif not (state.former.groups or any(table.number for table in state.tables.values())):
                 check_coordinators(member, LEVEL)
@@ -90,7 +106,7 @@ class TablesService(tables_pb2_grpc.TablesServicer):
                 await wait_for_free_name(member, name, context)
         done = reply_of(await member.pipeline.submit(command))
         created = await wait_for_leaders(member, member.store.state().table_named(name), name, done.message, context)
-        if grow:
+        if command.grow:
             created.message += f"; it has {created.table.num_shards} shards, and splits by itself as it grows"
         return created
 
@@ -112,24 +128,11 @@ class TablesService(tables_pb2_grpc.TablesServicer):
         return pb.DropTableResponse(table_id=table.table_id, map_version=member.store.state().map_version)
 
     @at_leader()
-    async def SetOptions(self, request: pb.SetTableOptionsRequest, context: Context) -> pb.SetTableOptionsResponse:
-        return await self._set_options(request, context, None)
+    async def Alter(self, request: pb.AlterTableRequest, context: Context) -> pb.SetTableOptionsResponse:
+        return await self._alter(request, context)
 
-    @at_leader()
-    async def SetGrow(self, request: pb.SetGrowRequest, context: Context) -> pb.SetTableOptionsResponse:
-        return await self._set_options(request.options, context, request.grow)
-
-    @at_leader()
-    async def SetLeaderZone(self, request: pb.SetLeaderZoneRequest, context: Context) -> pb.SetTableOptionsResponse:
-        grow = request.grow if request.HasField("grow") else None
-        return await self._set_options(request.options, context, grow, request.leader_zone)
-
-    async def _set_options(
-        self, request: pb.SetTableOptionsRequest, context: Context, grow: bool | None, leader_zone: str | None = None
-    ) -> pb.SetTableOptionsResponse:
-        read_only = request.read_only if request.HasField("read_only") else None
-        value_bytes_max = request.value_bytes_max if request.HasField("value_bytes_max") else None
-        member = self._member
+    async def _alter(self, request: pb.AlterTableRequest, context: Context) -> pb.SetTableOptionsResponse:
+        member, options = self._member, decode_options(request.options)
         await member.ready_session()
         state = await member.fresh(context)
         table = state.table_named(request.name)
@@ -137,26 +140,21 @@ class TablesService(tables_pb2_grpc.TablesServicer):
             raise NotFound(f"there is no table {request.name[:200]!r}")
         moved_to = request.moved_to if member.level() >= PROMOTIONS_LEVEL else ""
         dated = bool(moved_to) and member.level() >= REJOINS_LEVEL
-        command = table_commands.SetTableOptions(
-            table.table_id, read_only, value_bytes_max, moved_to, dated, grow, leader_zone
-        )
+        command = replace(table_commands.SetTableOptions(table.table_id, None, None, moved_to, dated), **options)
         if not is_done(member, command):
-            if leader_zone is not None:
-                check_leader_zones(member)
-            if grow:
-                check_grow(member)
-            elif grow is not None:
-                check_coordinators(member, GROW_LEVEL, "the option grow")
-            check_coordinators(self._member, OPTIONS_LEVEL, "options of tables")
-            check_nodes(member, living_nodes(state), OPTIONS_LEVEL, "options of tables")
+            check_option_levels(member, options)
+            check_coordinators(self._member, FIRST_LEVEL, "options of tables")
+            check_nodes(member, living_nodes(state), FIRST_LEVEL, "options of tables")
         done = reply_of(await member.pipeline.submit(command))
-        about_split = await self._cancel_automatic_split(table) if grow is False else ""
+        about_split = await self._cancel_automatic_split(table) if command.grow is False else ""
         await wait_for_nodes_to_follow(member, table.table_id, done, context)
         state = member.store.state()
+        table = state.tables.get(table.table_id, table)
         return pb.SetTableOptionsResponse(
-            table=_messages(state, [state.tables.get(table.table_id, table)])[0],
+            table=_messages(state, [table])[0],
             map_version=done.map_version,
             message=done.message + about_split,
+            moved_options=encode_options(moving_options(options_in(table.options))) if request.moved_to else None,
         )
 
     async def _cancel_automatic_split(self, table: Table) -> str:
@@ -240,15 +238,14 @@ def check_coordinators(member: CoordinatorMember, least: int, what: str = "table
         )
 
 
-def check_grow(member: CoordinatorMember) -> None:
-    """Refuse the option `grow` until all coordinators know it, and all nodes report the sizes that it needs."""
-    check_coordinators(member, GROW_LEVEL, "the option grow")
-    check_nodes(member, living_nodes(member.store.state()), GROW_LEVEL, "the option grow")
-
-
-def check_leader_zones(member: CoordinatorMember) -> None:
-    """Only coordinators act on the option, so nodes of any release will do."""
-    check_coordinators(member, LEADER_ZONE_LEVEL, "the option leader_zone")
+def check_option_levels(member: CoordinatorMember, values: OptionValues, above: int = FIRST_LEVEL) -> None:
+    """Refuse options newer than the level `above` until the cluster knows them. Clearing one needs no node."""
+    for name in sorted(values, key=lambda name: -OPTIONS[name].level):
+        option = OPTIONS[name]
+        if option.level > above:
+            check_coordinators(member, option.level, f"the option {name}")
+            if option.needs_nodes and values[name]:
+                check_nodes(member, living_nodes(member.store.state()), option.level, f"the option {name}")
 
 
 def check_receivers(member: CoordinatorMember, *, tags: bool) -> None:

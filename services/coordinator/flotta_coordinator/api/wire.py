@@ -9,6 +9,9 @@ from functools import cache
 from typing import Any, TypeVar
 
 from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, table_of
+from flotta_cluster.table_options import (
+    decode_options,
+)
 from flotta_proto.flotta import cluster_pb2, operator_pb2
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from google.protobuf.descriptor import Descriptor
@@ -296,7 +299,8 @@ def restore_tables(request: operator_pb2.RestoreTablesRequest) -> copy_commands.
     tables = []
     for table in request.tables:
         grants = tuple(record_of(copy_commands.SavedGrant, grant) for grant in table.grants)
-        tables.append(record_of(copy_commands.RestoredTable, table, grants=grants if table.has_rights else None))
+        restored = record_of(copy_commands.RestoredTable, table, grants=grants if table.has_rights else None)
+        tables.append(replace(restored, **decode_options(table.options)))
     return record_of(copy_commands.RestoreTables, request, tables=tuple(tables))
 
 

@@ -8,6 +8,10 @@ import re
 
 from flotta_cluster.machines import MACHINE_CHARS_MAX
 from flotta_cluster.table_names import table_name_fault
+from flotta_cluster.table_options import (
+    OPTIONS,
+    OptionValues,
+)
 
 from flotta_coordinator.core.results import CommandRefused, RejectCode
 from flotta_coordinator.core.state import NodeStatus
@@ -130,6 +134,15 @@ def check_range(field: str, value: int, low: int, high: int) -> None:
 def check_table_size(num_shards: int, replication_factor: int) -> None:
     check_range("num_shards", num_shards, 1, SHARDS_MAX)
     check_range("replication_factor", replication_factor, 1, REPLICATION_FACTOR_MAX)
+
+
+def check_options(values: OptionValues) -> None:
+    """Numbers must be in their range, and texts as short and printable as a zone."""
+    for name, value in values.items():
+        if OPTIONS[name].kind is int:
+            check_range(name, value, 0, OPTIONS[name].maximum)
+        elif OPTIONS[name].kind is str:
+            check_zone(name, value)
 
 
 def check_status(field: str, value: int) -> NodeStatus:

@@ -16,7 +16,10 @@ from dataclasses import replace
 from typing import Final
 
 from flotta_cluster.namespaces import any_table_name_fault
-from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
+from flotta_cluster.table_options import (
+    options_in,
+    without_defaults,
+)
 
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.mirror_commands import CancelMirror, CommitMirror, FinishMirror, PromoteMirror
@@ -76,7 +79,7 @@ def _only_splits(draft: Draft, table: Table) -> bool:
 
 def commit_mirror(draft: Draft, command: CommitMirror) -> Applied:
     """A planned promotion has all changes of the source. Its shards may stop mirroring from now on."""
-    checks.check_range("value_bytes_max", command.value_bytes_max, 0, VALUE_BYTES_MAX)
+    checks.check_options(options_in(command))
     table, mirror = found_mirror(draft, command.table_id)
     if mirror.promotion is Promotion.NONE or mirror.began != command.began:
         raise checks.unmet("table_id", f"this promotion of {table.name} was cancelled")
@@ -84,10 +87,7 @@ def commit_mirror(draft: Draft, command: CommitMirror) -> Applied:
         return draft.finish(f"{table.name} is already being promoted with its current rows")
     _cancel_preparation(draft, table)
     mirror = replace(mirror, promotion=Promotion.UNSAFE, source_moved_at=command.source_moved_at)
-    own = table.options
-    options = replace(
-        own, value_bytes_max=command.value_bytes_max or own.value_bytes_max, grow=command.grow or own.grow
-    )
+    options = replace(table.options, **without_defaults(options_in(command)))
     draft.put_table(replace(table, mirror=mirror, options=options))
     draft.decide(
         "mirror-promotion", table.table_id, f"{table.name} has all changes of its source, and ends to follow it"

@@ -27,6 +27,7 @@ from flotta_cluster.hashing import DEFAULT_TABLE, shard_modulus, shard_name
 from flotta_coordinator.core.codec import later
 from flotta_coordinator.core.credentials import Credential
 from flotta_coordinator.core.planner.quorum import has_quorum
+from flotta_coordinator.core.tables.option_fields import OptionFields
 
 TABLE_NUMBER_MIN = 10_000
 FORMER_NAMES_MAX = 1_000  # names of dropped tables that are remembered one by one
@@ -152,15 +153,13 @@ class Shard:
 
 
 @dataclass(frozen=True, slots=True)
-class TableOptions:
+class TableOptions(OptionFields):
     read_only: bool = False  # refuses writes; rows still expire
     value_bytes_max: int = 0  # 0: the limit of the storage nodes
     closed: bool = later(False)  # clients without a token may not write: nodes accept only checked requests
     moved_to: str = later("")  # id of the cluster that has taken the table over, while this one is read-only
     moved_at: int = later(0)  # version of the map since which it has had this `moved_to`; 0: unknown
     was_read_only: bool = later(False)  # before `moved_at`
-    grow: bool = later(False)  # the planner may split the table
-    leader_zone: str = later("")  # the planner keeps its leaders in this zone
 
 
 NO_OPTIONS = TableOptions()

@@ -14,10 +14,17 @@ import asyncio
 from collections.abc import Coroutine, Iterable
 from typing import Any, Final, TypeVar
 
+from flotta_cluster import deprecated
 from flotta_cluster.errors import KvCode, PreconditionFailed, ServiceError
+from flotta_cluster.table_options import (
+    encode_options,
+    moving_options,
+    options_in,
+)
 from flotta_proto.flotta.mirror_pb2 import CommitMirrorRequest, MirrorRequest, Progress, RequestIds, Step
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
-from flotta_proto.kvdb.coordinator_pb2 import MirrorOf, TableOptions
+from flotta_proto.flotta.tables_pb2 import SetTableOptionsResponse
+from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
 
 from flotta_gateway.coordinators import CoordinatorChannels
 from flotta_gateway.dispatch.node_call import RequestFailed
@@ -49,7 +56,7 @@ class MirrorPromotion:
         self._table = table
         self._own_id = own_id
         self._reached = 0  # shards that have all changes of the source
-        self._options = TableOptions()  # of the source, before the shards fetched its last changes
+        self._source = SetTableOptionsResponse()  # the source, before the shards fetched its last changes
 
     async def run(self, there: SourceTables | None) -> None:
         """`there`: the tables of the source's cluster, if it answers. Raises a MirrorFailure, RequestFailed or
@@ -88,18 +95,22 @@ class MirrorPromotion:
         cursors = await _all(self._import_ids(shard, b"", until_end=False) for shard in table.shards)
         table.promotion = "making the source read-only"
         deadline_ms = self._in(COMMAND_TIMEOUT_MS)
-        self._options = await self._parts.source.forbid_writes(of.cluster_id, source.name, self._own_id, deadline_ms)
+        self._source = await self._parts.source.forbid_writes(of.cluster_id, source.name, self._own_id, deadline_ms)
         self._report_reached()
         await _all(self._reach_end(shard, cursor) for shard, cursor in zip(table.shards, cursors, strict=True))
 
     async def _commit(self, of: MirrorOf) -> None:
         table = self._table
         request = CommitMirrorRequest(table_id=table.mirror.table.table_id, began=of.began, has_request_ids=True)
-        request.moved_at = self._options.moved_at
-        request.value_bytes_max, request.grow = self._options.value_bytes_max, self._options.grow
+        request.moved_at = self._source.table.options.moved_at
+        options = self._source.moved_options  # not decoded here: the coordinators refuse what they do not know
+        if not self._source.HasField("moved_options"):  # the source runs a release before 0.5
+            options = encode_options(moving_options(options_in(self._source.table.options)))
+        deprecated.write_options(request, options)
+        method = "CommitWithOptions" if options.level > deprecated.LAST_LEVEL else "Commit"
         table.is_committed = True  # the map may show it before the answer comes
         try:
-            await self._coordinators.call(MirrorsStub, "Commit", request, self._in(COMMAND_TIMEOUT_MS))
+            await self._coordinators.call(MirrorsStub, method, request, self._in(COMMAND_TIMEOUT_MS))
         except ServiceError:
             table.is_committed = False
             raise

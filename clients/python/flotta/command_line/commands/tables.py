@@ -71,7 +71,7 @@ def create(
         flotta table create orders --shards 4
     """
     with _calls(gateway, timeout) as calls:
-        made = table_admin.create(calls, name, shards, replicas, tags, None, grow, leader_zone)
+        made = table_admin.create(calls, name, shards, replicas, tags, None, grow=grow, leader_zone=leader_zone)
     print(json.dumps(_facts(made.table) | {"message": made.message}, indent=2) if json_ else printable(made.message))
 
 
@@ -149,12 +149,13 @@ def set_(
     Examples:
         flotta table set orders --read-only
     """
-    if read_only is None and value_bytes_max is None and grow is None and leader_zone is None:
+    options = {"read_only": read_only, "value_bytes_max": value_bytes_max, "grow": grow, "leader_zone": leader_zone}
+    if all(value is None for value in options.values()):
         fail("no change was specified", Exit.USAGE, "`flotta table set --help` lists the options")
     with _calls(gateway, timeout) as calls:
         if read_only is False and not yes:
             _ask_if_moved(table_admin.described(calls, name, None))
-        done = table_admin.set_options(calls, name, read_only, value_bytes_max, None, grow, leader_zone)
+        done = table_admin.set_options(calls, name, None, **options)
     print(json.dumps(_facts(done.table) | {"message": done.message}, indent=2) if json_ else printable(done.message))
 
 

@@ -7,6 +7,9 @@ from typing import Annotated, Final
 
 from fastapi import APIRouter, Query
 from flotta_cluster.errors import NotFound
+from flotta_cluster.table_options import (
+    options_in,
+)
 from flotta_cluster.table_records import tables_by_name
 
 from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR, UNKNOWN, Responses, TablePath, error_response
@@ -66,7 +69,7 @@ def router(context: Context) -> APIRouter:
     async def set_table_options(table: TablePath, body: models.TableOptionsRequest) -> models.Table:
         """Change a table's options. Returns once its nodes have applied the change. A DEAD node is waited for only if
         it leads one of the table's shards."""
-        return convert.table_facts((await table_commands.set_table_options(context.coordinators, table, body)).table)
+        return convert.table_facts((await context.coordinators.set_table_options(table, options_in(body))).table)
 
     @routes.delete("/{table:path}", responses={**BAD_REQUEST, **UNKNOWN, **CONFLICT, **SLOW})
     async def drop_table(table: TablePath) -> models.DroppedTable:

@@ -11,7 +11,10 @@ from fastapi import APIRouter
 from flotta_cluster.errors import PreconditionFailed, ServiceError
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
-from flotta_cluster.table_options import is_read_only
+from flotta_cluster.table_options import (
+    is_read_only,
+    options_in,
+)
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from starlette.requests import Request
 from starlette.responses import Response
@@ -172,7 +175,7 @@ def _add_options(routes: APIRouter, parts: Parts) -> None:
         if wanted == TableOptionsRequest():
             return parts.pages.redirect(request, link_to(name), "No options were changed.")
         try:
-            done = await table_commands.set_table_options(coordinators, name, wanted)
+            done = await coordinators.set_table_options(name, options_in(wanted))
         except ServiceError as error:
             return form(request, viewer, table, given, field_and_reason(error.message)[1])
         return parts.pages.redirect(request, link_to(name), f"{done.message}.")

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from flotta_coordinator.core import codec
 from flotta_coordinator.core.commands import ClusterCommand
+from flotta_coordinator.core.tables.option_fields import OptionFields
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +94,7 @@ class SavedGrant:
 
 
 @dataclass(frozen=True, slots=True)
-class RestoredTable:
+class RestoredTable(OptionFields):
     name: str
     num_shards: int
     replication_factor: int
@@ -103,8 +104,6 @@ class RestoredTable:
     tags: bool = False
     read_only: bool = False
     value_bytes_max: int = 0  # 0: the limit of the storage nodes
-    grow: bool = codec.later(False)
-    leader_zone: str = codec.later("")
 
 
 @dataclass(frozen=True, slots=True)

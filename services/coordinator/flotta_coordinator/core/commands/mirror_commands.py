@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from flotta_coordinator.core import codec
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.state import Copied
+from flotta_coordinator.core.tables.option_fields import OptionFields
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,14 +84,13 @@ class PromoteMirror(ClusterCommand):
 
 
 @dataclass(frozen=True, slots=True)
-class CommitMirror(ClusterCommand):
+class CommitMirror(ClusterCommand, OptionFields):
     """Let the shards end their mirror, because all changes of the source are here."""
 
     table_id: str
     began: int  # as `MirrorRecord.began`
     source_moved_at: int = codec.later(0)  # as in `MirrorRecord`
     value_bytes_max: int = codec.later(0)  # the source's options; where one is not set, the mirror keeps its own
-    grow: bool = codec.later(False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,6 +7,7 @@ from typing import Final
 
 from flotta_coordinator.core import codec
 from flotta_coordinator.core.commands import ClusterCommand
+from flotta_coordinator.core.tables.option_fields import OptionChanges, OptionFields
 
 REPLICAS_DEFAULT: Final = 3  # of commands in which earlier releases left the number out, so it never changes
 
@@ -22,15 +23,13 @@ class InitShards(ClusterCommand):
 
 
 @dataclass(frozen=True, slots=True)
-class CreateTable(ClusterCommand):
+class CreateTable(ClusterCommand, OptionFields):
     name: str
     num_shards: int
     replication_factor: int
     token: str  # the caller's idempotency token: a table that has it was created by an earlier try
     tags: bool = codec.later(False)  # only a part of each key is hashed (`flotta_cluster.hashing`)
     avoid: tuple[str, ...] = codec.later(())  # nodes that get no replicas at first, unless there are no others
-    grow: bool = codec.later(False)
-    leader_zone: str = codec.later("")
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +83,7 @@ class UnstageTable(ClusterCommand):
 
 
 @dataclass(frozen=True, slots=True)
-class SetTableOptions(ClusterCommand):
+class SetTableOptions(ClusterCommand, OptionChanges):
     """None: unchanged."""
 
     table_id: str
@@ -92,8 +91,6 @@ class SetTableOptions(ClusterCommand):
     value_bytes_max: int | None
     moved_to: str = codec.later("")  # with `read_only`: id of the cluster that takes the table over
     dated: bool = codec.later(False)  # with `moved_to`: record `TableOptions.moved_at`
-    grow: bool | None = codec.later(None)
-    leader_zone: str | None = codec.later(None)  # empty: no preference
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,6 +17,9 @@ from typing import Final
 
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
+from flotta_cluster.table_options import (
+    options_in,
+)
 
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.access_transitions import check_grant
@@ -166,11 +169,11 @@ def _drop_hidden_mirror(draft: Draft, name: str) -> None:
 
 
 def _make(draft: Draft, one: RestoredTable, told: Restoring, command: RestoreTables) -> None:
-    checks.check_zone("leader_zone", one.leader_zone)  # a zone without nodes must not prevent a restore
+    checks.check_options(options_in(one))  # a leader zone without nodes must not prevent a restore
     table = Table(
         *(one.name, one.num_shards, one.replication_factor),
         number=0 if one.name == DEFAULT_TABLE else draft.new_table_number(),
-        options=TableOptions(one.read_only, one.value_bytes_max, grow=one.grow, leader_zone=one.leader_zone),
+        options=TableOptions(**options_in(one)),
         tags=one.tags,
         restoring=told,
     )

@@ -6,8 +6,6 @@ planner saw. So a command that was decided before another split changes nothing.
 
 from __future__ import annotations
 
-from typing import Final
-
 from flotta_cluster.namespaces import is_of_namespace
 
 from flotta_coordinator.core import checks
@@ -17,9 +15,6 @@ from flotta_coordinator.core.operations.split_transitions import change_shard_co
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import Prepare, Table
 from flotta_coordinator.core.tables.table_transitions import check_stays
-
-LEVEL: Final = 17
-"""The first release level that knows the option `grow`, and `GrowTable`."""
 
 
 def why_never_grows(table: Table) -> str:

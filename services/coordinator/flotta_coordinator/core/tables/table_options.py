@@ -1,10 +1,12 @@
-"""Options of tables that operators set: read-only, the maximum size of values, automatic growth, leader zone."""
+"""Changes the options of a table."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 
-from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
+from flotta_cluster.table_options import (
+    options_in,
+)
 
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.table_commands import SetTableOptions
@@ -19,7 +21,8 @@ def set_table_options(draft: Draft, command: SetTableOptions) -> Applied:
     table = draft.base.tables.get(command.table_id)
     if table is None or table.dropping:
         raise checks.not_found("table_id", f"there is no table {checks.shown(command.table_id)}")
-    checks.check_range("value_bytes_max", command.value_bytes_max or 0, 0, VALUE_BYTES_MAX)
+    changes = options_in(command)
+    checks.check_options(changes)
     if command.moved_to:
         checks.check_id("moved_to", command.moved_to)
     if command.dated and table.mirror is not None:  # a late request of the promotion before its rejoin
@@ -29,25 +32,14 @@ def set_table_options(draft: Draft, command: SetTableOptions) -> Applied:
     check_leader_zone(draft.base, command.leader_zone or "")
     before = table.options
     read_only = before.read_only if command.read_only is None else command.read_only
-    options = replace(
-        before,
-        grow=before.grow if command.grow is None else command.grow,
-        leader_zone=before.leader_zone if command.leader_zone is None else command.leader_zone,
-        read_only=read_only,
-        moved_to=(command.moved_to or before.moved_to) if read_only else "",
-        value_bytes_max=before.value_bytes_max if command.value_bytes_max is None else command.value_bytes_max,
-    )
+    options = replace(before, **changes, moved_to=(command.moved_to or before.moved_to) if read_only else "")
     if options.moved_to != before.moved_to:
         options = replace(options, moved_at=0, was_read_only=options.was_read_only and read_only)
     if command.dated and options.moved_to and not options.moved_at:
         was_read_only = before.was_read_only if before.moved_to else before.read_only
         options = replace(options, moved_at=draft.base.map_version + 1, was_read_only=was_read_only)
     changed = replace(table, options=options)
-    text = described(changed) + ("" if command.grow is None else _growth(changed))
-    if command.leader_zone is not None:
-        text += (
-            f"; it prefers leaders in zone {options.leader_zone}" if options.leader_zone else "; it has no leader zone"
-        )
+    text = described(changed) + "".join(_describe_change(changed, name) for name in sorted(changes))
     if options != before:
         draft.put_table(changed)
         who = (
@@ -55,6 +47,19 @@ def set_table_options(draft: Draft, command: SetTableOptions) -> Applied:
         )
         draft.decide("table-options", table.table_id, f"{who} {text}")
     return draft.finish(text)
+
+
+def _describe_change(table: Table, option: str) -> str:
+    """The end of a stored sentence, so the words for an option never change."""
+    value = getattr(table.options, option)
+    match option:
+        case "read_only" | "value_bytes_max":
+            return ""  # `described` covers them
+        case "grow":
+            return _growth(table)
+        case "leader_zone":
+            return f"; it prefers leaders in zone {value}" if value else "; it has no leader zone"
+    return f"; {option} is {value}" if value else f"; {option} is cleared"
 
 
 def _growth(table: Table) -> str:

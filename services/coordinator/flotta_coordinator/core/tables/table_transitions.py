@@ -17,6 +17,9 @@ from dataclasses import replace
 from flotta_cluster.hashing import DEFAULT_TABLE, shard_name
 from flotta_cluster.health.findings import drop_lost_advice
 from flotta_cluster.namespaces import any_table_name_fault
+from flotta_cluster.table_options import (
+    options_in,
+)
 
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.copy_commands import CreateTablesForRestore, RestoredTable, TableForRestore
@@ -75,12 +78,13 @@ def create_table(draft: Draft, command: CreateTable) -> Applied:
     if named:
         check_free(draft.base, [command.name])
     check_not_mirrored(draft.base, command.name)
+    checks.check_options(options_in(command))
     check_leader_zone(draft.base, command.leader_zone)
     check_table_limit(draft)
     table = Table(
         *(command.name, command.num_shards, command.replication_factor),
         number=draft.new_table_number(),
-        options=TableOptions(grow=command.grow, leader_zone=command.leader_zone),
+        options=TableOptions(**options_in(command)),
         token=command.token,
         tags=command.tags,
     )
@@ -326,7 +330,6 @@ def _create(draft: Draft, table: Table, node_ids: list[str], revision_base: int,
 
 def check_leader_zone(state: ClusterState, zone: str) -> None:
     """Refuse a zone without nodes, which is probably misspelled."""
-    checks.check_zone("leader_zone", zone)
     zones = sorted({node.zone for node in state.nodes.values() if node.zone})
     if zone and zone not in zones:
         text = f"no storage node is in zone {checks.shown(zone)}; known zones: {name_some(zones) or 'none'}"

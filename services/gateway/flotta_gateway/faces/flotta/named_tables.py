@@ -10,13 +10,13 @@ from contextlib import suppress
 from typing import Any, Final
 from uuid import uuid4
 
+from flotta_cluster import deprecated
 from flotta_cluster.errors import InvalidArgument, NotFound, RateLimited
 from flotta_cluster.namespaces import any_table_name_fault
 from flotta_cluster.permissions import ALL_TABLES, Right
 from flotta_cluster.table_names import table_name_fault
 from flotta_proto.flotta import tables_pb2 as pb
 from flotta_proto.flotta.tables_pb2_grpc import TablesServicer, TablesStub
-from google.protobuf.message import Message
 
 from flotta_gateway.face_context import FaceContext
 
@@ -40,31 +40,35 @@ def _checked_any(table: str) -> str:
     return table
 
 
+def _older(method: str) -> Any:
+    """An older form of CreateWithOptions or Alter."""
+
+    async def serve(self: FlottaTablesService, request: Any, context: Any) -> Any:
+        if method.startswith("Create"):
+            return await self.CreateWithOptions(deprecated.create_request(method, request), context)
+        return await self.Alter(deprecated.alter_request(request), context)
+
+    return serve
+
+
 class FlottaTablesService(TablesServicer):
     def __init__(self, gateway: FaceContext) -> None:
         self._gateway = gateway
         self._open = 0
 
-    async def Create(self, request: pb.CreateTableRequest, context: Any) -> pb.CreateTableResponse:
-        return await self._create("Create", request, request, context)
+    Create = _older("Create")
+    CreateWithTags = _older("CreateWithTags")
+    CreateGrowing = _older("CreateGrowing")
+    CreateInZone = _older("CreateInZone")
+    SetOptions = _older("SetOptions")
+    SetGrow = _older("SetGrow")
+    SetLeaderZone = _older("SetLeaderZone")
 
-    async def CreateWithTags(self, request: pb.CreateTableRequest, context: Any) -> pb.CreateTableResponse:
-        return await self._create("CreateWithTags", request, request, context)
-
-    async def CreateGrowing(self, request: pb.CreateGrowingRequest, context: Any) -> pb.CreateTableResponse:
-        return await self._create("CreateGrowing", request, request.table, context)
-
-    async def CreateInZone(self, request: pb.CreateInZoneRequest, context: Any) -> pb.CreateTableResponse:
-        return await self._create("CreateInZone", request, request.table, context)
-
-    async def _create(
-        self, method: str, request: Message, table: pb.CreateTableRequest, context: Any
-    ) -> pb.CreateTableResponse:
-        """`table` is the request, or a part of it."""
+    async def CreateWithOptions(self, request: pb.CreateWithOptionsRequest, context: Any) -> pb.CreateTableResponse:
         self._gateway.permissions.caller().require(Right.ADMIN, ALL_TABLES, "")
-        if not table.token:
-            table.token = uuid4().hex
-        response: pb.CreateTableResponse = await self._ask(method, request, context)
+        if not request.table.token:
+            request.table.token = uuid4().hex
+        response: pb.CreateTableResponse = await self._ask(*deprecated.create_call(request), context)
         return response
 
     async def Drop(self, request: pb.DropTableRequest, context: Any) -> pb.DropTableResponse:
@@ -87,23 +91,14 @@ class FlottaTablesService(TablesServicer):
         response: pb.DropTableResponse = await self._ask("Drop", request, context)
         return response
 
-    async def SetOptions(self, request: pb.SetTableOptionsRequest, context: Any) -> pb.SetTableOptionsResponse:
-        return await self._set_options("SetOptions", request, request.name, context)
-
-    async def SetGrow(self, request: pb.SetGrowRequest, context: Any) -> pb.SetTableOptionsResponse:
-        return await self._set_options("SetGrow", request, request.options.name, context)
-
-    async def SetLeaderZone(self, request: pb.SetLeaderZoneRequest, context: Any) -> pb.SetTableOptionsResponse:
-        return await self._set_options("SetLeaderZone", request, request.options.name, context)
-
-    async def _set_options(self, method: str, request: Message, name: str, context: Any) -> pb.SetTableOptionsResponse:
-        _checked_any(name)
+    async def Alter(self, request: pb.AlterTableRequest, context: Any) -> pb.SetTableOptionsResponse:
+        name = _checked_any(request.name)
         permissions = self._gateway.permissions
         if not permissions.is_open:  # the coordinators are asked, because the map of this gateway may be late
             found: pb.ListTablesResponse = await self._ask("List", pb.ListTablesRequest(name=name), context)
             table_id = found.tables[0].table_id if found.tables else ALL_TABLES
             permissions.caller().require(Right.ADMIN, table_id, name)
-        response: pb.SetTableOptionsResponse = await self._ask(method, request, context)
+        response: pb.SetTableOptionsResponse = await self._ask(*deprecated.alter_call(request), context)
         return response
 
     async def List(self, request: pb.ListTablesRequest, context: Any) -> pb.ListTablesResponse:

@@ -18,7 +18,7 @@ from flotta_cluster.errors import PreconditionFailed
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_proto.flotta.mirror_pb2 import DescribeResponse, SourceTable
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
-from flotta_proto.kvdb.coordinator_pb2 import TableOptions
+from flotta_proto.flotta.tables_pb2 import SetTableOptionsResponse
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.clock import Clock
 
@@ -81,7 +81,9 @@ class ArmadaSource:
     async def file_bytes(self, _cluster_id: str, _table_id: str) -> int:
         return 0  # unknown
 
-    async def forbid_writes(self, _cluster_id: str, table: str, _moved_to: str, _deadline_ms: float) -> TableOptions:
+    async def forbid_writes(
+        self, _cluster_id: str, table: str, _moved_to: str, _deadline_ms: float
+    ) -> SetTableOptionsResponse:
         """Armada's tables cannot be made read-only. Raises PreconditionFailed if programs write to the table within
         `QUIET_MS`."""
         shard = ArmadaShard(self._client, table, self._clock, self._spool)
@@ -93,7 +95,7 @@ class ArmadaSource:
             raise PreconditionFailed(
                 f"clients are still writing to {table} in Armada: stop them, and the promotion will continue"
             )
-        return TableOptions()
+        return SetTableOptionsResponse()
 
     async def close(self) -> None:
         await self._client.close()

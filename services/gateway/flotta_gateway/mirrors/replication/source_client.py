@@ -25,7 +25,6 @@ from flotta_proto.flotta.sizes_pb2_grpc import TableSizesStub
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_proto.flotta.tables_pb2 import SetTableOptionsRequest, SetTableOptionsResponse
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
-from flotta_proto.kvdb.coordinator_pb2 import TableOptions
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
@@ -97,12 +96,14 @@ class SourceClient:
             get_logger("gateway.mirrors").info("the size of a source is unknown", table=table_id, reason=str(error))
             return 0
 
-    async def forbid_writes(self, cluster_id: str, table: str, moved_to: str, deadline_ms: float) -> TableOptions:
-        """Make a table of the source read-only, because the cluster `moved_to` takes it over. Returns its options.
+    async def forbid_writes(
+        self, cluster_id: str, table: str, moved_to: str, deadline_ms: float
+    ) -> SetTableOptionsResponse:
+        """Make a table of the source read-only, because the cluster `moved_to` takes it over.
         Raises SourceLost, or the ServiceError that a gateway has answered."""
         request = SetTableOptionsRequest(name=table, read_only=True, moved_to=moved_to)
         answer: SetTableOptionsResponse = await self._call(TablesStub, "SetOptions", request, cluster_id, deadline_ms)
-        return answer.table.options
+        return answer
 
     async def close(self) -> None:
         for one in self._connections:

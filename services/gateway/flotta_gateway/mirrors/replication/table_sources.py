@@ -7,7 +7,7 @@ from typing import Final, Protocol
 
 from flotta_proto.flotta.mirror_pb2 import DescribeResponse
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
-from flotta_proto.kvdb.coordinator_pb2 import TableOptions
+from flotta_proto.flotta.tables_pb2 import SetTableOptionsResponse
 from flotta_runtime.clock import Clock
 from flotta_runtime.config.addresses import split_address
 from flotta_runtime.logging import get_logger
@@ -78,7 +78,9 @@ class TableSource(Protocol):
 
     async def file_bytes(self, cluster_id: str, table_id: str) -> int: ...
 
-    async def forbid_writes(self, cluster_id: str, table: str, moved_to: str, deadline_ms: float) -> TableOptions: ...
+    async def forbid_writes(
+        self, cluster_id: str, table: str, moved_to: str, deadline_ms: float
+    ) -> SetTableOptionsResponse: ...
 
     async def close(self) -> None: ...
 

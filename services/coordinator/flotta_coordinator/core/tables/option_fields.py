@@ -1,0 +1,27 @@
+"""Table options as fields of stored records and log commands. A new option gets a field in both classes.
+
+`read_only` and `value_bytes_max` are stored differently in each record, so those declare them. The classes have no
+slots, because only one base of a class can.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from flotta_coordinator.core.codec import later
+
+
+@dataclass(frozen=True, kw_only=True)
+class OptionFields:
+    """For a table, and the commands that create, restore and promote one."""
+
+    grow: bool = later(False)  # the planner may split the table
+    leader_zone: str = later("")  # the planner keeps its leaders in this zone
+
+
+@dataclass(frozen=True, kw_only=True)
+class OptionChanges:
+    """For the command that alters a table. None: unchanged."""
+
+    grow: bool | None = later(None)
+    leader_zone: str | None = later(None)
