@@ -9,6 +9,7 @@ blocks.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -116,14 +117,11 @@ class _FirstRows:
 
 def _save(growing: Path, table: SavedTable, rows: Iterable[SavedRow], group_time_ms: int) -> SavedTable:
     shard_id, count = shard_name(table.table_id, 0), 0
-    file = files.RowFile(growing / file_of(shard_id))
-    try:
+    with closing(files.RowFile(growing / file_of(shard_id))) as file:
         for row in rows:
             file.write(encode_row(row))
             count += 1
         sha256 = file.finish()
-    finally:
-        file.close()
     shard = ShardFile(
         shard_id=shard_id,
         shard_index=0,

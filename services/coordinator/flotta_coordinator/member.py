@@ -168,6 +168,14 @@ class MemberService:
         self._member = member
 
 
+class TableCreatingService(MemberService):
+    """Base of gRPC services that create tables. `replicas`: their default replication factor."""
+
+    def __init__(self, member: CoordinatorMember, replicas: int) -> None:
+        super().__init__(member)
+        self._replicas = replicas
+
+
 def time_left_ms(context: Context) -> int:
     """Time until the caller's deadline, at most CALL_MS_MAX."""
     left = context.time_remaining()

@@ -5,27 +5,21 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
-from typing import Annotated, Any, Final
+from typing import Any, Final
 from weakref import WeakValueDictionary
 
 from flotta_proto.flotta.access_pb2 import AccessState
 from flotta_proto.kvdb.coordinator_pb2 import TableRecord
-from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError
+from pydantic import ConfigDict, TypeAdapter, ValidationError
 
-from flotta_backup.format.manifest import CountOfReplicas, CountOfShards, SavedTable, ShardFile
+from flotta_backup.format.manifest import SavedTable, ShardFile, TableDefinition
 from flotta_backup.format.saved_permissions import options_of
 
 
-class ListedTable(BaseModel):
+class ListedTable(TableDefinition):
     """A table as a manifest describes it, without its shards."""
 
-    model_config = ConfigDict(frozen=True, strict=True)
-
-    name: Annotated[str, Field(min_length=1)]
-    table_id: Annotated[str, Field(pattern=r"^(default|[tg][0-9]{1,19})$")]
-    num_shards: CountOfShards
-    replication_factor: CountOfReplicas
-    options: dict[str, Any] = {}
+    model_config = ConfigDict(extra="ignore")
 
     @classmethod
     def of(cls, table: SavedTable) -> ListedTable:
@@ -39,10 +33,14 @@ _TABLES: Final = TypeAdapter(tuple[ListedTable, ...])
 _SHARED: Final = WeakValueDictionary[str, ListedTable]()  # thousands of catalogs differ in one table each
 
 
+def definition_of(table: TableRecord, access: AccessState) -> dict[str, Any]:
+    return {name: getattr(table, name) for name in TableDefinition.model_fields} | {
+        "options": options_of(table, access)
+    }
+
+
 def encode_tables(tables: Iterable[TableRecord], access: AccessState) -> str:
-    fields = ("name", "table_id", "num_shards", "replication_factor")
-    listed = [{name: getattr(one, name) for name in fields} | {"options": options_of(one, access)} for one in tables]
-    return json.dumps(listed, separators=(",", ":"))
+    return json.dumps([definition_of(table, access) for table in tables], separators=(",", ":"))
 
 
 @lru_cache(maxsize=64)

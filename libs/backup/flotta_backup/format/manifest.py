@@ -63,14 +63,17 @@ class ShardFile(_Part):
         return file_of(self.shard_id)
 
 
-class SavedTable(_Part):
-    """One table. A release refuses to restore `options` that it does not know."""
+class TableDefinition(_Part):
+    """A table without its shards. A release refuses to restore `options` that it does not know."""
 
     name: Annotated[str, Field(min_length=1)]
     table_id: Annotated[str, Field(pattern=r"^(default|[tg][0-9]{1,19})$")]
     num_shards: CountOfShards
     replication_factor: CountOfReplicas
     options: dict[str, Any] = {}
+
+
+class SavedTable(TableDefinition):
     shards: list[ShardFile]
 
     @property

@@ -14,14 +14,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from threading import Lock
 from types import TracebackType
-from typing import Final, Protocol, Self
+from typing import Protocol, Self
 
 from flotta_cluster.errors import ServiceError
 
-from flotta_backup.format.files import make_directory, make_file, sync_directory
+from flotta_backup.format.files import READ_BYTES, make_directory, make_file, sync_directory
 from flotta_backup.format.manifest import PARTIAL
-
-READ_BYTES: Final = 256 << 10
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -182,4 +180,4 @@ def reason(error: BaseException) -> str:
         return error.message
     if isinstance(error, OSError) and error.strerror:
         return f"{error.strerror}: {error.filename}" if error.filename else error.strerror
-    return str(error) or type(error).__name__
+    return f"{type(error).__name__}: {error}".removesuffix(": ")

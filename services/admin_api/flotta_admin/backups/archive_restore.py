@@ -19,10 +19,10 @@ from flotta_backup.pitr.as_of import ENDS_EARLIER, BackupAsOf
 from flotta_backup.pitr.choice import ChosenBackup, archive_name, archive_of
 from flotta_backup.pitr.plan import NotYet
 from flotta_backup.pitr.restore_points import RestorePoint
-from flotta_backup.stores.store import StoreFailed
+from flotta_backup.stores.store import StoreFailed, reason
 from flotta_cluster.errors import PreconditionFailed
 
-from flotta_admin.backups.restore import Restore, reason
+from flotta_admin.backups.restore import Restore
 from flotta_admin.backups.shard_client import ShardClient
 from flotta_admin.operations.operation import RunningOperation, in_steps, run_to_completion
 

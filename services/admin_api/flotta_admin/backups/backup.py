@@ -15,19 +15,19 @@ from typing import Final
 
 from flotta_backup.format import files
 from flotta_backup.format.armada import Packing
-from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, encode, file_of
+from flotta_backup.format.from_cluster import build_manifest, owners_of, saved_shard
+from flotta_backup.format.manifest import Manifest, ShardFile, encode, file_of
 from flotta_backup.format.names import ShardKey
-from flotta_backup.format.saved_permissions import credentials_of, options_of
+from flotta_backup.stores.store import reason
 from flotta_cluster.errors import PreconditionFailed, ServiceError, Unavailable
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.table_records import chosen_tables, shards_of, tables_of
 from flotta_cluster.wording import duration, name_some
-from flotta_proto.flotta.storage_pb2 import DumpEnd, DumpHead
+from flotta_proto.flotta.storage_pb2 import DumpHead
 from flotta_proto.kvdb import coordinator_pb2
 from flotta_runtime.clock import Clock
 
 from flotta_admin.backups import old_backups
-from flotta_admin.backups.restore import reason
 from flotta_admin.backups.retention import OldBackup, outdated
 from flotta_admin.backups.shard_client import ShardClient, ShardGone
 from flotta_admin.backups.whole_transactions import WholeTransactions
@@ -127,27 +127,10 @@ class Backup:
                 continue
             if len(saved) != len(wanted[table_id]) or owners_of(now, table_id) != owners_of(state, table_id):
                 raise Unavailable("shards split or merged during the backup; start it again")
-            made.append(
-                SavedTable(
-                    name=table.name,
-                    table_id=table_id,
-                    num_shards=table.num_shards,
-                    replication_factor=table.replication_factor,
-                    options=options_of(table, access),
-                    shards=saved,
-                )
-            )
+            made.append((table, saved))
         if not made:
             raise PreconditionFailed(f"{name_some(dropped)} was dropped during the backup, so there is nothing to save")
-        manifest = Manifest(
-            cluster_id=state.cluster_id,
-            map_version=state.map_version,
-            begun_ms=begun_ms,
-            ended_ms=self._clock.wall_ms(),
-            tables=made,
-            has_rights=True,
-            credentials=credentials_of(access, self._clock.wall_ms()),
-        )
+        manifest = build_manifest(state, access, made, begun_ms, self._clock.wall_ms())
         without = f"; without {name_some(dropped)}, dropped during the backup" if dropped else ""
         without += f"; without {name_some(unfinished)}, only partly restored" if unfinished else ""
         copied = await self._being_copied(tables)
@@ -215,14 +198,6 @@ async def find_outdated(
     return outdated(found, cluster_id, saved, needed, before_ms, has_all=has_all)
 
 
-def owners_of(state: coordinator_pb2.ClusterState, table_id: str) -> dict[str, tuple[int, int, int]]:
-    """The keys that each shard of a table owns, and its Raft group."""
-    return {
-        shard.shard_id: (shard.detail.group_id, shard.detail.shard_index, shard.detail.shard_count)
-        for shard in shards_of(state, table_id)
-    }
-
-
 async def _save_shards(
     client: ShardClient,
     operation: RunningOperation,
@@ -278,24 +253,3 @@ async def _save(
             file.close()
     operation.done += 1
     return saved_shard(shard, head, end, file.file_bytes, sha256), head
-
-
-def saved_shard(
-    shard: coordinator_pb2.ShardRecord, head: DumpHead, end: DumpEnd, file_bytes: int, sha256: str
-) -> ShardFile:
-    """The file of a shard for the manifest. Unavailable if the shard did not have the keys that the map says."""
-    detail = shard.detail
-    if (head.table, head.shard_index, head.shard_count) != (detail.table, detail.shard_index, detail.shard_count):
-        raise Unavailable(f"{shard.shard_id} was splitting or merging; start the backup again")
-    return ShardFile(
-        shard_id=head.shard_id,
-        shard_index=head.shard_index,
-        shard_count=head.shard_count,
-        epoch=head.epoch,
-        applied_index=head.applied_index,
-        revision=head.revision,
-        group_time_ms=head.group_time_ms,
-        rows=end.rows,
-        file_bytes=file_bytes,
-        sha256=sha256,
-    )

@@ -27,7 +27,7 @@ from flotta_backup.restore_plan import RestoreSpec, Target, targets
 from flotta_backup.stores.places import in_s3, parse_s3
 from flotta_backup.stores.s3 import open_s3
 from flotta_backup.stores.s3_settings import S3Settings
-from flotta_backup.stores.store import FolderStore
+from flotta_backup.stores.store import FolderStore, reason
 from flotta_cluster.errors import (
     AlreadyExists,
     InvalidArgument,
@@ -48,7 +48,7 @@ from flotta_runtime.rpc.server import Dial
 from flotta_admin.backups import backup_json, earlier_coordinators, restored_credentials
 from flotta_admin.backups.archive_restore import RestoreAsOf
 from flotta_admin.backups.backup import Backup, find_outdated
-from flotta_admin.backups.restore import CredentialsRestore, Restore, reason
+from flotta_admin.backups.restore import CredentialsRestore, Restore
 from flotta_admin.backups.restored_tables import RestoreSource, check_unwritten
 from flotta_admin.backups.shard_client import ShardClient
 from flotta_admin.backups.unfinished import check_names, wanted_tables

@@ -22,6 +22,7 @@ from typing import Final
 from flotta_backup.format import armada, files
 from flotta_backup.format.manifest import Manifest, ShardFile
 from flotta_backup.restore_plan import Target
+from flotta_backup.stores.store import reason
 from flotta_cluster.errors import PreconditionFailed, ServiceError, Timeout, Unavailable
 from flotta_cluster.hashing import DEFAULT_TABLE, hashed_parts, table_of
 from flotta_cluster.table_records import shards_of, tables_of
@@ -264,17 +265,6 @@ def outcome(manifest: Manifest, wanted: Sequence[Target], now_ms: int) -> str:
     if not manifest.cluster_id:
         origin = "as Armada saved them"
     return f"{rows} keys of {shards} shards into {sum(one.num_shards for one in wanted)}{tables}, {origin}{ahead}"
-
-
-def reason(error: BaseException) -> str:
-    """The first reason in an exception, as a sentence."""
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
-    if isinstance(error, ServiceError):
-        return error.message
-    if isinstance(error, OSError) and error.strerror:
-        return f"{error.strerror}: {error.filename}" if error.filename else error.strerror
-    return f"{type(error).__name__}: {error}"
 
 
 async def _verify(directory: Path, wanted: Sequence[Target], operation: RunningOperation) -> None:

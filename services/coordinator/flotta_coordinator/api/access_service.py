@@ -23,12 +23,13 @@ from flotta_coordinator.api import wire
 from flotta_coordinator.api.tables_service import (
     check_coordinators,
     check_nodes,
+    living_nodes,
     wait_for_nodes_to_follow,
 )
 from flotta_coordinator.api.watch import RETRY_AFTER_MS
 from flotta_coordinator.core.commands import ClusterCommand, access_commands
 from flotta_coordinator.core.credentials import LEVEL, Credential
-from flotta_coordinator.core.state import ClusterState, NodeStatus
+from flotta_coordinator.core.state import ClusterState
 from flotta_coordinator.member import Context, CoordinatorMember, at_leader, reply_of
 from flotta_coordinator.store import is_set_before
 
@@ -150,9 +151,7 @@ class AccessService(access_pb2_grpc.AccessServicer):
         await member.ready_session()
         check_coordinators(member, LEVEL, "credentials")
         if name == ANONYMOUS:
-            nodes = (await member.fresh(context)).nodes.values()
-            there = (node for node in nodes if node.store_id and node.status is not NodeStatus.DEAD)
-            check_nodes(member, there, LEVEL, "credentials")
+            check_nodes(member, living_nodes(await member.fresh(context)), LEVEL, "credentials")
         done = reply_of(await member.pipeline.submit(command))
         if name == ANONYMOUS:
             await wait_for_nodes_to_follow(member, ALL_TABLES, done, context)

@@ -44,7 +44,13 @@ from flotta_coordinator.core.reported_mirrors import copied_so_far, reported_mir
 from flotta_coordinator.core.results import Applied, Reply
 from flotta_coordinator.core.state import ClusterState, Copied, OperationKind, Promotion, Table
 from flotta_coordinator.core.transitions import apply
-from flotta_coordinator.member import Context, CoordinatorMember, at_leader, reply_of, time_left_ms
+from flotta_coordinator.member import (
+    Context,
+    TableCreatingService,
+    at_leader,
+    reply_of,
+    time_left_ms,
+)
 
 REPORTED_MS: Final = 10_000  # gateways report every 5 s
 OLD_GATEWAY: Final = (
@@ -55,13 +61,7 @@ _LIMITS: Final = "mirrors of closed tables"
 _REJOINS: Final = "tables that rejoin their source"
 
 
-class MirrorsService(mirror_pb2_grpc.MirrorsServicer):
-    """`replicas`: the replication factor of a new mirror."""
-
-    def __init__(self, member: CoordinatorMember, replicas: int) -> None:
-        self._member = member
-        self._replicas = replicas
-
+class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
     @at_leader()
     async def Create(self, request: pb.CreateMirrorRequest, context: Context) -> pb.CreateMirrorResponse:
         return await self._create(request, context)

@@ -19,16 +19,10 @@ from flotta_coordinator.core.commands import table_commands
 from flotta_coordinator.core.credentials import LEVEL
 from flotta_coordinator.core.planner.placement import may_take_replicas
 from flotta_coordinator.core.tables.namespaces import SHARED_LEVEL
-from flotta_coordinator.member import Context, CoordinatorMember, at_leader, reply_of
+from flotta_coordinator.member import Context, TableCreatingService, at_leader, reply_of
 
 
-class NamespacesService(tables_pb2_grpc.NamespacesServicer):
-    """`replicas`: the replication factor of a new table, once all coordinators can log it (`replicas_to_log`)."""
-
-    def __init__(self, member: CoordinatorMember, replicas: int) -> None:
-        self._member = member
-        self._replicas = replicas
-
+class NamespacesService(TableCreatingService, tables_pb2_grpc.NamespacesServicer):
     @at_leader()
     async def Create(self, request: pb.CreateNamespaceRequest, context: Context) -> pb.CreateTableResponse:
         if request.name == LOCK_NAMESPACE:  # an owner would control everybody's locks

@@ -18,18 +18,18 @@ from flotta_coordinator.api.tables_service import (
 from flotta_coordinator.core.commands import table_commands
 from flotta_coordinator.core.tables.staged_tables import staged
 from flotta_coordinator.core.tables.table_transitions import drop_progress
-from flotta_coordinator.member import Context, CoordinatorMember, at_leader, reply_of, time_left_ms
+from flotta_coordinator.member import (
+    Context,
+    TableCreatingService,
+    at_leader,
+    reply_of,
+    time_left_ms,
+)
 
 LEVEL = 7  # first release level that replaces a table by another
 
 
-class StagedTablesService(tables_pb2_grpc.StagedTablesServicer):
-    """`replicas`: the replication factor of a staged table that replaces none, unless `replicas_to_log` changes it."""
-
-    def __init__(self, member: CoordinatorMember, replicas: int) -> None:
-        self._member = member
-        self._replicas = replicas
-
+class StagedTablesService(TableCreatingService, tables_pb2_grpc.StagedTablesServicer):
     @at_leader()
     async def Stage(self, request: pb.StageTableRequest, context: Context) -> pb.CreateTableResponse:
         member = self._member

@@ -42,7 +42,14 @@ from flotta_coordinator.core.state import ClusterState, Node, NodeStatus, Shard,
 from flotta_coordinator.core.tables.table_transitions import drop_progress
 from flotta_coordinator.core.transitions import apply
 from flotta_coordinator.core.wording import name_some
-from flotta_coordinator.member import Context, CoordinatorMember, at_leader, reply_of, time_left_ms
+from flotta_coordinator.member import (
+    Context,
+    CoordinatorMember,
+    TableCreatingService,
+    at_leader,
+    reply_of,
+    time_left_ms,
+)
 
 LEVEL = 2  # first release level that knows tables
 TAGS_LEVEL = 4  # first one that knows tables with tags
@@ -63,13 +70,7 @@ def _older(method: str) -> Any:
     return at_leader()(serve)
 
 
-class TablesService(tables_pb2_grpc.TablesServicer):
-    """`replicas`: the replication factor of a table if the request specifies none."""
-
-    def __init__(self, member: CoordinatorMember, replicas: int) -> None:
-        self._replicas = replicas
-        self._member = member
-
+class TablesService(TableCreatingService, tables_pb2_grpc.TablesServicer):
     Create = _older("Create")
     CreateWithTags = _older("CreateWithTags")
     CreateGrowing = _older("CreateGrowing")

@@ -137,9 +137,7 @@ def set_grant(draft: Draft, command: SetGrant) -> Applied:
 def _described(draft: Draft, scope: str) -> str:
     if scope in (ALL_TABLES, CLUSTER):
         return "all tables" if scope == ALL_TABLES else "the cluster"
-    table = draft.base.tables.get(scope)
-    if table is None or table.dropping:
-        raise checks.not_found("table", f"there is no table {checks.shown(scope)}")
+    table = draft.existing_table(scope, "table")
     return f"table {table.name}"
 
 

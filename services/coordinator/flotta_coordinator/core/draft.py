@@ -86,6 +86,13 @@ class Draft:
             raise checks.not_found("shard_id", f"there is no shard {shard_id!r}")
         return found
 
+    def existing_table(self, table_id: str, field: str = "table_id", *, or_dropping: bool = False) -> Table:
+        """The table without this draft's changes; refused if there is none."""
+        table = self.base.tables.get(table_id)
+        if table is None or (table.dropping and not or_dropping):
+            raise checks.not_found(field, f"there is no table {checks.shown(table_id)}")
+        return table
+
     def put_node(self, node: Node) -> bool:
         """Record a node if more than its time differs. Returns whether it did."""
         old = self.nodes.get(node.node_id) or self.base.nodes.get(node.node_id)

@@ -33,9 +33,7 @@ UNRECORDED_COPIES: Final = 1_000_000
 
 def rejoin_mirror(draft: Draft, command: RejoinMirror) -> Applied:
     """A repeat changes nothing."""
-    table = draft.base.tables.get(command.table_id)
-    if table is None or table.dropping:
-        raise checks.not_found("table_id", f"there is no table {checks.shown(command.table_id)}")
+    table = draft.existing_table(command.table_id)
     name = table.stands_for or table.name
     check_new(draft.base, command, name)
     checks.check_range("num_shards", command.num_shards, 1, checks.SHARDS_MAX)

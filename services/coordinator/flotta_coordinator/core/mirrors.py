@@ -206,9 +206,7 @@ def drop_mirror(draft: Draft, command: DropMirror) -> Applied:
 
 def found_mirror(draft: Draft, table_id: str) -> tuple[Table, MirrorRecord]:
     """The mirror with this id; refused if there is none, or while it is dropped or replaced."""
-    table = draft.base.tables.get(table_id)
-    if table is None:
-        raise checks.not_found("table_id", f"there is no table {checks.shown(table_id)}")
+    table = draft.existing_table(table_id, or_dropping=True)
     if table.dropping:
         raise checks.unmet("table_id", f"{table.name} is being dropped")
     if table.mirror is None:

@@ -13,9 +13,9 @@ from itertools import groupby
 from typing import Final
 
 from flotta_backup.format.files import FIRST_LINE
-from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, encode, file_of
+from flotta_backup.format.from_cluster import build_manifest, owners_of, saved_shard
+from flotta_backup.format.manifest import Manifest, ShardFile, encode, file_of
 from flotta_backup.format.names import FullBackupName
-from flotta_backup.format.saved_permissions import credentials_of, options_of
 from flotta_backup.stores.store import NewFile, Store, reason
 from flotta_cluster.errors import ServiceError, Unavailable
 from flotta_cluster.hashing import table_of
@@ -24,7 +24,6 @@ from flotta_proto.flotta.storage_pb2 import ChangesWanted, DumpHead
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState, ShardRecord, TableRecord
 
 from flotta_admin.backups.archiver.clock import ArchiveClock
-from flotta_admin.backups.backup import owners_of, saved_shard
 from flotta_admin.backups.shard_client import ShardClient, ShardGone
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.operations.operation import run_to_completion
@@ -80,7 +79,6 @@ class FullBackup:
             transactions = {}  # no other table is involved, and its own parts finished before the merge
         now = await self._coordinators.state(all_tables=True)
         news = await self._coordinators.dated_credentials()
-        access = news.state
         # Restores look for the parts of transactions only up to this time, so it must not lag as `wall_ms` may.
         self._clock.compare("coordinators", news.date.time_ms)
         ended_ms = self._clock.cluster_ms() or self._clock.wall_ms()
@@ -97,19 +95,11 @@ class FullBackup:
                 files = [f"{name}/{file_of(shard.shard_id)}" for shard in shards_of(state, table_id)]
                 await asyncio.to_thread(self._store.remove, files)
             else:
-                made.append(_saved_table(table, options_of(table, access), saved[table_id]))
+                made.append((table, saved[table_id]))
         if not made:
             return None
-        manifest = Manifest(
-            cluster_id=state.cluster_id,
-            map_version=state.map_version,
-            begun_ms=begun_ms,
-            ended_ms=ended_ms,
-            tables=made,
-            has_rights=True,
-            credentials=credentials_of(access, self._clock.wall_ms()),
-            transactions=transactions,
-        )
+        manifest = build_manifest(state, news.state, made, begun_ms, self._clock.wall_ms())
+        manifest = manifest.model_copy(update={"ended_ms": ended_ms, "transactions": transactions})
         await run_to_completion(asyncio.to_thread(self._complete, name, manifest))
         return manifest
 
@@ -212,14 +202,3 @@ class _RowFile:
 def _merged_tables(state: ClusterState) -> set[str]:
     """Merged tables may have had transactions that no shard reports: a merge drops its sources' ledgers."""
     return {table_of(shard_id) for shard_id, shard in state.shards.items() if shard.detail.absorbed}
-
-
-def _saved_table(table: TableRecord, options: dict[str, object], shards: list[ShardFile]) -> SavedTable:
-    return SavedTable(
-        name=table.name,
-        table_id=table.table_id,
-        num_shards=table.num_shards,
-        replication_factor=table.replication_factor,
-        options=options,
-        shards=shards,
-    )

@@ -33,9 +33,7 @@ ABANDONED_MAX: Final = 1_024  # ranges of groups; the newest are kept
 
 
 def drop_lost_table(draft: Draft, command: DropLostTable) -> Applied:
-    table = draft.base.tables.get(command.table_id)
-    if table is None:
-        raise checks.not_found("table_id", f"there is no table {checks.shown(command.table_id)}")
+    table = draft.existing_table(command.table_id, or_dropping=True)
     table = replace(table, successor="", merges_to=0)  # a staged table can take the name once it is free
     table_transitions.check_stays(draft.base, table)
     shards = shards_of(draft, table.table_id)

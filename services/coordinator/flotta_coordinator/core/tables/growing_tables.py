@@ -29,9 +29,7 @@ def why_never_grows(table: Table) -> str:
 
 
 def grow_table(draft: Draft, command: GrowTable) -> Applied:
-    table = draft.base.tables.get(command.table_id)
-    if table is None or table.dropping:
-        raise checks.not_found("table_id", f"there is no table {checks.shown(command.table_id)}")
+    table = draft.existing_table(command.table_id)
     if obstacle := why_never_grows(table):
         raise checks.unmet("table_id", obstacle)
     if not table.options.grow:

@@ -18,9 +18,7 @@ from flotta_coordinator.core.tables.table_transitions import check_leader_zone
 
 
 def set_table_options(draft: Draft, command: SetTableOptions) -> Applied:
-    table = draft.base.tables.get(command.table_id)
-    if table is None or table.dropping:
-        raise checks.not_found("table_id", f"there is no table {checks.shown(command.table_id)}")
+    table = draft.existing_table(command.table_id)
     changes = options_in(command)
     checks.check_options(changes)
     if command.moved_to:

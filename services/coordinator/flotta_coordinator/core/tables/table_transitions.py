@@ -160,9 +160,7 @@ def check_restore_fits(
 
 
 def drop_table(draft: Draft, command: DropTable) -> Applied:
-    table = draft.base.tables.get(command.table_id)
-    if table is None:
-        raise checks.not_found("table_id", f"there is no table {checks.shown(command.table_id)}")
+    table = draft.existing_table(command.table_id, or_dropping=True)
     if table.name == DEFAULT_TABLE:
         raise checks.unmet("name", "default cannot be dropped: KvDB's clients need it")
     if table.dropping:
