@@ -24,7 +24,7 @@ from archive_store import Bucket, SimStore
 from calm_cluster import CalmCluster, calm
 from cluster_sim.world import Cluster, run_to_result
 from flotta_admin.backups.archiver import archiver, follower, retention
-from flotta_admin.backups.overview import look_at_archive
+from flotta_admin.backups.inventory.overview import look_at_archive
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.models.archive import Archive
 from flotta_backup.pitr.coverage import MISSING

@@ -10,8 +10,8 @@ from flotta_runtime.metrics import Metrics
 from flotta_runtime.stats.recorder import StatsRecorder
 
 from flotta_admin.backups.archiver.archiver import Archiver
-from flotta_admin.backups.backup_folder import BackupFolder
 from flotta_admin.backups.copier import Copier
+from flotta_admin.backups.inventory.backup_folder import BackupFolder
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.cluster.key_client import KeyClient
 from flotta_admin.cluster.known_map import MapKeeper

@@ -34,9 +34,9 @@ from flotta_admin import console_paths
 from flotta_admin.api.app import make_app
 from flotta_admin.api.guard import Guard
 from flotta_admin.backups.archiver.archiver import Archiver
-from flotta_admin.backups.backup_folder import BackupFolder
 from flotta_admin.backups.copier import Copier
-from flotta_admin.backups.metrics import BackupTimes
+from flotta_admin.backups.inventory.backup_folder import BackupFolder
+from flotta_admin.backups.inventory.metrics import BackupTimes
 from flotta_admin.callers import Callers
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.cluster.key_client import KeyClient

@@ -47,7 +47,6 @@ from flotta_coordinator.api import (
     wire,
 )
 from flotta_coordinator.api.watch import Watchers
-from flotta_coordinator.caretaker import Caretaker
 from flotta_coordinator.cluster_metrics import ClusterMetrics
 from flotta_coordinator.core.failure_detector import ReportedNotice
 from flotta_coordinator.core.recovery.coordinator_transitions import is_founder
@@ -58,6 +57,7 @@ from flotta_coordinator.member import CoordinatorMember, WaitLimits
 from flotta_coordinator.node_starts import NodeStarts
 from flotta_coordinator.peer_reports import poll_peers
 from flotta_coordinator.pipeline import Pipeline
+from flotta_coordinator.planner_loop import PlannerLoop
 from flotta_coordinator.recovery.coordinator_recovery import QuorumRecovery
 from flotta_coordinator.recovery.founding import COORDINATOR, check_members
 from flotta_coordinator.recovery.member_changes import wanted
@@ -116,7 +116,7 @@ class CoordinatorApp:
             cluster_id=lambda: self.node.directory.identity.cluster_id,
             level=self.node.level,
         )
-        self._caretaker = Caretaker(
+        self._planner_loop = PlannerLoop(
             self.store,
             self._pipeline,
             self._leadership,
@@ -136,7 +136,7 @@ class CoordinatorApp:
             self.store,
             self._pipeline,
             self._leadership,
-            self._caretaker,
+            self._planner_loop,
             self._watchers,
             self._forwarder,
             messages,
@@ -276,7 +276,7 @@ class CoordinatorApp:
         tasks.spawn("log size", figures.follow_log(host), critical=False)
         tasks.spawn("pipeline", self._pipeline.run())
         tasks.spawn("leadership", self._leadership.run())
-        tasks.spawn("caretaker", self._caretaker.run())
+        tasks.spawn("planner_loop", self._planner_loop.run())
         tasks.spawn("addresses", self._address_probe.run())
         tasks.spawn("idle links", self.node.transport.check_links(lambda: self.node.machine.members().nodes()))
         tasks.spawn("peer reports", poll_peers(self.member))
@@ -308,7 +308,7 @@ class CoordinatorApp:
             listed = GatewayList(gateways=session.gateways.there(now_ms), admins=session.admins.there(now_ms))
             notes += outdated_admins([listed])
             notes += session.links.findings(now_ms)
-            notes += self.member.caretaker.advise(state)
+            notes += self.member.planner_loop.advise(state)
         return self._map(), notes
 
     def _map(self) -> ClusterState:
@@ -338,12 +338,12 @@ class CoordinatorApp:
             (
                 "flotta_coordinator_planner_looks_total",
                 "Planner runs.",
-                lambda: self._caretaker.looks,
+                lambda: self._planner_loop.looks,
             ),
             (
                 "flotta_coordinator_planner_decisions_total",
                 "Planner decisions that were carried out.",
-                lambda: self._caretaker.decided,
+                lambda: self._planner_loop.decided,
             ),
         )
         for name, text, read in counters:

@@ -30,7 +30,7 @@ from flotta_coordinator.core.known_gateways import KnownGateways
 from flotta_coordinator.core.leader_checks import prepare_for_log, with_own_address
 from flotta_coordinator.core.node_addresses import NOT_FOUND, ClaimedAddress, NodeAddresses
 from flotta_coordinator.core.operations.split_readiness import NodeReadiness
-from flotta_coordinator.core.planner.node_doubts import NodeDoubts, doubts_about
+from flotta_coordinator.core.planner.node_restrictions import NodeRestrictions, restrictions_of
 from flotta_coordinator.core.planner.plan_memory import PlanMemory
 from flotta_coordinator.core.results import CommandRejection
 from flotta_coordinator.core.size_reports import SizeReports
@@ -114,8 +114,8 @@ class LeaderSession:
         there: list[Gateway | AdminService] = [*self.gateways.there(now_ms), *self.admins.there(now_ms)]
         return [(place.address, notice) for place in there for notice in place.notices]
 
-    def doubts(self, node: Node, now_ms: int) -> NodeDoubts:
-        return doubts_about(self.addresses.doubt(node.node_id, now_ms), self.failure_detector.notices(node))
+    def restrictions(self, node: Node, now_ms: int) -> NodeRestrictions:
+        return restrictions_of(self.addresses.doubt(node.node_id, now_ms), self.failure_detector.notices(node))
 
     def end(self) -> None:
         self.ended = True
@@ -241,7 +241,7 @@ class Leadership:
             command,
             lambda node_id: session.addresses.doubt(node_id, now_ms),
             level,
-            lambda node_id: node_id in short or bool(session.doubts(state.nodes[node_id], now_ms).takes_nothing),
+            lambda node_id: node_id in short or bool(session.restrictions(state.nodes[node_id], now_ms).takes_nothing),
         )
 
     async def run(self) -> None:

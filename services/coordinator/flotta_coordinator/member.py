@@ -34,13 +34,13 @@ from google.protobuf.message_factory import GetMessageClass
 
 from flotta_coordinator.api import wire
 from flotta_coordinator.api.watch import Watchers
-from flotta_coordinator.caretaker import Caretaker
 from flotta_coordinator.core.failure_detector import ReportedNotice
 from flotta_coordinator.core.results import Applied, CommandRejection, RejectCode, Reply, Result
 from flotta_coordinator.core.state import ClusterState
 from flotta_coordinator.group import Coordinators
 from flotta_coordinator.leadership import LeaderSession, Leadership
 from flotta_coordinator.pipeline import Pipeline
+from flotta_coordinator.planner_loop import PlannerLoop
 from flotta_coordinator.store import MetadataStore
 
 R = TypeVar("R")
@@ -92,7 +92,7 @@ class CoordinatorMember:
     store: MetadataStore
     pipeline: Pipeline
     leadership: Leadership
-    caretaker: Caretaker
+    planner_loop: PlannerLoop
     watchers: Watchers
     forwarder: Forwarder
     messages: wire.StateMessages

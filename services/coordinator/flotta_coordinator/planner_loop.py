@@ -20,7 +20,7 @@ from flotta_runtime.logging import get_logger
 
 from flotta_coordinator.core.capacity_advice import limit_warnings, merge_advice
 from flotta_coordinator.core.commands import ClusterCommand
-from flotta_coordinator.core.decision_wording import in_plain_words
+from flotta_coordinator.core.decision_messages import in_plain_words
 from flotta_coordinator.core.operations.operation_ends import ended
 from flotta_coordinator.core.operations.waiting import is_running, waits
 from flotta_coordinator.core.planner.explain import ShardExplanation, explain
@@ -37,7 +37,7 @@ REST_PERIODS = 5  # without work, the planner waits for a change, or for this ma
 REST_PER_WORK = 9  # a run reads every shard, and must leave a large cluster's coordinator time for requests
 
 
-class Caretaker:
+class PlannerLoop:
     """`run()` is its only task."""
 
     def __init__(
@@ -125,7 +125,7 @@ class Caretaker:
             now_ms=now_ms,
             wall_ms=self._pipeline.now_ms(),
             ready=ready,
-            doubts=lambda node: session.doubts(node, now_ms),
+            restrictions=lambda node: session.restrictions(node, now_ms),
             sizes=session.sizes,
         )
 

@@ -12,7 +12,7 @@ from unittest import mock
 
 import grpc.aio
 import pytest
-from flotta_admin.backups import backup
+from flotta_admin.backups.saving import backup
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_backup.format.files import read_manifest
 from flotta_proto.flotta import kv_pb2, operator_pb2

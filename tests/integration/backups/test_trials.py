@@ -14,7 +14,7 @@ from flotta import Client, PermissionDeniedError
 from flotta.command_line.scratch_cluster import RESERVE_BYTES, ScratchCluster
 from flotta.local_cluster import look
 from flotta.models import Put
-from flotta_admin.backups.backup_folder import BackupFolder
+from flotta_admin.backups.inventory.backup_folder import BackupFolder
 from flotta_backup.comparison import differences
 from flotta_backup.format import files
 from flotta_backup.trials import last_trial

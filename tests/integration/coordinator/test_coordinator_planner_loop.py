@@ -1,4 +1,4 @@
-"""A real coordinator with scripted nodes: what its caretaker does, and what operators read about that."""
+"""A real coordinator with scripted nodes: what its planner loop does, and what operators read about that."""
 
 from __future__ import annotations
 
@@ -245,13 +245,13 @@ async def test_a_drain_does_not_delay_the_recovery_from_lost_disks(tmp_path: Pat
         assert await possible()
 
 
-@mock.patch("flotta_coordinator.caretaker.REST_PERIODS", 1_000)
+@mock.patch("flotta_coordinator.planner_loop.REST_PERIODS", 1_000)
 async def test_a_change_right_after_a_run_of_the_planner_does_not_wait_for_the_next_one(one: Coordinators) -> None:
     member = one.apps["c1"].member
     for _ in range(2):  # the second change comes while the planner pauses
-        looks = member.caretaker.looks
+        looks = member.planner_loop.looks
         await member.group.propose(payload([], member.pipeline.now_ms()), 10_000)
-        await eventually(lambda before=looks: member.caretaker.looks > before, "the planner runs again")
+        await eventually(lambda before=looks: member.planner_loop.looks > before, "the planner runs again")
 
 
 async def test_orders_are_answered_with_their_operation_and_what_is_wrong_with_them(tmp_path: Path) -> None:

@@ -28,13 +28,13 @@ from flotta_coordinator.api import (
 )
 from flotta_coordinator.api.watch import Watchers
 from flotta_coordinator.app import SPACE
-from flotta_coordinator.caretaker import Caretaker
 from flotta_coordinator.core.state import ClusterState
 from flotta_coordinator.group import GROUP, Coordinators
 from flotta_coordinator.leadership import Leadership
 from flotta_coordinator.member import CoordinatorMember, WaitLimits
 from flotta_coordinator.node_starts import NodeStarts
 from flotta_coordinator.pipeline import Pipeline
+from flotta_coordinator.planner_loop import PlannerLoop
 from flotta_coordinator.settings import CoordinatorSettings
 from flotta_coordinator.store import MetadataStore
 from flotta_embedded.testing.cluster_node import ClusterNode, supervised
@@ -139,9 +139,11 @@ class CoordinatorNode(ClusterNode):
             cluster_id=lambda: self.cluster.cluster_id,
             level=lambda: LEVEL,
         )
-        caretaker = Caretaker(store, pipeline, leadership, clock, settings.policy(), period_ms=settings.plan_every_ms)
+        planner_loop = PlannerLoop(
+            store, pipeline, leadership, clock, settings.policy(), period_ms=settings.plan_every_ms
+        )
         member = CoordinatorMember(
-            self.members, role, group, store, pipeline, leadership, caretaker, watchers,
+            self.members, role, group, store, pipeline, leadership, planner_loop, watchers,
             Forwarder(self.dial(), "coordinator", lambda: role.leader_address),
             messages, clock, WaitLimits(), lambda: LEVEL,
         )  # fmt: skip
@@ -193,7 +195,7 @@ class CoordinatorNode(ClusterNode):
         supervisor.spawn("start", transport.starts.keep(directory.peers.numbers))
         supervisor.spawn("pipeline", pipeline.run())
         supervisor.spawn("leadership", leadership.run())
-        supervisor.spawn("planner", caretaker.run())
+        supervisor.spawn("planner", planner_loop.run())
         supervisor.spawn("address_probe", address_probe.run())
         supervisor.spawn("starts", starts.run())
         await supervisor.wait()

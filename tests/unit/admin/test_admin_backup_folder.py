@@ -6,10 +6,10 @@ import os
 from pathlib import Path
 
 import pytest
-from flotta_admin.backups import backup_folder
-from flotta_admin.backups.backup_folder import BackupFolder
-from flotta_admin.backups.restorable import ArchiveWindow, judge
-from flotta_admin.backups.saved_backups import LastRestoreTest, SavedBackup, page_of
+from flotta_admin.backups.inventory import backup_folder
+from flotta_admin.backups.inventory.backup_folder import BackupFolder
+from flotta_admin.backups.inventory.restorable import ArchiveWindow, judge
+from flotta_admin.backups.inventory.saved_backups import LastRestoreTest, SavedBackup, page_of
 from flotta_backup import trials
 from flotta_backup.format import files
 from flotta_backup.format.manifest import MANIFEST_FILE

@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from flotta_admin.backups.backup_folder import BackupFolder
-from flotta_admin.backups.metrics import NOTICE_AFTER_MS, BackupTimes
-from flotta_admin.backups.saved_backups import SavedBackup
+from flotta_admin.backups.inventory.backup_folder import BackupFolder
+from flotta_admin.backups.inventory.metrics import NOTICE_AFTER_MS, BackupTimes
+from flotta_admin.backups.inventory.saved_backups import SavedBackup
 from flotta_backup.format import armada_manifest
 from flotta_backup.format.armada_manifest import SavedFile
 from flotta_backup.format.manifest import MANIFEST_FILE

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flotta_admin.backups.restore import BATCH_BYTES, BATCH_ROWS, HELD_BYTES_MAX, Batches
+from flotta_admin.backups.restoring.restore import BATCH_BYTES, BATCH_ROWS, HELD_BYTES_MAX, Batches
 from flotta_cluster.hashing import shard_index
 from flotta_runtime.saved_rows import SavedRow, read_rows
 from hypothesis import given

@@ -8,8 +8,8 @@ from unittest import mock
 
 import httpx
 import pytest
-from flotta_admin.backups.backup_folder import BackupList
-from flotta_admin.backups.overview import backup_overview
+from flotta_admin.backups.inventory.backup_folder import BackupList
+from flotta_admin.backups.inventory.overview import backup_overview
 from flotta_admin.callers import NOT_KNOWN_YET, Caller, Callers, RefusedCaller
 from flotta_admin.cluster.counted_map import CountedMap
 from flotta_admin.cluster.known_map import KnownMap

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from flotta_admin.backups.backup import Backup
 from flotta_admin.backups.copier import Copier
+from flotta_admin.backups.saving.backup import Backup
 from flotta_admin.operations import operation
 from flotta_backup.format import files
 from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from flotta_admin.backups.backup import Backup
+from flotta_admin.backups.saving.backup import Backup
 from flotta_backup.format.saved_permissions import options_of
 from flotta_cluster.errors import NotFound
 from flotta_cluster.table_records import chosen_tables, table_or_mirror

@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from flotta_admin.backups import old_backups
-from flotta_admin.backups.backup import Backup
-from flotta_admin.backups.retention import OldBackup, outdated
+from flotta_admin.backups.saving import old_backups
+from flotta_admin.backups.saving.backup import Backup
+from flotta_admin.backups.saving.retention import OldBackup, outdated
 from flotta_backup import trials
 from flotta_backup.format import files
 from flotta_backup.format.manifest import Manifest, encode

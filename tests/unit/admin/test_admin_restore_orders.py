@@ -6,9 +6,9 @@ import json
 from typing import Any
 
 import pytest
-from flotta_admin.backups.restored_permissions import describe_access
-from flotta_admin.backups.restored_versions import revision_base
-from flotta_admin.backups.unfinished import check_names, wanted_tables
+from flotta_admin.backups.restoring.restored_permissions import describe_access
+from flotta_admin.backups.restoring.restored_versions import revision_base
+from flotta_admin.backups.restoring.unfinished import check_names, wanted_tables
 from flotta_backup.format import armada_manifest
 from flotta_backup.format.armada_manifest import SavedFile
 from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, decode, encode

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, cast
 
 import pytest
-from flotta_admin.backups import restore
+from flotta_admin.backups.restoring import restore
 from flotta_backup.restore_plan import Target
 from flotta_cluster.errors import Unavailable
 from flotta_proto.kvdb import coordinator_pb2 as pb

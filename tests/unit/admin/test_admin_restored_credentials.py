@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from typing import Any
 
 import pytest
-from flotta_admin.backups.restored_credentials import Change, plan, saved_ids
-from flotta_admin.backups.restored_permissions import missing_credentials
+from flotta_admin.backups.restoring.restored_credentials import Change, plan, saved_ids
+from flotta_admin.backups.restoring.restored_permissions import missing_credentials
 from flotta_backup.format.manifest import Manifest, decode, encode
 from flotta_backup.format.saved_permissions import credentials_of
 from flotta_backup.restore_plan import Target

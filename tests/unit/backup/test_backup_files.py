@@ -10,7 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from flotta_admin.backups.restore import outcome
+from flotta_admin.backups.restoring.restore import outcome
 from flotta_backup.format import files
 from flotta_backup.format.files import BackupCorrupt
 from flotta_backup.format.manifest import MANIFEST_FILE, Manifest, SavedTable, ShardFile, decode, document, encode

@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from flotta_admin.backups.backup_folder import BackupFolder
-from flotta_admin.backups.metrics import BackupTimes
+from flotta_admin.backups.inventory.backup_folder import BackupFolder
+from flotta_admin.backups.inventory.metrics import BackupTimes
 from flotta_backup import sample
 from flotta_backup.format import armada, files
 from flotta_backup.format.manifest import encode

@@ -11,7 +11,7 @@ from flotta_coordinator.core.commands.shard_commands import MoveReplica, Rebalan
 from flotta_coordinator.core.commands.table_commands import SetReplicationFactor
 from flotta_coordinator.core.failure_detector import ReportedNotice
 from flotta_coordinator.core.operations.waiting import standing, waits
-from flotta_coordinator.core.planner.node_doubts import NONE, doubts_about
+from flotta_coordinator.core.planner.node_restrictions import NONE, restrictions_of
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import NodeStatus
 from planner_world import World
@@ -97,8 +97,8 @@ def test_a_rebalance_waits_for_whoever_may_come_back(world: World) -> None:
 def test_failed_move_names_the_full_disk(world: World, kind: str, cause: str) -> None:
     world.join("n4")
     number = begin(world, MoveReplica("shard-1", "n1", "n4"))
-    doubts = {"n4": doubts_about("", [ReportedNotice(kind, "")])}
-    world.memory.view = partial(world.memory.view, doubts=lambda node: doubts.get(node.node_id, NONE))
+    restrictions = {"n4": restrictions_of("", [ReportedNotice(kind, "")])}
+    world.memory.view = partial(world.memory.view, restrictions=lambda node: restrictions.get(node.node_id, NONE))
     for _ in range(3):
         world.round()
         world.tick(world.policy.stall_ms)

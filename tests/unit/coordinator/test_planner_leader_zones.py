@@ -9,7 +9,7 @@ from flotta_coordinator.core.commands.node_commands import DrainNode
 from flotta_coordinator.core.commands.shard_commands import SetShardLeader
 from flotta_coordinator.core.commands.table_commands import CreateTable, SetReplicationFactor, SetTableOptions
 from flotta_coordinator.core.planner.explain import explain
-from flotta_coordinator.core.planner.node_doubts import NodeDoubts
+from flotta_coordinator.core.planner.node_restrictions import NodeRestrictions
 from flotta_coordinator.core.planner.planner import plan
 from flotta_coordinator.core.results import CommandRejection
 from flotta_coordinator.core.state import NodeStatus
@@ -115,7 +115,10 @@ def test_disabled_planner_is_reported(limit):
 
 @pytest.mark.parametrize(
     ("change", "obstacle"),
-    [({"doubts": NodeDoubts("", "has a slow disk")}, "a1 has a slow disk"), ({"zone": "d"}, "has no storage node")],
+    [
+        ({"restrictions": NodeRestrictions("", "has a slow disk")}, "a1 has a slow disk"),
+        ({"zone": "d"}, "has no storage node"),
+    ],
 )
 def test_unfit_zone_is_only_reported(change, obstacle):
     world = cluster("a1 b1 c1", zone="")

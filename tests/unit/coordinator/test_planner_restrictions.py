@@ -7,19 +7,19 @@ from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.planner_commands import GiveUp, HandOver, MoveShard, SetNotes
 from flotta_coordinator.core.commands.shard_commands import SetShardLeader
 from flotta_coordinator.core.failure_detector import ReportedNotice
-from flotta_coordinator.core.planner.node_doubts import NONE, NodeDoubts, doubts_about
+from flotta_coordinator.core.planner.node_restrictions import NONE, NodeRestrictions, restrictions_of
 from flotta_coordinator.core.planner.planner import plan
 from flotta_runtime.notice_kinds import DISK_FAILING, DISK_NEARLY_FULL, LOG_SYNCS_SLOW, ROWS_UNREADABLE
 from planner_world import POLICY, World
 
-FULL = doubts_about("", [ReportedNotice(DISK_NEARLY_FULL, "")])
-SLOW = doubts_about("", [ReportedNotice("clock-out-of-bounds", ""), ReportedNotice(LOG_SYNCS_SLOW, "")])
-FAILING = doubts_about("", [ReportedNotice(DISK_FAILING, ""), ReportedNotice(ROWS_UNREADABLE, "")])
-DAMAGED = doubts_about("", [ReportedNotice(ROWS_UNREADABLE, "")])
-AWAY = doubts_about("it is elsewhere", [])
+FULL = restrictions_of("", [ReportedNotice(DISK_NEARLY_FULL, "")])
+SLOW = restrictions_of("", [ReportedNotice("clock-out-of-bounds", ""), ReportedNotice(LOG_SYNCS_SLOW, "")])
+FAILING = restrictions_of("", [ReportedNotice(DISK_FAILING, ""), ReportedNotice(ROWS_UNREADABLE, "")])
+DAMAGED = restrictions_of("", [ReportedNotice(ROWS_UNREADABLE, "")])
+AWAY = restrictions_of("it is elsewhere", [])
 
 
-def decided(world: World, **against: NodeDoubts) -> list[ClusterCommand]:
+def decided(world: World, **against: NodeRestrictions) -> list[ClusterCommand]:
     """After everybody has had the time to settle."""
 
     def look() -> list[ClusterCommand]:
@@ -28,7 +28,7 @@ def decided(world: World, **against: NodeDoubts) -> list[ClusterCommand]:
             now_ms=world.now_ms,
             wall_ms=world.now_ms,
             ready=True,
-            doubts=lambda node: against.get(node.node_id, NONE),
+            restrictions=lambda node: against.get(node.node_id, NONE),
         )
         return [command for command in plan(view, world.policy) if not isinstance(command, SetNotes)]
 
@@ -48,7 +48,7 @@ def three_nodes(led_by: str) -> World:
 
 
 @pytest.mark.parametrize("against", [SLOW, FULL, FAILING, DAMAGED, AWAY])
-def test_a_node_that_should_not_lead_is_offered_no_leadership(against: NodeDoubts) -> None:
+def test_a_node_that_should_not_lead_is_offered_no_leadership(against: NodeRestrictions) -> None:
     offered = {command.leader_node_id for command in decided(three_nodes("a")) if isinstance(command, HandOver)}
     assert offered == {"b", "c"}
     offered = {
@@ -71,7 +71,7 @@ def test_a_wish_for_such_a_leader_is_given_up() -> None:
 @pytest.mark.parametrize(
     ("against", "moves"), [(NONE, True), (SLOW, True), (DAMAGED, True), (FULL, False), (FAILING, False), (AWAY, False)]
 )
-def test_replicas_go_where_there_is_room_and_a_way(against: NodeDoubts, moves: bool) -> None:
+def test_replicas_go_where_there_is_room_and_a_way(against: NodeRestrictions, moves: bool) -> None:
     world = World()
     world.join("a")
     world.create(4, 1)

@@ -45,13 +45,14 @@ from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 from flotta_runtime.rpc.server import Dial
 
-from flotta_admin.backups import backup_json, earlier_coordinators, restored_credentials
-from flotta_admin.backups.archive_restore import RestoreAsOf
-from flotta_admin.backups.backup import Backup, find_outdated
-from flotta_admin.backups.restore import CredentialsRestore, Restore
-from flotta_admin.backups.restored_tables import RestoreSource, check_unwritten
+from flotta_admin.backups.inventory import backup_json
+from flotta_admin.backups.restoring import earlier_coordinators, restored_credentials
+from flotta_admin.backups.restoring.archive_restore import RestoreAsOf
+from flotta_admin.backups.restoring.restore import CredentialsRestore, Restore
+from flotta_admin.backups.restoring.restored_tables import RestoreSource, check_unwritten
+from flotta_admin.backups.restoring.unfinished import check_names, wanted_tables
+from flotta_admin.backups.saving.backup import Backup, find_outdated
 from flotta_admin.backups.shard_client import ShardClient
-from flotta_admin.backups.unfinished import check_names, wanted_tables
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.models.archive import ArchivedTables
 from flotta_admin.operations.operation import OperationEnded, RunningOperation, cancel, run_to_completion

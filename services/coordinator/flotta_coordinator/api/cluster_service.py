@@ -136,7 +136,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
         state = await self._member.fresh(context)
         if request.shard_id not in state.shards:
             raise NotFound(f"Shard not found: {request.shard_id[:ID_CHARS_SHOWN]}")
-        explanation = self._member.caretaker.explain(state, request.shard_id)
+        explanation = self._member.planner_loop.explain(state, request.shard_id)
         explanation = split_switch.with_preparation(self._member, state, explanation)
         return wire.message_of(pb.ExplainShardResponse, explanation)
 
@@ -150,7 +150,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
         broken = session.links.findings(self._member.clock.monotonic_ms())
         notes += [pb.Note(kind=link.kind, subject=link.subject, text=link.text) for link in broken]
         advice = [note for note in notes if note.kind in ADVICE_KINDS]
-        capacity = self._member.caretaker.advise(state)
+        capacity = self._member.planner_loop.advise(state)
         advice += [pb.Note(kind=note.kind, subject=note.subject, text=note.text) for note in capacity]
         for notice, node_ids in session.nodes_by_advice(state).items():
             advice.append(pb.Note(kind=notice.kind, subject=node_ids[0], text=f"{name_some(node_ids)}: {notice.text}"))

@@ -143,7 +143,7 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
         """Submit a command that needs to know which nodes are lost."""
         member, after_ms = self._member, self._recover_after_ms
         state = member.store.state()
-        unsure = member.caretaker.changed_lately(state, after_ms)
+        unsure = member.planner_loop.changed_lately(state, after_ms)
         lost = [node.node_id for node in state.nodes.values() if node.status is NodeStatus.DEAD]
         if member.level() < FIELDS_LEVEL:
             lost = []
@@ -159,7 +159,7 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
     async def ListJobs(self, request: pb.ListJobsRequest, context: Context) -> pb.ListJobsResponse:
         state = await self._member.fresh(context)
         splits = split_switch.preparations(self._member, state)
-        waits_for = split_switch.waits_for(splits) | self._member.caretaker.waits_for(state)
+        waits_for = split_switch.waits_for(splits) | self._member.planner_loop.waits_for(state)
         newest_first = sorted(state.operations.values(), key=lambda operation: -operation.number)
         chosen = (one for one in newest_first if request.number in (0, one.number))
         progress = {number: found.progress for number, found in splits.items()}
@@ -178,7 +178,7 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
 
     async def _end_silent_copy(self, command: copy_commands.BeginCopy) -> None:
         """If the command is refused while a backup or restore is silent, end that one: its admin service was killed or
-        cut off. A running one reports within `SILENT_MS`. Without this method, the caretaker would end it later."""
+        cut off. A running one reports within `SILENT_MS`. Without this method, the planner loop would end it later."""
         await self._member.ready_session()
         state = self._member.store.state()
         refused = refuse_bad_argument(apply(state, command, self._member.pipeline.now_ms()))

@@ -12,7 +12,7 @@ from dataclasses import replace
 from flotta_proto.flotta.cluster_pb2 import SplitReadiness
 
 from flotta_coordinator.core.commands.operation_commands import SwitchSplit
-from flotta_coordinator.core.decision_wording import in_plain_words
+from flotta_coordinator.core.decision_messages import in_plain_words
 from flotta_coordinator.core.operations import split_readiness
 from flotta_coordinator.core.operations.split_readiness import CopyState, NodeReadiness, Preparation, ReplicaCopy
 from flotta_coordinator.core.operations.waiting import standing
@@ -64,7 +64,7 @@ def notes(member: CoordinatorMember, state: ClusterState) -> list[Note]:
         for number, found in preparations(member, state).items()
         if not (found.is_deferred and state.operations[number].by == AUTHOR)
     }
-    return standing(state, waits_for(blocked) | member.caretaker.waits_for(state))
+    return standing(state, waits_for(blocked) | member.planner_loop.waits_for(state))
 
 
 def with_preparation(member: CoordinatorMember, state: ClusterState, explanation: ShardExplanation) -> ShardExplanation:

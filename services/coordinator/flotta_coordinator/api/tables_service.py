@@ -33,6 +33,7 @@ from flotta_proto.flotta import tables_pb2_grpc
 from flotta_coordinator.api import wire
 from flotta_coordinator.core.commands import FIELDS_LEVEL, ClusterCommand, table_commands
 from flotta_coordinator.core.commands.operation_commands import CancelOperation
+from flotta_coordinator.core.messages import name_some
 from flotta_coordinator.core.mirror_promotions import LEVEL as PROMOTIONS_LEVEL
 from flotta_coordinator.core.mirror_rejoins import LEVEL as REJOINS_LEVEL
 from flotta_coordinator.core.planner.automatic_splits import running_split
@@ -41,7 +42,6 @@ from flotta_coordinator.core.results import Applied, Reply
 from flotta_coordinator.core.state import ClusterState, Node, NodeStatus, Shard, ShardPhase, Table
 from flotta_coordinator.core.tables.table_transitions import drop_progress
 from flotta_coordinator.core.transitions import apply
-from flotta_coordinator.core.wording import name_some
 from flotta_coordinator.member import (
     Context,
     CoordinatorMember,

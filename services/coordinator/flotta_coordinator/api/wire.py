@@ -18,7 +18,7 @@ from google.protobuf.descriptor import Descriptor
 from google.protobuf.message import Message
 
 from flotta_coordinator.core.commands import copy_commands, shard_commands
-from flotta_coordinator.core.decision_wording import in_plain_words
+from flotta_coordinator.core.decision_messages import in_plain_words
 from flotta_coordinator.core.deltas import Delta
 from flotta_coordinator.core.failure_detector import ReportedNotice
 from flotta_coordinator.core.node_addresses import MACHINES_LEVEL, ClaimedAddress

@@ -11,9 +11,9 @@ from math import ceil, lcm
 
 from flotta_proto.flotta.cluster_pb2 import DiskReport
 
+from flotta_coordinator.core.messages import name_some
 from flotta_coordinator.core.size_reports import SizeReports
 from flotta_coordinator.core.state import ClusterState, Shard
-from flotta_coordinator.core.wording import name_some
 
 ShardNeed = tuple[Shard, float]  # the file bytes that each replica of a shard will gain
 

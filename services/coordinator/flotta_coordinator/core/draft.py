@@ -192,7 +192,7 @@ class Draft:
 
     def decide(self, kind: str, subject: str, reason: str) -> None:
         """Record a decision. `reason` is one sentence. It is stored, and coordinators of two releases must store the
-        same rows, so a sentence that a transition makes never changes. `decision_wording.py` has the words that
+        same rows, so a sentence that a transition makes never changes. `decision_messages.py` has the words that
         operators read."""
         self._decisions.append((kind, subject, reason))
 

@@ -18,12 +18,12 @@ from flotta_cluster.hashing import has_tags
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.mirror_commands import RejoinMirror
 from flotta_coordinator.core.draft import Draft
+from flotta_coordinator.core.messages import count
 from flotta_coordinator.core.mirrors import check_new, check_shards_stay, limit_new, mirror_of
 from flotta_coordinator.core.operations.split_transitions import change_shard_count
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import ClusterState, MirrorRecord, Promotion, Table
 from flotta_coordinator.core.tables.table_transitions import check_stays
-from flotta_coordinator.core.wording import count
 
 LEVEL: Final = 16
 """The first release level that knows rejoins, `TableOptions.moved_at` and `Takeover`."""

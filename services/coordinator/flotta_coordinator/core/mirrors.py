@@ -31,6 +31,7 @@ from flotta_coordinator.core.commands.mirror_commands import (
     SplitMirror,
 )
 from flotta_coordinator.core.draft import Draft
+from flotta_coordinator.core.messages import count
 from flotta_coordinator.core.operations.operations import running
 from flotta_coordinator.core.operations.split_transitions import change_shard_count
 from flotta_coordinator.core.results import Applied
@@ -44,7 +45,6 @@ from flotta_coordinator.core.tables.table_transitions import (
     check_table_limit,
     create,
 )
-from flotta_coordinator.core.wording import count
 
 LEVEL: Final = 11
 """The first release level that knows mirrors (`flotta_consensus.levels`)."""

@@ -10,7 +10,7 @@ from flotta_cluster.errors import PreconditionFailed
 
 from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR
 from flotta_admin.backups.archiver.archiver import Archiver
-from flotta_admin.backups.overview import look_at_archive
+from flotta_admin.backups.inventory.overview import look_at_archive
 from flotta_admin.context import Context, check_disk
 from flotta_admin.models.archive import Archive, ArchivedTables, FullBackupRequested
 from flotta_admin.models.backups import PATH_CHARS_MAX

@@ -11,9 +11,9 @@ from flotta_backup.restore_plan import RestoreSpec
 from flotta_cluster.errors import InvalidArgument
 
 from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR, UNKNOWN
-from flotta_admin.backups import backup_json
-from flotta_admin.backups.overview import backup_overview
-from flotta_admin.backups.saved_backups import page_of
+from flotta_admin.backups.inventory import backup_json
+from flotta_admin.backups.inventory.overview import backup_overview
+from flotta_admin.backups.inventory.saved_backups import page_of
 from flotta_admin.cluster import convert
 from flotta_admin.context import Context
 from flotta_admin.models.backups import PATH_CHARS_MAX, BackupRequest, FoundBackups, RestoreRequest

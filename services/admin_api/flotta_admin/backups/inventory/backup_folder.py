@@ -23,7 +23,7 @@ from flotta_cluster.errors import Unavailable
 from flotta_cluster.wording import duration
 from flotta_runtime.clock import Clock
 
-from flotta_admin.backups.saved_backups import LastRestoreTest, SavedBackup, newest_first
+from flotta_admin.backups.inventory.saved_backups import LastRestoreTest, SavedBackup, newest_first
 
 WAIT_S: Final = 3.0
 FRESH_MS: Final = 1_500

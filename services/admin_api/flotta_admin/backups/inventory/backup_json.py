@@ -13,7 +13,7 @@ from flotta_backup.pitr.timeline import NEVER
 from flotta_backup.pitr.transaction_gaps import all_gaps
 
 from flotta_admin.backups.archiver.report import ArchiveReport
-from flotta_admin.backups.saved_backups import SavedBackup
+from flotta_admin.backups.inventory.saved_backups import SavedBackup
 from flotta_admin.models.archive import Archive, ArchivedTable, ArchivedTables, ArchiveGap
 from flotta_admin.models.backups import FoundBackup, TriedRestore
 

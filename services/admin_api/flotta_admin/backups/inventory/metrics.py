@@ -18,9 +18,9 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from flotta_admin.backups.archiver.archiver import Archiver
-from flotta_admin.backups.backup_folder import BackupFolder
-from flotta_admin.backups.restorable import restore_points
-from flotta_admin.backups.saved_backups import SavedBackup
+from flotta_admin.backups.inventory.backup_folder import BackupFolder
+from flotta_admin.backups.inventory.restorable import restore_points
+from flotta_admin.backups.inventory.saved_backups import SavedBackup
 from flotta_admin.cluster.known_map import MapKeeper
 
 EVERY_S: Final = 30.0

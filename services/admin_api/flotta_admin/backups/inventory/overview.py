@@ -11,11 +11,11 @@ from flotta_backup.pitr.reading import ForeignArchive
 from flotta_cluster.errors import Unavailable
 from flotta_cluster.table_records import chosen_tables
 
-from flotta_admin.backups import backup_json
 from flotta_admin.backups.archiver.archiver import Archiver
-from flotta_admin.backups.backup_folder import BackupFolder, BackupList
-from flotta_admin.backups.restorable import NO_PLACE, ArchiveWindow, Restorable, judge
-from flotta_admin.backups.saved_backups import SavedBackup
+from flotta_admin.backups.inventory import backup_json
+from flotta_admin.backups.inventory.backup_folder import BackupFolder, BackupList
+from flotta_admin.backups.inventory.restorable import NO_PLACE, ArchiveWindow, Restorable, judge
+from flotta_admin.backups.inventory.saved_backups import SavedBackup
 from flotta_admin.cluster.known_map import MapKeeper
 from flotta_admin.models.archive import Archive
 

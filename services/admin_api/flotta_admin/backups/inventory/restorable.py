@@ -9,7 +9,7 @@ from typing import Final, Literal
 
 from flotta_cluster.wording import count, duration, name_some, sentence
 
-from flotta_admin.backups.saved_backups import SavedBackup
+from flotta_admin.backups.inventory.saved_backups import SavedBackup
 
 OLD_MS: Final = 2 * 86_400_000
 """The threshold of the alert FlottaBackupOld."""

@@ -22,7 +22,7 @@ from flotta_backup.pitr.restore_points import RestorePoint
 from flotta_backup.stores.store import StoreFailed, reason
 from flotta_cluster.errors import PreconditionFailed
 
-from flotta_admin.backups.restore import Restore
+from flotta_admin.backups.restoring.restore import Restore
 from flotta_admin.backups.shard_client import ShardClient
 from flotta_admin.operations.operation import RunningOperation, in_steps, run_to_completion
 

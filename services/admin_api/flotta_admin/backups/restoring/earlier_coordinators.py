@@ -18,7 +18,7 @@ from flotta_cluster.wording import name_some
 from flotta_proto.flotta import operator_pb2 as pb
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
 
-from flotta_admin.backups.restored_tables import send_with_retries
+from flotta_admin.backups.restoring.restored_tables import send_with_retries
 from flotta_admin.cluster.coordinator import CoordinatorClient
 
 

@@ -33,10 +33,10 @@ from flotta_runtime.clock import Clock
 from flotta_runtime.notice_kinds import DISK_NEARLY_FULL
 from flotta_runtime.saved_rows import SavedRow, encode_row
 
-from flotta_admin.backups import earlier_coordinators, restored_credentials, restored_tables
-from flotta_admin.backups.restored_permissions import describe_access, missing_credentials
-from flotta_admin.backups.restored_tables import RestoreSource
-from flotta_admin.backups.restored_versions import revision_base
+from flotta_admin.backups.restoring import earlier_coordinators, restored_credentials, restored_tables
+from flotta_admin.backups.restoring.restored_permissions import describe_access, missing_credentials
+from flotta_admin.backups.restoring.restored_tables import RestoreSource
+from flotta_admin.backups.restoring.restored_versions import revision_base
 from flotta_admin.backups.shard_client import ShardClient
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.operations.operation import RunningOperation, in_steps, run_to_completion

@@ -27,10 +27,10 @@ from flotta_proto.flotta.storage_pb2 import DumpHead
 from flotta_proto.kvdb import coordinator_pb2
 from flotta_runtime.clock import Clock
 
-from flotta_admin.backups import old_backups
-from flotta_admin.backups.retention import OldBackup, outdated
+from flotta_admin.backups.saving import old_backups
+from flotta_admin.backups.saving.retention import OldBackup, outdated
+from flotta_admin.backups.saving.whole_transactions import WholeTransactions
 from flotta_admin.backups.shard_client import ShardClient, ShardGone
-from flotta_admin.backups.whole_transactions import WholeTransactions
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.operations.operation import RunningOperation, in_steps, run_to_completion
 from flotta_admin.settings import SHORT_KEEP_MS

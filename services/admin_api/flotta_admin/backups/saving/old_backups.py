@@ -18,7 +18,7 @@ from flotta_backup.format.names import parse
 from flotta_backup.pitr.choice import archive_of
 from flotta_cluster.errors import ServiceError
 
-from flotta_admin.backups.retention import OldBackup
+from flotta_admin.backups.saving.retention import OldBackup
 
 
 def beside(directory: Path) -> list[OldBackup]:

@@ -15,8 +15,8 @@ from flotta_proto.flotta import operator_pb2 as pb
 from starlette.requests import Request
 from starlette.responses import Response
 
-from flotta_admin.backups.overview import backup_overview
-from flotta_admin.backups.saved_backups import page_of
+from flotta_admin.backups.inventory.overview import backup_overview
+from flotta_admin.backups.inventory.saved_backups import page_of
 from flotta_admin.cluster import convert
 from flotta_admin.console.parts import Acts, Parts, Sees, form_of
 from flotta_admin.console.sessions import Viewer

@@ -19,8 +19,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from flotta_admin.backups.copier import PlannedRestore
-from flotta_admin.backups.restorable import trial_command
-from flotta_admin.backups.saved_backups import SavedBackup
+from flotta_admin.backups.inventory.restorable import trial_command
+from flotta_admin.backups.inventory.saved_backups import SavedBackup
 from flotta_admin.console.parts import Acts, Parts, Sees, form_of
 from flotta_admin.console.sessions import Viewer
 from flotta_admin.context import check_disk

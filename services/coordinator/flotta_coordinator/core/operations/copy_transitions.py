@@ -27,13 +27,13 @@ from flotta_coordinator.core.commands.copy_commands import (
 )
 from flotta_coordinator.core.commands.table_commands import InitShards
 from flotta_coordinator.core.draft import Draft
+from flotta_coordinator.core.messages import count
 from flotta_coordinator.core.operations.operation_transitions import running_operation, running_restore
 from flotta_coordinator.core.operations.operations import running, running_copy
 from flotta_coordinator.core.planner.placement import awaited, candidates
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import OUTSIDE, Operation, OperationKind, OperationStatus
 from flotta_coordinator.core.tables.table_transitions import init_shards, restore_tables
-from flotta_coordinator.core.wording import count
 
 DIRECTORY_CHARS_MAX: Final = 4096
 OUTCOME_CHARS_MAX: Final = 1024

@@ -23,6 +23,7 @@ from flotta_cluster.hashing import shard_name
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.shard_commands import ShardReport
 from flotta_coordinator.core.draft import Draft
+from flotta_coordinator.core.messages import count, name_some
 from flotta_coordinator.core.operations.operations import running
 from flotta_coordinator.core.state import (
     ClusterState,
@@ -33,7 +34,6 @@ from flotta_coordinator.core.state import (
     ShardPhase,
     Table,
 )
-from flotta_coordinator.core.wording import count, name_some
 
 
 def begin(draft: Draft, table: Table, num_shards: int, order: int) -> None:

@@ -1,4 +1,4 @@
-"""When an operation has ended, and with which outcome. The caretaker asks this after each run of the planner. Of the
+"""When an operation has ended, and with which outcome. The planner loop asks this after each run of the planner. Of the
 operations `OUTSIDE`, only silent ones end here."""
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from dataclasses import replace
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.operation_commands import EndOperation
 from flotta_coordinator.core.commands.planner_commands import SetNotes
+from flotta_coordinator.core.messages import count, name_some
 from flotta_coordinator.core.operations.operations import left
 from flotta_coordinator.core.planner.balance import is_calm
 from flotta_coordinator.core.planner.placement import candidates
@@ -17,7 +18,6 @@ from flotta_coordinator.core.planner.plan_draft import PlanDraft
 from flotta_coordinator.core.planner.plan_view import ClusterView, Policy
 from flotta_coordinator.core.planner.planner import plan
 from flotta_coordinator.core.state import OUTSIDE, ClusterState, Operation, OperationKind, OperationStatus
-from flotta_coordinator.core.wording import count, name_some
 
 BY_HAND = (
     OperationKind.MOVE,

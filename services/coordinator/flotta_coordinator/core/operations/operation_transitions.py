@@ -19,7 +19,7 @@ LEVELLING = (Purpose.ZONES, Purpose.BALANCE)
 
 
 def end_operation(draft: Draft, command: EndOperation) -> Applied:
-    """End an operation that the caretaker saw at its end. Refused if it is to be DONE and has steps left after all;
+    """End an operation that the planner loop saw at its end. Refused if it is to be DONE and has steps left after all;
     those of a rebalance do not count."""
     operation = running_operation(draft, command.number)
     if command.status is OperationStatus.RUNNING:

@@ -17,6 +17,7 @@ from flotta_coordinator.core.commands.node_commands import DrainNode, RemoveNode
 from flotta_coordinator.core.commands.shard_commands import CancelMove, MoveReplica, Rebalance
 from flotta_coordinator.core.commands.table_commands import SetReplicationFactor
 from flotta_coordinator.core.draft import Draft
+from flotta_coordinator.core.messages import count, name_some
 from flotta_coordinator.core.operations.operations import holdings, running, uneven
 from flotta_coordinator.core.operations.split_transitions import check_not_splitting
 from flotta_coordinator.core.planner.placement import candidates
@@ -36,7 +37,6 @@ from flotta_coordinator.core.state import (
     ShardPhase,
     Table,
 )
-from flotta_coordinator.core.wording import count, name_some
 
 DRAINS = (OperationKind.DRAIN, OperationKind.DECOMMISSION)
 

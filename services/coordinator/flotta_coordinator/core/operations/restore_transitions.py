@@ -31,6 +31,7 @@ from flotta_coordinator.core.commands.copy_commands import (
     RestoreTables,
 )
 from flotta_coordinator.core.draft import Draft
+from flotta_coordinator.core.messages import count, name_some
 from flotta_coordinator.core.operations.operation_transitions import running_restore
 from flotta_coordinator.core.operations.operations import running
 from flotta_coordinator.core.results import Applied, CommandRefused
@@ -50,7 +51,6 @@ from flotta_coordinator.core.tables.table_transitions import (
     create,
     without_shards,
 )
-from flotta_coordinator.core.wording import count, name_some
 
 LEVEL: Final = 9
 """The first release level that knows these commands (`flotta_consensus.levels`)."""

@@ -29,6 +29,7 @@ from flotta_coordinator.core.commands.operation_commands import SwitchSplit
 from flotta_coordinator.core.commands.shard_commands import ShardReport
 from flotta_coordinator.core.commands.table_commands import SetShardCount
 from flotta_coordinator.core.draft import REPLICA_SEQUENCE_BITS, Draft
+from flotta_coordinator.core.messages import count, name_some
 from flotta_coordinator.core.operations import merge_transitions
 from flotta_coordinator.core.operations.operations import running, running_copy
 from flotta_coordinator.core.results import Applied
@@ -43,7 +44,6 @@ from flotta_coordinator.core.state import (
     Table,
 )
 from flotta_coordinator.core.tables.table_transitions import check_stays
-from flotta_coordinator.core.wording import count, name_some
 
 NUMBERS_SHOWN = 4
 PREPARE_LEVEL: Final = 17

@@ -15,7 +15,8 @@ from flotta_cluster.health.findings import (
     drop_lost_advice,
 )
 
-from flotta_coordinator.core.decision_wording import in_plain_words
+from flotta_coordinator.core.decision_messages import in_plain_words
+from flotta_coordinator.core.messages import name_some
 from flotta_coordinator.core.planner.plan_memory import ReportedProgress
 from flotta_coordinator.core.planner.plan_view import ClusterView, ShardView
 from flotta_coordinator.core.state import (
@@ -26,7 +27,6 @@ from flotta_coordinator.core.state import (
     OperationKind,
     OperationStatus,
 )
-from flotta_coordinator.core.wording import name_some
 
 OPERATION_WAITS = "operation-waits"
 IDLE_MS = 10_000  # a move without progress for longer waits, unless a snapshot is copied; one to a silent node always

@@ -8,10 +8,10 @@ can neither finish nor give up.
 from __future__ import annotations
 
 from flotta_coordinator.core.commands.planner_commands import GiveUp
+from flotta_coordinator.core.messages import seconds
 from flotta_coordinator.core.planner.plan_draft import PlanDraft
 from flotta_coordinator.core.planner.plan_view import ShardView
 from flotta_coordinator.core.state import Purpose
-from flotta_coordinator.core.wording import seconds
 
 SNAPSHOT_STALL_FACTOR = (
     10  # times `stall_ms` for a snapshot: it may restart, and older nodes do not report its progress
@@ -40,15 +40,17 @@ def _why_not_move(draft: PlanDraft, shard: ShardView) -> str:
             return f"{node_id} is DEAD"
         if node.draining:
             return f"{node_id} is being drained"
-        if node.doubts.takes_nothing:
-            return f"{node_id} {node.doubts.takes_nothing}"
+        if node.restrictions.takes_nothing:
+            return f"{node_id} {node.restrictions.takes_nothing}"
     if gone := _purpose_gone(draft, shard):
         return gone
     patience_ms = draft.policy.stall_ms * (SNAPSHOT_STALL_FACTOR if shard.copying else 1)
     if shard.idle_ms < patience_ms:
         return ""
     nodes = (draft.nodes.get(node_id) for node_id in sorted({shard.leader, *shard.targets}))
-    causes = "".join(f", and {node.node_id} lacks disk space" for node in nodes if node and node.doubts.lacks_space)
+    causes = "".join(
+        f", and {node.node_id} lacks disk space" for node in nodes if node and node.restrictions.lacks_space
+    )
     return f"it has made no progress for {seconds(shard.idle_ms)}{causes}"
 
 
@@ -75,7 +77,7 @@ def _why_not_lead(draft: PlanDraft, shard: ShardView) -> str:
         return f"{shard.target_leader} is DEAD"
     if node.draining:
         return f"{shard.target_leader} is being drained"
-    if reason := node.doubts.takes_nothing or node.doubts.takes_no_leadership:
+    if reason := node.restrictions.takes_nothing or node.restrictions.takes_no_leadership:
         return f"{shard.target_leader} {reason}"
     if shard.idle_ms >= draft.policy.stall_ms:
         return f"it did not become the leader within {seconds(shard.idle_ms)}"

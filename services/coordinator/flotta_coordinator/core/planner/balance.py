@@ -19,11 +19,11 @@ import functools
 from collections import defaultdict, deque
 from collections.abc import Iterable
 
+from flotta_coordinator.core.messages import count
 from flotta_coordinator.core.planner.loads import RELIEF_PERCENT
 from flotta_coordinator.core.planner.plan_draft import PlanDraft
 from flotta_coordinator.core.planner.plan_view import NodeView, ShardView
 from flotta_coordinator.core.state import Purpose
-from flotta_coordinator.core.wording import count
 
 LEVEL_WITHIN = 10  # nothing heavy moves between nodes that differ by less than its weight plus a tenth of their load
 _Paths = dict[str, tuple[str, ShardView] | None]  # node -> the node and shard by which a search reached it

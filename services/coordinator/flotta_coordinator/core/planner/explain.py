@@ -13,6 +13,7 @@ from flotta_cluster.health.findings import TABLE_LARGE, drop_lost_advice
 
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.planner_commands import GiveUp, HandOver, MoveShard
+from flotta_coordinator.core.messages import count, seconds
 from flotta_coordinator.core.planner.growth import verdicts
 from flotta_coordinator.core.planner.leader_zones import explain_leader_zone
 from flotta_coordinator.core.planner.plan_draft import NoNode, PlanDraft
@@ -21,7 +22,6 @@ from flotta_coordinator.core.planner.plan_view import NEVER_MS, ClusterView, Pol
 from flotta_coordinator.core.planner.planner import plan
 from flotta_coordinator.core.planner.repairs import need_of
 from flotta_coordinator.core.state import NodeStatus
-from flotta_coordinator.core.wording import count, seconds
 
 _NO_LIMIT = 1 << 30
 
@@ -79,7 +79,11 @@ def _named(view: ClusterView, shard: ShardView, node_id: str) -> str:
         remarks.append(f"{node.status.name} for {seconds(node.age_ms)}")
     if node is not None and node.draining:
         remarks.append("being drained")
-    if node is not None and node.alive and (doubt := node.doubts.takes_nothing or node.doubts.takes_no_leadership):
+    if (
+        node is not None
+        and node.alive
+        and (doubt := node.restrictions.takes_nothing or node.restrictions.takes_no_leadership)
+    ):
         remarks.append(doubt)
     return f"{node_id} ({', '.join(remarks)})" if remarks else node_id
 

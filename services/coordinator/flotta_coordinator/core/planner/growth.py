@@ -24,11 +24,11 @@ from flotta_runtime.config.sizes import size_text
 
 from flotta_coordinator.core.checks import SHARDS_IN_ALL_MAX
 from flotta_coordinator.core.commands.planner_commands import GrowTable, Standing
+from flotta_coordinator.core.messages import count, name_some, seconds
 from flotta_coordinator.core.planner.balance import is_calm
 from flotta_coordinator.core.planner.loads import RELIEF_PERCENT, StrainedShard, StrainedTable
 from flotta_coordinator.core.planner.plan_draft import PlanDraft
 from flotta_coordinator.core.planner.plan_view import Policy, ShardView
-from flotta_coordinator.core.wording import count, name_some, seconds
 
 AUTHOR: Final = PLANNER  # `Operation.by` of automatic splits
 EVEN: Final = 1.25  # a split is even if no part exceeds its share by more than this

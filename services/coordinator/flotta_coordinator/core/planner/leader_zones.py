@@ -100,7 +100,7 @@ def _why_unfit(draft: PlanDraft, shard: ShardView, node: NodeView) -> str:
     if node.draining:
         return "is being drained"
     if not node.leads:
-        return node.doubts.takes_nothing or node.doubts.takes_no_leadership or "is down"
+        return node.restrictions.takes_nothing or node.restrictions.takes_no_leadership or "is down"
     if node.flaps > 1 and node.node_id not in draft.settled:
         return "is flapping"
     if node.node_id in shard.avoid:

@@ -16,7 +16,7 @@ from flotta_runtime.notice_kinds import (
 from flotta_coordinator.core.failure_detector import ReportedNotice
 
 
-class NodeDoubts(NamedTuple):
+class NodeRestrictions(NamedTuple):
     """Each reason continues a sentence that begins with the node's name; empty: there is none."""
 
     takes_nothing: str = ""  # neither replicas nor leaderships
@@ -25,22 +25,22 @@ class NodeDoubts(NamedTuple):
     lacks_space: bool = False  # a job waits for disk space, which may explain a stalled move
 
 
-NONE = NodeDoubts()
+NONE = NodeRestrictions()
 
 
-def doubts_about(address_problem: str, notices: Iterable[ReportedNotice]) -> NodeDoubts:
+def restrictions_of(address_problem: str, notices: Iterable[ReportedNotice]) -> NodeRestrictions:
     """`address_problem`: why the node's address is not trusted. `notices`: what the node says is wrong with it. Only
     one of these problems counts, and that of the address first."""
     kinds = {notice.kind for notice in notices}
     if address_problem:
-        return NodeDoubts("is unreachable at its advertised address")
+        return NodeRestrictions("is unreachable at its advertised address")
     if DISK_NEARLY_FULL in kinds:
-        return NodeDoubts(
+        return NodeRestrictions(
             "has a disk that is nearly full", gives_leaderships_away=True, lacks_space=DISK_SPACE_NEEDED in kinds
         )
     if DISK_FAILING in kinds:
-        return NodeDoubts("has a disk that corrupts files", gives_leaderships_away=True)
+        return NodeRestrictions("has a disk that corrupts files", gives_leaderships_away=True)
     if ROWS_UNREADABLE in kinds:
-        return NodeDoubts("", "has replicas whose rows cannot be read")
+        return NodeRestrictions("", "has replicas whose rows cannot be read")
     slow = "has a disk that takes seconds to fsync" if LOG_SYNCS_SLOW in kinds else ""
-    return NodeDoubts("", slow, lacks_space=DISK_SPACE_NEEDED in kinds)
+    return NodeRestrictions("", slow, lacks_space=DISK_SPACE_NEEDED in kinds)

@@ -21,12 +21,12 @@ from flotta_cluster.health.findings import (
 )
 
 from flotta_coordinator.core.commands.planner_commands import Standing
+from flotta_coordinator.core.messages import count, name_some, seconds
 from flotta_coordinator.core.planner.leader_zones import unmet_leader_zones
 from flotta_coordinator.core.planner.plan_draft import PlanDraft
 from flotta_coordinator.core.planner.plan_view import ShardView
 from flotta_coordinator.core.planner.repairs import is_lost
 from flotta_coordinator.core.state import Purpose
-from flotta_coordinator.core.wording import count, name_some, seconds
 
 DEAD_KEPT = "dead-not-replaced"
 DRAIN_STUCK = "drain-stuck"

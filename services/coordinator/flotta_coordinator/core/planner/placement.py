@@ -19,7 +19,7 @@ _Deal = Callable[[int], list[str]]  # returns this many different nodes, for the
 
 
 def candidates(nodes: Iterable[Node]) -> list[str]:
-    """Sorted ids of the nodes that may get replicas now, by their records alone: `NodeDoubts` may rule some out."""
+    """Sorted ids of the nodes that may get replicas now, by their records alone: see also `NodeRestrictions`."""
     return sorted(node.node_id for node in nodes if may_take_replicas(node))
 
 

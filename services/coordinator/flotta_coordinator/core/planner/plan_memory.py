@@ -17,7 +17,7 @@ from flotta_coordinator.core.commands.planner_commands import GiveUp, HandOver, 
 from flotta_coordinator.core.operations.operations import left
 from flotta_coordinator.core.planner.load_memory import LoadMemory
 from flotta_coordinator.core.planner.loads import Loads
-from flotta_coordinator.core.planner.node_doubts import NONE, NodeDoubts
+from flotta_coordinator.core.planner.node_restrictions import NONE, NodeRestrictions
 from flotta_coordinator.core.planner.plan_view import (
     NEVER_MS,
     ClusterView,
@@ -114,7 +114,7 @@ class PlanMemory:
         now_ms: int,
         wall_ms: int,
         ready: bool,
-        doubts: Callable[[Node], NodeDoubts] = lambda node: NONE,
+        restrictions: Callable[[Node], NodeRestrictions] = lambda node: NONE,
         sizes: SizeReports | None = None,
     ) -> ClusterView:
         """The state as the planner sees it. `now_ms` is monotonic; `wall_ms` is the time of log entries. `ready`: every
@@ -129,7 +129,7 @@ class PlanMemory:
                 node,
                 self._node_age_ms(node, now_ms, wall_ms),
                 policy,
-                doubts(node),
+                restrictions(node),
             )
             for node in state.nodes.values()
         }
@@ -276,7 +276,7 @@ def _unfinished(state: ClusterState) -> tuple[UnfinishedRestore, ...]:
     return tuple(UnfinishedRestore(key[0], tuple(sorted(names)), key[1]) for key, names in sorted(found.items()))
 
 
-def _node_view(node: Node, age_ms: int, policy: Policy, doubts: NodeDoubts) -> NodeView:
+def _node_view(node: Node, age_ms: int, policy: Policy, restrictions: NodeRestrictions) -> NodeView:
     last = node.returns_ms[-1] if node.returns_ms else 0
     return NodeView(
         node_id=node.node_id,
@@ -287,5 +287,5 @@ def _node_view(node: Node, age_ms: int, policy: Policy, doubts: NodeDoubts) -> N
         placeable=node.placeable,
         draining=node.draining,
         flaps=sum(last - back_ms < policy.flap_window_ms for back_ms in node.returns_ms),
-        doubts=doubts,
+        restrictions=restrictions,
     )

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from flotta_coordinator.core.planner.loads import Loads
-from flotta_coordinator.core.planner.node_doubts import NONE, NodeDoubts
+from flotta_coordinator.core.planner.node_restrictions import NONE, NodeRestrictions
 from flotta_coordinator.core.planner.quorum import has_quorum, quorum
 from flotta_coordinator.core.state import NodeStatus, Purpose
 
@@ -50,7 +50,7 @@ class NodeView:
     placeable: bool = True
     draining: bool = False
     flaps: int = 0  # returns from SUSPECT or DEAD: the last one, and those within the flap window before it
-    doubts: NodeDoubts = NONE  # reasons to give it nothing new
+    restrictions: NodeRestrictions = NONE  # reasons to give it nothing new
     machine: str = ""  # empty: it has reported none
 
     @property
@@ -64,12 +64,12 @@ class NodeView:
     @property
     def takes(self) -> bool:
         """May it get replicas, once it has settled? `leads` decides about leaderships."""
-        return self.alive and self.placeable and not self.draining and not self.doubts.takes_nothing
+        return self.alive and self.placeable and not self.draining and not self.restrictions.takes_nothing
 
     @property
     def leads(self) -> bool:
         """May it get leaderships, too? A node whose log syncs are slow, for example, may get replicas only."""
-        return self.takes and not self.doubts.takes_no_leadership
+        return self.takes and not self.restrictions.takes_no_leadership
 
     def settle_ms(self, policy: Policy) -> int:
         """How long it must have been ALIVE before the planner moves replicas to it. Each repeated return doubles this,

@@ -44,14 +44,14 @@ def plan(view: ClusterView, policy: Policy) -> tuple[ClusterCommand, ...]:
     # 2. Nodes that are being drained, or whose disk is nearly full or damages files, hand their leaderships over.
     for shard in list(draft.undecided(view.shards)):
         node = view.nodes.get(shard.leader)
-        if node is None or node.dead or not (node.draining or node.doubts.gives_leaderships_away):
+        if node is None or node.dead or not (node.draining or node.restrictions.gives_leaderships_away):
             continue
         if shard.target_leader or not (successor := next_leader(draft, shard)):
             continue
         if not draft.may_hand_over():
             draft.waiting = True
             break
-        why = "is being drained" if node.draining else node.doubts.takes_nothing
+        why = "is being drained" if node.draining else node.restrictions.takes_nothing
         reason = f"{node.node_id} {why}, so {successor} will lead {shard.shard_id} instead"
         draft.hand_over(shard, successor, reason)
 

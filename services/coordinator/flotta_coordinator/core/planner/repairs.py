@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from flotta_coordinator.core.messages import count, seconds
 from flotta_coordinator.core.planner.plan_draft import Collisions, NoNode, PlanDraft
 from flotta_coordinator.core.planner.plan_view import ShardView
 from flotta_coordinator.core.state import Purpose
-from flotta_coordinator.core.wording import count, seconds
 
 URGENCY = (Purpose.DEAD, Purpose.MISSING, Purpose.DRAIN, Purpose.SURPLUS)
 """Shards whose need comes first here are served first."""

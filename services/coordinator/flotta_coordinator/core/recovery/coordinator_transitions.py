@@ -20,9 +20,9 @@ from flotta_coordinator.core.commands.coordinator_commands import (
     ReplaceCoordinator,
 )
 from flotta_coordinator.core.draft import Draft
+from flotta_coordinator.core.messages import count, name_some
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import Numbers, Recoveries, Seat
-from flotta_coordinator.core.wording import count, name_some
 
 PLACES = 16
 """The first numbers are the configured places. Each later round of as many numbers stands for the same places. Example:

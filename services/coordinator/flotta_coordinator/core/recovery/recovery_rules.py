@@ -21,9 +21,9 @@ from flotta_proto.flotta.roster_pb2 import CoordinatorIdentity, RosterSurvey
 
 from flotta_coordinator.core.commands.shard_commands import RecoverShard
 from flotta_coordinator.core.commands.table_commands import DropLostTable
+from flotta_coordinator.core.messages import count, seconds
 from flotta_coordinator.core.planner.quorum import has_quorum, quorum
 from flotta_coordinator.core.state import ClusterState, NodeStatus, Recoveries, Shard
-from flotta_coordinator.core.wording import count, seconds
 
 
 def is_lost(state: ClusterState, node_id: str, command: RecoverShard | DropLostTable, now_ms: int) -> bool:

@@ -25,6 +25,7 @@ from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.copy_commands import CreateTablesForRestore, RestoredTable, TableForRestore
 from flotta_coordinator.core.commands.table_commands import CreateTable, DropTable, InitShards
 from flotta_coordinator.core.draft import Draft
+from flotta_coordinator.core.messages import count, name_some
 from flotta_coordinator.core.operations.operations import running
 from flotta_coordinator.core.planner.placement import (
     awaited,
@@ -48,7 +49,6 @@ from flotta_coordinator.core.state import (
     TableOptions,
 )
 from flotta_coordinator.core.tables.table_grants import apply_limits_of_name, keep_limits_of_name
-from flotta_coordinator.core.wording import count, name_some
 
 
 def init_shards(draft: Draft, command: InitShards) -> Applied:

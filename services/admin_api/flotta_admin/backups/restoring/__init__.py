@@ -1,0 +1,1 @@
+"""Restores tables and credentials from a backup or an archive."""

@@ -1,0 +1,1 @@
+"""Makes backups on request, and removes outdated ones."""
