@@ -50,7 +50,7 @@ def alter_call(request: pb.AlterTableRequest) -> tuple[str, Message]:
 
 def alter_request(old: Any) -> pb.AlterTableRequest:
     """The current form of a call to an older method."""
-    base = old if isinstance(old, pb.SetTableOptionsRequest) else old.options
+    base: Any = old if isinstance(old, pb.SetTableOptionsRequest) else old.options
     values = {
         name: value
         for part in (base, old)
