@@ -27,7 +27,7 @@ from flotta_backup.restore_plan import RestoreSpec, Target, targets
 from flotta_backup.stores.places import in_s3, parse_s3
 from flotta_backup.stores.s3 import open_s3
 from flotta_backup.stores.s3_settings import S3Settings
-from flotta_backup.stores.store import FolderStore
+from flotta_backup.stores.store import FolderStore, reason
 from flotta_cluster.errors import (
     AlreadyExists,
     InvalidArgument,
@@ -45,13 +45,14 @@ from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 from flotta_runtime.rpc.server import Dial
 
-from flotta_admin.backups import backup_json, earlier_coordinators, restored_credentials
-from flotta_admin.backups.archive_restore import RestoreAsOf
-from flotta_admin.backups.backup import Backup, find_outdated
-from flotta_admin.backups.restore import CredentialsRestore, Restore, reason
-from flotta_admin.backups.restored_tables import RestoreSource, check_unwritten
+from flotta_admin.backups.inventory import backup_json
+from flotta_admin.backups.restoring import earlier_coordinators, restored_credentials
+from flotta_admin.backups.restoring.archive_restore import RestoreAsOf
+from flotta_admin.backups.restoring.restore import CredentialsRestore, Restore
+from flotta_admin.backups.restoring.restored_tables import RestoreSource, check_unwritten
+from flotta_admin.backups.restoring.unfinished import check_names, wanted_tables
+from flotta_admin.backups.saving.backup import Backup, find_outdated
 from flotta_admin.backups.shard_client import ShardClient
-from flotta_admin.backups.unfinished import check_names, wanted_tables
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.models.archive import ArchivedTables
 from flotta_admin.operations.operation import OperationEnded, RunningOperation, cancel, run_to_completion
@@ -201,10 +202,7 @@ class Copier:
             return PlannedRestore(chosen, wanted, request, self._restore(chosen, wanted, remembered=False))
         backup = "" if chosen.wanted is not None else await asyncio.to_thread(files.fingerprint, path)
         wanted = wanted_tables(manifest, ordered, backup, unfinished.tables, state)
-        if not unfinished.keeps_grow:
-            earlier_coordinators.refuse_option("grow", wanted)
-        if not unfinished.keeps_leader_zone:
-            earlier_coordinators.refuse_option("leader_zone", wanted)
+        earlier_coordinators.check_options(wanted, unfinished)
         if ordered.credentials:
             restored_credentials.saved_ids(manifest, wanted, state)
         if any(one.name == DEFAULT_TABLE and not one.goes_on for one in wanted):

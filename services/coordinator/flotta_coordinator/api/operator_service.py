@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from typing import Any
 
+from flotta_cluster import deprecated
 from flotta_cluster.errors import Unavailable, Unfinished
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.namespaces import is_of_namespace
@@ -19,9 +20,8 @@ from flotta_coordinator.api.space_check import check_space
 from flotta_coordinator.api.tables_service import (
     TAGS_LEVEL,
     check_coordinators,
-    check_grow,
-    check_leader_zones,
     check_nodes,
+    check_option_levels,
     check_receivers,
     living_nodes,
     nodes_of_table,
@@ -143,7 +143,7 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
         """Submit a command that needs to know which nodes are lost."""
         member, after_ms = self._member, self._recover_after_ms
         state = member.store.state()
-        unsure = member.caretaker.changed_lately(state, after_ms)
+        unsure = member.planner_loop.changed_lately(state, after_ms)
         lost = [node.node_id for node in state.nodes.values() if node.status is NodeStatus.DEAD]
         if member.level() < FIELDS_LEVEL:
             lost = []
@@ -159,7 +159,7 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
     async def ListJobs(self, request: pb.ListJobsRequest, context: Context) -> pb.ListJobsResponse:
         state = await self._member.fresh(context)
         splits = split_switch.preparations(self._member, state)
-        waits_for = split_switch.waits_for(splits) | self._member.caretaker.waits_for(state)
+        waits_for = split_switch.waits_for(splits) | self._member.planner_loop.waits_for(state)
         newest_first = sorted(state.operations.values(), key=lambda operation: -operation.number)
         chosen = (one for one in newest_first if request.number in (0, one.number))
         progress = {number: found.progress for number, found in splits.items()}
@@ -178,7 +178,7 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
 
     async def _end_silent_copy(self, command: copy_commands.BeginCopy) -> None:
         """If the command is refused while a backup or restore is silent, end that one: its admin service was killed or
-        cut off. A running one reports within `SILENT_MS`. Without this method, the caretaker would end it later."""
+        cut off. A running one reports within `SILENT_MS`. Without this method, the planner loop would end it later."""
         await self._member.ready_session()
         state = self._member.store.state()
         refused = refuse_bad_argument(apply(state, command, self._member.pipeline.now_ms()))
@@ -227,9 +227,10 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
     @at_leader()
     async def ListUnfinished(self, request: pb.ListUnfinishedRequest, context: Context) -> pb.ListUnfinishedResponse:
         await self._member.ready_session()
-        state, available = await self._member.fresh(context), self._member.level() >= RESTORES_LEVEL
+        state, level = await self._member.fresh(context), self._member.level()
+        available = level >= RESTORES_LEVEL
         return pb.ListUnfinishedResponse(
-            tables=wire.unfinished(state), available=available, keeps_grow=True, keeps_leader_zone=True
+            tables=wire.unfinished(state), available=available, keeps_grow=True, keeps_leader_zone=True, level=level
         )
 
     @at_leader()
@@ -244,10 +245,8 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
     @at_leader()
     async def RestoreTables(self, request: pb.RestoreTablesRequest, context: Context) -> pb.OrderResponse:
         check_coordinators(self._member, RESTORES_LEVEL, RESTORES)
-        if any(table.grow for table in request.tables):
-            check_grow(self._member)
-        if any(table.leader_zone for table in request.tables):
-            check_leader_zones(self._member)
+        for table in request.tables:
+            check_option_levels(self._member, deprecated.read_options(table))
         receivers = filter(may_take_replicas, self._member.store.state().nodes.values())
         check_nodes(self._member, receivers, credentials.LEVEL, "credentials")  # some tables may be closed
         command, sizes = wire.restore_tables(request), {table.name: table.file_bytes for table in request.tables}

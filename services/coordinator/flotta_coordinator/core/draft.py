@@ -86,6 +86,13 @@ class Draft:
             raise checks.not_found("shard_id", f"there is no shard {shard_id!r}")
         return found
 
+    def existing_table(self, table_id: str, field: str = "table_id", *, or_dropping: bool = False) -> Table:
+        """The table without this draft's changes; refused if there is none."""
+        table = self.base.tables.get(table_id)
+        if table is None or (table.dropping and not or_dropping):
+            raise checks.not_found(field, f"there is no table {checks.shown(table_id)}")
+        return table
+
     def put_node(self, node: Node) -> bool:
         """Record a node if more than its time differs. Returns whether it did."""
         old = self.nodes.get(node.node_id) or self.base.nodes.get(node.node_id)
@@ -185,7 +192,7 @@ class Draft:
 
     def decide(self, kind: str, subject: str, reason: str) -> None:
         """Record a decision. `reason` is one sentence. It is stored, and coordinators of two releases must store the
-        same rows, so a sentence that a transition makes never changes. `decision_wording.py` has the words that
+        same rows, so a sentence that a transition makes never changes. `decision_messages.py` has the words that
         operators read."""
         self._decisions.append((kind, subject, reason))
 
@@ -263,9 +270,7 @@ class Draft:
         self.counters = replace(self.counters, replica_sequence=sequence + 1)
         return sequence
 
-    def finish(
-        self, message: str, *, node_num: int = 0, new_epoch: int = 0, taken: int = 0, operation: int = 0
-    ) -> Applied:
+    def finish(self, message: str, *, node_num: int = 0, new_epoch: int = 0, operation: int = 0) -> Applied:
         base = self.base
         removed = self._gone or self._removed_shards or self._dropped
         visible = bool(self.nodes or self.shards or self.tables or removed or self.leap_to)
@@ -276,7 +281,7 @@ class Draft:
             or self.cluster_id != base.cluster_id
         )
         version = self.leap_to or base.map_version + (1 if visible else 0)
-        reply = Reply(message, version, node_num=node_num, new_epoch=new_epoch, taken=taken, operation=operation)
+        reply = Reply(message, version, node_num=node_num, new_epoch=new_epoch, operation=operation)
         if not changed:
             return Applied(base, reply)
         first = self.counters.decision

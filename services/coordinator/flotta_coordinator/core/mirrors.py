@@ -31,6 +31,7 @@ from flotta_coordinator.core.commands.mirror_commands import (
     SplitMirror,
 )
 from flotta_coordinator.core.draft import Draft
+from flotta_coordinator.core.messages import count
 from flotta_coordinator.core.operations.operations import running
 from flotta_coordinator.core.operations.split_transitions import change_shard_count
 from flotta_coordinator.core.results import Applied
@@ -44,7 +45,6 @@ from flotta_coordinator.core.tables.table_transitions import (
     check_table_limit,
     create,
 )
-from flotta_coordinator.core.wording import count
 
 LEVEL: Final = 11
 """The first release level that knows mirrors (`flotta_consensus.levels`)."""
@@ -206,9 +206,7 @@ def drop_mirror(draft: Draft, command: DropMirror) -> Applied:
 
 def found_mirror(draft: Draft, table_id: str) -> tuple[Table, MirrorRecord]:
     """The mirror with this id; refused if there is none, or while it is dropped or replaced."""
-    table = draft.base.tables.get(table_id)
-    if table is None:
-        raise checks.not_found("table_id", f"there is no table {checks.shown(table_id)}")
+    table = draft.existing_table(table_id, or_dropping=True)
     if table.dropping:
         raise checks.unmet("table_id", f"{table.name} is being dropped")
     if table.mirror is None:
