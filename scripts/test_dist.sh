@@ -6,7 +6,7 @@ cd "$(dirname "$0")/.."
 arch=${1:-$(uname -m)}
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-scripts/release_wheels.sh "$arch" install --no-compile --target "$work/packages" pytest
+scripts/release_wheels.sh "$arch" install --no-compile --no-warn-conflicts --target "$work/packages" pytest
 if [ "$arch" = "$(uname -m)" ]; then
     python3.11 -m venv --without-pip "$work/venv"
     python=$work/venv/bin/python
