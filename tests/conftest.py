@@ -40,13 +40,13 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     configure()  # logs go where those of the services go, whichever test comes first
-    import nursery
     import process_cluster
+    import process_pool
 
-    process_cluster.NURSERIES = nursery.Nurseries()
+    process_cluster.PROCESS_POOL = process_pool.ProcessPool()
     has_workers = config.getoption("numprocesses", None) and not hasattr(config, "workerinput")
     if has_workers and not _is_measured(config):
-        process_cluster.NURSERIES.share()
+        process_cluster.PROCESS_POOL.share()
     if config.getoption("markexpr") in ("fast", "full", "not system"):
         _keep_files_in_memory()
     chosen = config.getoption("--transport")
@@ -55,11 +55,11 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
-    """Measurements follow a worker's descendants, so it needs its own nurseries. Their start is no test's cost."""
+    """Measurements follow a worker's descendants, so it needs its own fork servers. Their start is no test's cost."""
     import process_cluster
 
     if _is_measured(session.config):
-        process_cluster.NURSERIES.share()
+        process_cluster.PROCESS_POOL.share()
 
 
 def _is_measured(config: pytest.Config) -> bool:
@@ -98,9 +98,9 @@ def pytest_collection() -> Generator[None, object, object]:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
-    from side_by_side import SideBySide
+    from worker_scheduling import WorkerScheduling
 
-    return SideBySide(config, log)
+    return WorkerScheduling(config, log)
 
 
 def _is_asked_for(item: pytest.Item, chosen: str) -> bool:

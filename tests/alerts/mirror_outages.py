@@ -7,17 +7,20 @@ from contextlib import asynccontextmanager
 from certificates import Authority, replace
 from monitored_cluster import MonitoredCluster, monitored
 from process_cluster import running, until
-from site_roads import roads
+from site_links import site_links
 
 
 @asynccontextmanager
 async def mirroring(folder, prometheus, labels):
-    """A cluster with the mirror `copy`. It reaches `cluster.source`, which is not scraped, over `cluster.road`."""
-    async with running(folder / "source", coordinators=1, nodes=1, shards=1, gateways=1) as source, roads(1) as (road,):
-        road.target = ("127.0.0.1", source.gateway_port)
-        settings = {"FLOTTA_GATEWAY_MIRROR_SOURCE": road.address, "FLOTTA_GATEWAY_MIRROR_TABLES": "copy*"}
+    """A cluster with the mirror `copy`. It reaches `cluster.source`, which is not scraped, over `cluster.link`."""
+    async with (
+        running(folder / "source", coordinators=1, nodes=1, shards=1, gateways=1) as source,
+        site_links(1) as (link,),
+    ):
+        link.target = ("127.0.0.1", source.gateway_port)
+        settings = {"FLOTTA_GATEWAY_MIRROR_SOURCE": link.address, "FLOTTA_GATEWAY_MIRROR_TABLES": "copy*"}
         async with monitored(folder / "mirror", prometheus, labels, settings=settings) as cluster:
-            cluster.source, cluster.road = MonitoredCluster(source, prometheus, None), road
+            cluster.source, cluster.link = MonitoredCluster(source, prometheus, None), link
             await add_mirror(cluster, "copy")
             yield cluster
 
@@ -40,9 +43,9 @@ async def add_mirror(cluster, table):
 
 async def source_cut_off(cluster):
     """The network to the source of a mirror is cut."""
-    cluster.road.close()
+    cluster.link.close()
     yield "FlottaMirrorStopped copy", "FlottaMirrorBehind copy", "FlottaMirrorSourceUnreachable"
-    cluster.road.reopen()
+    cluster.link.reopen()
 
 
 async def mirror_not_copied(cluster):

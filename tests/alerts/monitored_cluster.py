@@ -28,7 +28,7 @@ class MonitoredCluster:
         self.folder = processes.folder
         self.gateway = processes.gateway_address()
         gateways = ["gateway", *(f"gateway-{number}" for number in range(2, processes.gateways + 1))]
-        ports = {name: processes.port(name) for name in processes.insiders()}
+        ports = {name: processes.port(name) for name in processes.backend_names()}
         ports |= {name: processes.gateway_port + index for index, name in enumerate(gateways)}
         self._ports = {name: port + HTTP_OFFSET for name, port in ports.items()} | {"admin": processes.admin_port}
         self.names = list(self._ports)

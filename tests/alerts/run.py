@@ -28,9 +28,9 @@ sys.path.append(str(Path(__file__).parents[2]))
 import backup_outages as backups
 import mirror_outages as mirrors
 import node_outages as nodes
-import nursery
 import process_cluster
 import process_outages as processes
+import process_pool
 from alerting_prometheus import running_prometheus
 from monitored_cluster import in_background, monitored
 from short_rules import alert_names
@@ -146,8 +146,8 @@ def main():
     began = time.monotonic()
     # In memory, because a busy disk would rightly fire FlottaDiskSlow.
     folder = Path(tempfile.mkdtemp(prefix="flotta-alerts-", dir=os.environ.get("TMPDIR", "/dev/shm")))
-    process_cluster.NURSERIES = nursery.Nurseries()  # processes start in a fraction of a second
-    process_cluster.NURSERIES.share()
+    process_cluster.PROCESS_POOL = process_pool.ProcessPool()  # processes start in a fraction of a second
+    process_cluster.PROCESS_POOL.share()
     with (folder / "harness.log").open("w") as harness_log, redirect_stdout(harness_log):
         trials = asyncio.run(run(folder, arguments.scenarios or SCENARIOS, arguments.minute))
     report(trials)

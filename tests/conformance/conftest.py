@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from conformance_support import Doors
+from conformance_support import Endpoints
 from flotta_runtime.config.setting_types import Transport
 from process_cluster import ProcessCluster, until
 
@@ -23,29 +23,29 @@ def transport() -> Transport:
 
 
 @pytest.fixture
-def doors(all_doors: Doors, transport: Transport) -> Doors:
-    return all_doors.over(transport)
+def endpoints(all_endpoints: Endpoints, transport: Transport) -> Endpoints:
+    return all_endpoints.over(transport)
 
 
 @pytest.fixture(scope="package")
-def all_doors(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Doors]:
+def all_endpoints(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Endpoints]:
     folder = Path(tmp_path_factory.mktemp("conformance"))
     over_grpcio = {"gateway-2": {"FLOTTA_TRANSPORT": "grpcio"}}
     cluster = ProcessCluster(folder, shards=2, gateways=2, transport="native", variables=over_grpcio)
     cluster.environment["RF"] = "2"  # so that there is a node that is no replica
-    doors: Doors | None = None
+    endpoints: Endpoints | None = None
     try:
         asyncio.run(cluster.start())
         asyncio.run(cluster.bootstrap())
         asyncio.run(until(cluster.digests, "all nodes serve, also the one without replicas"))
-        doors = Doors(cluster)
-        yield doors
+        endpoints = Endpoints(cluster)
+        yield endpoints
     except BaseException:
         print(cluster.tails())
         raise
     finally:
-        if doors is not None:
-            doors.close()
+        if endpoints is not None:
+            endpoints.close()
         asyncio.run(cluster.command("stop"))
     lines = [line for log in (cluster.folder / "logs").glob("*.log") for line in log.read_text().splitlines()]
     surprised = [line for line in lines if any(word in line for word in SURPRISES)]

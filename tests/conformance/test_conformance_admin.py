@@ -8,7 +8,7 @@ import socket
 from typing import Any
 
 import pytest
-from conformance_support import MIB, Doors, changes_nothing, names
+from conformance_support import MIB, Endpoints, changes_nothing, names
 
 NODES, INIT = "/admin/nodes", "/admin/config/shard-init"
 REPLICAS, LEADER = "/admin/shards/shard-0/replicas", "/admin/shards/shard-0/leader"
@@ -144,12 +144,12 @@ BAD_ENDS = [
     ],
     ids=["no JSON", "nodes", "shards", "reads", "orders", "ends"],
 )
-def test_bad_input_is_refused_and_changes_nothing(doors: Doors, method: str, cases: list[Any]) -> None:
+def test_bad_input_is_refused_and_changes_nothing(endpoints: Endpoints, method: str, cases: list[Any]) -> None:
     """Text that is no Unicode gets a 4xx too, and a wrong item of a list is named by its place: `replicas[1]`."""
 
     def all_of_them() -> None:
         for path, body, (status, error), words in cases:
-            got, answer, headers = doors.admin.call(method, path, body)
+            got, answer, headers = endpoints.admin.call(method, path, body)
             assert (got, answer["error"], answer["code"]) == (status, error, str(status)), (
                 path,
                 str(body)[:80],
@@ -158,35 +158,35 @@ def test_bad_input_is_refused_and_changes_nothing(doors: Doors, method: str, cas
             names(answer["message"], *words)
             assert headers["x-correlation-id"] and answer["timestamp_ms"] > 0
 
-    changes_nothing(doors, all_of_them)
+    changes_nothing(endpoints, all_of_them)
 
 
-def test_a_leader_that_is_no_replica_is_refused(doors: Doors) -> None:
+def test_a_leader_that_is_no_replica_is_refused(endpoints: Endpoints) -> None:
     def refuse() -> None:
-        replicas = doors.state().shards["shard-0"].replicas
+        replicas = endpoints.state().shards["shard-0"].replicas
         outsider = next(f"node-{n}" for n in (1, 2, 3) if f"node-{n}" not in replicas)
-        status, answer, _ = doors.admin.call("POST", LEADER, outsider.encode())
+        status, answer, _ = endpoints.admin.call("POST", LEADER, outsider.encode())
         assert (status, answer["error"]) == UNMET, answer
         names(answer["message"], "leader_node_id", outsider, "not a replica", *replicas)
 
-    changes_nothing(doors, refuse)
+    changes_nothing(endpoints, refuse)
 
 
-def test_repeats_succeed_and_change_nothing(doors: Doors) -> None:
+def test_repeats_succeed_and_change_nothing(endpoints: Endpoints) -> None:
     def repeat() -> None:
-        assert doors.admin.call("POST", INIT, sizes())[:2] == (
+        assert endpoints.admin.call("POST", INIT, sizes())[:2] == (
             200,
             {"success": True, "num_shards": 2, "replication_factor": 2},
         )
-        _, nodes, _ = doors.admin.call("GET", NODES)
+        _, nodes, _ = endpoints.admin.call("GET", NODES)
         for known in nodes:  # what was read can be sent back
-            status, answer = doors.admin.json("POST", NODES, known)
+            status, answer = endpoints.admin.json("POST", NODES, known)
             assert (status, answer["node_id"]) == (200, known["node_id"])
 
-    changes_nothing(doors, repeat)
+    changes_nothing(endpoints, repeat)
 
 
-def test_wrong_methods_name_the_right_ones(doors: Doors) -> None:
+def test_wrong_methods_name_the_right_ones(endpoints: Endpoints) -> None:
     """`Allow` has every method of the path, not only the first."""
 
     def all_of_them() -> None:
@@ -202,15 +202,15 @@ def test_wrong_methods_name_the_right_ones(doors: Doors) -> None:
             ("POST", "/admin/cluster/shard-map", "GET"),
             ("POST", "/livez", "GET"),
         ):
-            status, answer, headers = doors.admin.call(method, path)
+            status, answer, headers = endpoints.admin.call(method, path)
             assert (status, answer["error"]) == (405, "METHOD_NOT_ALLOWED"), (method, path, answer)
             names(answer["message"], method, path)
             assert headers["allow"] == allowed, (method, path)
 
-    changes_nothing(doors, all_of_them)
+    changes_nothing(endpoints, all_of_them)
 
 
-def test_without_the_key_nothing_but_probes_answers(doors: Doors) -> None:
+def test_without_the_key_nothing_but_probes_answers(endpoints: Endpoints) -> None:
     posts = [(NODES, node()), (INIT, sizes()), (STATUS, b"DEAD"), (REPLICAS, b'["node-1"]'), (LEADER, b"node-1")]
     reads = ["summary", "shard-map", "shard-map/version"]
 
@@ -221,27 +221,27 @@ def test_without_the_key_nothing_but_probes_answers(doors: Doors) -> None:
             ("GET", path, None) for path in ("/admin/config", NODES, "/admin/shards", "/admin/decisions", "/nope")
         ]
         calls += [("GET", path, None) for path in ("/admin/actuator/metrics", "/admin/actuator/healthy")]
-        for key in ("", "wrong", doors.api_key + "x", doors.api_key[:-1], doors.api_key.upper() + "é"):
+        for key in ("", "wrong", endpoints.api_key + "x", endpoints.api_key[:-1], endpoints.api_key.upper() + "é"):
             for method, path, body in calls:
-                status, answer, headers = doors.admin.call(method, path, body, {"X-Admin-Api-Key": key})
+                status, answer, headers = endpoints.admin.call(method, path, body, {"X-Admin-Api-Key": key})
                 assert (status, answer) == (401, {"error": "invalid_api_key", "path": path}), (method, path)
                 assert headers["x-correlation-id"]
         for path in ("/livez", "/readyz", "/metrics", "/openapi.json", "/docs", "/admin/actuator/health"):
-            assert doors.admin.call("GET", path, None, {"X-Admin-Api-Key": ""})[0] == 200, path
+            assert endpoints.admin.call("GET", path, None, {"X-Admin-Api-Key": ""})[0] == 200, path
 
-    changes_nothing(doors, all_of_them)
+    changes_nothing(endpoints, all_of_them)
 
 
-def test_other_content_types_are_named(doors: Doors) -> None:
+def test_other_content_types_are_named(endpoints: Endpoints) -> None:
     def all_of_them() -> None:
         for kind in ("application/x-www-form-urlencoded", "text/plain", "multipart/form-data; boundary=x"):
-            status, answer, _ = doors.admin.call("POST", NODES, node(), {"Content-Type": kind})
+            status, answer, _ = endpoints.admin.call("POST", NODES, node(), {"Content-Type": kind})
             assert (status, answer["error"]) == (415, "UNSUPPORTED_MEDIA_TYPE"), answer
             names(answer["message"], "Content-Type", "application/json")
-        status, answer, _ = doors.admin.call("POST", NODES, node(address="h"), {"Content-Type": ""})
+        status, answer, _ = endpoints.admin.call("POST", NODES, node(address="h"), {"Content-Type": ""})
         assert (status, answer["error"]) == INVALID, answer
 
-    changes_nothing(doors, all_of_them)
+    changes_nothing(endpoints, all_of_them)
 
 
 @pytest.mark.parametrize(
@@ -256,9 +256,9 @@ def test_other_content_types_are_named(doors: Doors) -> None:
     ],
     ids=["method", "binary", "version", "negative length", "absurd length", "HTTP/2"],
 )
-def test_what_is_no_http_is_a_bad_request(doors: Doors, text: bytes) -> None:
+def test_what_is_no_http_is_a_bad_request(endpoints: Endpoints, text: bytes) -> None:
     """On the admin's port and on the small HTTP port of each service."""
-    cluster = doors.cluster
+    cluster = endpoints.cluster
     ports = [
         cluster.admin_port,
         *(base + 10_000 for base in (cluster.gateway_port, cluster.node_port, cluster.coordinator_port)),
@@ -274,13 +274,17 @@ def test_what_is_no_http_is_a_bad_request(doors: Doors, text: bytes) -> None:
                 assert 400 <= answer.status < 500 or answer.status == 505, (port, answer.status, answer.read())
                 answer.close()
 
-    changes_nothing(doors, all_of_them)
+    changes_nothing(endpoints, all_of_them)
 
 
-def test_a_body_that_is_streamed_without_end_is_cut_off(doors: Doors) -> None:
+def test_a_body_that_is_streamed_without_end_is_cut_off(endpoints: Endpoints) -> None:
     def send() -> None:
-        connection = http.client.HTTPConnection("127.0.0.1", doors.cluster.admin_port, timeout=20)
-        headers = {"X-Admin-Api-Key": doors.api_key, "Content-Type": "application/json", "Transfer-Encoding": "chunked"}
+        connection = http.client.HTTPConnection("127.0.0.1", endpoints.cluster.admin_port, timeout=20)
+        headers = {
+            "X-Admin-Api-Key": endpoints.api_key,
+            "Content-Type": "application/json",
+            "Transfer-Encoding": "chunked",
+        }
         pieces = (b'{"x": "' + b"y" * 65_536 for _ in range(40))
         try:
             connection.request("POST", NODES, body=pieces, headers=headers, encode_chunked=True)
@@ -290,12 +294,12 @@ def test_a_body_that_is_streamed_without_end_is_cut_off(doors: Doors) -> None:
         finally:
             connection.close()
 
-    changes_nothing(doors, send)
+    changes_nothing(endpoints, send)
 
 
-def test_the_description_describes_every_field(doors: Doors) -> None:
+def test_the_description_describes_every_field(endpoints: Endpoints) -> None:
     """The parameters of each path have a description, too."""
-    _, described, _ = doors.admin.call("GET", "/openapi.json")
+    _, described, _ = endpoints.admin.call("GET", "/openapi.json")
     silent = []
     for name, schema in described["components"]["schemas"].items():
         if not schema.get("description"):
@@ -328,41 +332,41 @@ def test_the_description_describes_every_field(doors: Doors) -> None:
     assert len(described["paths"]) >= 15
 
 
-def test_kvdb_orders_for_a_rebalance_begin_one(doors: Doors) -> None:
+def test_kvdb_orders_for_a_rebalance_begin_one(endpoints: Endpoints) -> None:
     for path in ("/admin/ops/rebalance", "/admin/shards/rebalance"):
-        status, answer, headers = doors.admin.call("POST", path)  # all fields of the body may be left out
+        status, answer, headers = endpoints.admin.call("POST", path)  # all fields of the body may be left out
         assert (status, "x-operation-id" in headers) == (200, True), answer
     body = b'{"operation": "rebalance", "parameters": {"a": "b"}, "target_shards": [], "target_nodes": null}'
     for path in ("/admin/ops/trigger", "/admin/ops/rebalance", "/admin/shards/rebalance"):
-        status, answer, headers = doors.admin.call("POST", path, body)
+        status, answer, headers = endpoints.admin.call("POST", path, body)
         assert (status, answer) == (200, json.loads(body)), answer
-        status, operation, _ = doors.admin.call("GET", f"/admin/ops/{headers['x-operation-id']}")
+        status, operation, _ = endpoints.admin.call("GET", f"/admin/ops/{headers['x-operation-id']}")
         assert (status, operation["operation"], operation["subject"]) == (200, "rebalance", "default"), operation
     number = operation["id"]
-    doors.admin.call("POST", f"/admin/ops/{number}/cancel")
-    status, operation, _ = doors.admin.call("GET", f"/admin/ops/{number}")
+    endpoints.admin.call("POST", f"/admin/ops/{number}/cancel")
+    status, operation, _ = endpoints.admin.call("GET", f"/admin/ops/{number}")
     assert operation["status"] in ("DONE", "CANCELLED") and operation["ended_ms"] >= operation["begun_ms"], operation
-    status, listed, _ = doors.admin.call("GET", "/admin/ops")
+    status, listed, _ = endpoints.admin.call("GET", "/admin/ops")
     assert operation in listed["operations"]
 
 
-def test_kvdb_orders_to_compact_reach_every_replica(doors: Doors) -> None:
-    replicas = sum(len(shard.replicas) for shard in doors.state().shards.values())
+def test_kvdb_orders_to_compact_reach_every_replica(endpoints: Endpoints) -> None:
+    replicas = sum(len(shard.replicas) for shard in endpoints.state().shards.values())
     for path, body in (("compact", b"{}"), ("trigger", b'{"operation": "COMPACT"}')):
-        status, answer, headers = doors.admin.call("POST", f"/admin/ops/{path}", body)
+        status, answer, headers = endpoints.admin.call("POST", f"/admin/ops/{path}", body)
         assert (status, headers.get("x-replicas")) == (200, str(replicas)), answer
-    status, answer, headers = doors.admin.call("POST", "/admin/ops/compact", b'{"target_shards": ["shard-0"]}')
-    assert headers["x-replicas"] == str(len(doors.state().shards["shard-0"].replicas)), answer
+    status, answer, headers = endpoints.admin.call("POST", "/admin/ops/compact", b'{"target_shards": ["shard-0"]}')
+    assert headers["x-replicas"] == str(len(endpoints.state().shards["shard-0"].replicas)), answer
 
 
-def test_the_configuration_that_was_read_can_be_sent_back(doors: Doors) -> None:
+def test_the_configuration_that_was_read_can_be_sent_back(endpoints: Endpoints) -> None:
     """And a number of shards that only more shards than there may be would lead to is refused."""
 
     def send() -> None:
-        _, config, _ = doors.admin.call("GET", "/admin/config")
-        assert doors.admin.json("POST", "/admin/config", config) == (200, config)
-        status, answer = doors.admin.json("POST", "/admin/config", {"num_shards": 4095})
+        _, config, _ = endpoints.admin.call("GET", "/admin/config")
+        assert endpoints.admin.json("POST", "/admin/config", config) == (200, config)
+        status, answer = endpoints.admin.json("POST", "/admin/config", {"num_shards": 4095})
         assert (status, answer["error"]) == (412, "PRECONDITION_FAILED")
         names(answer["message"], "num_shards", str(config["num_shards"]))
 
-    changes_nothing(doors, send)
+    changes_nothing(endpoints, send)

@@ -8,7 +8,7 @@ from typing import Any
 
 import flotta
 import pytest
-from conformance_support import GARBAGE, MIB, Answer, Doors, Http, changes_nothing, names, refused
+from conformance_support import GARBAGE, MIB, Answer, Endpoints, Http, changes_nothing, names, refused
 from flotta import AsyncClient, Delete, Get, Put
 from flotta_proto.flotta.kv_pb2 import BatchItem, BatchRequest, BatchResponse
 from flotta_proto.kvdb import gateway_pb2 as pb
@@ -31,13 +31,13 @@ def delete(key: bytes) -> BatchItem:
     return BatchItem(delete=pb.DeleteRequest(key=key))
 
 
-def send(doors: Doors, items: Sequence[BatchItem]) -> Answer:
-    return doors.gateway.raw(BATCH, BatchRequest(items=items).SerializeToString())
+def send(endpoints: Endpoints, items: Sequence[BatchItem]) -> Answer:
+    return endpoints.gateway.raw(BATCH, BatchRequest(items=items).SerializeToString())
 
 
-def ask(doors: Doors, *items: BatchItem) -> list[Any]:
+def ask(endpoints: Endpoints, *items: BatchItem) -> list[Any]:
     """Each item's response, in place."""
-    answer = send(doors, items)
+    answer = send(endpoints, items)
     assert answer.code.name == "OK", answer
     results = BatchResponse.FromString(answer.body).results
     assert [result.WhichOneof("response") for result in results] == [item.WhichOneof("operation") for item in items]
@@ -48,25 +48,25 @@ def codes(responses: Sequence[Any]) -> list[str]:
     return [pb.Status.Code.Name(response.status.code) for response in responses]
 
 
-def test_as_many_as_there_may_be_over_all_shards(doors: Doors) -> None:
+def test_as_many_as_there_may_be_over_all_shards(endpoints: Endpoints) -> None:
     keys = [b"many-%d" % number for number in range(ITEMS_MAX)]
-    puts = ask(doors, *(put(key, b"value of " + key) for key in keys))
+    puts = ask(endpoints, *(put(key, b"value of " + key) for key in keys))
     assert set(codes(puts)) == {"OK"}
     assert {response.status.shard_id for response in puts} == {"shard-0", "shard-1"}
-    gets = ask(doors, *map(get, keys))
+    gets = ask(endpoints, *map(get, keys))
     assert [(response.kv.key, response.kv.value) for response in gets] == [(key, b"value of " + key) for key in keys]
     assert [response.kv.version for response in gets] == [response.version for response in puts]
-    assert set(codes(ask(doors, *map(delete, keys)))) == {"OK"}
-    assert set(codes(ask(doors, *map(get, keys)))) == {"NOT_FOUND"}
+    assert set(codes(ask(endpoints, *map(delete, keys)))) == {"OK"}
+    assert set(codes(ask(endpoints, *map(get, keys)))) == {"NOT_FOUND"}
 
 
 @both_transports
-def test_items_succeed_and_fail_alone(doors: Doors) -> None:
+def test_items_succeed_and_fail_alone(endpoints: Endpoints) -> None:
     first = pb.WriteOptions(if_not_exists=True)
-    ask(doors, delete(b"new"))
-    assert codes(ask(doors, put(b"there"), delete(b"not there"))) == ["OK", "NOT_FOUND"]
+    ask(endpoints, delete(b"new"))
+    assert codes(ask(endpoints, put(b"there"), delete(b"not there"))) == ["OK", "NOT_FOUND"]
     responses = ask(
-        doors,
+        endpoints,
         put(b"there", b"again", options=first),
         put(b"new", b"n", options=first),
         put(b"there", b"x", options=pb.WriteOptions(if_version_equals=1)),
@@ -86,10 +86,10 @@ def test_items_succeed_and_fail_alone(doors: Doors) -> None:
     names(responses[7].status.message, "ctx.request_id")
 
 
-def test_items_of_one_key_are_done_in_their_order(doors: Doors) -> None:
+def test_items_of_one_key_are_done_in_their_order(endpoints: Endpoints) -> None:
     items = [put(b"ordered", b"%d" % number) for number in range(20)]
     mixed = [item for number, write in enumerate(items) for item in (write, get(b"ordered"), put(b"o-%d" % number))]
-    responses = ask(doors, *mixed, delete(b"ordered"), get(b"ordered"))
+    responses = ask(endpoints, *mixed, delete(b"ordered"), get(b"ordered"))
     assert codes(responses) == ["OK"] * 61 + ["NOT_FOUND"]
     values = [response.kv.value for response in responses if isinstance(response, pb.GetResponse) and response.kv.value]
     assert values == [b"%d" % number for number in range(20)]
@@ -97,53 +97,55 @@ def test_items_of_one_key_are_done_in_their_order(doors: Doors) -> None:
     assert versions == sorted(set(versions))
 
 
-def test_request_ids_make_items_repeatable(doors: Doors) -> None:
+def test_request_ids_make_items_repeatable(endpoints: Endpoints) -> None:
     once = pb.WriteOptions(require_idempotency=True)
     items = [put(b"once-%d" % n, ctx=pb.RequestContext(request_id=f"batch-{n}"), options=once) for n in range(10)]
-    first = [response.version for response in ask(doors, *items)]
-    again = ask(doors, *items)
+    first = [response.version for response in ask(endpoints, *items)]
+    again = ask(endpoints, *items)
     assert ([response.version for response in again], set(codes(again))) == (first, {"OK"})
 
 
 @both_transports
-def test_what_is_wrong_as_a_whole_changes_nothing(doors: Doors) -> None:
+def test_what_is_wrong_as_a_whole_changes_nothing(endpoints: Endpoints) -> None:
     def all_of_them() -> None:
         items = [put(b"too-many-%d" % number) for number in range(ITEMS_MAX + 1)]
-        refused(send(doors, items), "INVALID_ARGUMENT", "items", str(ITEMS_MAX + 1), str(ITEMS_MAX))
-        refused(send(doors, [put(b"a"), BatchItem()]), "INVALID_ARGUMENT", "items[1]", "get, put or delete")
-        large = send(doors, [put(b"large-%d" % number, bytes(BYTES_MAX // 3 + 50_000)) for number in range(3)])
+        refused(send(endpoints, items), "INVALID_ARGUMENT", "items", str(ITEMS_MAX + 1), str(ITEMS_MAX))
+        refused(send(endpoints, [put(b"a"), BatchItem()]), "INVALID_ARGUMENT", "items[1]", "get, put or delete")
+        large = send(endpoints, [put(b"large-%d" % number, bytes(BYTES_MAX // 3 + 50_000)) for number in range(3)])
         refused(large, "INVALID_ARGUMENT", "items", str(BYTES_MAX))
         assert large.trailers["x-flotta-error"] == "PAYLOAD_TOO_LARGE"
-        huge = send(doors, [put(b"large-%d" % number, bytes(6 * MIB)) for number in range(3)])
+        huge = send(endpoints, [put(b"large-%d" % number, bytes(6 * MIB)) for number in range(3)])
         refused(huge, "RESOURCE_EXHAUSTED", "larger than", str(17 * MIB))
-        refused(doors.gateway.raw(BATCH, GARBAGE), "INVALID_ARGUMENT", "flotta.kv.v1.BatchRequest")
-        assert ask(doors) == []
+        refused(endpoints.gateway.raw(BATCH, GARBAGE), "INVALID_ARGUMENT", "flotta.kv.v1.BatchRequest")
+        assert ask(endpoints) == []
 
-    changes_nothing(doors, all_of_them)
+    changes_nothing(endpoints, all_of_them)
 
 
 @both_transports
-def test_bad_items_alone_change_nothing(doors: Doors) -> None:
+def test_bad_items_alone_change_nothing(endpoints: Endpoints) -> None:
     def all_of_them() -> None:
-        bad = ask(doors, put(b""), put(b"k" * 2_000), delete(b""), put(b"k", options=pb.WriteOptions(ttl_ms=1 << 43)))
+        bad = ask(
+            endpoints, put(b""), put(b"k" * 2_000), delete(b""), put(b"k", options=pb.WriteOptions(ttl_ms=1 << 43))
+        )
         assert set(codes(bad)) == {"INVALID_ARGUMENT"}
 
-    changes_nothing(doors, all_of_them)
+    changes_nothing(endpoints, all_of_them)
 
 
-def test_the_largest_value_fits_and_too_many_of_them_are_refused_one_by_one(doors: Doors) -> None:
+def test_the_largest_value_fits_and_too_many_of_them_are_refused_one_by_one(endpoints: Endpoints) -> None:
     value = bytes(16 * MIB)
-    assert codes(ask(doors, put(b"largest", value))) == ["OK"]
-    assert codes(ask(doors, put(b"small", b"s"))) == ["OK"]
-    responses = ask(doors, get(b"largest"), get(b"small"), get(b"largest"))
+    assert codes(ask(endpoints, put(b"largest", value))) == ["OK"]
+    assert codes(ask(endpoints, put(b"small", b"s"))) == ["OK"]
+    responses = ask(endpoints, get(b"largest"), get(b"small"), get(b"largest"))
     assert sorted(codes(responses)) == ["OK", "OK", "PAYLOAD_TOO_LARGE"]
     assert responses[1].kv.value == b"s"
-    assert codes(ask(doors, delete(b"largest"), delete(b"small"))) == ["OK", "OK"]
+    assert codes(ask(endpoints, delete(b"largest"), delete(b"small"))) == ["OK", "OK"]
 
 
 @both_transports
-def test_items_and_requests_are_counted(doors: Doors) -> None:
-    port = Http(int(doors.gateway.address.rpartition(":")[2]) + 10_000)
+def test_items_and_requests_are_counted(endpoints: Endpoints) -> None:
+    port = Http(int(endpoints.gateway.address.rpartition(":")[2]) + 10_000)
 
     def counts() -> tuple[float, float]:
         lines = port.call("GET", "/metrics")[1].splitlines()
@@ -154,18 +156,18 @@ def test_items_and_requests_are_counted(doors: Doors) -> None:
         good = [line for line in handled if 'grpc_code="OK"' in line]
         return tuple(sum(float(line.rpartition(" ")[2]) for line in lines) for lines in (operations, good))  # type: ignore[return-value]
 
-    ask(doors, put(b"counted"))
+    ask(endpoints, put(b"counted"))
     before = counts()
-    ask(doors, *(put(b"counted-%d" % number) for number in range(30)))
+    ask(endpoints, *(put(b"counted-%d" % number) for number in range(30)))
     after = counts()
     assert (after[0] - before[0], after[1] - before[1]) == (30, 1)
 
 
-def test_the_client_library_is_understood(doors: Doors) -> None:
+def test_the_client_library_is_understood(endpoints: Endpoints) -> None:
     """Requests that are wrong or too large fail for good: as overload they would be repeated in vain."""
 
     async def all_of_it() -> None:
-        async with AsyncClient(doors.gateway.address, timeout_ms=20_000) as client:
+        async with AsyncClient(endpoints.gateway.address, timeout_ms=20_000) as client:
             results = await client.batch([Put("sdk", "1"), Get("sdk"), Put("sdk", "2", if_absent=True), Delete("sdk")])
             assert isinstance(results[0], int) and isinstance(results[3], int) and results[0] < results[3]
             assert isinstance(results[1], flotta.Entry) and results[1].value == b"1"

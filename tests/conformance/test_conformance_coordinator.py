@@ -10,8 +10,8 @@ from conformance_support import (
     COORDINATOR,
     GARBAGE,
     NOT_UTF8,
-    Door,
-    Doors,
+    Endpoint,
+    Endpoints,
     changes_nothing,
     length_delimited,
     names,
@@ -107,23 +107,23 @@ HUGE = (0, -1, 4097, 2**31 - 1, -(2**31))
 
 
 @pytest.fixture(params=["leader", "follower"])
-def door(request: pytest.FixtureRequest, doors: Doors) -> Door:
-    return doors.leader() if request.param == "leader" else doors.follower()
+def endpoint(request: pytest.FixtureRequest, endpoints: Endpoints) -> Endpoint:
+    return endpoints.leader() if request.param == "leader" else endpoints.follower()
 
 
-def test_wrong_arguments_are_refused_and_logged_nowhere(doors: Doors, door: Door) -> None:
+def test_wrong_arguments_are_refused_and_logged_nowhere(endpoints: Endpoints, endpoint: Endpoint) -> None:
     """Malformed addresses are not registered, and keys that no shard may hold are not resolved."""
 
     def all_of_them() -> None:
         for method, request, words in wrong_whatever_the_state():
-            refused(door.raw(method, request.SerializeToString()), "INVALID_ARGUMENT", *words)
+            refused(endpoint.raw(method, request.SerializeToString()), "INVALID_ARGUMENT", *words)
 
-    changes_nothing(doors, all_of_them)
+    changes_nothing(endpoints, all_of_them)
 
 
-def refused_by_the_state(doors: Doors) -> list[tuple[str, Any, Any, str, str, tuple[str, ...]]]:
+def refused_by_the_state(endpoints: Endpoints) -> list[tuple[str, Any, Any, str, str, tuple[str, ...]]]:
     """(method, request, reply class, code, field, words): OK with success=false."""
-    shard = doors.state().shards["shard-0"]
+    shard = endpoints.state().shards["shard-0"]
     outsider = next(f"node-{n}" for n in (1, 2, 3) if f"node-{n}" not in shard.replicas)
 
     def init(num_shards: int, factor: int) -> Any:
@@ -185,21 +185,21 @@ def refused_by_the_state(doors: Doors) -> list[tuple[str, Any, Any, str, str, tu
     ]
 
 
-def test_what_the_state_refuses_is_explained_and_logged_nowhere(doors: Doors, door: Door) -> None:
+def test_what_the_state_refuses_is_explained_and_logged_nowhere(endpoints: Endpoints, endpoint: Endpoint) -> None:
     def all_of_them() -> None:
-        for method, request, reply_class, code, field, words in refused_by_the_state(doors):
-            reply = door.ask(COORDINATOR + method, request, reply_class)
+        for method, request, reply_class, code, field, words in refused_by_the_state(endpoints):
+            reply = endpoint.ask(COORDINATOR + method, request, reply_class)
             assert not reply.success, (method, request, reply)
             assert (reply.rejection.code, reply.rejection.field) == (code, field), reply
             names(reply.message, *words)
-            assert reply.map_version == doors.state().map_version
+            assert reply.map_version == endpoints.state().map_version
 
-    changes_nothing(doors, all_of_them)
+    changes_nothing(endpoints, all_of_them)
 
 
-def test_a_report_that_is_no_news_is_refused_with_a_reason(doors: Doors, door: Door) -> None:
+def test_a_report_that_is_no_news_is_refused_with_a_reason(endpoints: Endpoints, endpoint: Endpoint) -> None:
     def all_of_them() -> None:
-        shard = doors.state().shards["shard-0"]
+        shard = endpoints.state().shards["shard-0"]
         outsider = next(f"node-{n}" for n in (1, 2, 3) if f"node-{n}" not in shard.replicas)
         for fields, field in (
             ({"shard_id": "shard-2", "epoch": 1, "leader_node_id": "node-1", "term": 99}, "shard_id"),
@@ -208,41 +208,41 @@ def test_a_report_that_is_no_news_is_refused_with_a_reason(doors: Doors, door: D
             ({"shard_id": "shard-0", "epoch": 1, "leader_node_id": shard.replicas[0]}, "epoch"),
         ):
             request: Any = pb.ReportShardLeaderRequest(**fields)  # type: ignore[arg-type]
-            reply = door.ask(COORDINATOR + "ReportShardLeader", request, pb.ReportShardLeaderResponse)
+            reply = endpoint.ask(COORDINATOR + "ReportShardLeader", request, pb.ReportShardLeaderResponse)
             assert not reply.accepted, fields
             assert reply.rejection.field == field, reply
             names(reply.message, field)
 
-    changes_nothing(doors, all_of_them)
+    changes_nothing(endpoints, all_of_them)
 
 
-def test_repeats_succeed_and_are_logged_nowhere(doors: Doors, door: Door) -> None:
+def test_repeats_succeed_and_are_logged_nowhere(endpoints: Endpoints, endpoint: Endpoint) -> None:
     """A shard that an operator wants where it is stays there by hand from then on: that much is said once."""
 
     def all_of_them() -> None:
         request = pb.InitShardsRequest(num_shards=2, replication_factor=2)
-        again = door.ask(COORDINATOR + "InitShards", request, pb.InitShardsResponse)
+        again = endpoint.ask(COORDINATOR + "InitShards", request, pb.InitShardsResponse)
         assert again.success and list(again.shard_ids) == ["shard-0", "shard-1"], again
-        state = doors.state()
+        state = endpoints.state()
         for node in state.nodes.values():
             same = pb.RegisterNodeRequest(node_id=node.node_id, address=node.address, zone=node.zone)
-            assert door.ask(COORDINATOR + "RegisterNode", same, pb.RegisterNodeResponse).success
+            assert endpoint.ask(COORDINATOR + "RegisterNode", same, pb.RegisterNodeResponse).success
         for shard in state.shards.values():
             stay = pb.SetShardReplicasRequest(shard_id=shard.shard_id, replicas=[shard.leader, *_others(shard)])
-            kept = door.ask(COORDINATOR + "SetShardReplicas", stay, pb.SetShardReplicasResponse)
+            kept = endpoint.ask(COORDINATOR + "SetShardReplicas", stay, pb.SetShardReplicasResponse)
             assert kept.success and kept.new_epoch == shard.epoch, kept
 
     all_of_them()
-    changes_nothing(doors, all_of_them)
+    changes_nothing(endpoints, all_of_them)
 
 
 def _others(shard: pb.ShardRecord) -> list[str]:
     return [node_id for node_id in shard.replicas if node_id != shard.leader]
 
 
-def test_strangers_among_storage_nodes_are_not_taken(doors: Doors, door: Door) -> None:
+def test_strangers_among_storage_nodes_are_not_taken(endpoints: Endpoints, endpoint: Endpoint) -> None:
     def all_of_them() -> None:
-        state = doors.state()
+        state = endpoints.state()
         node = state.nodes["node-1"]
         store = node.detail.store_id
         where = {"node_id": "node-1", "address": node.address}
@@ -255,7 +255,7 @@ def test_strangers_among_storage_nodes_are_not_taken(doors: Doors, door: Door) -
                 ("never registered",),
             ),
         ):
-            hello = door.ask(CLUSTER + "NodeHello", cluster.NodeHelloRequest(**fields), cluster.NodeHelloResponse)
+            hello = endpoint.ask(CLUSTER + "NodeHello", cluster.NodeHelloRequest(**fields), cluster.NodeHelloResponse)
             assert not hello.accepted, fields
             names(hello.message, *words)
         for fields, words in (
@@ -264,18 +264,18 @@ def test_strangers_among_storage_nodes_are_not_taken(doors: Doors, door: Door) -
         ):
             reports = [cluster.ShardReport(shard_id="shard-0", group_id=2**64 - 1, epoch=99, term=99, voters=[1])]
             request = cluster.NodeHeartbeatRequest(reports=reports, **fields)
-            beat = door.ask(CLUSTER + "NodeHeartbeat", request, cluster.NodeHeartbeatResponse)
+            beat = endpoint.ask(CLUSTER + "NodeHeartbeat", request, cluster.NodeHeartbeatResponse)
             assert not beat.accepted, fields
             names(beat.message, *words)
 
-    changes_nothing(doors, all_of_them)
+    changes_nothing(endpoints, all_of_them)
 
 
-def test_reports_that_cannot_be_true_are_passed_over(doors: Doors, door: Door) -> None:
+def test_reports_that_cannot_be_true_are_passed_over(endpoints: Endpoints, endpoint: Endpoint) -> None:
     """A known node says impossible things of shards: it counts as alive, and the map stays."""
 
     def all_of_them() -> None:
-        state = doors.state()
+        state = endpoints.state()
         node, shard = state.nodes["node-1"], state.shards["shard-0"]
         mine = next((r.replica_id for r in shard.detail.members if r.node_id == "node-1"), node.detail.node_num << 32)
         honest = {"shard_id": "shard-0", "group_id": shard.detail.group_id, "epoch": 2**64 - 1, "term": 2**64 - 1}
@@ -288,12 +288,12 @@ def test_reports_that_cannot_be_true_are_passed_over(doors: Doors, door: Door) -
             cluster.ShardReport(**honest, leader_replica=0, voters=[0]),
         ]
         request = cluster.NodeHeartbeatRequest(node_id="node-1", store_id=node.detail.store_id, reports=reports)
-        assert door.ask(CLUSTER + "NodeHeartbeat", request, cluster.NodeHeartbeatResponse).accepted
+        assert endpoint.ask(CLUSTER + "NodeHeartbeat", request, cluster.NodeHeartbeatResponse).accepted
 
-    changes_nothing(doors, all_of_them)
+    changes_nothing(endpoints, all_of_them)
 
 
-def test_bytes_that_are_no_message_are_refused(doors: Doors, door: Door) -> None:
+def test_bytes_that_are_no_message_are_refused(endpoints: Endpoints, endpoint: Endpoint) -> None:
     """Garbage is the caller's mistake: INVALID_ARGUMENT with the field's name, never an internal error."""
 
     def all_of_them() -> None:
@@ -307,73 +307,75 @@ def test_bytes_that_are_no_message_are_refused(doors: Doors, door: Door) -> None
             ("Heartbeat", "node_id"),
         ):
             message = f"kvdb.coordinator.{method}Request"
-            answer = door.raw(COORDINATOR + method, length_delimited(1, NOT_UTF8))
+            answer = endpoint.raw(COORDINATOR + method, length_delimited(1, NOT_UTF8))
             refused(answer, "INVALID_ARGUMENT", field, "not UTF-8", message)
         for method in pb.DESCRIPTOR.services_by_name["Coordinator"].methods:
             if method.input_type.fields and not method.server_streaming:
-                refused(door.raw(COORDINATOR + method.name, GARBAGE), "INVALID_ARGUMENT", method.input_type.full_name)
+                refused(
+                    endpoint.raw(COORDINATOR + method.name, GARBAGE), "INVALID_ARGUMENT", method.input_type.full_name
+                )
         for method in cluster.DESCRIPTOR.services_by_name["Cluster"].methods:
-            refused(door.raw(CLUSTER + method.name, GARBAGE), "INVALID_ARGUMENT", method.input_type.full_name)
-        watched, _ = door.stream(COORDINATOR + "WatchShardMap", [GARBAGE])
+            refused(endpoint.raw(CLUSTER + method.name, GARBAGE), "INVALID_ARGUMENT", method.input_type.full_name)
+        watched, _ = endpoint.stream(COORDINATOR + "WatchShardMap", [GARBAGE])
         refused(watched, "INVALID_ARGUMENT", "WatchShardMapRequest")
 
-    changes_nothing(doors, all_of_them)
+    changes_nothing(endpoints, all_of_them)
 
 
-def test_unknown_fields_and_absurd_numbers_of_reads_do_no_harm(doors: Doors, door: Door) -> None:
+def test_unknown_fields_and_absurd_numbers_of_reads_do_no_harm(endpoints: Endpoints, endpoint: Endpoint) -> None:
     def all_of_them() -> None:
         newest = pb.GetShardMapRequest(if_version_gt=2**64 - 1)
-        assert door.ask(COORDINATOR + "GetShardMap", newest, pb.GetShardMapResponse).not_modified
-        unknown = door.ask(COORDINATOR + "GetNode", pb.GetNodeRequest(node_id="node-9"), pb.GetNodeResponse)
+        assert endpoint.ask(COORDINATOR + "GetShardMap", newest, pb.GetShardMapResponse).not_modified
+        unknown = endpoint.ask(COORDINATOR + "GetNode", pb.GetNodeRequest(node_id="node-9"), pb.GetNodeResponse)
         assert not unknown.HasField("node")
         stranger = pb.HeartbeatRequest(node_id="node-9", now_ms=-1)
-        assert not door.ask(COORDINATOR + "Heartbeat", stranger, pb.HeartbeatResponse).accepted
+        assert not endpoint.ask(COORDINATOR + "Heartbeat", stranger, pb.HeartbeatResponse).accepted
         extra = pb.ListNodesRequest().SerializeToString() + length_delimited(15, b"unknown field")
-        assert door.raw(COORDINATOR + "ListNodes", extra).code.name == "OK"
+        assert endpoint.raw(COORDINATOR + "ListNodes", extra).code.name == "OK"
         all_of = cluster.ListDecisionsRequest(after_number=2**64 - 1, limit=2**32 - 1, subject="x" * 5000)
-        assert not door.ask(CLUSTER + "ListDecisions", all_of, cluster.ListDecisionsResponse).decisions
+        assert not endpoint.ask(CLUSTER + "ListDecisions", all_of, cluster.ListDecisionsResponse).decisions
 
-    changes_nothing(doors, all_of_them)
+    changes_nothing(endpoints, all_of_them)
 
 
-def test_a_watch_from_the_future_gets_the_whole_map(doors: Doors) -> None:
+def test_a_watch_from_the_future_gets_the_whole_map(endpoints: Endpoints) -> None:
     def watch() -> None:
         body = pb.WatchShardMapRequest(from_version=2**64 - 1).SerializeToString()
-        answer, _ = doors.leader().stream(COORDINATOR + "WatchShardMap", [body])
+        answer, _ = endpoints.leader().stream(COORDINATOR + "WatchShardMap", [body])
         delta = pb.ShardMapDelta.FromString(answer.body)
         assert set(delta.full_state.shards) == {"shard-0", "shard-1"}, answer
-        turned_away, _ = doors.follower().stream(COORDINATOR + "WatchShardMap", [body])
+        turned_away, _ = endpoints.follower().stream(COORDINATOR + "WatchShardMap", [body])
         refused(turned_away, "FAILED_PRECONDITION", "Leader hint: 127.0.0.1:")
-        assert turned_away.trailers["x-leader-hint"] == doors.leader().address
+        assert turned_away.trailers["x-leader-hint"] == endpoints.leader().address
 
-    changes_nothing(doors, watch)
+    changes_nothing(endpoints, watch)
 
 
-def test_foreign_raft_is_turned_away(doors: Doors, door: Door) -> None:
+def test_foreign_raft_is_turned_away(endpoints: Endpoints, endpoint: Endpoint) -> None:
     def all_of_them() -> None:
         for method in ("RequestVote", "AppendEntries"):
-            answer = door.raw("/kvdb.raft.RaftService/" + method, b"")
+            answer = endpoint.raw("/kvdb.raft.RaftService/" + method, b"")
             refused(answer, "FAILED_PRECONDITION", "flotta.raft.v1")
-        refused(door.raw("/kvdb.raft.RaftService/AddServer", GARBAGE), "INVALID_ARGUMENT", "AddServerRequest")
+        refused(endpoint.raw("/kvdb.raft.RaftService/AddServer", GARBAGE), "INVALID_ARGUMENT", "AddServerRequest")
 
-    changes_nothing(doors, all_of_them)
+    changes_nothing(endpoints, all_of_them)
 
 
-def test_the_proof_notices_what_was_changed(doors: Doors) -> None:
+def test_the_proof_notices_what_was_changed(endpoints: Endpoints) -> None:
     """`changes_nothing` fails on a change of the map, a logged command and a write."""
     from flotta_proto.kvdb import gateway_pb2 as gateway
 
     def mark(status: pb.NodeStatus.ValueType) -> None:
         request = pb.SetNodeStatusRequest(node_id="node-1", status=status)
-        assert doors.follower().ask(COORDINATOR + "SetNodeStatus", request, pb.SetNodeStatusResponse).success
+        assert endpoints.follower().ask(COORDINATOR + "SetNodeStatus", request, pb.SetNodeStatusResponse).success
 
     def write() -> None:
         put = gateway.PutRequest(key=b"noticed", value=b"x")
-        assert doors.gateway.raw("/kvdb.gateway.KvGateway/Put", put.SerializeToString()).code.name == "OK"
+        assert endpoints.gateway.raw("/kvdb.gateway.KvGateway/Put", put.SerializeToString()).code.name == "OK"
 
     with pytest.raises(AssertionError):
-        changes_nothing(doors, lambda: mark(pb.SUSPECT))
+        changes_nothing(endpoints, lambda: mark(pb.SUSPECT))
     with pytest.raises(AssertionError):
-        changes_nothing(doors, lambda: mark(pb.ALIVE))
+        changes_nothing(endpoints, lambda: mark(pb.ALIVE))
     with pytest.raises(AssertionError, match="shard's log"):
-        changes_nothing(doors, write)
+        changes_nothing(endpoints, write)

@@ -1,4 +1,4 @@
-"""A cluster before shard-init: too early is refused with a reason, at each door, and leaves no trace.
+"""A cluster before shard-init: too early is refused with a reason, at each endpoint, and leaves no trace.
 
 It has a coordinator, an admin service, a gateway and, later, a node that was announced but never came.
 """
@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from conformance_support import CLUSTER, COORDINATOR, GATEWAY, Door, Http, names
+from conformance_support import CLUSTER, COORDINATOR, GATEWAY, Endpoint, Http, names
 from flotta_proto.flotta import cluster_pb2
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_proto.kvdb import gateway_pb2
@@ -18,12 +18,12 @@ from whole_cluster import KEY, SHARED, WholeCluster, running_in_thread
 
 
 class Empty:
-    """The doors of the cluster."""
+    """The endpoints of the cluster."""
 
     def __init__(self, cluster: WholeCluster) -> None:
         assert cluster.gateway is not None
-        self.coordinator = Door(cluster.coordinator, SHARED["internal_token"])
-        self.gateway = Door(f"127.0.0.1:{cluster.gateway.port}", None)
+        self.coordinator = Endpoint(cluster.coordinator, SHARED["internal_token"])
+        self.gateway = Endpoint(f"127.0.0.1:{cluster.gateway.port}", None)
         self.gateway_http = Http(cluster.gateway.http_port)
         self.admin = Http(cluster.admin.port, KEY)
 
@@ -52,10 +52,10 @@ class Empty:
 @pytest.fixture(scope="module")
 def empty(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Empty]:
     with running_in_thread(tmp_path_factory.mktemp("empty"), nodes=0, backup_dir=None) as (_, cluster):
-        doors = Empty(cluster)
-        with doors.coordinator.channel, doors.gateway.channel:
-            _until_ready(doors)
-            yield doors
+        endpoints = Empty(cluster)
+        with endpoints.coordinator.channel, endpoints.gateway.channel:
+            _until_ready(endpoints)
+            yield endpoints
 
 
 def _until_ready(empty_cluster: Empty) -> None:
@@ -73,7 +73,7 @@ def _until_ready(empty_cluster: Empty) -> None:
 
 
 def test_shard_init_before_any_node(empty: Empty) -> None:
-    def both_doors() -> None:
+    def both_endpoints() -> None:
         reply = empty.init(8, 2)
         assert not reply.success and reply.rejection.code == "FAILED_PRECONDITION", reply
         assert reply.rejection.field == "num_shards"
@@ -88,7 +88,7 @@ def test_shard_init_before_any_node(empty: Empty) -> None:
             assert status == 400, answer
             names(answer["message"], field)
 
-    empty.unchanged_by(both_doors)
+    empty.unchanged_by(both_endpoints)
 
 
 def test_shards_that_do_not_exist_yet(empty: Empty) -> None:

@@ -12,7 +12,7 @@ from conformance_support import (
     MIB,
     NOT_UTF8,
     Answer,
-    Doors,
+    Endpoints,
     changes_nothing,
     length_delimited,
     names,
@@ -29,8 +29,8 @@ INVALID = pb.Status.INVALID_ARGUMENT
 CONTEXT_257 = pb.RequestContext(request_id="é" * 128 + "x")  # 129 characters, 257 bytes
 
 
-def call(doors: Doors, method: str, **fields: Any) -> Any:
-    answer = doors.gateway.raw(GATEWAY + method, REQUESTS[method](**fields).SerializeToString())
+def call(endpoints: Endpoints, method: str, **fields: Any) -> Any:
+    answer = endpoints.gateway.raw(GATEWAY + method, REQUESTS[method](**fields).SerializeToString())
     assert answer.code.name == "OK", answer
     return REPLIES[method].FromString(answer.body)
 
@@ -74,32 +74,32 @@ BAD: list[tuple[str, dict[str, Any], tuple[str, ...]]] = [
 ]
 
 
-def test_each_is_refused_with_the_field_and_changes_nothing(doors: Doors) -> None:
+def test_each_is_refused_with_the_field_and_changes_nothing(endpoints: Endpoints) -> None:
     def all_of_them() -> None:
         for method, fields, words in BAD:
-            status = call(doors, method, **fields).status
+            status = call(endpoints, method, **fields).status
             assert status.code == INVALID, (method, fields, status)
             names(status.message, *words)
 
-    changes_nothing(doors, all_of_them)
+    changes_nothing(endpoints, all_of_them)
 
 
-def test_a_value_over_the_limit_is_refused_and_changes_nothing(doors: Doors, transport: str) -> None:
+def test_a_value_over_the_limit_is_refused_and_changes_nothing(endpoints: Endpoints, transport: str) -> None:
     def too_large() -> None:
-        status = call(doors, "Put", key=b"large", value=bytes(VALUE_MAX + 1)).status
+        status = call(endpoints, "Put", key=b"large", value=bytes(VALUE_MAX + 1)).status
         assert status.code == pb.Status.PAYLOAD_TOO_LARGE, status
         names(status.message, "value", str(VALUE_MAX + 1), str(VALUE_MAX))
-        whole_message = doors.gateway.raw(
+        whole_message = endpoints.gateway.raw(
             GATEWAY + "Put", pb.PutRequest(key=b"large", value=bytes(17 * MIB)).SerializeToString()
         )
         refused(whole_message, "RESOURCE_EXHAUSTED", "larger than max", str(17 * MIB))
         if transport == "native":  # grpcio has only its own words for this
             names(whole_message.details, f"value {VALUE_MAX}")
 
-    changes_nothing(doors, too_large)
+    changes_nothing(endpoints, too_large)
 
 
-def test_the_limits_themselves_are_served(doors: Doors) -> None:
+def test_the_limits_themselves_are_served(endpoints: Endpoints) -> None:
     """What the gateway accepts, the storage nodes accept too: both have the same limits."""
     value = b"v" * VALUE_MAX
     longest_id = pb.RequestContext(request_id=os.urandom(128).hex())
@@ -111,25 +111,25 @@ def test_the_limits_themselves_are_served(doors: Doors) -> None:
         (b"longest ttl", {"value": b"x", "options": pb.WriteOptions(ttl_ms=1 << 42)}),
         (b"\x00", {"value": b""}),
     ):
-        put = call(doors, "Put", key=key, **fields)
+        put = call(endpoints, "Put", key=key, **fields)
         assert put.status.code == pb.Status.OK, (key, put)
-        got = call(doors, "Get", key=key)
+        got = call(endpoints, "Get", key=key)
         assert (got.status.code, got.kv.value) == (pb.Status.OK, fields["value"]), key
-        assert call(doors, "Delete", key=key).status.code == pb.Status.OK, key
+        assert call(endpoints, "Delete", key=key).status.code == pb.Status.OK, key
 
 
-def test_absurd_numbers_of_reads_are_answered(doors: Doors) -> None:
+def test_absurd_numbers_of_reads_are_answered(endpoints: Endpoints) -> None:
     def all_of_them() -> None:
         far = pb.ReadOptions(read_mode=pb.READ_YOUR_WRITES, consistency=pb.EVENTUAL, session_revision=2**64 - 1)
-        status = call(doors, "Get", key=b"absent", options=far).status
+        status = call(endpoints, "Get", key=b"absent", options=far).status
         assert status.code == pb.Status.PRECONDITION_FAILED, "the shard never reached that revision"
         names(status.message, "session_revision", str(2**64 - 1))
         stale = pb.ReadOptions(consistency=pb.EVENTUAL, max_staleness_ms=2**32 - 1)
         fresh = pb.ReadOptions(consistency=pb.EVENTUAL, max_staleness_ms=1)
         for options in (stale, fresh):
-            assert call(doors, "Get", key=b"absent", options=options).status.code == pb.Status.NOT_FOUND, options
+            assert call(endpoints, "Get", key=b"absent", options=options).status.code == pb.Status.NOT_FOUND, options
 
-    changes_nothing(doors, all_of_them)
+    changes_nothing(endpoints, all_of_them)
 
 
 def garbage(message: str) -> list[tuple[bytes, tuple[str, ...]]]:
@@ -146,24 +146,24 @@ def garbage(message: str) -> list[tuple[bytes, tuple[str, ...]]]:
 
 
 @pytest.mark.parametrize("method", sorted(REPLIES))
-def test_bytes_that_are_no_message_are_refused(doors: Doors, method: str) -> None:
+def test_bytes_that_are_no_message_are_refused(endpoints: Endpoints, method: str) -> None:
     """Garbage is the caller's mistake: INVALID_ARGUMENT with the field's name, never an internal error."""
 
     def all_of_them() -> None:
         for body, words in garbage(f"kvdb.gateway.{method}Request"):
-            refused(doors.gateway.raw(GATEWAY + method, body), "INVALID_ARGUMENT", *words)
+            refused(endpoints.gateway.raw(GATEWAY + method, body), "INVALID_ARGUMENT", *words)
 
-    changes_nothing(doors, all_of_them)
+    changes_nothing(endpoints, all_of_them)
 
 
-def test_what_does_not_exist_is_unimplemented(doors: Doors) -> None:
-    ports = [doors.gateway, doors.nodes[0], doors.leader(), doors.follower()]
+def test_what_does_not_exist_is_unimplemented(endpoints: Endpoints) -> None:
+    ports = [endpoints.gateway, endpoints.nodes[0], endpoints.leader(), endpoints.follower()]
 
     def all_of_them() -> None:
-        for door in ports:
+        for endpoint in ports:
             for method in (GATEWAY + "Scan", "/kvdb.nothing.Service/Method", "/x"):
-                answer: Answer = door.raw(method, b"")
-                assert answer.code.name == "UNIMPLEMENTED", (door.address, method, answer)
+                answer: Answer = endpoint.raw(method, b"")
+                assert answer.code.name == "UNIMPLEMENTED", (endpoint.address, method, answer)
                 names(answer.details)
 
-    changes_nothing(doors, all_of_them)
+    changes_nothing(endpoints, all_of_them)

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from conformance_support import GARBAGE, MIB, Doors, changes_nothing, names, refused, trace
+from conformance_support import GARBAGE, MIB, Endpoints, changes_nothing, names, refused, trace
 from flotta_proto.flotta.kv_pb2 import BatchItem, BatchRequest, BatchResponse, ScanRequest, ScanResponse
 from flotta_proto.kvdb import gateway_pb2 as pb
 
@@ -18,8 +18,8 @@ PREFIX = b"scan:"
 ROWS = {b"scan:%04d" % number: b"value %d" % number for number in range(700)}
 
 
-def batch(doors: Doors, items: list[BatchItem]) -> None:
-    answer = doors.gateway.ask(BATCH, BatchRequest(items=items), BatchResponse)
+def batch(endpoints: Endpoints, items: list[BatchItem]) -> None:
+    answer = endpoints.gateway.ask(BATCH, BatchRequest(items=items), BatchResponse)
     for result in answer.results:
         response = getattr(result, result.WhichOneof("response"))
         assert response.status.code in (pb.Status.OK, pb.Status.NOT_FOUND), response.status
@@ -30,27 +30,27 @@ def put(key: bytes, value: bytes, **options: Any) -> BatchItem:
 
 
 @pytest.fixture(scope="module")
-def written(all_doors: Doors) -> Iterator[None]:
-    batch(all_doors, [put(key, value) for key, value in ROWS.items()])
+def written(all_endpoints: Endpoints) -> Iterator[None]:
+    batch(all_endpoints, [put(key, value) for key, value in ROWS.items()])
     yield
-    batch(all_doors, [BatchItem(delete=pb.DeleteRequest(key=key)) for key in ROWS])
+    batch(all_endpoints, [BatchItem(delete=pb.DeleteRequest(key=key)) for key in ROWS])
 
 
 @pytest.fixture
-def rows(doors: Doors, written: None) -> Doors:
-    return doors
+def rows(endpoints: Endpoints, written: None) -> Endpoints:
+    return endpoints
 
 
-def page(doors: Doors, **fields: Any) -> ScanResponse:
-    answer: ScanResponse = doors.gateway.ask(SCAN, ScanRequest(**fields), ScanResponse)
+def page(endpoints: Endpoints, **fields: Any) -> ScanResponse:
+    answer: ScanResponse = endpoints.gateway.ask(SCAN, ScanRequest(**fields), ScanResponse)
     return answer
 
 
-def pages(doors: Doors, **fields: Any) -> list[ScanResponse]:
+def pages(endpoints: Endpoints, **fields: Any) -> list[ScanResponse]:
     responses: list[ScanResponse] = []
     token = b""
     while not responses or token:
-        responses.append(page(doors, page_token=token, **fields))
+        responses.append(page(endpoints, page_token=token, **fields))
         assert responses[-1].status.code == pb.Status.OK, responses[-1].status
         token = responses[-1].next_page_token
     return responses
@@ -61,7 +61,7 @@ def shown(responses: list[ScanResponse]) -> list[tuple[bytes, bytes]]:
 
 
 @both_transports
-def test_all_rows_of_all_shards_in_order(rows: Doors) -> None:
+def test_all_rows_of_all_shards_in_order(rows: Endpoints) -> None:
     responses = pages(rows, prefix=PREFIX, limit=100)
     assert shown(responses) == sorted(ROWS.items())
     assert 7 <= len(responses) <= 30
@@ -80,51 +80,51 @@ def test_all_rows_of_all_shards_in_order(rows: Doors) -> None:
     assert {shard.guarantee for response in part for shard in response.shards} == {pb.ANY}
 
 
-def test_what_was_acknowledged_is_seen_and_what_was_deleted_is_not(doors: Doors) -> None:
+def test_what_was_acknowledged_is_seen_and_what_was_deleted_is_not(endpoints: Endpoints) -> None:
     for number in range(5):
         key = b"fresh:%d" % number
-        batch(doors, [put(key, b"v")])
-        assert [name for name, _ in shown(pages(doors, prefix=b"fresh:"))] == [key]
-        batch(doors, [BatchItem(delete=pb.DeleteRequest(key=key))])
-        assert shown(pages(doors, prefix=b"fresh:")) == []
+        batch(endpoints, [put(key, b"v")])
+        assert [name for name, _ in shown(pages(endpoints, prefix=b"fresh:"))] == [key]
+        batch(endpoints, [BatchItem(delete=pb.DeleteRequest(key=key))])
+        assert shown(pages(endpoints, prefix=b"fresh:")) == []
 
 
-def keys_of_shards(doors: Doors) -> int:
-    return sum({shard_id: keys for (shard_id, _), (_, keys, _) in trace(doors).replicas.items()}.values())
+def keys_of_shards(endpoints: Endpoints) -> int:
+    return sum({shard_id: keys for (shard_id, _), (_, keys, _) in trace(endpoints).replicas.items()}.values())
 
 
-def test_what_has_expired_is_not_shown(doors: Doors) -> None:
-    keys_before = keys_of_shards(doors)
-    batch(doors, [put(b"brief:%d" % number, b"v", ttl_ms=1) for number in range(20)])
-    batch(doors, [put(b"brief:long", b"v", ttl_ms=600_000)])
+def test_what_has_expired_is_not_shown(endpoints: Endpoints) -> None:
+    keys_before = keys_of_shards(endpoints)
+    batch(endpoints, [put(b"brief:%d" % number, b"v", ttl_ms=1) for number in range(20)])
+    batch(endpoints, [put(b"brief:long", b"v", ttl_ms=600_000)])
     time.sleep(0.05)
-    responses = pages(doors, prefix=b"brief:")
+    responses = pages(endpoints, prefix=b"brief:")
     assert [entry.key for response in responses for entry in response.entries] == [b"brief:long"]
     assert responses[0].entries[0].expire_time_ms > 0
-    assert sum(response.count for response in pages(doors, prefix=b"brief:", count_only=True)) == 1
+    assert sum(response.count for response in pages(endpoints, prefix=b"brief:", count_only=True)) == 1
     # Sweeping is written to the shards' logs: not while another test watches these.
     deadline = time.monotonic() + 60
-    while keys_of_shards(doors) > keys_before + 1:
+    while keys_of_shards(endpoints) > keys_before + 1:
         assert time.monotonic() < deadline, "what has expired was never swept"
         time.sleep(0.1)
 
 
-def test_large_rows_come_within_bounds(doors: Doors) -> None:
+def test_large_rows_come_within_bounds(endpoints: Endpoints) -> None:
     large = {b"large:%d" % number: bytes(300_000) for number in range(6)} | {b"large:9": bytes(16 * MIB)}
     for key, value in large.items():
-        batch(doors, [put(key, value)])
-    responses = pages(doors, prefix=b"large:", limit_bytes=MIB)
+        batch(endpoints, [put(key, value)])
+    responses = pages(endpoints, prefix=b"large:", limit_bytes=MIB)
     assert shown(responses) == sorted(large.items())
     assert all(
         response.ByteSize() < MIB + 10_000
         for response in responses
         if b"large:9" not in [row.key for row in response.entries]
     )
-    batch(doors, [BatchItem(delete=pb.DeleteRequest(key=key)) for key in large])
+    batch(endpoints, [BatchItem(delete=pb.DeleteRequest(key=key)) for key in large])
 
 
 @both_transports
-def test_bad_input_is_named_and_changes_nothing(rows: Doors) -> None:
+def test_bad_input_is_named_and_changes_nothing(rows: Endpoints) -> None:
     token = page(rows, prefix=PREFIX, limit=10).next_page_token
 
     def all_of_them() -> None:

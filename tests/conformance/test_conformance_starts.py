@@ -23,7 +23,7 @@ from unittest import mock
 
 import forks
 import pytest
-from conformance_support import Doors, changes_nothing
+from conformance_support import Endpoints, changes_nothing
 from flotta_admin.settings import AdminSettings
 from flotta_coordinator.app import start as start_coordinator
 from flotta_coordinator.settings import CoordinatorSettings
@@ -174,13 +174,13 @@ def test_a_blank_token_or_key() -> None:
 class Site:
     """The running cluster, seen by a process that wants to join it."""
 
-    def __init__(self, doors: Doors, tmp_path: Path) -> None:
-        self.doors = doors
-        self.cluster = doors.cluster
-        self.data = doors.cluster.folder / "data"
+    def __init__(self, endpoints: Endpoints, tmp_path: Path) -> None:
+        self.endpoints = endpoints
+        self.cluster = endpoints.cluster
+        self.data = endpoints.cluster.folder / "data"
         self.tmp_path = tmp_path
-        self.env = environment(KVDB_INTERNAL_GRPC_TOKEN=doors.token)
-        addresses = [door.address for door in doors.coordinators]
+        self.env = environment(KVDB_INTERNAL_GRPC_TOKEN=endpoints.token)
+        addresses = [endpoint.address for endpoint in endpoints.coordinators]
         self.coordinators = ",".join(addresses)
         self.peers = ",".join(f"coordinator-{n}={address}" for n, address in enumerate(addresses, start=1))
 
@@ -211,15 +211,15 @@ class Site:
 
 
 @pytest.fixture
-def site(doors: Doors, tmp_path: Path) -> Site:
-    return Site(doors, tmp_path)
+def site(endpoints: Endpoints, tmp_path: Path) -> Site:
+    return Site(endpoints, tmp_path)
 
 
 def test_two_processes_on_one_port(site: Site) -> None:
     def all_of_them() -> None:
         taken = "another process"
-        node, coordinator = site.doors.nodes[0].address, site.doors.coordinators[0].address
-        gateway, admin = site.doors.gateway.address, f"127.0.0.1:{site.cluster.admin_port}"
+        node, coordinator = site.endpoints.nodes[0].address, site.endpoints.coordinators[0].address
+        gateway, admin = site.endpoints.gateway.address, f"127.0.0.1:{site.cluster.admin_port}"
         site.storage("new", site.tmp_path / "a", node, taken, listen=node)
         site.coordinator("coordinator-1", site.tmp_path / "b", coordinator, taken, listen=coordinator)
         twin = f"127.0.0.1:{int(gateway.rpartition(':')[2]) + 10_000}"
@@ -233,7 +233,7 @@ def test_two_processes_on_one_port(site: Site) -> None:
             more = ("--coordinators", site.coordinators)
             refuses(service, *arguments, *more, code=CANNOT_START, words=words, env=site.env)
 
-    changes_nothing(site.doors, all_of_them)
+    changes_nothing(site.endpoints, all_of_them)
 
 
 def test_a_host_that_does_not_exist(site: Site) -> None:
@@ -247,7 +247,7 @@ def test_a_directory_that_is_in_use(site: Site) -> None:
             words = (str(site.data / name), "in use by another process", str(site.cluster.pid(name)))
             start(name, site.data / name, *words)
 
-    changes_nothing(site.doors, both)
+    changes_nothing(site.endpoints, both)
 
 
 def test_a_directory_of_another_node(site: Site) -> None:
@@ -259,7 +259,7 @@ def test_a_directory_of_another_node(site: Site) -> None:
         shutil.rmtree(node)
         shutil.rmtree(coordinator)
 
-    changes_nothing(site.doors, all_of_them)
+    changes_nothing(site.endpoints, all_of_them)
 
 
 def test_what_is_no_directory_of_ours(site: Site) -> None:
@@ -275,7 +275,7 @@ def test_what_is_no_directory_of_ours(site: Site) -> None:
         (torn / "identity.json").write_text('{"format": 1, "node')
         site.storage("new", torn, "identity.json", "cannot be read")
 
-    changes_nothing(site.doors, all_of_them)
+    changes_nothing(site.endpoints, all_of_them)
 
 
 def test_a_storage_node_that_lost_its_directory_or_has_another(site: Site) -> None:
@@ -288,7 +288,7 @@ def test_a_storage_node_that_lost_its_directory_or_has_another(site: Site) -> No
         shutil.rmtree(empty)
         shutil.rmtree(other)
 
-    changes_nothing(site.doors, all_of_them)
+    changes_nothing(site.endpoints, all_of_them)
 
 
 def test_a_new_storage_node_with_a_wrong_token_or_address(site: Site) -> None:
@@ -305,7 +305,7 @@ def test_a_new_storage_node_with_a_wrong_token_or_address(site: Site) -> None:
         )
         site.storage("new", fresh, "refuse node new", "address", "a..b:1", FLOTTA_STORAGE_ADVERTISE="a..b:1")
 
-    changes_nothing(site.doors, all_of_them)
+    changes_nothing(site.endpoints, all_of_them)
 
 
 def test_other_coordinators_than_before(site: Site) -> None:
@@ -317,7 +317,7 @@ def test_other_coordinators_than_before(site: Site) -> None:
             site.coordinator("coordinator-1", mine, str(mine), "belongs to the coordinators", peers=peers)
         shutil.rmtree(mine)
 
-    changes_nothing(site.doors, all_of_them)
+    changes_nothing(site.endpoints, all_of_them)
 
 
 def answers(port: int) -> bool:
@@ -342,7 +342,7 @@ def down(site: Site) -> Iterator[Callable[[str], None]]:
 def test_a_coordinator_that_lost_its_directory_or_has_another(site: Site, down: Callable[[str], None]) -> None:
     """Its peers refuse it, so it ends: with an empty directory, one of another cluster, one of another store."""
     down("coordinator-3")
-    address = site.doors.coordinators[2].address
+    address = site.endpoints.coordinators[2].address
     words = ("coordinator-3", "empty", "lost", "cannot come back under its old name")
     site.coordinator("coordinator-3", site.tmp_path / "empty", *words, listen=address)
     foreign = site.copy("coordinator-3", cluster_id="foreign")
@@ -357,14 +357,16 @@ def test_a_storage_node_of_another_cluster(site: Site, down: Callable[[str], Non
     address = free_address()
     peers = (("coordinator-1", address),)
     where = {"listen": address, "http_listen": ANY_PORT, "data_dir": tmp_path / "c"}
-    settings = CoordinatorSettings(node_id="coordinator-1", peers=peers, internal_token=site.doors.token, **where)
+    settings = CoordinatorSettings(node_id="coordinator-1", peers=peers, internal_token=site.endpoints.token, **where)
     with LoopThread() as loop:
         other = loop.run(start_coordinator(settings))
         try:
             site.coordinators = address
             down("node-1")
             mine = site.copy("node-1")
-            site.storage("node-1", mine, "refuses node node-1", "belongs to cluster " + site.doors.state().cluster_id)
+            site.storage(
+                "node-1", mine, "refuses node node-1", "belongs to cluster " + site.endpoints.state().cluster_id
+            )
             words = "belongs to the coordinators"
             site.coordinator("coordinator-1", site.copy("coordinator-1"), words, peers=f"coordinator-1={address}")
         finally:

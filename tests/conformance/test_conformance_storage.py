@@ -19,8 +19,8 @@ from conformance_support import (
     RAFT,
     SHARDS,
     Answer,
-    Door,
-    Doors,
+    Endpoint,
+    Endpoints,
     changes_nothing,
     eventually,
     length_delimited,
@@ -39,17 +39,17 @@ VALUE_MAX = 16 * MIB
 KEY = b"a"  # of shard-0
 
 
-def leader_of(doors: Doors, shard_id: str) -> Door:
-    return doors.node_of(doors.state().shards[shard_id].leader)
+def leader_of(endpoints: Endpoints, shard_id: str) -> Endpoint:
+    return endpoints.node_of(endpoints.state().shards[shard_id].leader)
 
 
-def ask_leader(doors: Doors, method: str, request: Any, reply: Any) -> Any:
+def ask_leader(endpoints: Endpoints, method: str, request: Any, reply: Any) -> Any:
     """The parsed reply of the shard of the request's key. A leadership may move at any time, and the map learns of it
     later: a write that went to the wrong node was not executed, and is sent again."""
 
     def asked() -> Answer | None:
-        door = leader_of(doors, f"shard-{shard_index(request.key, 2)}")
-        answer = door.raw(KV + method, request.SerializeToString())
+        endpoint = leader_of(endpoints, f"shard-{shard_index(request.key, 2)}")
+        answer = endpoint.raw(KV + method, request.SerializeToString())
         return None if answer.trailers.get("x-flotta-error") == "NOT_LEADER" else answer
 
     answer = eventually(asked, f"the leader of the key takes {method}")
@@ -57,64 +57,64 @@ def ask_leader(doors: Doors, method: str, request: Any, reply: Any) -> Any:
     return reply.FromString(answer.body)
 
 
-def execute(door: Door, *requests: storage.Operation) -> dict[int, storage.Reply]:
+def execute(endpoint: Endpoint, *requests: storage.Operation) -> dict[int, storage.Reply]:
     frame = storage.OperationFrame(operations=requests).SerializeToString()
-    answer, frames = door.stream(SHARDS + "Execute", [frame], replies=1_000)
+    answer, frames = endpoint.stream(SHARDS + "Execute", [frame], replies=1_000)
     assert answer.code.name == "OK", answer
     replies = [reply for frame in frames for reply in storage.ReplyFrame.FromString(frame).replies]
     assert len(replies) == len(requests)
     return {reply.call: reply for reply in replies}
 
 
-def test_kvservice_refuses_bad_keys_and_values(doors: Doors) -> None:
+def test_kvservice_refuses_bad_keys_and_values(endpoints: Endpoints) -> None:
     def all_of_them() -> None:
-        for door in doors.nodes:
+        for endpoint in endpoints.nodes:
             for method, request in (("Get", kv.KeyRequest), ("Set", kv.KeyValueRequest), ("Delete", kv.DeleteRequest)):
-                refused(door.raw(KV + method, b""), "INVALID_ARGUMENT", "key must not be empty")
+                refused(endpoint.raw(KV + method, b""), "INVALID_ARGUMENT", "key must not be empty")
                 too_long = request(key=b"k" * 1025).SerializeToString()
-                refused(door.raw(KV + method, too_long), "INVALID_ARGUMENT", "key", "1025", "1024")
-                refused(door.raw(KV + method, GARBAGE), "INVALID_ARGUMENT", request.DESCRIPTOR.full_name)
-                refused(door.raw(KV + method, b"\x0a\x05ab"), "INVALID_ARGUMENT", "key", "cut short")
+                refused(endpoint.raw(KV + method, too_long), "INVALID_ARGUMENT", "key", "1025", "1024")
+                refused(endpoint.raw(KV + method, GARBAGE), "INVALID_ARGUMENT", request.DESCRIPTOR.full_name)
+                refused(endpoint.raw(KV + method, b"\x0a\x05ab"), "INVALID_ARGUMENT", "key", "cut short")
             for method in ("ReplicateSet", "ReplicateDelete"):
-                refused(door.raw(KV + method, b""), "FAILED_PRECONDITION", "Raft")
-            refused(door.raw("/kvdb.replication.ReplicationService/Replicate", b""), "UNIMPLEMENTED", "Raft")
-        door = leader_of(doors, "shard-0")
+                refused(endpoint.raw(KV + method, b""), "FAILED_PRECONDITION", "Raft")
+            refused(endpoint.raw("/kvdb.replication.ReplicationService/Replicate", b""), "UNIMPLEMENTED", "Raft")
+        endpoint = leader_of(endpoints, "shard-0")
         large = kv.KeyValueRequest(key=KEY, value=bytes(VALUE_MAX + 1)).SerializeToString()
-        answer = door.raw(KV + "Set", large)
+        answer = endpoint.raw(KV + "Set", large)
         refused(answer, "INVALID_ARGUMENT", "value", str(VALUE_MAX + 1), str(VALUE_MAX))
         assert answer.trailers["x-flotta-error"] == "PAYLOAD_TOO_LARGE"
         larger = kv.KeyValueRequest(key=KEY, value=bytes(17 * MIB)).SerializeToString()
-        refused(door.raw(KV + "Set", larger), "RESOURCE_EXHAUSTED", "larger than max", f"value {VALUE_MAX}")
+        refused(endpoint.raw(KV + "Set", larger), "RESOURCE_EXHAUSTED", "larger than max", f"value {VALUE_MAX}")
 
-    changes_nothing(doors, all_of_them)
+    changes_nothing(endpoints, all_of_them)
 
 
-def test_kvservice_sends_writes_elsewhere_with_a_hint(doors: Doors) -> None:
+def test_kvservice_sends_writes_elsewhere_with_a_hint(endpoints: Endpoints) -> None:
     def all_of_them() -> None:
-        shard = doors.state().shards[f"shard-{shard_index(KEY, 2)}"]
+        shard = endpoints.state().shards[f"shard-{shard_index(KEY, 2)}"]
         body = kv.KeyValueRequest(key=KEY, value=b"v").SerializeToString()
-        for number, door in enumerate(doors.nodes, start=1):
+        for number, endpoint in enumerate(endpoints.nodes, start=1):
             node_id = f"node-{number}"
             if node_id == shard.leader:
                 continue
-            answer = door.raw(KV + "Set", body)
+            answer = endpoint.raw(KV + "Set", body)
             if node_id in shard.replicas:
                 refused(answer, "FAILED_PRECONDITION", "Leader hint: ")
-                assert answer.trailers["x-leader-hint"] == doors.node_of(shard.leader).address
+                assert answer.trailers["x-leader-hint"] == endpoints.node_of(shard.leader).address
             else:
                 refused(answer, "FAILED_PRECONDITION", "Shard has moved to: ")
                 assert answer.trailers["x-shard-id"] == shard.shard_id
-                assert answer.trailers["x-new-node-hint"] == doors.node_of(shard.leader).address
+                assert answer.trailers["x-new-node-hint"] == endpoints.node_of(shard.leader).address
 
-    changes_nothing(doors, all_of_them)
+    changes_nothing(endpoints, all_of_them)
 
 
-def test_kvservice_serves_the_limits_themselves(doors: Doors) -> None:
+def test_kvservice_serves_the_limits_themselves(endpoints: Endpoints) -> None:
     for key, value in ((b"k" * 1024, b"v"), (b"large", b"v" * VALUE_MAX), (b"\x00", b"")):
-        assert ask_leader(doors, "Set", kv.KeyValueRequest(key=key, value=value), kv.SetResponse).success
-        assert ask_leader(doors, "Get", kv.KeyRequest(key=key), kv.ValueResponse).value == value
-        assert ask_leader(doors, "Delete", kv.DeleteRequest(key=key), kv.DeleteResponse).success
-        assert not ask_leader(doors, "Delete", kv.DeleteRequest(key=key), kv.DeleteResponse).success
+        assert ask_leader(endpoints, "Set", kv.KeyValueRequest(key=key, value=value), kv.SetResponse).success
+        assert ask_leader(endpoints, "Get", kv.KeyRequest(key=key), kv.ValueResponse).value == value
+        assert ask_leader(endpoints, "Delete", kv.DeleteRequest(key=key), kv.DeleteResponse).success
+        assert not ask_leader(endpoints, "Delete", kv.DeleteRequest(key=key), kv.DeleteResponse).success
 
 
 # (fields of the request, code, words)
@@ -148,7 +148,7 @@ BAD_REQUESTS: list[tuple[dict[str, Any], int, tuple[str, ...]]] = [
 ]
 
 
-def test_requests_are_refused_one_by_one_and_the_stream_goes_on(doors: Doors) -> None:
+def test_requests_are_refused_one_by_one_and_the_stream_goes_on(endpoints: Endpoints) -> None:
     """All in one frame, between good reads: each has its own answer, and no unknown value counts as a default."""
     other = next(key for key in (b"b", b"c", b"d", b"e") if shard_index(key, 2) == 1)
     cases = [
@@ -166,100 +166,100 @@ def test_requests_are_refused_one_by_one_and_the_stream_goes_on(doors: Doors) ->
             requests.append(storage.Operation(**{"call": call, "key": KEY, "shard_id": "shard-0", **fields}))
             expected[call] = (fields, code, words)
         good = storage.Operation(call=0, kind=GET, key=KEY, shard_id="shard-0")
-        replies = execute(leader_of(doors, "shard-0"), *requests, good)
+        replies = execute(leader_of(endpoints, "shard-0"), *requests, good)
         assert replies.pop(0).code in (Code.OK, Code.NOT_FOUND)
         for call, reply in replies.items():
             fields, code, words = expected[call]
             assert reply.code == code, (str(fields)[:200], reply)
             names(reply.message, *words)
 
-    changes_nothing(doors, all_of_them)
+    changes_nothing(endpoints, all_of_them)
 
 
-def test_frames_that_are_too_large_or_odd(doors: Doors) -> None:
+def test_frames_that_are_too_large_or_odd(endpoints: Endpoints) -> None:
     def all_of_them() -> None:
-        door = leader_of(doors, "shard-0")
+        endpoint = leader_of(endpoints, "shard-0")
         large = storage.Operation(kind=PUT, key=KEY, shard_id="shard-0", value=bytes(17 * MIB))
         frame = storage.OperationFrame(operations=[large]).SerializeToString()
-        refused(door.stream(SHARDS + "Execute", [frame])[0], "RESOURCE_EXHAUSTED", "larger than max")
-        answer, frames = door.stream(SHARDS + "Execute", [b"", b""])
+        refused(endpoint.stream(SHARDS + "Execute", [frame])[0], "RESOURCE_EXHAUSTED", "larger than max")
+        answer, frames = endpoint.stream(SHARDS + "Execute", [b"", b""])
         assert (answer.code.name, frames) == ("OK", [])
         twins = [storage.Operation(call=7, kind=GET, key=KEY, shard_id="shard-0") for _ in range(3)]
         frame = storage.OperationFrame(operations=twins).SerializeToString()
-        _, frames = door.stream(SHARDS + "Execute", [frame], replies=1_000)
+        _, frames = endpoint.stream(SHARDS + "Execute", [frame], replies=1_000)
         replies = [reply for frame in frames for reply in storage.ReplyFrame.FromString(frame).replies]
         assert [reply.call for reply in replies] == [7, 7, 7]
 
-    changes_nothing(doors, all_of_them)
+    changes_nothing(endpoints, all_of_them)
 
 
-def test_frames_that_are_no_messages_end_the_stream(doors: Doors) -> None:
+def test_frames_that_are_no_messages_end_the_stream(endpoints: Endpoints) -> None:
     """Garbage is the caller's mistake: INVALID_ARGUMENT with the field's name, never an internal error."""
     request = length_delimited(1, length_delimited(3, NOT_UTF8))
 
     def all_of_them() -> None:
-        for door in doors.nodes:
+        for endpoint in endpoints.nodes:
             for body, words in (
                 (GARBAGE, ("OperationFrame",)),
                 (request, ("operations.shard_id", "not UTF-8")),
                 (length_delimited(1, length_delimited(23, NOT_UTF8)[:-1]), ("operations",)),
             ):
-                answer, _ = door.stream(SHARDS + "Execute", [b"", body])
+                answer, _ = endpoint.stream(SHARDS + "Execute", [b"", body])
                 refused(answer, "INVALID_ARGUMENT", *words)
             for method in ("MembershipOf", "Digest", "Compact"):
-                refused(door.raw(SHARDS + method, GARBAGE), "INVALID_ARGUMENT", "flotta.storage.v1")
+                refused(endpoint.raw(SHARDS + method, GARBAGE), "INVALID_ARGUMENT", "flotta.storage.v1")
             digest = storage.DigestRequest(shard_id="shard-9").SerializeToString()
-            refused(door.raw(SHARDS + "Digest", digest), "NOT_FOUND", "shard_id", "shard-9")
+            refused(endpoint.raw(SHARDS + "Digest", digest), "NOT_FOUND", "shard_id", "shard-9")
             nobody = storage.MembershipRequest(group_id=2**64 - 1, replica_id=1)
-            assert not door.ask(SHARDS + "MembershipOf", nobody, storage.MembershipResponse).known
+            assert not endpoint.ask(SHARDS + "MembershipOf", nobody, storage.MembershipResponse).known
 
-    changes_nothing(doors, all_of_them)
+    changes_nothing(endpoints, all_of_them)
 
 
 # --- between the nodes -------------------------------------------------------------------------------------------
 
 
 @pytest.fixture(params=["nodes", "coordinators"])
-def peers(request: pytest.FixtureRequest, doors: Doors) -> tuple[Doors, str, str]:
+def peers(request: pytest.FixtureRequest, endpoints: Endpoints) -> tuple[Endpoints, str, str]:
     """The cluster, and two members that have met: one speaks, one listens."""
     if request.param == "coordinators":
-        return doors, "coordinator-2", "coordinator-1"
-    shard = doors.state().shards["shard-0"]
-    return doors, next(node_id for node_id in shard.replicas if node_id != shard.leader), shard.leader
+        return endpoints, "coordinator-2", "coordinator-1"
+    shard = endpoints.state().shards["shard-0"]
+    return endpoints, next(node_id for node_id in shard.replicas if node_id != shard.leader), shard.leader
 
 
-def identity(doors: Doors, name: str) -> dict[str, Any]:
-    return dict(json.loads((doors.cluster.folder / "data" / name / "identity.json").read_text()))
+def identity(endpoints: Endpoints, name: str) -> dict[str, Any]:
+    return dict(json.loads((endpoints.cluster.folder / "data" / name / "identity.json").read_text()))
 
 
-def introduced(doors: Doors, sender: str, receiver: str, **changed: str) -> tuple[tuple[str, str], ...]:
-    fields = {name: str(value) for name, value in identity(doors, sender).items()} | changed
+def introduced(endpoints: Endpoints, sender: str, receiver: str, **changed: str) -> tuple[tuple[str, str], ...]:
+    fields = {name: str(value) for name, value in identity(endpoints, sender).items()} | changed
     return (
         ("x-flotta-cluster-id", fields["cluster_id"]),
         ("x-flotta-node-id", fields["node_id"]),
         ("x-flotta-node-num", fields["node_num"]),
         ("x-flotta-store-id", fields["store_id"]),
-        ("x-flotta-to-node-num", fields.get("to", str(identity(doors, receiver)["node_num"]))),
+        ("x-flotta-to-node-num", fields.get("to", str(identity(endpoints, receiver)["node_num"]))),
     )
 
 
-def door_of(doors: Doors, name: str) -> Door:
-    return doors.node_of(name) if name.startswith("node") else doors.coordinators[int(name[-1]) - 1]
+def endpoint_of(endpoints: Endpoints, name: str) -> Endpoint:
+    return endpoints.node_of(name) if name.startswith("node") else endpoints.coordinators[int(name[-1]) - 1]
 
 
 ACCEPT, REFUSE, RAFT_FRAME = 2, 3, 5
 
 
-def link(door: Door, metadata: tuple[tuple[str, str], ...], *frames: bytes) -> tuple[int, bytes]:
+def link(endpoint: Endpoint, metadata: tuple[tuple[str, str], ...], *frames: bytes) -> tuple[int, bytes]:
     """Kind and body of what answers a link for Raft messages. Once it is accepted, `frames` are sent on it, and it is
     read until the other side ends it, or has taken them."""
 
     def frame(kind: int, body: bytes) -> bytes:
         return struct.pack("<IB", len(body), kind) + body
 
-    host, _, port = door.address.rpartition(":")
+    host, _, port = endpoint.address.rpartition(":")
     with socket.create_connection((host, int(port)), timeout=20) as peer, peer.makefile("rb") as answers:
-        hello = hello_of((*door.metadata(), *metadata))
+        hello = hello_of((*endpoint.metadata(), *metadata))
         peer.sendall(b"FLOTTA/1\n" + frame(1, b"\x04raft" + hello))
         length, kind = struct.unpack("<IB", answers.read(5))
         answer = kind, answers.read(length)
@@ -273,11 +273,11 @@ def link(door: Door, metadata: tuple[tuple[str, str], ...], *frames: bytes) -> t
         return answer
 
 
-def test_strangers_may_not_send_raft_messages(peers: tuple[Doors, str, str]) -> None:
+def test_strangers_may_not_send_raft_messages(peers: tuple[Endpoints, str, str]) -> None:
     """A refused peer leaves nothing on record, where it would stay for good."""
-    doors, sender, receiver = peers
-    door = door_of(doors, receiver)
-    record = doors.cluster.folder / "data" / receiver / "peers.json"
+    endpoints, sender, receiver = peers
+    endpoint = endpoint_of(endpoints, receiver)
+    record = endpoints.cluster.folder / "data" / receiver / "peers.json"
 
     def all_of_them() -> None:
         known = record.read_bytes()
@@ -291,43 +291,43 @@ def test_strangers_may_not_send_raft_messages(peers: tuple[Doors, str, str]) -> 
             ({"node_num": "77", "node_id": "", "store_id": ""}, ("''",)),
             (None, (receiver,)),
         ):
-            metadata = () if changed is None else introduced(doors, sender, receiver, **changed)
-            answer, _ = door.stream(RAFT + "SendSnapshot", [b""], metadata=metadata)
+            metadata = () if changed is None else introduced(endpoints, sender, receiver, **changed)
+            answer, _ = endpoint.stream(RAFT + "SendSnapshot", [b""], metadata=metadata)
             refused(answer, "FAILED_PRECONDITION", *words)
-            kind, reason = link(door, metadata)
+            kind, reason = link(endpoint, metadata)
             assert kind == REFUSE
             names(reason.decode(), *words)
-        refused(door.raw(RAFT + "Identify", GARBAGE), "INVALID_ARGUMENT", "IdentifyRequest")
+        refused(endpoint.raw(RAFT + "Identify", GARBAGE), "INVALID_ARGUMENT", "IdentifyRequest")
         assert record.read_bytes() == known
 
-    changes_nothing(doors, all_of_them)
+    changes_nothing(endpoints, all_of_them)
 
 
-def test_garbage_from_a_peer_does_no_harm(peers: tuple[Doors, str, str]) -> None:
+def test_garbage_from_a_peer_does_no_harm(peers: tuple[Endpoints, str, str]) -> None:
     """A known peer sends bytes that are no frames and snapshots that are none: nothing happens, and it goes on."""
-    doors, sender, receiver = peers
-    door = door_of(doors, receiver)
-    pid = doors.cluster.pid(receiver)
+    endpoints, sender, receiver = peers
+    endpoint = endpoint_of(endpoints, receiver)
+    pid = endpoints.cluster.pid(receiver)
 
     def all_of_them() -> None:
-        metadata = introduced(doors, sender, receiver)
+        metadata = introduced(endpoints, sender, receiver)
         bodies = [b"", b"x", bytes(64), b"\xff" * 64, os.urandom(1_000), struct.pack("<I", 2**31) + b"z" * 10]
         for body in bodies:
-            assert link(door, metadata, body, body)[0] == ACCEPT, body[:8]
+            assert link(endpoint, metadata, body, body)[0] == ACCEPT, body[:8]
         header = raft.SnapshotChunk.Header(group_id=99, to_replica=1, from_replica=2, index=5, term=1, total_bytes=9)
         for chunk, words in (
             (raft.SnapshotChunk(data=b"x"), ("header",)),
             (raft.SnapshotChunk(header=header), ("replica 1",)),
         ):
-            answer, replies = door.stream(RAFT + "SendSnapshot", [chunk.SerializeToString()], metadata=metadata)
+            answer, replies = endpoint.stream(RAFT + "SendSnapshot", [chunk.SerializeToString()], metadata=metadata)
             assert answer.code.name == "OK", answer
             receipt = raft.SnapshotReceipt.FromString(replies[-1])
             assert not receipt.accepted and not receipt.send_data
             names(receipt.reason, *words)
         refused(
-            door.stream(RAFT + "SendSnapshot", [GARBAGE], metadata=metadata)[0], "INVALID_ARGUMENT", "SnapshotChunk"
+            endpoint.stream(RAFT + "SendSnapshot", [GARBAGE], metadata=metadata)[0], "INVALID_ARGUMENT", "SnapshotChunk"
         )
 
-    changes_nothing(doors, all_of_them)
+    changes_nothing(endpoints, all_of_them)
     os.kill(pid, 0)
-    assert doors.cluster.pid(receiver) == pid
+    assert endpoints.cluster.pid(receiver) == pid

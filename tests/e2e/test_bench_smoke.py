@@ -9,8 +9,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-import nursery
 import process_cluster
+import process_pool
 import pytest
 
 from bench import ROOT
@@ -24,9 +24,12 @@ from bench.request_path.links import TRANSPORTS, measure
 
 
 def run(command: str, *words: str) -> subprocess.CompletedProcess[str]:
-    """Run a command with tiny counts. Its cluster's processes are forked from the nurseries."""
-    assert process_cluster.NURSERIES is not None
-    forked = {**process_cluster.NURSERIES.variables(), "BENCH_CLUSTER": shlex.join([nursery.__file__, "cluster"])}
+    """Run a command with tiny counts. Its cluster's processes are forked from the fork servers."""
+    assert process_cluster.PROCESS_POOL is not None
+    forked = {
+        **process_cluster.PROCESS_POOL.variables(),
+        "BENCH_CLUSTER": shlex.join([process_pool.__file__, "cluster"]),
+    }
     return subprocess.run(
         [sys.executable, "-m", "bench", command, "--smoke", *words],
         cwd=ROOT,

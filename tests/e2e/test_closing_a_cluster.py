@@ -130,7 +130,7 @@ async def refused(programs: list[Program], *tables: str) -> bool:
 
 async def nothing_open(cluster: ProcessCluster) -> bool:
     """By every method of every port, without a token; and by the routes of the admin service, without a key."""
-    ports = [cluster.port(name) for name in cluster.insiders()]
+    ports = [cluster.port(name) for name in cluster.backend_names()]
     ports += [cluster.gateway_port, cluster.gateway_port + 1, cluster.regatta_port]
     open_ports = await asyncio.gather(*(asyncio.to_thread(open_methods, f"127.0.0.1:{port}") for port in ports))
     surprising = {name for names in open_ports for name in names if not is_named(name)}

@@ -1,4 +1,4 @@
-"""What every test of bad input stands on: doors to each process, and proof that a refused request changed nothing.
+"""What every test of bad input stands on: endpoints to each process, and proof that a refused request changed nothing.
 
 Calls are synchronous and carry raw bytes where a test wants them, so nothing of the client library repairs a request.
 `changes_nothing` compares maps, decisions, map versions, applied indexes of every coordinator and of every replica.
@@ -79,7 +79,7 @@ def length_delimited(number: int, content: bytes) -> bytes:
     return bytes([number << 3 | 2]) + bytes(size) + content
 
 
-class Door:
+class Endpoint:
     """A gRPC port, called with messages or raw bytes."""
 
     def __init__(self, address: str, token: str | None) -> None:
@@ -186,7 +186,7 @@ class Http:
         return status, body
 
 
-class Doors:
+class Endpoints:
     """Every port of a running cluster."""
 
     def __init__(self, cluster: ProcessCluster) -> None:
@@ -195,36 +195,38 @@ class Doors:
         self.token = (secrets / "internal-grpc-token").read_text().strip()
         self.api_key = (secrets / "admin-api-key").read_text().strip()
         ports = range(cluster.coordinator_port, cluster.coordinator_port + cluster.coordinators)
-        self.coordinators = [Door(f"127.0.0.1:{port}", self.token) for port in ports]
+        self.coordinators = [Endpoint(f"127.0.0.1:{port}", self.token) for port in ports]
         self.nodes = [
-            Door(f"127.0.0.1:{port}", self.token)
+            Endpoint(f"127.0.0.1:{port}", self.token)
             for port in range(cluster.node_port, cluster.node_port + cluster.nodes)
         ]
-        self.gateways: dict[Transport, Door] = {
-            "native": Door(cluster.gateway_address(1), None),
-            "grpcio": Door(cluster.gateway_address(2), None),
+        self.gateways: dict[Transport, Endpoint] = {
+            "native": Endpoint(cluster.gateway_address(1), None),
+            "grpcio": Endpoint(cluster.gateway_address(2), None),
         }
         self.gateway = self.gateways["native"]
         self.admin = Http(cluster.admin_port, self.api_key)
 
-    def over(self, transport: Transport) -> Doors:
+    def over(self, transport: Transport) -> Endpoints:
         """The same with the gateway whose port that serves."""
-        doors = copy.copy(self)
-        doors.gateway = self.gateways[transport]
-        return doors
+        endpoints = copy.copy(self)
+        endpoints.gateway = self.gateways[transport]
+        return endpoints
 
-    def leader(self) -> Door:
+    def leader(self) -> Endpoint:
         """Whoever leads, once somebody does: on a slow machine there may be an election at any time."""
-        return eventually(lambda: next((door for door in self.coordinators if self._leads(door)), None), "one leads")
+        return eventually(
+            lambda: next((endpoint for endpoint in self.coordinators if self._leads(endpoint)), None), "one leads"
+        )
 
-    def follower(self) -> Door:
-        return next(door for door in self.coordinators if not self._leads(door))
+    def follower(self) -> Endpoint:
+        return next(endpoint for endpoint in self.coordinators if not self._leads(endpoint))
 
     @staticmethod
-    def _leads(door: Door) -> bool:
+    def _leads(endpoint: Endpoint) -> bool:
         request = coordinator_pb2.GetCoordinatorLeaderRequest()
         return bool(
-            door.ask(
+            endpoint.ask(
                 COORDINATOR + "GetCoordinatorLeader", request, coordinator_pb2.GetCoordinatorLeaderResponse
             ).is_leader
         )
@@ -237,12 +239,12 @@ class Doors:
         )
         return response.state
 
-    def node_of(self, node_id: str) -> Door:
+    def node_of(self, node_id: str) -> Endpoint:
         return self.nodes[int(node_id.rpartition("-")[2]) - 1]
 
     def close(self) -> None:
-        for door in (*self.coordinators, *self.nodes, *self.gateways.values()):
-            door.close()
+        for endpoint in (*self.coordinators, *self.nodes, *self.gateways.values()):
+            endpoint.close()
 
 
 # --- what must not change ------------------------------------------------------------------------------------------
@@ -259,11 +261,11 @@ class Trace:
     replicas: dict[tuple[str, int], tuple[int, int, str]]  # (shard, replica) -> applied index, keys, content
 
 
-def trace(doors: Doors) -> Trace:
+def trace(endpoints: Endpoints) -> Trace:
     """The cluster's traces, once all members have applied the same."""
     deadline = time.monotonic() + 60
     while True:
-        traces = _look(doors)
+        traces = _look(endpoints)
         same = len({index for _, _, index in traces.coordinators}) == 1 and len(set(traces.terms)) == 1
         by_shard: dict[str, set[tuple[int, int, str]]] = {}
         for (shard_id, _), row in traces.replicas.items():
@@ -274,20 +276,20 @@ def trace(doors: Doors) -> Trace:
         time.sleep(0.05)
 
 
-def _look(doors: Doors) -> Trace:
+def _look(endpoints: Endpoints) -> Trace:
     request = cluster_pb2.CoordinatorStatusRequest()
     statuses = [
-        door.ask(CLUSTER + "CoordinatorStatus", request, cluster_pb2.CoordinatorStatusResponse)
-        for door in doors.coordinators
+        endpoint.ask(CLUSTER + "CoordinatorStatus", request, cluster_pb2.CoordinatorStatusResponse)
+        for endpoint in endpoints.coordinators
     ]
-    status, shard_map, _ = doors.admin.call("GET", "/admin/cluster/shard-map")
+    status, shard_map, _ = endpoints.admin.call("GET", "/admin/cluster/shard-map")
     assert status == 200, shard_map
     for node in shard_map["nodes"].values():
         del node["last_heartbeat_ms"]
-    _, decisions, _ = doors.admin.call("GET", "/admin/decisions?limit=1000")
+    _, decisions, _ = endpoints.admin.call("GET", "/admin/decisions?limit=1000")
     replicas = {}
-    for door in doors.nodes:
-        answer = door.ask(SHARDS + "Digest", storage_pb2.DigestRequest(), storage_pb2.DigestResponse)
+    for endpoint in endpoints.nodes:
+        answer = endpoint.ask(SHARDS + "Digest", storage_pb2.DigestRequest(), storage_pb2.DigestResponse)
         for row in answer.replicas:
             replicas[row.shard_id, row.replica_id] = (row.applied_index, row.keys, row.sha256.hex())
     return Trace(
@@ -299,17 +301,17 @@ def _look(doors: Doors) -> Trace:
     )
 
 
-def changes_nothing(doors: Doors, body: Callable[[], None]) -> None:
+def changes_nothing(endpoints: Endpoints, body: Callable[[], None]) -> None:
     """Run `body`; it must leave no trace. It is run again when the cluster itself moved meanwhile (an election or a
     late heartbeat on a slow machine), because then nothing can be told. What the cluster did by itself may also show as
     no more than a newer map and longer logs; a request that does no more than that does it every time."""
     for _ in range(5):
-        before, wrong = trace(doors), None
+        before, wrong = trace(endpoints), None
         try:
             body()
         except AssertionError as error:
             wrong = error
-        after = trace(doors)
+        after = trace(endpoints)
         if wrong is not None and after.terms == before.terms:
             raise wrong
         if after == before:

@@ -1,6 +1,6 @@
 """A member of a cluster under attack, beside a quiet client with a connection of its own.
 
-A `Siege` carries one attack out in a process of its own and says what it came to: whether every call of the quiet
+A `Flood` carries one attack out in a process of its own and says what it came to: whether every call of the quiet
 client was answered and how long they took without and with the attack, what the attacked process held of memory and
 descriptors before, at most and after, and what it wrote to its log.
 """
@@ -139,7 +139,7 @@ def _event(line: str) -> str:
         return line
 
 
-class Siege:
+class Flood:
     """Attacks on one member of a cluster. `gateway` serves the quiet client: the attacked one itself, or one behind
     which it stands. `pause_s`: between the quiet client's calls."""
 

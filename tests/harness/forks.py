@@ -38,7 +38,7 @@ from pathlib import Path
 from typing import NamedTuple, NoReturn
 
 import fork_client
-import nursery
+import process_pool
 from flotta.command_line.app import VERBS
 from flotta_runtime.process.program import RESOLVER, RESOLVER_VARIABLE
 
@@ -56,9 +56,9 @@ COMMANDS = (
     *sorted({f"flotta.command_line.commands.{place.partition('.')[0]}" for place in VERBS.values()}),
 )
 SERVICES = (
-    *nursery.ADMIN_PARTS,
-    *nursery.PARTS,
-    *nursery.IMPORTED_LATE,
+    *process_pool.ADMIN_PARTS,
+    *process_pool.PARTS,
+    *process_pool.IMPORTED_LATE,
     "flotta_dev.app",
     *COMMANDS,
 )
@@ -146,7 +146,7 @@ def _server(imported: tuple[str, ...]) -> str:
 def serve(owner: int, modules: Sequence[str]) -> Callable[[], object]:
     """Fork for every connection, while the owner runs. Returns in the programs' processes, with their main function."""
     os.setpgid(0, 0)  # Ctrl-C is for the tests
-    nursery.preload(modules)
+    process_pool.preload(modules)
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     listener = socket.socket(fileno=os.dup(0))
     with open(os.devnull, "r+b") as nothing:

@@ -7,13 +7,17 @@ import importlib
 import sys
 
 import forks
-import nursery
+import process_pool
 
 CLONE_NEWNET = 0x40000000
 
 
 def command(namespace: str, service: str) -> list[str]:
-    return [*forks.command((*nursery.PARTS, *nursery.IMPORTED_LATE, __name__), f"{__name__}:main"), namespace, service]
+    return [
+        *forks.command((*process_pool.PARTS, *process_pool.IMPORTED_LATE, __name__), f"{__name__}:main"),
+        namespace,
+        service,
+    ]
 
 
 def main() -> None:

@@ -18,7 +18,7 @@ from typing import Any, get_args
 
 import certificates
 import grpc.aio
-import nursery
+import process_pool
 from flotta.command_line.admin_api import AdminApi
 from flotta_admin.bootstrap import bootstrap
 from flotta_proto.flotta import storage_pb2, storage_pb2_grpc
@@ -31,7 +31,7 @@ from flotta_runtime.tls.ssl_contexts import client_ssl_context
 from scripts.free_ports import free_base_port
 
 ROOT = Path(__file__).resolve().parents[2]
-NURSERIES: nursery.Nurseries | None = None
+PROCESS_POOL: process_pool.ProcessPool | None = None
 """Where the members of clusters come from; None: each is started as operators start it."""
 QUICK_PLANS = {"FLOTTA_COORDINATOR_PLAN_EVERY_MS": "100", "FLOTTA_STORAGE_DUTIES_MS": "100"}
 """Settings with which the steps of moves, splits and merges follow each other without long waits."""
@@ -119,13 +119,13 @@ class ProcessCluster:
         role, _, number = name.rpartition("-")
         return {"coordinator": self.coordinator_port, "node": self.node_port}[role] + int(number) - 1
 
-    def insiders(self) -> list[str]:
+    def backend_names(self) -> list[str]:
         return [f"coordinator-{n + 1}" for n in range(self.coordinators)] + [f"node-{n + 1}" for n in range(self.nodes)]
 
     async def start(self) -> None:
         if self.separable:
             # The first one makes the cluster's secrets, which the others then find.
-            first, *others = self.insiders()
+            first, *others = self.backend_names()
             starting = [self.command("start", name, group=self.group_id(name)) for name in others]
             await self.command("start", first, group=self.group_id(first))
             await asyncio.gather(*starting)
@@ -136,9 +136,9 @@ class ProcessCluster:
     async def command(self, *words: str, group: int | None = None, variables: Mapping[str, str] | None = None) -> str:
         await self._killed_have_exited()
         environment = {**self.environment, **(variables or {})}
-        if NURSERIES is not None and NURSERIES.suit(environment):
-            environment |= await asyncio.to_thread(NURSERIES.variables)
-            succeeded, output = await asyncio.to_thread(nursery.run_script, words, environment, group)
+        if PROCESS_POOL is not None and PROCESS_POOL.supports(environment):
+            environment |= await asyncio.to_thread(PROCESS_POOL.variables)
+            succeeded, output = await asyncio.to_thread(process_pool.run_script, words, environment, group)
         else:
             succeeded, output = await _run_script(words, environment, group)
         if not succeeded:
@@ -292,14 +292,14 @@ def _has_threads(pid: int) -> bool:
 
 
 async def _run_script(words: Sequence[str], environment: Mapping[str, str], group: int | None) -> tuple[bool, str]:
-    """Like `nursery.run_script`, in a new interpreter."""
+    """Like `process_pool.run_script`, in a new interpreter."""
     process = await asyncio.create_subprocess_exec(
-        *(*in_group(group), sys.executable, str(nursery.SCRIPT), *words),
+        *(*in_group(group), sys.executable, str(process_pool.SCRIPT), *words),
         env=environment,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
     )
-    output, _ = await asyncio.wait_for(process.communicate(), nursery.SCRIPT_TIMEOUT_S)
+    output, _ = await asyncio.wait_for(process.communicate(), process_pool.SCRIPT_TIMEOUT_S)
     return process.returncode == 0, output.decode()
 
 

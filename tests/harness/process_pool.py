@@ -1,12 +1,12 @@
 """Processes that have imported what the members of a cluster import, and become such members by forking.
 
 A cluster is eight processes, and each takes a second of CPU to import what it needs: most of what a short test costs.
-Members of one cluster come from several nurseries, so that strings hash differently in them, as they do on different
+Members of one cluster come from several fork servers, so that strings hash differently in them, as they do on different
 machines. Whatever else a process has of its own (ports, folders, environment, group, log) it gets as if it had been
 started by `python -m`. What reads its environment before any line of Python runs is started like that.
 
-    python nursery.py serve SOCKET [admin]    until standard input ends; `admin`: also for admin services
-    python nursery.py cluster start node-1    scripts/local_cluster.py, whose processes come from FLOTTA_TEST_NURSERIES
+    python process_pool.py serve SOCKET [admin]    until standard input ends; `admin`: also for admin services
+    python process_pool.py cluster start node-1    scripts/local_cluster.py, whose processes come from FLOTTA_TEST_PROCESS_POOL
 """
 
 from __future__ import annotations
@@ -35,11 +35,11 @@ from typing import IO, Any, NoReturn
 from flotta_runtime.process.program import server_parts
 
 SCRIPT = Path(__file__).resolve().parents[2] / "scripts" / "local_cluster.py"
-VARIABLE = "FLOTTA_TEST_NURSERIES"
+VARIABLE = "FLOTTA_TEST_PROCESS_POOL"
 COUNT = 3  # as many as a shard has replicas
 PARTS = ("flotta_runtime.process.run", "flotta_coordinator.app", "flotta_storage.app", "flotta_gateway.app")
 ADMIN_PARTS = ("shared_validators", "flotta_admin.service")
-"""Only the first nursery has them: they cost as much as all others, and a cluster has one admin service."""
+"""Only the first fork server has them: they cost as much as all others, and a cluster has one admin service."""
 IMPORTED_LATE = (
     *(f"flotta_gateway.faces.{name}" for name in ("kvdb", "flotta", "primatomic")),
     *("flotta_gateway.dispatch.native_handlers", "flotta_gateway.mirrors.source.service"),
@@ -52,7 +52,7 @@ REQUEST_BYTES = 1 << 20
 SCRIPT_TIMEOUT_S = 120
 
 
-# --- the nursery -------------------------------------------------------------------------------------------------
+# --- the fork server ---------------------------------------------------------------------------------------------
 
 
 def serve(address: str, *, admin: bool) -> Callable[[], object]:
@@ -61,7 +61,7 @@ def serve(address: str, *, admin: bool) -> Callable[[], object]:
         listener.bind(address)
         listener.listen()
         _script()
-        with server_parts("nursery"):
+        with server_parts("fork server"):
             preload((*(ADMIN_PARTS if admin else ()), *PARTS, *IMPORTED_LATE))
         print("ready", flush=True)
         while True:
@@ -76,7 +76,7 @@ def serve(address: str, *, admin: bool) -> Callable[[], object]:
                 with connection:
                     if os.fork() == 0:
                         listener.close()
-                        return born(connection)
+                        return _set_up_child(connection)
 
 
 def preload(modules: Sequence[str]) -> None:
@@ -101,12 +101,12 @@ def _build_admin_routes() -> None:
 
 @functools.cache
 def _script() -> ModuleType:
-    """The script for local clusters, changed so that its members come from the nurseries."""
+    """The script for local clusters, changed so that its members come from the fork servers."""
     spec = importlib.util.spec_from_file_location(SCRIPT.stem, SCRIPT)
     assert spec is not None and spec.loader is not None
     script = sys.modules[SCRIPT.stem] = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(script)
-    vars(script)["subprocess"] = SimpleNamespace(Popen=Born, run=subprocess.run, DEVNULL=subprocess.DEVNULL)
+    vars(script)["subprocess"] = SimpleNamespace(Popen=ForkedProcess, run=subprocess.run, DEVNULL=subprocess.DEVNULL)
     return script
 
 
@@ -124,7 +124,7 @@ def _become_script(connection: socket.socket) -> NoReturn:
     os._exit(code)  # the interpreter's own shutdown would cost more than the script
 
 
-def born(connection: socket.socket) -> Callable[[], object]:
+def _set_up_child(connection: socket.socket) -> Callable[[], object]:
     """Take over what the request says, and tell the pid."""
     content, handles, _, _ = socket.recv_fds(connection, REQUEST_BYTES, 1)
     request = json.loads(content)
@@ -151,7 +151,7 @@ def born(connection: socket.socket) -> Callable[[], object]:
 # --- who asks it -------------------------------------------------------------------------------------------------
 
 
-class Born:
+class ForkedProcess:
     """As much of subprocess.Popen as the script for local clusters needs for a member."""
 
     def __init__(
@@ -162,7 +162,7 @@ class Born:
 
 
 def _ask(words: Sequence[str], environment: Mapping[str, str], folder: Path, group: int, output: IO[bytes]) -> bytes:
-    """Have a nursery fork. Returns the child's answer, which is empty if it died first."""
+    """Have a fork server fork. Returns the child's answer, which is empty if it died first."""
     addresses = environment[VARIABLE].split(os.pathsep)
     request = {"words": words, "environment": dict(environment), "folder": str(folder), "group": group}
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as connection:
@@ -173,7 +173,7 @@ def _ask(words: Sequence[str], environment: Mapping[str, str], folder: Path, gro
 
 
 def run_script(words: Sequence[str], environment: Mapping[str, str], group: int | None) -> tuple[bool, str]:
-    """Run the script for local clusters in a fork of a nursery. Returns whether it succeeded, and its output."""
+    """Run the script for local clusters in a fork of a fork server. Returns whether it succeeded, and its output."""
     with tempfile.TemporaryFile() as output:
         code = _ask([SCRIPT.stem, *words], environment, Path.cwd(), os.getgid() if group is None else group, output)
         output.seek(0)
@@ -189,7 +189,7 @@ def cluster(words: Sequence[str]) -> NoReturn:
 # --- who owns them -----------------------------------------------------------------------------------------------
 
 
-class Nurseries:
+class ProcessPool:
     """Those of this process, made when the first cluster needs them; they end with it. All workers of one run use those
     that `share` has made, for each costs more than a second of CPU."""
 
@@ -197,7 +197,7 @@ class Nurseries:
         self._folder: tempfile.TemporaryDirectory[str] | None = None
 
     @staticmethod
-    def suit(environment: Mapping[str, str]) -> bool:
+    def supports(environment: Mapping[str, str]) -> bool:
         """Whether a process with such an environment can come from here."""
         early = [{n: v for n, v in of.items() if n.startswith(READ_BEFORE_PYTHON)} for of in (environment, os.environ)]
         return early[0] == early[1]
@@ -211,7 +211,7 @@ class Nurseries:
         if VARIABLE in os.environ:
             return {VARIABLE: os.environ[VARIABLE]}
         if self._folder is None:
-            self._folder = tempfile.TemporaryDirectory(prefix="flotta-nursery-")
+            self._folder = tempfile.TemporaryDirectory(prefix="flotta-pool-")
             started = [
                 subprocess.Popen(
                     [sys.executable, __file__, "serve", address, *([] if number else ["admin"])],
@@ -224,7 +224,7 @@ class Nurseries:
                 atexit.register(_end, process)
                 assert process.stdout is not None
                 if process.stdout.readline() != b"ready\n":
-                    raise RuntimeError("a nursery did not start")
+                    raise RuntimeError("a fork server did not start")
         return {VARIABLE: os.pathsep.join(self._addresses())}
 
     def _addresses(self) -> list[str]:

@@ -1,6 +1,6 @@
 """HTTP/2 by hand: connections that may send anything at all, and that need not read, wait or keep a promise.
 
-A `Connection` sends what its script yields and tallies what comes back (statuses, GOAWAYs, resets, ends); a `Crowd`
+A `Connection` sends what its script yields and tallies what comes back (statuses, GOAWAYs, resets, ends); a `ConnectionGroup`
 drives any number of them from one thread for a given time. Nothing here follows the protocol by itself, except that
 a connection that reads also acknowledges SETTINGS and gives the server window again.
 """
@@ -205,7 +205,7 @@ Hears = Literal["answers", "reads", "nothing"]
 """What a connection does with what it is sent: also acknowledges it; only reads it; leaves it in the socket."""
 
 
-class Crowd:
+class ConnectionGroup:
     """Many connections to one address, each with the same script."""
 
     def __init__(
@@ -351,5 +351,5 @@ def drive(
 ) -> Counter[str]:
     """What came of `connections` connections at a time, each sending what `script` yields; one that the server cut is
     opened again if it `comes_again`. Told to end, it does so once it has seen all that is in `bites`."""
-    crowd = Crowd(address, script, connections, hears=hears, comes_again=comes_again)
-    return crowd.run(seconds, lambda: told_to_end() and crowd.saw(bites))
+    group = ConnectionGroup(address, script, connections, hears=hears, comes_again=comes_again)
+    return group.run(seconds, lambda: told_to_end() and group.saw(bites))

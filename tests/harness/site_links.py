@@ -1,4 +1,4 @@
-"""Roads between two sites: connections that pass on bytes, until a test closes a road."""
+"""Links between two sites: connections that pass on bytes, until a test closes a link."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 
-class Road:
+class SiteLink:
     """The way to one address of the other site. While it is closed, connections stay open and carry nothing, as when a
     cable is cut."""
 
@@ -61,18 +61,18 @@ class Road:
 
 
 @asynccontextmanager
-async def roads(count: int) -> AsyncIterator[list[Road]]:
+async def site_links(count: int) -> AsyncIterator[list[SiteLink]]:
     """Each has an address at once, and leads somewhere as soon as `target` is set."""
-    made = [Road() for _ in range(count)]
+    made = [SiteLink() for _ in range(count)]
     servers = []
     try:
-        for road in made:
-            server = await asyncio.start_server(road.serve, "127.0.0.1", 0)
-            road.address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        for link in made:
+            server = await asyncio.start_server(link.serve, "127.0.0.1", 0)
+            link.address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
             servers.append(server)
         yield made
     finally:
         for server in servers:
             server.close()
-        for road in made:
-            await road.end()
+        for link in made:
+            await link.end()

@@ -9,7 +9,7 @@ from collections import Counter, defaultdict
 from pathlib import Path
 
 import pytest
-from side_by_side import group_of
+from worker_scheduling import group_of
 
 from scripts.suite_table import PATH, SuiteTable, existing_files
 

@@ -51,7 +51,7 @@ def next_group(groups: Iterable[str], worker: int) -> str:
     return min(groups, key=lambda group: (not group.startswith(kind), group.startswith(COMPUTE)))
 
 
-class SideBySide(LoadScopeScheduling):  # type: ignore[misc]
+class WorkerScheduling(LoadScopeScheduling):  # type: ignore[misc]
     """Deals groups out in the order in which the tests were collected."""
 
     def _assign_work_unit(self, node: Any) -> None:

@@ -6,18 +6,18 @@ from typing import Any
 
 import pytest
 from calm_cluster import CalmCluster, small_cluster
-from cluster_sim.clients import ClientClock
 from flotta._async.calls import AsyncCalls
 from flotta._core.messages import get_request
 from flotta._core.request_ids import WriteIds
 from flotta.models import Entry, Put
 from flotta_cluster.hashing import shard_index
-from flotta_embedded.testing.rpc import TOKEN
 from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.kvdb import gateway_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_runtime.security.method_access import token_metadata
+from flotta_sim.rpc import TOKEN
+from worlds.cluster.clients import ClientClock
 
 HOUR_MS = 3_600_000
 LEAP_MS = 8_000  # in place of a minute, which only takes longer

@@ -9,7 +9,6 @@ from flotta_cluster.requests.request_kinds import KINDS, AtLock
 from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_cluster.values import value_of
 from flotta_consensus.api import Unknown
-from flotta_embedded.testing.rpc import TOKEN
 from flotta_proto.flotta import cross_shard_pb2 as cross
 from flotta_proto.flotta import operator_pb2, tables_pb2, txn_pb2
 from flotta_proto.flotta import storage_pb2 as pb
@@ -21,6 +20,7 @@ from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub, SnapshotsStub
 from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, READ_YOUR_WRITES, GetRequest, Status
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_runtime.security.method_access import token_metadata
+from flotta_sim.rpc import TOKEN
 from flotta_storage.cross_shard.holds import RESHAPING
 from flotta_storage.cross_shard.part_requests import PartRequests
 from flotta_storage.merge.merge_source import seal_payload

@@ -4,7 +4,6 @@ import pytest
 from calm_cluster import small_cluster
 from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_cluster.requests.txn_checks import HOLD_MS_MAX
-from flotta_embedded.testing.rpc import TOKEN
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.cross_shard_pb2 import Verdict
@@ -15,6 +14,7 @@ from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub
 from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, PutRequest, Status
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_runtime.security.method_access import token_metadata
+from flotta_sim.rpc import TOKEN
 from test_cross_shard import NUMBERS, RANGE, Node, commit, new_key, puts
 
 

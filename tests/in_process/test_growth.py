@@ -3,11 +3,9 @@
 import grpc
 import pytest
 from calm_cluster import small_cluster
-from cluster_sim import settings, world
 from flotta_cluster.health.findings import findings_of_notes
 from flotta_coordinator.api import split_switch, tables_service
 from flotta_coordinator.core import capacity_advice
-from flotta_embedded.testing.rpc import TOKEN
 from flotta_proto.flotta import cluster_pb2, kv_pb2, kv_tables_pb2, operator_pb2
 from flotta_proto.flotta import tables_pb2 as pb
 from flotta_proto.flotta.cluster_pb2_grpc import ClusterStub
@@ -16,6 +14,8 @@ from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_runtime.rpc.server import token_metadata
+from flotta_sim.rpc import TOKEN
+from worlds.cluster import settings, world
 
 SHARD_BYTES = 8 << 10
 

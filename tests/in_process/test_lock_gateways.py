@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from calm_cluster import CalmCluster, small_cluster
-from flotta_embedded.testing.clock import US_PER_MS
+from flotta_sim.clock import US_PER_MS
 from lock_programs import Program
 
 replicated = pytest.mark.parametrize("cluster", [3], indirect=True, ids=["3 nodes"])

@@ -5,11 +5,11 @@ from calm_cluster import small_cluster
 from flotta_cluster.hashing import shard_index
 from flotta_coordinator.api.operator_service import OperatorService
 from flotta_coordinator.core.state import NodeStatus, OperationStatus
-from flotta_embedded.testing.rpc import TOKEN
 from flotta_proto.flotta import access_pb2, operator_pb2, tables_pb2
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_runtime.security.method_access import token_metadata
+from flotta_sim.rpc import TOKEN
 from flotta_storage.cross_shard.incomplete import IncompleteTransactions
 from grpc.aio import AioRpcError
 from test_cross_shard import commit, puts

@@ -9,13 +9,9 @@ from typing import Any
 import pytest
 from calm_cluster import CalmCluster, small_cluster
 from calm_site import CalmSite
-from cluster_sim.mirrored import difference, lasting_rows
 from flotta_cluster.requests.request_kinds import KINDS
 from flotta_cluster.values import value_of
 from flotta_coordinator.api.mirrors_service import OLD_GATEWAY
-from flotta_embedded.testing.disk_image import ProcessImage
-from flotta_embedded.testing.observed import InvariantChecker
-from flotta_embedded.testing.rpc import TOKEN
 from flotta_gateway.mirrors import promotion
 from flotta_gateway.mirrors.promotion import NO_REQUEST_IDS, OLD_NODES
 from flotta_gateway.mirrors.replication.source_checks import UNPROVEN
@@ -29,10 +25,14 @@ from flotta_proto.flotta.storage_pb2 import EXPORT_IDS, IMPORT_IDS, TERMS, Opera
 from flotta_proto.flotta.txn_pb2_grpc import FunctionsStub, TransactionsStub
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
+from flotta_sim.disk_image import ProcessImage
+from flotta_sim.observed import InvariantChecker
+from flotta_sim.rpc import TOKEN
 from flotta_storage.mirrors import request_ids
 from flotta_storage.requests import request_handler
 from test_rights import Users
 from test_sources import Site, order
+from worlds.cluster.mirrored import difference, lasting_rows
 
 KEYS = [b"key %d" % number for number in range(12)]
 

@@ -18,9 +18,9 @@ from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_storage.history.files import FileLimits
 from flotta_storage.mirrors import mirror_requests
 from flotta_storage.split import split_leader
-from shard_sim.history_disk import SimDirectory
 from test_mirror_promises import KEYS, outcomes, sites, writes  # noqa: F401 - `sites` is a fixture
 from test_sources import order
+from worlds.shards.history_disk import SimDirectory
 
 
 def copy_of(sites):  # noqa: F811

@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 from calm_cluster import CalmCluster, small_cluster
 from calm_site import CalmSite
-from flotta_embedded.testing.rpc import TOKEN
 from flotta_proto.flotta import access_pb2
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
 from flotta_proto.flotta.tables_pb2 import CreateTableRequest
@@ -16,6 +15,7 @@ from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.flotta.txn_pb2 import CommitRequest, CommitResponse, Compare, GetStep, PutStep, Step, Txn
 from flotta_proto.flotta.txn_pb2_grpc import TransactionsStub
 from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_sim.rpc import TOKEN
 
 TABLE = "shop"
 GET = Step(get=GetStep(key=b"pear"))

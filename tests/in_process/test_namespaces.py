@@ -8,7 +8,6 @@ from typing import Any
 import grpc
 import pytest
 from calm_cluster import CalmCluster, small_cluster
-from flotta_embedded.testing.rpc import TOKEN
 from flotta_gateway.faces.primatomic import keys, rows
 from flotta_proto.flotta import access_pb2
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
@@ -18,6 +17,7 @@ from flotta_proto.primatomic import kv_pb2 as pb
 from flotta_proto.primatomic.kv_pb2_grpc import KeyValueServiceStub
 from flotta_runtime.security.credentials import digest_of
 from flotta_runtime.security.method_access import token_metadata
+from flotta_sim.rpc import TOKEN
 
 MIB = 1 << 20
 

@@ -2,12 +2,12 @@
 
 import pytest
 from calm_cluster import small_cluster
-from flotta_embedded.testing.rpc import TOKEN
 from flotta_proto.flotta import cluster_pb2, operator_pb2
 from flotta_proto.flotta.cluster_pb2_grpc import ClusterStub
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
+from flotta_sim.rpc import TOKEN
 from flotta_storage.split.early_copy import EarlyCopy
 
 KEYS = [b"%d" % number for number in range(30)]

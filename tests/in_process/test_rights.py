@@ -11,7 +11,6 @@ import pytest
 from calm_cluster import CalmCluster, calm_cluster
 from flotta_cluster.errors import Timeout
 from flotta_cluster.grpc_errors import from_rpc_error
-from flotta_embedded.testing.rpc import TOKEN
 from flotta_proto.flotta import access_pb2 as pb
 from flotta_proto.flotta import kv_tables_pb2 as kv
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
@@ -28,6 +27,7 @@ from flotta_proto.kvdb.gateway_pb2 import GetRequest, PutRequest, Status
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_runtime.security.credentials import TRUSTED_MS
 from flotta_runtime.security.method_access import token_metadata
+from flotta_sim.rpc import TOKEN
 
 DENIED = grpc.StatusCode.PERMISSION_DENIED
 DENIED_ITEM = Status.PERMISSION_DENIED

@@ -6,7 +6,6 @@ from functools import partial
 
 import pytest
 from calm_cluster import calm_cluster
-from cluster_sim import world as cluster_world
 from flotta_cluster.namespace_rows import HELD_BOUNDS, LOCK_COUNTER_KEY, held_key, lock_key, region_key
 from flotta_gateway.mirrors.source.rules import UNKNOWN_HOLDER
 from flotta_proto.flotta import access_pb2
@@ -33,6 +32,7 @@ from flotta_proto.kvdb.gateway_pb2 import KeyValue, RequestContext, Status
 from lock_programs import Program
 from test_rights import Users
 from test_sources import Site, create, order
+from worlds.cluster import world as cluster_world
 
 WRITES = {
     "put": Step(put=PutStep(key=b"k", value=b"2")),

@@ -9,7 +9,6 @@ import grpc
 import pytest
 from calm_cluster import CalmCluster, calm_cluster
 from flotta_cluster.hashing import shard_index
-from flotta_embedded.testing.rpc import TOKEN
 from flotta_proto.flotta import access_pb2
 from flotta_proto.flotta import mirror_pb2 as pb
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
@@ -37,6 +36,7 @@ from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.kvdb.gateway_pb2 import STRONG, Status
 from flotta_runtime.security.credentials import digest_of
 from flotta_runtime.security.method_access import token_metadata
+from flotta_sim.rpc import TOKEN
 
 
 class Site:

@@ -1,7 +1,6 @@
 """Merges, mirror copies, and splits that cannot be cancelled wait for disk space, and the table keeps serving."""
 
 import pytest
-from cluster_sim.splits import check_indexes
 from flotta_coordinator.api import operator_service
 from flotta_proto.flotta import operator_pb2
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
@@ -11,6 +10,7 @@ from flotta_storage.core.keys import data_key
 from test_mirror_promises import sites  # noqa: F401 - a fixture
 from test_mirrored_splits import copy_of, values
 from test_prepared_splits import KEYS, ask, calm, job, put, reshard, spaces  # noqa: F401 - `calm` is a fixture
+from worlds.cluster.splits import check_indexes
 
 
 def test_a_mirror_serves_reads_until_its_split_has_space(sites):  # noqa: F811

@@ -13,9 +13,6 @@ from calm_cluster import CalmCluster, small_cluster
 from calm_site import CalmSite
 from flotta_cluster.permissions import ANONYMOUS
 from flotta_coordinator.api import mirrors_service
-from flotta_embedded.testing.disk_image import ProcessImage
-from flotta_embedded.testing.observed import InvariantChecker
-from flotta_embedded.testing.rpc import TOKEN
 from flotta_gateway.mirrors import rejoins
 from flotta_proto.flotta import access_pb2, kv_tables_pb2, mirror_pb2, tables_pb2
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
@@ -25,6 +22,9 @@ from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.kvdb import gateway_pb2 as kv
+from flotta_sim.disk_image import ProcessImage
+from flotta_sim.observed import InvariantChecker
+from flotta_sim.rpc import TOKEN
 from lock_programs import Program
 from test_watched_changes import Watch
 

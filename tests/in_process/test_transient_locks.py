@@ -12,7 +12,6 @@ from calm_site import CalmSite
 from flotta_cluster import namespace_rows
 from flotta_cluster.namespaces import LOCK_NAMESPACE
 from flotta_coordinator.api import namespaces_service
-from flotta_embedded.testing.rpc import TOKEN
 from flotta_proto.flotta import access_pb2
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
 from flotta_proto.flotta.tables_pb2 import CreateNamespaceRequest, DropTableRequest
@@ -21,6 +20,7 @@ from flotta_proto.primatomic.locks_pb2 import AcquireLockRequest
 from flotta_proto.primatomic.locks_pb2_grpc import HolderServiceStub
 from flotta_runtime.security.credentials import digest_of
 from flotta_runtime.security.method_access import token_metadata
+from flotta_sim.rpc import TOKEN
 from flotta_storage.core import keys
 from flotta_storage.locks.lock_table import LockTable
 from lock_programs import Program

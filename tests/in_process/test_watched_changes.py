@@ -10,7 +10,6 @@ import pytest
 from calm_cluster import CalmCluster, calm_cluster, small_cluster
 from flotta_cluster.grpc_errors import from_rpc_error
 from flotta_cluster.values import value_of
-from flotta_embedded.testing.rpc import TOKEN
 from flotta_proto.flotta import tables_pb2, txn_pb2, txn_pb2_grpc
 from flotta_proto.flotta.operator_pb2 import MoveReplicaRequest, SetShardCountRequest
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
@@ -20,6 +19,7 @@ from flotta_proto.flotta.watch_pb2_grpc import WatchesStub
 from flotta_proto.kvdb.gateway_pb2 import DeleteRequest, PutRequest, Status, WriteOptions
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_runtime.rpc.server import token_metadata
+from flotta_sim.rpc import TOKEN
 from watch_client import WatchCopy
 
 

@@ -6,10 +6,8 @@ from contextlib import contextmanager
 import grpc
 import pytest
 from calm_cluster import small_cluster
-from cluster_sim import settings, world
 from flotta_cluster.health.findings import findings_of_notes
 from flotta_coordinator.member import CoordinatorMember
-from flotta_embedded.testing.rpc import TOKEN
 from flotta_proto.flotta import cluster_pb2, operator_pb2
 from flotta_proto.flotta import tables_pb2 as pb
 from flotta_proto.flotta.cluster_pb2_grpc import ClusterStub
@@ -21,6 +19,8 @@ from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_proto.kvdb.coordinator_pb2 import ALIVE
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_runtime.rpc.server import token_metadata
+from flotta_sim.rpc import TOKEN
+from worlds.cluster import settings, world
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""The rows of a bank whose history the dependency-graph checker can judge (`cluster_sim/serial_order.py`).
+"""The rows of a bank whose history the dependency-graph checker can judge (`worlds/cluster/serial_order.py`).
 
 A row has a balance, and a list to which each transfer appends its tag. So that rows and the checker's work stay small,
 the list is divided into pages, which are the checker's keys. The transfer that fills a page stores it in a row of its
@@ -14,8 +14,8 @@ from operator import attrgetter
 from typing import NamedTuple
 
 import pytest
-from cluster_sim.serial_order import Request, check_serial_order
-from flotta_embedded.testing.checkers import SafetyViolation
+from flotta_sim.checkers import SafetyViolation
+from worlds.cluster.serial_order import Request, check_serial_order
 
 TABLES = ("checking", "savings")
 ACCOUNTS = [(table, b"account:%d" % number) for table in TABLES for number in range(20)]

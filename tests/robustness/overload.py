@@ -15,8 +15,8 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).parents[1] / "harness"))
 sys.path.append(str(Path(__file__).parents[2]))
 from attacks import ATTACKS, BY_NAME
+from flood import Flood, Outcome, problems
 from process_cluster import running
-from siege import Outcome, Siege, problems
 
 GROWTH_MIB_MAX = 1_500
 LOG_LINES_MAX = 100
@@ -28,11 +28,11 @@ async def run(names: list[str], seconds: float, *, full: bool, transport: str) -
     variables = {"gateway": {"FLOTTA_GATEWAY_TRANSPORT": transport}} if transport else None
     with tempfile.TemporaryDirectory(prefix="flotta-overload-") as folder:
         async with running(Path(folder), gateways=1, variables=variables) as cluster:
-            siege = Siege(cluster, "gateway", cluster.gateway_address())
-            await siege.prepare()
+            flood = Flood(cluster, "gateway", cluster.gateway_address())
+            await flood.prepare()
             print(Outcome.head(), flush=True)
             for name in names:
-                outcome = await siege.carry_out(BY_NAME[name], seconds, full=full, alone_s=2)
+                outcome = await flood.carry_out(BY_NAME[name], seconds, full=full, alone_s=2)
                 print(outcome.row(), flush=True)
                 wrong += problems(outcome, growth_mib_max=GROWTH_MIB_MAX, log_lines_max=LOG_LINES_MAX)
                 if outcome.crashed:

@@ -24,7 +24,10 @@ from flotta.errors import FlottaError
 from process_cluster import QUICK_PLANS, ProcessCluster, check_agrees, operation_ends, running, until
 
 BY_TRANSACT, BY_CALL = (4, 8) if SECONDS else (2, 3)  # clients
-SETTINGS = {**QUICK_PLANS, "FLOTTA_STORAGE_FUNCTIONS": "bank_functions"}  # beside nursery.py, from which the nodes come
+SETTINGS = {
+    **QUICK_PLANS,
+    "FLOTTA_STORAGE_FUNCTIONS": "bank_functions",
+}  # beside process_pool.py, from which the nodes come
 FAULTS = ("kill", "pause", "hand over", "move", "empty", "split or merge")
 
 

@@ -172,7 +172,7 @@ async def cut_off(cluster: ProcessCluster, load: Load) -> None:
     key, gateway = b"cut", Client(cluster.gateway_address())
     assert (await gateway.put(key, b"old")).status.code == Status.OK
     victim = await leader_of(cluster, key)
-    others = [name for name in cluster.insiders() if name != victim]
+    others = [name for name in cluster.backend_names() if name != victim]
     direct = Direct(cluster, victim)
     assert await direct.get(key) == b"old"
     with cut(cluster, ([victim], others), (others, [victim])) as lost:
@@ -208,7 +208,7 @@ async def deafen(cluster: ProcessCluster, load: Load) -> None:
     """Connections to a leader are dead, its own to the others are not, so its heartbeats still arrive."""
     key = load.keys[0]
     deaf: str = await until(lambda: leader_of(cluster, key), "the shard has a leader")
-    others = [name for name in cluster.insiders() if name != deaf]
+    others = [name for name in cluster.backend_names() if name != deaf]
     with cut(cluster, (others, [deaf])) as lost:
         cut_at = time.monotonic()
 

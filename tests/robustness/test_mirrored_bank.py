@@ -28,7 +28,7 @@ from bank_ledger import NAMES, SECONDS, START, TRANSFER, TRANSFERS, Book, Transf
 from flotta import AsyncClient, AsyncTable, Entry
 from flotta.errors import FlottaError
 from process_cluster import QUICK_PLANS, ProcessCluster, running, until
-from site_roads import Road, roads
+from site_links import SiteLink, site_links
 
 SEED = int(os.environ.get("BANK_SEED", "7"))
 SITES = ("rome", "paris")
@@ -46,7 +46,7 @@ class Site:
     name: str
     cluster: ProcessCluster
     bank: AsyncTable
-    roads: list[Road]  # to the other site
+    links: list[SiteLink]  # to the other site
     told: int = 0  # the number of the last transfer of which a customer here was told
     seen: int = 0  # the number of the last transfer that a reader here has seen
     reads: int = 0
@@ -82,14 +82,14 @@ class Site:
 @asynccontextmanager
 async def two_sites(folder: Path) -> AsyncIterator[tuple[Site, Site]]:
     async with AsyncExitStack() as stack:
-        ways = {name: await stack.enter_async_context(roads(GATEWAYS)) for name in SITES}
+        ways = {name: await stack.enter_async_context(site_links(GATEWAYS)) for name in SITES}
         sites = []
         for name in SITES:
             settings = {
                 **QUICK_PLANS,
                 "FLOTTA_COORDINATOR_TABLE_REPLICAS": str(REPLICAS),
-                "FLOTTA_STORAGE_FUNCTIONS": "bank_functions",  # beside nursery.py, from which the nodes come
-                "FLOTTA_GATEWAY_MIRROR_SOURCE": ",".join(road.address for road in ways[name]),
+                "FLOTTA_STORAGE_FUNCTIONS": "bank_functions",  # beside process_pool.py, from which the nodes come
+                "FLOTTA_GATEWAY_MIRROR_SOURCE": ",".join(link.address for link in ways[name]),
                 "FLOTTA_GATEWAY_MIRROR_TABLES": "bank",
             }
             cluster = await stack.enter_async_context(
@@ -102,8 +102,8 @@ async def two_sites(folder: Path) -> AsyncIterator[tuple[Site, Site]]:
             sites.append(Site(name, cluster, client.table("bank"), ways[name]))
         rome, paris = sites
         for site, other in ((rome, paris), (paris, rome)):
-            for number, road in enumerate(site.roads):
-                road.target = ("127.0.0.1", other.cluster.gateway_port + number)
+            for number, link in enumerate(site.links):
+                link.target = ("127.0.0.1", other.cluster.gateway_port + number)
         yield rome, paris
 
 
@@ -155,11 +155,11 @@ async def disturb(sites: tuple[Site, Site], book: Book) -> None:
             await asyncio.sleep(4 * pause_s)
             os.kill(site.cluster.pid(victim), signal.SIGCONT)
         elif fault == "cut off":
-            for road in site.roads:
-                road.close()
+            for link in site.links:
+                link.close()
             await asyncio.sleep(6 * pause_s)
-            for road in site.roads:
-                road.reopen()
+            for link in site.links:
+                link.reopen()
         else:
             site.cluster.kill(*members)
             await asyncio.sleep(pause_s)

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 from attacks import BY_NAME
+from flood import Flood, Held, Outcome, problems
 from process_cluster import running
-from siege import Held, Outcome, Siege, problems
 
 GROWTH_MIB_MAX = 1_200  # in all: the bounds are 512 MiB of requests in work and as much of unread replies
 LOG_LINES_MAX = 16
@@ -41,13 +41,13 @@ async def test_floods_are_cut_and_who_stands_still_is_given_up_and_both_are_told
     standing = [BY_NAME[name] for name in ("half-frame", "gives-no-window", "reads-nothing")]
     outcomes: list[Outcome] = []
     async with running(tmp_path, coordinators=1, nodes=1, shards=1, gateways=1, transport="native") as cluster:
-        besieged = Siege(cluster, "gateway", cluster.gateway_address(), pause_s=0.2)
-        await besieged.prepare()
+        flood = Flood(cluster, "gateway", cluster.gateway_address(), pause_s=0.2)
+        await flood.prepare()
         for name, event in FLOODS.items():
             full = name == "flood"
-            outcomes.append(await besieged.carry_out(BY_NAME[name], MOST_S, full=full, alone_s=0.05, until={event}))
+            outcomes.append(await flood.carry_out(BY_NAME[name], MOST_S, full=full, alone_s=0.05, until={event}))
             assert event in held(outcomes[-1], outcomes[0].before), name
-        outcome = await besieged.carry_out(
+        outcome = await flood.carry_out(
             BY_NAME["streams"], MOST_S, full=False, alone_s=0.05, also=standing, until=GIVEN_UP
         )
         assert set(held(outcome, outcomes[0].before)) >= GIVEN_UP

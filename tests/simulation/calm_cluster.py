@@ -16,16 +16,16 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from typing import Any, TypeVar
 
-from cluster_sim.profile import ClusterProfile
-from cluster_sim.world import Cluster
-from flotta_embedded.testing.clock import US_PER_MS, US_PER_S
-from flotta_embedded.testing.muted_logs import muted_logs
-from flotta_embedded.testing.network import NetworkProfile
-from flotta_embedded.testing.outsider import Outsider
-from flotta_embedded.testing.rpc import SimChannel
-from flotta_embedded.testing.world import RaftProfile
+from flotta_sim.clock import US_PER_MS, US_PER_S
+from flotta_sim.muted_logs import muted_logs
+from flotta_sim.network import NetworkProfile
+from flotta_sim.outsider import Outsider
+from flotta_sim.rpc import SimChannel
+from flotta_sim.world import RaftProfile
 from flotta_storage.clocks.clock_filter import LEAP_MS
 from sim.profile import ClockProfile, FaultProfile
+from worlds.cluster.profile import ClusterProfile
+from worlds.cluster.world import ClusterWorld
 
 OUTSIDER = 2_001
 WORK_MS_MAX = 120_000
@@ -58,7 +58,7 @@ def calm(shards: int, nodes: int, factor: int, leap_ms: int, gateways: int) -> C
 class CalmCluster:
     """`world` is the simulated cluster: its nodes, their replicas, the committed map."""
 
-    def __init__(self, world: Cluster) -> None:
+    def __init__(self, world: ClusterWorld) -> None:
         self.world = world
         self._outsider = Outsider(world.world.scheduler, OUTSIDER)
 
@@ -117,7 +117,7 @@ def small_cluster(**sizes: int) -> AbstractContextManager[CalmCluster]:
 @contextmanager
 def _running(profile: ClusterProfile) -> Iterator[CalmCluster]:
     with muted_logs():
-        world = Cluster(profile)
+        world = ClusterWorld(profile)
         try:
             world.operator.stop()
             world.scans.stop()
@@ -126,4 +126,4 @@ def _running(profile: ClusterProfile) -> Iterator[CalmCluster]:
             if world.failure is not None:
                 raise world.failure
         finally:
-            world.bury()
+            world.dispose()

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from calm_cluster import CalmCluster
-from cluster_sim.site import MirrorSite
-from flotta_embedded.testing.rpc import TOKEN
 from flotta_proto.flotta import mirror_pb2
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
+from flotta_sim.rpc import TOKEN
+from worlds.cluster.site import MirrorSite
 
 
 class CalmSite:

@@ -15,8 +15,9 @@ from itertools import count as numbers
 from itertools import islice
 from pathlib import Path
 
-from archive_world import run_archive
-from cluster_sim.profile import (
+from sim.profile import draw_profile
+from worlds.archive.world import run_archive
+from worlds.cluster.profile import (
     ClusterProfile,
     draw_cluster,
     draw_lasting_fault,
@@ -24,15 +25,14 @@ from cluster_sim.profile import (
     has_cross_shard,
     has_watched_splits,
 )
-from cluster_sim.world import run_cluster
-from commit_sim.world import run_commits
-from lock_world import run_locks
-from network_world import FAULTS, run_network
-from sdk_sim.world import run_sdk
-from shard_sim.catch_up import CatchUpWorld, is_catch_up
-from shard_sim.world import RunResult, run_seed, run_world
-from sim.profile import draw_profile
-from split_world import run_split
+from worlds.cluster.world import run_cluster
+from worlds.commits.world import run_commits
+from worlds.locks.world import run_locks
+from worlds.network.world import FAULTS, run_network
+from worlds.sdk.world import run_sdk
+from worlds.shards.catch_up import CatchUpWorld, is_catch_up
+from worlds.shards.world import RunResult, run_seed, run_world
+from worlds.split.world import run_split
 
 HERE = Path(__file__).parent
 

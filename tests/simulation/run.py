@@ -32,7 +32,7 @@ from campaign import (
     read_corpus,
     run_campaign,
 )
-from growth_world import SIMULATOR as GROWTH
+from worlds.growth.world import SIMULATOR as GROWTH
 
 SEED_SPACE = 1 << 40
 

@@ -16,8 +16,8 @@ from pathlib import Path
 
 import pytest
 from campaign import CLUSTER, fresh_seeds, read_corpus
-from cluster_sim.profile import draw_cluster, draw_site
-from cluster_sim.world import run_cluster
+from worlds.cluster.profile import draw_cluster, draw_site
+from worlds.cluster.world import run_cluster
 
 HERE = Path(__file__).parent
 COUNT = int(os.environ.get("SIM_CLUSTER_SEEDS", "4"))

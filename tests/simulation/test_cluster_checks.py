@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 from campaign import CLUSTER, Campaign
-from cluster_sim.checks import MapRules, ShardRules, Views
-from cluster_sim.history import Effects, check_keys, check_outcomes
 from flotta_consensus.api import EntryKind, LogEntry, Members, replica_id
 from flotta_coordinator.core.state import ClusterState, Node, NodeStatus, PlacedReplica, Purpose, Shard, ShardPhase
-from flotta_embedded.testing.checkers import AppliedEntry, SafetyViolation
-from shard_sim.model import Answer
+from flotta_sim.checkers import AppliedEntry, SafetyViolation
 from sim.history import History, Operation, Verdict
+from worlds.cluster.checks import MapRules, ShardRules, Views
+from worlds.cluster.history import Effects, check_keys, check_outcomes
+from worlds.shards.model import Answer
 
 NODES = {
     name: Node(name, f"{name}:1", "local", NodeStatus.ALIVE, node_num=number) for number, name in enumerate("abcd", 1)

@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from cluster_sim.profile import draw_cluster
-from cluster_sim.serial_order import Request, check_serial_order
-from cluster_sim.world import run_cluster
-from flotta_embedded.testing.checkers import SafetyViolation
+from flotta_sim.checkers import SafetyViolation
+from worlds.cluster.profile import draw_cluster
+from worlds.cluster.serial_order import Request, check_serial_order
+from worlds.cluster.world import run_cluster
 
 X, Y = ("left", b"x"), ("right", b"y")
 

@@ -7,17 +7,17 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from cluster_sim.clients import Keys
-from cluster_sim.mirrored import check_mirror_reads, row_difference
-from cluster_sim.moves import MovedTable
-from cluster_sim.profile import draw_cluster
-from cluster_sim.site import MirrorRules
-from cluster_sim.world import run_cluster
 from flotta_coordinator.core.state import ClusterState, MirrorRecord, Promotion, Table
-from flotta_embedded.testing.checkers import SafetyViolation
+from flotta_sim.checkers import SafetyViolation
 from flotta_storage.core.rows import RowHeader
-from shard_sim.model import Answer
 from sim.history import History, Verdict
+from worlds.cluster.clients import Keys
+from worlds.cluster.mirrored import check_mirror_reads, row_difference
+from worlds.cluster.moves import MovedTable
+from worlds.cluster.profile import draw_cluster
+from worlds.cluster.site import MirrorRules
+from worlds.cluster.world import run_cluster
+from worlds.shards.model import Answer
 
 KEYS = Keys([b"k"], [b"t"])
 ORDERS = Table("orders", 1, 3, number=10_005)

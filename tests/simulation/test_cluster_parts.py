@@ -8,17 +8,17 @@ from typing import Any
 
 import flotta_native
 import pytest
-from flotta_embedded.testing.clock import Scheduler, stream
-from flotta_embedded.testing.loop import SimLoop
-from flotta_embedded.testing.network import Network, NetworkProfile
-from flotta_embedded.testing.observed import InvariantChecker
-from flotta_embedded.testing.transcript import Transcript
-from flotta_embedded.testing.wires import GIVE_UP_US, REFUSED, RESET, SILENT, End, Wires
-from flotta_embedded.testing.world import RaftProfile, World
+from flotta_sim.clock import Scheduler, stream
+from flotta_sim.loop import SimLoop
+from flotta_sim.network import Network, NetworkProfile
+from flotta_sim.observed import InvariantChecker
+from flotta_sim.transcript import Transcript
+from flotta_sim.wires import GIVE_UP_US, REFUSED, RESET, SILENT, End, Wires
+from flotta_sim.world import RaftProfile, World
 
 
 class Process:
-    """A loop and what runs it. Implements `flotta_embedded.testing.wires.Endpoint`."""
+    """A loop and what runs it. Implements `flotta_sim.wires.Endpoint`."""
 
     def __init__(self, scheduler: Scheduler, number: int = 1, rate: float = 1.0) -> None:
         self.number = number
@@ -98,7 +98,7 @@ def test_a_killed_loop_runs_nothing_more_and_its_tasks_end_with_the_simulation()
     loop.create_task(work())  # not even begun
     scheduler.run_until(500_000)
     assert told == []
-    loop.bury()
+    loop.dispose()
     assert told == ["ended"]
 
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from cluster_sim.reshaped import check_versions
-from flotta_embedded.testing.checkers import SafetyViolation
-from shard_sim.model import Answer
+from flotta_sim.checkers import SafetyViolation
 from sim.history import History, Operation, Verdict
+from worlds.cluster.reshaped import check_versions
+from worlds.shards.model import Answer
 
 KEY = b"key"
 

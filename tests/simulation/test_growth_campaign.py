@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from campaign import read_corpus, run_campaign
-from growth_world import SIMULATOR
+from worlds.growth.world import SIMULATOR
 
 
 def test_tables_split_only_when_they_must_and_the_planner_comes_to_rest() -> None:

@@ -5,7 +5,7 @@ The embedded simulator is in test_embedded_nemesis.py.
 
 import pytest
 from campaign import ARCHIVE, CLUSTER, COMMITS, LOCKS, NETWORK, SDK, SHARDS, SPLIT
-from growth_world import SIMULATOR as GROWTH
+from worlds.growth.world import SIMULATOR as GROWTH
 
 RUNS = [
     (SHARDS, 101, ("power_cuts", "snapshots_installed")),

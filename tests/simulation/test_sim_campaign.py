@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 from campaign import SHARDS, Campaign, marked_seeds, read_corpus
-from shard_sim.world import run_seed
 from sim.profile import ClockProfile, draw_profile
+from worlds.shards.world import run_seed
 
 HERE = Path(__file__).parent
 SEEDS = int(os.environ.get("SIM_SEEDS", "20"))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from flotta_embedded.testing.checkers import (
+from flotta_sim.checkers import (
     CommittedLog,
     ElectionSafety,
     LogMatching,

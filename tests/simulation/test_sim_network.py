@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from flotta_embedded.testing.clock import Scheduler, stream
-from flotta_embedded.testing.network import Network, NetworkProfile, PartitionMode
-from flotta_embedded.testing.transcript import Transcript
+from flotta_sim.clock import Scheduler, stream
+from flotta_sim.network import Network, NetworkProfile, PartitionMode
+from flotta_sim.transcript import Transcript
 from sim.profile import draw_profile
 
 FAIR = NetworkProfile(delay_min_us=100, delay_mean_us=1_000)

@@ -7,14 +7,14 @@ from typing import Any
 
 import pytest
 from flotta_consensus.api import Members
-from flotta_embedded.testing.checkers import CommittedLog, SafetyViolation
-from flotta_embedded.testing.observed import members_bytes
 from flotta_replica.codec import encode_command, encode_value
+from flotta_sim.checkers import CommittedLog, SafetyViolation
+from flotta_sim.observed import members_bytes
 from flotta_storage.core.writes import Write
-from shard_sim.checks import check_against_log, check_linearizable_keys, entries_by_tag, tag_of
-from shard_sim.commands import APPEND, EMPTY_CHAIN, extend, write_payload
-from shard_sim.model import Answer, ShardModel
 from sim.history import History, Operation, Verdict
+from worlds.shards.checks import check_against_log, check_linearizable_keys, entries_by_tag, tag_of
+from worlds.shards.commands import APPEND, EMPTY_CHAIN, extend, write_payload
+from worlds.shards.model import Answer, ShardModel
 
 NORMAL, CONF = 0, 2
 THREE = Members((1, 2, 3))

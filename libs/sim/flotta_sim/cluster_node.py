@@ -2,7 +2,7 @@
 host that is driven by hand.
 
 `main` does what a real process does, with the same parts. Invariants: a failpoint, a broken host or a failed check ends
-the process at once, whichever coroutine it was in. `main` ends only by an injected fault, or as `judged` allows; any
+the process at once, whichever coroutine it was in. `main` ends only by an injected fault, or as `classify_exit` allows; any
 other end is a fault that the simulation reports.
 """
 
@@ -19,20 +19,20 @@ from flotta_consensus.identity import Identity, Stored
 from flotta_runtime.process.tasks import Supervisor, TaskFailed
 from flotta_runtime.rpc.server import Dial
 
-from flotta_embedded.testing.checkers import SafetyViolation
-from flotta_embedded.testing.directory import SimSmallFiles
-from flotta_embedded.testing.engine import SimEngine
-from flotta_embedded.testing.failpoints import ProcessKilled, SimFailpoints
-from flotta_embedded.testing.loop import SimLoop
-from flotta_embedded.testing.node import SimNode
-from flotta_embedded.testing.observed import InvariantChecker
-from flotta_embedded.testing.peer_links import PEER, PeerTransport
-from flotta_embedded.testing.rpc import RPC, TOKEN, SimServer, sim_dial
-from flotta_embedded.testing.wires import End, Wires
-from flotta_embedded.testing.world import World
+from flotta_sim.checkers import SafetyViolation
+from flotta_sim.directory import SimSmallFiles
+from flotta_sim.engine import SimEngine
+from flotta_sim.failpoints import ProcessKilled, SimFailpoints
+from flotta_sim.loop import SimLoop
+from flotta_sim.node import SimNode
+from flotta_sim.observed import InvariantChecker
+from flotta_sim.peer_links import PEER, PeerTransport
+from flotta_sim.rpc import RPC, TOKEN, SimServer, sim_dial
+from flotta_sim.wires import End, Wires
+from flotta_sim.world import World
 
 
-class Surroundings(Protocol):
+class ClusterContext(Protocol):
     """The objects that all processes of a cluster share. `dead_loops` are cleaned up at the end of the simulation."""
 
     world: World
@@ -56,7 +56,7 @@ class SuddenDeath(SimFailpoints):
 
 
 class EngineStore:
-    """Implements `flotta_embedded.testing.world.Durable` with one engine."""
+    """Implements `flotta_sim.world.Durable` with one engine."""
 
     def __init__(self, rng: random.Random, failpoints: SimFailpoints) -> None:
         self.engine = SimEngine(
@@ -92,7 +92,7 @@ class NodeClock:
 class ClusterNode(SimNode):
     """A coordinator, a storage node, a gateway, or a program with a database."""
 
-    def __init__(self, cluster: Surroundings, number: int, name: str, observer: InvariantChecker) -> None:
+    def __init__(self, cluster: ClusterContext, number: int, name: str, observer: InvariantChecker) -> None:
         self.cluster = cluster
         self.wires = cluster.wires
         self.loop: SimLoop | None = None
@@ -101,8 +101,8 @@ class ClusterNode(SimNode):
         self.gone = False  # the machine is permanently lost
         self.dismissed = False  # the cluster no longer accepts the process
         self.sudden = SuddenDeath()
-        self.sudden.on_death = self.doom
-        self._doom: BaseException | None = None
+        self.sudden.on_death = self.abort
+        self._fatal_error: BaseException | None = None
         self.durable = EngineStore(random.Random(f"{cluster.world.seed}/{name}/store"), self.sudden)
         super().__init__(cluster.world, number, self.durable, self.sudden, name=name, observer=observer)
         self.address = f"{name}:1"
@@ -153,9 +153,9 @@ class ClusterNode(SimNode):
         try:
             await self.main(loop)
         except BaseException as error:
-            self.doom(self.judged(_cause(error)))
+            self.abort(self.classify_exit(_cause(error)))
 
-    def judged(self, error: BaseException) -> BaseException:
+    def classify_exit(self, error: BaseException) -> BaseException:
         """The error that the simulation reports if `main` ended with this one."""
         return error
 
@@ -174,7 +174,7 @@ class ClusterNode(SimNode):
         super().crash(power=power, why=why)
 
     def dropped(self) -> None:
-        self._doom = None
+        self._fatal_error = None
         self.transport = None
         self.host_waits = False
 
@@ -186,10 +186,10 @@ class ClusterNode(SimNode):
         super().repair_disk()
         self.small_files.full = False
 
-    def doom(self, error: BaseException) -> None:
+    def abort(self, error: BaseException) -> None:
         """End the process with the callback that runs now."""
-        if self._doom is None:
-            self._doom = error
+        if self._fatal_error is None:
+            self._fatal_error = error
         if self.loop is not None:
             self.loop.kill()
             self.wake()
@@ -198,7 +198,7 @@ class ClusterNode(SimNode):
 
     def turn_once(self) -> bool:
         busy = self.loop is not None and self.loop.run_ready()
-        if self._host is not None and not self.host_waits and self._doom is None:
+        if self._host is not None and not self.host_waits and self._fatal_error is None:
             busy = SimNode.turn_once(self) or busy
         return busy
 
@@ -268,9 +268,9 @@ class ClusterNode(SimNode):
             action()
         finally:
             _set_running_loop(before)
-        doom, self._doom = self._doom, None
-        if doom is not None:
-            raise doom
+        error, self._fatal_error = self._fatal_error, None
+        if error is not None:
+            raise error
 
 
 def _cause(error: BaseException) -> BaseException:
@@ -286,6 +286,6 @@ def _cause(error: BaseException) -> BaseException:
 
 async def supervised(name: str, node: ClusterNode) -> Supervisor:
     """A supervisor that reports a fault to the simulation where production would end the process."""
-    supervisor = Supervisor(name, on_fatal=node.doom)
+    supervisor = Supervisor(name, on_fatal=node.abort)
     await supervisor.start()
     return supervisor

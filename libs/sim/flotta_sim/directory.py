@@ -12,7 +12,7 @@ from typing import Protocol
 from flotta_consensus.identity import DataDirectory, Stored
 from flotta_consensus.start_file import StartFile
 
-from flotta_embedded.testing.failpoints import SimFailpoints
+from flotta_sim.failpoints import SimFailpoints
 
 PLACE = Path("/nonexistent")
 

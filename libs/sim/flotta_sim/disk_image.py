@@ -8,11 +8,11 @@ import random
 from flotta_consensus.identity import PEERS_FILE, PeerBook
 from flotta_consensus.start_file import START_FILE
 
-from flotta_embedded.testing.cluster_node import ClusterNode
-from flotta_embedded.testing.directory import PLACE, SimSmallFiles
-from flotta_embedded.testing.engine import SimEngine
-from flotta_embedded.testing.files import SimFiles
-from flotta_embedded.testing.node import SimNode
+from flotta_sim.cluster_node import ClusterNode
+from flotta_sim.directory import PLACE, SimSmallFiles
+from flotta_sim.engine import SimEngine
+from flotta_sim.files import SimFiles
+from flotta_sim.node import SimNode
 
 
 class DiskImage:

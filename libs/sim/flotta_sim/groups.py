@@ -9,8 +9,8 @@ import flotta_native
 from flotta_consensus.api import StateMachine
 from flotta_consensus.groups import Groups, HostClosed
 
-from flotta_embedded.testing.cluster_node import ClusterNode
-from flotta_embedded.testing.node import SimNode
+from flotta_sim.cluster_node import ClusterNode
+from flotta_sim.node import SimNode
 
 
 class SimGroups(Groups):

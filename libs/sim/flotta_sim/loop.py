@@ -4,7 +4,7 @@ Callbacks run when the process gets a turn, timers when the virtual clock reache
 asyncio keeps tasks and futures in sets, so they are hashed by a number instead of their address in memory. Otherwise
 their order would differ between runs.
 
-Invariants: callbacks run in the order in which they were scheduled. Nothing of a killed loop runs again, until `bury`
+Invariants: callbacks run in the order in which they were scheduled. Nothing of a killed loop runs again, until `dispose`
 closes its coroutines at the end of the simulation. If a callback raises an exception, the turn ends, and the process
 gets the exception. A loop may run faster or slower than true time (`rate`).
 """
@@ -19,8 +19,8 @@ from collections.abc import Callable, Coroutine, Iterable
 from contextvars import Context
 from typing import Any, TypeVarTuple, Unpack
 
-from flotta_embedded.testing.clock import Scheduler
-from flotta_embedded.testing.muted_logs import muted_logs
+from flotta_sim.clock import Scheduler
+from flotta_sim.muted_logs import muted_logs
 
 Ts = TypeVarTuple("Ts")
 
@@ -76,7 +76,7 @@ class SimLoop(asyncio.AbstractEventLoop):
         self.killed = True
         self._ready.clear()
 
-    def bury(self) -> None:
+    def dispose(self) -> None:
         """Close the unfinished coroutines of a killed loop, at the end of a simulation. Closing runs code, which must
         not happen in the middle of another process's turn."""
         before = asyncio._get_running_loop()
@@ -222,10 +222,10 @@ def _unwind(work: Any) -> None:
         return
 
 
-def bury(loops: Iterable[SimLoop]) -> None:
+def dispose_loops(loops: Iterable[SimLoop]) -> None:
     """End all loops of a simulation, so that the garbage collector finds no unfinished coroutine later."""
     with muted_logs(), warnings.catch_warnings():
         warnings.simplefilter("ignore", RuntimeWarning)  # of coroutines whose process died before they began
         for loop in loops:
             loop.kill()
-            loop.bury()
+            loop.dispose()

@@ -16,8 +16,8 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from flotta_embedded.testing.clock import Scheduler
-from flotta_embedded.testing.transcript import Transcript
+from flotta_sim.clock import Scheduler
+from flotta_sim.transcript import Transcript
 
 
 class PartitionMode(enum.Enum):

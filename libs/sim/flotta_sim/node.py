@@ -22,13 +22,13 @@ from flotta_consensus.core.effects import Effects
 from flotta_consensus.core.host import HostCodes
 from flotta_consensus.core.log_compaction import LogPolicy
 
-from flotta_embedded.testing.checkers import SafetyViolation
-from flotta_embedded.testing.clock import US_PER_MS, stream
-from flotta_embedded.testing.failpoints import ProcessKilled, SimFailpoints
-from flotta_embedded.testing.files import SimFiles
-from flotta_embedded.testing.observed import InvariantChecker
-from flotta_embedded.testing.shipping import SnapshotShipping
-from flotta_embedded.testing.world import Durable, World
+from flotta_sim.checkers import SafetyViolation
+from flotta_sim.clock import US_PER_MS, stream
+from flotta_sim.failpoints import ProcessKilled, SimFailpoints
+from flotta_sim.files import SimFiles
+from flotta_sim.observed import InvariantChecker
+from flotta_sim.shipping import SnapshotShipping
+from flotta_sim.world import Durable, World
 
 INBOX_MAX = 512
 TURNS_IN_A_ROW_MAX = 4

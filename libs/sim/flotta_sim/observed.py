@@ -11,8 +11,8 @@ from typing import Any
 
 from flotta_consensus.api import LogEntry, Members, SnapshotSink, SnapshotSource, StateMachine
 
-from flotta_embedded.testing.checkers import CommittedLog, ElectionSafety, LogMatching, Promises, StateEquality
-from flotta_embedded.testing.clock import Scheduler
+from flotta_sim.checkers import CommittedLog, ElectionSafety, LogMatching, Promises, StateEquality
+from flotta_sim.clock import Scheduler
 
 
 def members_bytes(members: Members) -> bytes:

@@ -6,16 +6,16 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from flotta_embedded.testing.clock import Scheduler
-from flotta_embedded.testing.loop import SimLoop
-from flotta_embedded.testing.wires import End
+from flotta_sim.clock import Scheduler
+from flotta_sim.loop import SimLoop
+from flotta_sim.wires import End
 
 TURN_US = 50
 THREAD_US = 1_000
 
 
 class Outsider:
-    """Implements `flotta_embedded.testing.wires.Endpoint`."""
+    """Implements `flotta_sim.wires.Endpoint`."""
 
     def __init__(self, scheduler: Scheduler, number: int) -> None:
         self.number = number

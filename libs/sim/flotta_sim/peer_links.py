@@ -20,11 +20,11 @@ from flotta_consensus.peer_link import PeerLinkOptions
 from flotta_consensus.transport import AddressBook
 from flotta_runtime.links import Acceptor, LinkOwner, Links
 
-from flotta_embedded.testing.directory import SimDirectory
-from flotta_embedded.testing.failpoints import SimFailpoints
-from flotta_embedded.testing.rpc import TOKEN, SimChannel
-from flotta_embedded.testing.wires import End, Endpoint, Wires
-from flotta_embedded.testing.world import World
+from flotta_sim.directory import SimDirectory
+from flotta_sim.failpoints import SimFailpoints
+from flotta_sim.rpc import TOKEN, SimChannel
+from flotta_sim.wires import End, Endpoint, Wires
+from flotta_sim.world import World
 
 PEER = "peer"
 RAISE_EVERY_MS = 4_000

@@ -21,9 +21,9 @@ from flotta_runtime.rpc.server import Channel, Dial
 from flotta_runtime.security.credentials import Credentials
 from flotta_runtime.security.method_access import Access, AccessRules, token_metadata
 
-from flotta_embedded.testing.checkers import SafetyViolation
-from flotta_embedded.testing.loop import SimLoop
-from flotta_embedded.testing.wires import REFUSED, End, Endpoint, Wires
+from flotta_sim.checkers import SafetyViolation
+from flotta_sim.loop import SimLoop
+from flotta_sim.wires import REFUSED, End, Endpoint, Wires
 
 TOKEN = "simulated"
 RPC = "rpc"
@@ -223,22 +223,22 @@ class SimContext:
         raise grpc.aio.AbortError
 
 
-class Doomed(Protocol):
-    def doom(self, error: BaseException) -> None: ...
+class Abortable(Protocol):
+    def abort(self, error: BaseException) -> None: ...
 
 
 class SimServer:
     """The services during one life of a process. `add_XServicer_to_server` takes it in place of a server."""
 
-    def __init__(self, process: Doomed, loop: SimLoop) -> None:
+    def __init__(self, process: Abortable, loop: SimLoop) -> None:
         self._process = process
         self._loop = loop
         self._handlers: dict[str, Any] = {}
-        self._wrapper = HandlerWrapper(Access(TOKEN), None, process.doom)
+        self._wrapper = HandlerWrapper(Access(TOKEN), None, process.abort)
 
     def allow(self, rules: AccessRules, credentials: Credentials | None = None) -> None:
         """Services that are added from now on follow these rules."""
-        self._wrapper = HandlerWrapper(Access(TOKEN, rules=rules, credentials=credentials), None, self._process.doom)
+        self._wrapper = HandlerWrapper(Access(TOKEN, rules=rules, credentials=credentials), None, self._process.abort)
 
     def add_generic_rpc_handlers(self, handlers: Iterable[Any]) -> None:
         """Ignored: the generated code also calls `add_registered_method_handlers` with the same handlers."""
@@ -289,5 +289,5 @@ class SimServer:
         except grpc.aio.AbortError as aborted:
             if context.code() is grpc.StatusCode.INTERNAL:
                 cause = aborted.__context__
-                self._process.doom(SafetyViolation(f"a handler raised {type(cause).__name__}: {cause}"))
+                self._process.abort(SafetyViolation(f"a handler raised {type(cause).__name__}: {cause}"))
             end.send(("end", context.code(), context.details, context.trailing))

@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING
 from flotta_consensus.core.effects import BuildSnapshot, Effects, Flush, InstallSnapshot, SendSnapshot
 from flotta_consensus.core.manifest import SnapshotManifest, built_name, incoming_name, is_superseded
 
-from flotta_embedded.testing.checkers import SafetyViolation
+from flotta_sim.checkers import SafetyViolation
 
 if TYPE_CHECKING:
-    from flotta_embedded.testing.node import SimNode
+    from flotta_sim.node import SimNode
 
 Answer = Callable[[bool], None]
 

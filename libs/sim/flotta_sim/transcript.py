@@ -9,7 +9,7 @@ import hashlib
 from collections import Counter, deque
 from collections.abc import Callable
 
-from flotta_embedded.testing.clock import Scheduler
+from flotta_sim.clock import Scheduler
 
 
 class Transcript:

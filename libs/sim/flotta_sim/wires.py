@@ -13,9 +13,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from flotta_embedded.testing.clock import US_PER_MS
-from flotta_embedded.testing.loop import SimLoop
-from flotta_embedded.testing.world import World
+from flotta_sim.clock import US_PER_MS
+from flotta_sim.loop import SimLoop
+from flotta_sim.world import World
 
 RESEND_US = 150 * US_PER_MS
 GIVE_UP_US = 2_500 * US_PER_MS

@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Protocol
 
 from flotta_consensus.api import Failpoints
 
-from flotta_embedded.testing.clock import Scheduler
-from flotta_embedded.testing.network import Network
-from flotta_embedded.testing.observed import InvariantChecker, ObservedMachine
-from flotta_embedded.testing.transcript import Transcript
+from flotta_sim.clock import Scheduler
+from flotta_sim.network import Network
+from flotta_sim.observed import InvariantChecker, ObservedMachine
+from flotta_sim.transcript import Transcript
 
 if TYPE_CHECKING:
-    from flotta_embedded.testing.node import SimNode
+    from flotta_sim.node import SimNode
 
 WALL_START_MS = 1_700_000_000_000
 

@@ -1,4 +1,4 @@
-"""What our own simulators have beside `flotta_embedded.testing`: faults at random, the conditions of a seed, histories
+"""What our own simulators have beside `flotta_sim`: faults at random, the conditions of a seed, histories
 and what must hold of them.
 
 The worlds built on it (see tests/simulation) bring machines, clients and models.

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 import flotta_native
-from flotta_embedded.testing.clock import US_PER_MS, stream
-from flotta_embedded.testing.node import SimNode
-from flotta_embedded.testing.world import World
+from flotta_sim.clock import US_PER_MS, stream
+from flotta_sim.node import SimNode
+from flotta_sim.world import World
 
 from sim.profile import ClockProfile, FaultProfile
 

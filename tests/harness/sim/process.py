@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from flotta_embedded.testing.checkers import SafetyViolation
-from flotta_embedded.testing.failpoints import SimFailpoints
-from flotta_embedded.testing.node import SimNode
-from flotta_embedded.testing.observed import ObservedMachine
-from flotta_embedded.testing.world import MachineStore, World
+from flotta_sim.checkers import SafetyViolation
+from flotta_sim.failpoints import SimFailpoints
+from flotta_sim.node import SimNode
+from flotta_sim.observed import ObservedMachine
+from flotta_sim.world import MachineStore, World
 
 
 class SimProcess(SimNode):

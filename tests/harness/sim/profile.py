@@ -9,9 +9,9 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass, field, replace
 
-from flotta_embedded.testing.clock import stream
-from flotta_embedded.testing.network import NetworkProfile, PartitionMode
-from flotta_embedded.testing.world import RaftProfile
+from flotta_sim.clock import stream
+from flotta_sim.network import NetworkProfile, PartitionMode
+from flotta_sim.world import RaftProfile
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,7 @@ class Absent:
 
 sys.meta_path.insert(0, Absent())
 names = []
-for package in ("flotta_consensus", "flotta_embedded"):
+for package in ("flotta_consensus", "flotta_embedded", "flotta_sim"):
     for found in pkgutil.walk_packages(importlib.import_module(package).__path__, package + "."):
         importlib.import_module(found.name)
         names.append(found.name)

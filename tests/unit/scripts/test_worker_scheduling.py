@@ -1,7 +1,7 @@
 """How tests are dealt out to workers."""
 
 import pytest
-from side_by_side import OWN_CLUSTER, group_of, next_group
+from worker_scheduling import OWN_CLUSTER, group_of, next_group
 
 
 @pytest.mark.parametrize(

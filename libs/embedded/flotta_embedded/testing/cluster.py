@@ -12,20 +12,20 @@ from flotta_replica.node.group import Founders
 from flotta_replica.registry import Registry
 from flotta_runtime.config.addresses import check_id
 from flotta_runtime.logging import use_standard_logging
+from flotta_sim.checkers import SafetyViolation
+from flotta_sim.clock import US_PER_S, Scheduler, stream
+from flotta_sim.loop import SimLoop, dispose_loops
+from flotta_sim.network import Network, NetworkProfile
+from flotta_sim.observed import InvariantChecker
+from flotta_sim.outsider import Outsider
+from flotta_sim.transcript import Transcript
+from flotta_sim.wires import Wires
+from flotta_sim.world import RaftProfile, World
 
 from flotta_embedded.database.built_in_commands import MEMBERS_MAX
 from flotta_embedded.errors import Unavailable
-from flotta_embedded.testing.checkers import SafetyViolation
-from flotta_embedded.testing.clock import US_PER_S, Scheduler, stream
 from flotta_embedded.testing.database_node import DatabaseNode, NodeDatabase
 from flotta_embedded.testing.failures import Failures
-from flotta_embedded.testing.loop import SimLoop, bury
-from flotta_embedded.testing.network import Network, NetworkProfile
-from flotta_embedded.testing.observed import InvariantChecker
-from flotta_embedded.testing.outsider import Outsider
-from flotta_embedded.testing.transcript import Transcript
-from flotta_embedded.testing.wires import Wires
-from flotta_embedded.testing.world import RaftProfile, World
 
 LIMIT_S: Final = 600.0
 LEADER_S: Final = 60.0
@@ -91,14 +91,14 @@ class Cluster:
                 node.start()
             self.run(self._all_open())
         except BaseException:
-            self._bury()
+            self._dispose()
             raise
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._bury()
+        self._dispose()
 
     # --- what happens -----------------------------------------------------------------------------------------------
 
@@ -233,9 +233,9 @@ class Cluster:
         if node.alive:
             node.crash(power=power, why=why)
 
-    def _bury(self) -> None:
+    def _dispose(self) -> None:
         alive = [node.loop for node in self._nodes.values() if node.loop is not None]
-        bury([*self.dead_loops, *alive, self._test.loop])
+        dispose_loops([*self.dead_loops, *alive, self._test.loop])
 
     def _pass(self, tasks: Sequence[asyncio.Future[Any]], limit_s: float) -> bool:
         """Run the simulation until the tasks have ended. False if they take longer than `limit_s`."""

@@ -18,6 +18,12 @@ from flotta_replica.generations import current
 from flotta_replica.machine import Machine
 from flotta_replica.node.forwarding import Forwarder
 from flotta_replica.node.group import Founders, Role
+from flotta_sim.clock import US_PER_S
+from flotta_sim.cluster_node import ClusterContext, ClusterNode, supervised
+from flotta_sim.groups import SimGroups
+from flotta_sim.loop import SimLoop
+from flotta_sim.node import SimNode
+from flotta_sim.observed import ObservedMachine
 
 from flotta_embedded.database.async_calls import TIMEOUT_MS, AsyncDatabaseCalls
 from flotta_embedded.database.async_database import BARRIER_MS, GROUP, SPACE, START_TIMEOUT_MS
@@ -29,13 +35,7 @@ from flotta_embedded.database.registered_commands import RegisteredCommands
 from flotta_embedded.database.round_applier import RoundApplier
 from flotta_embedded.database.watches import AsyncWatch, Change, HistoryReader
 from flotta_embedded.errors import CommandError, DatabaseClosed, Unavailable
-from flotta_embedded.testing.clock import US_PER_S
-from flotta_embedded.testing.cluster_node import ClusterNode, Surroundings, supervised
 from flotta_embedded.testing.failures import Failures
-from flotta_embedded.testing.groups import SimGroups
-from flotta_embedded.testing.loop import SimLoop
-from flotta_embedded.testing.node import SimNode
-from flotta_embedded.testing.observed import ObservedMachine
 
 COMMAND_LIMIT_MS: Final = 10_000
 """In real time. Only a command that hangs reaches this limit."""
@@ -45,7 +45,7 @@ T = TypeVar("T")
 class DatabaseNode(ClusterNode):
     """`core` exists while the node takes part."""
 
-    def __init__(self, cluster: Surroundings, founders: Founders, functions: RegisteredCommands) -> None:
+    def __init__(self, cluster: ClusterContext, founders: Founders, functions: RegisteredCommands) -> None:
         super().__init__(cluster, founders.node_num, founders.node_id, cluster.world.observer)
         self.core: DatabaseCore | None = None
         self.reason = "use the cluster as a context manager"  # why there is no core

@@ -12,7 +12,6 @@ from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from cluster_sim.world import Cluster
 from flotta_backup.format import files
 from flotta_backup.format.manifest import decode
 from flotta_backup.pitr.as_of import BackupAsOf
@@ -22,9 +21,11 @@ from flotta_backup.pitr.restore_points import RestorePoint
 from flotta_backup.stores.store import Store
 from flotta_cluster.permissions import ANONYMOUS, Right
 from flotta_consensus.api import LogEntry
-from flotta_embedded.testing.checkers import SafetyViolation
+from flotta_sim.checkers import SafetyViolation
 from flotta_storage.core.keys import DATA_PREFIX
 from flotta_storage.core.rows import header_of, value_of
+
+from worlds.cluster.world import ClusterWorld
 
 KEYS = tuple(b"key-%d" % number for number in range(8))
 SKEW_MS = 500  # between the clocks of machines, and from the stamp of a coordinator's entry to its commit
@@ -74,7 +75,7 @@ def restore(store: Store, until_ms: int | None) -> Restored:
 
 
 class ArchiveModel:
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ClusterWorld) -> None:
         self._cluster = cluster
         self._writes: dict[str, dict[bytes, list[Write]]] = {}  # by table id
         self._applied: dict[int, tuple[int, int]] = {}  # the greatest index and its group time, by group

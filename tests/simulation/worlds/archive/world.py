@@ -1,4 +1,4 @@
-"""Archivers of a simulated cluster, from one seed. `archive_model.py` compares restores with what the cluster had.
+"""Archivers of a simulated cluster, from one seed. `model.py` compares restores with what the cluster had.
 
 Tables are written, closed, resharded and dropped, and storage nodes crash. Archivers are killed at any step, their
 clocks jump, and their store fails, is slow, fills up, and loses or corrupts files. Every restore is exact or refused,
@@ -19,10 +19,7 @@ from typing import Any
 from unittest import mock
 
 import grpc.aio
-from archive_model import KEYS, ArchiveModel, restore
-from archive_store import Bucket, SimStore
 from calm_cluster import CalmCluster, calm
-from cluster_sim.world import Cluster, run_to_result
 from flotta_admin.backups.archiver import archiver, follower, retention
 from flotta_admin.backups.overview import look_at_archive
 from flotta_admin.cluster.coordinator import CoordinatorClient
@@ -31,21 +28,25 @@ from flotta_backup.pitr.coverage import MISSING
 from flotta_backup.pitr.reading import ArchiveReader
 from flotta_backup.stores.store import StoreFailed
 from flotta_cluster.errors import PreconditionFailed, ServiceError
-from flotta_embedded.testing.checkers import LivenessViolation, SafetyViolation
-from flotta_embedded.testing.clock import US_PER_MS, US_PER_S, stream
-from flotta_embedded.testing.muted_logs import muted_logs
-from flotta_embedded.testing.network import NetworkProfile
-from flotta_embedded.testing.outsider import Outsider
-from flotta_embedded.testing.rpc import TOKEN, sim_dial
-from flotta_embedded.testing.world import RaftProfile
 from flotta_proto.flotta import access_pb2, kv_tables_pb2, operator_pb2, tables_pb2
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.kvdb import gateway_pb2 as kv
+from flotta_sim.checkers import LivenessViolation, SafetyViolation
+from flotta_sim.clock import US_PER_MS, US_PER_S, stream
+from flotta_sim.muted_logs import muted_logs
+from flotta_sim.network import NetworkProfile
+from flotta_sim.outsider import Outsider
+from flotta_sim.rpc import TOKEN, sim_dial
+from flotta_sim.world import RaftProfile
 from flotta_storage.clocks.clock_filter import LEAP_MS
-from shard_sim.world import RunResult
+
+from worlds.archive.model import KEYS, ArchiveModel, restore
+from worlds.archive.store import Bucket, SimStore
+from worlds.cluster.world import ClusterWorld, run_to_result
+from worlds.shards.world import RunResult
 
 RUN_MS = 40_000
 RECOVERY_MS = 90_000
@@ -107,7 +108,7 @@ async def _admits(cluster_id: str) -> bool:
 
 
 class ArchiveWorld:
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ClusterWorld) -> None:
         self.cluster = cluster
         self.rng = stream(cluster.world.seed, "archive")
         self.bucket = Bucket()
@@ -412,6 +413,6 @@ def run_archive(seed: int, echo: Callable[[str], None] | None = None) -> RunResu
         network=NetworkProfile(tick_us=US_PER_S),
     )
     with muted_logs(), _quick_archivers(stream(seed, "archive/names")):
-        cluster = Cluster(profile, echo)
+        cluster = ClusterWorld(profile, echo)
         cluster.replicas = nodes
         return run_to_result(cluster, ArchiveWorld(cluster).run, echo)

@@ -12,20 +12,20 @@ from typing import TYPE_CHECKING, Any
 import grpc
 import grpc.aio
 from flotta_cluster.values import value_of
-from flotta_embedded.testing.checkers import SafetyViolation
-from flotta_embedded.testing.clock import stream
-from flotta_embedded.testing.outsider import Outsider
-from flotta_embedded.testing.rpc import SimChannel
 from flotta_proto.flotta import tables_pb2
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.flotta.txn_pb2_grpc import FunctionsStub, RangesStub, TransactionsStub
+from flotta_sim.checkers import SafetyViolation
+from flotta_sim.clock import stream
+from flotta_sim.outsider import Outsider
+from flotta_sim.rpc import SimChannel
 
-from cluster_sim.clears import ClearedRows
-from cluster_sim.clients import CODES
+from worlds.cluster.clears import ClearedRows
+from worlds.cluster.clients import CODES
 
 if TYPE_CHECKING:
-    from cluster_sim.world import Cluster
+    from worlds.cluster.world import ClusterWorld
 
 TABLE = "bank"
 ACCOUNTS = (b"a0", b"a1", b"a2", b"a3")
@@ -38,7 +38,7 @@ SHORT_MS = 40
 class BankClient:
     """One closed loop; does nothing unless the profile wants a bank."""
 
-    def __init__(self, cluster: Cluster, outsider: Outsider) -> None:
+    def __init__(self, cluster: ClusterWorld, outsider: Outsider) -> None:
         self.idle = True
         self._cluster = cluster
         self._outsider = outsider

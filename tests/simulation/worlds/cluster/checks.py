@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING
 
 from flotta_consensus.api import EntryKind, LogEntry, Members, node_of
 from flotta_coordinator.core.state import ClusterState, NodeStatus, Purpose, Shard, ShardPhase
-from flotta_embedded.testing.checkers import SafetyViolation
+from flotta_sim.checkers import SafetyViolation
 
 if TYPE_CHECKING:
-    from cluster_sim.world import Cluster
+    from worlds.cluster.world import ClusterWorld
 
 
 def has_quorum(there: int, size: int) -> bool:
@@ -25,7 +25,7 @@ def has_quorum(there: int, size: int) -> bool:
 class MapRules:
     """Of the coordinators' state, looked at after every entry."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ClusterWorld) -> None:
         self._cluster = cluster
         self.newest = ClusterState()
         self.decided = 0  # moves of the planner
@@ -74,7 +74,7 @@ class MapRules:
 class ShardRules:
     """Of what the shards' logs commit about their members."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ClusterWorld) -> None:
         self._cluster = cluster
         self.newest: dict[int, tuple[int, Members]] = {}
         self.changes = 0
@@ -114,7 +114,7 @@ class ShardRules:
 class Views:
     """Of every process's view of the map: it only moves forward for as long as the process lives."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ClusterWorld) -> None:
         self._cluster = cluster
         self._seen: dict[tuple[str, int], tuple[int, dict[int, int]]] = {}
         self.looks = 0

@@ -9,8 +9,8 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from random import Random
 
-from flotta_embedded.testing.checkers import SafetyViolation
 from flotta_proto.flotta import txn_pb2 as pb
+from flotta_sim.checkers import SafetyViolation
 from flotta_storage.clears import clear_command
 
 KEYS = (b"z0", b"z1", b"z2")

@@ -15,18 +15,19 @@ import grpc
 import grpc.aio
 from flotta._core.request_ids import WriteIds
 from flotta_cluster.hashing import shard_index
-from flotta_embedded.testing.clock import stream
-from flotta_embedded.testing.outsider import Outsider
-from flotta_embedded.testing.rpc import SimChannel
 from flotta_proto.kvdb import gateway_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
-from shard_sim.checks import padded, shortened, tag_of
-from shard_sim.model import Answer
+from flotta_sim.clock import stream
+from flotta_sim.outsider import Outsider
+from flotta_sim.rpc import SimChannel
 from sim.history import History, Operation, Verdict
 
+from worlds.shards.checks import padded, shortened, tag_of
+from worlds.shards.model import Answer
+
 if TYPE_CHECKING:
-    from cluster_sim.gateway import GatewayProcess
-    from cluster_sim.world import Cluster
+    from worlds.cluster.gateway import GatewayProcess
+    from worlds.cluster.world import ClusterWorld
 
 CODES = pb.Status.Code
 REFUSALS = {CODES.NOT_FOUND, CODES.ALREADY_EXISTS, CODES.VERSION_MISMATCH}
@@ -73,7 +74,7 @@ class Wish:
 class ClientClock:
     """Implements `flotta_runtime.clock.Clock`, `off_ms` wrong."""
 
-    def __init__(self, cluster: Cluster, off_ms: int) -> None:
+    def __init__(self, cluster: ClusterWorld, off_ms: int) -> None:
         self._cluster, self._off_ms = cluster, off_ms
 
     def wall_ms(self) -> int:
@@ -90,7 +91,7 @@ class Client:
 
     def __init__(
         self,
-        cluster: Cluster,
+        cluster: ClusterWorld,
         outsider: Outsider,
         number: int,
         keys: Keys,

@@ -9,12 +9,12 @@ from flotta_coordinator.core.state import ClusterState, NodeStatus, Shard, Shard
 from flotta_storage.replicas.replica_spaces import group_of_space
 
 if TYPE_CHECKING:
-    from cluster_sim.site import MirrorSite
-    from cluster_sim.storage import StorageProcess
-    from cluster_sim.world import Cluster
+    from worlds.cluster.site import MirrorSite
+    from worlds.cluster.storage import StorageProcess
+    from worlds.cluster.world import ClusterWorld
 
 
-def unsettled(cluster: Cluster, *, idle: bool) -> str:
+def unsettled(cluster: ClusterWorld, *, idle: bool) -> str:
     """What is not at rest yet, or not whole; empty if everything is. `idle`: nobody asks anything any more."""
     if not cluster.copies.idle:
         return "a copy is still there"
@@ -56,7 +56,7 @@ def site_unsettled(site: MirrorSite) -> str:
     return _nodes(site, state) or next(shards, "") or _strays(site, state)
 
 
-def _nodes(cluster: Cluster | MirrorSite, state: ClusterState) -> str:
+def _nodes(cluster: ClusterWorld | MirrorSite, state: ClusterState) -> str:
     for node in cluster.storages:
         record = state.nodes.get(node.name)
         if record is None:
@@ -67,7 +67,7 @@ def _nodes(cluster: Cluster | MirrorSite, state: ClusterState) -> str:
     return ""
 
 
-def _shard(cluster: Cluster | MirrorSite, state: ClusterState, shard: Shard, idle: bool) -> str:
+def _shard(cluster: ClusterWorld | MirrorSite, state: ClusterState, shard: Shard, idle: bool) -> str:
     """Where it is wanted, as often as it is wanted, and the same everywhere."""
     if shard.phase is not ShardPhase.ACTIVE or shard.targets:
         return f"{shard.shard_id} is {shard.phase.name}, moving to {[target.node_id for target in shard.targets]}"
@@ -105,7 +105,7 @@ def _leads(node: StorageProcess, group: int) -> bool:
     return role is not None and role.is_leader
 
 
-def _strays(cluster: Cluster | MirrorSite, state: ClusterState) -> str:
+def _strays(cluster: ClusterWorld | MirrorSite, state: ClusterState) -> str:
     """No data where the map knows of none."""
     for node in cluster.storages:
         if node.alive and node.backend is not None:
@@ -119,7 +119,7 @@ def _strays(cluster: Cluster | MirrorSite, state: ClusterState) -> str:
     return ""
 
 
-def _views(cluster: Cluster, state: ClusterState) -> str:
+def _views(cluster: ClusterWorld, state: ClusterState) -> str:
     for gateway in cluster.gateways:
         if gateway.maps is None or gateway.maps.current.version != state.map_version:
             return f"{gateway.name} has another map than version {state.map_version}"
@@ -133,14 +133,14 @@ def _views(cluster: Cluster, state: ClusterState) -> str:
     return ""
 
 
-def _clocks(cluster: Cluster) -> str:
+def _clocks(cluster: ClusterWorld) -> str:
     """For some seconds after all clocks are right, nodes go by what they heard of them before."""
     right_ms = cluster.world.wall_ms
     wrong = [node.name for node in cluster.storages if node.alive and abs(node.stamps.now_ms() - right_ms) > 1_000]
     return f"{wrong} still go by wrong clocks" if wrong else ""
 
 
-def _waiting(cluster: Cluster) -> str:
+def _waiting(cluster: ClusterWorld) -> str:
     if not all(
         client.idle for client in (*cluster.clients, cluster.scans, cluster.tables, cluster.bank, cluster.locks)
     ):

@@ -37,13 +37,6 @@ from flotta_coordinator.node_starts import NodeStarts
 from flotta_coordinator.pipeline import Pipeline
 from flotta_coordinator.settings import CoordinatorSettings
 from flotta_coordinator.store import MetadataStore
-from flotta_embedded.testing.cluster_node import ClusterNode, supervised
-from flotta_embedded.testing.directory import SimDirectory
-from flotta_embedded.testing.groups import SimGroups
-from flotta_embedded.testing.loop import SimLoop
-from flotta_embedded.testing.node import SimNode
-from flotta_embedded.testing.observed import ObservedMachine
-from flotta_embedded.testing.peer_links import PeerTransport
 from flotta_proto.flotta import (
     access_pb2_grpc,
     cluster_pb2_grpc,
@@ -59,9 +52,16 @@ from flotta_replica.generations import current
 from flotta_replica.machine import Machine
 from flotta_replica.node.forwarding import Forwarder
 from flotta_replica.node.group import HostGroup, Role
+from flotta_sim.cluster_node import ClusterNode, supervised
+from flotta_sim.directory import SimDirectory
+from flotta_sim.groups import SimGroups
+from flotta_sim.loop import SimLoop
+from flotta_sim.node import SimNode
+from flotta_sim.observed import ObservedMachine
+from flotta_sim.peer_links import PeerTransport
 
 if TYPE_CHECKING:
-    from cluster_sim.world import Cluster
+    from worlds.cluster.world import ClusterWorld
 
 
 @dataclass(slots=True)
@@ -74,7 +74,7 @@ class Parts:
 
 
 class CoordinatorNode(ClusterNode):
-    def __init__(self, cluster: Cluster, number: int, settings: CoordinatorSettings, name: str = "") -> None:
+    def __init__(self, cluster: ClusterWorld, number: int, settings: CoordinatorSettings, name: str = "") -> None:
         super().__init__(cluster, number, name or settings.node_id, cluster.coordination)
         self.settings = settings
         self.members: Coordinators = settings.coordinators()

@@ -7,18 +7,18 @@ from copy import copy
 from typing import TYPE_CHECKING
 
 from flotta_coordinator.settings import CoordinatorSettings
-from flotta_embedded.testing.checkers import Promises, SafetyViolation
-from flotta_embedded.testing.cluster_node import ClusterNode
-from flotta_embedded.testing.disk_image import ProcessImage
-from flotta_embedded.testing.failpoints import ProcessKilled
 from flotta_runtime.errors import StartupError
+from flotta_sim.checkers import Promises, SafetyViolation
+from flotta_sim.cluster_node import ClusterNode
+from flotta_sim.disk_image import ProcessImage
+from flotta_sim.failpoints import ProcessKilled
 from flotta_storage.settings import StorageSettings
 
-from cluster_sim.coordinator import CoordinatorNode
-from cluster_sim.storage import StorageProcess
+from worlds.cluster.coordinator import CoordinatorNode
+from worlds.cluster.storage import StorageProcess
 
 if TYPE_CHECKING:
-    from cluster_sim.world import Cluster
+    from worlds.cluster.world import ClusterWorld
 
 SENTENCES = ("already runs", "is an older copy")
 
@@ -39,9 +39,9 @@ class Copied(ClusterNode):
         image.start_on(self)
         del self.world.nodes[self.number]  # nobody mends it, or breaks it
 
-    def judged(self, error: BaseException) -> BaseException:
+    def classify_exit(self, error: BaseException) -> BaseException:
         if not isinstance(error, StartupError):
-            return super().judged(error)
+            return super().classify_exit(error)
         self.refused = str(error)
         if not any(sentence in self.refused for sentence in SENTENCES):
             return SafetyViolation(f"{self.name} ended without telling the operator why: {self.refused}")
@@ -56,7 +56,12 @@ class Copied(ClusterNode):
 
 class CopiedStorage(Copied, StorageProcess):
     def __init__(
-        self, cluster: Cluster, number: int, original: StorageProcess, image: ProcessImage, settings: StorageSettings
+        self,
+        cluster: ClusterWorld,
+        number: int,
+        original: StorageProcess,
+        image: ProcessImage,
+        settings: StorageSettings,
     ) -> None:
         StorageProcess.__init__(self, cluster, number, settings, f"{original.name}-copy-{number}")
         self.lay(original, image)
@@ -65,7 +70,7 @@ class CopiedStorage(Copied, StorageProcess):
 class CopiedCoordinator(Copied, CoordinatorNode):
     def __init__(
         self,
-        cluster: Cluster,
+        cluster: ClusterWorld,
         number: int,
         original: CoordinatorNode,
         image: ProcessImage,

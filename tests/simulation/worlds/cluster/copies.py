@@ -17,23 +17,23 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import grpc.aio
 from flotta_consensus.core.starts import STEP
 from flotta_consensus.identity import PEERS_FILE, PeerBook
-from flotta_embedded.testing.checkers import SafetyViolation
-from flotta_embedded.testing.clock import stream
-from flotta_embedded.testing.cluster_node import ClusterNode
-from flotta_embedded.testing.directory import PLACE
-from flotta_embedded.testing.disk_image import ProcessImage
-from flotta_embedded.testing.outsider import Outsider
-from flotta_embedded.testing.rpc import SimChannel
 from flotta_proto.kvdb import gateway_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
+from flotta_sim.checkers import SafetyViolation
+from flotta_sim.clock import stream
+from flotta_sim.cluster_node import ClusterNode
+from flotta_sim.directory import PLACE
+from flotta_sim.disk_image import ProcessImage
+from flotta_sim.outsider import Outsider
+from flotta_sim.rpc import SimChannel
 
-from cluster_sim.clients import pause_of
-from cluster_sim.copied import CopiedCoordinator, CopiedStorage
-from cluster_sim.gateway import GatewayProcess
+from worlds.cluster.clients import pause_of
+from worlds.cluster.copied import CopiedCoordinator, CopiedStorage
+from worlds.cluster.gateway import GatewayProcess
 
 if TYPE_CHECKING:
-    from cluster_sim.storage import StorageProcess
-    from cluster_sim.world import Cluster
+    from worlds.cluster.storage import StorageProcess
+    from worlds.cluster.world import ClusterWorld
 
 FIRST_COPY = 201
 LOOK_S = 0.1
@@ -51,7 +51,7 @@ class _Backup(NamedTuple):
 class Copies:
     """`stop()` begins no new copy. `idle`: none is there."""
 
-    def __init__(self, cluster: Cluster, outsider: Outsider) -> None:
+    def __init__(self, cluster: ClusterWorld, outsider: Outsider) -> None:
         self.idle = True
         self.processes: list[ClusterNode] = []
         self._cluster = cluster

@@ -10,20 +10,20 @@ from typing import TYPE_CHECKING, Any
 
 import grpc.aio
 from flotta_cluster.errors import ServiceError
-from flotta_embedded.testing.clock import US_PER_MS, stream
-from flotta_embedded.testing.outsider import Outsider
-from flotta_embedded.testing.rpc import SimChannel, sim_dial
 from flotta_proto.flotta import operator_pb2, tables_pb2
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink
+from flotta_sim.clock import US_PER_MS, stream
+from flotta_sim.outsider import Outsider
+from flotta_sim.rpc import SimChannel, sim_dial
 
-from cluster_sim.list_clients import NAMES, Call, ListClients, draw_mix
-from cluster_sim.serial_order import Request
+from worlds.cluster.list_clients import NAMES, Call, ListClients, draw_mix
+from worlds.cluster.serial_order import Request
 
 if TYPE_CHECKING:
-    from cluster_sim.gateway import GatewayProcess
-    from cluster_sim.world import Cluster
+    from worlds.cluster.gateway import GatewayProcess
+    from worlds.cluster.world import ClusterWorld
 
 TABLES = tuple(NAMES)
 LOOPS = 6
@@ -33,7 +33,7 @@ class CrossShardClients(ListClients):
     """Several closed loops; they do nothing unless the profile wants transactions across shards. After the checks the
     tables go."""
 
-    def __init__(self, cluster: Cluster, outsider: Outsider) -> None:
+    def __init__(self, cluster: ClusterWorld, outsider: Outsider) -> None:
         world = cluster.world
         rng = stream(world.seed, "cluster/cross-shard-clients")
         super().__init__(rng, draw_mix(rng), world.transcript, lambda: world.wall_ms)

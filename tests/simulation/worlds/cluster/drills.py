@@ -19,25 +19,25 @@ from typing import TYPE_CHECKING, Any
 import grpc.aio
 from flotta_cluster.errors import ServiceError
 from flotta_coordinator.core.state import Table
-from flotta_embedded.testing.checkers import SafetyViolation
-from flotta_embedded.testing.clock import stream
-from flotta_embedded.testing.outsider import Outsider
-from flotta_embedded.testing.rpc import SimChannel, sim_dial
 from flotta_proto.flotta import kv_tables_pb2, mirror_pb2, tables_pb2
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink
+from flotta_sim.checkers import SafetyViolation
+from flotta_sim.clock import stream
+from flotta_sim.outsider import Outsider
+from flotta_sim.rpc import SimChannel, sim_dial
 
-from cluster_sim.clients import CODES
-from cluster_sim.mirrored_splits import request_shards
+from worlds.cluster.clients import CODES
+from worlds.cluster.mirrored_splits import request_shards
 
 if TYPE_CHECKING:
-    from cluster_sim.site import MirrorSite
-    from cluster_sim.world import Cluster
+    from worlds.cluster.site import MirrorSite
+    from worlds.cluster.world import ClusterWorld
 
-    Place = Cluster | MirrorSite
+    Place = ClusterWorld | MirrorSite
 
 NAME = "drill"
 SHARED = b"shared"
@@ -64,7 +64,7 @@ def _is_mirror(place: Place) -> bool:
 class Drill:
     """`idle`: the table is back, was checked, and is dropped."""
 
-    def __init__(self, cluster: Cluster, site: MirrorSite, outsider: Outsider) -> None:
+    def __init__(self, cluster: ClusterWorld, site: MirrorSite, outsider: Outsider) -> None:
         self.idle = False
         self._cluster = cluster
         self._site = site

@@ -7,11 +7,6 @@ from typing import TYPE_CHECKING, Any
 
 import grpc
 from flotta_cluster.health.health_call import CHECK, CUT_OFF, RELEASE, SERVING
-from flotta_embedded.testing.checkers import SafetyViolation
-from flotta_embedded.testing.cluster_node import ClusterNode, supervised
-from flotta_embedded.testing.loop import SimLoop
-from flotta_embedded.testing.node import SimNode
-from flotta_embedded.testing.wires import End
 from flotta_gateway.gateway_core import GatewayCore
 from flotta_gateway.mirrors.mirrors import Mirrors
 from flotta_gateway.settings import GatewaySettings
@@ -20,12 +15,17 @@ from flotta_runtime.rpc.map_watch import MapWatch
 from flotta_runtime.rpc.server import Dial
 from flotta_runtime.security.credentials import Credentials
 from flotta_runtime.security.method_access import OpenService
+from flotta_sim.checkers import SafetyViolation
+from flotta_sim.cluster_node import ClusterNode, supervised
+from flotta_sim.loop import SimLoop
+from flotta_sim.node import SimNode
+from flotta_sim.wires import End
 
-from cluster_sim.links import SimLinks
-from cluster_sim.plain import PlainWay
+from worlds.cluster.links import SimLinks
+from worlds.cluster.plain import PlainWay
 
 if TYPE_CHECKING:
-    from cluster_sim.world import Cluster
+    from worlds.cluster.world import ClusterWorld
 
 
 class _Uncounted:
@@ -42,7 +42,7 @@ class _Uncounted:
 
 
 class GatewayProcess(ClusterNode):
-    def __init__(self, cluster: Cluster, number: int, name: str, settings: GatewaySettings) -> None:
+    def __init__(self, cluster: ClusterWorld, number: int, name: str, settings: GatewaySettings) -> None:
         super().__init__(cluster, number, name, cluster.observer)
         self.settings = settings
         self.maps: MapWatch | None = None

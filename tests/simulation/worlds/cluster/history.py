@@ -11,11 +11,12 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any
 
-from flotta_embedded.testing.checkers import AppliedEntry, CommittedLog, SafetyViolation
-from shard_sim.checks import check_real_time_order, describe, entries_by_tag, tag_of
-from shard_sim.model import NO_EFFECT, Answer, ShardModel
+from flotta_sim.checkers import AppliedEntry, CommittedLog, SafetyViolation
 from sim.history import Operation, Verdict
 from sim.linearizability import UNSEEN, Call, Linearizable, State, check_linearizable
+
+from worlds.shards.checks import check_real_time_order, describe, entries_by_tag, tag_of
+from worlds.shards.model import NO_EFFECT, Answer, ShardModel
 
 Effects = dict[bytes, list[tuple[AppliedEntry, Answer]]]
 """The entries of each tag that were executed, whatever came of it."""

@@ -9,22 +9,22 @@ from typing import TYPE_CHECKING, Any
 import grpc.aio
 from flotta_cluster.errors import ServiceError
 from flotta_cluster.health.findings import judge
-from flotta_embedded.testing.checkers import LivenessViolation
-from flotta_embedded.testing.clock import stream
-from flotta_embedded.testing.rpc import SimChannel, sim_dial
 from flotta_proto.flotta import operator_pb2
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.flotta.tables_pb2 import CreateTableRequest
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState, ShardRecord
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink
+from flotta_sim.checkers import LivenessViolation
+from flotta_sim.clock import stream
+from flotta_sim.rpc import SimChannel, sim_dial
 
-from cluster_sim.gateway import GatewayProcess
-from cluster_sim.list_clients import Call
-from cluster_sim.liveness import ORDERS, PATIENT_S, TABLES, LastingFault, LivenessPhase
+from worlds.cluster.gateway import GatewayProcess
+from worlds.cluster.list_clients import Call
+from worlds.cluster.liveness import ORDERS, PATIENT_S, TABLES, LastingFault, LivenessPhase
 
 if TYPE_CHECKING:
-    from cluster_sim.world import Cluster
+    from worlds.cluster.world import ClusterWorld
 
 REPLICAS_OF_ORDERS = {
     LastingFault("lost node"): 3,
@@ -39,7 +39,7 @@ COMMAND_S = 20  # status must name a command, and that must work, within this ti
 class ClusterLiveness(LivenessPhase):
     detection_s, answer_s = 6.0, 1.0
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ClusterWorld) -> None:
         world = cluster.world
         fault = next(fault for fault in REPLICAS_OF_ORDERS if fault.name == cluster.profile.lasting_fault)
         super().__init__(fault, stream(world.seed, "cluster/liveness"), world.transcript, lambda: world.wall_ms)

@@ -14,16 +14,16 @@ from random import Random
 from typing import Any, NamedTuple
 
 from flotta_cluster.requests.row_digest import digest_of_rows
-from flotta_embedded.testing.checkers import SafetyViolation
-from flotta_embedded.testing.transcript import Transcript
 from flotta_proto.flotta import kv_tables_pb2
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
 from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub, SnapshotsStub, TransactionsStub
 from flotta_proto.kvdb import gateway_pb2 as kv
+from flotta_sim.checkers import SafetyViolation
+from flotta_sim.transcript import Transcript
 
-from cluster_sim.serial_order import Key, Lists, Request, check_serial_order
-from cluster_sim.stored_changes import StoredChanges
+from worlds.cluster.serial_order import Key, Lists, Request, check_serial_order
+from worlds.cluster.stored_changes import StoredChanges
 
 # Both tables have tags. The last two keys of each share theirs, and so are a range within one shard.
 NAMES = {"left": (b"la", b"lb", b"{l}1", b"{l}2"), "right": (b"ra", b"rb", b"{r}1", b"{r}2")}

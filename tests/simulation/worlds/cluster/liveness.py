@@ -13,15 +13,15 @@ from itertools import count
 from random import Random
 from typing import Any, NamedTuple
 
-from flotta_embedded.testing.checkers import LivenessViolation, SafetyViolation
-from flotta_embedded.testing.transcript import Transcript
 from flotta_proto.flotta import kv_tables_pb2
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
 from flotta_proto.flotta.txn_pb2 import Compare, CrossShardRequest
 from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub
 from flotta_proto.kvdb.gateway_pb2 import STRONG, Status
+from flotta_sim.checkers import LivenessViolation, SafetyViolation
+from flotta_sim.transcript import Transcript
 
-from cluster_sim.list_clients import Call
+from worlds.cluster.list_clients import Call
 
 ORDERS, STOCK, PAYMENTS = TABLES = ("orders", "stock", "payments")
 # The tables of a transaction. The first one decides.

@@ -12,18 +12,18 @@ from typing import TYPE_CHECKING, Any
 
 import grpc
 import grpc.aio
-from flotta_embedded.testing.checkers import SafetyViolation
-from flotta_embedded.testing.clock import stream
-from flotta_embedded.testing.outsider import Outsider
-from flotta_embedded.testing.rpc import SimChannel
 from flotta_proto.flotta import tables_pb2
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.primatomic import kv_pb2, locks_pb2
 from flotta_proto.primatomic.kv_pb2_grpc import KeyValueServiceStub
 from flotta_proto.primatomic.locks_pb2_grpc import HolderServiceStub, LockServiceStub
+from flotta_sim.checkers import SafetyViolation
+from flotta_sim.clock import stream
+from flotta_sim.outsider import Outsider
+from flotta_sim.rpc import SimChannel
 
 if TYPE_CHECKING:
-    from cluster_sim.world import Cluster
+    from worlds.cluster.world import ClusterWorld
 
 NAMESPACE = "locks"
 LOCK = "l"
@@ -37,7 +37,7 @@ CERTAIN = frozenset((grpc.StatusCode.FAILED_PRECONDITION, grpc.StatusCode.NOT_FO
 class LockClients:
     """Do nothing unless the profile wants them."""
 
-    def __init__(self, cluster: Cluster, outsider: Outsider) -> None:
+    def __init__(self, cluster: ClusterWorld, outsider: Outsider) -> None:
         self.idle = True
         self._cluster = cluster
         self._outsider = outsider

@@ -18,32 +18,32 @@ from flotta_cluster.errors import ServiceError
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_coordinator.core import mirrors as mirror_records
 from flotta_coordinator.core.state import ClusterState, Shard
-from flotta_embedded.testing.clock import stream
-from flotta_embedded.testing.outsider import Outsider
-from flotta_embedded.testing.rpc import sim_dial
 from flotta_gateway.mirrors import mirror_commands, mirrors
 from flotta_gateway.mirrors.replication import shard_supervisor, source_shard, steps
 from flotta_gateway.mirrors.replication.source_checks import UNPROVEN
 from flotta_proto.flotta import mirror_pb2
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink
+from flotta_sim.clock import stream
+from flotta_sim.outsider import Outsider
+from flotta_sim.rpc import sim_dial
 from flotta_storage.core import keys as shard_keys
 from flotta_storage.core.rows import RowHeader, header_of, value_of
 from flotta_storage.mirrors import mirror_requests
-from shard_sim.model import Answer
 from sim.history import History, Operation, Verdict
 
-from cluster_sim.clients import Client, Keys, Wish
-from cluster_sim.drills import Drill
-from cluster_sim.mirrored_splits import SplitTable
-from cluster_sim.moves import NAME, MovedTable
-from cluster_sim.reshaped import check_order
-from cluster_sim.rest import site_unsettled
-from cluster_sim.restored import YOUNG, RestoredSource
+from worlds.cluster.clients import Client, Keys, Wish
+from worlds.cluster.convergence import site_unsettled
+from worlds.cluster.drills import Drill
+from worlds.cluster.mirrored_splits import SplitTable
+from worlds.cluster.moves import NAME, MovedTable
+from worlds.cluster.reshaped import check_order
+from worlds.cluster.restored import YOUNG, RestoredSource
+from worlds.shards.model import Answer
 
 if TYPE_CHECKING:
-    from cluster_sim.site import MirrorSite
-    from cluster_sim.world import Cluster
+    from worlds.cluster.site import MirrorSite
+    from worlds.cluster.world import ClusterWorld
 
 CLIENTS = 2
 COPY_EVERY_S = 4
@@ -74,7 +74,7 @@ class MirrorClient(Client):
     """Asks the gateways of the mirroring cluster. `reads` gets what it reads there."""
 
     def __init__(
-        self, cluster: Cluster, site: MirrorSite, outsider: Outsider, number: int, keys: Keys, reads: History
+        self, cluster: ClusterWorld, site: MirrorSite, outsider: Outsider, number: int, keys: Keys, reads: History
     ) -> None:
         self._reads = reads
         self.acknowledged = 0  # writes
@@ -123,7 +123,7 @@ def check_mirror_reads(writes: History, reads: History, keys: Keys) -> int:
 class Mirroring:
     """The clients of the mirroring cluster, in the phases of a run."""
 
-    def __init__(self, cluster: Cluster, site: MirrorSite, outsider: Outsider) -> None:
+    def __init__(self, cluster: ClusterWorld, site: MirrorSite, outsider: Outsider) -> None:
         self._cluster = cluster
         self._site = site
         self._reads = History()
@@ -204,7 +204,7 @@ class Mirroring:
 # -- both clusters at the end ---------------------------------------------------------------------------------------
 
 
-def difference(source: Cluster, site: MirrorSite) -> str:
+def difference(source: ClusterWorld, site: MirrorSite) -> str:
     """Where the mirror of `default` does not have the rows of its source; empty: nowhere."""
     ours, theirs = source.map_rules.newest, site.map_rules.newest
     here, there = theirs.tables.get(DEFAULT_TABLE), ours.tables[DEFAULT_TABLE]
@@ -221,7 +221,7 @@ def difference(source: Cluster, site: MirrorSite) -> str:
     return ""
 
 
-def _clocks_err(cluster: Cluster) -> bool:
+def _clocks_err(cluster: ClusterWorld) -> bool:
     profile = cluster.profile
     return bool(profile.faults.clock_jump_every_ms or profile.clocks.enabled())
 
@@ -232,7 +232,7 @@ def _shards(state: ClusterState) -> list[Shard]:
     )
 
 
-def _rows(cluster: Cluster | MirrorSite, shard: Shard) -> tuple[int, dict[bytes, MirrorRow]] | None:
+def _rows(cluster: ClusterWorld | MirrorSite, shard: Shard) -> tuple[int, dict[bytes, MirrorRow]] | None:
     """The group time of the shard's leader, and its rows."""
     node = next((one for one in cluster.storages if one.name == shard.leader), None)
     replica = node.table.of_group(shard.group_id) if node is not None and node.alive else None

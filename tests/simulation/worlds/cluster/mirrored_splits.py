@@ -20,10 +20,6 @@ import grpc.aio
 from flotta_cluster.errors import ServiceError
 from flotta_cluster.hashing import table_of
 from flotta_coordinator.core.state import Table
-from flotta_embedded.testing.checkers import SafetyViolation
-from flotta_embedded.testing.clock import US_PER_MS, stream
-from flotta_embedded.testing.outsider import Outsider
-from flotta_embedded.testing.rpc import SimChannel, sim_dial
 from flotta_proto.flotta import kv_tables_pb2, tables_pb2
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
 from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
@@ -32,16 +28,20 @@ from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_replica.new_machine import FIRST_INDEX
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink
+from flotta_sim.checkers import SafetyViolation
+from flotta_sim.clock import US_PER_MS, stream
+from flotta_sim.outsider import Outsider
+from flotta_sim.rpc import SimChannel, sim_dial
 from flotta_storage.core.keys import data_key
 from flotta_storage.replicas.replica_table import Replica
 
-from cluster_sim.clients import CODES
+from worlds.cluster.clients import CODES
 
 if TYPE_CHECKING:
-    from cluster_sim.site import MirrorSite
-    from cluster_sim.world import Cluster
+    from worlds.cluster.site import MirrorSite
+    from worlds.cluster.world import ClusterWorld
 
-    Place = Cluster | MirrorSite
+    Place = ClusterWorld | MirrorSite
 
 NAME = "growing"
 WRITERS = 3
@@ -57,7 +57,7 @@ class _Start(NamedTuple):
     revisions: dict[int, int]
 
 
-async def request_shards(cluster: Cluster, place: Place, outsider: Outsider, name: str, count: int) -> None:
+async def request_shards(cluster: ClusterWorld, place: Place, outsider: Outsider, name: str, count: int) -> None:
     """One attempt, which may be refused or lost."""
     link = CoordinatorLink(place.coordinator_addresses, sim_dial(cluster.wires, outsider))
     request = SetShardCountRequest(table=name, num_shards=count)
@@ -81,7 +81,7 @@ def _replicas(place: Place) -> Iterator[tuple[Any, Replica]]:
 class SplitTable:
     """`stop()`: the faults are over. `idle`: the table was checked, and is dropped."""
 
-    def __init__(self, cluster: Cluster, site: MirrorSite, outsider: Outsider) -> None:
+    def __init__(self, cluster: ClusterWorld, site: MirrorSite, outsider: Outsider) -> None:
         self.idle = False
         self._cluster = cluster
         self._site = site

@@ -19,22 +19,22 @@ from typing import TYPE_CHECKING, Any
 import grpc.aio
 from flotta_cluster.errors import ServiceError
 from flotta_coordinator.core.state import Table
-from flotta_embedded.testing.checkers import SafetyViolation
-from flotta_embedded.testing.clock import US_PER_MS, stream
-from flotta_embedded.testing.outsider import Outsider
-from flotta_embedded.testing.rpc import SimChannel, sim_dial
 from flotta_proto.flotta import kv_tables_pb2, mirror_pb2, tables_pb2
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink
+from flotta_sim.checkers import SafetyViolation
+from flotta_sim.clock import US_PER_MS, stream
+from flotta_sim.outsider import Outsider
+from flotta_sim.rpc import SimChannel, sim_dial
 
-from cluster_sim.clients import CODES
+from worlds.cluster.clients import CODES
 
 if TYPE_CHECKING:
-    from cluster_sim.site import MirrorSite
-    from cluster_sim.world import Cluster
+    from worlds.cluster.site import MirrorSite
+    from worlds.cluster.world import ClusterWorld
 
 NAME = "moved"
 SHARED = b"shared"  # the only key that is overwritten
@@ -57,7 +57,7 @@ async def _until(holds: Callable[[], bool]) -> None:
 class MovedTable:
     """`stop()`: the table moves at once, if it has not yet. `idle`: the old table is gone."""
 
-    def __init__(self, cluster: Cluster, site: MirrorSite, outsider: Outsider) -> None:
+    def __init__(self, cluster: ClusterWorld, site: MirrorSite, outsider: Outsider) -> None:
         self.idle = False
         self._cluster = cluster
         self._site = site
@@ -188,7 +188,7 @@ class MovedTable:
             else:
                 await self._write(self._cluster if self._rng.random() < 0.7 else self._site)
 
-    async def _overwrite(self, place: Cluster | MirrorSite) -> int:
+    async def _overwrite(self, place: ClusterWorld | MirrorSite) -> int:
         """The new version of `SHARED`; 0: the write was not acknowledged."""
         answer = await self._put(place, kv.PutRequest(key=SHARED))
         return answer.version if answer is not None and answer.status.code == CODES.OK else 0
@@ -202,7 +202,7 @@ class MovedTable:
         if (answer.status.code, answer.version) != (CODES.OK, version):
             self._forgotten.add(put.ctx.request_id)
 
-    async def _put(self, place: Cluster | MirrorSite, put: kv.PutRequest) -> Any:
+    async def _put(self, place: ClusterWorld | MirrorSite, put: kv.PutRequest) -> Any:
         """The answer; None if the call failed."""
         channel: Any = SimChannel(self._cluster.wires, self._outsider, self._rng.choice(place.gateways).address, None)
         try:
@@ -210,7 +210,7 @@ class MovedTable:
         except grpc.aio.AioRpcError:
             return None
 
-    async def _write(self, place: Cluster | MirrorSite) -> bool:
+    async def _write(self, place: ClusterWorld | MirrorSite) -> bool:
         """Write one row. Returns whether that was acknowledged."""
         self._writes += 1
         key, is_late = b"%d" % self._writes, self._is_promoted

@@ -14,22 +14,22 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from flotta_cluster.errors import ServiceError
 from flotta_consensus.api import node_of
 from flotta_coordinator.core.state import ClusterState, OperationKind, OperationStatus, Shard
-from flotta_embedded.testing.clock import stream
-from flotta_embedded.testing.outsider import Outsider
-from flotta_embedded.testing.rpc import sim_dial
-from flotta_embedded.testing.wires import RESET
 from flotta_proto.flotta import operator_pb2 as op
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_proto.kvdb.coordinator_pb2_grpc import CoordinatorStub
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink
+from flotta_sim.clock import stream
+from flotta_sim.outsider import Outsider
+from flotta_sim.rpc import sim_dial
+from flotta_sim.wires import RESET
 
-from cluster_sim.checks import has_quorum
-from cluster_sim.clients import pause_of
+from worlds.cluster.checks import has_quorum
+from worlds.cluster.clients import pause_of
 
 if TYPE_CHECKING:
-    from cluster_sim.storage import StorageProcess
-    from cluster_sim.world import Cluster
+    from worlds.cluster.storage import StorageProcess
+    from worlds.cluster.world import ClusterWorld
 
 ORDER_TIMEOUT_MS = 3_000
 
@@ -39,7 +39,7 @@ S = TypeVar("S")
 class Operator:
     """`stop()` ends the orders; what was ordered goes on."""
 
-    def __init__(self, cluster: Cluster, outsider: Outsider, spares: list[StorageProcess]) -> None:
+    def __init__(self, cluster: ClusterWorld, outsider: Outsider, spares: list[StorageProcess]) -> None:
         self.outsider = outsider
         self._cluster = cluster
         self._spares = spares

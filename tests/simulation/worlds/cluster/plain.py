@@ -12,7 +12,6 @@ from typing import Any
 
 import grpc
 from flotta_cluster.errors import ServiceError
-from flotta_embedded.testing.rpc import SimServer
 from flotta_gateway.dispatch.plain_requests import open_router
 from flotta_gateway.settings import GatewaySettings
 from flotta_proto.flotta import kv_pb2, kv_tables_pb2, txn_pb2
@@ -21,8 +20,9 @@ from flotta_runtime.links import LinkOwner
 from flotta_runtime.rpc.turn_service import NativeAttempt, Replier, TurnCall, TurnService
 from flotta_runtime.security.credentials import PRESENTED, authorization_of
 from flotta_runtime.security.method_access import OpenService
+from flotta_sim.rpc import SimServer
 
-from cluster_sim.links import SimLinks
+from worlds.cluster.links import SimLinks
 
 
 class _Peer:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass, replace
 
-from flotta_embedded.testing.clock import stream
-from flotta_embedded.testing.network import NetworkProfile
-from flotta_embedded.testing.world import RaftProfile
+from flotta_sim.clock import stream
+from flotta_sim.network import NetworkProfile
+from flotta_sim.world import RaftProfile
 from sim.profile import (
     ClockProfile,
     FaultProfile,

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterable
 
-from flotta_embedded.testing.checkers import SafetyViolation
+from flotta_sim.checkers import SafetyViolation
 from sim.history import Operation, Verdict
 
 Known = list[tuple[int, int]]

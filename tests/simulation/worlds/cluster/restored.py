@@ -11,27 +11,27 @@ import asyncio
 from typing import TYPE_CHECKING, Any
 
 import grpc.aio
-from flotta_embedded.testing.checkers import SafetyViolation
-from flotta_embedded.testing.clock import US_PER_MS, stream
-from flotta_embedded.testing.cluster_node import ClusterNode
-from flotta_embedded.testing.disk_image import ProcessImage
-from flotta_embedded.testing.observed import InvariantChecker
-from flotta_embedded.testing.outsider import Outsider
-from flotta_embedded.testing.rpc import SimChannel
 from flotta_proto.flotta import kv_tables_pb2, tables_pb2
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_replica.registry import raise_revisions
+from flotta_sim.checkers import SafetyViolation
+from flotta_sim.clock import US_PER_MS, stream
+from flotta_sim.cluster_node import ClusterNode
+from flotta_sim.disk_image import ProcessImage
+from flotta_sim.observed import InvariantChecker
+from flotta_sim.outsider import Outsider
+from flotta_sim.rpc import SimChannel
 
-from cluster_sim.clients import CODES
+from worlds.cluster.clients import CODES
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from cluster_sim.site import MirrorSite
-    from cluster_sim.world import Cluster
+    from worlds.cluster.site import MirrorSite
+    from worlds.cluster.world import ClusterWorld
 
 LOOK_MS = 6_000  # so long the mirrors see the restored source
 YOUNG = "young"
@@ -44,7 +44,7 @@ Rows = dict[str, dict[bytes, Any]]
 class RestoredSource:
     """Images of all disks are taken at some moment of the run. `rows` gives those of the mirrors."""
 
-    def __init__(self, cluster: Cluster, site: MirrorSite, outsider: Outsider, rows: Callable[[], Rows]) -> None:
+    def __init__(self, cluster: ClusterWorld, site: MirrorSite, outsider: Outsider, rows: Callable[[], Rows]) -> None:
         self._cluster = cluster
         self._site = site
         self._outsider = outsider

@@ -12,18 +12,18 @@ from typing import TYPE_CHECKING, Any
 
 import grpc.aio
 from flotta_cluster.hashing import shard_index
-from flotta_embedded.testing.checkers import SafetyViolation
-from flotta_embedded.testing.clock import stream
-from flotta_embedded.testing.outsider import Outsider
-from flotta_embedded.testing.rpc import SimChannel
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
 from flotta_proto.flotta.kv_pb2_grpc import KvStub
+from flotta_sim.checkers import SafetyViolation
+from flotta_sim.clock import stream
+from flotta_sim.outsider import Outsider
+from flotta_sim.rpc import SimChannel
 from sim.history import Verdict
 
-from cluster_sim.clients import CODES, Keys
+from worlds.cluster.clients import CODES, Keys
 
 if TYPE_CHECKING:
-    from cluster_sim.world import Cluster
+    from worlds.cluster.world import ClusterWorld
 
 PAGES_MAX = 60
 TOKEN_HEAD_BYTES = 5  # in front of the key that a token holds
@@ -32,7 +32,7 @@ TOKEN_HEAD_BYTES = 5  # in front of the key that a token holds
 class ScanClient:
     """One closed loop. `number`: unlike any other client's."""
 
-    def __init__(self, cluster: Cluster, outsider: Outsider, number: int, keys: Keys) -> None:
+    def __init__(self, cluster: ClusterWorld, outsider: Outsider, number: int, keys: Keys) -> None:
         self.number = number
         self.idle = True
         self._cluster = cluster

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 from flotta_coordinator.settings import CoordinatorSettings
-from flotta_embedded.testing.rpc import TOKEN
 from flotta_gateway.settings import GatewaySettings
+from flotta_sim.rpc import TOKEN
 from flotta_storage.settings import StorageSettings
 
 Peers = Sequence[tuple[str, str]]

@@ -11,19 +11,19 @@ from typing import TYPE_CHECKING
 
 from flotta_cluster.hashing import table_of
 from flotta_consensus.api import LogEntry
-from flotta_embedded.testing.checkers import SafetyViolation
-from flotta_embedded.testing.clock import US_PER_MS, stream
-from flotta_embedded.testing.observed import InvariantChecker
+from flotta_sim.checkers import SafetyViolation
+from flotta_sim.clock import US_PER_MS, stream
+from flotta_sim.observed import InvariantChecker
 from flotta_storage.replicas.replica_table import Replica
 
-from cluster_sim.checks import MapRules, ShardRules, Views
-from cluster_sim.coordinator import CoordinatorNode
-from cluster_sim.settings import coordinator_settings, gateway_settings, peers_named, storage_settings
-from cluster_sim.site_faults import MirrorGateway, SiteFaults
-from cluster_sim.storage import StorageProcess
+from worlds.cluster.checks import MapRules, ShardRules, Views
+from worlds.cluster.coordinator import CoordinatorNode
+from worlds.cluster.settings import coordinator_settings, gateway_settings, peers_named, storage_settings
+from worlds.cluster.site_faults import MirrorGateway, SiteFaults
+from worlds.cluster.storage import StorageProcess
 
 if TYPE_CHECKING:
-    from cluster_sim.world import Cluster
+    from worlds.cluster.world import ClusterWorld
 
 FIRST_COORDINATOR, FIRST_STORAGE, FIRST_GATEWAY = 51, 61, 82
 NODES, GATEWAYS = 3, 2
@@ -98,7 +98,7 @@ class MirrorSite:
 
     cluster_id = "mirroring"
 
-    def __init__(self, source: Cluster, coordinators: int, nodes: int = NODES) -> None:
+    def __init__(self, source: ClusterWorld, coordinators: int, nodes: int = NODES) -> None:
         self.source = source
         self.profile = source.profile
         self.world, self.wires, self.dead_loops = source.world, source.wires, source.dead_loops

@@ -13,18 +13,18 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, cast
 
 from flotta_cluster.requests.request_kinds import KINDS
-from flotta_embedded.testing.clock import US_PER_MS, stream
-from flotta_embedded.testing.rpc import SimChannel
-from flotta_embedded.testing.wires import End
 from flotta_gateway.settings import GatewaySettings
 from flotta_proto.flotta.mirror_pb2 import AskRequest
 from flotta_proto.flotta.storage_pb2 import Operation
 from flotta_runtime.rpc.server import Channel, Dial
+from flotta_sim.clock import US_PER_MS, stream
+from flotta_sim.rpc import SimChannel
+from flotta_sim.wires import End
 
-from cluster_sim.gateway import GatewayProcess
+from worlds.cluster.gateway import GatewayProcess
 
 if TYPE_CHECKING:
-    from cluster_sim.site import MirrorSite
+    from worlds.cluster.site import MirrorSite
 
 CUT_EVERY_MS = 6_000
 CUT_MEAN_MS = 2_000

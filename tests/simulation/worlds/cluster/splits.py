@@ -7,9 +7,9 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 from unittest.mock import patch
 
-from flotta_embedded.testing.checkers import SafetyViolation
-from flotta_embedded.testing.clock import stream
 from flotta_replica.machine import Machine
+from flotta_sim.checkers import SafetyViolation
+from flotta_sim.clock import stream
 from flotta_storage.core.replica_decisions import Origin
 from flotta_storage.replicas.digest import digest
 from flotta_storage.replicas.replica_table import Replica
@@ -18,7 +18,7 @@ from flotta_storage.split.child_copies import ChildCopies
 from split_oracle import child_rows, difference
 
 if TYPE_CHECKING:
-    from cluster_sim.storage import StorageProcess
+    from worlds.cluster.storage import StorageProcess
 
 
 @contextmanager

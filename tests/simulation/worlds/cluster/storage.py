@@ -14,16 +14,6 @@ from flotta_consensus.core.clock_bounds import PeerClocks
 from flotta_consensus.core.group import UndecidedApplied
 from flotta_consensus.identity import DataDirectory
 from flotta_consensus.levels import LEVEL
-from flotta_embedded.testing.checkers import SafetyViolation
-from flotta_embedded.testing.cluster_node import ClusterNode, supervised
-from flotta_embedded.testing.directory import SimDirectory
-from flotta_embedded.testing.failpoints import ProcessKilled
-from flotta_embedded.testing.groups import SimGroups
-from flotta_embedded.testing.loop import SimLoop
-from flotta_embedded.testing.node import SimNode
-from flotta_embedded.testing.observed import ObservedMachine
-from flotta_embedded.testing.peer_links import PeerTransport
-from flotta_embedded.testing.wires import End
 from flotta_native import PlainPuts
 from flotta_proto.flotta.raft_pb2_grpc import add_RaftTransportServicer_to_server
 from flotta_proto.flotta.storage_pb2 import TXN, OperationFrame, Reply
@@ -33,6 +23,16 @@ from flotta_replica.machine import Machine
 from flotta_runtime.process.disk_account import DiskAccount
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink
 from flotta_runtime.rpc.turns import Turns
+from flotta_sim.checkers import SafetyViolation
+from flotta_sim.cluster_node import ClusterNode, supervised
+from flotta_sim.directory import SimDirectory
+from flotta_sim.failpoints import ProcessKilled
+from flotta_sim.groups import SimGroups
+from flotta_sim.loop import SimLoop
+from flotta_sim.node import SimNode
+from flotta_sim.observed import ObservedMachine
+from flotta_sim.peer_links import PeerTransport
+from flotta_sim.wires import End
 from flotta_storage.backend import Backend
 from flotta_storage.backups.backups_service import BackupsService
 from flotta_storage.calls.call_requests import Calls
@@ -67,17 +67,17 @@ from flotta_storage.scans.scan_requests import ShardScanner
 from flotta_storage.settings import StorageSettings
 from flotta_storage.views.view_requests import Views
 from flotta_storage.watches.watch_requests import ShardWatches
-from shard_sim.store import digest_of
 
-from cluster_sim import splits
-from cluster_sim.functions import FUNCTIONS, at_once
-from cluster_sim.links import GatewayLink
-from cluster_sim.stored_changes import ReportingReplicas
+from worlds.cluster import splits
+from worlds.cluster.functions import FUNCTIONS, at_once
+from worlds.cluster.links import GatewayLink
+from worlds.cluster.stored_changes import ReportingReplicas
+from worlds.shards.store import digest_of
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Mapping, Sequence
 
-    from cluster_sim.world import Cluster
+    from worlds.cluster.world import ClusterWorld
 
 
 def _nobody_calls() -> None:
@@ -126,7 +126,7 @@ class _LanesByHand:
 
 
 class StorageProcess(ClusterNode):
-    def __init__(self, cluster: Cluster, number: int, settings: StorageSettings, name: str = "") -> None:
+    def __init__(self, cluster: ClusterWorld, number: int, settings: StorageSettings, name: str = "") -> None:
         super().__init__(cluster, number, name or settings.node_id, cluster.observer)
         self.settings = settings
         self.backend: Backend | None = None
@@ -186,7 +186,7 @@ class StorageProcess(ClusterNode):
         self.links = {}
         self.puts = PlainPuts()
 
-    def judged(self, error: BaseException) -> BaseException:
+    def classify_exit(self, error: BaseException) -> BaseException:
         """A node that was taken off the map is told so, and ends. All others must be let in."""
         if isinstance(error, NodeRefused) and self.settings.node_id in self.cluster.map_rules.newest.gone:
             self.dismissed = True

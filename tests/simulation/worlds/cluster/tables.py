@@ -11,21 +11,21 @@ from typing import TYPE_CHECKING, Any
 
 import grpc.aio
 from flotta_cluster.errors import ServiceError
-from flotta_embedded.testing.checkers import SafetyViolation
-from flotta_embedded.testing.clock import stream
-from flotta_embedded.testing.outsider import Outsider
-from flotta_embedded.testing.rpc import SimChannel, sim_dial
 from flotta_proto.flotta import kv_pb2, kv_tables_pb2, operator_pb2, tables_pb2
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink
+from flotta_sim.checkers import SafetyViolation
+from flotta_sim.clock import stream
+from flotta_sim.outsider import Outsider
+from flotta_sim.rpc import SimChannel, sim_dial
 
-from cluster_sim.clients import CODES
+from worlds.cluster.clients import CODES
 
 if TYPE_CHECKING:
-    from cluster_sim.world import Cluster
+    from worlds.cluster.world import ClusterWorld
 
 NAMES = ("orders", "users")
 KEYS = (b"a", b"{a}2", b"{b}3", b"d")  # in a table with tags the first two share a shard
@@ -37,7 +37,7 @@ NOWHERE = "no node can take replicas"  # while operators drain all of them, perh
 class TableClient:
     """One closed loop; does nothing unless the profile wants tables."""
 
-    def __init__(self, cluster: Cluster, outsider: Outsider) -> None:
+    def __init__(self, cluster: ClusterWorld, outsider: Outsider) -> None:
         self.idle = True
         self._cluster = cluster
         self._outsider = outsider

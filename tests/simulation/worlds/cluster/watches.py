@@ -26,11 +26,6 @@ from flotta_cluster.hashing import DEFAULT_TABLE, shard_index
 from flotta_consensus.api import EntryKind, LogEntry, Members
 from flotta_coordinator.core.state import Shard
 from flotta_embedded.testing import SimEngine
-from flotta_embedded.testing.checkers import CommittedLog, SafetyViolation
-from flotta_embedded.testing.clock import stream
-from flotta_embedded.testing.observed import members_of_bytes
-from flotta_embedded.testing.outsider import Outsider
-from flotta_embedded.testing.rpc import SimChannel, sim_dial
 from flotta_gateway.dispatch import reply_memory
 from flotta_gateway.watches import watcher
 from flotta_proto.flotta import access_pb2
@@ -43,6 +38,11 @@ from flotta_replica.machine import Machine
 from flotta_replica.machine_header import Header
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink
 from flotta_runtime.security.credentials import digest_of
+from flotta_sim.checkers import CommittedLog, SafetyViolation
+from flotta_sim.clock import stream
+from flotta_sim.observed import members_of_bytes
+from flotta_sim.outsider import Outsider
+from flotta_sim.rpc import SimChannel, sim_dial
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core import keys
 from flotta_storage.core.commands import new_shard_rows
@@ -51,12 +51,13 @@ from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests.connection import Answer
 from flotta_storage.split.open_splits import row_kinds
 from flotta_storage.watches.watch_requests import ShardWatches
-from shard_sim.watches import owned_rows
 from watch_client import Residue, WatchCopy
 
+from worlds.shards.watches import owned_rows
+
 if TYPE_CHECKING:
-    from cluster_sim.gateway import GatewayProcess
-    from cluster_sim.world import Cluster
+    from worlds.cluster.gateway import GatewayProcess
+    from worlds.cluster.world import ClusterWorld
 
 WATCHERS = 3
 REVOKED_MS = 2_500  # a gateway that knows of a deleted credential ends its watches by then
@@ -116,7 +117,7 @@ class Told:
 
 
 class WatchClient:
-    def __init__(self, cluster: Cluster, outsider: Outsider, number: int) -> None:
+    def __init__(self, cluster: ClusterWorld, outsider: Outsider, number: int) -> None:
         self.copy: WatchCopy | None = None
         self.told: list[tuple[Residue, Told]] = []
         self.token = f"watcher-{number}" if number == 1 else ""
@@ -264,7 +265,7 @@ class WatchClient:
 class WatchClients:
     """All of them, and an operator who creates and deletes the credential of one."""
 
-    def __init__(self, cluster: Cluster, outsider: Outsider) -> None:
+    def __init__(self, cluster: ClusterWorld, outsider: Outsider) -> None:
         self._cluster = cluster
         self._outsider = outsider
         self._stopped = False
@@ -376,7 +377,7 @@ def _new_replica(shard: Shard, count: int, header: Header, rows: Sequence[tuple[
     return Replica(shard.shard_id, shard.group_id, 0, Machine.open(engine, "g", new_registry()))
 
 
-def stored_rows(cluster: Cluster) -> Rows:
+def stored_rows(cluster: ClusterWorld) -> Rows:
     """The rows of the default table at the leaders of its shards."""
     found: Rows = {}
     for shard in cluster.map_rules.newest.shards.values():

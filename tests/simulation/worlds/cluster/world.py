@@ -16,58 +16,58 @@ from flotta_consensus.api import Members
 from flotta_consensus.failpoints import CONSENSUS_FAILPOINTS
 from flotta_coordinator.core.planner.placement import may_take_replicas
 from flotta_coordinator.core.state import ClusterState
-from flotta_embedded.testing.checkers import LivenessViolation, SafetyViolation
-from flotta_embedded.testing.clock import US_PER_MS, Scheduler, stream
-from flotta_embedded.testing.cluster_node import ClusterNode
-from flotta_embedded.testing.loop import SimLoop, bury
-from flotta_embedded.testing.muted_logs import muted_logs
-from flotta_embedded.testing.network import Network
-from flotta_embedded.testing.observed import InvariantChecker
-from flotta_embedded.testing.outsider import Outsider
-from flotta_embedded.testing.transcript import Transcript
-from flotta_embedded.testing.wires import Wires
-from flotta_embedded.testing.world import World
 from flotta_replica.dedup import ROWS as DEDUP_ROWS
 from flotta_replica.dedup import split_row_key
 from flotta_replica.keys import prefix_end
+from flotta_sim.checkers import LivenessViolation, SafetyViolation
+from flotta_sim.clock import US_PER_MS, Scheduler, stream
+from flotta_sim.cluster_node import ClusterNode
+from flotta_sim.loop import SimLoop, dispose_loops
+from flotta_sim.muted_logs import muted_logs
+from flotta_sim.network import Network
+from flotta_sim.observed import InvariantChecker
+from flotta_sim.outsider import Outsider
+from flotta_sim.transcript import Transcript
+from flotta_sim.wires import Wires
+from flotta_sim.world import World
 from flotta_storage.core import keys as shard_keys
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import read_state
 from flotta_storage.core.timed_ids import TIMED_ROWS, TIMED_ROWS_END, indexed_key
-from shard_sim.model import ShardModel
-from shard_sim.world import STATE_FAILPOINTS, RunResult, check_time_goes_on, idle_time_ms
 from sim.history import History, Operation, Verdict
 from sim.nemesis import Nemesis
 
-from cluster_sim.bank import BankClient
-from cluster_sim.checks import MapRules, ShardRules, Views
-from cluster_sim.clears import few_rows_are_many
-from cluster_sim.clients import Client, Keys
-from cluster_sim.coordinator import CoordinatorNode
-from cluster_sim.copies import Copies
-from cluster_sim.cross_shard import CrossShardClients
-from cluster_sim.gateway import GatewayProcess
-from cluster_sim.history import Effects, check_keys, check_order, check_outcomes, replay
-from cluster_sim.lasting_faults import ClusterLiveness
-from cluster_sim.locks import LockClients
-from cluster_sim.mirrored import Mirroring, quick_mirrors
-from cluster_sim.operator import Operator
-from cluster_sim.profile import ClusterProfile
-from cluster_sim.reshaped import check_versions
-from cluster_sim.rest import unsettled
-from cluster_sim.scans import ScanClient
-from cluster_sim.settings import (
+from worlds.cluster.bank import BankClient
+from worlds.cluster.checks import MapRules, ShardRules, Views
+from worlds.cluster.clears import few_rows_are_many
+from worlds.cluster.clients import Client, Keys
+from worlds.cluster.convergence import unsettled
+from worlds.cluster.coordinator import CoordinatorNode
+from worlds.cluster.copies import Copies
+from worlds.cluster.cross_shard import CrossShardClients
+from worlds.cluster.gateway import GatewayProcess
+from worlds.cluster.history import Effects, check_keys, check_order, check_outcomes, replay
+from worlds.cluster.lasting_faults import ClusterLiveness
+from worlds.cluster.locks import LockClients
+from worlds.cluster.mirrored import Mirroring, quick_mirrors
+from worlds.cluster.operator import Operator
+from worlds.cluster.profile import ClusterProfile
+from worlds.cluster.reshaped import check_versions
+from worlds.cluster.scans import ScanClient
+from worlds.cluster.settings import (
     coordinator_settings,
     gateway_settings,
     peers_named,
     storage_settings,
     with_default_times,
 )
-from cluster_sim.site import MirrorSite, site_numbers
-from cluster_sim.splits import check_indexes, slow_pruning
-from cluster_sim.storage import StorageProcess
-from cluster_sim.tables import TableClient
-from cluster_sim.watches import WatchClients, slow_readers, stored_rows
+from worlds.cluster.site import MirrorSite, site_numbers
+from worlds.cluster.splits import check_indexes, slow_pruning
+from worlds.cluster.storage import StorageProcess
+from worlds.cluster.tables import TableClient
+from worlds.cluster.watches import WatchClients, slow_readers, stored_rows
+from worlds.shards.model import ShardModel
+from worlds.shards.world import STATE_FAILPOINTS, RunResult, check_time_goes_on, idle_time_ms
 
 SETTLE_MS = 120_000
 QUIET_LOAD_MS = 1_000
@@ -76,7 +76,7 @@ DEDUP_ROWS_END = prefix_end(DEDUP_ROWS)
 FIRST_STORAGE, FIRST_GATEWAY, FIRST_OUTSIDER = 11, 31, 1_001
 
 
-class Cluster:
+class ClusterWorld:
     """One run of one seed."""
 
     cluster_id = "simulated"
@@ -364,23 +364,23 @@ class Cluster:
             if forgotten:
                 raise SafetyViolation(f"{told}: requests {sorted(forgotten)[:4]} are forgotten")
 
-    def bury(self) -> None:
+    def dispose(self) -> None:
         """Nothing of this run may run again, when the collector finds it."""
         nodes = [*self.world.nodes.values(), *self.copies.processes]
         alive = [node.loop for node in nodes if isinstance(node, ClusterNode) and node.loop]
         outside = [self.operator.outsider.loop, *(client.outsider.loop for client in self.clients)]
-        bury([loop for loop in (*self.dead_loops, *alive, *outside) if loop is not None])
+        dispose_loops([loop for loop in (*self.dead_loops, *alive, *outside) if loop is not None])
 
 
 def run_cluster(profile: ClusterProfile, echo: Callable[[str], None] | None = None) -> RunResult:
     """Run one seed to its end, or to the step that broke something."""
     with muted_logs(), few_rows_are_many(), slow_readers(), slow_pruning(), quick_mirrors(profile.seed):
-        cluster = Cluster(profile, echo)
+        cluster = ClusterWorld(profile, echo)
         return run_to_result(cluster, cluster.run, echo)
 
 
-def run_to_result(cluster: Cluster, run: Callable[[], None], echo: Callable[[str], None] | None) -> RunResult:
-    """Call `run`, and bury the cluster. What it raises is the violation."""
+def run_to_result(cluster: ClusterWorld, run: Callable[[], None], echo: Callable[[str], None] | None) -> RunResult:
+    """Call `run`, and dispose of the cluster. What it raises is the violation."""
     profile = cluster.profile
     transcript, violation = cluster.world.transcript, ""
     try:
@@ -395,7 +395,7 @@ def run_to_result(cluster: Cluster, run: Callable[[], None], echo: Callable[[str
         if echo is not None:
             raise
     finally:
-        cluster.bury()
+        cluster.dispose()
     if violation:
         transcript.note("world", violation)
     return RunResult(

@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import Callable
 from random import Random
 
-from flotta_embedded.testing.transcript import Transcript
+from flotta_sim.transcript import Transcript
 
-from commit_sim.focus import Focus
+from worlds.commits.focus import Focus
 
 LATE_S = (0.02, 0.05, 0.15, 0.4)
 OFTEN = 0.4

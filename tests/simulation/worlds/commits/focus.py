@@ -5,8 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from random import Random
 
-from cluster_sim.list_clients import KEYS, Mix, draw_mix
 from flotta_proto.flotta.storage_pb2 import DECIDE, FINISH, OPEN_VIEW, PREPARE, READ_TXN
+
+from worlds.cluster.list_clients import KEYS, Mix, draw_mix
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,10 +27,10 @@ from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
 from flotta_proto.flotta.storage_pb2 import DECIDE, DECIDE_KEYED, Operation, OperationKind, Reply
 from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub, SnapshotsStub, TransactionsStub
 
-from commit_sim.router import CommitRouter
+from worlds.commits.router import CommitRouter
 
 if TYPE_CHECKING:
-    from commit_sim.world import CommitWorld
+    from worlds.commits.world import CommitWorld
 
 
 class CommitGateway:

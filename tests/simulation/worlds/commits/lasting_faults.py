@@ -1,4 +1,4 @@
-"""The faults of the liveness phase (`cluster_sim/liveness.py`). Each of its tables has a node of its own. Messages
+"""The faults of the liveness phase (`worlds/cluster/liveness.py`). Each of its tables has a node of its own. Messages
 keep their order, as on a link, and recovery has its real times."""
 
 from __future__ import annotations
@@ -6,8 +6,16 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any
 
-from cluster_sim.list_clients import Call
-from cluster_sim.liveness import (
+from flotta_gateway.settings import GatewaySettings
+from flotta_proto.flotta.kv_tables_pb2 import GetRequest
+from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
+from flotta_proto.flotta.txn_pb2 import Compare, CrossShardRequest
+from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub
+from flotta_sim.checkers import LivenessViolation
+from flotta_sim.clock import stream
+
+from worlds.cluster.list_clients import Call
+from worlds.cluster.liveness import (
     DECIDED_BY_ORDERS,
     ORDERS,
     PATIENT_S,
@@ -17,18 +25,10 @@ from cluster_sim.liveness import (
     LastingFault,
     LivenessPhase,
 )
-from flotta_embedded.testing.checkers import LivenessViolation
-from flotta_embedded.testing.clock import stream
-from flotta_gateway.settings import GatewaySettings
-from flotta_proto.flotta.kv_tables_pb2 import GetRequest
-from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
-from flotta_proto.flotta.txn_pb2 import Compare, CrossShardRequest
-from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub
-
-from commit_sim.gateway import CommitGateway
+from worlds.commits.gateway import CommitGateway
 
 if TYPE_CHECKING:
-    from commit_sim.world import CommitWorld
+    from worlds.commits.world import CommitWorld
 
 FAULTS = (
     LastingFault("refused connections", stops_orders=True),

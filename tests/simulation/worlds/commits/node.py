@@ -41,7 +41,7 @@ from flotta_storage.txns.txn_requests import Transactions
 from flotta_storage.views.view_requests import Views
 
 if TYPE_CHECKING:
-    from commit_sim.world import CommitWorld
+    from worlds.commits.world import CommitWorld
 
 _GONE = Rejected(RejectReason.UNKNOWN_GROUP)
 

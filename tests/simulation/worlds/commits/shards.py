@@ -28,8 +28,8 @@ from flotta_storage.split.split_commands import Split, SplitKind, prune_payload,
 from split_oracle import child_rows
 
 if TYPE_CHECKING:
-    from commit_sim.node import CommitNode
-    from commit_sim.world import CommitWorld
+    from worlds.commits.node import CommitNode
+    from worlds.commits.world import CommitWorld
 
 REGISTRY = new_registry()
 VOTER = replica_id(1, 1)

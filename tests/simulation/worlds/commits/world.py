@@ -4,7 +4,7 @@ Messages are lost, late or repeated, gateways die before any step, maps arrive l
 several times a second. Holds and recovery get short times, since safety must not depend on them. A seed takes less
 than a second, so this simulator finds what the simulator of whole clusters is too slow for.
 
-Checked: all that `cluster_sim/serial_order.py` checks, and that no part, lock or decision outlives the faults. A
+Checked: all that `worlds/cluster/serial_order.py` checks, and that no part, lock or decision outlives the faults. A
 request whose outcome is unknown gets an answer when it is repeated after the faults. Then one fault lasts
 (`lasting_faults.py`).
 """
@@ -16,28 +16,28 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 from unittest.mock import patch
 
-from cluster_sim.list_clients import STRONG, Call, ListClients
-from cluster_sim.settings import gateway_settings
-from cluster_sim.stored_changes import ReportingReplicas
 from flotta_cluster.shard_map import ShardMap
-from flotta_embedded.testing.checkers import LivenessViolation, SafetyViolation
-from flotta_embedded.testing.clock import US_PER_S, Scheduler, stream
-from flotta_embedded.testing.loop import bury
-from flotta_embedded.testing.muted_logs import muted_logs
-from flotta_embedded.testing.outsider import Outsider
-from flotta_embedded.testing.transcript import Transcript
 from flotta_proto.flotta.storage_pb2 import DECIDE, FINISH, PREPARE
 from flotta_proto.kvdb.gateway_pb2 import READ_YOUR_WRITES, ReadOptions
+from flotta_sim.checkers import LivenessViolation, SafetyViolation
+from flotta_sim.clock import US_PER_S, Scheduler, stream
+from flotta_sim.loop import dispose_loops
+from flotta_sim.muted_logs import muted_logs
+from flotta_sim.outsider import Outsider
+from flotta_sim.transcript import Transcript
 from flotta_storage.core import keys
 from flotta_storage.cross_shard import holds, recovery
-from shard_sim.world import RunResult
 
-from commit_sim.delays import LATE_S, Delays
-from commit_sim.focus import draw_focus
-from commit_sim.gateway import CommitGateway
-from commit_sim.lasting_faults import CommitLiveness
-from commit_sim.node import CommitNode
-from commit_sim.shards import ReshapedShards
+from worlds.cluster.list_clients import STRONG, Call, ListClients
+from worlds.cluster.settings import gateway_settings
+from worlds.cluster.stored_changes import ReportingReplicas
+from worlds.commits.delays import LATE_S, Delays
+from worlds.commits.focus import draw_focus
+from worlds.commits.gateway import CommitGateway
+from worlds.commits.lasting_faults import CommitLiveness
+from worlds.commits.node import CommitNode
+from worlds.commits.shards import ReshapedShards
+from worlds.shards.world import RunResult
 
 FAULTS_S = 1
 SETTLE_S = 10
@@ -166,7 +166,7 @@ def run_commits(seed: int, echo: Callable[[str], None] | None = None) -> RunResu
             if echo is not None and not isinstance(error, SafetyViolation | LivenessViolation):
                 raise
         finally:
-            bury([world.loop])
+            dispose_loops([world.loop])
     transcript = world.transcript
     counts = dict(sorted(transcript.counts.items()))
     return RunResult(

@@ -24,10 +24,11 @@ from flotta_embedded import (
     Unavailable,
 )
 from flotta_embedded.testing import Cluster
-from flotta_embedded.testing.clock import stream
-from shard_sim.world import STATE_FAILPOINTS
+from flotta_sim.clock import stream
 from sim.nemesis import Nemesis
 from sim.profile import draw_delays, draw_faults, draw_network, draw_raft
+
+from worlds.shards.world import STATE_FAILPOINTS
 
 SECONDS = 10
 NUMBER = b"number"
@@ -72,7 +73,7 @@ class Told(NamedTuple):
     number: int | None
 
 
-class BadDays(Cluster):
+class FaultyCluster(Cluster):
     """With the network, timers and sizes of a seed."""
 
     def __init__(self, seed: int) -> None:
@@ -235,5 +236,5 @@ async def scenario(cluster: Cluster, seed: int) -> None:
 
 @seeds(3)
 def test_one_order_explains_what_every_caller_was_told(seed: int) -> None:
-    with BadDays(seed) as cluster:
+    with FaultyCluster(seed) as cluster:
         cluster.run(scenario(cluster, seed))

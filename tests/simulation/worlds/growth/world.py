@@ -1,6 +1,6 @@
 """The planner over a model of tables that fill up: real transitions, reports and key hashes, without Raft or storage.
 
-The model knows the true sizes, rates and disks; the planner sees late and noisy reports. Each of its commands is judged
+The model knows the true sizes, rates and disks; the planner sees late and noisy reports. Each of its commands is classify_exit
 by the truth. A run has a busy phase with faults, then the data stays as it is, and the planner must come to rest.
 
 Rows compress, nodes share disks, and the files of moved or pruned rows are freed late. Invariant: no split or balancing
@@ -29,7 +29,8 @@ from flotta_coordinator.core.size_reports import SPLIT_FACTORS, SizeReports
 from flotta_coordinator.core.state import NodeStatus, PlacedReplica, Purpose, Shard, ShardPhase
 from flotta_proto.flotta.sizes_pb2 import NodeUsage, ReplicaReport, RowCount, SizeReport
 from planner_world import POLICY, World
-from shard_sim.world import RunResult
+
+from worlds.shards.world import RunResult
 
 GIB = 1 << 30
 STEP_MS = 5_000

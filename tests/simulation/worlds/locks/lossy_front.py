@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from cluster_sim.gateway import GatewayProcess
 from grpc import StatusCode
-from sdk_sim.front import Front, FrontProfile
-from sdk_sim.process import ClientProcess
+
+from worlds.cluster.gateway import GatewayProcess
+from worlds.sdk.front import Front, FrontProfile
+from worlds.sdk.process import ClientProcess
 
 LOSSES = ("request lost", "reply lost", "reply broken", "reply late")
 NO_HEARTBEATS = "no heartbeats"  # other calls arrive, so a client gets locks whose first lease then runs out

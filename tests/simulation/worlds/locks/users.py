@@ -20,9 +20,10 @@ from functools import partial
 import flotta
 from flotta.primatomic import AsyncClient, AsyncHeldLock, FailedPrecondition, PrimatomicError
 from flotta_cluster.namespaces import LOCK_NAMESPACE
-from flotta_embedded.testing.checkers import SafetyViolation
-from flotta_embedded.testing.world import World
-from sdk_sim.process import ClientProcess
+from flotta_sim.checkers import SafetyViolation
+from flotta_sim.world import World
+
+from worlds.sdk.process import ClientProcess
 
 TTLS_MS = (None, None, 600, 2_000, 6_000, 30_000)
 TIMEOUTS_MS = (0, 300, 1_500, 4_000, 15_000)

@@ -1,4 +1,4 @@
-"""The SDK's lock client against a simulated cluster, from one seed. `lock_users.py` has the programs and the checks.
+"""The SDK's lock client against a simulated cluster, from one seed. `users.py` has the programs and the checks.
 
 Processes are paused, calls are lost, and gateways and storage nodes crash. In some seeds a namespace moves to a second
 site, or its move is cancelled. After the faults, every lock must become free.
@@ -15,20 +15,21 @@ from functools import partial
 import grpc.aio
 from calm_cluster import CalmCluster, calm
 from calm_site import CalmSite
-from cluster_sim.world import Cluster, run_to_result
 from flotta.primatomic import AsyncClient
 from flotta_cluster.namespaces import LOCK_NAMESPACE
-from flotta_embedded.testing.checkers import LivenessViolation
-from flotta_embedded.testing.clock import US_PER_MS, US_PER_S, stream
-from flotta_embedded.testing.muted_logs import muted_logs
 from flotta_proto.flotta.tables_pb2 import SetTableOptionsRequest
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
+from flotta_sim.checkers import LivenessViolation
+from flotta_sim.clock import US_PER_MS, US_PER_S, stream
+from flotta_sim.muted_logs import muted_logs
 from flotta_storage.clocks.clock_filter import LEAP_MS
-from lock_sdk import LOSSES, NO_HEARTBEATS, Faults, LossyFront
-from lock_users import SHARED, LockChecks, LockUser
-from sdk_sim.process import ClientProcess, simulated_sdk
-from sdk_sim.tcp import PathProfile
-from shard_sim.world import RunResult
+
+from worlds.cluster.world import ClusterWorld, run_to_result
+from worlds.locks.lossy_front import LOSSES, NO_HEARTBEATS, Faults, LossyFront
+from worlds.locks.users import SHARED, LockChecks, LockUser
+from worlds.sdk.process import ClientProcess, simulated_sdk
+from worlds.sdk.tcp import PathProfile
+from worlds.shards.world import RunResult
 
 NAMESPACES = MOVING, STAYING = LOCK_NAMESPACE, "staying"
 TABLE = f"ns/{MOVING}"
@@ -43,7 +44,7 @@ CHECK_MS = 20
 
 
 class LockWorld:
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ClusterWorld) -> None:
         self._cluster = cluster
         self._calm = CalmCluster(cluster)
         self._world = cluster.world
@@ -210,5 +211,5 @@ def run_locks(seed: int, echo: Callable[[str], None] | None = None) -> RunResult
     nodes = stream(seed, "locks/nodes").choice((1, 1, 3))  # a single node simulates faster
     profile = replace(calm(shards=1, nodes=nodes, factor=nodes, leap_ms=LEAP_MS, gateways=2), seed=seed)
     with muted_logs():
-        cluster = Cluster(profile, echo)
+        cluster = ClusterWorld(profile, echo)
         return run_to_result(cluster, LockWorld(cluster).run, echo)

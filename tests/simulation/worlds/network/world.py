@@ -14,17 +14,18 @@ from itertools import product
 from typing import Any
 
 from calm_cluster import LEAP_MS, calm
-from cluster_sim.world import Cluster, run_to_result
 from flotta import AsyncClient, FlottaError
-from flotta_embedded.testing.checkers import LivenessViolation, SafetyViolation
-from flotta_embedded.testing.clock import US_PER_S, stream
-from flotta_embedded.testing.muted_logs import muted_logs
-from flotta_embedded.testing.network import NetworkProfile
-from flotta_embedded.testing.world import RaftProfile
-from sdk_sim.front import Front, FrontProfile
-from sdk_sim.process import ClientProcess, simulated_sdk
-from sdk_sim.tcp import PathProfile
-from shard_sim.world import RunResult
+from flotta_sim.checkers import LivenessViolation, SafetyViolation
+from flotta_sim.clock import US_PER_S, stream
+from flotta_sim.muted_logs import muted_logs
+from flotta_sim.network import NetworkProfile
+from flotta_sim.world import RaftProfile
+
+from worlds.cluster.world import ClusterWorld, run_to_result
+from worlds.sdk.front import Front, FrontProfile
+from worlds.sdk.process import ClientProcess, simulated_sdk
+from worlds.sdk.tcp import PathProfile
+from worlds.shards.world import RunResult
 
 HOSTS = 3
 FAULTS = ("unplugged", "cut_from_peers", "cut_from_one_peer", "hears_no_peer", "unheard_by_one_peer", "flapping")
@@ -33,7 +34,7 @@ BUSY_US = 40_000  # before a fault, callers make no pauses, so that it meets req
 
 
 class NetworkWorld:
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ClusterWorld) -> None:
         self._cluster, self._world = cluster, cluster.world
         self._rng = stream(self._world.seed, "network/faults")
         self._hosts = list(zip(cluster.coordinators, cluster.storages, cluster.gateways, strict=True))
@@ -153,5 +154,5 @@ def run_network(seed: int, echo: Callable[[str], None] | None = None) -> RunResu
         network=NetworkProfile(tick_us=3_600 * US_PER_S),  # it neither draws faults nor heals them
     )
     with muted_logs():
-        cluster = Cluster(profile, echo)
+        cluster = ClusterWorld(profile, echo)
         return run_to_result(cluster, NetworkWorld(cluster).run, echo)

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from flotta_embedded.testing.checkers import LivenessViolation
-from flotta_embedded.testing.clock import US_PER_S
-from flotta_embedded.testing.world import World
+from flotta_sim.checkers import LivenessViolation
+from flotta_sim.clock import US_PER_S
+from flotta_sim.world import World
 
-from sdk_sim.history import Operation, Write
-from sdk_sim.process import ClientProcess
+from worlds.sdk.history import Operation, Write
+from worlds.sdk.process import ClientProcess
 
 LAG_S = 5  # of a watch without a fault
 LINGERING_S = 31  # a dead connection that nobody uses stays in its pool for 30 s

@@ -14,11 +14,10 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from cluster_sim.gateway import GatewayProcess
-from flotta_embedded.testing.checkers import LivenessViolation, SafetyViolation
-from flotta_embedded.testing.clock import stream
-from flotta_embedded.testing.outsider import Outsider
-from flotta_embedded.testing.rpc import SimChannel
+from flotta_sim.checkers import LivenessViolation, SafetyViolation
+from flotta_sim.clock import stream
+from flotta_sim.outsider import Outsider
+from flotta_sim.rpc import SimChannel
 from h2 import events
 from h2.config import H2Configuration
 from h2.connection import H2Connection
@@ -27,8 +26,9 @@ from h2.exceptions import ProtocolError
 from h2.settings import SettingCodes, Settings
 from hyperframe.frame import GoAwayFrame
 
-from sdk_sim.streams import PIPELINE, PipelineStream, ServerStream
-from sdk_sim.tcp import Tcp
+from worlds.cluster.gateway import GatewayProcess
+from worlds.sdk.streams import PIPELINE, PipelineStream, ServerStream
+from worlds.sdk.tcp import Tcp
 
 FIRST_PROXY = 4_000
 STREAM_BYTES_MAX = 1 << 20  # nginx's default for a request
@@ -73,7 +73,7 @@ class Front:
         self, client: Any, path: str, request: tuple[Any, ...], take: Callable[[Any], None]
     ) -> Callable[[], None]:
         """Send a request (message, metadata, timeout) to the gateway. `take` gets the messages of
-        `flotta_embedded.testing.rpc`, or `("broken",)`. Returns a function that ends the call."""
+        `flotta_sim.rpc`, or `("broken",)`. Returns a function that ends the call."""
         end = SimChannel(self.gateway.cluster.wires, self.process, self.address, None).open(path, *request)
         end.on_message, end.on_end = take, lambda reason: take(("broken",))
         return end.close

@@ -11,14 +11,15 @@ import math
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from cluster_sim.history import step_row
-from cluster_sim.world import Cluster
 from flotta.errors import FlottaError, OutcomeUnknownError
 from flotta_cluster.hashing import DEFAULT_TABLE, shard_name
 from flotta_consensus.api import Members
-from flotta_embedded.testing.checkers import SafetyViolation
-from shard_sim.model import ShardModel
+from flotta_sim.checkers import SafetyViolation
 from sim.linearizability import UNSEEN, Call, Linearizable, check_linearizable
+
+from worlds.cluster.history import step_row
+from worlds.cluster.world import ClusterWorld
+from worlds.shards.model import ShardModel
 
 KEYS = (b"a", b"b", b"c", b"d")
 
@@ -58,7 +59,7 @@ class Write(NamedTuple):
 class SdkHistory:
     """For a table `default` with one shard."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ClusterWorld) -> None:
         self.operations: list[Operation] = []
         self.writes: list[Write] = []  # in the order of the log
         self._by_tag: dict[bytes, Write] = {}

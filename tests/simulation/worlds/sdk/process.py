@@ -14,7 +14,6 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
-from cluster_sim.world import Cluster
 from flotta._async import channels, lock_heartbeat
 from flotta._core import attempts, request_ids
 from flotta.transport.calls import Kind, Rpc
@@ -23,13 +22,14 @@ from flotta.transport.dial import CONNECT_S
 from flotta.transport.methods import HEALTH
 from flotta.transport.status import Code, RpcError, not_sent
 from flotta.transport.wire import Wire
-from flotta_embedded.testing.clock import US_PER_S, stream
-from flotta_embedded.testing.loop import SimLoop
-from flotta_embedded.testing.outsider import Outsider
 from flotta_runtime.clock import SystemClock
+from flotta_sim.clock import US_PER_S, stream
+from flotta_sim.loop import SimLoop
+from flotta_sim.outsider import Outsider
 
-from sdk_sim.front import Front
-from sdk_sim.tcp import PathProfile, Tcp
+from worlds.cluster.world import ClusterWorld
+from worlds.sdk.front import Front
+from worlds.sdk.tcp import PathProfile, Tcp
 
 FIRST_PROCESS = 3_001
 
@@ -78,10 +78,10 @@ class _SocketLoop(SimLoop):
 
 
 class ClientProcess(Outsider):
-    def __init__(self, cluster: Cluster, number: int, fronts: Sequence[Front], path: PathProfile) -> None:
+    def __init__(self, cluster: ClusterWorld, number: int, fronts: Sequence[Front], path: PathProfile) -> None:
         super().__init__(cluster.world.scheduler, FIRST_PROCESS + number)
         self.loop: _SocketLoop = _SocketLoop(self._scheduler, self._wake, self._later)
-        cluster.dead_loops.append(self.loop)  # buried with the cluster
+        cluster.dead_loops.append(self.loop)  # disposed of with the cluster
         self.name = f"client-{number}"
         self.rng = stream(cluster.world.seed, self.name)
         self.paused_until_us = 0
@@ -129,7 +129,7 @@ class ClientProcess(Outsider):
 
 
 @contextmanager
-def simulated_sdk(cluster: Cluster, processes: Sequence[ClientProcess]) -> Iterator[None]:
+def simulated_sdk(cluster: ClusterWorld, processes: Sequence[ClientProcess]) -> Iterator[None]:
     """Give the SDK the virtual clock and network. Its calls must run in one of `processes`."""
     world, scheduler = cluster.world, cluster.world.scheduler
     rng = stream(world.seed, "sdk/random")

@@ -14,13 +14,13 @@ from itertools import count
 
 from flotta import AsyncClient
 from flotta.errors import FlottaError
-from flotta_embedded.testing.checkers import SafetyViolation
-from flotta_embedded.testing.clock import US_PER_MS, US_PER_S
-from flotta_embedded.testing.world import World
+from flotta_sim.checkers import SafetyViolation
+from flotta_sim.clock import US_PER_MS, US_PER_S
+from flotta_sim.world import World
 
-from sdk_sim.costs import Costs
-from sdk_sim.history import KEYS, Operation, SdkHistory, Write, tag_in
-from sdk_sim.process import ClientProcess
+from worlds.sdk.costs import Costs
+from worlds.sdk.history import KEYS, Operation, SdkHistory, Write, tag_in
+from worlds.sdk.process import ClientProcess
 
 TIMEOUT_S = 5  # the SDK's default
 PATIENT_S = 40  # long enough for the SDK to notice a dead connection by itself

@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
 from flotta_cluster.health.health_call import CHECK
-from flotta_embedded.testing.checkers import SafetyViolation
 from flotta_proto.flotta.pipeline_pb2 import Header, Reply, ReplyFrame, RequestFrame
+from flotta_sim.checkers import SafetyViolation
 from grpc import StatusCode
 from h2.errors import ErrorCodes
 
 if TYPE_CHECKING:
-    from sdk_sim.front import Session
+    from worlds.sdk.front import Session
 
 PIPELINE = "/flotta.pipeline.v1.Pipeline/Open"
 PART_BYTES = 64 << 10  # a longer reply on a pipeline comes in parts

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from flotta_embedded.testing.clock import US_PER_S
-from flotta_embedded.testing.world import World
+from flotta_sim.clock import US_PER_S
+from flotta_sim.world import World
 
 UP, DOWN = 0, 1  # to the server, and to the client
 

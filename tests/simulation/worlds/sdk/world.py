@@ -14,18 +14,18 @@ from functools import partial
 
 import flotta.primatomic
 from calm_cluster import CalmCluster, small
-from cluster_sim.world import Cluster, run_to_result
-from flotta_embedded.testing.clock import US_PER_S, stream
-from flotta_embedded.testing.muted_logs import muted_logs
-from lock_users import LockChecks, LockUser
-from shard_sim.world import RunResult
+from flotta_sim.clock import US_PER_S, stream
+from flotta_sim.muted_logs import muted_logs
 
-from sdk_sim.costs import Costs
-from sdk_sim.front import Front, FrontProfile
-from sdk_sim.history import SdkHistory
-from sdk_sim.process import ClientProcess, simulated_sdk
-from sdk_sim.programs import Program
-from sdk_sim.tcp import PathProfile
+from worlds.cluster.world import ClusterWorld, run_to_result
+from worlds.locks.users import LockChecks, LockUser
+from worlds.sdk.costs import Costs
+from worlds.sdk.front import Front, FrontProfile
+from worlds.sdk.history import SdkHistory
+from worlds.sdk.process import ClientProcess, simulated_sdk
+from worlds.sdk.programs import Program
+from worlds.sdk.tcp import PathProfile
+from worlds.shards.world import RunResult
 
 PROCESSES = 2
 NAMESPACE = "locks"
@@ -60,7 +60,7 @@ def _draw_path(rng: random.Random) -> PathProfile:
 
 
 class SdkWorld:
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ClusterWorld) -> None:
         self._cluster = cluster
         self._world = cluster.world
         self._rng = rng = stream(self._world.seed, "sdk/faults")
@@ -238,5 +238,5 @@ class SdkWorld:
 def run_sdk(seed: int, echo: Callable[[str], None] | None = None) -> RunResult:
     """Run one seed to its end, or to the step that broke something."""
     with muted_logs():
-        cluster = Cluster(replace(small(gateways=2), seed=seed), echo)
+        cluster = ClusterWorld(replace(small(gateways=2), seed=seed), echo)
         return run_to_result(cluster, SdkWorld(cluster).run, echo)

@@ -10,7 +10,7 @@ import random
 from collections.abc import Sequence
 
 from flotta_consensus.api import Committed, EntryKind, LogEntry, Members, Outcome, Rejected, node_of, replica_id
-from flotta_embedded.testing.world import World
+from flotta_sim.world import World
 from flotta_storage.core.moves import (
     CATCH_UP_ENTRIES,
     Change,
@@ -23,7 +23,7 @@ from flotta_storage.core.moves import (
 from sim.history import Verdict
 from sim.process import SimProcess
 
-from shard_sim.service import Reply, ShardService
+from worlds.shards.service import Reply, ShardService
 
 CHANGE_TIMEOUT_MS = 2_000
 

@@ -16,13 +16,13 @@ from dataclasses import replace
 
 from flotta_consensus.api import node_of
 from flotta_consensus.core.spill import SPILLED_SILENCE_MS_MAX
-from flotta_embedded.testing.checkers import LivenessViolation, SafetyViolation
-from flotta_embedded.testing.clock import US_PER_MS, stream
-from flotta_embedded.testing.world import RaftProfile
 from flotta_native import GroupStatus
+from flotta_sim.checkers import LivenessViolation, SafetyViolation
+from flotta_sim.clock import US_PER_MS, stream
+from flotta_sim.world import RaftProfile
 from sim.profile import Profile, draw_delays
 
-from shard_sim.world import ShardWorld
+from worlds.shards.world import ShardWorld
 
 GROUP = 1
 SEEDS_PER_CATCH_UP = 8

@@ -15,12 +15,12 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from flotta_consensus.api import EntryKind
-from flotta_embedded.testing.checkers import AppliedEntry, CommittedLog, SafetyViolation
+from flotta_sim.checkers import AppliedEntry, CommittedLog, SafetyViolation
 from sim.history import Operation, Verdict
 from sim.linearizability import UNSEEN, Call, Linearizable, State, check_linearizable
 
-from shard_sim.commands import EMPTY_CHAIN, extend, tag_of_payload
-from shard_sim.model import NO_EFFECT, ShardModel
+from worlds.shards.commands import EMPTY_CHAIN, extend, tag_of_payload
+from worlds.shards.model import NO_EFFECT, ShardModel
 
 MOVED = "MOVED"
 TIMED_PREFIX = b"flotta:"

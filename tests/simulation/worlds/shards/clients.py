@@ -11,14 +11,14 @@ from dataclasses import dataclass
 
 from flotta_cluster.hashing import shard_index
 from flotta_consensus.api import node_of
-from flotta_embedded.testing.clock import US_PER_MS, ScheduledEvent
-from flotta_embedded.testing.world import World
+from flotta_sim.clock import US_PER_MS, ScheduledEvent
+from flotta_sim.world import World
 from flotta_storage.core.writes import Write
 from sim.history import History, Operation, Verdict
 
-from shard_sim.checks import padded, shortened, tag_of
-from shard_sim.model import Answer
-from shard_sim.service import Replied, Reply, ShardService
+from worlds.shards.checks import padded, shortened, tag_of
+from worlds.shards.model import Answer
+from worlds.shards.service import Replied, Reply, ShardService
 
 CLIENT_BASE = 1_000
 ATTEMPTS_MAX = 6

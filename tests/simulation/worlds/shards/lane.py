@@ -12,7 +12,7 @@ from flotta_storage.core.writes import Write, WriteKind, WriteResult
 from flotta_storage.requests.native_puts import MergedIds
 from sim.process import SimProcess
 
-from shard_sim.model import Answer
+from worlds.shards.model import Answer
 
 LINK = 1
 VALUE_BYTES_MAX = 1 << 20

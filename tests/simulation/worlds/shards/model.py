@@ -13,13 +13,13 @@ from typing import Any
 
 from flotta_cluster.hashing import shard_index
 from flotta_consensus.api import EntryKind, Members
-from flotta_embedded.testing.checkers import AppliedEntry
-from flotta_embedded.testing.observed import members_of_bytes
 from flotta_replica.codec import decode_value
+from flotta_sim.checkers import AppliedEntry
+from flotta_sim.observed import members_of_bytes
 from flotta_storage.core.writes import Write, decode_write
 from log_commands import decode_command
 
-from shard_sim.commands import (
+from worlds.shards.commands import (
     APPEND_WIRE,
     EMPTY_CHAIN,
     EXPIRE_WIRES,

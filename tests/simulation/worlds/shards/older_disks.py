@@ -12,15 +12,15 @@ from collections.abc import Callable, Mapping
 from copy import copy
 from dataclasses import replace
 
-from flotta_embedded.testing.checkers import Promises, SafetyViolation
-from flotta_embedded.testing.clock import US_PER_MS
-from flotta_embedded.testing.disk_image import DiskImage
-from flotta_embedded.testing.engine import SimEngine
-from flotta_embedded.testing.world import World
+from flotta_sim.checkers import Promises, SafetyViolation
+from flotta_sim.clock import US_PER_MS
+from flotta_sim.disk_image import DiskImage
+from flotta_sim.engine import SimEngine
+from flotta_sim.world import World
 from sim.nemesis import Nemesis
 from sim.process import SimProcess
 
-from shard_sim.store import ShardStore
+from worlds.shards.store import ShardStore
 
 CALM_MS, WRITES_MS, ENDS_MS = 1_500, 1_000, 3_000
 Leaders = dict[int, tuple[int, int]]

@@ -11,11 +11,11 @@ from typing import Any
 
 from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, Rejected
 from flotta_consensus.core.clock_bounds import PeerClocks
-from flotta_embedded.testing.node import SimNode
-from flotta_embedded.testing.observed import ObservedMachine
 from flotta_replica.codec import encode_command, encode_value
 from flotta_replica.keys import table_prefix
 from flotta_replica.machine import Machine
+from flotta_sim.node import SimNode
+from flotta_sim.observed import ObservedMachine
 from flotta_storage.clocks.stamps import Stamps, SteadyClock
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import read_state
@@ -26,10 +26,10 @@ from flotta_storage.replicas.replica_table import Replica
 from sim.history import Verdict
 from sim.process import SimProcess
 
-from shard_sim.checks import MOVED
-from shard_sim.commands import APPEND, CHAINS, decode_chain, write_payload
-from shard_sim.lane import Lane
-from shard_sim.model import Answer
+from worlds.shards.checks import MOVED
+from worlds.shards.commands import APPEND, CHAINS, decode_chain, write_payload
+from worlds.shards.lane import Lane
+from worlds.shards.model import Answer
 
 
 @dataclass(frozen=True, slots=True)

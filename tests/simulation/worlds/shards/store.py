@@ -8,17 +8,17 @@ from collections.abc import Sequence
 
 from flotta_consensus.api import Failpoints, Members
 from flotta_embedded.testing import SimEngine
-from flotta_embedded.testing.checkers import SafetyViolation
-from flotta_embedded.testing.failpoints import SimFailpoints
-from flotta_embedded.testing.observed import InvariantChecker, ObservedMachine
 from flotta_replica.api import Engine
 from flotta_replica.engine.small_engine import SmallEngine
 from flotta_replica.generations import current
 from flotta_replica.machine import Machine
+from flotta_sim.checkers import SafetyViolation
+from flotta_sim.failpoints import SimFailpoints
+from flotta_sim.observed import InvariantChecker, ObservedMachine
 from flotta_storage.core.commands import new_shard_rows
 from machine_names import machines
 
-from shard_sim.commands import simulation_registry
+from worlds.shards.commands import simulation_registry
 
 REVISION_BASE = 1_000
 """Of every group after the first, so that no checker confuses a revision with an index."""
@@ -30,7 +30,7 @@ def revision_base_of(group: int) -> int:
 
 
 class ShardStore:
-    """Implements `flotta_embedded.testing.world.MachineStore`."""
+    """Implements `flotta_sim.world.MachineStore`."""
 
     def __init__(
         self,

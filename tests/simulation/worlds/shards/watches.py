@@ -20,12 +20,12 @@ from typing import Any
 
 from flotta_consensus.api import EntryKind, EntryRun, LogEntry, Members, ReadReady, Rejected, RejectReason, RoleChange
 from flotta_embedded.testing import SimEngine
-from flotta_embedded.testing.checkers import SafetyViolation
-from flotta_embedded.testing.clock import stream
 from flotta_proto.flotta.storage_pb2 import CHANGES, ChangesWanted, Operation, Reply, ShardChanges
 from flotta_proto.flotta.watch_pb2 import Change
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_replica.machine import Machine
+from flotta_sim.checkers import SafetyViolation
+from flotta_sim.clock import stream
 from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core import keys
@@ -54,7 +54,7 @@ from flotta_storage.split.split_commands import Split, prune_payload, split_payl
 from flotta_storage.watches.watch_requests import ShardWatches
 from shard_entries import NAMES, OF_MIRROR, draw_entry, write_entry
 
-from shard_sim.history_disk import SimDirectory
+from worlds.shards.history_disk import SimDirectory
 
 GROUP, SHARD, VOTER = 1, "t1-0", 1
 STEPS = 400

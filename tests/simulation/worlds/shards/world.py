@@ -14,15 +14,15 @@ from functools import partial
 from flotta_cluster.hashing import shard_index
 from flotta_consensus.api import Members, node_of, replica_id
 from flotta_consensus.failpoints import CONSENSUS_FAILPOINTS
-from flotta_embedded.testing.checkers import LivenessViolation, SafetyViolation
-from flotta_embedded.testing.clock import US_PER_MS, Scheduler, stream
-from flotta_embedded.testing.failpoints import SimFailpoints
-from flotta_embedded.testing.muted_logs import muted_logs
-from flotta_embedded.testing.network import Network
-from flotta_embedded.testing.observed import InvariantChecker, ObservedMachine
-from flotta_embedded.testing.transcript import Transcript
-from flotta_embedded.testing.world import World
 from flotta_replica.machine import Machine
+from flotta_sim.checkers import LivenessViolation, SafetyViolation
+from flotta_sim.clock import US_PER_MS, Scheduler, stream
+from flotta_sim.failpoints import SimFailpoints
+from flotta_sim.muted_logs import muted_logs
+from flotta_sim.network import Network
+from flotta_sim.observed import InvariantChecker, ObservedMachine
+from flotta_sim.transcript import Transcript
+from flotta_sim.world import World
 from flotta_storage.clocks.stamps import Stamps
 from flotta_storage.core import keys as shard_keys
 from flotta_storage.core.rows import header_of, value_of
@@ -33,14 +33,14 @@ from sim.nemesis import Nemesis
 from sim.process import SimProcess
 from sim.profile import Profile
 
-from shard_sim.admin import Admin, Configurations
-from shard_sim.checks import check_against_log, check_linearizable_keys, tag_of
-from shard_sim.clients import Client, draw_keys
-from shard_sim.model import ShardModel
-from shard_sim.older_disks import OlderDisks
-from shard_sim.service import ShardService
-from shard_sim.store import ShardStore, revision_base_of
-from shard_sim.watches import run_watches
+from worlds.shards.admin import Admin, Configurations
+from worlds.shards.checks import check_against_log, check_linearizable_keys, tag_of
+from worlds.shards.clients import Client, draw_keys
+from worlds.shards.model import ShardModel
+from worlds.shards.older_disks import OlderDisks
+from worlds.shards.service import ShardService
+from worlds.shards.store import ShardStore, revision_base_of
+from worlds.shards.watches import run_watches
 
 SETTLE_MS = 60_000
 QUIET_LOAD_MS = 1_500

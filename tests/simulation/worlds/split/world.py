@@ -18,19 +18,18 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
-from cluster_sim.clears import few_rows_are_many
 from flotta_consensus.api import EntryKind, LogEntry, Members, NoFailpoints, replica_id
 from flotta_embedded.testing import SimEngine
-from flotta_embedded.testing.checkers import SafetyViolation
-from flotta_embedded.testing.clock import Scheduler, stream
-from flotta_embedded.testing.loop import bury
-from flotta_embedded.testing.muted_logs import muted_logs
-from flotta_embedded.testing.outsider import Outsider
-from flotta_embedded.testing.transcript import Transcript
 from flotta_proto.flotta.cluster_pb2 import SplitReadiness
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_replica.machine import Machine
 from flotta_runtime.process.disk_account import DiskAccount
+from flotta_sim.checkers import SafetyViolation
+from flotta_sim.clock import Scheduler, stream
+from flotta_sim.loop import dispose_loops
+from flotta_sim.muted_logs import muted_logs
+from flotta_sim.outsider import Outsider
+from flotta_sim.transcript import Transcript
 from flotta_storage.clears.clear_command import clear_payload
 from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.command_registry import new_registry
@@ -48,8 +47,10 @@ from flotta_storage.split.child_copies import ChildCopies
 from flotta_storage.split.early_copy import EarlyCopy
 from flotta_storage.split.open_splits import Child, decode_open_split
 from flotta_storage.split.split_commands import Split, prune_payload, split_payload
-from shard_sim.world import RunResult
 from split_oracle import child_rows, difference
+
+from worlds.cluster.clears import few_rows_are_many
+from worlds.shards.world import RunResult
 
 PARENT, VOTER = 10, replica_id(1, 1)
 CANCELLED_GROUP, FIRST_GROUP = 20, 30
@@ -341,7 +342,7 @@ def run_split(seed: int, echo: Callable[[str], None] | None = None) -> RunResult
             if echo is not None and not isinstance(error, SafetyViolation):
                 raise
         finally:
-            bury([process.loop for process in world.processes])
+            dispose_loops([process.loop for process in world.processes])
     transcript = world.transcript
     described = f"seed {seed}: {world.table} splits into {world.count} at {world.split_index}"
     counts = dict(sorted(transcript.counts.items()))

@@ -1,0 +1,1 @@
+"""The simulator of archivers and restores."""

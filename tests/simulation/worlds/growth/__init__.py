@@ -1,0 +1,1 @@
+"""The simulator of the planner, with tables that fill up."""

@@ -1,0 +1,1 @@
+"""The simulator of the SDK's lock client."""

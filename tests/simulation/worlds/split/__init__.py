@@ -1,0 +1,1 @@
+"""The simulator of one node whose shard splits."""
