@@ -19,15 +19,15 @@ MARKER := not system
 SLOWEST := --durations 15 --durations-min 5
 COLLECT := $(PYTHON) -m pytest --collect-only --quiet --quiet
 
-.PHONY: test-full test-rest test-times test-select sim-network sim-network-planted
+.PHONY: test-full test-rest test-times test-select
 .PHONY: dev up stop test-quick test format run-cluster run-gateway bootstrap-cluster smoke-test cluster-status \
 	logs wipe-data setup build build-release built wheels proto sync-client clean test-system lint test-native \
 	test-python test-python-system compile-tests container-engine compose-test installing kvdb-sequences \
-	mixed-releases sim sim-cluster sim-locks sim-embedded sim-planted sim-cluster-planted sim-locks-planted bank \
+	mixed-releases sim bank \
 	bank-cross-shard bank-mirrored bank-embedded self-care overload fuzz bench-tools bench bench-full soak profile k6-gateway-bench \
-	k6-admin-bench ghz-gateway-bench vegeta-admin-bench docs site console-pictures release help sim-archive \
-	sim-archive-planted sim-sdk sim-sdk-planted test-frameworks kubernetes-test alerts-test growth limits \
-	sim-split sim-split-planted sim-growth sim-growth-planted sim-commits sim-commits-planted nightly network-test
+	k6-admin-bench ghz-gateway-bench vegeta-admin-bench docs site console-pictures release help \
+	test-frameworks kubernetes-test alerts-test growth limits \
+	nightly network-test
 
 ##@ Every day
 
@@ -166,49 +166,13 @@ kvdb-sequences: build ## replay the requests of KvDB's scripts and load tools; T
 mixed-releases: build ## test a cluster that mixes this release with the built checkout OTHER=/path (five minutes)
 	$(PYTHON) tests/releases/mixed_cluster.py $(OTHER)
 
-##@ Simulators
-
-sim: build ## simulate shards; SEEDS=n runs n new seeds, SEED=k replays one and prints its transcript
-	$(PYTHON) tests/simulation/run.py $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50))
-
-sim-cluster: build ## simulate whole clusters; SEEDS=n or SEED=k
-	$(PYTHON) tests/simulation/run.py --cluster $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50))
-
-sim-locks: build ## simulate the SDK's lock client; SEEDS=n or SEED=k
-	$(PYTHON) tests/simulation/run.py --locks $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50))
-
-sim-sdk: build ## simulate the SDK on faulty networks; SEEDS=n or SEED=k
-	$(PYTHON) tests/simulation/run.py --sdk $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50))
-
-sim-network: build ## simulate the SDK against three hosts with silent and partial partitions; SEEDS=n or SEED=k
-	$(PYTHON) tests/simulation/run.py --network $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50))
-
-sim-archive: build ## simulate archivers and restores; SEEDS=n or SEED=k
-	$(PYTHON) tests/simulation/run.py --archive $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50))
-
-sim-embedded: build ## simulate the embedded database; SEEDS=n runs n seeds per guarantee
-	SIM_EMBEDDED_SEEDS=$(or $(SEEDS),12) $(PYTHON) -m pytest -q $(SIDE_BY_SIDE) tests/simulation/test_embedded_failover.py \
-		tests/simulation/test_embedded_nemesis.py tests/simulation/test_embedded_transfers.py
-
-sim-planted: build ## plant known bugs, one at a time, and count the seeds until the simulator finds each
-	$(PYTHON) tests/simulation/planted.py
-
-sim-cluster-planted: build ## plant bugs for the cluster simulator
-	$(PYTHON) tests/simulation/planted.py --cluster
-
-sim-locks-planted: build ## plant bugs for the lock simulator
-	$(PYTHON) tests/simulation/planted.py --locks
-
-sim-sdk-planted: build ## plant bugs for the SDK simulator
-	$(PYTHON) tests/simulation/planted.py --sdk
-
-sim-network-planted: build ## plant bugs for the network simulator
-	$(PYTHON) tests/simulation/planted.py --network
-
-sim-archive-planted: build ## plant bugs for the archive simulator
-	$(PYTHON) tests/simulation/planted.py --archive
-
 ##@ Long tests
+
+SIM = $(PYTHON) tests/simulation/run.py $(SEEDS:%=--seeds %) $(SEED:%=--seed %) $(SIM_BASE:%=--base %) $(FILTER:%=--filter %) $(ARGS)
+
+sim: build ## run a simulator: WORLD=commits SEEDS=200; SEED=k replays a seed, PLANTED=1 plants known bugs, ARGS=--help lists the worlds
+	$(if $(filter-out 0 1,$(PLANTED)),$(error PLANTED must be 0 or 1, not "$(PLANTED)"; BUGS="a b" selects bugs))
+	$(SIM) --world "$(or $(WORLD),shards)" $(if $(filter 1,$(PLANTED))$(BUGS),--planted $(BUGS))
 
 nightly: ## run simulators, planted bugs, fuzzing and long tests (hours); ONLY=sim,soak selects parts; see docs/nightly.md
 	@exec python3 scripts/nightly.py --only "$(ONLY)" $(SEEDS:%=--seeds %) $(PLANTED:%=--planted %) $(MINUTES:%=--minutes %) \
@@ -222,24 +186,6 @@ bank-cross-shard: build ## check transfers between shards and tables under kills
 
 bank-mirrored: build ## check bank transfers at two mirrored sites that fail, are partitioned and swap roles; MINUTES=10 SEED=7
 	BANK_SECONDS=$$(($(or $(MINUTES),10) * 60)) BANK_SEED=$(or $(SEED),7) $(PYTHON) -m pytest -q -s tests/robustness/test_mirrored_bank.py
-
-sim-split: build ## simulate the early copy of a shard that splits; SEEDS=n or SEED=k
-	$(PYTHON) tests/simulation/run.py --split $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50))
-
-sim-split-planted: build ## plant bugs for the split simulator
-	$(PYTHON) tests/simulation/planted.py --split
-
-sim-growth: build ## simulate the planner with growing tables; SEEDS=n or SEED=k
-	$(PYTHON) tests/simulation/run.py --growth $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50))
-
-sim-growth-planted: build ## plant bugs for the growth simulator
-	$(PYTHON) tests/simulation/planted.py --growth
-
-sim-commits: build ## simulate transactions across shards, without Raft; SEEDS=n or SEED=k
-	$(PYTHON) tests/simulation/run.py --commits $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50))
-
-sim-commits-planted: build ## plant bugs for the simulator of transactions across shards
-	$(PYTHON) tests/simulation/planted.py --commits
 
 growth: build ## fill a table until it has split twice and spread to six nodes, beside a bank, a watch, a mirror and an archive
 	$(PYTHON) -m pytest -q -s tests/robustness/growing_day.py
@@ -329,3 +275,18 @@ release: ## set VERSION=1.2.3 and date its changelog entry; see docs/releasing.m
 help: ## list the targets
 	@awk -F ':.*## ' '/^##@/ {printf "%s%s\n", gap, substr($$0, 5); gap = "\n"} \
 		/^[a-z][a-z0-9-]*:.*## / {printf "  %-20s %s\n", $$1, $$2}' Makefile
+
+# Deprecated targets keep working, but `make help` omits them.
+DEPRECATED += sim-archive sim-cluster sim-commits sim-embedded sim-growth sim-locks sim-network sim-sdk sim-split
+DEPRECATED += sim-planted sim-archive-planted sim-cluster-planted sim-commits-planted sim-growth-planted
+DEPRECATED += sim-locks-planted sim-network-planted sim-sdk-planted sim-split-planted
+.PHONY: $(DEPRECATED)
+
+$(filter-out %-planted sim-embedded,$(DEPRECATED)): sim-%: build
+	$(SIM) --world $*
+
+$(filter %-planted,$(DEPRECATED)): sim%planted: build
+	$(SIM) --world $(or $(subst -,,$*),shards) --planted
+
+sim-embedded: build
+	SIM_EMBEDDED_SEEDS=$(or $(SEEDS),12) $(PYTHON) -m pytest -q $(SIDE_BY_SIDE) tests/simulation/test_embedded_*.py

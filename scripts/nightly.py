@@ -27,8 +27,7 @@ OUTPUT = Path("build/nightly")
 OTHER_RELEASE = OUTPUT / "other-release"
 FUZZ_CORPUS = Path("native/fuzz/corpus")
 
-# The simulators of run.py and planted.py.
-SIMULATORS = ("shards", "cluster", "locks", "sdk", "network", "archive", "split", "growth", "commits")
+WORLDS = sorted(path.parent.name for path in ROOT.glob("tests/simulation/worlds/*/world.py"))
 FULL_CAMPAIGN_SEEDS = 200
 STOP_GRACE_S = 10
 POLL_S = 0.05
@@ -56,12 +55,14 @@ class Row:
 
 def list_parts(options: argparse.Namespace) -> list[Part]:
     seeds, minutes, base, bugs = options.seeds, options.minutes, options.base, options.planted
-    flags = {name: "" if name == "shards" else f" --{name}" for name in SIMULATORS}
+    flags = {name: f" --world {name}" for name in WORLDS}
     sim = f"{PYTHON} tests/simulation/run.py --base {base} --seeds {seeds}"
     if seeds < FULL_CAMPAIGN_SEEDS:  # too few to demand every rare event
         sim += " --no-corpus --allow-vacuous"
     campaign = r"^\d+ seeds, .*|^\d+ of \d+ required events.*"
-    plant = f"{PYTHON} tests/simulation/planted.py --base {base} --sample {bugs}"
+    plant = f"{PYTHON} tests/simulation/run.py --planted --no-corpus --base {base} --sample {bugs}"
+    scenarios = f"SIM_BASE={base} SIM_EMBEDDED_SEEDS={seeds} {PYTHON} -m pytest -q -n auto --max-worker-restart 0"
+    scenarios += " tests/simulation/test_embedded_failover.py tests/simulation/test_embedded_transfers.py"
     fuzz_minutes = len(list(FUZZ_CORPUS.glob("*/"))) * options.fuzz_seconds / 60
     fuzz = f"FUZZ_KEEP=0 scripts/fuzz.sh {options.fuzz_seconds}"
     # In pytest's default directory, the next part would delete the logs and data of a failed cluster.
@@ -75,7 +76,7 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
     soak = f"{PYTHON} -m bench soak --minutes {minutes} --results {OUTPUT}/soak"
     return [
         *(Part(f"sim-{name}", sim + flag, 20 + seeds, campaign) for name, flag in flags.items()),
-        Part("sim-embedded", f"SIM_BASE={base} make sim-embedded SEEDS={seeds}", 20 + seeds, r"^\d+ passed"),
+        Part("sim-scenarios", scenarios, 20 + seeds, r"^\d+ passed"),
         *(Part(f"planted-{name}", plant + flag, 60 + 30 * bugs, r"^\d+ of .* found") for name, flag in flags.items()),
         Part("fuzz", fuzz, 60 + 2 * fuzz_minutes, r"^\S+: \d+ runs"),
         Part("bank-cross-shard", bank, 15 + minutes, r"\d+ requests in serial order"),

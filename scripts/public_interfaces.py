@@ -224,8 +224,10 @@ def metrics() -> Entries:
 
 
 def programs() -> Entries:
-    """Installed programs, and the targets that `make help` lists."""
+    """Installed programs, the targets that `make help` lists, and the deprecated ones."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
     yield from ((f"program {name}", []) for name in project["scripts"])
-    targets = re.findall(r"^([a-z][a-z0-9-]*):.*## ", (ROOT / "Makefile").read_text("utf-8"), re.MULTILINE)
+    makefile = (ROOT / "Makefile").read_text("utf-8")
+    targets = re.findall(r"^([a-z][a-z0-9-]*):.*## ", makefile, re.MULTILINE)
+    targets += " ".join(re.findall(r"^DEPRECATED \+= (.*)", makefile, re.MULTILINE)).split()
     yield from ((f"make {target}", []) for target in targets)

@@ -124,4 +124,4 @@ def test_every_test_that_a_page_names_is_there() -> None:
             defined = f"def {name}(" in (ROOT / file).read_text()
             assert not name or defined, f"{page.name} names {name}, which is not in {file}"
         for patch in re.findall(r"planted/`([\w.-]+)`", text):
-            assert (ROOT / "tests/simulation/planted" / patch).is_file(), f"{page.name} names the patch {patch}"
+            assert any(ROOT.glob(f"tests/simulation/worlds/*/planted/{patch}")), f"{page.name} names the patch {patch}"

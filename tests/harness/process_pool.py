@@ -6,7 +6,7 @@ machines. Whatever else a process has of its own (ports, folders, environment, g
 started by `python -m`. What reads its environment before any line of Python runs is started like that.
 
     python process_pool.py serve SOCKET [admin]    until standard input ends; `admin`: also for admin services
-    python process_pool.py cluster start node-1    scripts/local_cluster.py, whose processes come from FLOTTA_TEST_PROCESS_POOL
+    python process_pool.py cluster start node-1    scripts/local_cluster.py, forking from FLOTTA_TEST_PROCESS_POOL
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """HTTP/2 by hand: connections that may send anything at all, and that need not read, wait or keep a promise.
 
-A `Connection` sends what its script yields and tallies what comes back (statuses, GOAWAYs, resets, ends); a `ConnectionGroup`
-drives any number of them from one thread for a given time. Nothing here follows the protocol by itself, except that
+A `Connection` sends what its script yields and tallies what comes back (statuses, GOAWAYs, resets, ends).
+A `ConnectionGroup` drives any number of them from one thread for a given time.
+Nothing here follows the protocol by itself, except that
 a connection that reads also acknowledges SETTINGS and gives the server window again.
 """
 

@@ -75,8 +75,6 @@ class CalmCluster:
 
     def begin(self, work: Coroutine[Any, Any, T]) -> Any:
         """Let a client's coroutine run beside what comes; its task."""
-        if self._outsider.loop is None:
-            raise RuntimeError("an outsider has a loop")
         return self._outsider.loop.create_task(work)
 
     def channel(self, address: str = "", token: str | None = None) -> Any:
@@ -119,9 +117,7 @@ def _running(profile: ClusterProfile) -> Iterator[CalmCluster]:
     with muted_logs():
         world = ClusterWorld(profile)
         try:
-            world.operator.stop()
-            world.scans.stop()
-            world.settle(idle=False)
+            world.start_without_load()
             yield CalmCluster(world)
             if world.failure is not None:
                 raise world.failure

@@ -1,5 +1,5 @@
 """How many seeds the tests of the embedded database try. `SIM_EMBEDDED_SEEDS` sets the number, `SIM_BASE` the first.
-`make sim-embedded` tries more."""
+`make nightly` tries more."""
 
 from __future__ import annotations
 

@@ -1,19 +1,18 @@
-"""Is the simulator any good? Plant a known bug, run ordinary random seeds, count how many it takes to find it.
+"""Mutation testing for the simulators: plants a known bug, and runs seeds until one finds it.
 
-Each bug is a source patch under `planted/`, applied to a copy of the tree under build/planted; a patch that touches
-Rust makes a new native module there, with a target folder that all patches share. Fails loudly if a patch no longer
-applies, or if a bug is not found within its bound. A bug counts as found only if the seed or test that fails with the
-patch passes without it: that is the control run.
+Each bug is a patch in a world's `planted/`, applied to a copy of the sources. A patch that touches Rust builds a native
+module there. A bug counts as found only if the seed or test that fails with the patch passes without it: that is the
+control run.
 
-The first lines of a patch say what it breaks: `# what` and, if it needs more than the usual, `# seeds: n`. After
-`# mirrored`, only seeds with a second cluster count; after `# watched-splits`, only those with watches and reshards;
-after `# cross-shard`, only those with transactions across shards; after `# lasting-fault`, only those with one.
-A bug that no simulator can reach names the test that must fail with it: `# test: path::name`.
+A patch starts with a comment line that says what it breaks. These lines may follow:
+
+    # seeds: 500          the limit, instead of SEEDS_MAX
+    # mirrored            one of the world's seed filters
+    # test: path::name    the test that must fail, for a bug that no simulator can reach
 """
 
 from __future__ import annotations
 
-import argparse
 import os
 import random
 import re
@@ -26,23 +25,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-HERE = Path(__file__).resolve().parent
-ROOT = HERE.parents[1]
-PATCHES = HERE / "planted"
-CLUSTER_PATCHES = HERE / "planted_cluster"
-LOCK_PATCHES = HERE / "planted_locks"
-SDK_PATCHES = HERE / "planted_sdk"
-NETWORK_PATCHES = HERE / "planted_network"
-ARCHIVE_PATCHES = HERE / "planted_archive"
-SPLIT_PATCHES = HERE / "planted_split"
-GROWTH_PATCHES = HERE / "planted_growth"
-COMMIT_PATCHES = HERE / "planted_commits"
+ROOT = Path(__file__).resolve().parents[2]
 PARTS = ("libs", "services", "clients/python", "native", "tests/harness", "tests/simulation")
-PACKAGES = (
-    "libs/proto", "libs/cluster", "libs/consensus", "libs/replica", "libs/embedded", "libs/runtime", "libs/backup",
-    "services/storage", "services/coordinator", "services/gateway", "services/admin_api", "clients/python",
-    "libs/backup", "services/admin_api",
-)  # fmt: skip
+PACKAGES = ("libs/*", "services/*", "clients/python")
+FOUND_BY = "found_by.txt"  # beside the patches: the name of a bug and a seed that found it, on each line
 SEEDS_MAX = 150
 
 
@@ -51,8 +37,9 @@ class Patch:
     path: Path
     what: str
     seeds_max: int
-    flags: tuple[str, ...] = ()  # of the simulator
+    seed_filter: str = ""
     test: str = ""
+    recorded_seed: int | None = None
 
     @property
     def files(self) -> list[str]:
@@ -69,25 +56,34 @@ class Found:
 
     seeds: int
     how: str
-    seed: str = ""
+    seed: int = 0
 
 
-def read_patches(names: list[str], folder: Path | None = None) -> list[Patch]:
+def read_recorded_seeds(folder: Path) -> dict[str, int]:
+    path = folder / FOUND_BY
+    lines = path.read_text().splitlines() if path.exists() else []
+    return {name: int(seed) for name, seed in map(str.split, lines)}
+
+
+def record_seed(patch: Patch, seed: int) -> None:
+    seeds = read_recorded_seeds(patch.path.parent) | {patch.path.stem: seed}
+    patch.path.with_name(FOUND_BY).write_text("".join(f"{name} {seeds[name]}\n" for name in sorted(seeds)))
+
+
+def read_patches(folder: Path, names: Sequence[str] = ()) -> list[Patch]:
+    paths = {path.stem: path for path in sorted(folder.glob("*.patch"))}
+    if (unknown := [name for name in names if name not in paths]) or not paths:
+        raise SystemExit(f"there are no such patches in {folder}: {' '.join(unknown) or '*.patch'}")
+    recorded = read_recorded_seeds(folder)
     patches = []
-    for path in sorted((folder or PATCHES).glob("*.patch")):
-        if names and path.stem not in names:
-            continue
-        head = [line[1:].strip() for line in path.read_text().splitlines() if line.startswith("#")]
+    for name in names or paths:
+        head = [line[1:].strip() for line in paths[name].read_text().splitlines() if line.startswith("#")]
         if not head:
-            raise SystemExit(f"{path.name} does not say in its first line what it breaks")
-        limits = [int(line.removeprefix("seeds:")) for line in head if line.startswith("seeds:")]
-        flags = tuple(
-            f"--{flag}" for flag in ("mirrored", "watched-splits", "cross-shard", "lasting-fault") if flag in head
-        )
+            raise SystemExit(f"{name}.patch does not say in its first line what it breaks")
+        limit = next((int(line.removeprefix("seeds:")) for line in head if line.startswith("seeds:")), SEEDS_MAX)
+        seed_filter = next((line for line in head[1:] if re.fullmatch("[a-z-]+", line)), "")
         test = next((line.removeprefix("test:").strip() for line in head if line.startswith("test:")), "")
-        patches.append(Patch(path, head[0], limits[0] if limits else SEEDS_MAX, flags, test))
-    if not patches or (names and len(patches) != len(names)):
-        raise SystemExit(f"there are no such patches: {names or PATCHES}")
+        patches.append(Patch(paths[name], head[0], limit, seed_filter, test, recorded.get(name)))
     return patches
 
 
@@ -95,19 +91,21 @@ def sample_patches(patches: Sequence[Patch], count: int, seed: int) -> list[Patc
     return random.Random(seed).sample(patches, min(count, len(patches)))
 
 
-class Garden:
+class PatchedTree:
     """A copy of the tree to plant bugs in. `site` exists only while a native bug is planted; at all other times the
     installed native module is used."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, world: str) -> None:
+        self.world = world
         self.folder = folder
-        self.tree = folder / "tree"
+        self.root = folder / "tree"
         self.site = folder / "site"
+        self._controls: dict[int, Found] = {}
 
-    def dig(self, *, native: bool = True) -> None:
+    def copy_sources(self, *, native: bool = True) -> None:
         """A fresh copy; the target folder of earlier runs stays, since a cold build takes minutes. Without `native`
         only Python bugs can be planted."""
-        shutil.rmtree(self.tree, ignore_errors=True)
+        shutil.rmtree(self.root, ignore_errors=True)
         shutil.rmtree(self.site, ignore_errors=True)  # of an earlier run
         ignore = shutil.ignore_patterns("target", ".mypy_cache", ".ruff_cache")
         for part in PARTS:
@@ -115,7 +113,7 @@ class Garden:
             # the target folder may hold the last planted bug.
             copy = shutil.copy if part == "native" else shutil.copy2
             if native or part != "native":
-                shutil.copytree(ROOT / part, self.tree / part, ignore=ignore, copy_function=copy)
+                shutil.copytree(ROOT / part, self.root / part, ignore=ignore, copy_function=copy)
 
     def build(self) -> None:
         """The tree's native module, into `site`."""
@@ -127,7 +125,7 @@ class Garden:
         shutil.rmtree(wheels, ignore_errors=True)
         command = [
             str(Path(sys.executable).with_name("maturin")), "build", "--quiet", "--profile", "quick", "--locked",
-            "--manifest-path", str(self.tree / "native/Cargo.toml"), "--interpreter", sys.executable,
+            "--manifest-path", str(self.root / "native/Cargo.toml"), "--interpreter", sys.executable,
             "--out", str(wheels),
         ]  # fmt: skip
         environment = {**os.environ, "CARGO_TARGET_DIR": str(target)}
@@ -139,12 +137,12 @@ class Garden:
         with zipfile.ZipFile(wheel) as archive:
             archive.extractall(self.site)
 
-    def plant(self, patch: Patch) -> None:
+    def apply(self, patch: Patch) -> None:
         self._patch(patch, [])
         if patch.native:
             self.build()
 
-    def weed(self, patch: Patch) -> None:
+    def revert(self, patch: Patch) -> None:
         self._patch(patch, ["--reverse"])
         if patch.native:
             shutil.rmtree(self.site)
@@ -153,16 +151,16 @@ class Garden:
         command = ["patch", "--strip=1", "--forward", "--fuzz=0", "--no-backup-if-mismatch", *flags]
         if flags:
             command.remove("--forward")
-        done = subprocess.run(command, cwd=self.tree, input=patch.path.read_text(), capture_output=True, text=True)
+        done = subprocess.run(command, cwd=self.root, input=patch.path.read_text(), capture_output=True, text=True)
         if done.returncode:
             raise SystemExit(f"{patch.path.name} no longer applies; make it anew:\n{done.stdout}{done.stderr}")
         # Python would trust stale bytecode after a change of equal size within one second.
-        for source in (self.tree / name for name in patch.files):
+        for source in (self.root / name for name in patch.files):
             for bytecode in source.parent.glob(f"__pycache__/{source.stem}.*.pyc"):
                 bytecode.unlink()
 
     def _python(self, arguments: Sequence[str]) -> subprocess.CompletedProcess[str]:
-        paths = [self.site, *(self.tree / package for package in PACKAGES)]
+        paths = [self.site, *(path for pattern in PACKAGES for path in self.root.glob(pattern))]
         environment = {**os.environ, "PYTHONPATH": os.pathsep.join(map(str, paths))}
         return subprocess.run([sys.executable, *arguments], env=environment, capture_output=True, text=True)
 
@@ -173,87 +171,53 @@ class Garden:
         errors = [line[1:].strip() for line in done.stdout.splitlines() if line.startswith("E ")]
         return Found(1, errors[0]) if done.returncode else Found(0, "")
 
-    def run(self, seeds: int, base: int, flags: Sequence[str]) -> Found:
+    def run(self, seeds: int, base: int, seed_filter: str = "") -> Found:
         """Ordinary random seeds until one fails."""
         command = [
-            str(self.tree / "tests/simulation/run.py"), "--no-corpus", "--first-failure",
-            "--seeds", str(seeds), "--base", str(base), *flags,
+            str(self.root / "tests/simulation/run.py"), "--no-corpus", "--first-failure",
+            "--world", self.world, "--seeds", str(seeds), "--base", str(base), "--filter", seed_filter,
         ]  # fmt: skip
         done = self._python(command)
         lines = [line for line in done.stdout.splitlines() if line.startswith("seed ")]
         if not lines or done.returncode not in (0, 1):
             raise SystemExit(f"the simulator did not run:\n{done.stdout[-2000:]}{done.stderr[-4000:]}")
         seed, _, verdict = lines[-1].removeprefix("seed ").partition(": ")
-        return Found(0, "") if verdict.startswith("ok ") else Found(len(lines), verdict, seed)
+        return Found(0, "") if verdict.startswith("ok ") else Found(len(lines), verdict, int(seed))
+
+    def search(self, patch: Patch, base: int) -> Found:
+        """Tries the recorded seed first. Any change to the code can make it miss the bug, so fresh seeds follow."""
+        if patch.test:
+            return self.run_test(patch.test)
+        if patch.recorded_seed is not None and (failure := self.run(1, patch.recorded_seed)).seeds:
+            return failure
+        return self.run(patch.seeds_max, base, patch.seed_filter)
+
+    def run_control(self, seed: int) -> Found:
+        """No patch may be applied. Bugs that the same seed finds share one run."""
+        if seed not in self._controls:
+            self._controls[seed] = self.run(1, seed)
+        return self._controls[seed]
 
 
-def check_patch(garden: Garden, patch: Patch, base: int, flags: Sequence[str]) -> bool:
+def check_patch(tree: PatchedTree, patch: Patch, base: int, *, record: bool = False) -> bool:
     """Prints the outcome, and returns whether the bug was found."""
     began = time.monotonic()
-    flags = [*flags, *patch.flags]
-    garden.plant(patch)
-    failure = garden.run_test(patch.test) if patch.test else garden.run(patch.seeds_max, base, flags)
-    garden.weed(patch)
+    tree.apply(patch)
+    failure = tree.search(patch, base)
+    tree.revert(patch)
     if not failure.seeds:
         tried = patch.test or f"{patch.seeds_max} seeds"
         print(f"{patch.path.stem}: NOT FOUND in {tried} ({time.monotonic() - began:.0f} s)", flush=True)
         return False
-    control = garden.run_test(patch.test) if patch.test else garden.run(1, int(failure.seed), flags)
+    control = tree.run_test(patch.test) if patch.test else tree.run_control(failure.seed)
     if control.seeds:
         print(f"{patch.path.stem}: CONTROL FAILED: {patch.test or f'seed {failure.seed}'} also fails without the patch")
         print(f"    {control.how[:200]}", flush=True)
         return False
-    finder = patch.test or f"seed number {failure.seeds}, {failure.seed}"
+    if record and not patch.test:
+        record_seed(patch, failure.seed)
+    which = "its recorded seed" if failure.seed == patch.recorded_seed else f"seed number {failure.seeds}"
+    finder = patch.test or f"{which}, {failure.seed}"
     print(f"{patch.path.stem}: found by {finder} ({time.monotonic() - began:.0f} s)")
     print(f"    {patch.what}\n    {failure.how[:200]}", flush=True)
     return True
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("names", nargs="*", help="patches to plant, without .patch (default: all)")
-    parser.add_argument("--base", type=int, help="the first seed (default: from the time of day)")
-    parser.add_argument("--sample", type=int, help="plant at most this many patches, chosen by the first seed")
-    parser.add_argument("--folder", type=Path, default=ROOT / "build/planted", help="where to work")
-    parser.add_argument("--cluster", action="store_true", help="the bugs for the simulator of whole clusters")
-    parser.add_argument("--locks", action="store_true", help="the bugs for the simulator of lock clients")
-    parser.add_argument("--network", action="store_true", help="the bugs for the simulator of network faults")
-    parser.add_argument("--sdk", action="store_true", help="the bugs for the simulator of the SDK's transport")
-    parser.add_argument("--archive", action="store_true", help="the bugs for the simulator of archives")
-    parser.add_argument("--split", action="store_true", help="the bugs for the simulator of splits")
-    parser.add_argument("--growth", action="store_true", help="the bugs for the simulator of growing tables")
-    parser.add_argument("--commits", action="store_true", help="the bugs for the simulator of commits across shards")
-    options = parser.parse_args()
-    if options.sample is not None and options.sample < 1:
-        parser.error("--sample must be at least 1")
-    base = options.base if options.base is not None else int(time.time() * 1_000) % (1 << 40)
-    folder, flags = (CLUSTER_PATCHES, ["--cluster"]) if options.cluster else (PATCHES, [])
-    if options.locks:
-        folder, flags = LOCK_PATCHES, ["--locks"]
-    if options.network:
-        folder, flags = NETWORK_PATCHES, ["--network"]
-    if options.sdk:
-        folder, flags = SDK_PATCHES, ["--sdk"]
-    if options.archive:
-        folder, flags = ARCHIVE_PATCHES, ["--archive"]
-    if options.split:
-        folder, flags = SPLIT_PATCHES, ["--split"]
-    if options.growth:
-        folder, flags = GROWTH_PATCHES, ["--growth"]
-    if options.commits:
-        folder, flags = COMMIT_PATCHES, ["--commits"]
-    patches = read_patches(options.names, folder)
-    if options.sample:
-        patches = sample_patches(patches, options.sample, base)
-    garden = Garden(options.folder.resolve())
-    print(f"copying the tree; seeds from {base} on", flush=True)
-    garden.dig(native=any(patch.native for patch in patches))
-    missed = [patch.path.stem for patch in patches if not check_patch(garden, patch, base, flags)]
-    if missed:
-        print("reproduce with: .venv/bin/python tests/simulation/planted.py", *flags, "--base", base, *missed)
-    print(f"{len(patches) - len(missed)} of {len(patches)} planted bugs found")
-    return 1 if missed else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

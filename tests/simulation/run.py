@@ -1,11 +1,6 @@
-"""The simulators' command line: `make sim SEEDS=n` runs fresh seeds, `make sim SEED=k` replays one and prints it all;
-`make sim-cluster` (here `--cluster`) does the same with whole clusters, `make sim-locks` (`--locks`) with the SDK's
-lock client, `make sim-sdk` (`--sdk`) with its transport, `make sim-archive` (`--archive`) with the archiver, and
-`make sim-split` (`--split`) with one node's early copy. `make sim-growth` (`--growth`) runs the planner over tables
-that fill up, and `make sim-commits` (`--commits`) transactions across shards without Raft. `make sim-network`
-(`--network`) runs the SDK against three hosts with network faults.
+"""`make sim`: runs a campaign of seeds in one world, replays one seed, or checks that planted bugs are found.
 
-A replay runs the seed twice, the second time in silence, and fails if the two transcripts differ; `--once` does not.
+See docs/testing.md.
 """
 
 from __future__ import annotations
@@ -14,26 +9,14 @@ import argparse
 import gc
 import sys
 import time
+from dataclasses import replace
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).parents[1] / "harness"))
-from campaign import (
-    ARCHIVE,
-    CLUSTER,
-    COMMITS,
-    LOCKS,
-    NETWORK,
-    SDK,
-    SEED_FILTERS,
-    SHARDS,
-    SPLIT,
-    Simulator,
-    fresh_seeds,
-    read_corpus,
-    run_campaign,
-)
-from worlds.growth.world import SIMULATOR as GROWTH
+import planted
+from campaign import WORLDS, Simulator, fresh_seeds, load_simulator, read_corpus, run_campaign
 
+DEFAULT_SEEDS = 50
 SEED_SPACE = 1 << 40
 
 
@@ -51,53 +34,96 @@ def replay(simulator: Simulator, seed: int, *, quiet: bool, once: bool = False) 
     return 1 if result.violation else 0
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seeds", type=int, default=50, help="how many fresh seeds, after the corpus")
-    parser.add_argument("--seed", type=int, help="replay this one and print its transcript")
-    parser.add_argument("--base", type=int, help="the first fresh seed (default: from the time of day)")
+def non_negative(text: str) -> int:
+    if not text.isdecimal():
+        raise argparse.ArgumentTypeError(f"must be an integer of at least 0, not {text!r}")
+    return int(text)
+
+
+def argument_parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(description=__doc__, usage="%(prog)s [--world WORLD] [options]")
+    parser.add_argument("--world", default="shards", help=f"one of {', '.join(WORLDS)} (default: shards)")
+    parser.add_argument("--seeds", type=non_negative, help=f"number of fresh seeds (default: {DEFAULT_SEEDS})")
+    parser.add_argument("--base", type=non_negative, help="the first fresh seed (default: from the clock)")
+    parser.add_argument("--filter", help="only fresh seeds of one kind, such as `mirrored` in the world `cluster`")
     parser.add_argument("--no-corpus", action="store_true", help="fresh seeds only")
     parser.add_argument("--allow-vacuous", action="store_true", help="pass even if a required event never occurs")
     parser.add_argument("--first-failure", action="store_true", help="stop at the first seed that fails")
-    parser.add_argument("--quiet", action="store_true", help="with --seed: no transcript, only its hash and counts")
-    parser.add_argument("--once", action="store_true", help="with --seed: not a second time, to compare")
-    parser.add_argument("--cluster", action="store_true", help="whole clusters instead of bare shards")
-    parser.add_argument("--locks", action="store_true", help="the SDK's lock client against a cluster")
-    parser.add_argument("--sdk", action="store_true", help="the SDK against faulty networks, proxies and gateways")
-    parser.add_argument("--network", action="store_true", help="the SDK against three hosts with network faults")
-    parser.add_argument("--archive", action="store_true", help="archivers and restores of a cluster")
-    parser.add_argument("--split", action="store_true", help="one node whose shard splits")
-    parser.add_argument("--growth", action="store_true", help="the planner over tables that fill up")
-    parser.add_argument("--commits", action="store_true", help="transactions across shards, without Raft")
-    parser.add_argument("--mirrored", action="store_true", help="only seeds with a second cluster, with --cluster")
-    parser.add_argument("--watched-splits", action="store_true", help="only seeds with watches and frequent reshards")
-    parser.add_argument("--cross-shard", action="store_true", help="only seeds with transactions across shards")
-    parser.add_argument("--lasting-fault", action="store_true", help="only seeds that end with a lasting fault")
-    options = parser.parse_args()
-    gc.freeze()  # the modules live to the end
-    gc.set_threshold(50_000, 20, 20)
-    simulators = {"cluster": CLUSTER, "locks": LOCKS, "sdk": SDK, "archive": ARCHIVE, "split": SPLIT, "growth": GROWTH}
-    simulators |= {"commits": COMMITS, "network": NETWORK}
-    simulator = next((simulator for flag, simulator in simulators.items() if getattr(options, flag)), SHARDS)
+    group = parser.add_argument_group("replay")
+    group.add_argument("--seed", type=non_negative, help="print this seed's transcript, and compare a second run")
+    group.add_argument("--quiet", action="store_true", help="print only the transcript's hash and counts")
+    group.add_argument("--once", action="store_true", help="omit the second run")
+    group = parser.add_argument_group("planted bugs", "--seeds or --seed replaces each bug's own limit.")
+    group.add_argument("--planted", nargs="*", metavar="BUG", help="plant these bugs, or all of the world")
+    group.add_argument("--sample", type=non_negative, help="plant at most this many, chosen by the first seed")
+    group.add_argument("--record", action="store_true", help=f"save the seeds that find them in {planted.FOUND_BY}")
+    group.add_argument("--folder", type=Path, default=planted.ROOT / "build/planted", help="for the patched sources")
+    return parser
+
+
+def plant_bugs(options: argparse.Namespace, base: int) -> int:
+    patches = planted.read_patches(WORLDS[options.world] / "planted", options.planted)
+    if options.sample:
+        patches = planted.sample_patches(patches, options.sample, base)
     if options.seed is not None:
-        return replay(simulator, options.seed, quiet=options.quiet, once=options.once)
-    base = options.base if options.base is not None else int(time.time() * 1_000) % SEED_SPACE
+        base = options.seed
+        patches = [replace(patch, seeds_max=1, seed_filter="", recorded_seed=None) for patch in patches]
+    elif options.seeds:
+        patches = [replace(patch, seeds_max=options.seeds) for patch in patches]
+    if options.no_corpus:
+        patches = [replace(patch, recorded_seed=None) for patch in patches]
+    tree = planted.PatchedTree(options.folder.resolve(), options.world)
+    print(f"copying the tree; seeds from {base} on", flush=True)
+    tree.copy_sources(native=any(patch.native for patch in patches))
+    missed = [patch.path.stem for patch in patches if not planted.check_patch(tree, patch, base, record=options.record)]
+    if missed:
+        command = f"make sim WORLD={options.world} PLANTED=1 SIM_BASE={base} ARGS=--no-corpus"
+        print(f'reproduce with: {command} BUGS="{" ".join(missed)}"')
+    print(f"{len(patches) - len(missed)} of {len(patches)} planted bugs found")
+    return 1 if missed else 0
+
+
+def run_seeds(simulator: Simulator, options: argparse.Namespace, base: int) -> int:
+    count = DEFAULT_SEEDS if options.seeds is None else options.seeds
     corpus = [] if options.no_corpus else [seed for seed, _ in read_corpus(simulator.corpus)]
-    print(f"{len(corpus)} seeds of the corpus, then {options.seeds} from {base} on", flush=True)
-    is_wanted, impossible = next((entry for flag, entry in SEED_FILTERS.items() if getattr(options, flag)), (None, ()))
-    if simulator is CLUSTER:
-        simulator = simulator.without(impossible)
-    fresh = fresh_seeds(options.seeds, base, is_wanted=is_wanted)
-    seeds = [*corpus, *fresh]
+    print(f"{len(corpus)} seeds of the corpus, then {count} from {base} on", flush=True)
+    is_wanted, impossible = simulator.seed_filters.get(options.filter, (None, ()))
+    simulator = simulator.without(impossible)
+    seeds = [*corpus, *fresh_seeds(count, base, is_wanted)]
     failures_max = 1 if options.first_failure else 5
     campaign = run_campaign(simulator, seeds, lambda line: print(line, flush=True), failures_max)
     print(campaign.summary())
     if campaign.missing():
         print(f"{len(campaign.missing())} of {len(simulator.demanded)} required events never occurred")
     for failure in campaign.failures():
-        print(f"add to tests/simulation/{simulator.corpus.name}: {failure.seed}  # {failure.violation[:80]}")
+        print(f"add to {simulator.corpus.relative_to(planted.ROOT)}: {failure.seed}  # {failure.violation[:80]}")
         print(f"reproduce with: {simulator.reproduce(failure.seed)}")
     return 1 if campaign.failures() or (campaign.missing() and not options.allow_vacuous) else 0
+
+
+def main() -> int:
+    parser = argument_parser()
+    options = parser.parse_args()
+    if options.world not in WORLDS:
+        parser.error(f"unknown WORLD {options.world!r}; the worlds are {', '.join(WORLDS)}")
+    base = options.base if options.base is not None else int(time.time() * 1_000) % SEED_SPACE
+    if options.planted is not None:
+        if 0 in (options.seeds, options.sample):
+            parser.error("with --planted, --seeds and --sample must be at least 1")
+        if options.filter:
+            parser.error("--filter does not apply to planted bugs: each patch names its own")
+        return plant_bugs(options, base)
+    if options.record or options.sample is not None:
+        parser.error("--record and --sample need --planted")
+    gc.set_threshold(50_000, 20, 20)
+    simulator = load_simulator(options.world)
+    gc.freeze()  # the modules live to the end
+    if options.filter and options.filter not in simulator.seed_filters:
+        filters = ", ".join(simulator.seed_filters) or "none"
+        parser.error(f"unknown FILTER {options.filter!r}; the world {options.world} has {filters}")
+    if options.seed is not None:
+        return replay(simulator, options.seed, quiet=options.quiet, once=options.once)
+    return run_seeds(simulator, options, base)
 
 
 if __name__ == "__main__":

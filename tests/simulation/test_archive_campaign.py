@@ -1,14 +1,15 @@
-"""A fixed seed of the simulator of archives, and the newest one of its corpus. `make sim-archive` draws fresh ones."""
+"""A fixed seed of the archive simulator, and the newest of its corpus. `make sim WORLD=archive` draws fresh ones."""
 
 from __future__ import annotations
 
 import pytest
-from campaign import ARCHIVE, read_corpus, run_campaign
+from campaign import read_corpus, run_campaign
+from worlds.archive.simulator import SIMULATOR
 
 
 @pytest.mark.timeout(300)
 def test_every_restore_is_exact_or_refused_and_every_offered_time_is_restored() -> None:
-    campaign = run_campaign(ARCHIVE, [read_corpus(ARCHIVE.corpus)[-1][0], 10], print)
+    campaign = run_campaign(SIMULATOR, [read_corpus(SIMULATOR.corpus)[-1][0], 10], print)
     assert not campaign.failures(), campaign.summary()
     for event in (
         "offers_restored",

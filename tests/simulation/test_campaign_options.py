@@ -1,8 +1,10 @@
-"""Which events a campaign of `run.py` must trigger. With no seeds, it reports all of them as missing."""
+"""The options of `run.py`. A campaign without seeds reports every required event as missing."""
 
 import subprocess
 import sys
 from pathlib import Path
+
+import pytest
 
 
 def run_empty_campaign(*flags):
@@ -11,7 +13,7 @@ def run_empty_campaign(*flags):
 
 
 def test_cross_shard_campaign_requires_only_events_that_its_seeds_can_trigger():
-    campaign = run_empty_campaign("--cluster", "--cross-shard")
+    campaign = run_empty_campaign("--world=cluster", "--filter=cross-shard")
     missing = "\n".join(line for line in campaign.stdout.splitlines() if line.startswith("VACUOUS"))
     assert campaign.returncode == 1
     assert "commits across shards" in missing
@@ -22,7 +24,22 @@ def test_cross_shard_campaign_requires_only_events_that_its_seeds_can_trigger():
 
 
 def test_allow_vacuous_reports_missing_events_without_failing():
-    campaign = run_empty_campaign("--cluster", "--allow-vacuous")
+    campaign = run_empty_campaign("--world=cluster", "--allow-vacuous")
     assert campaign.returncode == 0
     assert "VACUOUS: no writes through mirrors" in campaign.stdout
     assert "required events never occurred" in campaign.stdout
+
+
+@pytest.mark.parametrize(
+    ("flags", "message"),
+    [
+        ("--world=comits", "unknown WORLD 'comits'; the worlds are archive, cluster, commits"),
+        ("--world=growth --filter=mirrored", "unknown FILTER 'mirrored'; the world growth has none"),
+        ("--seeds=-1", "--seeds: must be an integer of at least 0"),
+        ("--seeds=1 --planted typo", "worlds/shards/planted: typo"),
+    ],
+)
+def test_invalid_option_is_rejected(flags, message):
+    campaign = run_empty_campaign(*flags.split())
+    assert campaign.returncode and not campaign.stdout
+    assert message in campaign.stderr

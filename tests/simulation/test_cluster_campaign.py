@@ -1,7 +1,7 @@
 """Whole simulated clusters: some fixed seeds, the newest of the corpus, and that a run is a function of its seed.
 
 SIM_CLUSTER_SEEDS sets how many seeds run (default 4), SIM_BASE the first one. They are fixed, so that a change fails
-only for its own faults. `make sim-cluster` runs the whole corpus and draws fresh seeds.
+only for its own faults. `make sim WORLD=cluster` runs the whole corpus and draws fresh seeds.
 
 Seeds with a second cluster cost four times as much, and are left to it too. `test_cluster_mirrors.py` has a small run.
 """
@@ -15,8 +15,9 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from campaign import CLUSTER, fresh_seeds, read_corpus
+from campaign import fresh_seeds, read_corpus
 from worlds.cluster.profile import draw_cluster, draw_site
+from worlds.cluster.simulator import SIMULATOR
 from worlds.cluster.world import run_cluster
 
 HERE = Path(__file__).parent
@@ -30,8 +31,8 @@ def has_one_cluster(seed: int) -> bool:
 
 @pytest.mark.parametrize("seed", fresh_seeds(COUNT, BASE, has_one_cluster))
 def test_a_cluster_survives_its_faults(seed: int) -> None:
-    result = CLUSTER.run(seed, None)
-    assert not result.violation, f"{result.violation}\n{CLUSTER.reproduce(seed)}"
+    result = SIMULATOR.run(seed, None)
+    assert not result.violation, f"{result.violation}\n{SIMULATOR.reproduce(seed)}"
 
 
 def test_copies_of_processes_are_refused() -> None:
@@ -46,15 +47,15 @@ def test_copies_of_processes_are_refused() -> None:
 def test_the_newest_seed_that_failed_passes_and_is_deterministic() -> None:
     """Here, and in a fresh process whose hashes of strings differ. The seed is the newest one that failed: the older a
     seed is, the less it still does of what it was found by."""
-    seed = [seed for seed, _ in read_corpus(CLUSTER.corpus) if has_one_cluster(seed)][-1]
+    seed = [seed for seed, _ in read_corpus(SIMULATOR.corpus) if has_one_cluster(seed)][-1]
     ended = subprocess.run(
-        [sys.executable, str(HERE / "run.py"), "--cluster", "--seed", str(seed), "--quiet", "--once"],
+        [sys.executable, str(HERE / "run.py"), "--world=cluster", "--seed", str(seed), "--quiet", "--once"],
         env={**os.environ, "PYTHONHASHSEED": "77"},
         capture_output=True,
         text=True,
         timeout=240,
         check=True,
     ).stdout
-    result = CLUSTER.run(seed, None)
-    assert not result.violation, f"{result.violation}\n{CLUSTER.reproduce(seed)}"
+    result = SIMULATOR.run(seed, None)
+    assert not result.violation, f"{result.violation}\n{SIMULATOR.reproduce(seed)}"
     assert ended.partition("transcript ")[2].partition(",")[0] == result.digest

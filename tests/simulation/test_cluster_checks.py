@@ -7,13 +7,14 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from campaign import CLUSTER, Campaign
+from campaign import Campaign
 from flotta_consensus.api import EntryKind, LogEntry, Members, replica_id
 from flotta_coordinator.core.state import ClusterState, Node, NodeStatus, PlacedReplica, Purpose, Shard, ShardPhase
 from flotta_sim.checkers import AppliedEntry, SafetyViolation
 from sim.history import History, Operation, Verdict
 from worlds.cluster.checks import MapRules, ShardRules, Views
 from worlds.cluster.history import Effects, check_keys, check_outcomes
+from worlds.cluster.simulator import SIMULATOR
 from worlds.shards.model import Answer
 
 NODES = {
@@ -150,5 +151,5 @@ def test_a_read_that_misses_an_acknowledged_write_is_not_linearizable() -> None:
 
 
 def test_a_campaign_in_which_no_cluster_changed_fails() -> None:
-    missing = Campaign(CLUSTER).missing()
+    missing = Campaign(SIMULATOR).missing()
     assert {"moves of the planner", "machines destroyed", "drains", "connections cut"} <= set(missing)

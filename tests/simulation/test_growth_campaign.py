@@ -1,9 +1,9 @@
-"""The corpus of the simulator of growing tables. `make sim-growth` draws fresh seeds."""
+"""The corpus of the simulator of growing tables. `make sim WORLD=growth` draws fresh seeds."""
 
 from __future__ import annotations
 
 from campaign import read_corpus, run_campaign
-from worlds.growth.world import SIMULATOR
+from worlds.growth.simulator import SIMULATOR
 
 
 def test_tables_split_only_when_they_must_and_the_planner_comes_to_rest() -> None:

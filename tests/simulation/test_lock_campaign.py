@@ -1,16 +1,17 @@
-"""A few seeds of the simulator of lock clients, the same every time. `make sim-locks` draws fresh ones."""
+"""A few seeds of the simulator of lock clients, the same every time. `make sim WORLD=locks` draws fresh ones."""
 
 from __future__ import annotations
 
 import pytest
-from campaign import LOCKS, read_corpus, run_campaign
+from campaign import read_corpus, run_campaign
+from worlds.locks.simulator import SIMULATOR
 
-CORPUS = [seed for seed, _ in read_corpus(LOCKS.corpus)]
+CORPUS = [seed for seed, _ in read_corpus(SIMULATOR.corpus)]
 
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(("seeds", "event"), [([7, 12, *CORPUS], "holders_overtaken"), ([11], "moves_planned")])
 def test_a_holder_learns_of_its_loss_before_another_client_gets_the_lock(seeds: list[int], event: str) -> None:
-    campaign = run_campaign(LOCKS, seeds, print)
+    campaign = run_campaign(SIMULATOR, seeds, print)
     assert not campaign.failures(), campaign.summary()
     assert campaign.counts[event] and campaign.counts["transient_locks_acquired"], campaign.summary()

@@ -1,16 +1,17 @@
-"""A few seeds of the simulator of the SDK's transport, the same every time. `make sim-sdk` draws fresh ones."""
+"""A few seeds of the simulator of the SDK's transport, the same every time. `make sim WORLD=sdk` draws fresh ones."""
 
 from __future__ import annotations
 
 import pytest
-from campaign import SDK, run_campaign
+from campaign import run_campaign
+from worlds.sdk.simulator import SIMULATOR
 
 SEEDS = [305, 69]
 
 
 @pytest.mark.timeout(300)
 def test_the_sdk_keeps_its_promises_on_faulty_networks_and_a_seed_repeats_exactly() -> None:
-    campaign = run_campaign(SDK, [*SEEDS, SEEDS[0]], print)
+    campaign = run_campaign(SIMULATOR, [*SEEDS, SEEDS[0]], print)
     assert not campaign.failures(), campaign.summary()
     assert campaign.results[0].digest == campaign.results[-1].digest
     for event in ("connections_forgotten", "pings_for_the_dead", "gateways_stopped", "streams_above_goaway"):

@@ -13,8 +13,9 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from campaign import SHARDS, Campaign, marked_seeds, read_corpus
+from campaign import Campaign, marked_seeds, read_corpus
 from sim.profile import ClockProfile, draw_profile
+from worlds.shards.simulator import SIMULATOR
 from worlds.shards.world import run_seed
 
 HERE = Path(__file__).parent
@@ -22,16 +23,16 @@ SEEDS = int(os.environ.get("SIM_SEEDS", "20"))
 BASE = int(os.environ.get("SIM_BASE", "1"))
 
 
-@pytest.mark.parametrize(("seed", "note"), read_corpus(SHARDS.corpus))
+@pytest.mark.parametrize(("seed", "note"), read_corpus(SIMULATOR.corpus))
 def test_every_seed_that_ever_failed(seed: int, note: str) -> None:
-    result = SHARDS.run(seed, None)
-    assert not result.violation, f"{note}: {result.violation}\n{SHARDS.reproduce(seed)}"
+    result = SIMULATOR.run(seed, None)
+    assert not result.violation, f"{note}: {result.violation}\n{SIMULATOR.reproduce(seed)}"
 
 
 @pytest.mark.parametrize("seed", range(BASE, BASE + SEEDS))
 def test_shards_survive_their_faults(seed: int) -> None:
-    result = SHARDS.run(seed, None)
-    assert not result.violation, f"{result.violation}\n{SHARDS.reproduce(seed)}"
+    result = SIMULATOR.run(seed, None)
+    assert not result.violation, f"{result.violation}\n{SIMULATOR.reproduce(seed)}"
 
 
 def test_a_run_is_a_function_of_its_seed() -> None:
@@ -51,7 +52,7 @@ def test_a_run_is_a_function_of_its_seed() -> None:
 
 
 def test_a_campaign_in_which_nothing_happens_fails() -> None:
-    campaign = Campaign(SHARDS)
+    campaign = Campaign(SIMULATOR)
     assert set(campaign.missing()) >= {"elections", "torn tails", "snapshots installed", "unknown outcomes"}
     assert "VACUOUS: no partitions" in campaign.summary()
     assert "clean" not in campaign.summary()

@@ -1,5 +1,5 @@
-"""The planted bugs still fit the tree. Whether the simulators find them all takes minutes: `make sim-planted` and
-`make sim-cluster-planted`. One that shows at once is found here."""
+"""The planted bugs still fit the tree. Whether the simulators find them all takes minutes: `make sim PLANTED=1`.
+One that shows at once is found here."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from pathlib import Path
 
 import planted
 import pytest
+from campaign import WORLDS, load_simulator
 from ruff import find_ruff_bin
 
-PATCHES = planted.read_patches([])
-CLUSTER_PATCHES = planted.read_patches([], planted.CLUSTER_PATCHES)
-ALL_PATCHES = [patch for folder in sorted(planted.HERE.glob("planted*/")) for patch in planted.read_patches([], folder)]
+PATCHES = {world: planted.read_patches(folder / "planted") for world, folder in WORLDS.items()}
+ALL_PATCHES = [patch for patches in PATCHES.values() for patch in patches]
 
 
 @pytest.mark.system
@@ -39,8 +39,15 @@ def test_every_patch_applies_and_leaves_valid_sources(patch: planted.Patch, tmp_
         assert checked.returncode == 0, f"{patch.path.name} plants more than its bug: {checked.stdout}"
 
 
+@pytest.mark.parametrize("world", WORLDS)
+def test_patches_match_their_filters_and_recorded_seeds(world: str) -> None:
+    patches = PATCHES[world]
+    assert {patch.seed_filter for patch in patches} <= {"", *load_simulator(world).seed_filters}
+    assert set(planted.read_recorded_seeds(WORLDS[world] / "planted")) <= {patch.path.stem for patch in patches}
+
+
 def test_the_bugs_that_must_be_there_are() -> None:
-    names = {patch.path.stem for patch in PATCHES}
+    names = {patch.path.stem for patch in PATCHES["shards"]}
     assert names >= {
         "skip-fsync-before-vote",
         "ack-before-quorum",
@@ -52,7 +59,7 @@ def test_the_bugs_that_must_be_there_are() -> None:
         "fill-up-older-logs",
     }
 
-    assert {patch.path.stem for patch in CLUSTER_PATCHES} >= {
+    assert {patch.path.stem for patch in PATCHES["cluster"]} >= {
         "two-replicas-on-one-node",
         "move-without-epoch",
         "retry-unknown-writes",
@@ -67,31 +74,30 @@ def test_the_bugs_that_must_be_there_are() -> None:
 @pytest.mark.system
 @pytest.mark.timeout(240)
 def test_a_bug_of_a_cluster_is_found(tmp_path: Path) -> None:
-    garden = planted.Garden(tmp_path)
-    garden.dig(native=False)
-    (patch,) = planted.read_patches(["move-without-epoch"], planted.CLUSTER_PATCHES)
-    garden.plant(patch)
-    assert garden.run(12, 1, ["--cluster"]).seeds, "it was not found"
-    garden.weed(patch)
+    tree = planted.PatchedTree(tmp_path, "cluster")
+    tree.copy_sources(native=False)
+    (patch,) = planted.read_patches(WORLDS["cluster"] / "planted", ["move-without-epoch"])
+    tree.apply(patch)
+    assert tree.run(12, 1).seeds, "it was not found"
+    tree.revert(patch)
 
 
 @pytest.mark.system
 @pytest.mark.timeout(240)
 def test_a_bug_of_the_lock_client_is_found(tmp_path: Path) -> None:
-    garden = planted.Garden(tmp_path)
-    garden.dig(native=False)
-    (patch,) = planted.read_patches(["new-locks-delay-heartbeats"], planted.LOCK_PATCHES)
-    garden.plant(patch)
-    assert "without any fault" in garden.run(12, 4, ["--locks"]).how
+    tree = planted.PatchedTree(tmp_path, "locks")
+    tree.copy_sources(native=False)
+    (patch,) = planted.read_patches(WORLDS["locks"] / "planted", ["new-locks-delay-heartbeats"])
+    tree.apply(patch)
+    assert "without any fault" in tree.run(12, 4).how
 
 
-def test_a_patch_says_what_it_breaks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(planted, "PATCHES", tmp_path)
+def test_a_patch_says_what_it_breaks(tmp_path: Path) -> None:
     with pytest.raises(SystemExit, match="no such patches"):
-        planted.read_patches([])
+        planted.read_patches(tmp_path)
     (tmp_path / "odd.patch").write_text("--- a/x\n+++ b/native/x\n")
     with pytest.raises(SystemExit, match="does not say"):
-        planted.read_patches([])
-    (tmp_path / "odd.patch").write_text("# Breaks it.\n# seeds: 7\n--- a/x\n+++ b/native/x\n")
-    (patch,) = planted.read_patches(["odd"])
-    assert (patch.what, patch.seeds_max, patch.native) == ("Breaks it.", 7, True)
+        planted.read_patches(tmp_path)
+    (tmp_path / "odd.patch").write_text("# Breaks it.\n# seeds: 7\n# cross-shard\n--- a/x\n+++ b/native/x\n")
+    (patch,) = planted.read_patches(tmp_path, ["odd"])
+    assert (patch.what, patch.seeds_max, patch.seed_filter, patch.native) == ("Breaks it.", 7, "cross-shard", True)

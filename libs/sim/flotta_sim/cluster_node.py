@@ -2,8 +2,8 @@
 host that is driven by hand.
 
 `main` does what a real process does, with the same parts. Invariants: a failpoint, a broken host or a failed check ends
-the process at once, whichever coroutine it was in. `main` ends only by an injected fault, or as `classify_exit` allows; any
-other end is a fault that the simulation reports.
+the process at once, whichever coroutine it was in. `main` ends only by an injected fault, or as `classify_exit` allows;
+any other end is a fault that the simulation reports.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from flotta_runtime.rpc.server import Dial
 from flotta_sim.checkers import SafetyViolation
 from flotta_sim.directory import SimSmallFiles
 from flotta_sim.engine import SimEngine
-from flotta_sim.failpoints import ProcessKilled, SimFailpoints
+from flotta_sim.failpoints import SimFailpoints
 from flotta_sim.loop import SimLoop
 from flotta_sim.node import SimNode
 from flotta_sim.observed import InvariantChecker
@@ -38,21 +38,6 @@ class ClusterContext(Protocol):
     world: World
     wires: Wires
     dead_loops: list[SimLoop]
-
-
-class SuddenDeath(SimFailpoints):
-    """Failpoints that kill the whole process at once. Otherwise its other coroutines could keep running for a while."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.on_death: Callable[[BaseException], None] = lambda death: None
-
-    def reach(self, name: str) -> None:
-        try:
-            super().reach(name)
-        except ProcessKilled as death:
-            self.on_death(death)
-            raise
 
 
 class EngineStore:
@@ -100,11 +85,10 @@ class ClusterNode(SimNode):
         self.powered = True  # after a power cut connections get no answer; after a crash they are refused
         self.gone = False  # the machine is permanently lost
         self.dismissed = False  # the cluster no longer accepts the process
-        self.sudden = SuddenDeath()
-        self.sudden.on_death = self.abort
+        failpoints = SimFailpoints(on_death=self.abort)
         self._fatal_error: BaseException | None = None
-        self.durable = EngineStore(random.Random(f"{cluster.world.seed}/{name}/store"), self.sudden)
-        super().__init__(cluster.world, number, self.durable, self.sudden, name=name, observer=observer)
+        self.durable = EngineStore(random.Random(f"{cluster.world.seed}/{name}/store"), failpoints)
+        super().__init__(cluster.world, number, self.durable, failpoints, name=name, observer=observer)
         self.address = f"{name}:1"
         store_id = hashlib.sha256(f"{cluster.world.seed}/{name}".encode()).hexdigest()[:32]
         self.stored = Stored(Identity(name, store_id), formed=False)

@@ -5,15 +5,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 
 class ProcessKilled(BaseException):
     """The simulated process has ended."""
 
 
 class SimFailpoints:
-    """Implements `Failpoints`: ends the process at an armed point."""
+    """Implements `Failpoints`: ends the process at an armed point. `on_death` lets a process stop its other
+    coroutines at once."""
 
-    def __init__(self) -> None:
+    def __init__(self, on_death: Callable[[BaseException], None] = lambda death: None) -> None:
+        self._on_death = on_death
         self._armed: dict[str, int] = {}
 
     def arm(self, name: str, hits: int = 1) -> None:
@@ -33,4 +37,6 @@ class SimFailpoints:
             self._armed[name] = left - 1
             return
         self._armed.clear()
-        raise ProcessKilled(name)
+        death = ProcessKilled(name)
+        self._on_death(death)
+        raise death

@@ -4,9 +4,9 @@ Callbacks run when the process gets a turn, timers when the virtual clock reache
 asyncio keeps tasks and futures in sets, so they are hashed by a number instead of their address in memory. Otherwise
 their order would differ between runs.
 
-Invariants: callbacks run in the order in which they were scheduled. Nothing of a killed loop runs again, until `dispose`
-closes its coroutines at the end of the simulation. If a callback raises an exception, the turn ends, and the process
-gets the exception. A loop may run faster or slower than true time (`rate`).
+Invariants: callbacks run in the order in which they were scheduled. Nothing of a killed loop runs again, until
+`dispose` closes its coroutines at the end of the simulation. If a callback raises an exception, the turn ends, and the
+process gets the exception. A loop may run faster or slower than true time (`rate`).
 """
 
 from __future__ import annotations

@@ -18,22 +18,22 @@ class Transcript:
     def __init__(
         self, scheduler: Scheduler, *, echo: Callable[[str], None] | None = None, lines_kept_max: int = 400
     ) -> None:
-        self._scheduler = scheduler
-        self._echo = echo
+        self.scheduler = scheduler
+        self.echo = echo
         self._hash = hashlib.sha256()
         self._tail: deque[str] = deque(maxlen=lines_kept_max)
         self.lines = 0
         self.counts: Counter[str] = Counter()
 
     def note(self, who: str, what: str) -> None:
-        now_us = self._scheduler.now_us
+        now_us = self.scheduler.now_us
         line = f"{now_us // 1_000_000:4d}.{now_us % 1_000_000:06d} {who:<9} {what}"
         self._hash.update(line.encode())
         self._hash.update(b"\n")
         self._tail.append(line)
         self.lines += 1
-        if self._echo is not None:
-            self._echo(line)
+        if self.echo is not None:
+            self.echo(line)
 
     def count(self, name: str, by: int = 1) -> None:
         """Count an event. A campaign fails if an event that its simulator demands has never happened."""

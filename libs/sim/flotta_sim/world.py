@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol
 
-from flotta_consensus.api import Failpoints
-
 from flotta_sim.clock import Scheduler
 from flotta_sim.network import Network
-from flotta_sim.observed import InvariantChecker, ObservedMachine
+from flotta_sim.observed import InvariantChecker
 from flotta_sim.transcript import Transcript
 
 if TYPE_CHECKING:
@@ -28,20 +25,6 @@ class Durable(Protocol):
     def fill_up_after(self, bytes: int) -> None: ...
 
     def reset_faults(self) -> None: ...
-
-
-class MachineStore(Durable, Protocol):
-    """A store that also creates and opens the state machines, for simulations of Raft groups without services."""
-
-    def exists(self, group: int, replica: int) -> bool: ...
-
-    def create(self, group: int, replica: int, voters: Sequence[int], failpoints: Failpoints) -> ObservedMachine:
-        """Create one of the first voters, or an empty replica if there are no voters. Durable at return."""
-
-    def open(self, group: int, replica: int, failpoints: Failpoints) -> ObservedMachine: ...
-
-    def drop_others(self, keep: Sequence[tuple[int, int]]) -> None:
-        """Drop all machines except these (group, replica) pairs: the others are left over from a crash."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,12 +6,28 @@ Invariant: a replica is recorded before it is made, and its record goes after it
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import Protocol
 
+from flotta_consensus.api import Failpoints
 from flotta_sim.checkers import SafetyViolation
 from flotta_sim.failpoints import SimFailpoints
 from flotta_sim.node import SimNode
 from flotta_sim.observed import ObservedMachine
-from flotta_sim.world import MachineStore, World
+from flotta_sim.world import Durable, World
+
+
+class MachineStore(Durable, Protocol):
+    """A store that also creates and opens the state machines, for simulations of Raft groups without services."""
+
+    def exists(self, group: int, replica: int) -> bool: ...
+
+    def create(self, group: int, replica: int, voters: Sequence[int], failpoints: Failpoints) -> ObservedMachine:
+        """Create one of the first voters, or an empty replica if there are no voters. Durable at return."""
+
+    def open(self, group: int, replica: int, failpoints: Failpoints) -> ObservedMachine: ...
+
+    def drop_others(self, keep: Sequence[tuple[int, int]]) -> None:
+        """Drop all machines except these (group, replica) pairs: the others are left over from a crash."""
 
 
 class SimProcess(SimNode):

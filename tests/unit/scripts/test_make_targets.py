@@ -2,6 +2,7 @@
 
 import importlib.util
 import os
+import shlex
 import subprocess
 from pathlib import Path
 
@@ -53,7 +54,25 @@ def test_help_lists_every_public_target_in_groups_and_the_everyday_ones_first():
     assert next(iter(targets.items())) == ("Every day", ["dev", "up", "stop", "test-quick", "test", "format"])
     surface = (ROOT / "tests" / "releases" / "public_surface.txt").read_text().splitlines()
     public = [line.removeprefix("make ") for line in surface if line.startswith("make ")]
-    assert sorted(target for group in targets.values() for target in group) == sorted(public)
+    current = [target for target in public if not target.startswith("sim-")]
+    assert sorted(target for group in targets.values() for target in group) == sorted(current)
+
+
+@pytest.mark.parametrize(
+    ("command", "options"),
+    [
+        ("sim", "--world shards"),
+        ("sim WORLD=commits SEEDS=200 PLANTED=0", "--seeds 200 --world commits"),
+        ("sim WORLD=sdk SEED=0 PLANTED=1", "--seed 0 --world sdk --planted"),
+        ("sim-cluster SEED=4", "--seed 4 --world cluster"),
+        ("sim-planted", "--world shards --planted"),
+        ("sim-split-planted", "--world split --planted"),
+    ],
+)
+def test_sim_and_its_deprecated_targets_select_the_world(command, options, monkeypatch):
+    monkeypatch.delenv("SIM_BASE", raising=False)
+    recipe = make(ROOT, "--dry-run", *command.split()).stdout.partition("tests/simulation/run.py")[2]
+    assert shlex.split(recipe) == options.split()
 
 
 def test_without_a_container_engine_it_says_what_to_install(monkeypatch):

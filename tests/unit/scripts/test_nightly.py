@@ -31,10 +31,9 @@ def run_parts(folder, commands, deadline_minutes=10, **variables):
 
 
 def test_every_simulator_and_folder_of_patches_has_a_part():
-    targets = re.findall(r"^sim(-[a-z]+)?:", (nightly.ROOT / "Makefile").read_text(), re.MULTILINE)
-    simulators = {f"sim{suffix or '-shards'}" for suffix in targets if suffix != "-planted"}
-    folders = (nightly.ROOT / "tests/simulation").glob("planted*/")
-    planted = {f"planted-{folder.name.partition('_')[2] or 'shards'}" for folder in folders}
+    worlds = nightly.ROOT / "tests/simulation/worlds"
+    simulators = {"sim-scenarios", *(f"sim-{corpus.parent.name}" for corpus in worlds.glob("*/corpus.txt"))}
+    planted = {f"planted-{folder.parent.name}" for folder in worlds.glob("*/planted")}
     assert {part.name for part in nightly.select_parts(parts(), "sim,planted")} == simulators | planted
 
 
@@ -51,7 +50,7 @@ def test_only_short_campaigns_may_be_vacuous():
 @pytest.mark.parametrize(
     ("argument", "message"),
     [
-        ("--only=soak,django", "unknown part 'django'; the parts are sim-shards, sim-cluster"),
+        ("--only=soak,django", "unknown part 'django'; the parts are sim-archive, sim-cluster"),
         ("--seeds=0", "--seeds: must be an integer of at least 1"),
         ("--other=docs", "docs is not a built checkout"),
     ],

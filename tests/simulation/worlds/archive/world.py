@@ -42,11 +42,11 @@ from flotta_sim.outsider import Outsider
 from flotta_sim.rpc import TOKEN, sim_dial
 from flotta_sim.world import RaftProfile
 from flotta_storage.clocks.clock_filter import LEAP_MS
+from sim.result import RunResult
 
 from worlds.archive.model import KEYS, ArchiveModel, restore
 from worlds.archive.store import Bucket, SimStore
-from worlds.cluster.world import ClusterWorld, run_to_result
-from worlds.shards.world import RunResult
+from worlds.cluster.world import ClusterWorld
 
 RUN_MS = 40_000
 RECOVERY_MS = 90_000
@@ -132,9 +132,7 @@ class ArchiveWorld:
 
     def run(self) -> None:
         cluster = self.cluster
-        cluster.operator.stop()
-        cluster.scans.stop()
-        cluster.settle(idle=False)
+        cluster.start_without_load()
         self._began_ms = cluster.world.wall_ms
         self._processes = [self._start() for _ in range(self.rng.choice((1, 1, 2)))]
         work = [self._operate(), self._disturb(), self._disturb(), *map(self._write, ("default", *NAMES))]
@@ -415,4 +413,4 @@ def run_archive(seed: int, echo: Callable[[str], None] | None = None) -> RunResu
     with muted_logs(), _quick_archivers(stream(seed, "archive/names")):
         cluster = ClusterWorld(profile, echo)
         cluster.replicas = nodes
-        return run_to_result(cluster, ArchiveWorld(cluster).run, echo)
+        return cluster.run_to_result(ArchiveWorld(cluster).run)

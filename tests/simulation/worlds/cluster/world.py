@@ -36,6 +36,7 @@ from flotta_storage.core.shard_state import read_state
 from flotta_storage.core.timed_ids import TIMED_ROWS, TIMED_ROWS_END, indexed_key
 from sim.history import History, Operation, Verdict
 from sim.nemesis import Nemesis
+from sim.result import RunResult, run_to_result
 
 from worlds.cluster.bank import BankClient
 from worlds.cluster.checks import MapRules, ShardRules, Views
@@ -67,7 +68,7 @@ from worlds.cluster.storage import StorageProcess
 from worlds.cluster.tables import TableClient
 from worlds.cluster.watches import WatchClients, slow_readers, stored_rows
 from worlds.shards.model import ShardModel
-from worlds.shards.world import STATE_FAILPOINTS, RunResult, check_time_goes_on, idle_time_ms
+from worlds.shards.world import STATE_FAILPOINTS, check_time_goes_on, idle_time_ms
 
 SETTLE_MS = 120_000
 QUIET_LOAD_MS = 1_000
@@ -364,6 +365,15 @@ class ClusterWorld:
             if forgotten:
                 raise SafetyViolation(f"{told}: requests {sorted(forgotten)[:4]} are forgotten")
 
+    def start_without_load(self) -> None:
+        """Waits until the cluster serves, for tests and worlds that bring their own clients."""
+        self.operator.stop()
+        self.scans.stop()
+        self.settle(idle=False)
+
+    def run_to_result(self, run: Callable[[], None]) -> RunResult:
+        return run_to_result(self.profile.seed, self.profile.describe(), self.world.transcript, run, self.dispose)
+
     def dispose(self) -> None:
         """Nothing of this run may run again, when the collector finds it."""
         nodes = [*self.world.nodes.values(), *self.copies.processes]
@@ -376,34 +386,4 @@ def run_cluster(profile: ClusterProfile, echo: Callable[[str], None] | None = No
     """Run one seed to its end, or to the step that broke something."""
     with muted_logs(), few_rows_are_many(), slow_readers(), slow_pruning(), quick_mirrors(profile.seed):
         cluster = ClusterWorld(profile, echo)
-        return run_to_result(cluster, cluster.run, echo)
-
-
-def run_to_result(cluster: ClusterWorld, run: Callable[[], None], echo: Callable[[str], None] | None) -> RunResult:
-    """Call `run`, and dispose of the cluster. What it raises is the violation."""
-    profile = cluster.profile
-    transcript, violation = cluster.world.transcript, ""
-    try:
-        run()
-    except (SafetyViolation, LivenessViolation) as broken:
-        violation = f"{type(broken).__name__}: {broken}"
-    except BaseException as crashed:
-        # A panic of the native half is no Exception; it is a finding all the same.
-        if isinstance(crashed, KeyboardInterrupt | SystemExit | GeneratorExit):
-            raise
-        violation = f"{type(crashed).__name__} out of the code under test: {crashed}"
-        if echo is not None:
-            raise
-    finally:
-        cluster.dispose()
-    if violation:
-        transcript.note("world", violation)
-    return RunResult(
-        profile.seed,
-        transcript.digest(),
-        dict(sorted(transcript.counts.items())),
-        violation,
-        transcript.tail(),
-        profile.describe(),
-        cluster.world.scheduler.steps,
-    )
+        return cluster.run_to_result(cluster.run)

@@ -27,6 +27,7 @@ from flotta_sim.outsider import Outsider
 from flotta_sim.transcript import Transcript
 from flotta_storage.core import keys
 from flotta_storage.cross_shard import holds, recovery
+from sim.result import RunResult, run_to_result
 
 from worlds.cluster.list_clients import STRONG, Call, ListClients
 from worlds.cluster.settings import gateway_settings
@@ -37,7 +38,6 @@ from worlds.commits.gateway import CommitGateway
 from worlds.commits.lasting_faults import CommitLiveness
 from worlds.commits.node import CommitNode
 from worlds.commits.shards import ReshapedShards
-from worlds.shards.world import RunResult
 
 FAULTS_S = 1
 SETTLE_S = 10
@@ -158,23 +158,6 @@ class CommitWorld:
 
 def run_commits(seed: int, echo: Callable[[str], None] | None = None) -> RunResult:
     with muted_logs():
-        world, violation = CommitWorld(seed, echo), ""
-        try:
-            world.run()
-        except Exception as error:
-            violation = f"{type(error).__name__}: {error}"
-            if echo is not None and not isinstance(error, SafetyViolation | LivenessViolation):
-                raise
-        finally:
-            dispose_loops([world.loop])
-    transcript = world.transcript
-    counts = dict(sorted(transcript.counts.items()))
-    return RunResult(
-        seed,
-        transcript.digest(),
-        counts,
-        violation,
-        transcript.tail(),
-        f"seed {seed}: {world.focus}",
-        world.scheduler.steps,
-    )
+        world = CommitWorld(seed, echo)
+        described = f"seed {seed}: {world.focus}"
+        return run_to_result(seed, described, world.transcript, world.run, lambda: dispose_loops([world.loop]))

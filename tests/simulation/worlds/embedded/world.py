@@ -6,12 +6,11 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections.abc import Callable
 from dataclasses import replace
 from itertools import count
 from typing import NamedTuple
 
-import pytest
-from embedded_seeds import seeds
 from flotta_consensus.failpoints import CONSENSUS_FAILPOINTS
 from flotta_embedded import (
     CommandError,
@@ -25,8 +24,10 @@ from flotta_embedded import (
 )
 from flotta_embedded.testing import Cluster
 from flotta_sim.clock import stream
+from flotta_sim.muted_logs import muted_logs
 from sim.nemesis import Nemesis
 from sim.profile import draw_delays, draw_faults, draw_network, draw_raft
+from sim.result import RunResult, run_to_result
 
 from worlds.shards.world import STATE_FAILPOINTS
 
@@ -121,9 +122,11 @@ class Run:
         if kind == "look":
             return int(await database.command("look", timeout_ms=timeout_ms))
         if kind == "refuse":
-            with pytest.raises(CommandError) as caught:
+            try:
                 await database.command("refuse", timeout_ms=timeout_ms)
-            return int(caught.value.detail)
+            except CommandError as error:
+                return int(error.detail)
+            raise AssertionError("a command that raises an error succeeded")
         async with database.read(kind, timeout_ms=timeout_ms) as now:  # type: ignore[arg-type]
             return number_of(now.get(NUMBER))
 
@@ -183,11 +186,11 @@ class Run:
                         self.seen[node] = [int(key) for key, _ in now.table("counted").scan()]
                         after, is_whole = now.revision, True
                 async for change in self.cluster[node].watch(table="counted", after=after):
-                    assert change.revision > after
+                    assert change.revision > after, f"a watch delivered revision {change.revision} after {after}"
                     after = change.revision
                     self.seen[node].extend(int(key) for key, _ in change.rows)
             except Compacted:  # a clock that is set ahead ends the history
-                assert self.faults.clock_jump_every_ms
+                assert self.faults.clock_jump_every_ms, "a watch lost its history without a clock jump"
                 is_whole = False
             except DatabaseError:
                 await asyncio.sleep(0.05)
@@ -196,9 +199,9 @@ class Run:
         """One order explains it all: whoever asked later was told no less."""
         counts = [one for one in self.told if one.kind == "count"]
         known = [one.number for one in counts if one.number is not None]
-        assert len(set(known)) == len(known) <= last <= len(counts)
+        assert len(set(known)) == len(known) <= last <= len(counts), f"{len(counts)} calls counted to {last}: {known}"
         for numbers in self.seen.values():
-            assert numbers == list(range(1, last + 1))
+            assert numbers == list(range(1, last + 1)), f"a watch of 1 to {last} delivered {numbers}"
         self.check_order([one for one in self.told if one.kind != "session"])
         for node in self.cluster.names:  # a program sees what it was told itself
             self.check_order([one for one in self.told if one.node == node], readers="session")
@@ -212,7 +215,7 @@ class Run:
                 least = max(least, ended[place].number or 0)
                 place += 1
             if one.kind == (readers or one.kind):
-                assert (one.number or 0) >= least + (one.kind == "count"), one
+                assert (one.number or 0) >= least + (one.kind == "count"), f"{one} began after {least} was seen"
 
 
 async def scenario(cluster: Cluster, seed: int) -> None:
@@ -226,15 +229,20 @@ async def scenario(cluster: Cluster, seed: int) -> None:
     run.is_over = True
     await asyncio.gather(*clients)
     found = {await run.last(name) for name in cluster.names}
-    assert len(found) == 1
+    assert len(found) == 1, f"the nodes end with different numbers: {found}"
     last = found.pop()
     while any(len(numbers) < last for numbers in run.seen.values()):  # a watch that loses a change ends the run's time
-        assert not any(task.done() for task in following)
+        assert not any(task.done() for task in following), f"a watch failed: {following}"
         await cluster.sleep(0.1)
     run.check(last)
 
 
-@seeds(3)
-def test_one_order_explains_what_every_caller_was_told(seed: int) -> None:
-    with FaultyCluster(seed) as cluster:
-        cluster.run(scenario(cluster, seed))
+def run_embedded(seed: int, echo: Callable[[str], None] | None = None) -> RunResult:
+    cluster = FaultyCluster(seed)
+    cluster.world.transcript.echo = echo
+
+    def run() -> None:
+        with muted_logs(), cluster:
+            cluster.run(scenario(cluster, seed))
+
+    return run_to_result(seed, f"seed {seed}: {len(cluster.names)} nodes", cluster.world.transcript, run)

@@ -1,6 +1,6 @@
 """The planner over a model of tables that fill up: real transitions, reports and key hashes, without Raft or storage.
 
-The model knows the true sizes, rates and disks; the planner sees late and noisy reports. Each of its commands is classify_exit
+The model knows the true sizes, rates and disks; the planner sees late and noisy reports. Each of its commands is judged
 by the truth. A run has a busy phase with faults, then the data stays as it is, and the planner must come to rest.
 
 Rows compress, nodes share disks, and the files of moved or pruned rows are freed late. Invariant: no split or balancing
@@ -17,7 +17,6 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from functools import cache
 
-from campaign import HERE, Simulator
 from flotta_cluster.hashing import key_hash
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.operation_commands import CancelOperation, SwitchSplit
@@ -29,8 +28,7 @@ from flotta_coordinator.core.size_reports import SPLIT_FACTORS, SizeReports
 from flotta_coordinator.core.state import NodeStatus, PlacedReplica, Purpose, Shard, ShardPhase
 from flotta_proto.flotta.sizes_pb2 import NodeUsage, ReplicaReport, RowCount, SizeReport
 from planner_world import POLICY, World
-
-from worlds.shards.world import RunResult
+from sim.result import RunResult
 
 GIB = 1 << 30
 STEP_MS = 5_000
@@ -407,13 +405,3 @@ def run_growth(seed: int, echo: Callable[[str], None] | None = None) -> RunResul
     return RunResult(
         seed, digest, dict(world.counts), violation, world.sentences[-12:], described, len(world.sentences)
     )
-
-
-DEMANDED = (
-    *("splits_by_size", "splits_by_load", "splits_by_2", "splits_by_3", "splits_cancelled", "weighted_moves"),
-    *("machines_separated", "disks_shared", "files_freed_late"),
-    *("weighted_hand_overs", "disks_relieved", "coordinators_changed", "nodes_died", *LASTING_REASONS.values()),
-)
-SIMULATOR = Simulator(
-    "sim-growth", HERE / "growth_corpus.txt", run_growth, {name: name.replace("_", " ") for name in DEMANDED}, ()
-)

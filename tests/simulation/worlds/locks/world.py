@@ -23,13 +23,13 @@ from flotta_sim.checkers import LivenessViolation
 from flotta_sim.clock import US_PER_MS, US_PER_S, stream
 from flotta_sim.muted_logs import muted_logs
 from flotta_storage.clocks.clock_filter import LEAP_MS
+from sim.result import RunResult
 
-from worlds.cluster.world import ClusterWorld, run_to_result
+from worlds.cluster.world import ClusterWorld
 from worlds.locks.lossy_front import LOSSES, NO_HEARTBEATS, Faults, LossyFront
 from worlds.locks.users import SHARED, LockChecks, LockUser
 from worlds.sdk.process import ClientProcess, simulated_sdk
 from worlds.sdk.tcp import PathProfile
-from worlds.shards.world import RunResult
 
 NAMESPACES = MOVING, STAYING = LOCK_NAMESPACE, "staying"
 TABLE = f"ns/{MOVING}"
@@ -59,9 +59,7 @@ class LockWorld:
 
     def run(self) -> None:
         cluster = self._cluster
-        cluster.operator.stop()
-        cluster.scans.stop()
-        cluster.settle(idle=False)
+        cluster.start_without_load()
         with simulated_sdk(cluster, self._processes):
             gateways = [gateway.address for gateway in cluster.gateways]
             self._finish([self._processes[0].loop.create_task(self._create(gateways[0]))])
@@ -212,4 +210,4 @@ def run_locks(seed: int, echo: Callable[[str], None] | None = None) -> RunResult
     profile = replace(calm(shards=1, nodes=nodes, factor=nodes, leap_ms=LEAP_MS, gateways=2), seed=seed)
     with muted_logs():
         cluster = ClusterWorld(profile, echo)
-        return run_to_result(cluster, LockWorld(cluster).run, echo)
+        return cluster.run_to_result(LockWorld(cluster).run)

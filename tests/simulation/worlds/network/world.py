@@ -20,12 +20,12 @@ from flotta_sim.clock import US_PER_S, stream
 from flotta_sim.muted_logs import muted_logs
 from flotta_sim.network import NetworkProfile
 from flotta_sim.world import RaftProfile
+from sim.result import RunResult
 
-from worlds.cluster.world import ClusterWorld, run_to_result
+from worlds.cluster.world import ClusterWorld
 from worlds.sdk.front import Front, FrontProfile
 from worlds.sdk.process import ClientProcess, simulated_sdk
 from worlds.sdk.tcp import PathProfile
-from worlds.shards.world import RunResult
 
 HOSTS = 3
 FAULTS = ("unplugged", "cut_from_peers", "cut_from_one_peer", "hears_no_peer", "unheard_by_one_peer", "flapping")
@@ -45,9 +45,7 @@ class NetworkWorld:
 
     def run(self) -> None:
         cluster, rng = self._cluster, self._rng
-        cluster.operator.stop()
-        cluster.scans.stop()
-        cluster.settle(idle=False)
+        cluster.start_without_load()
         with simulated_sdk(cluster, self._processes):
             tasks = [process.loop.create_task(self._program(process)) for process in self._processes]
             calm_ms = rng.randrange(500, 1_000)
@@ -155,4 +153,4 @@ def run_network(seed: int, echo: Callable[[str], None] | None = None) -> RunResu
     )
     with muted_logs():
         cluster = ClusterWorld(profile, echo)
-        return run_to_result(cluster, NetworkWorld(cluster).run, echo)
+        return cluster.run_to_result(NetworkWorld(cluster).run)

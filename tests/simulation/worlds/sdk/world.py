@@ -16,8 +16,9 @@ import flotta.primatomic
 from calm_cluster import CalmCluster, small
 from flotta_sim.clock import US_PER_S, stream
 from flotta_sim.muted_logs import muted_logs
+from sim.result import RunResult
 
-from worlds.cluster.world import ClusterWorld, run_to_result
+from worlds.cluster.world import ClusterWorld
 from worlds.locks.users import LockChecks, LockUser
 from worlds.sdk.costs import Costs
 from worlds.sdk.front import Front, FrontProfile
@@ -25,7 +26,6 @@ from worlds.sdk.history import SdkHistory
 from worlds.sdk.process import ClientProcess, simulated_sdk
 from worlds.sdk.programs import Program
 from worlds.sdk.tcp import PathProfile
-from worlds.shards.world import RunResult
 
 PROCESSES = 2
 NAMESPACE = "locks"
@@ -78,9 +78,7 @@ class SdkWorld:
 
     def run(self) -> None:
         cluster, rng = self._cluster, self._rng
-        cluster.operator.stop()
-        cluster.scans.stop()
-        cluster.settle(idle=False)
+        cluster.start_without_load()
         self._history = SdkHistory(cluster)
         is_upgraded = rng.random() < 0.1
         for front in self._fronts:
@@ -239,4 +237,4 @@ def run_sdk(seed: int, echo: Callable[[str], None] | None = None) -> RunResult:
     """Run one seed to its end, or to the step that broke something."""
     with muted_logs():
         cluster = ClusterWorld(replace(small(gateways=2), seed=seed), echo)
-        return run_to_result(cluster, SdkWorld(cluster).run, echo)
+        return cluster.run_to_result(SdkWorld(cluster).run)

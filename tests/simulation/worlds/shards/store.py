@@ -30,7 +30,7 @@ def revision_base_of(group: int) -> int:
 
 
 class ShardStore:
-    """Implements `flotta_sim.world.MachineStore`."""
+    """Implements `sim.process.MachineStore`."""
 
     def __init__(
         self,

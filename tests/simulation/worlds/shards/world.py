@@ -8,7 +8,6 @@ new writes go through.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 
 from flotta_cluster.hashing import shard_index
@@ -32,6 +31,7 @@ from sim.history import History, Verdict
 from sim.nemesis import Nemesis
 from sim.process import SimProcess
 from sim.profile import Profile
+from sim.result import RunResult, run_to_result
 
 from worlds.shards.admin import Admin, Configurations
 from worlds.shards.checks import check_against_log, check_linearizable_keys, tag_of
@@ -64,19 +64,6 @@ STATE_FAILPOINTS = (
     "engine.before_drop",
     "engine.after_drop",
 )
-
-
-@dataclass(frozen=True, slots=True)
-class RunResult:
-    """What a seed came to. `violation` empty: everything held."""
-
-    seed: int
-    digest: str
-    counts: dict[str, int]
-    violation: str
-    tail: list[str]
-    described: str
-    steps: int
 
 
 class ShardWorld:
@@ -371,40 +358,16 @@ def check_time_goes_on(wait: Callable[[int], None], times_ms: Callable[[], dict[
 
 def run_seed(profile: Profile, echo: Callable[[str], None] | None = None) -> RunResult:
     """Run one seed to its end, or to the step that broke something."""
-    return run_world(lambda: ShardWorld(profile, echo), echo)
+    return run_world(lambda: ShardWorld(profile, echo))
 
 
-def run_world(make: Callable[[], ShardWorld], echo: Callable[[str], None] | None) -> RunResult:
+def run_world(make: Callable[[], ShardWorld]) -> RunResult:
     with muted_logs():
-        return _run(make(), echo)
+        world = make()
+        profile, transcript = world.profile, world.world.transcript
 
+        def run() -> None:
+            transcript.counts.update(run_watches(profile.seed))
+            world.run()
 
-def _run(world: ShardWorld, echo: Callable[[str], None] | None) -> RunResult:
-    profile = world.profile
-    violation = ""
-    try:
-        for name, count in run_watches(profile.seed).items():
-            world.world.transcript.count(name, count)
-        world.run()
-    except (SafetyViolation, LivenessViolation) as broken:
-        violation = f"{type(broken).__name__}: {broken}"
-    except BaseException as crashed:
-        # A panic of the native half is no Exception; it is a finding all the same.
-        if isinstance(crashed, KeyboardInterrupt | SystemExit | GeneratorExit):
-            raise
-        violation = f"{type(crashed).__name__} out of the code under test: {crashed}"
-        world.world.transcript.note("world", violation)
-        if echo is not None:
-            raise
-    transcript = world.world.transcript
-    if violation:
-        transcript.note("world", violation)
-    return RunResult(
-        profile.seed,
-        transcript.digest(),
-        dict(sorted(transcript.counts.items())),
-        violation,
-        transcript.tail(),
-        profile.describe(),
-        world.world.scheduler.steps,
-    )
+        return run_to_result(profile.seed, profile.describe(), transcript, run)

@@ -47,10 +47,10 @@ from flotta_storage.split.child_copies import ChildCopies
 from flotta_storage.split.early_copy import EarlyCopy
 from flotta_storage.split.open_splits import Child, decode_open_split
 from flotta_storage.split.split_commands import Split, prune_payload, split_payload
+from sim.result import RunResult, run_to_result
 from split_oracle import child_rows, difference
 
 from worlds.cluster.clears import few_rows_are_many
-from worlds.shards.world import RunResult
 
 PARENT, VOTER = 10, replica_id(1, 1)
 CANCELLED_GROUP, FIRST_GROUP = 20, 30
@@ -330,20 +330,13 @@ class SplitWorld:
         self.map_at = max(0, self.map_at - self.rng.choice((0, 0, 1, 2)))  # from a coordinator that is behind
         self._start()
 
+    def dispose(self) -> None:
+        dispose_loops([process.loop for process in self.processes])
+
 
 def run_split(seed: int, echo: Callable[[str], None] | None = None) -> RunResult:
     with muted_logs(), few_rows_are_many():
-        world, violation = SplitWorld(seed, echo), ""
-        try:
-            with patch.object(EarlyCopy, "step", lambda copy, rows_max: world.copy_step(copy, rows_max)):
-                world.run()
-        except Exception as error:
-            violation = f"{type(error).__name__}: {error}"
-            if echo is not None and not isinstance(error, SafetyViolation):
-                raise
-        finally:
-            dispose_loops([process.loop for process in world.processes])
-    transcript = world.transcript
-    described = f"seed {seed}: {world.table} splits into {world.count} at {world.split_index}"
-    counts = dict(sorted(transcript.counts.items()))
-    return RunResult(seed, transcript.digest(), counts, violation, transcript.tail(), described, world.scheduler.steps)
+        world = SplitWorld(seed, echo)
+        described = f"seed {seed}: {world.table} splits into {world.count} at {world.split_index}"
+        with patch.object(EarlyCopy, "step", lambda copy, rows_max: world.copy_step(copy, rows_max)):
+            return run_to_result(seed, described, world.transcript, world.run, world.dispose)

@@ -1,0 +1,30 @@
+"""The events that a campaign of this world must trigger, and the other counts that it reports."""
+
+from __future__ import annotations
+
+from campaign import Simulator
+
+from worlds.archive.world import run_archive
+
+SIMULATOR = Simulator(
+    "archive",
+    run_archive,
+    {
+        "restores_compared": "restores compared",
+        "restores_refused": "restores refused",
+        "offers_restored": "offered times restored",
+        "archivers_killed": "archivers killed",
+        "clock_jumps": "clock jumps",
+        "files_lost": "files lost",
+        "files_corrupted": "files corrupted",
+        "archives_emptied": "archives emptied",
+        "store_outages": "outages of the store",
+        "stores_filled": "full stores",
+        "files_deleted": "files joined, expired",
+        "tables_resharded": "splits and merges",
+        "tables_dropped": "tables dropped",
+        "permissions_changed": "permissions changed",
+        "servers_crashed": "crashes",
+    },
+    ("restores_closed", "restores_fell_back", "drops_restored"),
+)

@@ -1,0 +1,37 @@
+"""The events that a campaign of this world must trigger, and the other counts that it reports."""
+
+from __future__ import annotations
+
+from campaign import Simulator
+
+from worlds.commits.world import run_commits
+
+SIMULATOR = Simulator(
+    "commits",
+    run_commits,
+    {
+        "cross_shard_commits": "commits across shards",
+        "commits_without_python": "answered by the router",
+        "commits_left_to_python": "given back by the router",
+        "cross_shard_conflicts": "conflicts",
+        "cross_shard_retries_answered": "answers after doubt",
+        "cross_shard_ranges": "ranges compared",
+        "scans_across_shards": "of them over all shards of a table",
+        "strict_snapshots": "strict snapshots",
+        "reservations": "reservations by clients",
+        "turns_handed_over": "turns handed over",
+        "cross_shard_removals": "deletes and expiries",
+        "cross_shard_snapshots": "snapshots",
+        "plain_commits": "plain writes",
+        "lasting_faults": "lasting faults",
+        "homes_asked": "homes asked",
+        "gateways_killed": "gateways killed",
+        "lost_messages": "lost messages",
+        "late_messages": "late messages",
+        "repeated_messages": "repeated messages",
+        "shards_split": "splits",
+        "shards_merged": "merges",
+        "shards_moved": "moves",
+    },
+    ("cross_shard_checked",),
+)

@@ -1,0 +1,35 @@
+"""The events that a campaign of this world must trigger, and the other counts that it reports."""
+
+from __future__ import annotations
+
+from campaign import Simulator
+
+from worlds.sdk.world import run_sdk
+
+SIMULATOR = Simulator(
+    "sdk",
+    run_sdk,
+    {
+        "pipelined_calls": "pipelined calls",
+        "single_calls": "single calls",
+        "calls_cancelled": "cancelled calls",
+        "calls_lost": "failed calls",
+        "unknown_that_happened": "unanswered puts done",
+        "changes_watched": "changes watched",
+        "stale_copies_seen": "stale live copies",
+        "locks_acquired": "locks acquired",
+        "connections_forgotten": "NAT losses",
+        "idle_connections_forgotten": "NAT timeouts",
+        "connections_reset": "resets within data",
+        "short_sends": "full sockets",
+        "windows_full": "full windows",
+        "streams_above_goaway": "streams above GOAWAY",
+        "streams_refused": "refused streams",
+        "streams_cut": "streams cut by proxies",
+        "pings_for_the_dead": "hangs behind proxies",
+        "gateways_cut_off": "gateways cut off",
+        "gateways_stopped": "graceful stops",
+        "gateways_crashed": "crashes",
+    },
+    ("pipelines", "pipelines_unknown", "goaways", "gateways_frozen", "idle_periods"),
+)

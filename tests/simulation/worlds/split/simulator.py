@@ -1,0 +1,21 @@
+"""The events that a campaign of this world must trigger, and the other counts that it reports."""
+
+from __future__ import annotations
+
+from campaign import Simulator
+
+from worlds.split.world import run_split
+
+SIMULATOR = Simulator(
+    "split",
+    run_split,
+    {
+        "children_checked": "children compared",
+        "children_empty": "children too late",
+        "batches_followed": "batches followed",
+        "ready_reports": "ready replicas",
+        "power_cuts": "power cuts",
+        "snapshots_installed": "snapshots installed",
+        "full_disks": "full disks",
+    },
+)
