@@ -138,17 +138,19 @@ class FakeCoordinator(cp_grpc.CoordinatorServicer):
 class FakeCluster:
     """Nodes node-1..n and shards shard-0..k-1 over all of them, each led by node (i mod n) + 1."""
 
-    def __init__(self, *, native: bool = False) -> None:
+    def __init__(
+        self, *, native: bool = False, node_type: type[FakeNode] = FakeNode, shards: FakeShards | None = None
+    ) -> None:
         self.native = native  # the nodes speak links
-        self.node_type = FakeNode
-        self.shards = FakeShards()
+        self.node_type = node_type
+        self.shards = shards or FakeShards()
         self.nodes: list[FakeNode] = []
         self.state = cp.ClusterState(cluster_id="fake")
         self.coordinators: list[FakeCoordinator] = []
 
     async def start(self, nodes: int = 3, shards: int = 4, coordinators: int = 1) -> FakeCluster:
         for _ in range(nodes):
-            node = self.node_type(self.shards, native=self.native)  # type: ignore[abstract]  # the rest is not called
+            node = self.node_type(self.shards, native=self.native)
             self.nodes.append(await node.start())
         for number, node in enumerate(self.nodes, 1):
             self.state.nodes[f"node-{number}"].CopyFrom(

@@ -1,7 +1,7 @@
 """Storage nodes that remember what changed, and answer `CHANGES`; each commits a change when a test says so.
 
-cluster = await HistoryCluster(native=True).start()
-cluster.history.put("shard-0", b"k", b"v")
+cluster = await history_cluster().start()
+cluster.shards.put("shard-0", b"k", b"v")
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import asyncio
 from dataclasses import dataclass, field
 
 from fake_cluster import FakeCluster
-from fake_node import FakeNode, Writer
+from fake_node import FakeNode, FakeShards, Writer
 from flotta_cluster.hashing import key_hash
 from flotta_proto.flotta import storage_pb2 as sp
 from flotta_proto.flotta.watch_pb2 import Change, Range, Row
@@ -52,16 +52,17 @@ class ShardHistory:
         return found
 
 
-class Histories:
+class Histories(FakeShards):
     """The shards of a cluster, and their changes."""
 
     def __init__(self) -> None:
-        self.shards: dict[str, ShardHistory] = {}
+        super().__init__()
+        self._histories: dict[str, ShardHistory] = {}
 
     def of(self, shard_id: str, shards: int = 4) -> ShardHistory:
         index = int(shard_id.rpartition("-")[2])
         count = shards if shard_id.startswith("shard-") else 1
-        return self.shards.setdefault(shard_id, ShardHistory(index, count))
+        return self._histories.setdefault(shard_id, ShardHistory(index, count))
 
     async def put(self, key: bytes, value: bytes, shards: int = 4) -> int:
         """Returns the revision."""
@@ -87,12 +88,12 @@ class Histories:
 
     def forget(self) -> None:
         """Let go of all changes so far."""
-        for shard in self.shards.values():
+        for shard in self._histories.values():
             shard.since, shard.changes = shard.revision, []
 
 
 class HistoryNode(FakeNode):
-    histories: Histories
+    shards: Histories
 
     def __init__(self, *args: object, **options: object) -> None:
         super().__init__(*args, **options)  # type: ignore[arg-type]
@@ -112,7 +113,7 @@ class HistoryNode(FakeNode):
 
     async def _tell(self, request: sp.Operation, write: Writer) -> None:
         self.seen.append(request)
-        shard = self.histories.of(request.shard_id)
+        shard = self.shards.of(request.shard_id)
         self.waiting += 1
         found = None
         try:
@@ -129,7 +130,7 @@ class HistoryNode(FakeNode):
     def _serve(self, op: sp.Operation) -> sp.Reply:
         if op.kind not in (sp.SCAN, sp.OPEN_VIEW, sp.SCAN_VIEW, sp.CLOSE_VIEW):
             return super()._serve(op)
-        shard = self.histories.of(op.shard_id)
+        shard = self.shards.of(op.shard_id)
         reply = sp.Reply(call=op.call, code=Status.OK, shard_id=op.shard_id)
         if op.kind == sp.OPEN_VIEW:
             number = len(self.views) + 1
@@ -150,12 +151,5 @@ class HistoryNode(FakeNode):
         return reply
 
 
-class HistoryCluster(FakeCluster):
-    def __init__(self, *, native: bool = True) -> None:
-        super().__init__(native=native)
-        self.history = history = Histories()
-
-        class Node(HistoryNode):
-            histories = history
-
-        self.node_type = Node
+def history_cluster() -> FakeCluster:
+    return FakeCluster(native=True, node_type=HistoryNode, shards=Histories())

@@ -7,8 +7,8 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
-from fake_cluster import wait_until
-from fake_history import HistoryCluster
+from fake_cluster import FakeCluster, wait_until
+from fake_history import history_cluster
 from flotta_gateway.dispatch import reply_memory
 from flotta_gateway.watches import delivery, feeds, holds
 from flotta_proto.flotta import storage_pb2
@@ -26,9 +26,9 @@ def transport(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture
-async def cluster(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[HistoryCluster]:
+async def cluster(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[FakeCluster]:
     monkeypatch.setattr(reply_memory, "LARGE_LIMIT_BYTES", 5 << 20)  # for three copies of VALUE
-    made = HistoryCluster()
+    made = history_cluster()
     await made.start()
     yield made
     await made.stop()
@@ -56,9 +56,9 @@ async def test_unread_watches_wait_for_memory_and_lose_nothing(cluster, start_ga
     gateway, _ = await start_gateway(cluster)
     watches = [await watch.begin() for watch in nested(gateway)]
     other = await Watch(gateway, prefix=b"other").begin()
-    await cluster.history.change("shard-1", Row(key=KEY, value=VALUE))
+    await cluster.shards.change("shard-1", Row(key=KEY, value=VALUE))
     await wait_until(lambda: gateway.core.watches.delivery.changes_sent > 0)
-    await cluster.history.change("shard-1", Row(key=KEY, value=b"next"), Row(key=b"other", value=b"small"))
+    await cluster.shards.change("shard-1", Row(key=KEY, value=b"next"), Row(key=b"other", value=b"small"))
     assert await other.rows(1) == [(b"other", b"small")]
     assert held(gateway) == len(watches) - 3
     for rows in await asyncio.gather(*(watch.rows(2) for watch in watches)):
@@ -68,7 +68,7 @@ async def test_unread_watches_wait_for_memory_and_lose_nothing(cluster, start_ga
 
 async def test_unread_present_rows_wait_for_memory(cluster, start_gateway):
     gateway, _ = await start_gateway(cluster, scan_bytes_max=16 << 20)  # for four pages at a time
-    await cluster.history.change("shard-1", Row(key=KEY, value=VALUE))
+    await cluster.shards.change("shard-1", Row(key=KEY, value=VALUE))
     watches = nested(gateway, present=True)
     await wait_until(lambda: held(gateway) >= len(watches) - 3)
     assert await asyncio.gather(*(watch.rows(1) for watch in watches)) == [[(KEY, VALUE)]] * len(watches)
@@ -79,7 +79,7 @@ async def test_a_watch_that_gets_no_memory_ends_and_can_be_resumed(cluster, star
     monkeypatch.setattr(holds, "MEMORY_WAIT_MS", 0)
     gateway, _ = await start_gateway(cluster)
     *unread, last = [await Watch(gateway).begin() for _ in range(4)]
-    await cluster.history.change("shard-1", Row(key=KEY, value=VALUE))
+    await cluster.shards.change("shard-1", Row(key=KEY, value=VALUE))
     error = await last.error()
     assert (error.name, "too many unread replies" in error.message) == ("UNAVAILABLE", True)
     await close(gateway, *unread, last)
@@ -101,7 +101,7 @@ async def test_different_messages_of_one_change_are_built_in_several_steps(clust
     monkeypatch.setattr(sender, "deliver", deliver)
     keys = [KEY[:length] for length in (1, 2, 3)]
     watches = [await Watch(gateway, prefix=key).begin() for key in keys]
-    await cluster.history.change("shard-1", *(Row(key=key, value=b"v") for key in keys))
+    await cluster.shards.change("shard-1", *(Row(key=key, value=b"v") for key in keys))
     for index, watch in enumerate(watches):
         assert await watch.rows(3 - index) == [(key, b"v") for key in keys[index:]]
     assert [count for count in steps if count] == [1, 1, 1]
@@ -112,9 +112,9 @@ async def test_few_requests_catch_up_at_a_time(cluster, start_gateway):
     gateway, _ = await start_gateway(cluster)
     first = await Watch(gateway).begin()
     await close(gateway, first)
-    revisions = [await cluster.history.change("shard-1", Row(key=b"%d" % number)) for number in range(10)]
+    revisions = [await cluster.shards.change("shard-1", Row(key=b"%d" % number)) for number in range(10)]
     watches = []
-    async with cluster.history.of("shard-1").news:  # the node answers nothing meanwhile
+    async with cluster.shards.of("shard-1").news:  # the node answers nothing meanwhile
         for revision in revisions:
             position = Position()
             position.CopyFrom(first.position)
@@ -145,7 +145,7 @@ async def test_a_busy_replica_does_not_end_a_watch(cluster, start_gateway):
     for node in cluster.nodes:
         node.fault = fault_of(node)
     watch = await Watch(gateway).begin()
-    await cluster.history.change("shard-1", Row(key=b"k", value=b"v"))
+    await cluster.shards.change("shard-1", Row(key=b"k", value=b"v"))
     assert await watch.rows(1) == [(b"k", b"v")]
     assert first_calls
     await close(gateway, watch)

@@ -9,8 +9,8 @@ from typing import Any
 import grpc
 import grpc.aio
 import pytest
-from fake_cluster import wait_until
-from fake_history import HistoryCluster
+from fake_cluster import FakeCluster, wait_until
+from fake_history import history_cluster
 from flotta_cluster.errors import PermissionDenied
 from flotta_cluster.grpc_errors import from_rpc_error
 from flotta_proto.flotta import access_pb2 as access
@@ -30,8 +30,8 @@ def transport(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture
-async def cluster() -> AsyncIterator[HistoryCluster]:
-    made = HistoryCluster()
+async def cluster() -> AsyncIterator[FakeCluster]:
+    made = history_cluster()
     await made.start()
     yield made
     await made.stop()
@@ -89,13 +89,13 @@ class Watch:
 
 async def test_a_watch_is_told_the_changes_of_its_prefix_in_order(cluster, start_gateway):
     gateway, _ = await start_gateway(cluster)
-    await cluster.history.put(b"web:old", b"-")
+    await cluster.shards.put(b"web:old", b"-")
     watch = await Watch(gateway, prefix=b"web:").begin()
     others = await Watch(gateway).begin()
     assert len(watch.position.shards) == 4
     for number in range(5):
-        await cluster.history.put(b"web:color", b"%d" % number)
-        await cluster.history.put(b"app:color", b"%d" % number)
+        await cluster.shards.put(b"web:color", b"%d" % number)
+        await cluster.shards.put(b"app:color", b"%d" % number)
     assert await watch.rows(5) == [(b"web:color", b"%d" % number) for number in range(5)]
     assert len(await others.rows(10)) == 10
     await watch.close()
@@ -109,14 +109,14 @@ async def test_a_watch_goes_on_from_its_position_at_another_gateway(cluster, sta
     gateway, _ = await start_gateway(cluster)
     other, _ = await start_gateway(cluster)
     watch = await Watch(gateway).begin()
-    await cluster.history.put(b"a", b"1")
+    await cluster.shards.put(b"a", b"1")
     await watch.rows(1)
     await watch.close()
     for number in range(20):
-        await cluster.history.put(b"b%d" % number, b"2")
+        await cluster.shards.put(b"b%d" % number, b"2")
     resumed = await Watch(other, after=watch.position).begin()
     assert sorted(await resumed.rows(20)) == sorted((b"b%d" % number, b"2") for number in range(20))
-    await cluster.history.put(b"c", b"3")
+    await cluster.shards.put(b"c", b"3")
     assert await resumed.rows(1) == [(b"c", b"3")]
     await resumed.close()
 
@@ -124,13 +124,13 @@ async def test_a_watch_goes_on_from_its_position_at_another_gateway(cluster, sta
 async def test_the_rows_that_are_present_come_first(cluster, start_gateway):
     gateway, _ = await start_gateway(cluster)
     for number in range(10):
-        await cluster.history.put(b"web:%d" % number, b"old")
-        await cluster.history.put(b"app:%d" % number, b"old")
+        await cluster.shards.put(b"web:%d" % number, b"old")
+        await cluster.shards.put(b"app:%d" % number, b"old")
     watch = Watch(gateway, prefix=b"web:", present=True)
     assert await watch.rows(10) == [(b"web:%d" % number, b"old") for number in range(10)]
     await watch.begin()
     assert len(watch.position.shards) == 4
-    await cluster.history.put(b"web:3", b"new")
+    await cluster.shards.put(b"web:3", b"new")
     assert await watch.rows(1) == [(b"web:3", b"new")]
     await watch.close()
 
@@ -139,7 +139,7 @@ async def test_a_large_change_comes_in_pieces(cluster, start_gateway):
     gateway, _ = await start_gateway(cluster)
     watch = await Watch(gateway, prefix=b"k").begin()
     rows = [Row(key=b"k%02d" % number, value=b"v" * 400_000) for number in range(10)]
-    revision = await cluster.history.change("shard-1", *rows)
+    revision = await cluster.shards.change("shard-1", *rows)
     found, last = [], WatchResponse()
     while not last.position.shards:
         last = await watch.read()
@@ -199,14 +199,14 @@ async def test_a_position_that_no_replica_remembers_is_compacted(cluster, start_
     gateway, _ = await start_gateway(cluster)
     watch = await Watch(gateway).begin()
     await watch.close()
-    await cluster.history.put(b"a", b"1")
-    cluster.history.forget()
+    await cluster.shards.put(b"a", b"1")
+    cluster.shards.forget()
     steady = await Watch(gateway).begin()
     late = Watch(gateway, after=watch.position)
     error = await late.error()
     assert (error.name, "no longer known" in error.message) == ("COMPACTED", True)
     assert gateway.core.watches.compacted == 1
-    await cluster.history.put(b"b", b"2")
+    await cluster.shards.put(b"b", b"2")
     assert await steady.rows(1) == [(b"b", b"2")]
     await steady.close()
     await late.close()
@@ -240,11 +240,11 @@ async def test_a_client_that_reads_slowly_misses_nothing_and_holds_up_nobody(clu
     fast = await Watch(gateway, prefix=b"k").begin()
     value = b"v" * 100_000
     for number in range(100):
-        await cluster.history.change("shard-1", Row(key=b"k%d" % number, value=value))
+        await cluster.shards.change("shard-1", Row(key=b"k%d" % number, value=value))
         if number % 10 == 9:
             assert len(await fast.rows(10)) == 10
     assert [key for key, _ in await slow.rows(100)] == [b"k%d" % number for number in range(100)]
-    await cluster.history.change("shard-1", Row(key=b"k", value=b"last"))
+    await cluster.shards.change("shard-1", Row(key=b"k", value=b"last"))
     assert await slow.rows(1) == await fast.rows(1) == [(b"k", b"last")]
     await slow.close()
     await fast.close()
@@ -254,7 +254,7 @@ async def test_a_client_that_reads_nothing_has_an_end_too(cluster, start_gateway
     gateway, _ = await start_gateway(cluster, transport="native")
     silent = await Watch(gateway).begin()
     for number in range(100):
-        await cluster.history.change("shard-1", Row(key=b"k", value=b"%d" % number * 100_000))
+        await cluster.shards.change("shard-1", Row(key=b"k", value=b"%d" % number * 100_000))
     await wait_until(lambda: any(watcher.positions() is None for watcher in gateway.core.watches._open))
     stopping = asyncio.create_task(gateway.stop())
     await wait_until(lambda: gateway.core.watches.open_count == 0)
@@ -284,13 +284,13 @@ async def test_a_watch_ends_soon_after_its_right_was_taken_away(cluster, start_g
     allow("ann", "bob")
     anns = await Watch(gateway, token="ann").begin()
     bobs = await Watch(gateway, token="bob").begin()
-    await cluster.history.put(b"a", b"1")
+    await cluster.shards.put(b"a", b"1")
     assert await anns.rows(1) == await bobs.rows(1) == [(b"a", b"1")]
     allow("ann")
     assert (await bobs.error()).name == "PERMISSION_DENIED"
     again = Watch(gateway, token="bob")
     assert (await again.error()).name == "PERMISSION_DENIED"
-    await cluster.history.put(b"a", b"2")
+    await cluster.shards.put(b"a", b"2")
     assert await anns.rows(1) == [(b"a", b"2")]
     for watch in (anns, bobs, again):
         await watch.close()
@@ -301,7 +301,7 @@ async def test_a_watch_that_ends_tells_no_further_present_rows(cluster, start_ga
     monkeypatch.setattr("flotta_gateway.watches.present_rows.PAGE_MS", 60_000)
     gateway, _ = await start_gateway(cluster, attempt_ms=60_000)
     rows = [Row(key=b"k%02d" % number, value=bytes(200_000)) for number in range(50)]
-    await cluster.history.change("shard-1", *rows)
+    await cluster.shards.change("shard-1", *rows)
     watch = Watch(gateway, present=True)
     told = len((await watch.read()).changes[0].rows)
     (watcher,) = gateway.core.watches._open
@@ -317,7 +317,7 @@ async def test_a_dropped_table_ends_its_watches(cluster, start_gateway):
     cluster.make_table("orders")
     gateway, _ = await start_gateway(cluster)
     watch = await Watch(gateway, table="orders").begin()
-    await cluster.history.change("t10001-0", Row(key=b"k", value=b"v"))
+    await cluster.shards.change("t10001-0", Row(key=b"k", value=b"v"))
     assert await watch.rows(1) == [(b"k", b"v")]
     state = cluster.state
     previous, state.map_version = state.map_version, state.map_version + 1
@@ -338,7 +338,7 @@ async def test_a_dropped_table_ends_its_watches(cluster, start_gateway):
 async def test_a_split_at_nodes_of_an_earlier_release_ends_the_watches_of_its_table(cluster, start_gateway):
     gateway, _ = await start_gateway(cluster)
     watch = await Watch(gateway, follows_splits=True).begin()
-    shard = cluster.history.of("shard-1")
+    shard = cluster.shards.of("shard-1")
     shard.count = 8
     async with shard.news:
         shard.news.notify_all()
@@ -351,12 +351,12 @@ async def test_readers_of_a_namespace_do_not_see_the_rows_of_its_locks(cluster, 
     cluster.make_table("ns/app")
     gateway, _ = await start_gateway(cluster)
     locks = Row(key=b"\xffljobs", value=b"claim")
-    await cluster.history.change("t10001-0", locks, Row(key=b"k", value=b"1"))
+    await cluster.shards.change("t10001-0", locks, Row(key=b"k", value=b"1"))
     watch = Watch(gateway, table="ns/app", present=True)
     assert await watch.rows(1) == [(b"k", b"1")]
     await watch.begin()
-    await cluster.history.change("t10001-0", locks)
-    await cluster.history.change("t10001-0", locks, Row(key=b"k", value=b"2"), cleared=((b"a", b""),))
+    await cluster.shards.change("t10001-0", locks)
+    await cluster.shards.change("t10001-0", locks, Row(key=b"k", value=b"2"), cleared=((b"a", b""),))
     change = (await watch.read()).changes[0]
     assert [row.key for row in change.rows] == [b"k"]
     assert [(one.start, one.end) for one in change.cleared] == [(b"a", b"\xff")]
@@ -370,7 +370,7 @@ async def test_a_damaged_answer_of_a_node_ends_the_watches_and_no_request(cluste
         node.fault = lambda request: (
             storage_pb2.Reply(code=Status.OK, value=b"\xff") if request.kind == storage_pb2.CHANGES else None
         )
-    await cluster.history.put(b"k", b"v")
+    await cluster.shards.put(b"k", b"v")
     assert (await watch.error()).name == "INTERNAL_ERROR"
     assert (await kv.Put(PutRequest(key=b"k", value=b"v"))).status.code == Status.OK
     await watch.close()
@@ -396,10 +396,10 @@ async def test_another_replica_is_asked_if_the_leader_cannot_tell_the_changes(cl
     older.fault = lambda request: refusal if request.kind == storage_pb2.CHANGES else None
     watch = await Watch(gateway).begin()
     for number in range(3):
-        await cluster.history.change("shard-1", Row(key=b"%d" % number, value=b"v"))
+        await cluster.shards.change("shard-1", Row(key=b"%d" % number, value=b"v"))
         assert await watch.rows(1) == [(b"%d" % number, b"v")]
     for node in cluster.nodes:
         node.fault = older.fault
-    await cluster.history.change("shard-1", Row(key=b"last", value=b"v"))
+    await cluster.shards.change("shard-1", Row(key=b"last", value=b"v"))
     assert (await watch.error()).name == "UNAVAILABLE"
     await watch.close()

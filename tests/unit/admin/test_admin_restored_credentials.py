@@ -15,41 +15,29 @@ from flotta_backup.restore_plan import Target
 from flotta_cluster.errors import PreconditionFailed
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
 from flotta_coordinator.api import access_service, wire
-from flotta_coordinator.core import state as coordinator
-from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.access_commands import (
     CreateCredential,
     DropCredential,
     RotateCredential,
     SetGrant,
 )
-from flotta_coordinator.core.commands.coordinator_commands import FoundCluster
-from flotta_coordinator.core.commands.node_commands import HelloNode, NodeObservation, ObserveNodes
 from flotta_coordinator.core.commands.table_commands import CreateTable
 from flotta_coordinator.core.credentials import OPEN
-from flotta_coordinator.core.results import Applied
-from flotta_coordinator.core.transitions import apply
 from flotta_proto.flotta import access_pb2 as pb
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
+from planner_world import World
 from test_admin_restore_orders import manifest, saved
 
 HOUR_MS = 3_600_000
 FIRST, SECOND, NEWEST, OTHER = (letter * 64 for letter in "fa5e")
 
 
-class Cluster:
+class Cluster(World):
     def __init__(self, *tables: str) -> None:
-        self.state, self.now_ms = coordinator.ClusterState(), 1_000_000
-        self.do(FoundCluster("new"))
-        self.do(HelloNode("n1", "n1:1", "", "store", ""))
-        self.do(ObserveNodes((NodeObservation("n1", coordinator.NodeStatus.ALIVE, 1, 1),)))
+        super().__init__()
+        self.join("n1")
         for name in tables:
             self.do(CreateTable(name, 1, 1, ""))
-
-    def do(self, command: ClusterCommand) -> None:
-        result = apply(self.state, command, self.now_ms)
-        assert isinstance(result, Applied), result
-        self.state = result.state
 
     def scope(self, name: str) -> str:
         table = self.state.table_named(name)

@@ -22,6 +22,7 @@ from flotta_native import PlainRouter
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_runtime.clock import Clock
 from flotta_runtime.rpc.server import dialer
 from manual_clock import ManualClock
 
@@ -64,6 +65,12 @@ class Observer:
     def resent(self, code: int) -> None: ...
 
 
+def face_context(dispatcher: Dispatcher, scanner: Scanner, clock: Clock, settings: GatewaySettings) -> FaceContext:
+    coordinators = CoordinatorChannels((), dialer(None, None), clock, lambda: 0.5)
+    watches = Watches(dispatcher, scanner, clock, settings.watches_max, asyncio.create_task)
+    return FaceContext(dispatcher, coordinators, scanner, clock, watches, DeadlineLimits(5_000, 60_000), settings)
+
+
 class Cluster:
     """Two nodes, of which each leads every other shard, and a dispatcher before them."""
 
@@ -98,11 +105,7 @@ class Cluster:
     def door(self, **settings: Any) -> FaceContext:
         """What a face is given."""
         scanner = Scanner(self.dispatcher, self, self.clock, PlainRouter())
-        chosen = GatewaySettings(internal_token="t", **settings)
-        coordinators = CoordinatorChannels((), dialer(None, None), self.clock, lambda: 0.5)
-        watches = Watches(self.dispatcher, scanner, self.clock, chosen.watches_max, asyncio.create_task)
-        limits = DeadlineLimits(5_000, 60_000)
-        return FaceContext(self.dispatcher, coordinators, scanner, self.clock, watches, limits, chosen)
+        return face_context(self.dispatcher, scanner, self.clock, GatewaySettings(internal_token="t", **settings))
 
     def refresh_soon(self) -> None: ...
 

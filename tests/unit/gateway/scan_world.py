@@ -10,32 +10,26 @@ from unittest.mock import patch
 
 from flotta_cluster.hashing import DEFAULT_TABLE, shard_name, table_key_hash
 from flotta_cluster.shard_map import ShardMap
-from flotta_gateway.coordinators import CoordinatorChannels
-from flotta_gateway.core.deadlines import DeadlineLimits
 from flotta_gateway.dispatch.call import GatewayCall, RateLimiter, StorageLinks
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.plain_requests import PlainRequests
-from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.flotta.scans import page
 from flotta_gateway.scanner import Scanner
 from flotta_gateway.settings import GatewaySettings
 from flotta_gateway.storage_link import Attempt
-from flotta_gateway.watches.watch_service import Watches
 from flotta_native import PlainRouter
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
 from flotta_proto.flotta.storage_pb2 import LINEARIZABLE, Operation, Reply
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.clock import SYSTEM_CLOCK
-from flotta_runtime.rpc.server import dialer
 from flotta_storage.core import keys
 from flotta_storage.core.rows import encode_row
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.scans import scan_cursor
 from flotta_storage.scans.scan_cursor import Cursor
-from gateway_support import Observer
+from gateway_support import NODES, Observer, face_context
 
-NODES = ("node-0:1", "node-1:1")
 Answer = Callable[[Operation], Reply | None]
 
 
@@ -118,10 +112,7 @@ class ScanWorld:
         self.router = router or PlainRouter()
         self.router.limit_pages(settings.scan_rows_max, settings.scan_page_bytes_max, memory_bytes_max)
         self.scanner = Scanner(self.dispatcher, self, SYSTEM_CLOCK, self.router, admission)
-        coordinators = CoordinatorChannels((), dialer(None, None), SYSTEM_CLOCK, lambda: 0.5)
-        watches = Watches(self.dispatcher, self.scanner, SYSTEM_CLOCK, settings.watches_max, asyncio.create_task)
-        limits = DeadlineLimits(5_000, 60_000)
-        self.gateway = FaceContext(self.dispatcher, coordinators, self.scanner, SYSTEM_CLOCK, watches, limits, settings)
+        self.gateway = face_context(self.dispatcher, self.scanner, SYSTEM_CLOCK, settings)
 
     def publish(self, num_shards: int) -> None:
         """A new map: that many shards to route to, and records of all there are."""
