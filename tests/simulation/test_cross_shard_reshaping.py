@@ -36,7 +36,7 @@ class Rows(dict):
         return iter(sorted((row for row in self.items() if low <= row[0] < high), reverse=reverse)[:limit])
 
 
-class World(NamedTuple):
+class ProtocolState(NamedTuple):
     shards: tuple  # rows by group; None: it does not exist
     sent: frozenset = frozenset()
     waiting: tuple = ()  # for each attempt of a gateway: the kind of reply that it waits for
@@ -152,7 +152,7 @@ def steps(world, table, how):
 def explore(table, how):
     """The number of worlds. AssertionError for the first one that is wrong."""
     apply.cache_clear()
-    first = World((*(frozenset(new_shard_rows("first", f"t{one}", 0, 1)) for one in (HOME, OTHER)), None, None))
+    first = ProtocolState((*(frozenset(new_shard_rows("first", f"t{one}", 0, 1)) for one in (HOME, OTHER)), None, None))
     seen, left = {first}, [first]
     while left:
         world = left.pop()

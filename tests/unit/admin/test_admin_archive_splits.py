@@ -11,7 +11,7 @@ from flotta_proto.flotta.storage_pb2 import ShardSplit
 from flotta_proto.kvdb.gateway_pb2 import Status
 from made_archive import MadeArchive, MadeTable
 from test_admin_archive_chains import DAY, ONE, TWO, rooted
-from test_admin_archive_follower import WALL_MS, World, changes
+from test_admin_archive_follower import WALL_MS, FollowerHarness, changes
 
 SPLIT = ShardSplit(revision=13, shard_count=4, child_revision=14)
 
@@ -21,7 +21,7 @@ def asked(requests):
 
 
 def test_each_part_is_asked_from_the_split_once_it_has_a_leader():
-    world = World()
+    world = FollowerHarness()
     ((_, first),) = world.tick()
     world.reply(first, value=changes(11, 12, newest=99, split=SPLIT))
     assert asked(world.tick()) == [("a:1", "shard-0", 13, 4)]
@@ -41,7 +41,7 @@ def test_a_split_keeps_the_root_whether_the_map_is_ahead_or_behind():
 
 
 def test_a_chain_from_the_split_replaces_a_later_one_whose_answer_is_then_ignored():
-    world, part = World(), ShardKey("default", 2, 4)
+    world, part = FollowerHarness(), ShardKey("default", 2, 4)
     world.chains.tables_are({"default": ("default", [part])}, 0)
     world.chains.begin(part, 50, WALL_MS)
     world.follower.lead({"shard-0": "a:1", "shard-2": "a:1"})
@@ -77,7 +77,7 @@ def test_a_merged_shard_that_never_answers_is_dropped_with_the_next_root():
 
 
 def without_history_at_the_leader():
-    world = World()
+    world = FollowerHarness()
     world.replicas = ["a:1", "b:1", "c:1"]
     ((_, first),) = world.tick()
     world.reply(first, value=changes(upto=99, compacted="they are forgotten"))

@@ -13,7 +13,7 @@ from flotta_runtime.tls.tls_files import TlsFiles
 NODES = {"node-1": "a:8001", "node-2": "a:8002"}
 
 
-class Cluster:
+class FakeAdminClient:
     """Stands in for the admin client."""
 
     def __init__(self, shards=(), nodes=()):
@@ -47,7 +47,7 @@ def run(cluster, shards=4, factor=2, nodes=NODES):
 
 
 def test_an_empty_cluster_gets_its_nodes_and_shards():
-    cluster = Cluster()
+    cluster = FakeAdminClient()
     run(cluster)
     assert [path for path, _ in cluster.orders] == ["admin/nodes", "admin/nodes", "admin/config/shard-init"]
     cluster.orders.clear()
@@ -56,7 +56,7 @@ def test_an_empty_cluster_gets_its_nodes_and_shards():
 
 
 def test_shards_wait_for_so_many_nodes_that_register_themselves():
-    cluster = Cluster(nodes=[node("node-1", "a:8001"), node("node-2", "a:8002", heard_ms=0)])
+    cluster = FakeAdminClient(nodes=[node("node-1", "a:8001"), node("node-2", "a:8002", heard_ms=0)])
     with pytest.raises(UnavailableError, match="1 of 2 nodes have sent a heartbeat"):
         run(cluster, nodes=2)
     cluster.nodes[1] = node("node-2", "a:8002")
@@ -76,7 +76,7 @@ def test_nodes_are_a_list_or_a_number():
 def test_a_cluster_with_shards_is_not_changed():
     """After `reshard`, another replication factor, a decommission, and a node that got another port."""
     nodes = [node("node-1", "a:9001"), node("node-3", "a:8003"), node("node-4", "a:8004")]
-    cluster = Cluster([shard(number, ["node-1", "node-3", "node-4"]) for number in range(16)], nodes)
+    cluster = FakeAdminClient([shard(number, ["node-1", "node-3", "node-4"]) for number in range(16)], nodes)
     assert run(cluster)[:-1] == [
         "--nodes: node-1 is at a:9001, not at a:8001: not changed",
         "--nodes: node-2 is not a node of this cluster: not changed",
@@ -90,7 +90,7 @@ def test_a_cluster_with_shards_is_not_changed():
 def test_a_leader_without_heartbeats_does_not_count(silent):
     """The map remembers leaders from before a restart."""
     with pytest.raises(UnavailableError, match="no leader yet for shard-0"):
-        check_led(Cluster([shard(0, ["node-1"])], [silent]))
+        check_led(FakeAdminClient([shard(0, ["node-1"])], [silent]))
 
 
 @pytest.mark.usefixtures("behind_a_web_proxy")

@@ -49,7 +49,7 @@ def test_threads_share_the_keys_and_an_error_ends_the_run() -> None:
         by_threads(lambda key: 1 // 0, [b"a"], 2)
 
 
-class Cluster:
+class FailingClient:
     """Puts to one shard wait, and fail in the end."""
 
     def __init__(self, lost: int) -> None:
@@ -73,7 +73,7 @@ async def put_beside(cluster: Any, lost: int) -> Any:
 
 
 async def test_tasks_that_wait_for_a_shard_are_not_counted() -> None:
-    cluster = Cluster(lost=7)
+    cluster = FailingClient(lost=7)
     load = await put_beside(cluster, lost=7)
     assert load.succeeded == load.calls > 0
     assert cluster.waited >= 4
@@ -87,7 +87,7 @@ def test_a_program_needs_connect_first(program: Any) -> None:
 
 async def test_an_answer_of_the_lost_shard_ends_the_measurement() -> None:
     with pytest.raises(RuntimeError, match="should have no leader"):
-        await put_beside(Cluster(lost=99), lost=7)
+        await put_beside(FailingClient(lost=99), lost=7)
 
 
 class Placed:

@@ -345,7 +345,7 @@ def test_an_exception_at_each_line_in_an_event_loop_corrupts_nothing(gateway, lo
     assert {"connection.py", "wire.py"} <= lines.files()
 
 
-class LockCluster(primatomic.Client):
+class GrantingClient(primatomic.Client):
     """Grants every lock; `granted` has the claims that were not released."""
 
     def __init__(self):
@@ -371,7 +371,7 @@ def test_an_interrupted_lock_is_released_or_lapses_and_other_locks_are_renewed(m
 
     lines = EachLine(interrupt)
     for _ in lines:
-        with LockCluster() as client:
+        with GrantingClient() as client:
             entered = []
             lines.survives(block)
             heartbeat = client._here()

@@ -16,7 +16,7 @@ from flotta_proto.kvdb.gateway_pb2 import KeyValue, Status
 PAGES = 3
 
 
-class Cluster:
+class PagedConnections:
     """A table with a key on each of its pages. `deadlines_s` has that of each request."""
 
     def __init__(self) -> None:
@@ -24,7 +24,7 @@ class Cluster:
         self.queues = {}
         self.layouts = {}
 
-    def here(self) -> Cluster:
+    def here(self) -> PagedConnections:
         return self
 
     async def scan(self, _table: str, request: ScanRequest, attempts: Attempts) -> ScanResponse:
@@ -40,12 +40,12 @@ class Cluster:
         return txn_pb2.CommitResponse(status=Status(code=Status.OK), succeeded=True, results=[result])
 
 
-def calls_to(cluster: Cluster) -> AsyncCalls:
+def calls_to(cluster: PagedConnections) -> AsyncCalls:
     return AsyncCalls(cast("AsyncConnections", cluster), 5_000, None)
 
 
 async def test_all_requests_of_a_deletion_share_its_time() -> None:
-    cluster = Cluster()
+    cluster = PagedConnections()
     assert await transactions.delete_range(calls_to(cluster), b"k", b"", b"", 1_000) == PAGES
     assert len(cluster.deadlines_s) == PAGES + 1 and len(set(cluster.deadlines_s)) == 1
 
@@ -54,6 +54,6 @@ async def test_all_pages_that_a_transaction_reads_share_its_time() -> None:
     async def read(transaction: AsyncTransaction) -> int:
         return len(await transaction.scan(b"k"))
 
-    cluster = Cluster()
+    cluster = PagedConnections()
     assert await transact(calls_to(cluster), read, 1_000) == PAGES
     assert len(cluster.deadlines_s) == PAGES + 1 and len(set(cluster.deadlines_s)) == 1

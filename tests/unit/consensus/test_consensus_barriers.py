@@ -34,7 +34,7 @@ class Always(Lazy):
         return super().requests(now_ms)
 
 
-class World:
+class BarrierHarness:
     """One kind of barriers, what came of them, and the requests under way."""
 
     def __init__(self, kind: type[Barriers]) -> None:
@@ -87,7 +87,7 @@ def _moment(told: tuple[int, int, ReadOutcome]) -> tuple[int, int]:
     )
 )
 def test_nothing_that_is_due_is_overlooked(steps: list[tuple[str, int, int]]) -> None:
-    lazy, busy = World(Lazy), World(Always)
+    lazy, busy = BarrierHarness(Lazy), BarrierHarness(Always)
     for step in (*steps, *(("pass", 0, 50) for _ in range(4))):
         lazy.step(*step)
         busy.step(*step)

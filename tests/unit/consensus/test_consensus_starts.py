@@ -115,7 +115,7 @@ def test_peers_that_say_who_they_are_at_once_are_all_on_record(tmp_path: Path) -
         assert len(book.numbers()) == 2 * len(numbers)
 
 
-class Cluster:
+class GuardedDirectories:
     """Data directories whose processes ask each other without a network."""
 
     def __init__(self, root: Path) -> None:
@@ -163,11 +163,11 @@ class Cluster:
 
 
 @pytest.fixture
-def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cluster:
+def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> GuardedDirectories:
     monkeypatch.setattr(start_guard, "CONFLICT_MS", 1)
     monkeypatch.setattr(start_guard, "LINGER_MS", 1)
     monkeypatch.setattr(start_guard, "AGAIN_MS", 1)
-    return Cluster(tmp_path)
+    return GuardedDirectories(tmp_path)
 
 
 async def begin(guard: StartGuard, peers: tuple[int, ...]) -> None:
@@ -176,14 +176,14 @@ async def begin(guard: StartGuard, peers: tuple[int, ...]) -> None:
     await guard.announce(peers)
 
 
-async def started(cluster: Cluster, numbers: tuple[int, ...] = (1, 2, 3)) -> None:
+async def started(cluster: GuardedDirectories, numbers: tuple[int, ...] = (1, 2, 3)) -> None:
     guards = [cluster.start(f"node-{number}", number, f"n{number}:1") for number in numbers]
     cluster.introduce()
     for guard in guards:
         await begin(guard, numbers)
 
 
-async def test_restarts_are_never_refused(cluster: Cluster) -> None:
+async def test_restarts_are_never_refused(cluster: GuardedDirectories) -> None:
     await started(cluster)
     cluster.stop("n3:1")
     await begin(cluster.start("node-3", 3, "n3:1"), (1, 2))
@@ -196,7 +196,9 @@ async def test_restarts_are_never_refused(cluster: Cluster) -> None:
     await begin(cluster.start("node-2", 2, "elsewhere:1"), (1, 3))
 
 
-async def test_copies_of_all_disks_accept_each_other_if_they_were_made_within_a_minute(cluster: Cluster) -> None:
+async def test_copies_of_all_disks_accept_each_other_if_they_were_made_within_a_minute(
+    cluster: GuardedDirectories,
+) -> None:
     await started(cluster)
     cluster.copy("node-1", "copy-1")
     cluster.at["n1:1"][0].start.raise_number()
@@ -209,7 +211,7 @@ async def test_copies_of_all_disks_accept_each_other_if_they_were_made_within_a_
     await begin(cluster.start("node-1", 1, "m1:1", "copy-1"), (2, 3))
 
 
-async def test_a_copy_is_refused_while_its_original_runs(cluster: Cluster) -> None:
+async def test_a_copy_is_refused_while_its_original_runs(cluster: GuardedDirectories) -> None:
     await started(cluster)
     cluster.copy("node-3", "copy")
     with pytest.raises(Superseded, match="node-3 already runs at n3:1 from a copy of this data directory"):
@@ -220,7 +222,7 @@ async def test_a_copy_is_refused_while_its_original_runs(cluster: Cluster) -> No
         await cluster.start("node-3", 3, "m:1", "copy").check((1, 2))
 
 
-async def test_a_clone_with_the_settings_of_its_original_hears_that_this_runs(cluster: Cluster) -> None:
+async def test_a_clone_with_the_settings_of_its_original_hears_that_this_runs(cluster: GuardedDirectories) -> None:
     """Not that its data is old, and that the original has to be replaced."""
     await started(cluster)
     cluster.copy("node-3", "clone")
@@ -233,7 +235,7 @@ async def test_a_clone_with_the_settings_of_its_original_hears_that_this_runs(cl
     clone.close()
 
 
-async def test_an_older_copy_is_refused_once_the_original_has_gone_on(cluster: Cluster) -> None:
+async def test_an_older_copy_is_refused_once_the_original_has_gone_on(cluster: GuardedDirectories) -> None:
     await started(cluster)
     cluster.stop("n3:1")
     cluster.copy("node-3", "copy")
@@ -251,7 +253,9 @@ async def test_an_older_copy_is_refused_once_the_original_has_gone_on(cluster: C
         cluster.stop("n3:1")
 
 
-async def test_an_original_that_is_paused_for_a_moment_still_runs_while_its_link_is_there(cluster: Cluster) -> None:
+async def test_an_original_that_is_paused_for_a_moment_still_runs_while_its_link_is_there(
+    cluster: GuardedDirectories,
+) -> None:
     await started(cluster)
     cluster.copy("node-3", "copy")
     paused = cluster.at.pop("n3:1")
@@ -263,7 +267,7 @@ async def test_an_original_that_is_paused_for_a_moment_still_runs_while_its_link
 
 
 async def test_an_original_that_was_paused_ends_when_its_copy_has_taken_over(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: GuardedDirectories, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await started(cluster)
     cluster.copy("node-3", "copy")
@@ -281,7 +285,7 @@ async def test_an_original_that_was_paused_ends_when_its_copy_has_taken_over(
     paused[0].close()
 
 
-async def goes_on(cluster: Cluster, address: str, peers: tuple[int, ...]) -> None:
+async def goes_on(cluster: GuardedDirectories, address: str, peers: tuple[int, ...]) -> None:
     """A process that works hears what its peers say of it, twice, and does not end."""
     guard = cluster.at[address][1]
     before = cluster.asked[address]
@@ -296,7 +300,9 @@ async def goes_on(cluster: Cluster, address: str, peers: tuple[int, ...]) -> Non
     await asyncio.wait([keeping])
 
 
-async def test_a_refused_clone_does_not_end_its_original(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_refused_clone_does_not_end_its_original(
+    cluster: GuardedDirectories, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Nor does it keep the original from starting again: only one of its peers reaches it at first."""
     monkeypatch.setattr(start_guard, "DOUBT_MS", 1)
     await started(cluster)
@@ -321,7 +327,7 @@ async def test_a_refused_clone_does_not_end_its_original(cluster: Cluster, monke
     ],
 )
 async def test_a_clone_and_its_original_never_both_end(
-    cluster: Cluster,
+    cluster: GuardedDirectories,
     monkeypatch: pytest.MonkeyPatch,
     peers: tuple[int, ...],
     with_clone: tuple[int, ...],
@@ -354,7 +360,7 @@ async def test_a_clone_and_its_original_never_both_end(
 
 
 async def test_a_full_disk_ends_no_process_and_cuts_off_no_peer(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: GuardedDirectories, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await started(cluster)
     (first, _), (third, _) = cluster.at["n1:1"], cluster.at["n3:1"]

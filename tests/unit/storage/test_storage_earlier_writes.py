@@ -12,7 +12,7 @@ from flotta_storage.cluster.earlier_writes import EarlierWrites
 from flotta_storage.core.limits import TableRule
 
 
-class World:
+class EarlierWritesHarness:
     """Leads the shards 1 and 2 of table t10001, and follows shard 3."""
 
     def __init__(self) -> None:
@@ -45,7 +45,7 @@ class World:
 
 
 def test_a_read_only_table_is_confirmed_once_earlier_writes_are_decided() -> None:
-    world = World()
+    world = EarlierWritesHarness()
     world.take(6, t10001=TableRule("a", value_bytes_max=10))
     assert (world.writes.confirmed, world.open) == (6, [])
     world.take(7, t10001=TableRule("a", read_only=True))
@@ -59,7 +59,7 @@ def test_a_read_only_table_is_confirmed_once_earlier_writes_are_decided() -> Non
 
 
 def test_the_move_of_a_read_only_table_is_confirmed_once_earlier_changes_of_locks_are_decided() -> None:
-    world = World()
+    world = EarlierWritesHarness()
     world.leads = {1}
     world.take(6, t10001=TableRule("a", read_only=True))
     world.decide(Committed(9, 1, 0))
@@ -71,7 +71,7 @@ def test_the_move_of_a_read_only_table_is_confirmed_once_earlier_changes_of_lock
 
 @pytest.mark.parametrize("is_leader", [True, False])
 def test_an_entry_without_outcome_is_followed_by_another_while_the_shard_is_led_here(is_leader: bool) -> None:
-    world = World()
+    world = EarlierWritesHarness()
     world.leads = {1}
     world.take(6, t10001=TableRule("a", read_only=True))
     world.leads = {1} if is_leader else set()
@@ -80,7 +80,7 @@ def test_an_entry_without_outcome_is_followed_by_another_while_the_shard_is_led_
 
 
 def test_no_version_of_a_delta_with_several_is_confirmed_too_early() -> None:
-    world = World()
+    world = EarlierWritesHarness()
     world.take(6)
     world.take(9, t10001=TableRule("a", read_only=True))
     assert world.writes.confirmed == 6
@@ -88,7 +88,7 @@ def test_no_version_of_a_delta_with_several_is_confirmed_too_early() -> None:
 
 @pytest.mark.parametrize("reason", [RejectReason.OVERLOADED, RejectReason.NOT_LEADER])
 async def test_an_entry_that_the_leader_refuses_for_now_is_tried_again(reason: RejectReason) -> None:
-    world = World()
+    world = EarlierWritesHarness()
     world.leads = {1}
     world.take(6, t10001=TableRule("a", read_only=True))
     world.proposed.clear()
@@ -101,7 +101,7 @@ async def test_an_entry_that_the_leader_refuses_for_now_is_tried_again(reason: R
 
 
 def test_a_leader_that_was_replaced_waits_no_longer() -> None:
-    world = World()
+    world = EarlierWritesHarness()
     world.leads = {1}
     world.take(6, t10001=TableRule("a", read_only=True))
     world.leads = set()

@@ -21,7 +21,7 @@ from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, decode_txn
 from log_commands import decode_command
 
 
-class World:
+class KeeperHarness:
     """A shard with one replica. With `holds`, nothing is committed."""
 
     def __init__(self) -> None:
@@ -81,7 +81,7 @@ def told(replies: list[Any]) -> LockAnswer:
 
 
 def test_nobody_is_told_of_a_lock_before_it_is_durable() -> None:
-    world = World()
+    world = KeeperHarness()
     told(world.ask(create=LockRequest.Create()))
     world.holds = True
     request = world.ask(session="s", claim="asks", acquire=LockRequest.Acquire())
@@ -92,7 +92,7 @@ def test_nobody_is_told_of_a_lock_before_it_is_durable() -> None:
 
 
 def test_many_requests_behind_an_entry_that_fails_are_all_answered() -> None:
-    world = World()
+    world = KeeperHarness()
     told(world.ask(create=LockRequest.Create()))
     world.holds = True
     request = world.ask(session="s", claim="c", acquire=LockRequest.Acquire())
@@ -177,7 +177,7 @@ def test_a_repeated_release_is_known_however_many_followed_it() -> None:
 
 
 def test_a_repeated_forced_release_tells_what_the_first_one_did() -> None:
-    world = World()
+    world = KeeperHarness()
     told(world.ask(create=LockRequest.Create()))
 
     def force(release_id: str) -> int:

@@ -50,7 +50,7 @@ class Host:
         self.campaigns.append(group)
 
 
-class Cluster:
+class SplitHarness:
     """Two shards that are led here, on the voters of three nodes, and the map."""
 
     def __init__(self) -> None:
@@ -128,13 +128,13 @@ class Cluster:
 
 
 async def test_nothing_is_due_in_a_shard_that_is_as_the_map_has_it() -> None:
-    cluster = Cluster()
+    cluster = SplitHarness()
     assert not any(cluster.splitting.is_due(cluster.replica(index)) for index in range(COUNT))
     assert not cluster.splitting.holds_members(cluster.replica(0))
 
 
 async def test_shards_split_one_after_the_other_as_their_children_are_led() -> None:
-    cluster = Cluster()
+    cluster = SplitHarness()
     cluster.order(6)
     for _ in range(3):
         await cluster.round()
@@ -152,7 +152,7 @@ async def test_shards_split_one_after_the_other_as_their_children_are_led() -> N
 
 
 async def test_a_shard_that_gets_nowhere_holds_the_others_up_for_a_while_only() -> None:
-    cluster = Cluster()
+    cluster = SplitHarness()
     cluster.order(4)
     await cluster.round()
     cluster.clock.advance(TURN_MS - 1)
@@ -164,7 +164,7 @@ async def test_a_shard_that_gets_nowhere_holds_the_others_up_for_a_while_only() 
 
 
 async def test_another_leader_may_split_the_first_one_and_this_node_goes_on() -> None:
-    cluster = Cluster()
+    cluster = SplitHarness()
     cluster.order(4)
     cluster.host.refuses = True
     await cluster.round()
@@ -176,7 +176,7 @@ async def test_another_leader_may_split_the_first_one_and_this_node_goes_on() ->
 
 
 async def test_voters_are_held_from_the_order_to_the_end_and_in_a_term_without_an_entry_of_its_own() -> None:
-    cluster = Cluster()
+    cluster = SplitHarness()
     replica = cluster.replica(0)
     cluster.terms[10] = 2
     assert cluster.splitting.holds_members(replica)
@@ -204,7 +204,7 @@ async def test_voters_are_held_from_the_order_to_the_end_and_in_a_term_without_a
 
 
 async def test_a_shard_splits_only_while_the_coordinators_respond() -> None:
-    cluster = Cluster()
+    cluster = SplitHarness()
     cluster.order(4)
     cluster.model.connected_until_ms = cluster.clock.monotonic_ms() - 1
     await cluster.round()
@@ -215,7 +215,7 @@ async def test_a_shard_splits_only_while_the_coordinators_respond() -> None:
 
 
 async def test_a_shard_waits_a_while_for_an_early_copy_with_pending_rows() -> None:
-    cluster = Cluster()
+    cluster = SplitHarness()
     cluster.order(4)
     for index in range(COUNT):
         EarlyCopy(cluster.replica(index).machine, ChildPlan("default", 4, {}), {})
@@ -232,7 +232,7 @@ async def test_a_shard_waits_a_while_for_an_early_copy_with_pending_rows() -> No
 async def test_pruning_releases_the_voters_once_all_know_how(level: int, version: int, monkeypatch: Any) -> None:
     monkeypatch.setattr(split_leader, "PRUNE_ROWS_MAX", 1)
     monkeypatch.setattr(split_leader, "PRUNE_ENTRIES_MAX", 1)
-    cluster = Cluster()
+    cluster = SplitHarness()
     cluster.level = level
     cluster.host.shards[10].write(*(Write(b"%d" % number, b"v", epoch=1) for number in range(4)))
     cluster.order(4)
@@ -246,7 +246,7 @@ async def test_pruning_releases_the_voters_once_all_know_how(level: int, version
 async def test_the_voters_stay_while_the_shard_could_move_to_a_node_of_an_older_release(monkeypatch: Any) -> None:
     monkeypatch.setattr(split_leader, "PRUNE_ROWS_MAX", 1)
     monkeypatch.setattr(split_leader, "PRUNE_ENTRIES_MAX", 1)
-    cluster = Cluster()
+    cluster = SplitHarness()
     cluster.level, cluster.older = 17, {99}
     cluster.state.nodes["old"].CopyFrom(pb.NodeRecord(node_id="old", detail=pb.NodeDetail(node_num=99)))
     cluster.host.shards[10].write(*(Write(b"%d" % number, b"v", epoch=1) for number in range(4)))
@@ -258,7 +258,7 @@ async def test_the_voters_stay_while_the_shard_could_move_to_a_node_of_an_older_
 
 
 async def test_a_child_that_the_map_does_not_show_is_not_whole() -> None:
-    cluster = Cluster()
+    cluster = SplitHarness()
     cluster.order(4)
     await cluster.round()
     del cluster.state.shards["shard-2"]
@@ -269,7 +269,7 @@ async def test_a_child_that_the_map_does_not_show_is_not_whole() -> None:
 
 async def test_a_child_that_was_merged_since_is_whole() -> None:
     """A merge may take the child off the map before its parent's leader looks, which must not wait for ever."""
-    cluster = Cluster()
+    cluster = SplitHarness()
     cluster.order(6)
     await cluster.round()
     for name in ("shard-2", "shard-4"):
@@ -286,7 +286,7 @@ async def test_a_child_that_was_merged_since_is_whole() -> None:
 
 
 async def test_a_child_without_a_leader_is_stood_for_now_and_then() -> None:
-    cluster = Cluster()
+    cluster = SplitHarness()
     cluster.order(4)
     await cluster.round()
     await cluster.round()
@@ -305,7 +305,7 @@ async def test_a_child_without_a_leader_is_stood_for_now_and_then() -> None:
 
 
 async def test_a_child_is_whole_when_each_voter_has_been_heard_from() -> None:
-    cluster = Cluster()
+    cluster = SplitHarness()
     cluster.order(4, pb.ShardDetail.ACTIVE)
     cluster.serve(2, ShardModel(2, 4))
     await cluster.round()
@@ -337,7 +337,7 @@ async def test_a_child_is_whole_when_each_voter_has_been_heard_from() -> None:
 )
 async def test_pruning_yields_to_requests_and_finishes(entry_ms, load, rest_ms, monkeypatch) -> None:
     monkeypatch.setattr(split_leader, "PRUNE_ROWS_MAX", 1)
-    cluster, rests_ms = Cluster(), []
+    cluster, rests_ms = SplitHarness(), []
     shard, propose = cluster.host.shards[10], cluster.host.propose
     shard.write(*(Write(b"%d" % number, b"v", epoch=1) for number in range(4)))
     cluster.order(4)
