@@ -152,4 +152,5 @@ class HistoryNode(FakeNode):
 
 
 def history_cluster() -> FakeCluster:
-    return FakeCluster(native=True, node_type=HistoryNode, shards=Histories())
+    # The methods that the node lacks are never called.
+    return FakeCluster(native=True, node_type=HistoryNode, shards=Histories())  # type: ignore[type-abstract]

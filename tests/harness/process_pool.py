@@ -162,7 +162,7 @@ class ForkedProcess:
 
 
 def _ask(words: Sequence[str], environment: Mapping[str, str], folder: Path, group: int, output: IO[bytes]) -> bytes:
-    """Have a fork server fork. Returns the child's answer, which is empty if it died first."""
+    """Ask a fork server for a child. Returns the child's answer, which is empty if it died first."""
     addresses = environment[VARIABLE].split(os.pathsep)
     request = {"words": words, "environment": dict(environment), "folder": str(folder), "group": group}
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as connection:
@@ -173,7 +173,7 @@ def _ask(words: Sequence[str], environment: Mapping[str, str], folder: Path, gro
 
 
 def run_script(words: Sequence[str], environment: Mapping[str, str], group: int | None) -> tuple[bool, str]:
-    """Run the script for local clusters in a fork of a fork server. Returns whether it succeeded, and its output."""
+    """Run the script for local clusters in a forked process. Returns whether it succeeded, and its output."""
     with tempfile.TemporaryFile() as output:
         code = _ask([SCRIPT.stem, *words], environment, Path.cwd(), os.getgid() if group is None else group, output)
         output.seek(0)
