@@ -16,16 +16,16 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from typing import Any, TypeVar
 
-from cluster_sim.profile import ClusterProfile
-from cluster_sim.world import Cluster
-from flotta_embedded.testing.clock import US_PER_MS, US_PER_S
-from flotta_embedded.testing.muted_logs import muted_logs
-from flotta_embedded.testing.network import NetworkProfile
-from flotta_embedded.testing.outsider import Outsider
-from flotta_embedded.testing.rpc import SimChannel
-from flotta_embedded.testing.world import RaftProfile
+from flotta_sim.clock import US_PER_MS, US_PER_S
+from flotta_sim.muted_logs import muted_logs
+from flotta_sim.network import NetworkProfile
+from flotta_sim.outsider import Outsider
+from flotta_sim.rpc import SimChannel
+from flotta_sim.world import RaftProfile
 from flotta_storage.cluster.clock_filter import LEAP_MS
 from sim.profile import ClockProfile, FaultProfile
+from worlds.cluster.profile import ClusterProfile
+from worlds.cluster.world import ClusterWorld
 
 OUTSIDER = 2_001
 WORK_MS_MAX = 120_000
@@ -58,7 +58,7 @@ def calm(shards: int, nodes: int, factor: int, leap_ms: int, gateways: int) -> C
 class CalmCluster:
     """`world` is the simulated cluster: its nodes, their replicas, the committed map."""
 
-    def __init__(self, world: Cluster) -> None:
+    def __init__(self, world: ClusterWorld) -> None:
         self.world = world
         self._outsider = Outsider(world.world.scheduler, OUTSIDER)
 
@@ -75,8 +75,6 @@ class CalmCluster:
 
     def begin(self, work: Coroutine[Any, Any, T]) -> Any:
         """Let a client's coroutine run beside what comes; its task."""
-        if self._outsider.loop is None:
-            raise RuntimeError("an outsider has a loop")
         return self._outsider.loop.create_task(work)
 
     def channel(self, address: str = "", token: str | None = None) -> Any:
@@ -117,13 +115,11 @@ def small_cluster(**sizes: int) -> AbstractContextManager[CalmCluster]:
 @contextmanager
 def _running(profile: ClusterProfile) -> Iterator[CalmCluster]:
     with muted_logs():
-        world = Cluster(profile)
+        world = ClusterWorld(profile)
         try:
-            world.operator.stop()
-            world.scans.stop()
-            world.settle(idle=False)
+            world.start_without_load()
             yield CalmCluster(world)
             if world.failure is not None:
                 raise world.failure
         finally:
-            world.bury()
+            world.dispose()

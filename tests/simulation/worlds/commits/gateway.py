@@ -1,0 +1,134 @@
+"""A gateway: the real faces and dispatcher. Each request to a node, and each reply, is a message of its own."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from copy import deepcopy
+from dataclasses import replace
+from functools import partial
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any
+
+from flotta_cluster.shard_map import ShardMap
+from flotta_gateway.core.deadlines import DeadlineLimits
+from flotta_gateway.dispatch.call import GatewayCall
+from flotta_gateway.dispatch.dispatcher import Dispatcher
+from flotta_gateway.dispatch.plain_requests import PlainRequests, open_router
+from flotta_gateway.face_context import FaceContext
+from flotta_gateway.faces.flotta.cross_shard import CrossShardService
+from flotta_gateway.faces.flotta.kv_handlers import TableKvHandlers
+from flotta_gateway.faces.flotta.snapshots import SnapshotsService
+from flotta_gateway.faces.flotta.txns import TransactionHandlers
+from flotta_gateway.permissions import Permissions
+from flotta_gateway.scanner import Scanner
+from flotta_gateway.settings import GatewaySettings
+from flotta_gateway.storage_link import Attempt, Reason, Unanswered
+from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
+from flotta_proto.flotta.storage_pb2 import DECIDE, DECIDE_KEYED, Operation, OperationKind, Reply
+from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub, SnapshotsStub, TransactionsStub
+
+from worlds.commits.router import CommitRouter
+
+if TYPE_CHECKING:
+    from worlds.commits.world import CommitWorld
+
+
+class CommitGateway:
+    """Also the `Maps` and the `StorageLinks` of its dispatcher."""
+
+    answered = True
+
+    def __init__(self, world: CommitWorld, settings: GatewaySettings, current: ShardMap) -> None:
+        self.world, self.current = world, current
+        self.is_dead = False  # then it sends nothing, and its clients get no answer
+        self._links = {address: _MessageLink(self, address) for address in world.nodes}
+        self._plain = plain = PlainRequests(open_router(settings), Permissions())
+        plain.map_changed(current)
+        self._router = CommitRouter(self, plain.router)
+        self.dispatcher = Dispatcher(self, self, world.uncounted, world, world.rng.random, settings, plain=plain)
+        scanner = Scanner(self.dispatcher, self, world, plain.router)
+        limits = DeadlineLimits(settings.deadline_default_ms, settings.deadline_max_ms)
+        context = FaceContext(self.dispatcher, None, scanner, world, None, limits, settings, jitter=world.rng.random)
+        self._services = {
+            KvStub: TableKvHandlers(context),
+            TransactionsStub: TransactionHandlers(context),
+            CrossShardStub: CrossShardService(context),
+            SnapshotsStub: SnapshotsService(context),
+        }
+
+    @property
+    def asked_ms(self) -> int:
+        return self.world.monotonic_ms()
+
+    def refresh_soon(self) -> None:
+        """Maps come by themselves."""
+
+    def take_map(self, following: ShardMap) -> None:
+        if following.version > self.current.version:
+            self.current = following
+            self._plain.map_changed(following)
+            self.dispatcher.map_changed()
+
+    def link_to(self, address: str) -> _MessageLink:
+        return self._links[address]
+
+    def set_connected(self, address: str, is_up: bool) -> None:
+        self._links[address].is_up = is_up
+        self._router.set_connected(address, is_up)
+
+    async def serve(self, stub: Any, method: str, request: Any, timeout_s: float) -> Any:
+        answer, (age_ms, attempts) = None, (0, ())
+        if (stub, method) == (CrossShardStub, "Commit") and self.world.is_native:
+            answer, (age_ms, attempts) = await self._router.commit(request, timeout_s)
+        if answer is None:
+            context = SimpleNamespace(time_remaining=lambda: timeout_s - age_ms / 1000, router_attempts=attempts)
+            answer = await getattr(self._services[stub], method)(deepcopy(request), context)
+        return None if self.is_dead else answer
+
+
+class _MessageLink:
+    """Implements `AttemptLink`."""
+
+    is_up, is_cut, requests_open = True, False, 0
+
+    def __init__(self, gateway: CommitGateway, address: str) -> None:
+        self.address, self._gateway, self._world = address, gateway, gateway.world
+
+    @property
+    def loses_messages(self) -> bool:
+        return self.is_cut or self._world.nodes[self.address].is_down
+
+    def submit(self, attempts: Sequence[Attempt[GatewayCall]]) -> Unanswered[GatewayCall] | None:
+        if not self.is_up:
+            return Unanswered(attempts, Reason.NOT_SENT, "the connection was refused")
+        for attempt in attempts:
+            self._world.before_message(self._gateway, attempt.owner.kind)
+            if not self._gateway.is_dead:
+                call = attempt.owner
+                is_repeated = self._world.delays.send(call.kind, partial(self._arrive, attempt), is_reply=False)
+                if is_repeated and call.kind in (DECIDE, DECIDE_KEYED):  # the copy stands for a retry by the gateway
+                    call.history = replace(call.history, in_doubt=True)
+        return None
+
+    def has_sent(self, attempt: Attempt[GatewayCall]) -> bool:
+        return True
+
+    def forget(self, attempt: Attempt[GatewayCall]) -> bool:
+        attempt.dropped = True
+        return True
+
+    def _arrive(self, attempt: Attempt[GatewayCall]) -> None:
+        request, node = Operation.FromString(attempt.payload), self._world.nodes[self.address]
+        if self.loses_messages:
+            return
+        text = f"{OperationKind.Name(request.kind)} {attempt.number} {request.key!r} {request.request_id[-6:]}"
+        self._world.transcript.note(request.shard_id, text)
+        node.handler.handle([request], partial(self._answer, attempt))
+
+    def _answer(self, attempt: Attempt[GatewayCall], replies: Sequence[Reply], size: int) -> None:
+        self._world.delays.send(attempt.owner.kind, partial(self._reply, attempt, replies[0]), is_reply=True)
+
+    def _reply(self, attempt: Attempt[GatewayCall], reply: Reply) -> None:
+        if not attempt.dropped and not self.loses_messages:
+            attempt.dropped = True
+            self._gateway.dispatcher.replied(self.address, [(attempt, reply)])

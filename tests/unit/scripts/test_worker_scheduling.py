@@ -1,0 +1,28 @@
+"""How tests are dealt out to workers."""
+
+import pytest
+from worker_scheduling import OWN_CLUSTER, group_of, next_group
+
+
+@pytest.mark.parametrize(
+    ("test", "group"),
+    [
+        ("tests/unit/storage/test_a.py::test_b[1]", "tests/unit/storage/test_a.py"),
+        ("tests/e2e/test_reshard.py::test_a", "tests/e2e/test_reshard.py::test_a"),
+        ("tests/e2e/test_kvdb_sequences.py::test_a", "tests/e2e/test_kvdb_sequences.py"),
+        ("tests/conformance/test_x.py::test_a[native-case3]", "tests/conformance/"),
+        ("tests/conformance/test_y.py::test_a[grpcio]", "tests/conformance/"),
+        ("tests/console/test_x.py::test_a", "tests/console/"),
+        (f"{OWN_CLUSTER[0]}::test_a", OWN_CLUSTER[0]),
+    ],
+)
+def test_tests_that_share_something_go_together(test, group):
+    assert group_of(test) == group
+
+
+def test_each_worker_has_its_kind_and_all_help_in_the_end():
+    computes, works, waits = "tests/unit/test_a.py", "tests/e2e/test_b.py::test_c", "tests/integration/x/test_d.py"
+    for order in ([computes, works, waits], [waits, works, computes]):
+        assert [next_group(order, worker) for worker in range(5)] == [computes, works, waits, waits, works]
+    assert next_group([computes, waits], 1) == waits
+    assert [next_group([works], worker) for worker in range(4)] == [works] * 4
