@@ -27,12 +27,12 @@ async def test_an_action_of_the_console_has_the_name_of_the_viewer() -> None:
     console.state.parts = parts = Parts(
         cast("Context", None), Pages(seals, SYSTEM_CLOCK), sessions, AnswerCache(SYSTEM_CLOCK)
     )
-    console.include_router(sign_in.router(parts, cast("SignInCodes", None)))
+    sign_in.add_routes(console.router, parts, cast("SignInCodes", None))
     console.add_exception_handler(SignInNeeded, lambda request, error: Response(status_code=401))
 
     @console.post("/do")
-    async def do(viewer: Acts) -> dict[str, Any]:
-        return {"viewer": viewer.name, "by": REQUESTED_BY.get()}
+    async def do(visit: Acts) -> dict[str, Any]:
+        return {"viewer": visit.viewer.name, "by": REQUESTED_BY.get()}
 
     async with httpx.AsyncClient(transport=httpx.ASGITransport(console), base_url="http://console") as browser:
         assert (await browser.post("/do")).status_code == 401, "nobody has signed in"

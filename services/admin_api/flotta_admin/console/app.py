@@ -88,9 +88,9 @@ def make_console(context: Context, callers: Callers, seals: Seals, codes: SignIn
     app = FastAPI(openapi_url=None, docs_url=None, redoc_url=None, redirect_slashes=False)
     parts = Parts(context, Pages(seals, context.clock), Sessions(callers, seals), answers)
     app.state.parts = parts
-    app.include_router(sign_in.router(parts, codes))
+    sign_in.add_routes(app.router, parts, codes)
     for view in VIEWS:
-        app.include_router(view.router(parts))
+        view.add_routes(app.router, parts)
     _install_errors(app, parts)
 
     @app.get("/static/{name}")

@@ -25,15 +25,11 @@ class ConsoleOnDemand:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if self._made is None:
-            await self._make()
-        assert self._made is not None
+            async with self._making:
+                if self._made is None:
+                    module = await asyncio.to_thread(import_module, "flotta_admin.console.app")
+                    self._made = module.make_console(*self._parts)
         await self._made(scope, receive, send)
 
     async def close(self) -> None:
         await self._answers.close()
-
-    async def _make(self) -> None:
-        async with self._making:
-            if self._made is None:
-                module = await asyncio.to_thread(import_module, "flotta_admin.console.app")
-                self._made = module.make_console(*self._parts)

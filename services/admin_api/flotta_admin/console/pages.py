@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import zlib
-from collections.abc import Mapping, Sequence
 from functools import cache
 from hashlib import sha256
 from importlib import resources
@@ -78,24 +77,3 @@ class Pages:
                 request, answer, self._notice_cookie, self._seals.seal("notice", told[:NOTICE_CHARS_MAX]), NOTICE_S
             )
         return answer
-
-    def confirm(
-        self,
-        request: Request,
-        viewer: Viewer,
-        *,
-        title: str,
-        effects: Sequence[str],
-        button: str,
-        action: str,
-        back: str,
-        fields: Mapping[str, str] | None = None,
-        name: str = "",
-        problem: str = "",
-    ) -> Response:
-        """Ask whether something shall be done. `effects`: sentences that say what will happen. `action`: the page that
-        gets the `fields` and does it. `name`: what the viewer must type, if something is lost. `problem`: why the last
-        try failed."""
-        content = {"title": title, "effects": effects, "button": button, "action": action, "back": back, "name": name}
-        status = 400 if problem else 200
-        return self.show(request, viewer, "confirm.html", status, **content, fields=fields or {}, problem=problem)

@@ -1,17 +1,19 @@
-"""What the pages of the console are made with."""
+"""What the routes of the console get: the shared context, and the request of a signed-in viewer."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Annotated
+from typing import Annotated, Any
 
 from fastapi import Depends
 from flotta_cluster.errors import PermissionDenied
+from flotta_proto.flotta.cluster_pb2 import ExplainShardResponse
 from flotta_runtime.security.requested_by import REQUESTED_BY
 from starlette.requests import Request
+from starlette.responses import Response
 
 from flotta_admin.callers import RefusedCaller
-from flotta_admin.cluster.known_map import KnownMap
 from flotta_admin.console.answers import AnswerCache
 from flotta_admin.console.pages import Pages
 from flotta_admin.console.sessions import TOKEN_CHARS_MAX, Sessions, Viewer
@@ -38,61 +40,78 @@ class Parts:
     sessions: Sessions
     answers: AnswerCache
 
-    async def known_map(self) -> KnownMap:
-        """The map of all tables, with counts, for pages. It costs little, and there is one even while no coordinator
-        answers. Give it to the template as `known`, and the page says how old it is."""
-        return await self.context.known_map.look()
-
-    async def signed_in(self, request: Request) -> Viewer:
-        """The viewer of a page that anybody may see who has signed in."""
-        found = await self.sessions.find(request)
-        if found is None:
-            raise SignInNeeded
-        if isinstance(found, RefusedCaller):
-            raise SignInNeeded(reason_of(found), found.status)
-        request.scope["flotta.by"] = found.name
-        REQUESTED_BY.set(found.name)
-        return found
-
-    async def sees(self, request: Request) -> Viewer:
-        """The viewer of a page about the cluster."""
-        viewer = await self.signed_in(request)
-        if not viewer.may_see:
-            raise PermissionDenied(
-                f"{viewer.name} lacks read permission on the cluster; only the Keys page is available"
-            )
-        return viewer
-
-    async def acts(self, request: Request) -> Viewer:
-        """The viewer who changes the cluster."""
-        viewer = await self.sees(request)
-        if not viewer.may_act:
-            raise PermissionDenied(f"{viewer.name} lacks admin permission on the cluster; nothing was changed")
-        return viewer
+    async def explain(self, shard_id: str) -> ExplainShardResponse | str:
+        return await self.answers.get(f"why {shard_id}", lambda: self.context.coordinators.explain(shard_id))
 
 
-def _parts(request: Request) -> Parts:
-    found: Parts = request.app.state.parts
-    return found
+@dataclass(frozen=True, slots=True)
+class Visit:
+    """A request of a signed-in viewer, and the ways to respond to it."""
+
+    request: Request
+    viewer: Viewer
+    pages: Pages
+
+    def show(self, template: str, status: int = 200, **content: Any) -> Response:
+        return self.pages.show(self.request, self.viewer, template, status, **content)
+
+    def show_form(self, template: str, problem: str, **content: Any) -> Response:
+        """`problem`: why the last submission failed; empty if there was none."""
+        return self.show(template, 400 if problem else 200, problem=problem, **content)
+
+    def redirect(self, page: str, notice: str = "") -> Response:
+        return self.pages.redirect(self.request, page, notice)
+
+    def confirm(
+        self,
+        *,
+        title: str,
+        effects: Sequence[str],
+        button: str,
+        back: str,
+        fields: Mapping[str, str],
+        action: str = "",
+        name: str = "",
+        problem: str = "",
+    ) -> Response:
+        """Ask for confirmation. `effects`: sentences that say what will happen. The `fields` are posted to `action`,
+        by default this page. `name`: what the viewer must type, if something is lost."""
+        action = action or self.request.scope["path"].rpartition("/")[2]
+        content = {"title": title, "effects": effects, "button": button, "action": action, "back": back, "name": name}
+        return self.show_form("confirm.html", problem, **content, fields=fields)
 
 
-async def _signed_in(request: Request) -> Viewer:
-    return await _parts(request).signed_in(request)
+async def require_sign_in(request: Request) -> Visit:
+    parts: Parts = request.app.state.parts
+    viewer = await parts.sessions.find(request)
+    if viewer is None:
+        raise SignInNeeded
+    if isinstance(viewer, RefusedCaller):
+        raise SignInNeeded(reason_of(viewer), viewer.status)
+    request.scope["flotta.by"] = viewer.name
+    REQUESTED_BY.set(viewer.name)
+    return Visit(request, viewer, parts.pages)
 
 
-async def _sees(request: Request) -> Viewer:
-    return await _parts(request).sees(request)
+async def _require_read(request: Request) -> Visit:
+    visit = await require_sign_in(request)
+    if not (viewer := visit.viewer).may_see:
+        raise PermissionDenied(f"{viewer.name} lacks read permission on the cluster; only the Keys page is available")
+    return visit
 
 
-async def _acts(request: Request) -> Viewer:
-    return await _parts(request).acts(request)
+async def _require_admin(request: Request) -> Visit:
+    visit = await _require_read(request)
+    if not visit.viewer.may_act:
+        raise PermissionDenied(f"{visit.viewer.name} lacks admin permission on the cluster; nothing was changed")
+    return visit
 
 
-SignedIn = Annotated[Viewer, Depends(_signed_in)]
+SignedIn = Annotated[Visit, Depends(require_sign_in)]
 """A route with such a parameter is for everybody who has signed in."""
-Sees = Annotated[Viewer, Depends(_sees)]
+Sees = Annotated[Visit, Depends(_require_read)]
 """… for those who may see the cluster."""
-Acts = Annotated[Viewer, Depends(_acts)]
+Acts = Annotated[Visit, Depends(_require_admin)]
 """… for those who may change it."""
 
 

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from math import floor, isfinite, log10
 from typing import Final, NamedTuple
 
-PERIOD_MS: Final = 10_000
-SLOTS: Final = 360
+from flotta_runtime.stats.history import PERIOD_MS, SLOTS
+
 SHOWN_MIN: Final = 60
 """Of a cluster that is younger than an hour, plots show the time since its start, but at least this many values."""
 HELD_MS: Final = 15_000

@@ -84,13 +84,10 @@ class Sessions:
     def start(self, request: Request, answer: Response, viewer: Viewer) -> None:
         """Let the browser remember this viewer."""
         content = json.dumps([viewer.has_key, viewer.token])
-        self._set(request, answer, self._seals.seal("session", content), SIGNED_IN_S)
+        set_cookie(request, answer, self._cookie, self._seals.seal("session", content), SIGNED_IN_S)
 
     def end(self, request: Request, answer: Response) -> None:
-        self._set(request, answer, "", 0)
-
-    def _set(self, request: Request, answer: Response, value: str, age_s: int) -> None:
-        set_cookie(request, answer, self._cookie, value, age_s)
+        set_cookie(request, answer, self._cookie, "", 0)
 
 
 def set_cookie(request: Request, answer: Response, name: str, value: str, age_s: int) -> None:

@@ -21,9 +21,7 @@ CODE_UNCHECKED: Final = (
 )
 
 
-def router(parts: Parts, codes: SignInCodes) -> APIRouter:
-    routes = APIRouter()
-
+def add_routes(routes: APIRouter, parts: Parts, codes: SignInCodes) -> None:
     def form(request: Request, page: str, problem: str = "", status: int = 200) -> Response:
         return parts.pages.show(request, None, "sign_in.html", status, page=page, problem=problem)
 
@@ -70,8 +68,6 @@ def router(parts: Parts, codes: SignInCodes) -> APIRouter:
         answer = parts.pages.redirect(request, page if is_open else "keys")
         parts.sessions.start(request, answer, viewer)
         return answer
-
-    return routes
 
 
 def _own_page(page: str) -> str:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import NamedTuple
 from urllib.parse import quote
 
 from flotta_cluster.hashing import table_of
 from flotta_cluster.health.findings import QUORUM_LOST, REPLICAS_MISSING, RESTORE_KINDS
+from flotta_proto.flotta.cluster_pb2 import Decision
 from flotta_runtime.notice_kinds import ARCHIVE_FAILING
 
 from flotta_admin.cluster.counted_map import CountedMap
@@ -35,3 +37,8 @@ def place_of(view: CountedMap, subject: str, kind: str = "") -> Place | None:
         return None
     why = f"&why={quote(subject, '')}" if shard else ""
     return Place(f"table?name={quote(table.name, '')}{why}", f"Shard {subject}" if shard else f"Table {table.name}")
+
+
+def with_places(view: CountedMap, decisions: Sequence[Decision]) -> list[tuple[Decision, Place | None]]:
+    """Decisions, each with the page about its subject."""
+    return [(one, place_of(view, one.subject, one.kind)) for one in decisions]

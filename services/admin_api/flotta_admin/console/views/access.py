@@ -7,7 +7,6 @@ from typing import Final
 from fastapi import APIRouter
 from flotta_cluster.errors import NotFound
 from flotta_cluster.permissions import ANONYMOUS
-from starlette.requests import Request
 from starlette.responses import Response
 
 from flotta_admin.console import access_words
@@ -21,17 +20,15 @@ KEEP_TIMES: Final = {"0": "none", "3600000": "1 hour", "86400000": "1 day", "604
 """How long the old tokens may count once there is a new one, by the time in ms."""
 
 
-def router(parts: Parts) -> APIRouter:
-    routes = APIRouter()
+def add_routes(routes: APIRouter, parts: Parts) -> None:
     orders = CredentialCommands(parts.context.coordinators)
-    show = parts.pages.show
 
     @routes.get("/access")
-    async def access(request: Request, viewer: Sees, q: str = "", after: str = "") -> Response:
+    async def access(visit: Sees, q: str = "", after: str = "") -> Response:
         known, log = await orders.known(), (await orders.log()).decisions
         found, following = known.page(q, after, SHOWN_MAX)
-        return show(
-            *(request, viewer, "access.html"),
+        return visit.show(
+            "access.html",
             open=_openness(known),
             found=found,
             following=following,
@@ -41,21 +38,21 @@ def router(parts: Parts) -> APIRouter:
         )
 
     @routes.get("/access-log")
-    async def access_log(request: Request, viewer: Sees, q: str = "", before: int = 1 << 62) -> Response:
+    async def access_log(visit: Sees, q: str = "", before: int = 1 << 62) -> Response:
         log = (await orders.log()).decisions
         found = [one for one in reversed(log) if one.number < before and (q in one.subject or q in one.reason)]
         following = found[SHOWN_MAX - 1].number if len(found) > SHOWN_MAX else 0
-        return show(request, viewer, "access_log.html", changes=found[:SHOWN_MAX], following=following, q=q)
+        return visit.show("access_log.html", changes=found[:SHOWN_MAX], following=following, q=q)
 
     @routes.get("/credential")
-    async def credential(request: Request, viewer: Sees, name: str = "", after: str = "") -> Response:
+    async def credential(visit: Sees, name: str = "", after: str = "") -> Response:
         known, log = await orders.known(), (await orders.log()).decisions
         found = find(known, name)
         grants = [one for one in found.grants if one.scope != "table"]
         on_tables = (one for one in found.grants if one.scope == "table" and one.table > after)
         grants += sorted(on_tables, key=lambda one: one.table)
-        return show(
-            *(request, viewer, "credential.html"),
+        return visit.show(
+            "credential.html",
             found=found,
             grants=grants[:SHOWN_MAX],
             following=grants[SHOWN_MAX - 1].table if len(grants) > SHOWN_MAX else "",
@@ -66,8 +63,6 @@ def router(parts: Parts) -> APIRouter:
             keep_times=KEEP_TIMES,
             words=access_words,
         )
-
-    return routes
 
 
 def _openness(known: KnownCredentials) -> access_words.Openness:

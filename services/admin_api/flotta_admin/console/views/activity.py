@@ -3,23 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
 from typing import Annotated, Final, Literal
 
 from fastapi import APIRouter, Query
 from flotta_cluster.errors import NotFound
 from flotta_cluster.wording import sentence
 from flotta_proto.flotta import operator_pb2 as pb
-from flotta_proto.flotta.cluster_pb2 import Decision
-from starlette.requests import Request
 from starlette.responses import Response
 
 from flotta_admin.cluster.counted_map import CountedMap
 from flotta_admin.cluster.decisions import find_decisions, steps_of
 from flotta_admin.console.cancelling import Cancelling, cancelling
-from flotta_admin.console.parts import Acts, Parts, Sees, form_of
-from flotta_admin.console.sessions import Viewer
-from flotta_admin.console.subjects import Place, place_of
+from flotta_admin.console.parts import Acts, Parts, Sees, Visit, form_of
+from flotta_admin.console.subjects import place_of, with_places
 
 ROWS_MAX: Final = 100
 FEW: Final = 20  # rows of a part of the first page
@@ -33,8 +29,7 @@ Part = Literal["", "decisions", "operations", "credentials"]
 Before = Annotated[int, Query(ge=0, le=NUMBER_MAX)]
 
 
-def router(parts: Parts) -> APIRouter:
-    routes = APIRouter()
+def add_routes(routes: APIRouter, parts: Parts) -> None:
     coordinators = parts.context.coordinators
     answers = parts.answers
 
@@ -43,15 +38,13 @@ def router(parts: Parts) -> APIRouter:
         reply = await coordinators.operations(pb.ListJobsRequest(number=number))
         if not reply.jobs:
             raise NotFound(f"Operation {number} not found. The cluster keeps the last 200.")
-        view = (await parts.known_map()).view
+        view = (await parts.context.known_map.look()).view
         return reply.jobs[0], cancelling(view.state, reply.jobs[0]), view
 
-    async def show_operation(request: Request, viewer: Viewer, number: int, status: int = 200) -> Response:
+    async def show_operation(visit: Visit, number: int, status: int = 200) -> Response:
         found, after, view = await operation_of(number)
         steps = await steps_of(coordinators, found, ROWS_MAX)
-        return parts.pages.show(
-            request,
-            viewer,
+        return visit.show(
             "operation.html",
             status,
             operation=found,
@@ -62,16 +55,14 @@ def router(parts: Parts) -> APIRouter:
 
     @routes.get("/activity")
     async def activity(
-        request: Request, viewer: Sees, subject: Words = "", q: Words = "", before: Before = 0, only: Part = ""
+        visit: Sees, subject: Words = "", q: Words = "", before: Before = 0, only: Part = ""
     ) -> Response:
-        known = await parts.known_map()
+        known = await parts.context.known_map.look()
         if subject or q or before or only == "decisions":
             table = known.view.tables_by_name.get(subject.strip())  # decisions are about ids, which people do not know
             about = subject.strip() if table is None else table.table_id
             found = await find_decisions(coordinators, subject=about, text=q, before=before, limit=ROWS_MAX + 1)
-            return parts.pages.show(
-                request,
-                viewer,
+            return visit.show(
                 "decisions.html",
                 decisions=with_places(known.view, found[:ROWS_MAX]),
                 next_page=found[ROWS_MAX - 1].number if len(found) > ROWS_MAX else 0,
@@ -84,9 +75,7 @@ def router(parts: Parts) -> APIRouter:
             answers.get("decisions", lambda: find_decisions(coordinators, limit=FEW), KEPT_MS),
             answers.get("credentials", coordinators.credential_log, KEPT_MS),
         )
-        return parts.pages.show(
-            request,
-            viewer,
+        return visit.show(
             "activity.html",
             known=known,
             operations=operations if isinstance(operations, str) else operations.jobs,
@@ -97,37 +86,27 @@ def router(parts: Parts) -> APIRouter:
         )
 
     @routes.get("/operation")
-    async def operation(request: Request, viewer: Sees, number: Number) -> Response:
-        return await show_operation(request, viewer, number)
+    async def operation(visit: Sees, number: Number) -> Response:
+        return await show_operation(visit, number)
 
     @routes.get("/cancel-operation")
-    async def ask_cancel(request: Request, viewer: Acts, number: Number) -> Response:
+    async def ask_cancel(visit: Acts, number: Number) -> Response:
         found, after, _ = await operation_of(number)
         if after.refusal:
-            return await show_operation(request, viewer, number, 409)
-        return parts.pages.confirm(
-            request,
-            viewer,
+            return await show_operation(visit, number, 409)
+        return visit.confirm(
             title=f"Cancel {found.text}?",
             effects=after.effects,
             button="Cancel operation",
-            action="cancel-operation",
             back=f"operation?number={number}",
             fields={"number": str(number)},
         )
 
     @routes.post("/cancel-operation")
-    async def cancel(request: Request, viewer: Acts) -> Response:
-        given = (await form_of(request)).get("number", "")
+    async def cancel(visit: Acts) -> Response:
+        given = (await form_of(visit.request)).get("number", "")
         number = int(given) if given.isdecimal() and len(given) < 19 else 0
         if not number:
             raise NotFound("Operation not found.")
         reply = await coordinators.order("CancelJob", pb.CancelJobRequest(number=number))
-        return parts.pages.redirect(request, f"operation?number={number}", sentence(reply.message))
-
-    return routes
-
-
-def with_places(view: CountedMap, decisions: Sequence[Decision]) -> list[tuple[Decision, Place | None]]:
-    """Decisions, each with the page about its subject."""
-    return [(one, place_of(view, one.subject, one.kind)) for one in decisions]
+        return visit.redirect(f"operation?number={number}", sentence(reply.message))

@@ -12,14 +12,12 @@ from flotta_backup.stores.places import in_s3
 from flotta_cluster.errors import InvalidArgument, ServiceError
 from flotta_cluster.wording import count, name_some
 from flotta_proto.flotta import operator_pb2 as pb
-from starlette.requests import Request
 from starlette.responses import Response
 
 from flotta_admin.backups.overview import backup_overview
 from flotta_admin.backups.saved_backups import page_of
 from flotta_admin.cluster import convert
-from flotta_admin.console.parts import Acts, Parts, Sees, form_of
-from flotta_admin.console.sessions import Viewer
+from flotta_admin.console.parts import Acts, Parts, Sees, Visit, form_of
 from flotta_admin.context import check_disk
 from flotta_admin.models.archive import Archive
 
@@ -32,12 +30,11 @@ KEEP_DAYS: Final = (7, 30, 90, 365)
 DAY_MS: Final = 86_400_000
 
 
-def router(parts: Parts) -> APIRouter:
-    routes = APIRouter()
-    context, pages = parts.context, parts.pages
+def add_routes(routes: APIRouter, parts: Parts) -> None:
+    context = parts.context
 
     @routes.get("/backups")
-    async def backups(request: Request, viewer: Sees, q: str = "", after: str = "") -> Response:
+    async def backups(visit: Sees, q: str = "", after: str = "") -> Response:
         found, copies, unfinished = await asyncio.gather(
             backup_overview(context.backups, context.archiver, context.known_map, context.clock.wall_ms()),
             context.coordinators.operations(pb.ListJobsRequest()),
@@ -72,36 +69,36 @@ def router(parts: Parts) -> APIRouter:
             "archive_name": _name_of(archive, shown["root"]),
             "gaps_max": GAPS_MAX,
         }
-        return pages.show(request, viewer, "backups.html", **shown)
+        return visit.show("backups.html", **shown)
 
     @routes.get("/back-up")
-    async def choose(request: Request, viewer: Acts) -> Response:
+    async def choose(visit: Acts) -> Response:
         name = f"{datetime.fromtimestamp(context.clock.wall_ms() / 1000, UTC):%Y-%m-%d-%H%M%S}"
-        return _form(request, viewer, {"name": name})
+        return _form(visit, {"name": name})
 
     @routes.get("/back-up-now")
-    async def ask(request: Request, viewer: Acts) -> Response:
-        given = dict(request.query_params)
+    async def ask(visit: Acts) -> Response:
+        given = dict(visit.request.query_params)
         try:
-            return await _confirmed(request, viewer, given)
+            return await _confirmed(visit, given)
         except ServiceError as error:
-            return _form(request, viewer, given, error.message)
+            return _form(visit, given, error.message)
 
     @routes.post("/back-up-now")
-    async def back_up(request: Request, viewer: Acts) -> Response:
-        given = await form_of(request)
+    async def back_up(visit: Acts) -> Response:
+        given = await form_of(visit.request)
         try:
             name, tables, keep_ms = _parse_form(given)
             await check_disk(context)
             replaces = keep_ms is not None and (await context.copier.plan_backup(name, tables, keep_ms)).replaced
             if replaces and given.get("typed", "").strip() != name:
-                return await _confirmed(request, viewer, given, f"Type {name} to confirm. Nothing was changed.")
+                return await _confirmed(visit, given, f"Type {name} to confirm. Nothing was changed.")
             done = await context.copier.begin_backup(name, tables, keep_ms=keep_ms)
         except ServiceError as error:
-            return _form(request, viewer, given, error.message)
-        return pages.redirect(request, "backups", f"Backup {name} started as operation {done.job.number}.")
+            return _form(visit, given, error.message)
+        return visit.redirect("backups", f"Backup {name} started as operation {done.job.number}.")
 
-    async def _confirmed(request: Request, viewer: Viewer, given: dict[str, str], problem: str = "") -> Response:
+    async def _confirmed(visit: Visit, given: dict[str, str], problem: str = "") -> Response:
         name, tables, keep_ms = _parse_form(given)
         await check_disk(context)
         planned = await context.copier.plan_backup(name, tables, keep_ms)
@@ -117,23 +114,19 @@ def router(parts: Parts) -> APIRouter:
             )
         elif keep_ms is not None:
             effects.append("No backup in the same folder is old enough to be deleted.")
-        return pages.confirm(
-            *(request, viewer),
+        return visit.confirm(
             title=f"Back up to {name}",
             effects=effects,
             button="Back up now",
-            action="back-up-now",
             back="backups",
             fields={field: given.get(field, "") for field in FIELDS},
             name=name if planned.replaced else "",
             problem=problem,
         )
 
-    def _form(request: Request, viewer: Viewer, given: dict[str, str], problem: str = "") -> Response:
-        filled, status = {field: given.get(field, "") for field in FIELDS}, 400 if problem else 200
-        return pages.show(request, viewer, "back_up.html", status, given=filled, problem=problem, keep_days=KEEP_DAYS)
-
-    return routes
+    def _form(visit: Visit, given: dict[str, str], problem: str = "") -> Response:
+        filled = {field: given.get(field, "") for field in FIELDS}
+        return visit.show_form("back_up.html", problem, given=filled, keep_days=KEEP_DAYS)
 
 
 def _name_of(archive: Archive | None, root: Path | None) -> str:

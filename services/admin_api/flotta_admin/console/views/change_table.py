@@ -13,15 +13,13 @@ from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_cluster.table_options import is_read_only
 from flotta_proto.kvdb import coordinator_pb2 as pb
-from starlette.requests import Request
 from starlette.responses import Response
 
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.cluster.row_counts import count_rows
 from flotta_admin.console import table_effects
 from flotta_admin.console.forms import field_and_reason, whole_number
-from flotta_admin.console.parts import Acts, Parts, form_of
-from flotta_admin.console.sessions import Viewer
+from flotta_admin.console.parts import Acts, Parts, Visit, form_of
 from flotta_admin.console.views.create_table import REPLICAS_MAX, SHARDS_MAX
 from flotta_admin.console.views.tables import find_table, link_to
 from flotta_admin.models.operations import Order
@@ -65,85 +63,76 @@ NUMBERS: Final = (
 )
 
 
-def router(parts: Parts) -> APIRouter:
-    routes = APIRouter()
+def add_routes(routes: APIRouter, parts: Parts) -> None:
     for number in NUMBERS:
         _add_number(routes, parts, number)
     _add_options(routes, parts)
     _add_drop(routes, parts)
-    return routes
 
 
 def _add_number(routes: APIRouter, parts: Parts, what: _Number) -> None:
     coordinators, known_map = parts.context.coordinators, parts.context.known_map
 
-    def form(request: Request, viewer: Viewer, table: pb.TableRecord, typed: str, problem: str) -> Response:
-        status = 400 if problem else 200
-        content = {"table": table, "typed": typed, "problem": problem, "what": what, "now": what.now(table)}
-        return parts.pages.show(request, viewer, "table_number.html", status, **content)
+    def form(visit: Visit, table: pb.TableRecord, typed: str, problem: str) -> Response:
+        return visit.show_form("table_number.html", problem, table=table, typed=typed, what=what, now=what.now(table))
 
     @routes.get(f"/{what.page}")
-    async def ask(request: Request, viewer: Acts, name: str = "", number: str | None = None) -> Response:
+    async def ask(visit: Acts, name: str = "", number: str | None = None) -> Response:
         known = await known_map.look()
         table = find_table(known, name)
         now = what.now(table)
         if number is None:
-            return form(request, viewer, table, str(now), "")
+            return form(visit, table, str(now), "")
         wanted, problem = whole_number(number, 1, what.most)
         if problem or wanted == now:
-            return form(request, viewer, table, number, problem or f"The value is already {now}.")
-        return parts.pages.confirm(
-            request,
-            viewer,
+            return form(visit, table, number, problem or f"The value is already {now}.")
+        return visit.confirm(
             title=f"Change {name} from {now} to {wanted} {what.noun}",
             effects=what.effects(known.state, table, known.view.shards.get(table.table_id, ()), wanted),
             button="Change",
-            action=what.page,
             back=link_to(name),
             fields={"name": name, "number": str(wanted)},
         )
 
     @routes.post(f"/{what.page}")
-    async def change(request: Request, viewer: Acts) -> Response:
-        given = await form_of(request)
+    async def change(visit: Acts) -> Response:
+        given = await form_of(visit.request)
         name, typed = given.get("name", ""), given.get("number", "")
         table = find_table(await known_map.look(), name)
         wanted, problem = whole_number(typed, 1, what.most)
         if problem:
-            return form(request, viewer, table, typed, problem)
+            return form(visit, table, typed, problem)
         try:
             done = await what.order(coordinators, name, wanted)
         except ServiceError as error:
-            return form(request, viewer, table, typed, field_and_reason(error.message)[1])
-        return parts.pages.redirect(request, link_to(name), f"{name}: {done.message}.")
+            return form(visit, table, typed, field_and_reason(error.message)[1])
+        return visit.redirect(link_to(name), f"{name}: {done.message}.")
 
 
 def _add_options(routes: APIRouter, parts: Parts) -> None:
     coordinators, known_map = parts.context.coordinators, parts.context.known_map
 
-    def form(request: Request, viewer: Viewer, table: pb.TableRecord, given: dict[str, str], problem: str) -> Response:
-        status = 400 if problem else 200
-        content = {"table": table, "given": given, "problem": problem, "most": VALUE_BYTES_MAX}
-        return parts.pages.show(request, viewer, "table_options.html", status, **content)
+    def form(visit: Visit, table: pb.TableRecord, given: dict[str, str], problem: str) -> Response:
+        return visit.show_form("table_options.html", problem, table=table, given=given, most=VALUE_BYTES_MAX)
 
     @routes.get("/table-options")
-    async def ask(request: Request, viewer: Acts, name: str = "") -> Response:
+    async def ask(visit: Acts, name: str = "") -> Response:
         table = find_table(await known_map.look(), name)
         was = _options_of(table)
         given = (
             was | {"largest": was["was_largest"]} | {box: "on" for box in ("read_only", "grow") if was[f"was_{box}"]}
         )
-        return form(request, viewer, table, given, "")
+        return form(visit, table, given, "")
 
     @routes.post("/table-options")
-    async def change(request: Request, viewer: Acts) -> Response:
-        given = await form_of(request)
+    async def change(visit: Acts) -> Response:
+        given = await form_of(visit.request)
         name, read_only = given.get("name", ""), "read_only" in given
         table = find_table(await known_map.look(), name)
         given = _options_of(table) | given
         largest, problem = whole_number(given.get("largest", "") or "0", 0, VALUE_BYTES_MAX)
         if problem:
-            return form(request, viewer, table, given, problem)
+            return form(visit, table, given, problem)
         # Another user may have changed the options since the form was opened, so send only its own changes.
         was_largest, _ = whole_number(given["was_largest"] or "0", 0, VALUE_BYTES_MAX)
         wanted = TableOptionsRequest(
@@ -153,16 +142,13 @@ def _add_options(routes: APIRouter, parts: Parts) -> None:
         )
         moved_to = table.options.moved_to
         if moved_to and wanted.read_only is False and not same_text(given.get("typed", ""), name):
-            return parts.pages.confirm(
-                request,
-                viewer,
+            return visit.confirm(
                 title=f"Make {name} writable again",
                 effects=[
                     f"This table has moved to cluster {moved_to}, and the two copies cannot be merged.",
                     "Continue only if that cluster has not taken the table over or is being abandoned.",
                 ],
                 button="Make writable",
-                action="table-options",
                 back=link_to(name),
                 fields={"name": name, "largest": str(largest)}
                 | {field: given[field] for field in (*_options_of(table), "grow") if field in given},
@@ -170,12 +156,12 @@ def _add_options(routes: APIRouter, parts: Parts) -> None:
                 problem="The name does not match. Nothing was changed." if "typed" in given else "",
             )
         if wanted == TableOptionsRequest():
-            return parts.pages.redirect(request, link_to(name), "No options were changed.")
+            return visit.redirect(link_to(name), "No options were changed.")
         try:
             done = await table_commands.set_table_options(coordinators, name, wanted)
         except ServiceError as error:
-            return form(request, viewer, table, given, field_and_reason(error.message)[1])
-        return parts.pages.redirect(request, link_to(name), f"{done.message}.")
+            return form(visit, table, given, field_and_reason(error.message)[1])
+        return visit.redirect(link_to(name), f"{done.message}.")
 
 
 def _options_of(table: pb.TableRecord) -> dict[str, str]:
@@ -187,20 +173,17 @@ def _options_of(table: pb.TableRecord) -> dict[str, str]:
 def _add_drop(routes: APIRouter, parts: Parts) -> None:
     coordinators, known_map = parts.context.coordinators, parts.context.known_map
 
-    async def confirm(request: Request, viewer: Viewer, name: str, table_id: str = "", problem: str = "") -> Response:
+    async def confirm(visit: Visit, name: str, table_id: str = "", problem: str = "") -> Response:
         if name == DEFAULT_TABLE:
             raise PreconditionFailed("The default table cannot be dropped because KvDB clients depend on it.")
         known = await known_map.look()
         table = find_table(known, name)
         shards = known.view.shards.get(table.table_id, ())
         rows, all_counted = await count_rows(parts.context.orders, known.state, shards)
-        return parts.pages.confirm(
-            request,
-            viewer,
+        return visit.confirm(
             title=f"Drop {name}",
             effects=table_effects.of_drop(shards, rows, all_counted=all_counted),
             button="Drop table",
-            action="drop-table",
             back=link_to(name),
             fields={"name": name, "table_id": table_id or table.table_id},
             name=name,
@@ -208,20 +191,20 @@ def _add_drop(routes: APIRouter, parts: Parts) -> None:
         )
 
     @routes.get("/drop-table")
-    async def ask(request: Request, viewer: Acts, name: str = "") -> Response:
-        return await confirm(request, viewer, name)
+    async def ask(visit: Acts, name: str = "") -> Response:
+        return await confirm(visit, name)
 
     @routes.post("/drop-table")
-    async def drop(request: Request, viewer: Acts) -> Response:
-        given = await form_of(request)
+    async def drop(visit: Acts) -> Response:
+        given = await form_of(visit.request)
         name, table_id = given.get("name", ""), given.get("table_id", "")
         if not same_text(given.get("typed", ""), name):
-            return await confirm(request, viewer, name, table_id, "The name does not match. Nothing was dropped.")
+            return await confirm(visit, name, table_id, "The name does not match. Nothing was dropped.")
         try:
             await table_commands.drop_table(coordinators, name, table_id)
         except ServiceError as error:
-            return await confirm(request, viewer, name, table_id, field_and_reason(error.message)[1])
-        return parts.pages.redirect(request, "tables", f"{name} was dropped.")
+            return await confirm(visit, name, table_id, field_and_reason(error.message)[1])
+        return visit.redirect("tables", f"{name} was dropped.")
 
 
 def same_text(typed: str, wanted: str) -> bool:

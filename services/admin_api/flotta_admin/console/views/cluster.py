@@ -9,13 +9,12 @@ from typing import Final, NamedTuple
 from fastapi import APIRouter
 from flotta_cluster.health.findings import ClusterFinding
 from flotta_cluster.wording import sentence
-from starlette.requests import Request
 from starlette.responses import Response
 
 from flotta_admin.cluster.counted_map import CountedMap
 from flotta_admin.console.first_page import still_works, summary_tiles
 from flotta_admin.console.parts import Parts, Sees
-from flotta_admin.console.subjects import Place, place_of
+from flotta_admin.console.subjects import Place, place_of, with_places
 
 ROWS_MAX: Final = 20
 FIRST_S: Final = 0.25  # the first look at a large cluster can take longer; then the page says so
@@ -26,19 +25,18 @@ class ShownFinding(NamedTuple):
     place: Place | None  # the page where an operator can look further, or act
 
 
-def router(parts: Parts) -> APIRouter:
-    routes = APIRouter()
+def add_routes(routes: APIRouter, parts: Parts) -> None:
     status = parts.context.status
 
     @routes.get("/")
-    async def cluster(request: Request, viewer: Sees) -> Response:
+    async def cluster(visit: Sees) -> Response:
         try:
             async with asyncio.timeout(FIRST_S if parts.context.known_map.is_empty else None):
                 found, decisions, running = await asyncio.gather(status.look(), status.decisions(), status.running())
         except TimeoutError:  # the requests keep running, for the next refresh
             found = None
         if found is None:
-            return parts.pages.show(request, viewer, "cluster.html", overview=None)
+            return visit.show("cluster.html", overview=None)
         overview, view, known = found.overview, found.known.view, found.known
         processes = [
             (kind, peer)
@@ -50,9 +48,7 @@ def router(parts: Parts) -> APIRouter:
             for peer in peers[:ROWS_MAX]
         ]
         every = len(overview.coordinators) + len(overview.gateways) + len(overview.admins)
-        return parts.pages.show(
-            request,
-            viewer,
+        return visit.show(
             "cluster.html",
             overview=overview,
             problems=_shown_findings(view, (one for one in overview.findings if one.is_problem)),
@@ -62,14 +58,10 @@ def router(parts: Parts) -> APIRouter:
             figures=summary_tiles(overview, view) if known.told_ms else (),
             running=None if running is None else running[:ROWS_MAX],
             more_running=max(0, len(running or ()) - ROWS_MAX),
-            decisions=None
-            if decisions is None
-            else [(one, place_of(view, one.subject, one.kind)) for one in decisions],
+            decisions=None if decisions is None else with_places(view, decisions),
             processes=processes,
             more_processes=every - len(processes),
         )
-
-    return routes
 
 
 def _shown_findings(view: CountedMap, findings: Iterable[ClusterFinding]) -> list[ShownFinding]:

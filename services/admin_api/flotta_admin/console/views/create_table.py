@@ -8,12 +8,10 @@ from typing import Final
 from fastapi import APIRouter
 from flotta_cluster.errors import ServiceError, Timeout, Unfinished
 from flotta_cluster.table_names import table_name_fault
-from starlette.requests import Request
 from starlette.responses import Response
 
 from flotta_admin.console.forms import field_and_reason, whole_number
-from flotta_admin.console.parts import Acts, Parts, form_of
-from flotta_admin.console.sessions import Viewer
+from flotta_admin.console.parts import Acts, Parts, Visit, form_of
 from flotta_admin.console.views.tables import link_to
 from flotta_admin.models.tables import CreateTableRequest
 from flotta_admin.operations import table_commands
@@ -24,27 +22,25 @@ FIELDS: Final = {"name": "name", "num_shards": "shards", "replication_factor": "
 """Fields of requests to the coordinators, and those of the form."""
 
 
-def router(parts: Parts) -> APIRouter:
-    routes = APIRouter()
-
-    def form(request: Request, viewer: Viewer, given: Mapping[str, str], problems: Mapping[str, str]) -> Response:
+def add_routes(routes: APIRouter, parts: Parts) -> None:
+    def form(visit: Visit, given: Mapping[str, str], problems: Mapping[str, str]) -> Response:
         status = 400 if problems else 200
-        return parts.pages.show(request, viewer, "create_table.html", status, given=given, problems=problems)
+        return visit.show("create_table.html", status, given=given, problems=problems)
 
     @routes.get("/create-table")
-    async def ask(request: Request, viewer: Acts, name: str = "") -> Response:
-        return form(request, viewer, {"name": name, "shards": "1"}, {})
+    async def ask(visit: Acts, name: str = "") -> Response:
+        return form(visit, {"name": name, "shards": "1"}, {})
 
     @routes.post("/create-table")
-    async def create(request: Request, viewer: Acts) -> Response:
-        given = await form_of(request)
+    async def create(visit: Acts) -> Response:
+        given = await form_of(visit.request)
         name = given.get("name", "").strip()
         shards, shards_fault = whole_number(given.get("shards", ""), 1, SHARDS_MAX)
         replicas, replicas_fault = whole_number(given.get("replicas", "") or "0", 0, REPLICAS_MAX)
         name_fault = table_name_fault(name)
         faults = {"name": name_fault and f"The name {name_fault}.", "shards": shards_fault, "replicas": replicas_fault}
         if problems := {field: text for field, text in faults.items() if text}:
-            return form(request, viewer, given, problems)
+            return form(visit, given, problems)
         wanted = CreateTableRequest(
             name=name,
             num_shards=shards,
@@ -55,13 +51,11 @@ def router(parts: Parts) -> APIRouter:
         try:
             made = await table_commands.create_table(parts.context.coordinators, wanted)
         except Unfinished as error:
-            return parts.pages.redirect(request, link_to(name), f"{error.message}.")
+            return visit.redirect(link_to(name), f"{error.message}.")
         except Timeout as error:
             text = f"{name} may or may not have been created: {error.message}. Check the Tables page."
-            return form(request, viewer, given, {"": text})
+            return form(visit, given, {"": text})
         except ServiceError as error:
             field, reason = field_and_reason(error.message)
-            return form(request, viewer, given, {FIELDS.get(field, ""): reason})
-        return parts.pages.redirect(request, link_to(name), f"{made.message or f'{name} was created'}.")
-
-    return routes
+            return form(visit, given, {FIELDS.get(field, ""): reason})
+        return visit.redirect(link_to(name), f"{made.message or f'{name} was created'}.")

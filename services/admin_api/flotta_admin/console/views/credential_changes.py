@@ -9,12 +9,10 @@ from fastapi import APIRouter
 from flotta_cluster.errors import InvalidArgument, ServiceError, Timeout
 from flotta_cluster.wording import duration
 from pydantic import BaseModel, ValidationError
-from starlette.requests import Request
 from starlette.responses import Response
 
 from flotta_admin.console import access_words
-from flotta_admin.console.parts import Acts, Parts, form_of
-from flotta_admin.console.sessions import Viewer
+from flotta_admin.console.parts import Acts, Parts, Visit, form_of
 from flotta_admin.console.views.access import find
 from flotta_admin.models import credentials as models
 from flotta_admin.operations.credential_commands import CredentialCommands
@@ -22,32 +20,30 @@ from flotta_admin.operations.credential_commands import CredentialCommands
 M = TypeVar("M", bound=BaseModel)
 
 
-def router(parts: Parts) -> APIRouter:
-    routes = APIRouter()
+def add_routes(routes: APIRouter, parts: Parts) -> None:
     orders = CredentialCommands(parts.context.coordinators)
-    pages = parts.pages
 
     @routes.get("/create-credential")
-    async def ask_create(request: Request, viewer: Acts) -> Response:
-        return _creation(request, viewer, "")
+    async def ask_create(visit: Acts) -> Response:
+        return _creation(visit, "")
 
     @routes.post("/create-credential")
-    async def create(request: Request, viewer: Acts) -> Response:
-        given = await form_of(request)
+    async def create(visit: Acts) -> Response:
+        given = await form_of(visit.request)
         name = given.get("name", "").strip()
         try:
             made = await orders.create(
-                models.CreateCredentialRequest(name=name, signed=given.get("signed") == "yes"), viewer.name
+                models.CreateCredentialRequest(name=name, signed=given.get("signed") == "yes"), visit.viewer.name
             )
         except Timeout as error:
             text = f"{name} may or may not have been created: {error.message}."
-            return _creation(request, viewer, f"{text} If it is listed on the Access page, rotate its token.", name)
+            return _creation(visit, f"{text} If it is listed on the Access page, rotate its token.", name)
         except ServiceError as error:
-            return _creation(request, viewer, error.message, name)
-        return _token(request, viewer, made)
+            return _creation(visit, error.message, name)
+        return _token(visit, made)
 
     @routes.get("/rotate-token")
-    async def ask_rotate(request: Request, viewer: Acts, name: str = "", keep_ms: str = "0") -> Response:
+    async def ask_rotate(visit: Acts, name: str = "", keep_ms: str = "0") -> Response:
         found = find(await orders.known(), name)
         kept = _parse_form(models.RotateRequest, keep_ms=_number("keep_ms", keep_ms)).keep_ms
         old = f"Its old {'token' if found.tokens == 1 else 'tokens'}"
@@ -55,91 +51,82 @@ def router(parts: Parts) -> APIRouter:
         if found.tokens:
             fate = f"stay valid for another {duration(kept)}" if kept else "stop working within a second"
             effects.append(f"{old} will {fate}. Update your applications before then.")
-        return pages.confirm(
-            *(request, viewer),
+        return visit.confirm(
             title=f"Rotate the token of {name}",
             effects=effects,
             button="Rotate token",
-            action="rotate-token",
             back=_page(name),
             fields={"name": name, "keep_ms": str(kept)},
         )
 
     @routes.post("/rotate-token")
-    async def rotate(request: Request, viewer: Acts) -> Response:
-        given = await form_of(request)
+    async def rotate(visit: Acts) -> Response:
+        given = await form_of(visit.request)
         order = _parse_form(models.RotateRequest, keep_ms=_number("keep_ms", given.get("keep_ms", "0")))
         name = given.get("name", "")
         try:
-            made = await orders.rotate(name, order, viewer.name)
+            made = await orders.rotate(name, order, visit.viewer.name)
         except Timeout as error:
             text = (
                 f"The token of {name} may or may not have been rotated, and a new one cannot be shown: {error.message}."
             )
             raise Timeout(f"{text} The old tokens may no longer be valid. Rotate the token again.") from error
-        return _token(request, viewer, made)
+        return _token(visit, made)
 
     @routes.get("/set-right")
-    async def ask_grant(request: Request, viewer: Acts) -> Response:
-        given = dict(request.query_params)
+    async def ask_grant(visit: Acts) -> Response:
+        given = dict(visit.request.query_params)
         name, order, known = given.get("name", ""), _grant(given), await orders.known()
         find(known, name)
         if order.scope == "table" and order.table not in known.tables.values():
             raise InvalidArgument(f"Table {order.table!r:.150} not found. Go back and correct the name.")
-        return pages.confirm(
-            *(request, viewer),
+        return visit.confirm(
             title=access_words.title_of(name, order),
             effects=access_words.of_grant(name, order, known.all()),
             button="Revoke permission" if order.right == "none" else "Set permission",
-            action="set-right",
             back=_page(name),
             fields={"name": name, **{field: str(value) for field, value in order.model_dump().items()}},
         )
 
     @routes.post("/set-right")
-    async def grant(request: Request, viewer: Acts) -> Response:
-        given = await form_of(request)
-        done = await orders.grant(given.get("name", ""), _grant(given), viewer.name)
-        return pages.redirect(request, _page(done.name), f"{done.message}.")
+    async def grant(visit: Acts) -> Response:
+        given = await form_of(visit.request)
+        done = await orders.grant(given.get("name", ""), _grant(given), visit.viewer.name)
+        return visit.redirect(_page(done.name), f"{done.message}.")
 
     @routes.get("/drop-credential")
-    async def ask_drop(request: Request, viewer: Acts, name: str = "") -> Response:
-        return await _dropping(request, viewer, name, "")
+    async def ask_drop(visit: Acts, name: str = "") -> Response:
+        return await _dropping(visit, name, "")
 
     @routes.post("/drop-credential")
-    async def drop(request: Request, viewer: Acts) -> Response:
-        given = await form_of(request)
+    async def drop(visit: Acts) -> Response:
+        given = await form_of(visit.request)
         name = given.get("name", "")
         if given.get("typed", "").strip() != name:
-            return await _dropping(request, viewer, name, f"Type {name} to confirm. Nothing was changed.")
-        done = await orders.drop(name, viewer.name)
-        return pages.redirect(request, "access", f"{done.message}.")
+            return await _dropping(visit, name, f"Type {name} to confirm. Nothing was changed.")
+        done = await orders.drop(name, visit.viewer.name)
+        return visit.redirect("access", f"{done.message}.")
 
-    async def _dropping(request: Request, viewer: Viewer, name: str, problem: str) -> Response:
-        return pages.confirm(
-            *(request, viewer),
+    async def _dropping(visit: Visit, name: str, problem: str) -> Response:
+        return visit.confirm(
             title=f"Drop {name}",
             effects=access_words.of_drop(find(await orders.known(), name)),
             button="Drop credential",
-            action="drop-credential",
             back=_page(name),
             fields={"name": name},
             name=name,
             problem=problem,
         )
 
-    def _creation(request: Request, viewer: Viewer, problem: str, name: str = "") -> Response:
-        status = 400 if problem else 200
-        return pages.show(request, viewer, "create_credential.html", status, problem=problem, name=name)
+    def _creation(visit: Visit, problem: str, name: str = "") -> Response:
+        return visit.show_form("create_credential.html", problem, name=name)
 
-    def _token(request: Request, viewer: Viewer, made: models.NewToken) -> Response:
+    def _token(visit: Visit, made: models.NewToken) -> Response:
         """No cache may keep this page, nor the browser for its way back."""
-        answer = pages.show(request, viewer, "token.html", made=made)
+        answer = visit.show("token.html", made=made)
         answer.headers["cache-control"] = "no-store"
         del answer.headers["etag"]
         return answer
-
-    return routes
 
 
 def _page(name: str) -> str:

@@ -35,7 +35,7 @@ from flotta_admin.console.key_parts import (
     show_bytes,
     view_of,
 )
-from flotta_admin.console.parts import Parts, SignedIn, SignInNeeded, form_of
+from flotta_admin.console.parts import Parts, SignedIn, SignInNeeded, Visit, form_of, require_sign_in
 from flotta_admin.console.sessions import Viewer
 
 FILE: Final = "file"
@@ -68,8 +68,7 @@ class Typed:
         return cls(**{name: value for name, value in given.items() if name in names and isinstance(value, str)})
 
 
-def router(parts: Parts) -> APIRouter:
-    routes = APIRouter()
+def add_routes(routes: APIRouter, parts: Parts) -> None:
     client = parts.context.keys
     clock = parts.context.clock
 
@@ -111,24 +110,26 @@ def router(parts: Parts) -> APIRouter:
         )
 
     @routes.get("/edit-key")
-    async def edit(request: Request, viewer: SignedIn, table: str, written: str = "") -> Response:
-        key = bytes_in(request, "key")
+    async def edit(visit: SignedIn, table: str, written: str = "") -> Response:
+        key = bytes_in(visit.request, "key")
         row = None
         if key:
             try:
-                row = await client.get(viewer.token, table, key)
+                row = await client.get(visit.viewer.token, table, key)
             except ServiceError:
-                return parts.pages.redirect(request, link("key", table=table, key=key))  # which says why
+                return visit.redirect(link("key", table=table, key=key))  # which says why
         if row is None:
-            return form(request, viewer, table, key, Typed(written=written if written in (HEX, FILE) else TEXT))
+            return form(
+                visit.request, visit.viewer, table, key, Typed(written=written if written in (HEX, FILE) else TEXT)
+            )
         typed, notes = _form_of(row, written)
-        return form(request, viewer, table, key, typed, notes=notes)
+        return form(visit.request, visit.viewer, table, key, typed, notes=notes)
 
     @routes.post("/edit-key")
     async def save(request: Request, table: str) -> Response:
         key = bytes_in(request, "key")
         try:
-            viewer = await parts.signed_in(request)
+            viewer = (await require_sign_in(request)).viewer
         except SignInNeeded as error:
             if not _is_short(request):
                 raise
@@ -194,28 +195,26 @@ def router(parts: Parts) -> APIRouter:
         return form(request, viewer, table, key, typed, problem=text, status=409, stored=row)
 
     @routes.get("/delete-key")
-    async def ask(request: Request, viewer: SignedIn, table: str) -> Response:
-        return await confirm(request, viewer, table, bytes_in(request, "key"))
+    async def ask(visit: SignedIn, table: str) -> Response:
+        return await confirm(visit, table, bytes_in(visit.request, "key"))
 
     @routes.post("/delete-key")
-    async def delete(request: Request, viewer: SignedIn, table: str) -> Response:
-        key = bytes_in(request, "key")
-        version = _number((await form_of(request)).get("version", ""))
+    async def delete(visit: SignedIn, table: str) -> Response:
+        key = bytes_in(visit.request, "key")
+        version = _number((await form_of(visit.request)).get("version", ""))
         try:
-            await client.delete(viewer.token, table, key, version)
+            await client.delete(visit.viewer.token, table, key, version)
         except VersionMismatch:
             text = "This key was changed after you opened this page. Nothing was deleted. Review the key first."
-            return await confirm(request, viewer, table, key, text)
-        return parts.pages.redirect(request, link("keys", table=table), f"{key_bytes.name_of(key)} was deleted.")
+            return await confirm(visit, table, key, text)
+        return visit.redirect(link("keys", table=table), f"{key_bytes.name_of(key)} was deleted.")
 
-    async def confirm(request: Request, viewer: Viewer, table: str, key: bytes, problem: str = "") -> Response:
+    async def confirm(visit: Visit, table: str, key: bytes, problem: str = "") -> Response:
         name, back = key_bytes.name_of(key), link("key", table=table, key=key)
-        row = await client.get(viewer.token, table, key)
+        row = await client.get(visit.viewer.token, table, key)
         if row is None:
-            return parts.pages.redirect(request, link("keys", table=table), f"{name} no longer exists.")
-        return parts.pages.confirm(
-            request,
-            viewer,
+            return visit.redirect(link("keys", table=table), f"{name} no longer exists.")
+        return visit.confirm(
             title=f"Delete {name}?",
             effects=(
                 f"The key and its value of {exact_size(row.value)} will be deleted from table {table}.",
@@ -227,8 +226,6 @@ def router(parts: Parts) -> APIRouter:
             fields={"version": str(row.version)},
             problem=problem,
         )
-
-    return routes
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,7 +10,6 @@ from typing import Any, Final
 from fastapi import APIRouter
 from flotta_cluster.errors import InvalidArgument, ServiceError
 from flotta_proto.kvdb.gateway_pb2 import KeyValue
-from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
 from flotta_admin.callers import RefusedCaller
@@ -34,60 +33,57 @@ TABLES_SHOWN: Final = 100
 CHUNK_BYTES: Final = 64 << 10
 
 
-def router(parts: Parts) -> APIRouter:
-    routes = APIRouter()
+def add_routes(routes: APIRouter, parts: Parts) -> None:
     client = parts.context.keys
 
     @routes.get("/keys")
-    async def keys(
-        request: Request, viewer: SignedIn, table: str = "", written: str = TEXT, page: str = ""
-    ) -> Response:
+    async def keys(visit: SignedIn, table: str = "", written: str = TEXT, page: str = "") -> Response:
         """Without a table the page offers those that the viewer may read. A lone one is shown at once."""
-        typed = bytes_in(request, "prefix")
+        typed = bytes_in(visit.request, "prefix")
         found = _Found(table=table, typed=typed.decode(errors="replace"), written=written, page=page)
         status = 200
         try:
             if not found.table:
-                found.tables = await client.tables(viewer.token)
+                found.tables = await client.tables(visit.viewer.token)
                 if len(found.tables) == 1:
                     found.table, found.tables = found.tables[0], None
             if found.table:
                 prefix = key_bytes.from_hex(found.typed, "Prefix") if written == HEX else typed
                 if not key_bytes.is_printable(prefix):
                     found.typed, found.written = prefix.hex(), HEX
-                rows, token = await client.page(viewer.token, found.table, prefix, ROWS, _token_of(page))
+                rows, token = await client.page(visit.viewer.token, found.table, prefix, ROWS, _token_of(page))
                 found.take(prefix, rows, token)
         except ServiceError as error:
             found.problem, status = sentence(error), error.http_status
-            found.needs_token = needs_token(viewer, error)
-        return parts.pages.show(request, viewer, "keys.html", status, **vars(found), most=TABLES_SHOWN)
+            found.needs_token = needs_token(visit.viewer, error)
+        return visit.show("keys.html", status, **vars(found), most=TABLES_SHOWN)
 
     @routes.get("/key")
-    async def key(request: Request, viewer: SignedIn, table: str, view: str = "") -> Response:
-        wanted = bytes_in(request, "key")
+    async def key(visit: SignedIn, table: str, view: str = "") -> Response:
+        wanted = bytes_in(visit.request, "key")
         content: dict[str, Any] = {"table": table, "shown": show_bytes(wanted), "name": key_bytes.name_of(wanted)}
         content["links"] = {name: link(page, table=table, key=wanted) for name, page in _PAGES.items()}
         content["links"]["all"] = link("keys", table=table)
         content |= {"row": None, "view": None, "size": "", "problem": "", "needs_token": False}
         status = 200
         try:
-            row = await client.get(viewer.token, table, wanted)
+            row = await client.get(visit.viewer.token, table, wanted)
             if row is None:
                 status = 404
             else:
                 content |= {"row": row, "view": view_of(row.value, view), "size": exact_size(row.value)}
         except ServiceError as error:
-            content |= {"problem": sentence(error), "needs_token": needs_token(viewer, error)}
+            content |= {"problem": sentence(error), "needs_token": needs_token(visit.viewer, error)}
             status = error.http_status
-        return parts.pages.show(request, viewer, "key.html", status, **content)
+        return visit.show("key.html", status, **content)
 
     @routes.get("/key-value")
-    async def key_value(request: Request, viewer: SignedIn, table: str) -> Response:
+    async def key_value(visit: SignedIn, table: str) -> Response:
         """The whole value, as a file."""
-        wanted = bytes_in(request, "key")
-        row = await client.get(viewer.token, table, wanted)
+        wanted = bytes_in(visit.request, "key")
+        row = await client.get(visit.viewer.token, table, wanted)
         if row is None:
-            return parts.pages.redirect(request, link("key", table=table, key=wanted))
+            return visit.redirect(link("key", table=table, key=wanted))
         name = "".join(letter if letter.isalnum() or letter in "-_." else "_" for letter in key_bytes.name_of(wanted))
         name = name.encode("ascii", "replace").decode().replace("?", "_").strip(".") or "value"
         headers = {
@@ -99,19 +95,17 @@ def router(parts: Parts) -> APIRouter:
         return StreamingResponse(_chunks(row.value), media_type="application/octet-stream", headers=headers)
 
     @routes.post("/key-token")
-    async def key_token(request: Request, viewer: SignedIn) -> Response:
+    async def key_token(visit: SignedIn) -> Response:
         """Take a token beside the admin key; an empty one: ask as `anonymous` again."""
-        given = await form_of(request)
+        given = await form_of(visit.request)
         token, page = given.get("token", "").strip(), given.get("to", "")
-        found = await parts.sessions.with_token(request, viewer, token)
+        found = await parts.sessions.with_token(visit.request, visit.viewer, token)
         if isinstance(found, RefusedCaller):
             content = {"problem": reason_of(found), "to": page}
-            return parts.pages.show(request, viewer, "key_token.html", found.status, **content)
-        answer = parts.pages.redirect(request, page if page.partition("?")[0] in ("keys", "key") else "keys")
-        parts.sessions.start(request, answer, found)
+            return visit.show("key_token.html", found.status, **content)
+        answer = visit.redirect(page if page.partition("?")[0] in ("keys", "key") else "keys")
+        parts.sessions.start(visit.request, answer, found)
         return answer
-
-    return routes
 
 
 _PAGES: Final = {"key": "key", "edit": "edit-key", "delete": "delete-key", "value": "key-value"}

@@ -7,12 +7,10 @@ from typing import Final
 from fastapi import APIRouter
 from flotta_cluster.errors import PreconditionFailed, ServiceError
 from flotta_cluster.health.mirror_reports import MirrorReport, behind, reports_of_list
-from starlette.requests import Request
 from starlette.responses import Response
 
 from flotta_admin.console.forms import field_and_reason
-from flotta_admin.console.parts import Acts, Parts, form_of
-from flotta_admin.console.sessions import Viewer
+from flotta_admin.console.parts import Acts, Parts, Visit, form_of
 from flotta_admin.console.views.change_table import same_text
 from flotta_admin.console.views.tables import find_table, link_to
 from flotta_admin.operations import mirror_commands
@@ -29,8 +27,7 @@ UNSAFE: Final = (
 )
 
 
-def router(parts: Parts) -> APIRouter:
-    routes = APIRouter()
+def add_routes(routes: APIRouter, parts: Parts) -> None:
     coordinators = parts.context.coordinators
 
     async def find(name: str) -> MirrorReport:
@@ -42,16 +39,13 @@ def router(parts: Parts) -> APIRouter:
             raise PreconditionFailed(f"{name} is an ordinary table, not a mirror.")
         return found
 
-    async def confirm(request: Request, viewer: Viewer, name: str, *, unsafe: bool, problem: str = "") -> Response:
+    async def confirm(visit: Visit, name: str, *, unsafe: bool, problem: str = "") -> Response:
         report = await find(name)
         now = f"Currently {behind(report)}."
-        return parts.pages.confirm(
-            request,
-            viewer,
+        return visit.confirm(
             title=f"Promote {name}" + (" without its source" if unsafe else ""),
             effects=[now, *(UNSAFE if unsafe else PLANNED)],
             button="Promote",
-            action="promote-mirror",
             back=link_to(name),
             fields={"name": name, "unsafe": "1" if unsafe else ""},
             name=name if unsafe else "",
@@ -59,44 +53,39 @@ def router(parts: Parts) -> APIRouter:
         )
 
     @routes.get("/promote-mirror")
-    async def ask(request: Request, viewer: Acts, name: str = "", unsafe: str = "") -> Response:
-        return await confirm(request, viewer, name, unsafe=bool(unsafe))
+    async def ask(visit: Acts, name: str = "", unsafe: str = "") -> Response:
+        return await confirm(visit, name, unsafe=bool(unsafe))
 
     @routes.post("/promote-mirror")
-    async def promote(request: Request, viewer: Acts) -> Response:
-        given = await form_of(request)
+    async def promote(visit: Acts) -> Response:
+        given = await form_of(visit.request)
         name, unsafe = given.get("name", ""), bool(given.get("unsafe"))
         if unsafe and not same_text(given.get("typed", ""), name):
             problem = "The name does not match. Nothing was changed."
-            return await confirm(request, viewer, name, unsafe=True, problem=problem)
+            return await confirm(visit, name, unsafe=True, problem=problem)
         report = await find(name)
         try:
             done = await mirror_commands.promote(coordinators, report.name, unsafe=unsafe)
         except ServiceError as error:
-            return await confirm(request, viewer, name, unsafe=unsafe, problem=field_and_reason(error.message)[1])
-        return parts.pages.redirect(request, link_to(name), f"{done.message}.")
+            return await confirm(visit, name, unsafe=unsafe, problem=field_and_reason(error.message)[1])
+        return visit.redirect(link_to(name), f"{done.message}.")
 
     @routes.get("/cancel-promotion")
-    async def ask_cancel(request: Request, viewer: Acts, name: str = "") -> Response:
+    async def ask_cancel(visit: Acts, name: str = "") -> Response:
         await find(name)
-        return parts.pages.confirm(
-            request,
-            viewer,
+        return visit.confirm(
             title=f"Cancel the promotion of {name}",
             effects=[
                 "This table follows its source again.",
                 "The source stays read-only until its own cluster makes it writable.",
             ],
             button="Cancel promotion",
-            action="cancel-promotion",
             back=link_to(name),
             fields={"name": name},
         )
 
     @routes.post("/cancel-promotion")
-    async def cancel(request: Request, viewer: Acts) -> Response:
-        name = (await form_of(request)).get("name", "")
+    async def cancel(visit: Acts) -> Response:
+        name = (await form_of(visit.request)).get("name", "")
         done = await mirror_commands.cancel(coordinators, (await find(name)).name)
-        return parts.pages.redirect(request, link_to(name), f"{done.message}.")
-
-    return routes
+        return visit.redirect(link_to(name), f"{done.message}.")

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from functools import partial
+from typing import Final, Generic, NamedTuple, TypeVar
 from urllib.parse import quote
 
 from fastapi import APIRouter
@@ -13,18 +14,15 @@ from flotta_cluster.errors import NotFound, ServiceError
 from flotta_cluster.health.findings import findings_about, judge
 from flotta_cluster.health.overview import Overview
 from flotta_proto.flotta import operator_pb2
-from flotta_proto.flotta.cluster_pb2 import ExplainShardResponse
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState, NodeRecord
-from starlette.requests import Request
 from starlette.responses import Response
 
 from flotta_admin.cluster.cluster_status import with_notices
 from flotta_admin.cluster.decisions import find_decisions
 from flotta_admin.cluster.known_map import KnownMap
-from flotta_admin.console.answers import AnswerCache
-from flotta_admin.console.nodes_overview import DRAINS, Drain, HeldShard, NodeSummary, drains, held_shards, summaries
+from flotta_admin.console.nodes_overview import DRAINS, Drain, NodeSummary, drains, held_shards, summaries
 from flotta_admin.console.parts import Parts, Sees
-from flotta_admin.console.views.activity import with_places
+from flotta_admin.console.subjects import with_places
 from flotta_admin.context import Context
 from flotta_admin.operations import restarts
 
@@ -104,22 +102,19 @@ async def _operations(context: Context) -> Sequence[operator_pb2.Job]:
         return ()
 
 
-def router(parts: Parts) -> APIRouter:
-    routes = APIRouter()
+def add_routes(routes: APIRouter, parts: Parts) -> None:
     context, coordinators = parts.context, parts.context.coordinators
     answers = parts.answers
 
     @routes.get("/nodes")
-    async def nodes(request: Request, viewer: Sees, q: str = "", page: int = 1) -> Response:
+    async def nodes(visit: Sees, q: str = "", page: int = 1) -> Response:
         seen = await look(context)
         every = seen.summaries()
         found = [one for one in every if _matches(one, q)]
         told: dict[str, list[str]] = {}
         for one in seen.overview.findings:
             told.setdefault(one.subject, []).append(one.text)
-        return parts.pages.show(
-            request,
-            viewer,
+        return visit.show(
             "nodes.html",
             known=seen.known,
             total=len(every),
@@ -133,34 +128,27 @@ def router(parts: Parts) -> APIRouter:
         )
 
     @routes.get("/node")
-    async def node(request: Request, viewer: Sees, id: str, page: int = 1) -> Response:
+    async def node(visit: Sees, id: str, page: int = 1) -> Response:
         seen = await look(context)
         summary = seen.summary(id)
         held = await asyncio.to_thread(held_shards, seen.known.view, id)
         rows = Rows.of(held, page)
         asked = [one for one in rows.shown if not one.is_well][:EXPLAINED_MAX]
+        may_restart = partial(restarts.may_restart, coordinators, context.orders, context.recovery_commands, id)
+        running = (job for job in seen.operations if job.subject == id and job.status == "RUNNING")
         ping, restart, decisions, *why = await asyncio.gather(
             answers.get(f"ping {id}", lambda: context.probe.ping(summary.record.address, id)),
-            answers.get(f"restart {id}", lambda: _may_restart(context, id)),
+            answers.get(f"restart {id}", may_restart),
             answers.get(f"decisions {id}", lambda: find_decisions(coordinators, subject=id, limit=DECISIONS_SHOWN)),
-            *(_why(context, answers, one) for one in asked),
+            *(parts.explain(one.shard_id) for one in asked),
         )
-        return parts.pages.show(
-            request,
-            viewer,
+        return visit.show(
             "node.html",
             known=seen.known,
             id=id,
             node=summary,
             problems=findings_about(seen.state, seen.overview.findings, id),
-            operation=next(
-                (
-                    one
-                    for one in seen.operations
-                    if one.subject == id and one.kind in DRAINS and one.status == "RUNNING"
-                ),
-                None,
-            ),
+            operation=next((job for job in running if job.kind in DRAINS), None),
             ping=(False, ping) if isinstance(ping, str) else ping,
             restart=restart,
             rows=rows,
@@ -170,18 +158,8 @@ def router(parts: Parts) -> APIRouter:
             decisions=decisions if isinstance(decisions, str) else with_places(seen.known.view, decisions),
         )
 
-    return routes
-
 
 def _matches(node: NodeSummary, words: str) -> bool:
     record = node.record
     text = f"{record.node_id} {record.address} {record.zone} {node.status} {node.drain} {record.detail.release}"
     return all(word in text.casefold() for word in words.casefold().split())
-
-
-async def _may_restart(context: Context, node_id: str) -> Any:
-    return await restarts.may_restart(context.coordinators, context.orders, context.recovery_commands, node_id)
-
-
-async def _why(context: Context, answers: AnswerCache, shard: HeldShard) -> ExplainShardResponse | str:
-    return await answers.get(f"why {shard.shard_id}", lambda: context.coordinators.explain(shard.shard_id))

@@ -15,26 +15,23 @@ from flotta_backup.stores.places import in_s3
 from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed, ServiceError
 from flotta_cluster.wording import count, name_some
 from flotta_proto.kvdb.coordinator_pb2 import DEAD
-from starlette.requests import Request
 from starlette.responses import Response
 
 from flotta_admin.backups.copier import PlannedRestore
 from flotta_admin.backups.restorable import trial_command
 from flotta_admin.backups.saved_backups import SavedBackup
-from flotta_admin.console.parts import Acts, Parts, Sees, form_of
-from flotta_admin.console.sessions import Viewer
+from flotta_admin.console.parts import Acts, Parts, Sees, Visit, form_of
 from flotta_admin.context import check_disk
 
 SHOWN_MAX: Final = 100
 FIELDS: Final = ("from", "table", "as", "until", "shards", "replicas")
 
 
-def router(parts: Parts) -> APIRouter:
-    routes = APIRouter()
-    context, pages = parts.context, parts.pages
+def add_routes(routes: APIRouter, parts: Parts) -> None:
+    context = parts.context
 
     @routes.get("/backup")
-    async def backup(request: Request, viewer: Sees, name: str = "", q: str = "", after: str = "") -> Response:
+    async def backup(visit: Sees, name: str = "", q: str = "", after: str = "") -> Response:
         found, root = await _find(parts, name)
         sizes = {}
         if not found.is_archive and found.is_complete and not found.damage:
@@ -42,8 +39,8 @@ def router(parts: Parts) -> APIRouter:
             manifest = await asyncio.to_thread(read_manifest, context.copier.path(name))
             sizes = {table.name: table for table in manifest.tables}
         names = [table for table in sorted(found.tables) if q in table and table > after]
-        return pages.show(
-            *(request, viewer, "backup.html"),
+        return visit.show(
+            "backup.html",
             found=found,
             sizes=sizes,
             tables=names[:SHOWN_MAX],
@@ -55,93 +52,89 @@ def router(parts: Parts) -> APIRouter:
         )
 
     @routes.get("/restore")
-    async def choose(request: Request, viewer: Acts) -> Response:
-        given = dict(request.query_params)
+    async def choose(visit: Acts) -> Response:
+        given = dict(visit.request.query_params)
         table = given.get("table", "")
-        return await _form(request, viewer, {"as": f"{table}-restored" if table else ""} | given)
+        return await _form(visit, {"as": f"{table}-restored" if table else ""} | given)
 
     @routes.get("/restore-table")
-    async def ask(request: Request, viewer: Acts) -> Response:
-        given = dict(request.query_params)
+    async def ask(visit: Acts) -> Response:
+        given = dict(visit.request.query_params)
         try:
-            planned, until = await _plan(given)
+            directory, spec, until = _parse_form(given)
+            await check_disk(context)
+            planned = await context.copier.plan_restore(directory, spec, until)
             nodes = sum(one.status != DEAD for one in (await context.coordinators.state()).nodes.values())
             effects = effects_of(planned, given, until, nodes)
         except ServiceError as error:
-            return await _form(request, viewer, given, error.message)
-        return pages.confirm(
-            *(request, viewer),
+            return await _form(visit, given, error.message)
+        return visit.confirm(
             title=f"Restore {given['table']} as {planned.wanted[0].name}",
             effects=effects,
             button="Restore",
-            action="restore-table",
             back=f"backup?name={quote(given.get('from', ''), safe='')}",
             fields={field: given.get(field, "") for field in FIELDS},
         )
 
     @routes.post("/restore-table")
-    async def restore(request: Request, viewer: Acts) -> Response:
-        given = await form_of(request)
+    async def restore(visit: Acts) -> Response:
+        given = await form_of(visit.request)
         try:
             directory, ordered, until = _parse_form(given)
             await check_disk(context)
             done = await context.copier.begin_restore(directory, ordered, until)
         except ServiceError as error:
-            return await _form(request, viewer, given, error.message)
+            return await _form(visit, given, error.message)
         text = f"{given['table']} is being restored as {ordered.names[given['table']]} (operation {done.job.number})."
-        return pages.redirect(request, "backups", text)
+        return visit.redirect("backups", text)
 
     @routes.get("/continue-restore")
-    async def ask_to_continue(request: Request, viewer: Acts) -> Response:
-        directory = request.query_params.get("from", "")
+    async def ask_to_continue(visit: Acts) -> Response:
+        directory = visit.request.query_params.get("from", "")
         await _unfinished(directory)
         await check_disk(context)
         planned = await context.copier.plan_restore(directory, RestoreSpec())
         names = name_some([one.name for one in planned.wanted])
-        return pages.confirm(
-            *(request, viewer),
+        return visit.confirm(
             title=f"Resume the restore from {directory}",
             effects=[f"All keys of {names} will be loaded, including those already restored.", AFTERWARDS],
             button="Resume restore",
-            action="continue-restore",
             back="backups",
             fields={"from": directory},
         )
 
     @routes.post("/continue-restore")
-    async def resume(request: Request, viewer: Acts) -> Response:
-        directory = (await form_of(request)).get("from", "")
+    async def resume(visit: Acts) -> Response:
+        directory = (await form_of(visit.request)).get("from", "")
         await _unfinished(directory)
         await check_disk(context)
         done = await context.copier.begin_restore(directory, RestoreSpec())
-        return pages.redirect(request, "backups", f"Restore resumed as operation {done.job.number}.")
+        return visit.redirect("backups", f"Restore resumed as operation {done.job.number}.")
 
     @routes.get("/abandon-restore")
-    async def ask_to_abandon(request: Request, viewer: Acts) -> Response:
-        return await _abandoning(request, viewer, request.query_params.get("from", ""))
+    async def ask_to_abandon(visit: Acts) -> Response:
+        return await _abandoning(visit, visit.request.query_params.get("from", ""))
 
     @routes.post("/abandon-restore")
-    async def abandon(request: Request, viewer: Acts) -> Response:
-        given = await form_of(request)
+    async def abandon(visit: Acts) -> Response:
+        given = await form_of(visit.request)
         directory = given.get("from", "")
         if given.get("typed", "").strip() != directory:
-            return await _abandoning(request, viewer, directory, f"Type {directory} to confirm. Nothing was changed.")
+            return await _abandoning(visit, directory, f"Type {directory} to confirm. Nothing was changed.")
         await check_disk(context)
         done = await context.copier.abandon(directory)
-        return pages.redirect(request, "backups", f"{done.message[:1].upper()}{done.message[1:]}.")
+        return visit.redirect("backups", f"{done.message[:1].upper()}{done.message[1:]}.")
 
-    async def _abandoning(request: Request, viewer: Viewer, directory: str, problem: str = "") -> Response:
+    async def _abandoning(visit: Visit, directory: str, problem: str = "") -> Response:
         names = await _unfinished(directory)
         others = [name for name in names if name != "default"]
         effects = [f"{name_some(others)} will be dropped, with all keys that were restored."] if others else []
         if "default" in names:
             effects.append("All keys in the default table will be deleted, and it will accept writes again.")
-        return pages.confirm(
-            *(request, viewer),
+        return visit.confirm(
             title=f"Abandon the restore from {directory}",
             effects=[*effects, "The backup is not changed."],
             button="Abandon restore",
-            action="abandon-restore",
             back="backups",
             fields={"from": directory},
             name=directory,
@@ -156,18 +149,11 @@ def router(parts: Parts) -> APIRouter:
             raise NotFound(f"There is no unfinished restore from {directory!r:.150}.")
         return names
 
-    async def _form(request: Request, viewer: Viewer, given: dict[str, str], problem: str = "") -> Response:
+    async def _form(visit: Visit, given: dict[str, str], problem: str = "") -> Response:
         directory = given.get("from", "")
         found, _ = await _find(parts, directory)
-        filled, status = {field: given.get(field, "") for field in FIELDS}, 400 if problem else 200
-        return pages.show(request, viewer, "restore.html", status, found=found, problem=problem, given=filled)
-
-    async def _plan(given: dict[str, str]) -> tuple[PlannedRestore, RestorePoint | None]:
-        directory, ordered, until = _parse_form(given)
-        await check_disk(context)
-        return await context.copier.plan_restore(directory, ordered, until), until
-
-    return routes
+        filled = {field: given.get(field, "") for field in FIELDS}
+        return visit.show_form("restore.html", problem, found=found, given=filled)
 
 
 AFTERWARDS: Final = "Clients cannot write to it until the restore finishes. An interrupted restore can be resumed."

@@ -6,7 +6,6 @@ from typing import Any
 
 from fastapi import APIRouter
 from flotta_cluster.errors import ServiceError
-from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
 from flotta_admin.console.parts import Parts, Sees
@@ -14,12 +13,11 @@ from flotta_admin.console.plots import Merged, PlotKind
 from flotta_admin.console.stats import CLUSTER, MetricsReader
 
 
-def router(parts: Parts) -> APIRouter:
-    routes = APIRouter()
+def add_routes(routes: APIRouter, parts: Parts) -> None:
     reader = MetricsReader(parts.context.coordinators, parts.context.orders, parts.context.figures)
 
     @routes.get("/figures")
-    async def figures(viewer: Sees, of: str = CLUSTER) -> Response:
+    async def figures(visit: Sees, of: str = CLUSTER) -> Response:
         """For `plots.js`. An error is a sentence among the notes."""
         try:
             found = await reader.read(of)
@@ -35,13 +33,11 @@ def router(parts: Parts) -> APIRouter:
         )
 
     @routes.get("/plots")
-    async def plots(request: Request, viewer: Sees, of: str = CLUSTER) -> Response:
+    async def plots(visit: Sees, of: str = CLUSTER) -> Response:
         found = await reader.read(of)
         merged = Merged(found.processes, parts.context.clock.wall_ms())
         drawn = [(kind, merged.drawn(kind)) for kind in found.plots]
-        return parts.pages.show(request, viewer, "plots_text.html", of=of, plots=drawn, missing=found.missing)
-
-    return routes
+        return visit.show("plots_text.html", of=of, plots=drawn, missing=found.missing)
 
 
 def _plot(kind: PlotKind, merged: Merged) -> dict[str, Any]:

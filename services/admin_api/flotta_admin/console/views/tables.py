@@ -16,13 +16,13 @@ from flotta_cluster.table_options import options_in_words
 from flotta_proto.flotta.operator_pb2 import ListJobsRequest
 from flotta_proto.flotta.sizes_pb2 import ReadSizesResponse
 from flotta_proto.kvdb import coordinator_pb2 as pb
-from starlette.requests import Request
 from starlette.responses import Response
 
 from flotta_admin.cluster import convert
 from flotta_admin.cluster.known_map import KnownMap
 from flotta_admin.cluster.table_pages import matching, page_of
 from flotta_admin.console.parts import Parts, Sees
+from flotta_admin.console.views.nodes import Rows
 from flotta_admin.models.operations import Operation
 
 ROWS: Final = 100
@@ -34,11 +34,9 @@ SHARDS_LOOKED_AT: Final = 20_000
 NEW: Final = TableHealth("CREATING", 0, 0)
 
 
-def router(parts: Parts) -> APIRouter:
-    routes = APIRouter()
-
+def add_routes(routes: APIRouter, parts: Parts) -> None:
     @routes.get("/tables")
-    async def tables(request: Request, viewer: Sees, q: str = "", after: str = "", show: str = "") -> Response:
+    async def tables(visit: Sees, q: str = "", after: str = "", show: str = "") -> Response:
         known = await parts.context.known_map.look()
         every, health = known.view.tables, await asyncio.to_thread(lambda: known.view.health)
         text = q.strip()[:SEARCH_CHARS_MAX]
@@ -57,10 +55,10 @@ def router(parts: Parts) -> APIRouter:
         ]
         content: dict[str, Any] = {"text": text, "show": show, "page": page, "rows": rows, "known": known}
         counts = {"total": len(every), "found": len(found), "ill": len(ill)}
-        return parts.pages.show(request, viewer, "tables.html", **content, **counts)
+        return visit.show("tables.html", **content, **counts)
 
     @routes.get("/table")
-    async def table(request: Request, viewer: Sees, name: str = "", page: int = 1, why: str = "") -> Response:
+    async def table(visit: Sees, name: str = "", page: int = 1, why: str = "") -> Response:
         known = await parts.context.known_map.look()
         state = known.state
         found = find_table(known, name)
@@ -68,9 +66,7 @@ def router(parts: Parts) -> APIRouter:
         judge = ShardJudge(state)
         shards = [(one, judge.state_of(one)) for one in every]
         shards.sort(key=lambda one: (one[0].shard_id != why, WORST_FIRST.index(one[1])))
-        pages = max(1, -(-len(shards) // ROWS))
-        page = min(max(page, 1), pages)
-        shown = shards[(page - 1) * ROWS : page * ROWS]
+        shown, page, pages = Rows.of(shards, page)
         reasons, (mirror, missing), (operations, late), sizes = await asyncio.gather(
             _explain(parts, state, [one.shard_id for one, health in shown if health != HEALTHY], why),
             _mirror(parts, state, found),
@@ -92,9 +88,7 @@ def router(parts: Parts) -> APIRouter:
             "operations": operations,
             "missing": [one for one in (missing, late) if one],
         }
-        return parts.pages.show(request, viewer, "table.html", page=page, pages=pages, total=len(shards), **content)
-
-    return routes
+        return visit.show("table.html", page=page, pages=pages, total=len(shards), **content)
 
 
 def find_table(known: KnownMap, name: str) -> pb.TableRecord:
@@ -121,8 +115,7 @@ async def _explain(parts: Parts, state: pb.ClusterState, ill: Sequence[str], fir
 
     async def explain(shard_id: str) -> None:
         async with slots:
-            question = f"why {shard_id}"
-            told = await parts.answers.get(question, lambda: parts.context.coordinators.explain(shard_id))
+            told = await parts.explain(shard_id)
             if not isinstance(told, str):
                 found[shard_id] = [*told.now, *told.next]
 
