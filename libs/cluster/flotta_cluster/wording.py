@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 
 NAMED_MAX = 5
@@ -43,3 +44,13 @@ def sentence(text: str) -> str:
     """A finding as a whole sentence. A name keeps its first letter."""
     first = text.partition(" ")[0]
     return f"{text[:1].upper()}{text[1:]}." if first.isalpha() else f"{text}."
+
+
+def way_between(before: int, after: int) -> str:
+    """What happens to the shards, as a sentence without its end."""
+    multiple, shards = math.lcm(before, after), count(before, "shard")
+    if multiple == after:
+        return f"{shards} {'splits' if before == 1 else 'split'} into {after}"
+    if multiple == before:
+        return f"{shards} merge into {after}"
+    return f"{shards} {'splits' if before == 1 else 'split'} into {multiple}, which merge into {after}"

@@ -15,8 +15,8 @@ from typing import Any, TypeVar
 import grpc
 import grpc.aio
 from flotta_cluster.errors import ConnectionLost
+from flotta_cluster.health.health_call import CHECK
 
-QUESTION = "/grpc.health.v1.Health/Check"  # any answer but UNAVAILABLE proves that a server is there
 CHECK_EVERY_S = 0.25
 SILENT_S = 1.0
 T = TypeVar("T")
@@ -52,15 +52,12 @@ async def unless_silent(call: Awaitable[T], channel: grpc.aio.Channel, is_suspec
 
 
 async def _check(channel: grpc.aio.Channel, timeout_s: float) -> str:
-    ask: Any = channel.unary_unary(QUESTION, bytes, bytes)
+    ask: Any = channel.unary_unary(CHECK, bytes, bytes)  # any answer but UNAVAILABLE proves that a server is there
     try:
         await ask(b"", timeout=timeout_s)
     except grpc.aio.AioRpcError as error:
-        return _meaning(error, timeout_s)
+        if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
+            return f"no answer within {timeout_s:.1f} s"
+        if error.code() is grpc.StatusCode.UNAVAILABLE:
+            return error.details() or "UNAVAILABLE"
     return ""
-
-
-def _meaning(error: grpc.aio.AioRpcError, timeout_s: float) -> str:
-    if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
-        return f"no answer within {timeout_s:.1f} s"
-    return error.details() or "UNAVAILABLE" if error.code() is grpc.StatusCode.UNAVAILABLE else ""

@@ -16,9 +16,3 @@ class RestartNeeded(OSError):
 
 class InvariantError(BaseException):
     """A condition that must always hold is broken. The process ends before it does harm."""
-
-
-def check(condition: bool, message: str) -> None:
-    """Raises InvariantError unless `condition` holds. For checks that are cheap enough for production."""
-    if not condition:
-        raise InvariantError(message)

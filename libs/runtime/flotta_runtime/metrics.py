@@ -150,24 +150,18 @@ class Metrics:
         """`.set_function(callable)` reads the value when scraped."""
         return Gauge(name, documentation, labels, registry=self.registry)
 
-    def histogram(
-        self, name: str, documentation: str, labels: Sequence[str] = (), buckets: Sequence[float] = LATENCY_BUCKETS_S
-    ) -> Histogram:
-        """In seconds by default; then `name` ends in _seconds."""
-        return Histogram(name, documentation, labels, registry=self.registry, buckets=buckets)
+    def histogram(self, name: str, documentation: str, labels: Sequence[str] = ()) -> Histogram:
+        """In seconds; `name` ends in _seconds."""
+        return Histogram(name, documentation, labels, registry=self.registry, buckets=LATENCY_BUCKETS_S)
 
     def loop_counter(self, name: str, documentation: str, labels: Sequence[str] = ()) -> LoopCounter:
         counter = LoopCounter(name, documentation, labels)
         self.registry.register(counter)
         return counter
 
-    def read_counter(
-        self, name: str, documentation: str, read: Callable[[], float], *, formerly: str = ""
-    ) -> ReadCounter:
+    def read_counter(self, name: str, documentation: str, read: Callable[[], float], *, formerly: str = "") -> None:
         """`formerly`: the metric's name in earlier releases."""
-        counter = ReadCounter(name, documentation, read, formerly)
-        self.registry.register(counter)
-        return counter
+        self.registry.register(ReadCounter(name, documentation, read, formerly))
 
     def loop_histogram(self, name: str, documentation: str, buckets: Sequence[float]) -> LoopHistogram:
         histogram = LoopHistogram(name, documentation, buckets)

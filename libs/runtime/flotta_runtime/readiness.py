@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 
+from flotta_cluster.health.health_call import NOT_READY
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
@@ -35,7 +36,7 @@ async def follow_readiness(server: GrpcServer, services: Sequence[str], readines
     said = False
     while True:
         ready, reason = readiness()
-        server.not_ready("" if ready else reason)
+        server.report(NOT_READY, "" if ready else reason)
         if ready is not said:
             said = ready
             for service in services:

@@ -35,9 +35,9 @@ class Context:
     readiness: Callable[[], tuple[bool, str]]
     known_map: MapKeeper
     status: StatusReader
+    figures: StatsRecorder  # of this service
     archiver: Archiver | None = None  # None: this service archives nothing
     backups: BackupFolder | None = None  # None: this service has no `backup_dir`
-    figures: StatsRecorder | None = None  # of this service
 
 
 async def check_disk(context: Context) -> None:

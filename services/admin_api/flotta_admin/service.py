@@ -76,9 +76,6 @@ class AdminService:
             call_timeout_ms=settings.call_timeout_ms,
             request_timeout_ms=settings.request_timeout_ms,
         )
-        self._probe = NodeProbe(dialer(None, self._tls, own), settings.ping_timeout_ms)
-        self._keys = KeyClient(self._coordinators, dialer(None, self._tls, own))
-        self._orders = NodeCommands(dial, settings.call_timeout_ms, self._tls)
         self._copier = Copier(self._coordinators, dial, SYSTEM_CLOCK, settings.backup_dir, settings)
         self._keep_warning = settings.archive_keep_warning()
         self._archiver: Archiver | None = None
@@ -92,35 +89,26 @@ class AdminService:
             self._copier.on_damage = self._archiver.note_damage
         backups = None if settings.backup_dir is None else BackupFolder(settings.backup_dir, SYSTEM_CLOCK)
         self._backup_times = BackupTimes(backups, self._archiver, SYSTEM_CLOCK, self.metrics)
-        self._compactions = Compactions(self._coordinators, self._orders)
-        self._known_map = MapKeeper(self._coordinators, own, SYSTEM_CLOCK)
-        self._status = StatusReader(
-            settings.coordinators,
-            dialer(None, self._tls, own),
-            own,
-            self._tls,
-            self._coordinators,
-            self._probe,
-            self._known_map,
-            SYSTEM_CLOCK,
-        )
-        self._figures = StatsRecorder()
+        dial_without_token = dialer(None, self._tls, own)
+        probe = NodeProbe(dial_without_token, settings.ping_timeout_ms)
+        orders = NodeCommands(dial, settings.call_timeout_ms, self._tls)
+        known_map = MapKeeper(self._coordinators, own, SYSTEM_CLOCK)
         self.context = context = Context(
-            self._coordinators,
-            self._probe,
-            self._orders,
-            self._copier,
-            self._keys,
-            self._compactions,
-            RecoveryCommands(settings.coordinators, dial, self._orders, self._tls),
-            self.metrics,
-            SYSTEM_CLOCK,
-            lambda: self._readiness,
-            self._known_map,
-            self._status,
-            self._archiver,
-            backups,
-            self._figures,
+            coordinators=self._coordinators,
+            probe=probe,
+            orders=orders,
+            copier=self._copier,
+            keys=KeyClient(self._coordinators, dial_without_token),
+            compactions=Compactions(self._coordinators, orders),
+            recovery_commands=RecoveryCommands(settings.coordinators, dial, orders, self._tls),
+            metrics=self.metrics,
+            clock=SYSTEM_CLOCK,
+            readiness=lambda: self._readiness,
+            known_map=known_map,
+            status=StatusReader(dial_without_token, own, self._tls, self._coordinators, probe, known_map, SYSTEM_CLOCK),
+            figures=StatsRecorder(),
+            archiver=self._archiver,
+            backups=backups,
         )
         per_minute = settings.rate_limit_per_minute
         rates = RequestRates(per_minute / 60, per_minute) if settings.rate_limit_enabled else None
@@ -139,7 +127,7 @@ class AdminService:
         app.mount(console_paths.PATH, self._console)
         guard = Guard(app, callers, settings.networks(), self.metrics, SYSTEM_CLOCK, rates)
         answered, failed = Rate(), Rate()
-        self._figures.watch(
+        self.context.figures.watch(
             lambda now_ms: {"answered": answered.at(now_ms, guard.answered), "failed": failed.at(now_ms, guard.failed)}
         )
         self._http = HttpServer(
@@ -155,7 +143,11 @@ class AdminService:
 
     async def start(self) -> None:
         """Return once the service answers requests. The caller stops it."""
-        await self._check_list()
+        try:
+            await self._list.check()
+        except BaseException:
+            await self._list.close()
+            raise
         self.port = await self._http.start()
         exposure.log_exposure("admin", self._http.listen, self._tls)
         await self._supervisor.start()
@@ -166,11 +158,11 @@ class AdminService:
         self._supervisor.spawn("admin keys", self._admin_keys.follow(self._use_keys))
         self._supervisor.spawn("coordinators", self._list.run())
         self._supervisor.spawn("credentials", self._follow())
-        self._supervisor.spawn("figures", self._figures.run(), critical=False)
+        self._supervisor.spawn("figures", self.context.figures.run(), critical=False)
         self._supervisor.spawn("readiness", self._watch_readiness())
         self._presence = AdminPresence(self._coordinators, self._http.listen, self._notices)
         self._supervisor.spawn("presence", self._presence.run())
-        self._supervisor.spawn("backup times", self._backup_times.run(self._known_map), critical=False)
+        self._supervisor.spawn("backup times", self._backup_times.run(self.context.known_map), critical=False)
         if self._archiver is not None:
             self._supervisor.spawn("archive", self._archiver.run())
         self._log.info("serving", port=self.port)
@@ -189,13 +181,13 @@ class AdminService:
             await self._presence.leave()
         await self._console.close()
         await self._copier.close()
-        await self._compactions.close()
-        await self._status.close()
-        await self._known_map.close()
-        await self._keys.close()
+        await self.context.compactions.close()
+        await self.context.status.close()
+        await self.context.known_map.close()
+        await self.context.keys.close()
         await self._coordinators.close()
-        await self._probe.close()
-        await self._orders.close()
+        await self.context.probe.close()
+        await self.context.orders.close()
         await self._list.close()
 
     def _use_keys(self, api_keys: frozenset[str]) -> None:
@@ -211,13 +203,6 @@ class AdminService:
         if notice := self._backup_times.notice():
             found[BACKUP_INCOMPLETE] = notice
         return found
-
-    async def _check_list(self) -> None:
-        try:
-            await self._list.check()
-        except BaseException:
-            await self._list.close()
-            raise
 
     async def _watch_readiness(self) -> None:
         while True:

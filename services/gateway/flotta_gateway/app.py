@@ -8,10 +8,12 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 from uuid import uuid4
 
 from flotta_cluster.cluster_ids import cluster_metadata
+from flotta_cluster.health.health_call import ADDRESS, CREDENTIALS, CUT_OFF, PROBLEM, REMARK
 from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
 from flotta_proto.flotta.gateways_pb2 import Gateway as GatewayRecord
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
@@ -186,7 +188,9 @@ class Gateway:
             listen = self._server.listen
             plain_http = "" if http_tls else http.listen
             writes = "all keys, unless credentials forbid it"  # they are not known yet
-            self._server.remark(exposure.log_exposure("gateway", listen, self._tls, writes=writes, http=plain_http))
+            self._server.report(
+                REMARK, exposure.log_exposure("gateway", listen, self._tls, writes=writes, http=plain_http)
+            )
             self._supervisor.spawn("remarks", self._remark(listen))
         except BaseException:
             for server in (self._server, *self._face_servers):
@@ -208,7 +212,7 @@ class Gateway:
         self._supervisor.spawn("health", follow_readiness(self._server, self._server.services, self.core.readiness))
         self._supervisor.spawn("coordinators", self._coordinators.run())
         self._supervisor.spawn("figures", self._figures.run(), critical=False)
-        self._supervisor.spawn("partitions", self.core.detect_partitions(self._server.report_cut_off))
+        self._supervisor.spawn("partitions", self.core.detect_partitions(partial(self._server.report, CUT_OFF)))
         self._supervisor.spawn("cluster", self._follow())
         if self._settings.shared_port is not None:
             self._supervisor.spawn("shared port", self._share(self._settings.shared_port))
@@ -219,7 +223,7 @@ class Gateway:
             release=release(),
             cross_shard_transactions=self._settings.cross_shard_transactions,
         )
-        self._server.report_address(own_record.address)
+        self._server.report(ADDRESS, own_record.address)
         following = self.core.other_gateways.follow(own_record, self._notices, self.core.mirrors, self._unreachable)
         self._supervisor.spawn("other gateways", following, critical=False)  # no request depends on it
 
@@ -257,12 +261,12 @@ class Gateway:
         """Keep up to date what health checks say about this gateway. `flotta status` reads them."""
         while True:
             problems = (notice.text for notice in self._notices() if notice.kind == CERTIFICATE_ENDS)
-            self._server.report_problem("; ".join(problems))
+            self._server.report(PROBLEM, "; ".join(problems))
             await asyncio.sleep(REMARK_S)
             are_missing = self._credentials.are_known and not self._credentials.is_enforced
-            self._server.report_credentials(are_missing=are_missing)
+            self._server.report(CREDENTIALS, "none" if are_missing else "")
             exposed = exposure.exposure_of(listen, self._tls, writes=self._credentials.anonymous.writes())
-            self._server.remark("; ".join(filter(None, (self._credentials.remark(), exposed))))
+            self._server.report(REMARK, "; ".join(filter(None, (self._credentials.remark(), exposed))))
 
     async def wait(self) -> None:
         """Return after a stop. Raises if a part that requests depend on has failed."""

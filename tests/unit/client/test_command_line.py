@@ -21,6 +21,7 @@ from flotta.command_line import endpoints
 from flotta.command_line.config import EndpointError
 from flotta.command_line.endpoints import Flags
 from flotta.command_line.overview import open_to_all
+from flotta_cluster.health.health_call import CREDENTIALS, NOT_READY, REMARK
 from flotta_cluster.health.process_queries import COORDINATOR_SERVICE, GATEWAY_SERVICE
 from flotta_cluster.health.processes import Peer
 from flotta_proto.flotta import cluster_pb2
@@ -340,7 +341,7 @@ async def test_status_goes_by_readiness(flotta_cli: Run, ready_gateway: GrpcServ
     try:
         assert (await flotta_cli("status", **where)).exit_code == 0
         await ready_gateway.set_serving(GATEWAY_SERVICE, serving=False)
-        ready_gateway.not_ready("no shard map received from a coordinator yet")
+        ready_gateway.report(NOT_READY, "no shard map received from a coordinator yet")
         ended = await flotta_cli("status", **where)
         text = f"! gateway {address}: not ready: no shard map received from a coordinator yet"
         assert (ended.exit_code, ended.stdout.splitlines()[-1]) == (1, text)
@@ -385,7 +386,7 @@ async def test_a_coordinator_that_the_others_do_not_reach_shows(flotta_cli: Run,
     service = (cp_grpc.add_CoordinatorServicer_to_server, alone, COORDINATOR_SERVICE)
     server = build_server([service], listen="127.0.0.1:0", token="t")
     address = f"127.0.0.1:{await server.start(waiting=(COORDINATOR_SERVICE,))}"
-    server.not_ready("no leader is known")
+    server.report(NOT_READY, "no leader is known")
     where = {"FLOTTA_COORDINATORS": f"{cluster.coordinator.address},{address}"}
     where["FLOTTA_GATEWAY"] = f"127.0.0.1:{ready_gateway.port}"
     try:
@@ -437,7 +438,7 @@ async def test_status_shows_what_a_gateway_remarks(flotta_cli: Run, transport: T
     """Asked over loopback, it may still listen to everybody."""
     cluster = await FakeCluster().start(nodes=2, shards=2)
     gateway = build_server([], listen="127.0.0.1:0", token="t", transport=transport)
-    gateway.remark("whoever reaches 0.0.0.0:7000 can read and write all keys")
+    gateway.report(REMARK, "whoever reaches 0.0.0.0:7000 can read and write all keys")
     address = f"127.0.0.1:{await gateway.start()}"
     try:
         ended = await flotta_cli("status", FLOTTA_COORDINATORS=cluster.coordinator.address, FLOTTA_GATEWAY=address)
@@ -455,10 +456,10 @@ async def test_status_tells_that_a_token_was_not_checked(flotta_cli: Run) -> Non
     where = {"FLOTTA_COORDINATORS": cluster.coordinator.address, "FLOTTA_GATEWAY": address}
     note = "note: no credential exists yet, so your token has not been verified"
     try:
-        gateway.report_credentials(are_missing=True)
+        gateway.report(CREDENTIALS, "none")
         assert (await flotta_cli("status", FLOTTA_TOKEN="wrong", **where)).stdout.splitlines()[-1] == note
         assert note not in (await flotta_cli("status", FLOTTA_TOKEN="", **where)).stdout
-        gateway.report_credentials(are_missing=False)
+        gateway.report(CREDENTIALS, "")
         assert note not in (await flotta_cli("status", FLOTTA_TOKEN="wrong", **where)).stdout
     finally:
         await cluster.stop()

@@ -19,7 +19,7 @@ from typing import Any, NoReturn
 import grpc
 import grpc.aio
 from flotta_cluster import grpc_errors
-from flotta_cluster.errors import OtherCluster, ServiceError
+from flotta_cluster.errors import OtherCluster, RateLimited, ServiceError
 
 from flotta_runtime.errors import InvariantError
 from flotta_runtime.logging import get_logger
@@ -27,7 +27,6 @@ from flotta_runtime.process import fatal
 from flotta_runtime.rpc.call_metrics import CallMetrics, MethodCounts
 from flotta_runtime.rpc.malformed import Malformed, catch_malformed
 from flotta_runtime.rpc.native_answers import CODE_NAMES
-from flotta_runtime.rpc.stream_limit import StreamLimit
 from flotta_runtime.rpc.turn_service import router_attempts
 from flotta_runtime.security.credentials import PRESENTED, authorization_of
 from flotta_runtime.security.method_access import BAD_TOKEN_TEXT, Access, AllowedCaller
@@ -36,6 +35,27 @@ Context = Any  # grpc.aio.ServicerContext[request, response], of any types
 
 # Exceptions of grpc when a stream's server stops or its client leaves.
 _STREAM_GONE = ("_ServerStoppedError", "ExecuteBatchError")
+
+
+RETRY_AFTER_MS = 1_000
+
+
+class StreamLimit:
+    """Limits open streams, whose clients decide how long they last, so that a port keeps capacity for calls."""
+
+    def __init__(self, places_max: int) -> None:
+        self._max = places_max
+        self._taken = 0
+
+    def take(self, context: Any) -> None:
+        """Count the stream with this context until it ends. Raises RateLimited if there are too many."""
+        if self._taken >= self._max:
+            raise RateLimited(f"{self._max} streams of this kind are already open", retry_after_ms=RETRY_AFTER_MS)
+        self._taken += 1
+        context.add_done_callback(self._ended)
+
+    def _ended(self, _context: Any) -> None:
+        self._taken -= 1
 
 
 class StreamGone(grpc.aio.BaseError):

@@ -38,7 +38,7 @@ Pairs = Sequence[tuple[str, str | bytes]]
 class CallContext:
     """The context of a unary call, and the base of a stream's."""
 
-    __slots__ = ("_arrived_s", "_callbacks", "_code", "_details", "_ended", "_gone", "_metadata", "_peer",
+    __slots__ = ("_arrived_s", "_callbacks", "_code", "_details", "_gone", "_metadata", "_peer",
                  "_remaining_s", "_trailers", "park", "router_attempts", "router_ms")  # fmt: skip
 
     def __init__(self, metadata: CallMetadata | None, remaining_ms: float | None, peer: RpcPeer) -> None:
@@ -54,7 +54,6 @@ class CallContext:
         self._details = ""
         self._trailers: Pairs = ()
         self._callbacks: list[Callable[[Any], object]] = []
-        self._ended = False
         self._gone = False
 
     # --- sent by the client
@@ -90,12 +89,6 @@ class CallContext:
     def code(self) -> grpc.StatusCode | None:
         return self._code
 
-    def details(self) -> str:
-        return self._details
-
-    def trailing_metadata(self) -> Pairs:
-        return self._trailers
-
     async def abort(self, code: grpc.StatusCode, details: str = "", trailing_metadata: Pairs = ()) -> NoReturn:
         """End the call with this status; always raises."""
         self._code, self._details = code, details
@@ -111,9 +104,6 @@ class CallContext:
     def cancelled(self) -> bool:
         return self._gone
 
-    def done(self) -> bool:
-        return self._ended or self._gone
-
     def add_done_callback(self, callback: Callable[[Any], object]) -> None:
         self._callbacks.append(callback)
 
@@ -123,7 +113,6 @@ class CallContext:
 
     def mark_ended(self) -> None:
         """The handler has returned."""
-        self._ended = True
         callbacks, self._callbacks = self._callbacks, []
         for callback in callbacks:
             callback(self)

@@ -20,6 +20,7 @@ import grpc
 import grpc.aio
 from flotta_cluster.cluster_ids import ClusterMetadata
 from flotta_cluster.errors import Unavailable
+from flotta_cluster.health.health_call import RELEASE, REMARK
 from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
 from google.protobuf.descriptor import ServiceDescriptor
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
@@ -35,9 +36,8 @@ from flotta_runtime.release import release
 from flotta_runtime.rpc.call_metrics import CallMetrics
 from flotta_runtime.rpc.grpcio_port import GrpcioPort
 from flotta_runtime.rpc.grpcio_tls import open_channel
-from flotta_runtime.rpc.handlers import HandlerWrapper
+from flotta_runtime.rpc.handlers import HandlerWrapper, StreamLimit
 from flotta_runtime.rpc.reflection_pool import ReflectionPool
-from flotta_runtime.rpc.stream_limit import StreamLimit
 from flotta_runtime.rpc.turn_service import TurnService
 from flotta_runtime.rpc.turns import Turns
 from flotta_runtime.security.method_access import Access, token_metadata
@@ -58,13 +58,6 @@ REQUEST_BYTES_MAX = 512 * 1024 * 1024
 RECEIVE_WINDOW_BYTES = 4 << 20  # per stream; a longer request takes another round trip for each window
 REFLECTION_SERVICES = ("grpc.reflection.v1alpha.ServerReflection", "grpc.reflection.v1.ServerReflection")
 HEALTH_SERVICE = "grpc.health.v1.Health"
-REMARK = "x-flotta-remark"
-PROBLEM = "x-flotta-problem"
-RELEASE = "x-flotta-release"
-NOT_READY = "x-flotta-not-ready"
-CUT_OFF = "x-flotta-cut-off"
-ADDRESS = "x-flotta-address"
-CREDENTIALS = "x-flotta-credentials"
 
 GrpcService = tuple[Callable[[Any, Any], None], object, str]
 """(add_XServicer_to_server, servicer, full service name)"""
@@ -256,16 +249,10 @@ class _Health(health.aio.HealthServicer):
 
     def __init__(self) -> None:
         super().__init__()
-        self.said = {RELEASE: release()}
-
-    def tell(self, name: str, text: str) -> None:
-        """An empty text removes the trailer."""
-        self.said.pop(name, None)
-        if text:
-            self.said[name] = _header(text)
+        self.trailers = {RELEASE: release()}
 
     async def Check(self, request: health_pb2.HealthCheckRequest, context: Any) -> health_pb2.HealthCheckResponse:
-        context.set_trailing_metadata(tuple(self.said.items()))
+        context.set_trailing_metadata(tuple(self.trailers.items()))
         return await super().Check(request, context)
 
 
@@ -333,39 +320,18 @@ class GrpcServer:
         value = health_pb2.HealthCheckResponse.SERVING if serving else health_pb2.HealthCheckResponse.NOT_SERVING
         await self._health.set(service, value)
 
-    def not_ready(self, reason: str) -> None:
-        """Report in health checks why the process cannot work; empty: it can. `set_serving` sets the health itself."""
-        self._health.tell(NOT_READY, reason)
-
-    def remark(self, text: str) -> None:
-        """Report `text` in health checks; `flotta status` shows it. An empty text is also sent: see `_Health`."""
-        self._health.said[REMARK] = _header(text)
-
-    def report_problem(self, text: str) -> None:
-        """Report a problem of the process in health checks; empty: there is none."""
-        self._health.tell(PROBLEM, text)
-
-    def report_cut_off(self, reason: str) -> None:
-        self._health.tell(CUT_OFF, reason)
-
-    def report_address(self, address: str) -> None:
-        """Identify this process in health checks that arrive through a shared port or a proxy."""
-        self._health.tell(ADDRESS, address)
-
-    def report_credentials(self, *, are_missing: bool) -> None:
-        """Report in health checks whether tokens are not checked, because no credential exists yet."""
-        self._health.tell(CREDENTIALS, "none" if are_missing else "")
+    def report(self, trailer: str, text: str) -> None:
+        """Set one of the trailers in `health_call.py` for all later health checks. An empty text removes it, except for
+        `REMARK`: see `_Health`. Characters that metadata cannot carry are replaced."""
+        self._health.trailers.pop(trailer, None)
+        if text or trailer == REMARK:
+            self._health.trailers[trailer] = "".join(letter if " " <= letter <= "~" else "?" for letter in text)
 
     async def stop(self, grace_ms: int = 2_000) -> None:
         """Report NOT_SERVING, take no new connections, and ask clients to begin no more calls. After `grace_ms`,
         running calls are cut off."""
         await self._health.enter_graceful_shutdown()
         await self._port.stop(grace_ms)
-
-
-def _header(text: str) -> str:
-    """Replaces characters that metadata cannot carry."""
-    return "".join(letter if " " <= letter <= "~" else "?" for letter in text)
 
 
 class _WrappingServer:

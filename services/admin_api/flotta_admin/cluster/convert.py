@@ -11,7 +11,7 @@ from flotta_cluster.health import findings as cluster_findings
 from flotta_cluster.health.findings import NO_SHARDS
 from flotta_cluster.health.map_survey import quorum_of
 from flotta_cluster.table_options import is_read_only
-from flotta_cluster.table_records import shards_of, tables_by_name, tables_of
+from flotta_cluster.table_records import shards_of, tables_of
 from flotta_proto.flotta import operator_pb2, tables_pb2
 from flotta_proto.kvdb import coordinator_pb2
 
@@ -77,11 +77,6 @@ def known_shard(state: coordinator_pb2.ClusterState, shard_id: str) -> Shard:
     """A shard of the map. It has a quorum if most of its nodes are not DEAD."""
     record = state.shards[shard_id]
     return shard(record, is_lost=quorum_of(state, record).is_lost)
-
-
-def tables(state: coordinator_pb2.ClusterState) -> list[Table]:
-    """All tables by name, without those that are being dropped; `default` once it has shards."""
-    return [table_facts(one) for one in tables_by_name(state)]
 
 
 def table_facts(found: coordinator_pb2.TableRecord | tables_pb2.Table) -> Table:

@@ -8,7 +8,6 @@ as long as the cluster is the same.
 from __future__ import annotations
 
 import asyncio
-import random
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeVar
 
@@ -85,23 +84,17 @@ class CoordinatorClient:
         *,
         call_timeout_ms: int,
         request_timeout_ms: int,
-        jitter: Callable[[], float] = random.random,
     ) -> None:
-        self._link = CoordinatorLink(addresses, dial, jitter=jitter)
+        self._link = CoordinatorLink(addresses, dial)
         self.addresses = addresses
         self._admits = admits
         self._call_timeout_s = call_timeout_ms / 1000
         self._request_timeout_s = request_timeout_ms / 1000
-        self._seen_version = 0
+        self.seen_version = 0  # the newest version of the map that this client has seen, or made by a change
         self._seen_cluster = ""
 
     async def close(self) -> None:
         await self._link.close()
-
-    @property
-    def seen_version(self) -> int:
-        """The newest version of the map that this client has seen, or made by a change."""
-        return self._seen_version
 
     async def state(self, *, all_tables: bool = False) -> coordinator_pb2.ClusterState:
         """The shard map, never older than one that this client has seen. It has only the table `default`, unless
@@ -130,7 +123,7 @@ class CoordinatorClient:
             try:
                 async for delta in call:
                     if delta.new_map_version > version:
-                        self._seen_version = max(self._seen_version, delta.new_map_version)
+                        self.seen_version = max(self.seen_version, delta.new_map_version)
                         return delta
             finally:
                 call.cancel()
@@ -162,9 +155,7 @@ class CoordinatorClient:
         """The shard map, with the last heartbeats of storage nodes and the problems that they report. Only the leading
         coordinator knows these."""
         state = await self.state(all_tables=all_tables)
-        request = coordinator_pb2.ListNodesRequest()
-        listed = await self._send(coordinator_pb2_grpc.CoordinatorStub, lambda stub: stub.ListNodes, request)
-        for found in listed.nodes:
+        for found in await self.nodes():
             if found.node_id in state.nodes:
                 known = state.nodes[found.node_id]
                 known.detail.CopyFrom(found.detail)
@@ -349,22 +340,27 @@ class CoordinatorClient:
         error."""
         return _accepted(await self._write(coordinator_pb2_grpc.CoordinatorStub, method, request))
 
+    async def set_node_status(self, node_id: str, name: str) -> None:
+        """SUSPECT and DEAD stay until an operator sets ALIVE or registers the node again; then heartbeats decide."""
+        if name not in ("ALIVE", "SUSPECT", "DEAD"):
+            raise InvalidArgument(f"status: send ALIVE, SUSPECT or DEAD as plain text, not {name[:32]!r}")
+        status = coordinator_pb2.NodeStatus.Value(name)
+        await self.write("SetNodeStatus", coordinator_pb2.SetNodeStatusRequest(node_id=node_id, status=status))
+
     async def _write(self, stub: Callable[[grpc.aio.Channel], Any], method: str, request: Any) -> Any:
         return await self._send(stub, lambda found: getattr(found, method), request, repeatable=False)
 
     def _check_not_older(self, state: coordinator_pb2.ClusterState, address: str) -> None:
         if state.cluster_id != self._seen_cluster:
             if self._seen_cluster:
-                self._seen_version = 0  # another cluster has taken the place of the old one
+                self.seen_version = 0  # another cluster has taken the place of the old one
             self._seen_cluster = state.cluster_id
         self._check_version(state.map_version, address)
-        self._seen_version = state.map_version
+        self.seen_version = state.map_version
 
     def _check_version(self, version: int, address: str) -> None:
-        if version < self._seen_version:
-            raise Unavailable(
-                f"coordinator {address} is behind: it has map version {version}, not {self._seen_version}"
-            )
+        if version < self.seen_version:
+            raise Unavailable(f"coordinator {address} is behind: it has map version {version}, not {self.seen_version}")
 
     async def _send(
         self,
@@ -381,7 +377,7 @@ class CoordinatorClient:
             return await method(stub(connection.grpc))(request, timeout=timeout_s, metadata=connection.metadata)
 
         reply = await self._call(send, repeatable=repeatable, takes_long=takes_long)
-        self._seen_version = max(self._seen_version, getattr(reply, "map_version", 0))
+        self.seen_version = max(self.seen_version, getattr(reply, "map_version", 0))
         return reply
 
     async def _call(self, call: Call[R], *, repeatable: bool, takes_long: bool = False) -> R:

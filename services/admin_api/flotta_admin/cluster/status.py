@@ -92,7 +92,6 @@ class ClusterStatus:
 class StatusReader:
     def __init__(
         self,
-        addresses: tuple[str, ...],
         dial: Dial,
         own: OwnCluster,
         tls: Tls | None,
@@ -102,7 +101,7 @@ class StatusReader:
         clock: Clock,
     ) -> None:
         """`dial`: without the internal token, since anybody may have reported a gateway."""
-        self._addresses = tuple(dict.fromkeys(addresses))
+        self._addresses = tuple(dict.fromkeys(coordinators.addresses))
         self._channels = Channels(dial, CHANNELS_MAX)
         self._own = own
         self._tls = tls
@@ -144,7 +143,7 @@ class StatusReader:
         gateways, nodes, mirrors = await asyncio.gather(
             asyncio.gather(*map(self._gateway, self._gateways[:GATEWAYS_MAX])),
             self._nodes({} if has_leader else {name: node.address for name, node in view.state.nodes.items()}),
-            self._mirrors() if has_leader and view.mirrors else _nothing(),
+            self._mirrors(are_expected=has_leader and bool(view.mirrors)),
         )
         silent = sorted(told.silent - {answer.peer.address for answer in gateways})
         probed = await of_silent_processes(view.state if has_leader else None, silent, self._tls)
@@ -165,9 +164,9 @@ class StatusReader:
         found = await asyncio.gather(*(self._probe.ping(address, node_id) for node_id, address in some.items()))
         return {node_id: answers for node_id, (answers, _) in zip(some, found, strict=True)}
 
-    async def _mirrors(self) -> ListMirrorsResponse | None:
+    async def _mirrors(self, *, are_expected: bool) -> ListMirrorsResponse | None:
         try:
-            return await self._coordinators.mirrors()
+            return await self._coordinators.mirrors() if are_expected else None
         except ServiceError:
             return None
 
@@ -185,7 +184,3 @@ async def _call(channel: grpc.aio.Channel, method: str, request: bytes, timeout_
         code, details, message = error.code().name, error.details() or "", b""
     trailers = {name: value for name, value in await call.trailing_metadata() or () if isinstance(value, str)}
     return questions.RpcAnswer(code, details, message, trailers)
-
-
-async def _nothing() -> None:
-    return None

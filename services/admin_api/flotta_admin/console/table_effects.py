@@ -5,8 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
-from flotta_cluster.shard_counts import way_between
-from flotta_cluster.wording import count
+from flotta_cluster.wording import count, way_between
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 

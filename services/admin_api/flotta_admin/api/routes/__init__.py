@@ -53,3 +53,4 @@ CONFLICT: Responses = {
     409: error_response("The request conflicts with the current state; nothing was changed."),
     412: error_response("The cluster is not in the required state; nothing was changed."),
 }
+REFUSALS: Responses = {**BAD_REQUEST, **UNKNOWN, **CONFLICT}

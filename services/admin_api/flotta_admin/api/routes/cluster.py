@@ -13,7 +13,6 @@ from flotta_proto.kvdb import coordinator_pb2
 
 from flotta_admin.api.responses import ShardInitTooEarly
 from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR, UNKNOWN
-from flotta_admin.api.status_json import status_json
 from flotta_admin.cluster import cluster_check, convert
 from flotta_admin.context import Context
 from flotta_admin.models import cluster as models
@@ -50,7 +49,15 @@ def router(context: Context) -> APIRouter:
         found = await context.status.look()
         if found is None:
             raise Unavailable("the cluster map is still loading; retry in a second")
-        return status_json(found.overview, found.known.view, found.known.told_ms, found.known.silence)
+        known, survey = found.known, found.known.view.survey
+        from_map = {
+            "map_told_ms": known.told_ms,
+            "map_silence": known.silence,
+            "num_tables": len(known.view.tables),
+            "shards": survey.states,
+            "shards_without_leader": len(survey.without_leader),
+        }
+        return Status.model_validate(found.overview.as_json() | from_map)
 
     @routes.get("/cluster/shard-map", tags=["cluster"])
     async def shard_map() -> models.ShardMapSnapshot:

@@ -7,13 +7,12 @@ from typing import Annotated
 from fastapi import APIRouter, Path, Request
 
 from flotta_admin.api.guard import CALLER
-from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR, UNKNOWN, Responses
+from flotta_admin.api.routes import COORDINATOR, REFUSALS
 from flotta_admin.context import Context
 from flotta_admin.models import credentials as models
 from flotta_admin.models.cluster import Decisions
 from flotta_admin.operations.credential_commands import CredentialCommands
 
-CHANGES: Responses = {**BAD_REQUEST, **UNKNOWN, **CONFLICT}
 NamePath = Annotated[
     str, Path(max_length=128, description="The credential's name; `anonymous` for clients without a token.")
 ]
@@ -33,24 +32,24 @@ def router(context: Context) -> APIRouter:
         """Get the audit log: the last 1,000 credential changes and their authors, oldest first."""
         return await orders.log()
 
-    @routes.post("", responses=CHANGES)
+    @routes.post("", responses=REFUSALS)
     async def create_credential(body: models.CreateCredentialRequest, request: Request) -> models.NewToken:
         """Create a credential with no permissions. Its token is returned only in this response."""
         return await orders.create(body, _by(request))
 
-    @routes.post("/{name}/grants", responses=CHANGES, summary="Set Permission")
+    @routes.post("/{name}/grants", responses=REFUSALS, summary="Set Permission")
     async def grant(name: NamePath, body: models.GrantRequest, request: Request) -> models.CredentialChanged:
         """Set a credential's permission on one table, on all tables that have no grant of their own, or on the
         cluster."""
         return await orders.grant(name, body, _by(request))
 
-    @routes.post("/{name}/token", responses=CHANGES, summary="Rotate Token")
+    @routes.post("/{name}/token", responses=REFUSALS, summary="Rotate Token")
     async def rotate(name: NamePath, body: models.RotateRequest, request: Request) -> models.NewToken:
         """Rotate a credential's token. The new token is returned only in this response. Old tokens stay valid for at
         most `keep_ms`."""
         return await orders.rotate(name, body, _by(request))
 
-    @routes.delete("/{name}", responses=CHANGES)
+    @routes.delete("/{name}", responses=REFUSALS)
     async def drop_credential(name: NamePath, request: Request) -> models.CredentialChanged:
         """Drop a credential and invalidate its tokens. Dropping `anonymous` restores full anonymous access to all
         tables."""

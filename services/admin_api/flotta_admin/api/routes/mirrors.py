@@ -6,7 +6,7 @@ from __future__ import annotations
 from fastapi import APIRouter
 from flotta_cluster.health.mirror_reports import reports_of_list
 
-from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR, UNKNOWN
+from flotta_admin.api.routes import COORDINATOR, REFUSALS
 from flotta_admin.context import Context
 from flotta_admin.models import mirrors as models
 from flotta_admin.operations import mirror_commands
@@ -14,7 +14,6 @@ from flotta_admin.operations import mirror_commands
 
 def router(context: Context) -> APIRouter:
     routes = APIRouter(prefix="/admin", tags=["mirrors"], responses=COORDINATOR)
-    refusals = {**BAD_REQUEST, **UNKNOWN, **CONFLICT}
     coordinators = context.coordinators
 
     @routes.get("/mirrors")
@@ -23,25 +22,25 @@ def router(context: Context) -> APIRouter:
         answer, state = await coordinators.mirrors(), await coordinators.state(all_tables=True)
         return [models.Mirror.model_validate(one) for one in reports_of_list(answer, state)]
 
-    @routes.post("/ops/mirrors/promote", responses=refusals)
+    @routes.post("/ops/mirrors/promote", responses=REFUSALS)
     async def promote(body: models.PromoteRequest) -> models.MirrorChanged:
         """Start promoting a mirror to an ordinary table. The source first stops accepting writes, and its remaining
         changes are copied. With `unsafe`, the source is not contacted and unreplicated changes are lost. Repeating the
         request changes nothing, except that `unsafe` stops an earlier promotion from waiting for the source."""
         return await mirror_commands.promote(coordinators, body.name, unsafe=body.unsafe)
 
-    @routes.post("/ops/mirrors/cancel", responses=refusals, summary="Cancel Promotion")
+    @routes.post("/ops/mirrors/cancel", responses=REFUSALS, summary="Cancel Promotion")
     async def cancel(body: models.CancelRequest) -> models.MirrorChanged:
         """Cancel a planned promotion, so that the mirror follows its source again. The source stays read-only until its
         own cluster makes it writable. Rejected once the mirror has all changes, because it then accepts writes."""
         return await mirror_commands.cancel(coordinators, body.name)
 
-    @routes.post("/ops/mirrors/copy", responses=refusals, summary="Recopy Mirror")
+    @routes.post("/ops/mirrors/copy", responses=REFUSALS, summary="Recopy Mirror")
     async def copy(body: models.CopyRequest) -> models.MirrorChanged:
         """Recopy all rows of a mirror from the current state of its source. Reads continue during the copy."""
         return await mirror_commands.copy(coordinators, body.name)
 
-    @routes.post("/ops/mirrors/rejoin", responses=refusals)
+    @routes.post("/ops/mirrors/rejoin", responses=REFUSALS)
     async def rejoin(body: models.RejoinRequest) -> models.MirrorChanged:
         """Turn a non-empty table into a mirror, or point a mirror at another cluster. The source's rows replace the
         table's, and those that only this cluster has are lost. The table keeps its permissions and options."""

@@ -8,12 +8,11 @@ from fastapi import APIRouter, Request
 from flotta_cluster.errors import NotFound
 from flotta_proto.kvdb import coordinator_pb2
 
-from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR, UNKNOWN, NodeIdPath
+from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR, REFUSALS, UNKNOWN, NodeIdPath
 from flotta_admin.api.routes.text_body import read_text, text_body
 from flotta_admin.cluster import convert
 from flotta_admin.context import Context
 from flotta_admin.models.nodes import Node, NodeHealth, RegisterNodeRequest
-from flotta_admin.operations.node_status import set_node_status
 
 STATUS_BODY: dict[str, Any] = text_body("ALIVE, SUSPECT or DEAD, as raw text", "DEAD")
 
@@ -53,11 +52,11 @@ def router(context: Context) -> APIRouter:
         await context.coordinators.write("RegisterNode", message)
         return await find(body.node_id)
 
-    @routes.post("/{node_id}/status", responses={**BAD_REQUEST, **UNKNOWN, **CONFLICT}, openapi_extra=STATUS_BODY)
+    @routes.post("/{node_id}/status", responses=REFUSALS, openapi_extra=STATUS_BODY)
     async def set_status(node_id: NodeIdPath, request: Request) -> Node:
         """Set a node's status manually. SUSPECT and DEAD persist until you set ALIVE or register the node again;
         heartbeats then determine the status. The body is plain text, not a JSON string."""
-        await set_node_status(context.coordinators, node_id, await read_text(request, "status"))
+        await context.coordinators.set_node_status(node_id, await read_text(request, "status"))
         return await find(node_id)
 
     return routes

@@ -19,6 +19,7 @@ from flotta_admin.api.routes import (
     CONFLICT,
     COORDINATOR,
     OPERATION_HEADER,
+    REFUSALS,
     UNKNOWN,
     NodeIdPath,
     ShardIdPath,
@@ -27,14 +28,16 @@ from flotta_admin.api.routes import (
 from flotta_admin.cluster import convert
 from flotta_admin.context import Context
 from flotta_admin.models.cluster import ConfigRequest
-from flotta_admin.models.coordinators import (
+from flotta_admin.models.operations import Operation, Operations, Order, TriggerRequest
+from flotta_admin.models.recovery import (
     CoordinatorRecovery,
     CoordinatorReplacement,
+    DropLostRequest,
     RecoverCoordinatorsRequest,
+    RecoverRequest,
+    Recovery,
     ReplaceCoordinatorRequest,
 )
-from flotta_admin.models.operations import Operation, Operations, Order, TriggerRequest
-from flotta_admin.models.recovery import DropLostRequest, RecoverRequest, Recovery
 from flotta_admin.models.shards import MoveRequest
 from flotta_admin.models.tables import ReplicationFactorRequest, ShardCountRequest
 from flotta_admin.operations import shard_recovery, table_commands
@@ -49,29 +52,28 @@ OpNumber = Annotated[int, Path(ge=1, le=2**63 - 1, description="The operation's 
 
 def router(context: Context) -> APIRouter:
     routes = APIRouter(prefix="/admin", tags=["operations"], responses=COORDINATOR)
-    refusals = {**BAD_REQUEST, **UNKNOWN, **CONFLICT}
 
     async def order(method: str, request: Any) -> Order:
         return convert.order(await context.coordinators.order(method, request))
 
-    @routes.post("/nodes/{node_id}/drain", responses=refusals)
+    @routes.post("/nodes/{node_id}/drain", responses=REFUSALS)
     async def drain(node_id: NodeIdPath) -> Order:
         """Move all leaders and replicas off a node. It keeps serving until its last replica has moved. Even when empty,
         it receives no new replicas until the drain is cancelled."""
         return await order("DrainNode", pb.DrainNodeRequest(node_id=node_id))
 
-    @routes.delete("/nodes/{node_id}/drain", responses=refusals)
+    @routes.delete("/nodes/{node_id}/drain", responses=REFUSALS)
     async def undrain(node_id: NodeIdPath) -> Order:
         """Cancel a drain or a decommission. Replicas that have moved return only when the planner rebalances the
         cluster."""
         return await order("DrainNode", pb.DrainNodeRequest(node_id=node_id, cancel=True))
 
-    @routes.post("/nodes/{node_id}/decommission", responses=refusals)
+    @routes.post("/nodes/{node_id}/decommission", responses=REFUSALS)
     async def decommission(node_id: NodeIdPath) -> Order:
         """Drain a node, and remove it from the map once it is empty. Its id is never reused."""
         return await order("DrainNode", pb.DrainNodeRequest(node_id=node_id, remove=True))
 
-    @routes.delete("/nodes/{node_id}", responses=refusals)
+    @routes.delete("/nodes/{node_id}", responses=REFUSALS)
     async def remove(node_id: NodeIdPath) -> Order:
         """Remove an empty node that is DEAD or drained. Its ID is never reused."""
         return await order("RemoveNode", pb.RemoveNodeRequest(node_id=node_id))
@@ -103,7 +105,7 @@ def router(context: Context) -> APIRouter:
             answer.headers[OPERATION_HEADER] = str(number)
         return body
 
-    @routes.post("/ops/compact", responses={**BAD_REQUEST, **UNKNOWN, **CONFLICT})
+    @routes.post("/ops/compact", responses=REFUSALS)
     async def compact(request: Request, answer: Response, body: TriggerBody = None) -> TriggerRequest:
         """Compact replicas: rewrite their files without deleted, expired or overwritten rows. Returns once the nodes
         have queued the work, with the operation's number in the X-Operation-Id header. Without a body all replicas are
@@ -112,7 +114,7 @@ def router(context: Context) -> APIRouter:
             raise InvalidArgument("body: empty although Content-Type is set; send {} to compact everything")
         return await trigger_compaction(body or TriggerRequest(), answer)
 
-    @routes.post("/ops/trigger", responses={**BAD_REQUEST, **UNKNOWN, **CONFLICT}, summary="Start Operation")
+    @routes.post("/ops/trigger", responses=REFUSALS, summary="Start Operation")
     async def trigger(body: TriggerRequest, answer: Response) -> TriggerRequest:
         """Start the operation named in the body."""
         named = (body.operation or "").upper()
@@ -144,7 +146,7 @@ def router(context: Context) -> APIRouter:
             answer.headers[OPERATION_HEADER] = str(made.id)
         return body
 
-    @routes.post("/tables/{table}/shards", responses=refusals)
+    @routes.post("/tables/{table}/shards", responses=REFUSALS)
     async def shard_count(table: TablePath, body: ShardCountRequest) -> Order:
         """Change the number of shards of a table without downtime. Its shards split, merge, or first split and then
         merge. A merge can be cancelled until its first source is sealed."""
@@ -155,18 +157,18 @@ def router(context: Context) -> APIRouter:
         """Change how many replicas each shard of the `default` table has, without downtime."""
         return await table_commands.set_replication_factor(context.coordinators, DEFAULT_TABLE, body.replication_factor)
 
-    @routes.post("/tables/{table}/replication-factor", responses=refusals)
+    @routes.post("/tables/{table}/replication-factor", responses=REFUSALS)
     async def table_replication_factor(table: TablePath, body: ReplicationFactorRequest) -> Order:
         """Change how many replicas each shard of a table has, without downtime."""
         return await table_commands.set_replication_factor(context.coordinators, table, body.replication_factor)
 
-    @routes.post("/shards/{shard_id}/move", responses=refusals)
+    @routes.post("/shards/{shard_id}/move", responses=REFUSALS)
     async def move(shard_id: ShardIdPath, body: MoveRequest) -> Order:
         """Move one replica of a shard from one node to another."""
         request = pb.MoveReplicaRequest(shard_id=shard_id, from_node_id=body.from_node_id, to_node_id=body.to_node_id)
         return await order("MoveReplica", request)
 
-    @routes.post("/shards/{shard_id}/recover", responses=refusals, summary="Recover Shard")
+    @routes.post("/shards/{shard_id}/recover", responses=REFUSALS, summary="Recover Shard")
     async def recover(shard_id: ShardIdPath, body: RecoverRequest) -> Recovery:
         """Recover a shard that has permanently lost its quorum from its best surviving replica (unsafe recovery).
         Rejected while a quorum is ALIVE, SUSPECT, or DEAD for less than `recover_after_ms` (1 minute). Replicas on
@@ -178,7 +180,7 @@ def router(context: Context) -> APIRouter:
             )
         return await shard_recovery.recover(context.coordinators, context.orders, shard_id, dry_run=body.dry_run)
 
-    @routes.post("/tables/{table:path}/drop-lost", responses=refusals)
+    @routes.post("/tables/{table:path}/drop-lost", responses=REFUSALS)
     async def drop_lost_table(table: TablePath, body: DropLostRequest) -> Order:
         """Drop a table with a shard that has permanently lost its quorum; `default` is emptied instead. All its rows
         are deleted, and its transactions with other tables may be left incomplete. Rejected until the lost nodes have
@@ -201,7 +203,7 @@ def router(context: Context) -> APIRouter:
         unless the others have a quorum. No data is lost."""
         return await context.recovery_commands.replace(body.node_id, dry_run=body.dry_run)
 
-    @routes.post("/shards/{shard_id}/cancel", responses=refusals)
+    @routes.post("/shards/{shard_id}/cancel", responses=REFUSALS)
     async def cancel_move(shard_id: ShardIdPath) -> Order:
         """Cancel a shard's move or leader transfer. The planner then does not move the shard for a while."""
         return await order("CancelMove", pb.CancelMoveRequest(shard_id=shard_id))
@@ -220,7 +222,7 @@ def router(context: Context) -> APIRouter:
             raise NotFound(f"Operation not found: {number}")
         return convert.operation(reply.jobs[0])
 
-    @routes.post("/ops/{number}/cancel", responses=refusals, summary="Cancel Operation")
+    @routes.post("/ops/{number}/cancel", responses=REFUSALS, summary="Cancel Operation")
     async def cancel(number: OpNumber) -> Order:
         """Cancel an operation. Drains and moves stop, and a replication factor reverts to its previous value. A
         recovery cannot be cancelled, nor can a split once it is prepared, or a merge once its first source is

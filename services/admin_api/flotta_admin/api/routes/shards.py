@@ -9,7 +9,7 @@ from flotta_cluster.errors import NotFound
 from flotta_proto.kvdb import coordinator_pb2
 from pydantic import Field, StrictStr
 
-from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR, OPERATION_HEADER, UNKNOWN, ShardIdPath
+from flotta_admin.api.routes import COORDINATOR, OPERATION_HEADER, REFUSALS, UNKNOWN, ShardIdPath
 from flotta_admin.api.routes.text_body import read_text, text_body
 from flotta_admin.cluster import convert
 from flotta_admin.context import Context
@@ -58,7 +58,7 @@ def router(context: Context) -> APIRouter:
         """Explain a shard's state and what the coordinators will do with it next."""
         return Explanation.model_validate(await context.coordinators.explain(shard_id))
 
-    @routes.post("/{shard_id}/replicas", responses={**BAD_REQUEST, **UNKNOWN, **CONFLICT})
+    @routes.post("/{shard_id}/replicas", responses=REFUSALS)
     async def set_replicas(shard_id: ShardIdPath, replicas: NodeIds, answer: Response) -> Shard:
         """Move the shard to these nodes. It is MOVING until they have its data, and keeps serving requests. Balancing
         leaves it there until an operator requests a rebalance. The X-Operation-Id header holds the operation's number,
@@ -66,7 +66,7 @@ def router(context: Context) -> APIRouter:
         request = coordinator_pb2.SetShardReplicasRequest(shard_id=shard_id, replicas=replicas)
         return await begun(shard_id, await context.coordinators.write("SetShardReplicas", request), answer)
 
-    @routes.post("/{shard_id}/leader", responses={**BAD_REQUEST, **UNKNOWN, **CONFLICT}, openapi_extra=LEADER_BODY)
+    @routes.post("/{shard_id}/leader", responses=REFUSALS, openapi_extra=LEADER_BODY)
     async def set_leader(shard_id: ShardIdPath, request: Request, answer: Response) -> Shard:
         """Transfer the shard's leadership to another replica. The body is the node ID as plain text. Balancing leaves
         the leadership there until an operator requests a rebalance. The X-Operation-Id header holds the operation's

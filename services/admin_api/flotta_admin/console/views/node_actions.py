@@ -15,7 +15,6 @@ from flotta_admin.console.cancelling import returns
 from flotta_admin.console.node_effects import forecast_drain, removed_at_once, status_effects
 from flotta_admin.console.parts import Acts, Parts, Visit, form_of
 from flotta_admin.console.views.nodes import Seen, look, page_of
-from flotta_admin.operations.node_status import set_node_status
 
 
 def add_routes(routes: APIRouter, parts: Parts) -> None:
@@ -118,7 +117,7 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         given = await form_of(visit.request)
         node_id, word = given.get("id", ""), given.get("status", "")
         try:
-            await set_node_status(context.coordinators, node_id, word)
+            await context.coordinators.set_node_status(node_id, word)
         except InvalidArgument:
             return await status_form(visit, node_id, "Choose a status.")
         return visit.redirect(page_of(node_id), f"{node_id} was set to {word}.")
