@@ -93,6 +93,10 @@ class TableRoutes:
     def initialised(self) -> bool:
         return self.num_shards > 0
 
+    @property
+    def is_mirror(self) -> bool:
+        return self.options is not None and self.options.HasField("mirror")
+
     def route_of(self, key: bytes) -> Route | None:
         """None if the key's shard is not on the map."""
         return self.route_by(table_key_hash(self.table_id, key))

@@ -23,7 +23,7 @@ from flotta_gateway.coordinators import CoordinatorChannels
 from flotta_gateway.core.deadlines import DeadlineLimits
 from flotta_gateway.core.partition import CHECK_MS
 from flotta_gateway.dispatch.attempt_failures import NO_SHARDS
-from flotta_gateway.dispatch.call import CallObserver, RateLimiter, Traces
+from flotta_gateway.dispatch.call import CallObserver, GatewayCall
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.plain_requests import PlainRequests, open_router
 from flotta_gateway.face_context import FaceContext, no_metrics
@@ -32,14 +32,16 @@ from flotta_gateway.link_pool import LinkPool
 from flotta_gateway.mirrors.forwarding import SourceLink
 from flotta_gateway.mirrors.mirror_settings import ARMADA
 from flotta_gateway.mirrors.mirrors import Mirrors
-from flotta_gateway.mirrors.promoted_shards import still_follows
+from flotta_gateway.mirrors.replication.local_shard import still_follows
 from flotta_gateway.mirrors.replication.table_sources import open_source
 from flotta_gateway.other_gateways import OtherGateways
 from flotta_gateway.own_zone import InferZone, OwnZone
 from flotta_gateway.permissions import Permissions
 from flotta_gateway.scanner import Scanner
 from flotta_gateway.settings import GatewaySettings
-from flotta_gateway.storage_link import StorageLinkOptions
+from flotta_gateway.storage_link import StorageLink, StorageLinkOptions
+from flotta_gateway.tenant_rates import TenantRates
+from flotta_gateway.tracing import CallTracer
 from flotta_gateway.watches.watch_service import Watches
 
 
@@ -65,8 +67,8 @@ class GatewayCore:
         clock: Clock,
         jitter: Callable[[], float],
         observer: CallObserver,
-        admission: RateLimiter | None = None,
-        traces: Traces | None = None,
+        admission: TenantRates | None = None,
+        traces: CallTracer | None = None,
         metrics: Callable[[], Awaitable[bytes]] = no_metrics,
         credentials: Credentials | None = None,
         router: PlainRouter | None = None,
@@ -75,7 +77,6 @@ class GatewayCore:
     ) -> None:
         self._supervisor, self._clock = supervisor, clock
         self._zone = OwnZone(settings.zone, infer_zone)
-        self._cluster_id = ""  # in the greeting to storage nodes
         self.credentials = credentials or Credentials(clock)
         self._follow = partial(follow_credentials, self.credentials, settings.coordinators, dial)
         self._link = CoordinatorLink(settings.coordinators, dial)
@@ -88,8 +89,13 @@ class GatewayCore:
         permissions = Permissions(self.credentials)
         self.plain = PlainRequests(router or open_router(settings), permissions)
         self.credentials.on_change = self.plain.permissions_changed
-        self.links = LinkPool(supervisor, _link_options(settings), links, hello, jitter, self.plain.router)
-        self.dispatcher = Dispatcher(
+
+        def make_link(address: str) -> StorageLink[GatewayCall]:
+            options, greeting = _link_options(settings), hello(self.maps.current.cluster_id)
+            return StorageLink(address, self.dispatcher, options, links, greeting, jitter, self.plain.router)
+
+        self.links = LinkPool(supervisor, make_link)
+        self.dispatcher: Dispatcher = Dispatcher(
             self.maps,
             self.links,
             observer,
@@ -101,13 +107,10 @@ class GatewayCore:
             permissions,
             self.plain,
         )
-        self.links.events = self.dispatcher
         self.plain.router.limit_pages(settings.scan_rows_max, settings.scan_page_bytes_max, settings.scan_bytes_max)
         self.scanner = Scanner(self.dispatcher, self.maps, clock, self.plain.router, admission)
-        self.watches = Watches(
-            *(self.dispatcher, self.scanner, clock, settings.watches_max),
-            lambda work: supervisor.spawn("watch positions", work, critical=False),
-        )
+        spawn = partial(supervisor.spawn, "watch positions", critical=False)
+        self.watches = Watches(self.scanner, settings.watches_max, spawn)
         self.coordinators = CoordinatorChannels(settings.coordinators, dial, clock, jitter, permissions.client)
         self.other_gateways = OtherGateways(self.coordinators, clock)
         self.mirrors: Mirrors | None = None  # None: this gateway has no `mirror_source`
@@ -171,9 +174,6 @@ class GatewayCore:
         return False, NO_SHARDS if self.maps.answered else "no shard map received from a coordinator yet"
 
     def _map_changed(self, shard_map: ShardMap, _: ShardMapDelta | None) -> None:
-        if shard_map.cluster_id != self._cluster_id:
-            self._cluster_id = shard_map.cluster_id
-            self.links.belong_to(shard_map.cluster_id)
         self.dispatcher.local_nodes = self._zone.addresses(shard_map.nodes)
         self.plain.map_changed(shard_map, self.dispatcher.local_nodes)
         self.links.keep(shard_map.addresses())

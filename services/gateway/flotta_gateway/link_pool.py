@@ -7,54 +7,28 @@ import asyncio
 from collections.abc import Callable, Iterable
 from functools import reduce
 
-from flotta_native import PlainRouter
-from flotta_runtime.links import LinkMaker
 from flotta_runtime.process.tasks import Supervisor
 
 from flotta_gateway.dispatch.call import GatewayCall
-from flotta_gateway.storage_link import LinkEvents, StorageLink, StorageLinkOptions
+from flotta_gateway.storage_link import StorageLink
 
 
 class LinkPool:
-    """One link for each address. `hello` makes the greeting to storage nodes, from the id of the cluster. Set `events`
-    before the first use."""
+    """One link for each address."""
 
-    def __init__(
-        self,
-        supervisor: Supervisor,
-        options: StorageLinkOptions,
-        links: LinkMaker,
-        hello: Callable[[str], bytes],
-        jitter: Callable[[], float],
-        router: PlainRouter,
-    ) -> None:
+    def __init__(self, supervisor: Supervisor, make_link: Callable[[str], StorageLink[GatewayCall]]) -> None:
         self._supervisor = supervisor
-        self._options = options
-        self._maker = links
-        self._hello_of = hello
-        self._hello = hello("")
-        self._jitter = jitter
-        self._router = router
+        self._make_link = make_link
         self._links: dict[str, StorageLink[GatewayCall]] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._sent = (0, 0)  # frames and requests over links that are closed now
-        self.events: LinkEvents[GatewayCall] | None = None
 
     def link_to(self, address: str) -> StorageLink[GatewayCall]:
         link = self._links.get(address)
         if link is None:
-            if self.events is None:
-                raise RuntimeError("LinkPool.events must be set before the first use")
-            link = StorageLink(
-                address, self.events, self._options, self._maker, self._hello, self._jitter, self._router
-            )
-            self._links[address] = link
+            link = self._links[address] = self._make_link(address)
             self._tasks[address] = self._supervisor.spawn(f"link {address}", link.run())
         return link
-
-    def belong_to(self, cluster_id: str) -> None:
-        """Name this cluster in the greeting of all links that are made from now on."""
-        self._hello = self._hello_of(cluster_id)
 
     def keep(self, addresses: Iterable[str]) -> None:
         """Connect to `addresses` before the first request, and close other links that have no open requests."""

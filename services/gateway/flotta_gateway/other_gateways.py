@@ -6,29 +6,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import Final, Protocol
+from typing import Final
 
 from flotta_cluster.errors import ServiceError
 from flotta_proto.flotta.gateways_pb2 import AnnounceRequest, Gateway, GatewayList, LeaveRequest
 from flotta_proto.flotta.gateways_pb2_grpc import GatewaysStub
-from flotta_proto.flotta.mirror_pb2 import MirrorStatus
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
 from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 
 from flotta_gateway.coordinators import CoordinatorChannels
-
-
-class ReportsMirrors(Protocol):
-    """The mirrors that this gateway copies."""
-
-    source_name: str
-
-    @property
-    def source_lost(self) -> bool: ...
-
-    def statuses(self) -> Iterable[MirrorStatus]: ...
-
+from flotta_gateway.mirrors.mirrors import Mirrors
 
 PERIOD_MS: Final = 5_000
 HEARD_MS: Final = 15_000
@@ -59,7 +47,7 @@ class OtherGateways:
         self,
         own: Gateway,
         notices: Callable[[], Iterable[NodeNotice]] = tuple,
-        mirrors: ReportsMirrors | None = None,
+        mirrors: Mirrors | None = None,
         unreachable: Callable[[], Iterable[str]] = tuple,
     ) -> None:
         """Announce this gateway again and again, until cancelled. `notices` gives its present problems. No request

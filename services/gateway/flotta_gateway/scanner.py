@@ -14,32 +14,33 @@ meanwhile, and is released with the page; no page takes longer than its deadline
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 from flotta_cluster.errors import RateLimited, Unavailable
 from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, is_within_one_tag, key_hash, table_of, tag_of
 from flotta_cluster.permissions import ALL_TABLES
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_cluster.retry import pause_ms
-from flotta_cluster.shard_map import Route, ShardMap
 from flotta_native import PlainRouter
-from flotta_proto.flotta.storage_pb2 import Operation, Reply, ScanPart, ScanRange
+from flotta_proto.flotta.storage_pb2 import Operation, ScanPart, ScanRange
 from flotta_runtime.clock import Clock
 from flotta_runtime.security.credentials import PRESENTED
 
 from flotta_gateway.core.scans import PagePlan, PageRows, Residue, Row, frontier, missing_residues, page_of
 from flotta_gateway.dispatch.attempt_failures import NO_SHARDS, OVERLOAD_RETRY_AFTER_MS
-from flotta_gateway.dispatch.call import Caller, GatewayCall, Maps, RateLimiter
+from flotta_gateway.dispatch.call import Caller, Maps
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.node_call import answers_to
+from flotta_gateway.tenant_rates import TenantRates
+from flotta_gateway.watches.shard_requests import ShardCall
 
 _JITTER: Final = 0.5
 _NO_MAP: Final = "this gateway did not receive a shard map from a coordinator in time"
-_CHANGING: Final = "the shards of this table are being split or merged, and were not ready in time"
+SHARDS_CHANGING: Final = "the shards of this table are being split or merged, and were not ready in time"
 
 Parts = dict[Residue, ScanPart]
 
@@ -56,34 +57,6 @@ class ScanPage:
     rows: Sequence[Row] = ()
     count: int = 0
     rest: bytes = b""
-
-
-def _value(_key: bytes, reply: Reply, _shard_count: int) -> bytes:
-    """The value of a reply, such as a serialised `ScanPart`. The task that waits for it parses it, so that a damaged
-    one fails only that request."""
-    return reply.value
-
-
-class ShardCall(GatewayCall):
-    """A request to one shard of a table, found by its index, since the request has no key."""
-
-    def __init__(
-        self,
-        table: str,
-        index: int,
-        node_request: Operation,
-        deadline_ms: float,
-        done: Callable[[Any], None],
-        answer: Callable[[bytes, Reply, int], Any] = _value,
-    ) -> None:
-        super().__init__(node_request.kind, b"", deadline_ms, answer, done)
-        self.node_request = node_request
-        self.table = table
-        self.index = index
-
-    def route_in(self, current: ShardMap) -> Route | None:
-        table = current.table(self.table)
-        return current.route_at(table, self.index) if table is not None else None
 
 
 class ScanSource(Protocol):
@@ -103,7 +76,6 @@ class ScanSource(Protocol):
 @dataclass(frozen=True, slots=True)
 class _LiveShards:
     scanner: Scanner
-    dispatcher: Dispatcher
     table: str
 
     async def residues(self, deadline_ms: float) -> list[Residue]:
@@ -124,7 +96,7 @@ class _LiveShards:
             partial(ShardCall, self.table, index, request, deadline_ms)
             for (index, _), request in zip(residues, requests, strict=True)
         ]
-        return [ScanPart.FromString(part) for part in await answers_to(self.dispatcher, make)]
+        return [ScanPart.FromString(part) for part in await answers_to(self.scanner.dispatcher, make)]
 
 
 class Scanner:
@@ -136,11 +108,11 @@ class Scanner:
         maps: Maps,
         clock: Clock,
         router: PlainRouter,
-        admission: RateLimiter | None = None,
+        admission: TenantRates | None = None,
     ) -> None:
-        self._dispatcher = dispatcher
+        self.dispatcher = dispatcher
         self.maps = maps
-        self._clock = clock
+        self.clock = clock
         self._router = router
         self._admission = admission
 
@@ -169,15 +141,15 @@ class Scanner:
             yield ScanPage()
             return
         pauses = 0
-        work = _PageWork(self, source or _LiveShards(self, self._dispatcher, table), template, deadline_ms)
+        work = _PageWork(self, source or _LiveShards(self, table), template, deadline_ms)
         try:
             while (found := await work.page(plan)) is None:
                 work.end()
-                await self.pause(pauses, deadline_ms, _CHANGING)
+                await self.pause(pauses, deadline_ms, SHARDS_CHANGING)
                 pauses += 1
             if counts_keys:
                 read = next((table_of(part.shard_id) for part in found.parts), ALL_TABLES)
-                self._dispatcher.permissions.count_scanned(read, found.count, self._clock.monotonic_ms())
+                self.dispatcher.permissions.count_scanned(read, found.count, self.clock.monotonic_ms())
             yield found
         finally:
             work.end()
@@ -197,13 +169,13 @@ class Scanner:
 
     async def shards(self, name: str, deadline_ms: float) -> int:
         """The number of shards of a table, as soon as that is known."""
-        began_ms, pauses = self._clock.monotonic_ms(), 0
+        began_ms, pauses = self.clock.monotonic_ms(), 0
         while True:
             table = self.maps.current.table(name)
             if table is not None and table.initialised:
                 return table.num_shards
             if table is None and self.maps.asked_ms > began_ms:
-                raise self._dispatcher.permissions.missing_table(PRESENTED.get(), name)
+                raise self.dispatcher.permissions.missing_table(PRESENTED.get(), name)
             if table is not None and self.maps.answered:
                 raise Unavailable(NO_SHARDS)
             await self.pause(pauses, deadline_ms, _NO_MAP)
@@ -212,7 +184,7 @@ class Scanner:
     async def pause(self, pauses: int, deadline_ms: float, reason: str) -> None:
         """Ask for a newer map, and wait a little. Raises Unavailable with `reason` if the deadline comes first."""
         wait_ms = pause_ms(pauses, _JITTER)
-        if self._clock.monotonic_ms() + wait_ms >= deadline_ms:
+        if self.clock.monotonic_ms() + wait_ms >= deadline_ms:
             raise Unavailable(reason)
         self.maps.refresh_soon()
         await asyncio.sleep(wait_ms / 1000)

@@ -15,7 +15,7 @@ from copy import copy
 from dataclasses import dataclass
 from functools import partial
 from itertools import count
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple
 
 from flotta_cluster.errors import InvalidArgument, KvCode, PreconditionFailed, ServiceError, Unavailable
 from flotta_cluster.requests.request_limits import SNAPSHOT_IDLE_MS
@@ -23,20 +23,18 @@ from flotta_cluster.retry import Failure, failure_of_error
 from flotta_cluster.shard_map import Route, ShardMap
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.txn_pb2 import Snapshot
-from flotta_runtime.clock import Clock
 from flotta_runtime.security.credentials import ALL_ALLOWED
 
-from flotta_gateway.core.scans import Residue, missing_residues
+from flotta_gateway.core.scans import Residue, is_partition, missing_residues
 from flotta_gateway.dispatch.call import GatewayCall
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.node_call import RequestFailed, answers_to
-from flotta_gateway.scanner import Scanner, ShardCall
+from flotta_gateway.scanner import Scanner
+from flotta_gateway.watches.shard_requests import NO_ROWS, ShardCall
 
-PARTS_MAX: Final = 4096
 READ_EVERY_S: Final = SNAPSHOT_IDLE_MS / 4_000
 CLOSE_MS: Final = 1_000
 _NO_CUT: Final = "the shards of this table kept changing while the snapshot was opened: try again"
-_NOTHING: Final = pb.ScanRange(end=b"\0", rows_max=1, bytes_max=1, keys_only=True)
 
 
 class _OpenView(ShardCall):
@@ -45,15 +43,12 @@ class _OpenView(ShardCall):
     def __init__(
         self, table: str, index: int, request: pb.Operation, deadline_ms: float, done: Callable[[Any], None]
     ) -> None:
-        super().__init__(table, index, copy(request), deadline_ms, done, self._opened)
+        super().__init__(table, index, copy(request), deadline_ms, done, self.with_address)
         self._is_strict = request.pause_ms > 0
 
     def accepts_backoff(self, failure: Failure) -> bool:
         """The writers of other shards do not wait for one that is down. Following a leader hint takes one backoff."""
         return not self._is_strict or self.history.pauses == 1
-
-    def _opened(self, _key: bytes, reply: pb.Reply, _shard_count: int) -> tuple[str, pb.Reply]:
-        return (self.link.address if self.link is not None else "", reply)
 
 
 class _ViewCall(ShardCall):
@@ -76,24 +71,11 @@ class _TableViews(NamedTuple):
     failures: list[Failure]
 
 
-class ReadsShards(Protocol):
-    """The parts of the gateway that read from shards."""
-
-    @property
-    def dispatcher(self) -> Dispatcher: ...
-
-    @property
-    def scanner(self) -> Scanner: ...
-
-    @property
-    def clock(self) -> Clock: ...
-
-
 class TableSnapshots:
-    def __init__(self, gateway: ReadsShards) -> None:
-        self._clock = gateway.clock
-        self._dispatcher = gateway.dispatcher
-        self._scanner = gateway.scanner
+    def __init__(self, scanner: Scanner) -> None:
+        self._clock = scanner.clock
+        self._dispatcher = scanner.dispatcher
+        self._scanner = scanner
 
     async def open(self, table: str, deadline_ms: float) -> Snapshot:
         """Open a view of each shard. If one fails, the nodes are asked to close the others, and a ServiceError or
@@ -205,7 +187,7 @@ class TableSnapshots:
         while True:
             await asyncio.sleep(READ_EVERY_S)
             until_ms = self._clock.monotonic_ms() + READ_EVERY_S * 1000
-            self._submit(snapshot, pb.Operation(kind=pb.SCAN_VIEW, scan=_NOTHING), until_ms)
+            self._submit(snapshot, pb.Operation(kind=pb.SCAN_VIEW, scan=NO_ROWS), until_ms)
 
     def close(self, snapshot: Snapshot, deadline_ms: float) -> None:
         """Ask the nodes to close the views, without waiting for that: nodes close unread views by themselves. Raises
@@ -244,10 +226,7 @@ class TableSnapshots:
 
 def _is_whole(snapshot: Snapshot) -> bool:
     """Whether the parts have each key once. The snapshot may come from any client."""
-    found = {(part.shard_index, part.shard_count) for part in snapshot.parts}
-    if not 0 < len(found) == len(snapshot.parts) <= PARTS_MAX:
-        return False
-    return all(index < count <= PARTS_MAX for index, count in found) and missing_residues(found) == []
+    return is_partition([(part.shard_index, part.shard_count) for part in snapshot.parts])
 
 
 def _parts_of(snapshot: Snapshot) -> Mapping[Residue, Snapshot.Part]:

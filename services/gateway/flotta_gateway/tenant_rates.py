@@ -27,7 +27,7 @@ tenant's rate, or else for the principal's; (0, 0) admits the request."""
 
 
 class TenantRates:
-    """Implements the dispatcher's `RateLimiter`. Without `rates` there is no limit."""
+    """Without `rates` there is no limit."""
 
     def __init__(self, metrics: Metrics, rates: Rates | None = None) -> None:
         labels = ("tenant", "principal")

@@ -13,12 +13,11 @@ from flotta_gateway.dispatch.call import GatewayCall
 
 
 class CallTracer:
-    """Implements the dispatcher's `Traces`."""
-
     def __init__(self, tracer: Tracer) -> None:
         self._tracer = tracer
 
     def follow(self, call: GatewayCall, node_request: Operation) -> None:
+        """Report the outcome of the call, and make its span the parent of what the node reports."""
         name = OperationKind.Name(node_request.kind).capitalize()
         span = self._tracer.begin(f"kvdb.gateway.KvGateway/{name}", node_request.traceparent, node_request.tracestate)
         if span is None:

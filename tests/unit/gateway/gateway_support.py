@@ -10,13 +10,15 @@ from flotta_cluster.errors import ServiceError
 from flotta_cluster.shard_map import ShardMap
 from flotta_gateway.coordinators import CoordinatorChannels
 from flotta_gateway.core.deadlines import DeadlineLimits
-from flotta_gateway.dispatch.call import GatewayCall, RateLimiter, StorageLinks, Traces
+from flotta_gateway.dispatch.call import GatewayCall, StorageLinks
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.permissions import Permissions
 from flotta_gateway.scanner import Scanner
 from flotta_gateway.settings import GatewaySettings
 from flotta_gateway.storage_link import Attempt
+from flotta_gateway.tenant_rates import TenantRates
+from flotta_gateway.tracing import CallTracer
 from flotta_gateway.watches.watch_service import Watches
 from flotta_native import PlainRouter
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
@@ -72,8 +74,8 @@ class Cluster:
 
     def __init__(
         self,
-        admission: RateLimiter | None = None,
-        traces: Traces | None = None,
+        admission: TenantRates | None = None,
+        traces: CallTracer | None = None,
         permissions: Permissions | None = None,
         **settings: Any,
     ) -> None:
@@ -100,7 +102,7 @@ class Cluster:
         scanner = Scanner(self.dispatcher, self, self.clock, PlainRouter())
         chosen = GatewaySettings(internal_token="t", **settings)
         coordinators = CoordinatorChannels((), dialer(None, None), self.clock, lambda: 0.5)
-        watches = Watches(self.dispatcher, scanner, self.clock, chosen.watches_max, asyncio.create_task)
+        watches = Watches(scanner, chosen.watches_max, asyncio.create_task)
         limits = DeadlineLimits(5_000, 60_000)
         return FaceContext(self.dispatcher, coordinators, scanner, self.clock, watches, limits, chosen)
 

@@ -12,7 +12,7 @@ from flotta_cluster.hashing import DEFAULT_TABLE, shard_name, table_key_hash
 from flotta_cluster.shard_map import ShardMap
 from flotta_gateway.coordinators import CoordinatorChannels
 from flotta_gateway.core.deadlines import DeadlineLimits
-from flotta_gateway.dispatch.call import GatewayCall, RateLimiter, StorageLinks
+from flotta_gateway.dispatch.call import GatewayCall, StorageLinks
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.plain_requests import PlainRequests
 from flotta_gateway.face_context import FaceContext
@@ -20,6 +20,7 @@ from flotta_gateway.faces.flotta.scans import page
 from flotta_gateway.scanner import Scanner
 from flotta_gateway.settings import GatewaySettings
 from flotta_gateway.storage_link import Attempt
+from flotta_gateway.tenant_rates import TenantRates
 from flotta_gateway.watches.watch_service import Watches
 from flotta_native import PlainRouter
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
@@ -92,7 +93,7 @@ class ScanWorld:
         self,
         rows: dict[bytes, bytes],
         shards: int = 3,
-        admission: RateLimiter | None = None,
+        admission: TenantRates | None = None,
         memory_bytes_max: int = 256 << 20,
         plain: PlainRequests | None = None,
         table: str = DEFAULT_TABLE,
@@ -119,7 +120,7 @@ class ScanWorld:
         self.router.limit_pages(settings.scan_rows_max, settings.scan_page_bytes_max, memory_bytes_max)
         self.scanner = Scanner(self.dispatcher, self, SYSTEM_CLOCK, self.router, admission)
         coordinators = CoordinatorChannels((), dialer(None, None), SYSTEM_CLOCK, lambda: 0.5)
-        watches = Watches(self.dispatcher, self.scanner, SYSTEM_CLOCK, settings.watches_max, asyncio.create_task)
+        watches = Watches(self.scanner, settings.watches_max, asyncio.create_task)
         limits = DeadlineLimits(5_000, 60_000)
         self.gateway = FaceContext(self.dispatcher, coordinators, self.scanner, SYSTEM_CLOCK, watches, limits, settings)
 

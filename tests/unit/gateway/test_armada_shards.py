@@ -20,9 +20,8 @@ from flotta_gateway.mirrors.armada.client import ArmadaClient
 from flotta_gateway.mirrors.armada.shard import ArmadaShard
 from flotta_gateway.mirrors.failures import SourceDoubtful, SourceHistoryGone
 from flotta_gateway.mirrors.replication import shard_copier
-from flotta_gateway.mirrors.replication.idle_waits import IdleWaits
 from flotta_gateway.mirrors.replication.reached import ReachedRevisions
-from flotta_gateway.mirrors.replication.shard_copier import ShardMirror
+from flotta_gateway.mirrors.replication.shard_copier import MirrorParts, ShardMirror
 from flotta_gateway.mirrors.replication.source_turns import SourceTurns
 from flotta_proto.regatta.mvcc_pb2 import Command, KeyValue
 from flotta_runtime.clock import SYSTEM_CLOCK
@@ -46,15 +45,9 @@ class Move:
 
     def follow(self, copy: int = 1) -> ShardMirror:
         now_ms, draw = SYSTEM_CLOCK.monotonic_ms(), random.Random(1)
-        shared = (
-            asyncio.Semaphore(1),
-            ChangeRate(now_ms),
-            IdleWaits(),
-            SourceTurns(SYSTEM_CLOCK),
-            SYSTEM_CLOCK,
-            draw.random,
-        )
-        mirror = ShardMirror(copy, self.source, cast("Any", self.local), ReachedRevisions(SYSTEM_CLOCK), *shared)
+        never, rate, turns = cast("Any", None), ChangeRate(now_ms), SourceTurns(SYSTEM_CLOCK)
+        parts = MirrorParts(never, never, SYSTEM_CLOCK, draw.random, never, rate, turns, copying=asyncio.Semaphore(1))
+        mirror = ShardMirror(parts, copy, self.source, cast("Any", self.local), ReachedRevisions(SYSTEM_CLOCK))
         self.running.append(asyncio.create_task(mirror.run()))
         return mirror
 

@@ -17,7 +17,7 @@ from flotta_gateway.dispatch.native_handlers import NativeHandlers
 from flotta_gateway.dispatch.plain_requests import PlainRequests
 from flotta_gateway.faces.flotta.kv_handlers import KvHandlers, TableKvHandlers
 from flotta_gateway.faces.flotta.txns import TransactionHandlers
-from flotta_gateway.faces.kvdb.handlers import KvdbHandlers
+from flotta_gateway.faces.kvdb import KvdbHandlers
 from flotta_gateway.permissions import Permissions
 from flotta_native import PlainRouter
 from flotta_proto.flotta import kv_pb2 as kv

@@ -6,7 +6,7 @@ import asyncio
 
 from fake_cluster import wait_until
 from flotta_gateway.dispatch.kv_call import KvCall
-from flotta_gateway.faces.kvdb.handlers import KvdbHandlers
+from flotta_gateway.faces.kvdb import KvdbHandlers
 from flotta_proto.flotta.storage_pb2 import PUT
 from flotta_proto.kvdb.gateway_pb2 import PutRequest, Status
 from gateway_support import Cluster

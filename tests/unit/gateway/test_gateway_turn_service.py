@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 from flotta_cluster.errors import InvalidArgument
-from flotta_gateway.faces.kvdb.handlers import KvdbHandlers
+from flotta_gateway.faces.kvdb import KvdbHandlers
 from flotta_proto.flotta import storage_pb2 as sp
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_proto.kvdb.gateway_pb2 import Status

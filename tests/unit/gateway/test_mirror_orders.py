@@ -9,7 +9,7 @@ from flotta_cluster.change_rate import ChangeRate
 from flotta_cluster.shard_map import ShardMap
 from flotta_gateway.mirrors.failures import SourceDoubtful, SourceHistoryGone
 from flotta_gateway.mirrors.mirror_commands import MirrorCommands
-from flotta_gateway.mirrors.replication.shard_supervisor import MirrorParts
+from flotta_gateway.mirrors.replication.shard_copier import MirrorParts
 from flotta_gateway.mirrors.replication.source_turns import SourceTurns
 from flotta_gateway.mirrors.replication.table_mirror import TableMirror
 from flotta_gateway.mirrors.replication.table_plan import DROP_AFTER_MS, LocalMirror, SourceTables

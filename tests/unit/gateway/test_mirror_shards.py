@@ -17,8 +17,8 @@ from flotta_gateway.mirrors.replication import shard_copier, shard_supervisor, s
 from flotta_gateway.mirrors.replication.idle_waits import SHORT_MS, WAIT_MS, WAIT_MS_MAX, IdleWaits
 from flotta_gateway.mirrors.replication.local_shard import Landed
 from flotta_gateway.mirrors.replication.reached import ReachedRevisions
-from flotta_gateway.mirrors.replication.shard_copier import CHECK_AFTER_MS, REPORT_AFTER_MS, ShardMirror
-from flotta_gateway.mirrors.replication.shard_supervisor import STANDS_MS, MirrorParts, MirrorShard
+from flotta_gateway.mirrors.replication.shard_copier import CHECK_AFTER_MS, REPORT_AFTER_MS, MirrorParts, ShardMirror
+from flotta_gateway.mirrors.replication.shard_supervisor import STANDS_MS, MirrorShard
 from flotta_gateway.mirrors.replication.source_checks import UNPROVEN, Lineage, Witness, lineage_of
 from flotta_gateway.mirrors.replication.source_shard import SourceShard
 from flotta_gateway.mirrors.replication.source_turns import SourceTurns
@@ -53,9 +53,10 @@ class Site:
     def follow(self, copy: int = 1, *, is_guarded: bool = False) -> ShardMirror:
         source = SourceShard(self.source.ask, (0, 1), self.clock)
         rate = ChangeRate(self.clock.monotonic_ms())
-        shared = asyncio.Semaphore(1), rate, self.waits, self.turns, self.clock, self.draw.random
+        never, copying = cast("Any", None), asyncio.Semaphore(1)
+        parts = MirrorParts(never, never, self.clock, self.draw.random, never, rate, self.turns, self.waits, copying)
         mirror = ShardMirror(
-            copy, source, cast("Any", self.local), ReachedRevisions(self.clock), *shared, is_guarded=is_guarded
+            parts, copy, source, cast("Any", self.local), ReachedRevisions(self.clock), is_guarded=is_guarded
         )
         self.running.append(asyncio.create_task(mirror.run()))
         return mirror

@@ -13,11 +13,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import KW_ONLY, dataclass, replace
 from typing import Final
 
 from flotta_proto.flotta.storage_pb2 import ScanPart, ScanRange
 
+SHARDS_MAX: Final = 4096
 COUNT_ROWS: Final = 1 << 16  # most rows that each shard counts for one page
 SHARE_BYTES_MIN: Final = 64 << 10
 
@@ -33,11 +34,12 @@ class PagePlan:
 
     start: bytes
     end: bytes
-    reverse: bool
-    keys_only: bool
-    count_only: bool
+    _: KW_ONLY
     rows: int
     page_bytes: int
+    reverse: bool = False
+    keys_only: bool = False
+    count_only: bool = False
 
     @property
     def empty(self) -> bool:
@@ -95,6 +97,12 @@ def missing_residues(found: Collection[Residue]) -> list[Residue] | None:
                 return None
             covered[residue] = 1
     return [(residue, finest) for residue in range(finest) if not covered[residue]]
+
+
+def is_partition(residues: Collection[Residue]) -> bool:
+    """Whether these shards have each key exactly once. Safe for input from clients."""
+    are_valid = 0 < len(residues) <= SHARDS_MAX and all(index < count <= SHARDS_MAX for index, count in residues)
+    return are_valid and missing_residues(residues) == []
 
 
 def frontier(plan: PagePlan, parts: Mapping[Residue, ScanPart]) -> tuple[bytes, Residue] | None:

@@ -22,6 +22,9 @@ from flotta_gateway.storage_link import Attempt, StorageLink, Unanswered
 Caller = tuple[str, str]
 """The tenant and the principal that a request names."""
 NOBODY: Final[Caller] = ("", "")
+Respond = Callable[[bytes], None]
+"""Takes the serialised response to a request."""
+
 Presented = str | KnownCredential | None
 """The `authorization` that a client has sent, or None. A `KnownCredential`: the gateway itself makes the request, with
 rights that it has checked."""
@@ -144,22 +147,6 @@ class StorageLinks(Protocol):
     """Gives the link to a storage node."""
 
     def link_to(self, address: str) -> StorageLink[GatewayCall]: ...
-
-
-class RateLimiter(Protocol):
-    """Holds callers to their rates."""
-
-    def admit(self, caller: Caller) -> None:
-        """Raise RateLimited if the caller is over its rate."""
-        ...
-
-
-class Traces(Protocol):
-    """Reports the requests that their clients trace."""
-
-    def follow(self, call: GatewayCall, node_request: Operation) -> None:
-        """Report the outcome of the call, and make its span the parent of what the node reports."""
-        ...
 
 
 class CallObserver(Protocol):

@@ -36,7 +36,7 @@ from flotta_runtime.rpc.turn_service import NativeAttempt as RouterAttempt
 from flotta_gateway.core import routing
 from flotta_gateway.core.partition import PartitionDetector
 from flotta_gateway.dispatch.attempt_failures import OVERLOAD_RETRY_AFTER_MS, SOURCE, late, no_node, no_reply
-from flotta_gateway.dispatch.call import AttemptLink, CallObserver, GatewayCall, Maps, RateLimiter, StorageLinks, Traces
+from flotta_gateway.dispatch.call import AttemptLink, CallObserver, GatewayCall, Maps, StorageLinks
 from flotta_gateway.dispatch.intake import TOO_MANY, Intake
 from flotta_gateway.dispatch.open_calls import OpenCalls
 from flotta_gateway.dispatch.plain_requests import PlainRequests
@@ -44,6 +44,8 @@ from flotta_gateway.mirrors import forwarding
 from flotta_gateway.permissions import Permissions
 from flotta_gateway.settings import GatewaySettings
 from flotta_gateway.storage_link import Attempt, Reason, Unanswered
+from flotta_gateway.tenant_rates import TenantRates
+from flotta_gateway.tracing import CallTracer
 
 OK = int(KvCode.OK)  # an int, because each reply is compared with it
 PLAIN = (GET, PUT, DELETE, SCAN, TXN, PREPARE, DECIDE)
@@ -69,8 +71,8 @@ class Dispatcher:
         clock: Clock,
         jitter: Callable[[], float],
         settings: GatewaySettings,
-        admission: RateLimiter | None = None,
-        traces: Traces | None = None,
+        admission: TenantRates | None = None,
+        traces: CallTracer | None = None,
         permissions: Permissions | None = None,
         plain: PlainRequests | None = None,
     ) -> None:

@@ -21,10 +21,12 @@ from flotta_runtime.security.credentials import PRESENTED
 
 from flotta_gateway.core import routing
 from flotta_gateway.dispatch.attempt_failures import NO_SHARDS, OVERLOAD_RETRY_AFTER_MS
-from flotta_gateway.dispatch.call import FROM_CONTEXT, GatewayCall, RateLimiter, Traces
+from flotta_gateway.dispatch.call import FROM_CONTEXT, GatewayCall
 from flotta_gateway.dispatch.open_calls import OpenCalls
 from flotta_gateway.dispatch.plain_requests import PlainRequests
 from flotta_gateway.permissions import Permissions
+from flotta_gateway.tenant_rates import TenantRates
+from flotta_gateway.tracing import CallTracer
 
 TOO_MANY: Final = "too many requests are open on this gateway"
 
@@ -35,8 +37,8 @@ class Intake:
     limits: RequestLimits
     calls_max: int
     bytes_max: int
-    admission: RateLimiter | None
-    traces: Traces | None
+    admission: TenantRates | None
+    traces: CallTracer | None
     permissions: Permissions
     plain: PlainRequests | None
     _routed: tuple[int, int] = (0, 0)  # calls and bytes that the native router has open, as of this turn

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from flotta_cluster.requests.node_requests import NODE_REQUEST, KeyRequest
 from flotta_cluster.requests.replies import SUCCESS_RESPONSE, failure_response
 from flotta_cluster.requests.request_checks import RequestLimits
 from flotta_cluster.retry import Failure
 from flotta_proto.flotta.storage_pb2 import Operation
 
-from flotta_gateway.dispatch.call import Caller, GatewayCall
+from flotta_gateway.dispatch.call import Caller, GatewayCall, Respond
 
 
 class KvCall(GatewayCall):
@@ -18,7 +16,7 @@ class KvCall(GatewayCall):
 
     fails_fast = True
 
-    def __init__(self, kind: int, request: KeyRequest, deadline_ms: float, done: Callable[[bytes], None]) -> None:
+    def __init__(self, kind: int, request: KeyRequest, deadline_ms: float, done: Respond) -> None:
         # The same as `GatewayCall.__init__`, without the time that another Python call would take for each request.
         self.kind = kind
         self.key = request.key

@@ -8,7 +8,7 @@ handlers of its methods once, in `calls`, for both transports.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Any, ClassVar, Final, NamedTuple
 
@@ -20,7 +20,7 @@ from google.protobuf.descriptor import FileDescriptor
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
 
-from flotta_gateway.dispatch.call import GatewayCall
+from flotta_gateway.dispatch.call import GatewayCall, Respond
 from flotta_gateway.dispatch.dispatcher import RouterCall
 from flotta_gateway.dispatch.node_call import RequestCalls, response_to
 from flotta_gateway.face_context import FaceContext
@@ -64,9 +64,7 @@ class NativeHandlers:
     def paths(self) -> Sequence[str]:
         return [method.path for method in self.methods]
 
-    def calls(
-        self, method: int, request: Any, size: int, deadline_ms: float, done: Callable[[bytes], None]
-    ) -> RequestCalls:
+    def calls(self, method: int, request: Any, size: int, deadline_ms: float, done: Respond) -> RequestCalls:
         """The calls that answer a request of `size` bytes. `method` is its index in `methods`; `done` takes the
         serialised response. Without any calls the response is empty. Raises InvalidArgument or PayloadTooLarge for a
         request that is refused as a whole."""
@@ -128,7 +126,7 @@ class NativeHandlers:
         replier.reply(number, response)
 
     async def _serve(self, method: int, request: Message, context: Any) -> Message:
-        def make(done: Callable[[bytes], None]) -> RequestCalls:
+        def make(done: Respond) -> RequestCalls:
             made = self.calls(method, request, request.ByteSize(), self._gateway.deadline_ms(context), done)
             if not made[0]:
                 done(b"")

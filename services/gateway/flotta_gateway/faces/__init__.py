@@ -1,4 +1,4 @@
-"""Adapters for the families of clients. Each face is a folder and a line here, and knows no other face."""
+"""Adapters for the families of clients. Each face is a module that is listed here, and knows no other face."""
 
 from __future__ import annotations
 
@@ -16,5 +16,5 @@ NAMES: Final = (
 
 
 def open_faces(gateway: FaceContext) -> tuple[Face, ...]:
-    """All faces. The function `face` of each folder makes one."""
+    """All faces. The function `face` of each module makes one."""
     return tuple(import_module(f"{__name__}.{name}").face(gateway) for name in NAMES)

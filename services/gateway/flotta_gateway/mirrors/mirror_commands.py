@@ -32,7 +32,7 @@ from flotta_gateway.mirrors import rejoins
 from flotta_gateway.mirrors.armada.source import CLUSTER as ARMADA
 from flotta_gateway.mirrors.failures import MirrorFailure, SourceDoubtful
 from flotta_gateway.mirrors.replication.local_shard import LocalShard
-from flotta_gateway.mirrors.replication.shard_supervisor import MirrorParts
+from flotta_gateway.mirrors.replication.shard_copier import MirrorParts
 from flotta_gateway.mirrors.replication.source_checks import UNPROVEN, why_doubtful
 from flotta_gateway.mirrors.replication.source_proofs import has_branched
 from flotta_gateway.mirrors.replication.source_splits import can_follow_split, is_at_split, record_split

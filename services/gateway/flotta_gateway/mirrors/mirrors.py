@@ -40,7 +40,7 @@ from flotta_gateway.mirrors.open_mirrors import (
     source_permission,
 )
 from flotta_gateway.mirrors.promotion import MirrorPromotion
-from flotta_gateway.mirrors.replication.shard_supervisor import MirrorParts
+from flotta_gateway.mirrors.replication.shard_copier import MirrorParts
 from flotta_gateway.mirrors.replication.source_news import SourceNews
 from flotta_gateway.mirrors.replication.source_splits import is_at_split
 from flotta_gateway.mirrors.replication.source_turns import SourceTurns

@@ -22,14 +22,15 @@ from flotta_proto.kvdb.coordinator_pb2 import MirrorOf, TableOptions
 from flotta_gateway.coordinators import CoordinatorChannels
 from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.mirrors.failures import MovedOn, SourceDoubtful, SourceRefused
-from flotta_gateway.mirrors.replication.shard_supervisor import MirrorParts, MirrorShard
+from flotta_gateway.mirrors.mirror_commands import COMMAND_TIMEOUT_MS
+from flotta_gateway.mirrors.replication.shard_copier import MirrorParts
+from flotta_gateway.mirrors.replication.shard_supervisor import MirrorShard
 from flotta_gateway.mirrors.replication.table_mirror import TableMirror
 from flotta_gateway.mirrors.replication.table_plan import SourceTables
 
 T = TypeVar("T")
 
 REACH_MS: Final = 60_000
-COMMAND_TIMEOUT_MS: Final = 30_000
 NO_REQUEST_IDS: Final = (
     "the source runs a release that cannot hand over request ids, so a retried write could be applied twice: "
     "upgrade it to let the promotion continue, or cancel the promotion"

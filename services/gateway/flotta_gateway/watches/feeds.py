@@ -28,22 +28,21 @@ from flotta_cluster.hashing import shard_name
 from flotta_cluster.namespaces import is_of_namespace
 from flotta_cluster.retry import Failure, pause_ms
 from flotta_cluster.shard_map import Route
-from flotta_proto.flotta.storage_pb2 import ShardChanges, ShardSplit
+from flotta_proto.flotta.storage_pb2 import CHANGES, ChangesWanted, Operation, Reply, ShardChanges, ShardSplit
 from flotta_proto.flotta.watch_pb2 import Change
 from flotta_proto.kvdb.coordinator_pb2 import DEAD
-from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 
 from flotta_gateway.core.scans import Residue
-from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.scanner import Scanner
 from flotta_gateway.watches import positions
 from flotta_gateway.watches.batches import ChangeBatch
 from flotta_gateway.watches.hidden_rows import visible_changes
 from flotta_gateway.watches.prefixes import HasPrefix
 from flotta_gateway.watches.shard_feed import Reading, ShardFeed, Update
-from flotta_gateway.watches.shard_requests import ANSWER_BYTES_MAX, ChangesCall, WatchedTable
+from flotta_gateway.watches.shard_requests import WatchCall, WatchedTable
 
+ANSWER_BYTES_MAX: Final = 512 << 10
 WAIT_MS: Final = 10_000  # a storage node answers by then, also without changes
 OTHER_REPLICA_WAIT_MS: Final = 2_000
 PROBE_WAIT_MS: Final = 2_000  # short, since the map may soon name a new leader; it doubles up to WAIT_MS
@@ -73,7 +72,7 @@ class _FeedRequest(Generic[W]):
         self.reading = reading
         self.began_ms = began_ms
         self.sent_ms = 0.0
-        self.call: ChangesCall | None = None
+        self.call: WatchCall | None = None
         self.timer: asyncio.TimerHandle | None = None
         self.address = ""  # the replica that is asked; empty: the leader
         self.tried: set[str] = set()  # replicas that cannot return these changes
@@ -91,9 +90,7 @@ class Feed(Generic[W]):
         self,
         table: WatchedTable,
         residue: Residue,
-        dispatcher: Dispatcher,
         scanner: Scanner,
-        clock: Clock,
         rate: ChangeRate,
         deliver: Callable[[Feed[W], ChangeBatch, Sequence[Update[W]]], None],
         on_split: Callable[[Feed[W], ShardSplit, Sequence[W]], None],
@@ -103,9 +100,9 @@ class Feed(Generic[W]):
         self.members = 0  # its watchers, also those that have left it for a while
         self.is_failing = False  # a request has failed since the shard's last answer
         self._heard_ms = 0.0  # when the shard last answered, or an idle feed began to ask
-        self._dispatcher = dispatcher
+        self._dispatcher = scanner.dispatcher
         self._maps = scanner.maps
-        self._clock = clock
+        self._clock = scanner.clock
         self._rate = rate
         self._deliver = deliver
         self._on_split = on_split
@@ -176,15 +173,24 @@ class Feed(Generic[W]):
         deadline_ms = request.sent_ms + wait_ms
         loop = asyncio.get_running_loop()
 
-        def done(answer: tuple[str, bytes] | Failure) -> None:
+        def done(answer: tuple[str, Reply] | Failure) -> None:
             # Later, so that the other requests in this turn do not wait until all watchers are notified.
             loop.call_soon(self._take, request, answer)
 
-        after = request.reading.after
-        request.call = ChangesCall(self.table, self.residue, after, request.address, deadline_ms, done, at_once=at_once)
+        index, count = self.residue
+        wanted = ChangesWanted(
+            after=request.reading.after,
+            shard_index=index,
+            shard_count=count,
+            bytes_max=ANSWER_BYTES_MAX,
+            at_once=at_once,
+            follows_splits=True,
+        )
+        request.call = WatchCall(self.table, index, Operation(kind=CHANGES, changes=wanted), deadline_ms, done)
+        request.call.address = request.address
         self._dispatcher.submit_to_shards((request.call,))
 
-    def _take(self, request: _FeedRequest[W], answer: tuple[str, bytes] | Failure) -> None:
+    def _take(self, request: _FeedRequest[W], answer: tuple[str, Reply] | Failure) -> None:
         if self._requests.get(request.reading) is not request:
             return  # no watcher waits for it any more
         try:
@@ -192,13 +198,13 @@ class Feed(Generic[W]):
             if isinstance(answer, Failure):
                 self._failed(request, answer)
             else:
-                self._answered(request, answer)
+                address, reply = answer
+                self._answered(request, address, reply.value)
         except Exception as error:  # without an end, the watches would be silent for ever
             get_logger("gateway.watches").error("a feed has failed", table=self.table.name, exc_info=error)
             self._end_all(UnexpectedError("this gateway failed to deliver a change: see its log"))
 
-    def _answered(self, request: _FeedRequest[W], answer: tuple[str, bytes]) -> None:
-        address, value = answer
+    def _answered(self, request: _FeedRequest[W], address: str, value: bytes) -> None:
         found = ShardChanges.FromString(value)
         if found.shard_index != self.residue[0] and not self._was_merged(request):
             request.address = ""
@@ -244,8 +250,7 @@ class Feed(Generic[W]):
         return is_missing and self._maps.asked_ms > request.began_ms
 
     def _route(self) -> Route | None:
-        routes = self.table.routes_in(self._maps.current)
-        return None if routes is None else self._maps.current.route_at(routes, self.residue[0])
+        return self.table.route_at(self._maps.current, self.residue[0])
 
     def _failed(self, request: _FeedRequest[W], failure: Failure) -> None:
         """Ask again after a pause, or ask another replica, unless the table was dropped or the shard has been silent

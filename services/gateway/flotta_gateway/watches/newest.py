@@ -4,20 +4,22 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from copy import deepcopy
 from functools import partial
 from typing import Any, Final
 
 from flotta_cluster.errors import ServiceError, Unavailable
-from flotta_proto.flotta.storage_pb2 import ScanPart
+from flotta_proto.flotta.storage_pb2 import SCAN, Operation, ScanPart
+from flotta_proto.kvdb.gateway_pb2 import STRONG
 from flotta_runtime.logging import get_logger
 
 from flotta_gateway.core.scans import Residue, missing_residues
 from flotta_gateway.dispatch.node_call import RequestFailed, answers_to
-from flotta_gateway.snapshots import ReadsShards
-from flotta_gateway.watches.shard_requests import NewestCall, WatchedTable
+from flotta_gateway.scanner import SHARDS_CHANGING, Scanner
+from flotta_gateway.watches.shard_requests import NO_ROWS, WatchCall, WatchedTable
 
 WAIT_MS: Final = 10_000
-_CHANGING: Final = "the shards of this table are being split or merged, and were not ready in time"
+_PROBE: Final = Operation(kind=SCAN, consistency=STRONG, scan=NO_ROWS)  # storage nodes of all releases know scans
 
 Revisions = dict[Residue, int]
 
@@ -25,8 +27,8 @@ Revisions = dict[Residue, int]
 class NewestRevisions:
     """`spawn` runs a task of the gateway."""
 
-    def __init__(self, gateway: ReadsShards, spawn: Callable[[Coroutine[Any, Any, None]], object]) -> None:
-        self._gateway = gateway
+    def __init__(self, scanner: Scanner, spawn: Callable[[Coroutine[Any, Any, None]], object]) -> None:
+        self._scanner = scanner
         self._spawn = spawn
         self._running: set[WatchedTable] = set()
         self._next: dict[WatchedTable, asyncio.Future[Revisions | str]] = {}
@@ -62,8 +64,8 @@ class NewestRevisions:
             self._running.discard(table)
 
     async def _read(self, table: WatchedTable) -> Revisions:
-        scanner = self._gateway.scanner
-        deadline_ms, pauses = self._gateway.clock.monotonic_ms() + WAIT_MS, 0
+        scanner = self._scanner
+        deadline_ms, pauses = self._scanner.clock.monotonic_ms() + WAIT_MS, 0
         while True:
             routes = table.routes_in(scanner.maps.current)
             if routes is None:
@@ -72,13 +74,13 @@ class NewestRevisions:
             asked: set[Residue] = set()
             wanted: list[Residue] | None = [(index, routes.num_shards) for index in range(routes.num_shards)]
             while wanted and asked.isdisjoint(wanted):
-                make = [partial(NewestCall, table, residue, deadline_ms) for residue in wanted]
-                for answer in await answers_to(self._gateway.dispatcher, make):
-                    part = ScanPart.FromString(answer)
+                make = [partial(WatchCall, table, index, deepcopy(_PROBE), deadline_ms) for index, _ in wanted]
+                for _, reply in await answers_to(self._scanner.dispatcher, make):
+                    part = ScanPart.FromString(reply.value)
                     found[part.shard_index, part.shard_count] = part.revision
                 asked.update(wanted)
                 wanted = missing_residues(found)
             if wanted == []:
                 return found
-            await scanner.pause(pauses, deadline_ms, _CHANGING)
+            await scanner.pause(pauses, deadline_ms, SHARDS_CHANGING)
             pauses += 1

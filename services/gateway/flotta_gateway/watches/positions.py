@@ -9,10 +9,9 @@ from flotta_cluster.errors import HistoryCompacted, InvalidArgument
 from flotta_proto.flotta.storage_pb2 import ShardSplit
 from flotta_proto.flotta.watch_pb2 import Position
 
-from flotta_gateway.core.scans import Residue, missing_residues
+from flotta_gateway.core.scans import Residue, is_partition
 from flotta_gateway.watches.shard_requests import WatchedTable
 
-SHARDS_MAX: Final = 4096
 _READ_AGAIN: Final = "read the rows again, and watch from there"
 
 
@@ -20,11 +19,7 @@ def revisions_of(position: Position) -> dict[Residue, int]:
     """The revision of each shard. Raises InvalidArgument if the position lacks a shard, the table or the cluster. Only
     the first position of a watch has them all, and clients merge the later ones into it."""
     found = {(shard.shard_index, shard.shard_count): shard.revision for shard in position.shards}
-    is_whole = (
-        0 < len(found) == len(position.shards) <= SHARDS_MAX
-        and all(index < count <= SHARDS_MAX for index, count in found)
-        and missing_residues(found) == []
-    )
+    is_whole = len(found) == len(position.shards) and is_partition(found)
     if not is_whole or not position.cluster_id or not position.table_id:
         raise InvalidArgument("after is corrupt: send the position exactly as the watch returned it")
     return found

@@ -16,7 +16,8 @@ from flotta_proto.kvdb.gateway_pb2 import KeyValue
 
 from flotta_gateway.core.scans import PagePlan, Residue
 from flotta_gateway.dispatch.call import NOBODY
-from flotta_gateway.snapshots import ReadsShards, SnapshotShards, TableSnapshots
+from flotta_gateway.scanner import Scanner
+from flotta_gateway.snapshots import SnapshotShards, TableSnapshots
 from flotta_gateway.watches.hidden_rows import visible_bounds
 from flotta_gateway.watches.messages import MESSAGE_BYTES
 from flotta_gateway.watches.shard_requests import WatchedTable
@@ -31,24 +32,16 @@ class PresentRows:
     `next_message` raises Unavailable if the snapshot is lost, such as after that hour, or because a node has started
     again. It raises RequestFailed if a node cannot be reached for `PAGE_MS`."""
 
-    def __init__(self, gateway: ReadsShards, table: WatchedTable, prefix: bytes) -> None:
-        self._gateway = gateway
-        self._snapshots = TableSnapshots(gateway)
+    def __init__(self, scanner: Scanner, table: WatchedTable, prefix: bytes) -> None:
+        self._scanner = scanner
+        self._snapshots = TableSnapshots(scanner)
         self._table = table
         start, end = bounds_of(prefix, b"", b"")
         if is_of_namespace(table.name):
             start, end = visible_bounds((start, end))
-        self._plan: PagePlan | None = PagePlan(
-            start,
-            end,
-            reverse=False,
-            keys_only=False,
-            count_only=False,
-            rows=PAGE_ROWS,
-            page_bytes=MESSAGE_BYTES,
-        )
+        self._plan: PagePlan | None = PagePlan(start, end, rows=PAGE_ROWS, page_bytes=MESSAGE_BYTES)
         self._source: SnapshotShards
-        self.close: Callable[[], None] = _nothing
+        self.close: Callable[[], None] = lambda: None
         self.revisions: dict[Residue, int] = {}
 
     async def open(self, deadline_ms: float) -> None:
@@ -66,8 +59,8 @@ class PresentRows:
         and rows. A page that was refused, or has failed, is read again by the next call."""
         if self._plan is None:
             return b""
-        plan, until_ms = replace(self._plan, rows=rows_max), self._gateway.clock.monotonic_ms() + PAGE_MS
-        async with self._gateway.scanner.page(
+        plan, until_ms = replace(self._plan, rows=rows_max), self._scanner.clock.monotonic_ms() + PAGE_MS
+        async with self._scanner.page(
             plan, Operation(), NOBODY, until_ms, self._table.name, self._source, counts_keys=False
         ) as page:
             entries = [entry for _, entry in page.rows]
@@ -75,10 +68,6 @@ class PresentRows:
                 return b""
             self._plan = plan.rest(page.rest) if page.rest else None
             return _message(entries) if entries else b""
-
-
-def _nothing() -> None:
-    """Closes a snapshot that was never opened."""
 
 
 def _message(entries: Iterable[bytes]) -> bytes:

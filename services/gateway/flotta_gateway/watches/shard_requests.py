@@ -1,5 +1,4 @@
-"""The requests with which watches learn of changes. The gateway makes them for all its watchers, with rights of its
-own."""
+"""Calls that address a shard by its index, because they have no key."""
 
 from __future__ import annotations
 
@@ -9,14 +8,12 @@ from typing import Any, Final
 
 from flotta_cluster.errors import HistoryCompacted, NoTable, ServiceError
 from flotta_cluster.shard_map import Route, ShardMap, TableRoutes
-from flotta_proto.flotta.storage_pb2 import CHANGES, SCAN, ChangesWanted, Operation, Reply, ScanRange
-from flotta_proto.kvdb.gateway_pb2 import STRONG
+from flotta_proto.flotta.storage_pb2 import Operation, Reply, ScanRange
 from flotta_runtime.security.credentials import ALL_ALLOWED
 
-from flotta_gateway.core.scans import Residue
-from flotta_gateway.scanner import ShardCall
+from flotta_gateway.dispatch.call import GatewayCall
 
-ANSWER_BYTES_MAX: Final = 512 << 10
+NO_ROWS: Final = ScanRange(end=b"\0", rows_max=1, bytes_max=1, keys_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +28,10 @@ class WatchedTable:
         found = current.table_by_id(self.table_id)
         return found if found is not None and found.table_id == self.table_id else None
 
+    def route_at(self, current: ShardMap, index: int) -> Route | None:
+        routes = self.routes_in(current)
+        return current.route_at(routes, index) if routes is not None else None
+
     def why_gone(self, current: ShardMap) -> ServiceError | None:
         """The error for watches of this table if it was dropped."""
         if self.routes_in(current) is not None:
@@ -40,73 +41,59 @@ class WatchedTable:
         return NoTable(self.name)
 
 
-class _WatchCall(ShardCall):
-    presented = ALL_ALLOWED  # the gateway checks each watcher itself
-    is_patient = True  # while thousands of watches begin at once, answers are taken late
-    fails_fast = True
+def _value(_key: bytes, reply: Reply, _shard_count: int) -> bytes:
+    """The value of a reply, such as a serialised `ScanPart`. The task that waits for it parses it, so that a damaged
+    one fails only that request."""
+    return reply.value
+
+
+class ShardCall(GatewayCall):
+    """A request to one shard of a table, found by its index, since the request has no key."""
 
     def __init__(
         self,
-        table: WatchedTable,
+        table: str,
         index: int,
         node_request: Operation,
         deadline_ms: float,
         done: Callable[[Any], None],
+        answer: Callable[[bytes, Reply, int], Any] = _value,
     ) -> None:
-        super().__init__(table.name, index, node_request, deadline_ms, done, self.answer_of)
-        self._table = table
-
-    def answer_of(self, _key: bytes, reply: Reply, _shard_count: int) -> Any:
-        return reply.value
+        super().__init__(node_request.kind, b"", deadline_ms, answer, done)
+        self.node_request = node_request
+        self.table = table
+        self.index = index
 
     def route_in(self, current: ShardMap) -> Route | None:
-        routes = self._table.routes_in(current)
-        return current.route_at(routes, self.index) if routes is not None else None
+        table = current.table(self.table)
+        return current.route_at(table, self.index) if table is not None else None
+
+    def with_address(self, _key: bytes, reply: Reply, _shard_count: int) -> tuple[str, Reply]:
+        """An `answer` that has the address of the node that replied."""
+        return (self.link.address if self.link is not None else "", reply)
 
 
-class NewestCall(_WatchCall):
-    """Asks for the revision of a shard, which covers all writes that were acknowledged before. The answer is that of a
-    scan without rows, since storage nodes of all releases know scans."""
+class PinnedCall(ShardCall):
+    """Never reaches another table that has taken the name of this one. The answer is that of `with_address`."""
 
-    def __init__(self, table: WatchedTable, residue: Residue, deadline_ms: float, done: Callable[[Any], None]) -> None:
-        nothing = ScanRange(end=b"\0", rows_max=1, bytes_max=1, keys_only=True)
-        request = Operation(kind=SCAN, consistency=STRONG, scan=nothing)
-        super().__init__(table, residue[0], request, deadline_ms, done)
-
-
-class ChangesCall(_WatchCall):
-    """Long polling: asks a shard for the changes after a revision, and waits until there are any or it times out.
-    With `at_once` it does not wait. `address` names the replica to ask; empty: the leader. The answer is the address of
-    the node that answered, and its serialised `ShardChanges`, which may end with a split."""
+    address = ""  # of the replica to ask; empty: the leader
 
     def __init__(
-        self,
-        table: WatchedTable,
-        residue: Residue,
-        after: int,
-        address: str,
-        deadline_ms: float,
-        done: Callable[[Any], None],
-        *,
-        at_once: bool,
+        self, table: WatchedTable, index: int, request: Operation, deadline_ms: float, done: Callable[[Any], None]
     ) -> None:
-        index, count = residue
-        wanted = ChangesWanted(
-            after=after,
-            shard_index=index,
-            shard_count=count,
-            bytes_max=ANSWER_BYTES_MAX,
-            at_once=at_once,
-            follows_splits=True,
-        )
-        super().__init__(table, index, Operation(kind=CHANGES, changes=wanted), deadline_ms, done)
-        self._address = address
-
-    def answer_of(self, _key: bytes, reply: Reply, _shard_count: int) -> tuple[str, bytes]:
-        return (self.link.address if self.link is not None else "", reply.value)
+        super().__init__(table.name, index, request, deadline_ms, done, self.with_address)
+        self._table = table
 
     def route_in(self, current: ShardMap) -> Route | None:
-        route = super().route_in(current)
-        if route is None or not self._address:
+        route = self._table.route_at(current, self.index)
+        if route is None or not self.address:
             return route
-        return Route(route.shard_id, route.epoch, self._address, (self._address,), route.shard_count)
+        return Route(route.shard_id, route.epoch, self.address, (self.address,), route.shard_count)
+
+
+class WatchCall(PinnedCall):
+    """A request that the gateway makes for all its watchers."""
+
+    presented = ALL_ALLOWED  # the gateway checks each watcher itself
+    is_patient = True  # while thousands of watches begin at once, answers are taken late
+    fails_fast = True

@@ -13,12 +13,10 @@ from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.requests.request_limits import SNAPSHOT_IDLE_MS, VALUE_BYTES_MAX
 from flotta_proto.flotta.storage_pb2 import ShardSplit
 from flotta_proto.flotta.watch_pb2 import WatchRequest
-from flotta_runtime.clock import Clock
 from flotta_runtime.security.credentials import PRESENTED
 
 from flotta_gateway.core.scans import Residue
 from flotta_gateway.dispatch.call import Presented
-from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.dispatch.reply_memory import ReplyMemory
 from flotta_gateway.scanner import Scanner
@@ -43,21 +41,16 @@ class Watches:
     """All watches of this gateway. `spawn` runs a task of the gateway."""
 
     def __init__(
-        self,
-        dispatcher: Dispatcher,
-        scanner: Scanner,
-        clock: Clock,
-        watches_max: int,
-        spawn: Callable[[Coroutine[Any, Any, None]], object],
+        self, scanner: Scanner, watches_max: int, spawn: Callable[[Coroutine[Any, Any, None]], object]
     ) -> None:
-        self.dispatcher = dispatcher
         self.scanner = scanner
-        self.clock = clock
+        self.clock = clock = scanner.clock
+        self._permissions = scanner.dispatcher.permissions
         self._max = watches_max
         self._rate = ChangeRate(clock.monotonic_ms())
-        self._newest = NewestRevisions(self, spawn)
+        self._newest = NewestRevisions(scanner, spawn)
         self.memory = ReplyMemory(clock)
-        self.holds = Holds(dispatcher.permissions, self.memory, clock)
+        self.holds = Holds(self._permissions, self.memory, clock)
         self.delivery = Delivery(self.holds, self.memory, clock)
         self.open_count = 0
         self._open: dict[Watcher, None] = {}
@@ -112,7 +105,7 @@ class Watches:
         if routes is None:
             raise Unavailable(f"table {name!r} is being dropped")
         table, presented = WatchedTable(name, routes.table_id), PRESENTED.get()
-        self.dispatcher.permissions.admit_reader(presented, table.table_id, name, self.clock.monotonic_ms())
+        self._permissions.admit_reader(presented, table.table_id, name, self.clock.monotonic_ms())
         watcher = Watcher(
             table, request.prefix, presented, writer, self.memory, self._forget, follows_splits=request.follows_splits
         )
@@ -122,7 +115,7 @@ class Watches:
 
     async def _send_present(self, watcher: Watcher, deadline_ms: float) -> dict[Residue, int]:
         """Send the present rows, as fast as the client and all limits allow. Returns their revisions."""
-        present = PresentRows(self, watcher.table, watcher.prefix)
+        present = PresentRows(self.scanner, watcher.table, watcher.prefix)
         try:
             await present.open(deadline_ms)
             while not present.are_sent:
@@ -172,7 +165,7 @@ class Watches:
         for residue, revision in revisions.items():
             feed = self._feeds.get((table, residue))
             if feed is None:
-                feed = Feed(table, residue, self.dispatcher, self.scanner, self.clock, self._rate, deliver, self._split)
+                feed = Feed(table, residue, self.scanner, self._rate, deliver, self._split)
                 self._feeds[table, residue] = feed
             feed.members += 1
             feeds[feed] = revision
@@ -240,7 +233,7 @@ class Watches:
     def _why_refused(self, watcher: Watcher) -> ServiceError | None:
         table = watcher.table
         try:
-            self.dispatcher.permissions.check_reader(watcher.presented, table.table_id, table.name)
+            self._permissions.check_reader(watcher.presented, table.table_id, table.name)
         except ServiceError as error:
             return error
         return None

@@ -16,7 +16,7 @@ item; a write always gets its own result.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
@@ -32,6 +32,7 @@ from flotta_proto.flotta.kv_pb2 import BatchItem
 from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT
 from flotta_proto.kvdb.gateway_pb2 import DeleteResponse, PutResponse, Status
 
+from flotta_gateway.dispatch.call import Respond
 from flotta_gateway.dispatch.kv_call import KvCall
 from flotta_gateway.face_context import FaceContext
 
@@ -63,7 +64,7 @@ class Batch:
         size: int,
         deadline_ms: float,
         gateway: FaceContext,
-        done: Callable[[bytes], None],
+        done: Respond,
         table: str = DEFAULT_TABLE,
     ) -> None:
         """`size` is that of the request in bytes. Raises InvalidArgument or PayloadTooLarge for a batch that is

@@ -1,4 +1,4 @@
-"""Calls of functions: one, or many that came in one request.
+"""`flotta.txn.v1.Functions`: calls of the functions that storage nodes have. The leader of a shard runs them.
 
 The calls for one shard go to its leader together, unless tenants or principals have rates: then each goes alone. If the
 leader could take only some of them, each of the others continues separately, because the shard may have split or
@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
+from typing import Any
 
 from flotta_cluster.errors import InvalidArgument, KvCode
 from flotta_cluster.hashing import DEFAULT_TABLE, hashed_parts
@@ -20,21 +21,38 @@ from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_cluster.retry import AttemptHistory, Failure, Fate, final_answer
 from flotta_cluster.wire import field_head
 from flotta_native import key_hashes
+from flotta_proto.flotta import txn_pb2
 from flotta_proto.flotta.storage_pb2 import CALL, CALL_MANY, Operation, Reply
 from flotta_proto.flotta.txn_pb2 import CallManyRequest, CallManyResponse, CallRequest, CallResponse
 from flotta_proto.kvdb.gateway_pb2 import Status
 
-from flotta_gateway.dispatch.call import Caller, GatewayCall
+from flotta_gateway.dispatch.call import Caller, GatewayCall, Respond
+from flotta_gateway.dispatch.native_handlers import TableHandlers, methods_of
+from flotta_gateway.dispatch.node_call import RequestCalls
 from flotta_gateway.face_context import FaceContext
+from flotta_gateway.faces.flotta.named_tables import checked
 from flotta_gateway.faces.flotta.txns import RequestCall
+
+
+class FunctionHandlers(TableHandlers):
+    methods = methods_of(txn_pb2.DESCRIPTOR, "Functions", "Call", "CallMany")
+
+    def calls(self, method: int, request: Any, size: int, deadline_ms: float, done: Respond) -> RequestCalls:
+        table = checked(request.table or DEFAULT_TABLE)
+        if isinstance(request, txn_pb2.CallManyRequest):
+            calls = FunctionBatch(request, size, deadline_ms, self._gateway, done).calls
+            return calls, [*calls]
+        call = FunctionCall(request, deadline_ms, done)
+        call.table = table
+        return (call,), (call,)
 
 
 class FunctionCall(RequestCall):
     response = CallResponse
 
-    def __init__(self, request: CallRequest, deadline_ms: float, done: Callable[[bytes], None]) -> None:
-        super().__init__(CALL, request.key, request.ctx, deadline_ms, _response, done)
-        self._request = request
+    def __init__(self, request: CallRequest, deadline_ms: float, done: Respond) -> None:
+        super().__init__(CALL, request.key, deadline_ms, _response, done)
+        self._request: CallRequest = request
 
     def to_node_request(self, limits: RequestLimits) -> Operation:
         request = self._request
@@ -43,7 +61,7 @@ class FunctionCall(RequestCall):
         check_size("key", len(request.key), KEY_BYTES_MAX)
         # Deterministic, so that a repeat through another gateway has the same bytes.
         value = request.call.SerializeToString(deterministic=True)
-        node_request = Operation(kind=CALL, key=request.key, value=value, request_id=self._context.request_id)
+        node_request = Operation(kind=CALL, key=request.key, value=value, request_id=request.ctx.request_id)
         if request.HasField("ctx"):
             check_context(request.ctx)
             add_trace(node_request, request.ctx)
@@ -99,7 +117,7 @@ class FunctionBatch:
         size: int,
         deadline_ms: float,
         gateway: FaceContext,
-        done: Callable[[bytes], None],
+        done: Respond,
     ) -> None:
         """`size` is that of the request in bytes. Raises InvalidArgument or PayloadTooLarge for a refused request."""
         check_batch(

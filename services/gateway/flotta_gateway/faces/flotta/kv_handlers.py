@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any, Final
 
 from flotta_proto.flotta import kv_pb2, kv_tables_pb2
 from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT
 
+from flotta_gateway.dispatch.call import Respond
 from flotta_gateway.dispatch.kv_call import KvCall
 from flotta_gateway.dispatch.native_handlers import NativeHandlers, TableHandlers, methods_of
 from flotta_gateway.dispatch.node_call import RequestCalls
@@ -21,9 +21,7 @@ _SINGLE: Final = ((GET, "get"), (PUT, "put"), (DELETE, "delete"))
 class KvHandlers(NativeHandlers):
     methods = methods_of(kv_pb2.DESCRIPTOR, "Kv", "Batch")
 
-    def calls(
-        self, method: int, request: Any, size: int, deadline_ms: float, done: Callable[[bytes], None]
-    ) -> RequestCalls:
+    def calls(self, method: int, request: Any, size: int, deadline_ms: float, done: Respond) -> RequestCalls:
         batch = Batch(request.items, size, deadline_ms, self._gateway, done)
         return batch.calls, batch.first
 
@@ -34,9 +32,7 @@ class KvHandlers(NativeHandlers):
 class TableKvHandlers(TableHandlers):
     methods = methods_of(kv_tables_pb2.DESCRIPTOR, "Kv", "Get", "Put", "Delete", "Batch")
 
-    def calls(
-        self, method: int, request: Any, size: int, deadline_ms: float, done: Callable[[bytes], None]
-    ) -> RequestCalls:
+    def calls(self, method: int, request: Any, size: int, deadline_ms: float, done: Respond) -> RequestCalls:
         table = checked(request.table)
         if method < len(_SINGLE):
             kind, field = _SINGLE[method]

@@ -41,13 +41,10 @@ class RangesService(RangesServicer):
             raise InvalidArgument("start and end are empty: set everything to delete all keys")
         self._gateway.scanner.admit((request.ctx.tenant_id, request.ctx.principal))
         # An empty range on a mirror still goes to the source: clients wait for the mirror to catch up that way.
-        waits_for_source = request.start == request.end and self._is_mirror(table)
+        routes = self._gateway.scanner.maps.current.table(table)
+        waits_for_source = request.start == request.end and routes is not None and routes.is_mirror
         if request.end and request.start >= request.end and not waits_for_source:
             return False
         template = Operation(scan=ScanRange(start=request.start, end=request.end))
         add_trace(template, request.ctx)
         return (await clear(self._gateway, table, template, deadline_ms)).changing
-
-    def _is_mirror(self, table: str) -> bool:
-        routes = self._gateway.scanner.maps.current.table(table)
-        return routes is not None and routes.options is not None and routes.options.HasField("mirror")

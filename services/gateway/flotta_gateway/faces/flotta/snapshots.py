@@ -37,7 +37,7 @@ TABLES_MAX: Final = 64
 class SnapshotsService(SnapshotsServicer):
     def __init__(self, gateway: FaceContext) -> None:
         self._gateway = gateway
-        self._snapshots = StrictSnapshots(gateway)
+        self._snapshots = StrictSnapshots(gateway.scanner)
 
     async def Open(self, request: OpenRequest, context: Any) -> OpenResponse:
         table = checked(request.table or DEFAULT_TABLE)

@@ -3,7 +3,6 @@ well."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any, cast
 
 from flotta_cluster.hashing import DEFAULT_TABLE
@@ -13,10 +12,10 @@ from flotta_cluster.requests.request_checks import RequestLimits, check_context
 from flotta_cluster.retry import Failure, status_of
 from flotta_proto.flotta import txn_pb2
 from flotta_proto.flotta.storage_pb2 import READ_TXN, TXN, Operation, OperationKind, Reply
-from flotta_proto.flotta.txn_pb2 import CallResponse, CommitRequest, CommitResponse
-from flotta_proto.kvdb.gateway_pb2 import RequestContext, Status
+from flotta_proto.flotta.txn_pb2 import CallRequest, CallResponse, CommitRequest, CommitResponse
+from flotta_proto.kvdb.gateway_pb2 import Status
 
-from flotta_gateway.dispatch.call import Caller, GatewayCall
+from flotta_gateway.dispatch.call import Caller, GatewayCall, Respond
 from flotta_gateway.dispatch.native_handlers import TableHandlers, methods_of
 from flotta_gateway.dispatch.node_call import RequestCalls
 from flotta_gateway.faces.flotta.named_tables import checked
@@ -26,21 +25,11 @@ class RequestCall(GatewayCall):
     """A request of `flotta.txn.v1`. `done` takes the serialised response."""
 
     response: type[CommitResponse] | type[CallResponse]
-
-    def __init__(
-        self,
-        kind: int,
-        key: bytes,
-        context: RequestContext,
-        deadline_ms: float,
-        answer: Callable[[bytes, Reply, int], bytes],
-        done: Callable[[bytes], None],
-    ) -> None:
-        super().__init__(kind, key, deadline_ms, answer, done)
-        self._context = context
+    _request: CommitRequest | CallRequest
 
     def caller(self) -> Caller:
-        return self._context.tenant_id, self._context.principal
+        ctx = self._request.ctx
+        return ctx.tenant_id, ctx.principal
 
     def refusal(self, failure: Failure) -> bytes:
         return self.response(
@@ -55,10 +44,10 @@ class TxnCall(RequestCall):
     response = CommitResponse
     fails_fast = True
 
-    def __init__(self, request: CommitRequest, deadline_ms: float, done: Callable[[bytes], None]) -> None:
+    def __init__(self, request: CommitRequest, deadline_ms: float, done: Respond) -> None:
         kind = TXN if txn_checks.writes_rows(request.txn) else READ_TXN
-        super().__init__(kind, txn_checks.first_key(request.txn), request.ctx, deadline_ms, _response, done)
-        self._request = request
+        super().__init__(kind, txn_checks.first_key(request.txn), deadline_ms, _response, done)
+        self._request: CommitRequest = request
 
     def to_node_request(self, limits: RequestLimits) -> Operation:
         request = self._request
@@ -76,9 +65,7 @@ class TxnCall(RequestCall):
 class TransactionHandlers(TableHandlers):
     methods = methods_of(txn_pb2.DESCRIPTOR, "Transactions", "Commit")
 
-    def calls(
-        self, method: int, request: Any, size: int, deadline_ms: float, done: Callable[[bytes], None]
-    ) -> RequestCalls:
+    def calls(self, method: int, request: Any, size: int, deadline_ms: float, done: Respond) -> RequestCalls:
         call = TxnCall(request, deadline_ms, done)
         call.table = checked(request.table or DEFAULT_TABLE)
         return (call,), (call,)

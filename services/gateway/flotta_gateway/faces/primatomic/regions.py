@@ -42,10 +42,9 @@ _OK: Final = kv_pb2.Status()
 class _Region:
     """A region as it was read."""
 
-    __slots__ = ("key", "name", "stored", "version")
+    __slots__ = ("key", "stored", "version")
 
-    def __init__(self, name: str, row: KeyValue) -> None:
-        self.name = name
+    def __init__(self, row: KeyValue) -> None:
         self.key = row.key
         self.version = row.version
         self.stored = StoredRegion.FromString(row.value)
@@ -176,7 +175,7 @@ class MemoryService(MemoryServiceServicer):
         row = await get(table, region_key(checked_name(request.key)), deadline_ms)
         if row is None:
             raise NotFound(f"there is no region {request.key!r} in namespace {request.namespace!r}")
-        return _Region(request.key, row)
+        return _Region(row)
 
     async def _trimmed(self, table: str, request: Any, deadline_ms: float) -> _Region:
         """The region, after the pieces beyond its end are deleted."""

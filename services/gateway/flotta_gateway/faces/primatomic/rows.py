@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -14,7 +13,7 @@ from flotta_proto.flotta.txn_pb2 import CommitResponse, Compare, Txn
 from flotta_proto.kvdb import gateway_pb2 as kv
 
 from flotta_gateway.core.scans import PagePlan
-from flotta_gateway.dispatch.call import NOBODY
+from flotta_gateway.dispatch.call import NOBODY, Respond
 from flotta_gateway.dispatch.kv_call import KvCall
 from flotta_gateway.dispatch.node_call import RequestCalls, reply_to, response_to
 from flotta_gateway.face_context import FaceContext
@@ -36,7 +35,7 @@ class NamespaceRows:
 
     def __init__(self, gateway: FaceContext) -> None:
         self._gateway = gateway
-        self._snapshots = TableSnapshots(gateway)
+        self._snapshots = TableSnapshots(gateway.scanner)
 
     async def get(self, table: str, key: bytes, deadline_ms: float) -> kv.KeyValue | None:
         """The newest row with this key."""
@@ -54,7 +53,7 @@ class NamespaceRows:
         follows then, so on a mirror the source must confirm that the row is current."""
         while True:
             routes = self._gateway.scanner.maps.current.table(table)
-            may_be_stale = routes is None or (routes.options is not None and routes.options.HasField("mirror"))
+            may_be_stale = routes is None or routes.is_mirror
             row = await self.get(table, key, deadline_ms)
             if row is not None and expected in (None, row.value):
                 return row
@@ -70,7 +69,7 @@ class NamespaceRows:
         """The serialised response to a request about one key. A failure is not raised: it is in the status of the
         response."""
 
-        def make(done: Callable[[bytes], None]) -> RequestCalls:
+        def make(done: Respond) -> RequestCalls:
             call = (KvCall(kind, request, deadline_ms, done),)
             return call, call
 
@@ -102,9 +101,7 @@ class NamespaceRows:
         `most_bytes` of keys; `most` 0: there is neither limit."""
         start, end = bounds
         rows = min(limit, PAGE_ROWS) if limit else PAGE_ROWS
-        plan = PagePlan(
-            start, end, reverse=False, keys_only=keys_only, count_only=False, rows=rows, page_bytes=PAGE_BYTES
-        )
+        plan = PagePlan(start, end, keys_only=keys_only, rows=rows, page_bytes=PAGE_BYTES)
         scan, scanner = Operation(kind=SCAN, consistency=kv.STRONG), self._gateway.scanner
         async with scanner.page(plan, scan, NOBODY, deadline_ms, table) as page:
             found = list(page.rows)

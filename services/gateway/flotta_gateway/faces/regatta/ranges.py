@@ -54,7 +54,7 @@ class RangeReader:
     def __init__(self, gateway: FaceContext, access: TableAccess) -> None:
         self._gateway = gateway
         self._access = access
-        self._snapshots = TableSnapshots(gateway)
+        self._snapshots = TableSnapshots(gateway.scanner)
 
     async def responses(self, query: RangeQuery) -> AsyncGenerator[RangeResponse, None]:
         """At least one response. All but the last one say that there is more. The last one says so if the range has
@@ -82,15 +82,11 @@ class RangeReader:
 
     async def _point(self, query: RangeQuery) -> RangeResponse:
         request = query.request
-        if len(request.key) > KEY_BYTES_MAX:  # no row has it
-            return RangeResponse(header=self._access.header(query.table))
-        node_request = Operation(
-            kind=GET,
-            key=request.key,
-            consistency=STRONG,
-            head_only=request.keys_only or request.count_only,
-        )
         response = RangeResponse(header=self._access.header(query.table))
+        if len(request.key) > KEY_BYTES_MAX:  # no row has it
+            return response
+        head_only = request.keys_only or request.count_only
+        node_request = Operation(kind=GET, key=request.key, consistency=STRONG, head_only=head_only)
         try:
             reply = await reply_to(self._gateway.dispatcher, query.table, node_request, query.deadline_ms)
         except RequestFailed as failed:
@@ -171,7 +167,6 @@ class RangeReader:
         return PagePlan(
             start=start,
             end=end,
-            reverse=False,
             keys_only=request.keys_only,
             count_only=request.count_only,
             rows=min(request.limit + 1, PAGE_ROWS) if request.limit else PAGE_ROWS,

@@ -47,8 +47,7 @@ class TableAccess:
         known = self.gateway.scanner.maps.current.table(name)
         if known is None:
             return self.gateway.settings.mirrors_all
-        is_mirror = known.options is not None and known.options.HasField("mirror")
-        return is_mirror and self.gateway.permissions.may(Right.READ, known.table_id)
+        return known.is_mirror and self.gateway.permissions.may(Right.READ, known.table_id)
 
     async def table_of(self, request: Any, context: Any) -> tuple[str, float]:
         """The name of the table in a request, and the deadline. Raises NotFound for a table that no client of Armada

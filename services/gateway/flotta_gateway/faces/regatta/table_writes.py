@@ -136,7 +136,9 @@ class TableWriter:
         revision = 0
         results: list[flotta.StepResult] = []
         # If the client wants the deleted rows, they must fit into the answer of the transaction.
-        plan = PagePlan(delete.key, delete.range_end, False, not delete.previous, False, PIECE_ROWS, 1 << 20)
+        plan = PagePlan(
+            delete.key, delete.range_end, rows=PIECE_ROWS, page_bytes=1 << 20, keys_only=not delete.previous
+        )
         while True:
             page = await self._access.while_busy(partial(self._access.page, table, plan))
             for keys in self._by_shard(table, [key for key, _ in page.rows]):

@@ -3,6 +3,7 @@ leaders. A gateway that does not know the table yet asks for a newer map before 
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 from uuid import uuid4
 
@@ -54,10 +55,8 @@ class RegattaTablesService(TablesServicer):
             raise InvalidArgument(NO_TABLE)
         self._gateway.permissions.caller().require(Right.ADMIN, found[0].table_id, request.name)
         order = flotta.DropTableRequest(name=request.name, table_id=found[0].table_id)
-        try:
+        with suppress(NotFound):  # dropped meanwhile, perhaps by an attempt whose answer was lost
             await self._ask("Drop", order, context)
-        except NotFound:
-            return pb.DeleteTableResponse()  # dropped meanwhile, perhaps by an attempt whose answer was lost
         return pb.DeleteTableResponse()
 
     async def List(self, request: pb.ListTablesRequest, context: Any) -> pb.ListTablesResponse:

@@ -13,16 +13,14 @@ from typing import Final, NamedTuple
 
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_proto.flotta.watch_pb2 import Change, Range, Row
-from flotta_proto.regatta.mvcc_pb2 import Command, KeyValue, RequestOp
+from flotta_proto.regatta.mvcc_pb2 import Command, RequestOp
 from flotta_proto.regatta.replication_pb2 import ReplicateCommand
 
 from flotta_gateway.mirrors.failures import SourceHistoryGone
+from flotta_gateway.mirrors.replication.steps import Bounds
 
 NO_END: Final = b"\0"  # as the end of a range
 _CHANGES_NOTHING: Final = frozenset((Command.DUMMY, Command.GC))
-
-Bounds = tuple[bytes, bytes]
-"""The keys from the first one on and before the second one, which is empty if there is no end."""
 
 
 def armada_row(key: bytes, value: bytes, index: int, now_ms: int) -> Row:
@@ -79,7 +77,8 @@ class ArmadaChange:
             end = command.range_end if command.HasField("range_end") else None
             self._remove(command.kv.key, end)
         elif kind == Command.PUT_BATCH:
-            self._put_all(command.batch)
+            for row in command.batch:
+                self._put(row.key, row.value)
         elif kind == Command.DELETE_BATCH:
             for row in command.batch:
                 self._delete(row.key)
@@ -111,10 +110,6 @@ class ArmadaChange:
                 self.doubtful.ranges.add((key, b"" if end == NO_END else end))
             else:
                 self.doubtful.keys.add(key)
-
-    def _put_all(self, rows: Iterable[KeyValue]) -> None:
-        for row in rows:
-            self._put(row.key, row.value)
 
     def _put(self, key: bytes, value: bytes) -> None:
         if not key and not value:

@@ -26,13 +26,14 @@ from flotta_proto.regatta.replication_pb2 import (
     SnapshotRequest,
 )
 from flotta_proto.regatta.replication_pb2_grpc import LogStub, MetadataStub, SnapshotStub
+from flotta_runtime.armada_rows import ArmadaRow
 from flotta_runtime.rpc.server import Channel, Channels, Dial
 
-from flotta_gateway.mirrors.armada.changes import NO_END, Bounds
+from flotta_gateway.mirrors.armada.changes import NO_END
 from flotta_gateway.mirrors.failures import MirrorFailure, SourceHistoryGone, SourceLost, SourceRefused
+from flotta_gateway.mirrors.replication.steps import Bounds
 
 T = TypeVar("T")
-ArmadaRow = tuple[bytes, bytes]
 
 REACH_S: Final = 2.0  # longest wait for a connection to one leader
 ANSWER_S: Final = 10.0

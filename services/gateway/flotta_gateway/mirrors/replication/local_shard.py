@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple
 
 from flotta_cluster.errors import KvCode
-from flotta_cluster.retry import Failure
-from flotta_cluster.shard_map import Route, ShardMap
 from flotta_proto.flotta.mirror_pb2 import Progress, RequestIds, Step
 from flotta_proto.flotta.storage_pb2 import IMPORT_IDS, MIRROR, SCAN, Operation, Reply, ScanPart, ScanRange
 from flotta_proto.flotta.watch_pb2 import Row
@@ -17,10 +14,9 @@ from flotta_runtime.clock import Clock
 from flotta_runtime.security.credentials import ALL_ALLOWED
 
 from flotta_gateway.dispatch.dispatcher import Dispatcher
-from flotta_gateway.dispatch.node_call import RequestFailed, answers_to, whole_reply
+from flotta_gateway.dispatch.node_call import RequestFailed, answers_to
 from flotta_gateway.mirrors.replication.source_shard import row_of
-from flotta_gateway.scanner import ShardCall
-from flotta_gateway.watches.shard_requests import WatchedTable
+from flotta_gateway.watches.shard_requests import PinnedCall, WatchedTable
 
 LAND_MS: Final = 20_000
 SCAN_ROWS: Final = 1_024
@@ -34,24 +30,9 @@ class Landed(NamedTuple):
     revision: int
 
 
-class _MirrorCall(ShardCall):
+class _MirrorCall(PinnedCall):
     presented = ALL_ALLOWED  # the gateway itself asks
     is_patient = True  # a step that was sent twice only costs time
-
-    def __init__(
-        self,
-        table: WatchedTable,
-        index: int,
-        request: Operation,
-        deadline_ms: float,
-        done: Callable[[Reply | Failure], None],
-    ) -> None:
-        super().__init__(table.name, index, request, deadline_ms, done, whole_reply)
-        self._table = table
-
-    def route_in(self, current: ShardMap) -> Route | None:
-        routes = self._table.routes_in(current)
-        return current.route_at(routes, self.index) if routes is not None else None
 
 
 class LocalShard:
@@ -109,7 +90,16 @@ class LocalShard:
 
     async def _ask(self, request: Operation) -> Reply:
         deadline_ms = self._clock.monotonic_ms() + LAND_MS
-        answers: list[Reply] = await answers_to(
-            self._dispatcher, [partial(_MirrorCall, self._table, self._index, request, deadline_ms)]
-        )
-        return answers[0]
+        make = partial(_MirrorCall, self._table, self._index, request, deadline_ms)
+        answers: list[tuple[str, Reply]] = await answers_to(self._dispatcher, [make])
+        return answers[0][1]
+
+
+async def still_follows(dispatcher: Dispatcher, clock: Clock, table: str, table_id: str, index: int) -> bool:
+    """True only if the shard had taken no write of a client when this call began. The shard learns of its
+    promotion before the gateway's map does."""
+    try:
+        landed = await LocalShard(dispatcher, WatchedTable(table, table_id), index, clock).progress()
+    except RequestFailed:
+        return False
+    return not landed.progress.ended_ms

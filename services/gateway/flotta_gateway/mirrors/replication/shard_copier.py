@@ -11,9 +11,11 @@ If the source's shard splits, this one follows it up to the split, and waits the
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Final, NamedTuple
 
 from flotta_cluster.change_rate import ChangeRate
 from flotta_cluster.errors import KvCode, ServiceError
@@ -24,6 +26,7 @@ from flotta_proto.flotta.watch_pb2 import Change
 from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 
+from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.mirrors.failures import (
     MirrorFailure,
@@ -49,7 +52,9 @@ from flotta_gateway.mirrors.replication.source_shard import (
 )
 from flotta_gateway.mirrors.replication.source_turns import SourceTurns
 from flotta_gateway.mirrors.replication.steps import fold
+from flotta_gateway.mirrors.replication.table_sources import TableSource
 
+COPIED_AT_ONCE: Final = 8  # shards by one gateway; its others wait, so that the source need not remember their changes
 CHANGES_BYTES_MAX: Final = 8 << 20  # that one turn keeps in memory, give or take an answer
 CHECK_AFTER_MS: Final = 2_000  # in a shorter silence, the source's disks cannot have been replaced
 SHORT_MS: Final = 100  # a source that answers sooner without changes is asked again only after this time
@@ -62,6 +67,22 @@ AT_SPLIT_MS: Final = 1_000  # how often a shard that waits at a split asks the s
 AT_SPLIT: Final = "the source has split its shards, and the mirror continues once its own have split too"
 
 
+@dataclass(frozen=True, slots=True)
+class MirrorParts:
+    """What all mirrors of a gateway share. `spawn` runs a task of the gateway."""
+
+    source: TableSource
+    dispatcher: Dispatcher
+    clock: Clock
+    jitter: Callable[[], float]
+    spawn: Callable[[str, Coroutine[Any, Any, None]], asyncio.Task[None]]
+    rate: ChangeRate  # counts the changes of all mirrors
+    turns: SourceTurns
+    waits: IdleWaits = field(default_factory=IdleWaits)
+    copying: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, COPIED_AT_ONCE))
+    importing: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, COPIED_AT_ONCE))
+
+
 class _MirrorTurn(NamedTuple):
     """`rows`: how many were copied. `is_last`: the source seemed to have no further changes."""
 
@@ -71,21 +92,15 @@ class _MirrorTurn(NamedTuple):
 
 
 class ShardMirror:
-    """`copying` bounds the number of shards that are copied at a time. `rate` counts the changes of all mirrors.
-    `is_guarded`: no operator asked for this copy, so it begins only if the source once had the rows that are here."""
+    """`is_guarded`: no operator asked for this copy, so it begins only if the source once had the rows here."""
 
     def __init__(
         self,
+        parts: MirrorParts,
         copy: int,
         source: FollowedShard,
         local: LocalShard,
         reached: ReachedRevisions,
-        copying: asyncio.Semaphore,
-        rate: ChangeRate,
-        waits: IdleWaits,
-        turns: SourceTurns,
-        clock: Clock,
-        jitter: Callable[[], float],
         *,
         is_guarded: bool = False,
     ) -> None:
@@ -95,12 +110,8 @@ class ShardMirror:
         self._source = source
         self._local = local
         self._reached = reached
-        self._copying = copying
-        self._rate = rate
-        self._waits = waits
-        self._turns = turns
-        self._clock = clock
-        self._jitter = jitter
+        self._parts = parts
+        self._clock = clock = parts.clock
         self._problem = ""
         self._problem_ms = 0
         self._asked_ms = 0  # when the source was last asked for changes
@@ -180,15 +191,15 @@ class ShardMirror:
                 return
             except (MirrorFailure, RequestFailed, ServiceError) as failure:
                 if isinstance(failure, SourceLost):
-                    self._turns.lost()
+                    self._parts.turns.lost()
                 self.has_other_keys = isinstance(failure, SourceChanging)
                 self._failed(str(failure))
             except Exception as error:  # without another attempt, the mirror would stall forever
                 get_logger("gateway.mirrors").error("a mirror has failed", exc_info=error)
                 self._failed("this gateway failed to follow the source: see its log")
             pauses = pauses + 1 if self.at == before else 0
-            await asyncio.sleep(pause_ms(pauses, self._jitter()) / 1000)
-            await self._turns.wait()
+            await asyncio.sleep(pause_ms(pauses, self._parts.jitter()) / 1000)
+            await self._parts.turns.wait()
 
     def _failed(self, problem: str) -> None:
         now_ms = self._clock.monotonic_ms()
@@ -198,7 +209,7 @@ class ShardMirror:
         self._behind_ms = self._behind_ms or max(self._heard_ms, now_ms - WAIT_MS)  # it was there for most of the wait
 
     async def _continue(self) -> None:
-        async with self._turns.here:
+        async with self._parts.turns.here:
             landed = await self._local.progress()
         self._reached.land(landed)
         at = landed.progress
@@ -212,17 +223,17 @@ class ShardMirror:
         if at.key:
             self.rows = max(self.rows, 1)  # another gateway has copied some
         try:
-            async with self._turns.there:
+            async with self._parts.turns.there:
                 self._newest = await check_source(self._source, at)
                 log = await self._terms()
-            self._turns.answered()
+            self._parts.turns.answered()
             if has_branched(at, log):
                 await self._prove(at)
             elif log.terms and not newest_change(at) and (at.whole or at.key) and self._newest > at.revision:
-                async with self._copying:  # it scans the shard
+                async with self._parts.copying:  # it scans the shard
                     await check_newest_row(self._source, self._local, at, log)
             if not at.whole:
-                async with self._copying:
+                async with self._parts.copying:
                     if self._is_guarded and not at.key and self._copy == self._local.first_copy:
                         await prove_takeover(self._source, self._local)
                     elif self._is_guarded and not at.key:
@@ -289,7 +300,7 @@ class ShardMirror:
         if self._terms_due_ms is not None and now_ms >= self._terms_due_ms:
             await self._terms()
         rest_ms = self._asked_ms + FAST_EVERY_MS - now_ms
-        if rest_ms > 0 and self._rate.is_fast(now_ms) and not self._reached.lowest_wanted:
+        if rest_ms > 0 and self._parts.rate.is_fast(now_ms) and not self._reached.lowest_wanted:
             await asyncio.sleep(rest_ms / 1000)
         if self._split is not None:
             await asyncio.sleep(AT_SPLIT_MS / 1000)
@@ -300,7 +311,7 @@ class ShardMirror:
         # A source that was started again has forgotten its revisions until then. Those without a change must not count.
         self._is_settled = self._has_caught_up and found.upto == at.revision
         self._has_caught_up = self._has_caught_up or not found.changes
-        self._rate.add(len(found.changes))
+        self._parts.rate.add(len(found.changes))
         self._heard_ms = self._clock.monotonic_ms()
         waited_ms = self._heard_ms - self._asked_ms
         if not found.changes and waited_ms < SHORT_MS:
@@ -318,14 +329,14 @@ class ShardMirror:
     async def _wait(self, revision: int) -> ShardChanges:
         if not self._has_caught_up:  # the time of a wait may be too short for a large change
             return await self._source.changes(revision, at_once=True)
-        wait_ms = self._waits.wait_ms(self._asked_ms) if self._is_settled else SETTLE_MS
+        wait_ms = self._parts.waits.wait_ms(self._asked_ms) if self._is_settled else SETTLE_MS
         try:
             return await self._source.changes(revision, wait_ms=wait_ms)
         except (SourceLost, SourceRefused) as failure:
             now_ms = self._clock.monotonic_ms()
             is_crowded = isinstance(failure, SourceRefused) and failure.code is KvCode.RATE_LIMITED
             if is_crowded or now_ms - self._asked_ms > WAIT_MS:
-                self._waits.shorten(now_ms)
+                self._parts.waits.shorten(now_ms)
             raise
 
     async def _copy_page(self, at: Progress) -> _MirrorTurn:
@@ -363,7 +374,7 @@ class ShardMirror:
 
     def _mark(self) -> int:
         """A number that no other turn has, most likely."""
-        return int(self._jitter() * (1 << 52)) << 8
+        return int(self._parts.jitter() * (1 << 52)) << 8
 
 
 def _check_revision(at: Progress, revision: int) -> None:

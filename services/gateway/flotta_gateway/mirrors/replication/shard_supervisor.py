@@ -3,18 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from dataclasses import dataclass, field
-from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from flotta_cluster.backoff import backoff
-from flotta_cluster.change_rate import ChangeRate
 from flotta_cluster.errors import ServiceError
-from flotta_runtime.clock import Clock
 
-from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.mirrors.failures import (
     MirrorFailure,
@@ -27,36 +21,16 @@ from flotta_gateway.mirrors.failures import (
     SourceRefused,
 )
 from flotta_gateway.mirrors.forwarding import ANY_REVISION
-from flotta_gateway.mirrors.replication.idle_waits import IdleWaits
 from flotta_gateway.mirrors.replication.local_shard import LocalShard
 from flotta_gateway.mirrors.replication.reached import ReachedRevisions
-from flotta_gateway.mirrors.replication.shard_copier import CHECK_AFTER_MS, ShardMirror
+from flotta_gateway.mirrors.replication.shard_copier import CHECK_AFTER_MS, MirrorParts, ShardMirror
 from flotta_gateway.mirrors.replication.source_shard import check_source
-from flotta_gateway.mirrors.replication.source_turns import SourceTurns
 from flotta_gateway.mirrors.replication.table_plan import LocalMirror
-from flotta_gateway.mirrors.replication.table_sources import TableSource
 
-COPIED_AT_ONCE: Final = 8  # shards by one gateway; its others wait, so that the source need not remember their changes
 HELP_AFTER_MS: Final = 10  # most writes are shown sooner
 HELP_EVERY_MS_MAX: Final = 20
 STANDS_MS: Final = 1_000  # this gateway also follows a shard whose last step is older, if a write waits for it
 LINGER_MS: Final = 10_000  # and it stops this long after the last write
-
-
-@dataclass(frozen=True, slots=True)
-class MirrorParts:
-    """What all mirrors of a gateway share. `spawn` runs a task of the gateway."""
-
-    source: TableSource
-    dispatcher: Dispatcher
-    clock: Clock
-    jitter: Callable[[], float]
-    spawn: Callable[[str, Coroutine[Any, Any, None]], asyncio.Task[None]]
-    rate: ChangeRate
-    turns: SourceTurns
-    waits: IdleWaits = field(default_factory=IdleWaits)
-    copying: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, COPIED_AT_ONCE))
-    importing: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, COPIED_AT_ONCE))
 
 
 class MirrorShard:
@@ -82,17 +56,7 @@ class MirrorShard:
         if self.following is None:
             parts = self._parts
             self.following = ShardMirror(
-                self._copy,
-                self.source,
-                self.local,
-                self.reached,
-                parts.copying,
-                parts.rate,
-                parts.waits,
-                parts.turns,
-                parts.clock,
-                parts.jitter,
-                is_guarded=self._is_guarded,
+                parts, self._copy, self.source, self.local, self.reached, is_guarded=self._is_guarded
             )
             parts.waits.shards += 1
             self._task = parts.spawn(self._name, self.following.run())

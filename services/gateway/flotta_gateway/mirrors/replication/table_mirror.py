@@ -10,8 +10,8 @@ from flotta_proto.flotta.mirror_pb2 import MirrorStatus, RejoinMirrorRequest
 
 from flotta_gateway.mirrors.armada.source import CLUSTER as ARMADA
 from flotta_gateway.mirrors.failures import SourceDoubtful, SourceHistoryGone
-from flotta_gateway.mirrors.replication.shard_copier import ShardMirror
-from flotta_gateway.mirrors.replication.shard_supervisor import MirrorParts, MirrorShard
+from flotta_gateway.mirrors.replication.shard_copier import MirrorParts, ShardMirror
+from flotta_gateway.mirrors.replication.shard_supervisor import MirrorShard
 from flotta_gateway.mirrors.replication.source_checks import newest_change
 from flotta_gateway.mirrors.replication.table_plan import LocalMirror
 

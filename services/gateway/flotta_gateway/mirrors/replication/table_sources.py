@@ -43,19 +43,14 @@ class SourceToken:
         now_ms = self._clock.monotonic_ms()
         if self._settings.mirror_token_file is not None and now_ms - self._looked_ms >= LOOK_MS:
             self._looked_ms = now_ms
-            self._look()
+            try:
+                self._token, self._trouble = self._settings.source_token(), ""
+            except ValueError as error:
+                if str(error) != self._trouble:
+                    log = get_logger("gateway.mirrors")
+                    log.error("the replaced token cannot be used; the old one stays in force", reason=str(error))
+                self._trouble = str(error)
         return self._token
-
-    def _look(self) -> None:
-        trouble = ""
-        try:
-            self._token = self._settings.source_token()
-        except ValueError as error:
-            trouble = str(error)
-            if trouble != self._trouble:
-                log = get_logger("gateway.mirrors")
-                log.error("the replaced token cannot be used; the old one stays in force", reason=trouble)
-        self._trouble = trouble
 
 
 class TableSource(Protocol):

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import deepcopy
 from functools import partial
-from typing import Final, cast
+from typing import Any, Final, cast
 
 from flotta_cluster.errors import InvalidArgument, NoTable, PreconditionFailed, RateLimited
 from flotta_cluster.hashing import hashed_parts
@@ -21,12 +22,11 @@ from flotta_proto.flotta.storage_pb2 import Operation, Reply, ScanPart, ShardCha
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.security.credentials import PRESENTED
 
-from flotta_gateway.dispatch.call import GatewayCall
 from flotta_gateway.dispatch.node_call import answers_to
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.mirrors.source.rules import TAKEN, WITH_KEY, check_request, hide_holders
 from flotta_gateway.watches.feeds import OTHER_REPLICA_WAIT_MS
-from flotta_gateway.watches.shard_requests import WatchedTable
+from flotta_gateway.watches.shard_requests import PinnedCall, WatchedTable
 
 SCAN_BYTES_MAX: Final = 4 << 20
 SCAN_ROWS_MAX: Final = 1 << 16
@@ -40,47 +40,16 @@ TOO_MANY_WAIT: Final = (
 _OWN_FIELDS: Final = ("call", "shard_id", "epoch", "deadline_ms", "view")  # only this gateway may set them
 
 
-class SourceCall(GatewayCall):
-    """A request to the shard of its key, or else to the shard with an index. `address` names the replica to ask; empty:
-    the leader. The answer is the address of the node that answered, and its reply."""
-
-    def __init__(
-        self,
-        table: WatchedTable,
-        index: int,
-        node_request: Operation,
-        address: str,
-        deadline_ms: float,
-        weight: int,
-        done: Callable[[tuple[str, Reply] | Failure], None],
-    ) -> None:
-        super().__init__(node_request.kind, node_request.key, deadline_ms, self.answer_of, done)
-        self.table = table.name
-        self.weight = weight
-        self.is_patient = node_request.kind == pb.CHANGES
-        self._table = table
-        self._index = index
-        self._request = node_request
-        self._address = address
-        if node_request.kind not in WITH_KEY:
-            self.node_request = node_request
+class _KeyedSourceCall(PinnedCall):
+    """Goes to the shard of its key, whatever its index."""
 
     def to_node_request(self, limits: RequestLimits) -> Operation:
-        return self._request
-
-    def answer_of(self, _key: bytes, reply: Reply, _shard_count: int) -> tuple[str, Reply]:
-        return (self.link.address if self.link is not None else "", reply)
+        assert self.node_request is not None
+        return self.node_request
 
     def route_in(self, current: ShardMap) -> Route | None:
         routes = self._table.routes_in(current)
-        if routes is None:
-            return None
-        if self.kind in WITH_KEY:
-            return routes.route_by(key_hashes(hashed_parts(routes.table_id, (self.key,)))[0])
-        route = current.route_at(routes, self._index)
-        if route is None or not self._address:
-            return route
-        return Route(route.shard_id, route.epoch, self._address, (self._address,), route.shard_count)
+        return None if routes is None else routes.route_by(key_hashes(hashed_parts(routes.table_id, (self.key,)))[0])
 
 
 class SourceRequests:
@@ -142,7 +111,7 @@ class SourceRequests:
             raise InvalidArgument(f"shard_index {wanted.shard_index} is too large: the table has {found.num_shards}")
         record = current.tables.get(wanted.table_id)
         name = record.name if record is not None else wanted.table_id
-        if KINDS[kind].is_write and found.options is not None and found.options.HasField("mirror"):
+        if KINDS[kind].is_write and found.is_mirror:
             raise PreconditionFailed(f"table {name} is a mirror here: send writes to the cluster that it follows")
         if is_restore_table(name):  # no client may see its rows yet
             raise PreconditionFailed(f"table {found.table_id} is still being filled")
@@ -151,10 +120,14 @@ class SourceRequests:
     async def _ask(
         self, table: WatchedTable, index: int, request: Operation, address: str, deadline_ms: float, weight: int = 1
     ) -> tuple[str, Reply]:
+        def make(done: Callable[[Any], None]) -> PinnedCall:
+            kind = _KeyedSourceCall if request.kind in WITH_KEY else PinnedCall
+            call = kind(table, index, deepcopy(request), deadline_ms, done)  # the dispatcher changes the request
+            call.key, call.address, call.weight = request.key, address, weight
+            call.is_patient = request.kind == pb.CHANGES
+            return call
+
         dispatcher = self._gateway.dispatcher
-        copy = Operation()
-        copy.CopyFrom(request)  # the dispatcher changes it
-        make = partial(SourceCall, table, index, copy, address, deadline_ms, weight)
         submit = partial(dispatcher.submit, table=table.name) if request.kind in WITH_KEY else None
         (answer,) = await answers_to(dispatcher, [make], submit, failures=True)
         return (answer.address, reply_of(answer)) if isinstance(answer, Failure) else answer
@@ -166,9 +139,7 @@ class SourceRequests:
         address, reply = first
         if _knows_changes(reply) or not request.changes.HasField("after"):
             return _short_enough(reply)
-        current, clock = self._gateway.scanner.maps.current, self._gateway.clock
-        routes = table.routes_in(current)
-        route = current.route_at(routes, index) if routes is not None else None
+        route, clock = table.route_at(self._gateway.scanner.maps.current, index), self._gateway.clock
         for other in route.candidates() if route is not None else ():
             until_ms = min(deadline_ms, clock.monotonic_ms() + OTHER_REPLICA_WAIT_MS)
             if other != address and until_ms > clock.monotonic_ms():

@@ -1,4 +1,4 @@
-"""The methods of `kvdb.gateway.KvGateway`.
+"""Clients of KvDB: `kvdb.gateway.KvGateway`, with one key in each request.
 
 Requests that come through grpcio are gathered. A frame to a storage node costs as much as 50 passes of the event loop,
 so while other requests are open, new ones wait until no further request has arrived for some passes, or 64 are
@@ -8,17 +8,18 @@ gathered. Without open requests there is no load, and a request goes at once.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT
 from flotta_proto.kvdb import gateway_pb2
+from flotta_proto.kvdb.gateway_pb2_grpc import add_KvGatewayServicer_to_server
 
-from flotta_gateway.dispatch.call import GatewayCall
+from flotta_gateway.dispatch.call import GatewayCall, Respond
 from flotta_gateway.dispatch.kv_call import KvCall
 from flotta_gateway.dispatch.native_handlers import NativeHandlers, methods_of
 from flotta_gateway.dispatch.node_call import RequestCalls
-from flotta_gateway.face_context import FaceContext
+from flotta_gateway.face_context import Face, FaceContext
 
 _KINDS = (GET, PUT, DELETE)
 _QUIET_PASSES = 8  # grpc.aio takes some passes to hand over a request
@@ -34,9 +35,7 @@ class KvdbHandlers(NativeHandlers):
         self._counted = 0  # requests gathered by the pass before
         self._quiet_passes = 0
 
-    def calls(
-        self, method: int, request: Any, size: int, deadline_ms: float, done: Callable[[bytes], None]
-    ) -> RequestCalls:
+    def calls(self, method: int, request: Any, size: int, deadline_ms: float, done: Respond) -> RequestCalls:
         single = (KvCall(_KINDS[method], request, deadline_ms, done),)
         return single, single
 
@@ -59,3 +58,11 @@ class KvdbHandlers(NativeHandlers):
         self._counted = self._quiet_passes = 0
         if gathered:
             self.submit(gathered)
+
+
+def face(gateway: FaceContext) -> Face:
+    handlers = KvdbHandlers(gateway)
+    return Face(
+        services=((add_KvGatewayServicer_to_server, handlers, "kvdb.gateway.KvGateway"),),
+        native_handlers=(handlers,),
+    )
