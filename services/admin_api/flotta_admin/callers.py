@@ -35,9 +35,7 @@ NOT_KNOWN_YET: Final = RefusedCaller(503, "credentials_not_known_yet", 1)
 
 
 class Callers:
-    """`credentials`: None if only the admin key is accepted."""
-
-    def __init__(self, api_key: str, credentials: Credentials | None, clock: Clock) -> None:
+    def __init__(self, api_key: str, credentials: Credentials, clock: Clock) -> None:
         self.use_keys([api_key])
         self._credentials = credentials
         self._clock = clock
@@ -58,8 +56,6 @@ class Callers:
     async def holder(self, authorization: str) -> Caller | RefusedCaller:
         """The holder of a token that was accepted before, so asking is no try. It may have been revoked since."""
         wrong = RefusedCaller(401, "invalid_api_key")
-        if self._credentials is None:
-            return wrong
         try:
             found = await self._credentials.soon(authorization)
         except Unavailable:
@@ -77,9 +73,6 @@ class Callers:
         if any(hmac.compare_digest(api_key, accepted) for accepted in self._api_keys):
             return THE_ADMIN_KEY
         found = RefusedCaller(401, "invalid_api_key") if authorization is None else await self.holder(authorization)
-        if isinstance(found, RefusedCaller) and found.status == 401 and (api_key or self._checks_tokens()):
+        if isinstance(found, RefusedCaller) and found.status == 401 and (api_key or self._credentials.is_enforced):
             self._wrong_keys.admit(host, now_ms)
         return found
-
-    def _checks_tokens(self) -> bool:
-        return self._credentials is not None and self._credentials.is_enforced

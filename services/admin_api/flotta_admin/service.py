@@ -112,10 +112,8 @@ class AdminService:
         )
         per_minute = settings.rate_limit_per_minute
         rates = RequestRates(per_minute / 60, per_minute) if settings.rate_limit_enabled else None
-        self._signed = SignedTokens.of(settings)
         self._credentials = Credentials(SYSTEM_CLOCK)
-        if self._signed is not None:
-            self._signed.check_for(self._credentials)
+        self._signed = SignedTokens.of(settings, self._credentials)
         self._follow = partial(follow_credentials, self._credentials, settings.coordinators, dial)
         self._callers = callers = Callers(settings.key(), self._credentials, SYSTEM_CLOCK)
         self._seals = seals = Seals(settings.key(), settings.token(), SYSTEM_CLOCK)

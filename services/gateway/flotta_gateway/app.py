@@ -73,10 +73,8 @@ class Gateway:
         self._supervisor = Supervisor("gateway")
         self._tls = settings.tls()
         self._certificates = CertificateTimes(self._tls, self.metrics)
-        self._signed = SignedTokens.of(settings)
         self._credentials = Credentials(SYSTEM_CLOCK, own=holders(settings))
-        if self._signed is not None:
-            self._signed.check_for(self._credentials)
+        self._signed = SignedTokens.of(settings, self._credentials)
         self._turns = Turns()
         log = get_logger("gateway.links")
         self._native = open_links(

@@ -30,7 +30,6 @@ from flotta_gateway.face_context import FaceContext, no_metrics
 from flotta_gateway.faces import open_faces
 from flotta_gateway.link_pool import LinkPool
 from flotta_gateway.mirrors.forwarding import SourceLink
-from flotta_gateway.mirrors.mirror_settings import ARMADA
 from flotta_gateway.mirrors.mirrors import Mirrors
 from flotta_gateway.mirrors.replication.local_shard import still_follows
 from flotta_gateway.mirrors.replication.table_sources import open_source
@@ -38,7 +37,7 @@ from flotta_gateway.other_gateways import OtherGateways
 from flotta_gateway.own_zone import InferZone, OwnZone
 from flotta_gateway.permissions import Permissions
 from flotta_gateway.scanner import Scanner
-from flotta_gateway.settings import GatewaySettings
+from flotta_gateway.settings import ARMADA, GatewaySettings
 from flotta_gateway.storage_link import StorageLink, StorageLinkOptions
 from flotta_gateway.tenant_rates import TenantRates
 from flotta_gateway.tracing import CallTracer

@@ -21,7 +21,7 @@ from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, Right
 from flotta_cluster.requests.request_kinds import KINDS
 from flotta_proto.flotta.storage_pb2 import READ_TXN, TXN, Operation
 from flotta_proto.flotta.txn_pb2 import Txn
-from flotta_runtime.security.credentials import ALL_ALLOWED, PRESENTED, Credentials, KnownCredential
+from flotta_runtime.security.credentials import PRESENTED, Credentials, KnownCredential
 
 from flotta_gateway.core.key_budget import KeyBudget
 from flotta_gateway.dispatch.call import GatewayCall, Presented
@@ -39,11 +39,10 @@ class Usage(NamedTuple):
 
 
 class Permissions:
-    """Without `credentials` everybody may do everything. `let_in`, `check`, `may_write`, `is_unlimited` and `spend`
-    fail then, so their callers look at `are_enforced` or `is_open` first."""
+    """Without `credentials` everybody may do everything."""
 
     def __init__(self, credentials: Credentials | None = None) -> None:
-        self.credentials = credentials
+        self.credentials = credentials or Credentials.unenforced()
         self._repaid_ms: dict[tuple[str, str, str], float] = {}  # credential, table, limit → when it is made up for
         self._key_budgets: dict[tuple[str, str], KeyBudget] = {}  # by credential and table
 
@@ -51,16 +50,16 @@ class Permissions:
     def are_enforced(self) -> bool:
         """Whether rights have to be checked. False before the credentials are known; until then no request leaves the
         gateway."""
-        return self.credentials is not None and self.credentials.is_enforced
+        return self.credentials.is_enforced
 
     @property
     def is_open(self) -> bool:
         """Whether it is certain that everybody may do everything."""
-        return self.credentials is None or (self.credentials.are_known and not self.credentials.is_enforced)
+        return self.credentials.are_known and not self.credentials.is_enforced
 
     def anonymous(self) -> KnownCredential:
         """The permissions of clients without a token."""
-        return ALL_ALLOWED if self.credentials is None else self.credentials.anonymous
+        return self.credentials.anonymous
 
     def let_in(self, presented: str | None) -> None:
         """Raise Unauthenticated or PermissionDenied for a client without any right."""
@@ -91,10 +90,7 @@ class Permissions:
 
     def allows_anonymous_write(self, call: GatewayCall, table_id: str) -> bool:
         """Whether a call has no token, and may write this table without one."""
-        credentials = self.credentials
-        if credentials is None or call.presented is not None:
-            return False
-        return credentials.anonymous.permission_on(table_id) >= Right.WRITE
+        return call.presented is None and self.credentials.anonymous.permission_on(table_id) >= Right.WRITE
 
     def missing_table(self, presented: Presented, table: str) -> ServiceError:
         """The error for a table that does not exist. Clients who may not read all tables get the error for a missing
@@ -174,8 +170,6 @@ class Permissions:
 
     def caller(self) -> KnownCredential:
         """The credential of the client whose request the present task serves."""
-        if self.credentials is None:
-            return ALL_ALLOWED
         if not self.credentials.are_known:
             raise Unavailable("this gateway has not yet received the credentials from a coordinator")
         return self.credentials.holder(PRESENTED.get())
@@ -189,10 +183,8 @@ class Permissions:
         return "" if name == ANONYMOUS else f"credential {name}"
 
     def _holder(self, presented: Presented) -> KnownCredential:
-        """The credential of a client. Fails without `credentials`."""
         if isinstance(presented, KnownCredential):
             return presented
-        assert self.credentials is not None
         return self.credentials.holder(presented)
 
 

@@ -47,6 +47,6 @@ async def test_right_ones_and_sessions_do_not_count(callers: Callers) -> None:
 
 
 async def test_without_credentials_only_the_key_lets_in() -> None:
-    callers = Callers("key", None, ManualClock())
+    callers = Callers("key", Credentials.unenforced(), ManualClock())
     assert await callers.sign_in(HOST, "ann's") == RefusedCaller(401, "invalid_api_key")
     assert await callers.sign_in(HOST, "key") is THE_ADMIN_KEY

@@ -16,13 +16,14 @@ from flotta_admin.context import Context
 from flotta_admin.operations.seals import Seals
 from flotta_admin.operations.sign_in_codes import SignInCodes
 from flotta_runtime.clock import SYSTEM_CLOCK
+from flotta_runtime.security.credentials import Credentials
 from flotta_runtime.security.requested_by import REQUESTED_BY
 from starlette.responses import Response
 
 
 async def test_an_action_of_the_console_has_the_name_of_the_viewer() -> None:
     seals = Seals("key", "token", SYSTEM_CLOCK)
-    sessions = Sessions(Callers("key", None, SYSTEM_CLOCK), seals)
+    sessions = Sessions(Callers("key", Credentials.unenforced(), SYSTEM_CLOCK), seals)
     console = FastAPI()
     console.state.parts = parts = Parts(
         cast("Context", None), Pages(seals, SYSTEM_CLOCK), sessions, AnswerCache(SYSTEM_CLOCK)

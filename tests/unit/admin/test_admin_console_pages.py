@@ -24,6 +24,7 @@ from flotta_proto.flotta.operator_pb2 import ListJobsResponse
 from flotta_proto.flotta.sizes_pb2 import ReadSizesResponse
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_runtime.clock import SYSTEM_CLOCK
+from flotta_runtime.security.credentials import Credentials
 
 MAP = pb.ClusterState(
     map_version=1,
@@ -35,7 +36,7 @@ MAP = pb.ClusterState(
 
 @pytest.fixture
 def callers() -> Callers:
-    return Callers("key", None, SYSTEM_CLOCK)
+    return Callers("key", Credentials.unenforced(), SYSTEM_CLOCK)
 
 
 @pytest.fixture

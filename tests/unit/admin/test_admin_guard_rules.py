@@ -64,7 +64,13 @@ async def test_an_address_that_tries_many_keys_has_to_wait() -> None:
         await send({"type": "http.response.body"})
 
     clock = ManualClock()
-    guard = Guard(app, Callers("right", None, clock), (ipaddress.ip_network("10.0.0.0/8"),), Metrics("admin"), clock)
+    guard = Guard(
+        app,
+        Callers("right", Credentials.unenforced(), clock),
+        (ipaddress.ip_network("10.0.0.0/8"),),
+        Metrics("admin"),
+        clock,
+    )
 
     async def ask(key: str, host: str = "10.0.0.1") -> tuple[int, dict[bytes, bytes]]:
         events: list[Any] = []

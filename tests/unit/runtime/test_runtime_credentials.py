@@ -173,7 +173,9 @@ def signed(key: Any, algorithm: str, kid: str | None = None, **claims: Any) -> s
 @pytest.fixture(scope="module")
 def signers(tmp_path_factory: pytest.TempPathFactory) -> SignedTokens:
     path = keys(Path(tmp_path_factory.mktemp("keys")))
-    found = SignedTokens.of(Settings(token_keys_file=path, token_audience="flotta", token_issuer="sso"))
+    found = SignedTokens.of(
+        Settings(token_keys_file=path, token_audience="flotta", token_issuer="sso"), Credentials.unenforced()
+    )
     assert found is not None
     return found
 
@@ -184,7 +186,7 @@ def signers(tmp_path_factory: pytest.TempPathFactory) -> SignedTokens:
 )
 def test_a_signed_token_names_its_credential(signers: SignedTokens, key: Any, algorithm: str, kid: str | None) -> None:
     credentials = Credentials(ManualClock(int(time.time() * 1000)))
-    signers.check_for(credentials)
+    credentials.verify = signers.verify
     credentials.take(state())
     assert credentials.holder(f"Bearer {signed(key, algorithm, kid)}").name == "billing"
     assert "names a credential that does not exist" in refusal(
@@ -266,12 +268,12 @@ def test_a_file_without_keys_stops_the_start(tmp_path: Path, text: str, told: st
     path = tmp_path / "keys"
     path.write_text(text)
     with pytest.raises(StartupError, match=told):
-        SignedTokens(Settings(token_keys_file=path))
+        SignedTokens(Settings(token_keys_file=path), Credentials.unenforced())
 
 
 def test_a_public_key_in_pem_will_do() -> None:
     assert [key.algorithm_name for key in keys_in(PUBLIC.decode()).usable] == ["RS256"]
-    assert SignedTokens.of(Settings()) is None
+    assert SignedTokens.of(Settings(), Credentials.unenforced()) is None
 
 
 def test_a_private_key_and_one_that_the_library_cannot_read_are_refused_by_name() -> None:

@@ -55,9 +55,8 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
 async def credentials_by(server: WebAnswers, **settings: object) -> AsyncIterator[Credentials]:
     """With one credential, billing, and the keys of `server`."""
     credentials = Credentials(SYSTEM_CLOCK)
-    signed = SignedTokens.of(Settings(token_keys_url=server.url, **settings))
+    signed = SignedTokens.of(Settings(token_keys_url=server.url, **settings), credentials)
     assert signed is not None
-    signed.check_for(credentials)
     credentials.take(pb.AccessState(credentials=[pb.Credential(name="billing")]))
     task = asyncio.create_task(signed.run())
     try:
@@ -197,8 +196,8 @@ async def test_a_key_that_was_taken_out_of_the_file_does_not_count(
     for file, text in ((path, key_set(public(OLD))), (other, left)):
         file.write_text(text)
         os.utime(file, (1, 1))
-    credentials, signed = Credentials(SYSTEM_CLOCK), SignedTokens(Settings(token_keys_file=path))
-    signed.check_for(credentials)
+    credentials = Credentials(SYSTEM_CLOCK)
+    signed = SignedTokens(Settings(token_keys_file=path), credentials)
     credentials.take(pb.AccessState(credentials=[pb.Credential(name="billing")]))
     assert credentials.holder(token(OLD)).name == "billing"
     changed = asyncio.Event()

@@ -18,13 +18,13 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from contextvars import ContextVar
 from hashlib import sha256
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Self
 
 from flotta_cluster.errors import PermissionDenied, Unauthenticated, Unavailable
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
 from flotta_proto.flotta import access_pb2 as pb
 
-from flotta_runtime.clock import Clock
+from flotta_runtime.clock import SYSTEM_CLOCK, Clock
 
 TRUSTED_MS: Final = 3_600_000
 SILENT_MS: Final = 10_000  # after this time the operator is warned
@@ -136,6 +136,13 @@ class Credentials:
         self.is_enforced = False
         self.anonymous = ALL_ALLOWED
         self.on_change: Callable[[], None] = lambda: None  # called when any right may have changed
+
+    @classmethod
+    def unenforced(cls) -> Self:
+        """The state of a cluster that has no credentials."""
+        credentials = cls(SYSTEM_CLOCK)
+        credentials.none_yet()
+        return credentials
 
     async def known(self) -> None:
         """Return once a coordinator has sent the credentials."""

@@ -61,37 +61,34 @@ class SignedTokens:
     without a usable key takes the old keys away. While the file or the URL cannot be read or parsed, the old keys stay
     valid, even withdrawn ones."""
 
-    def __init__(self, settings: SignedTokenSettings) -> None:
-        """Raises StartupError for a file without keys."""
+    def __init__(self, settings: SignedTokenSettings, credentials: Credentials) -> None:
+        """Makes `credentials` accept signed tokens. Raises StartupError for a file without keys."""
         self._settings = settings
         self._of_file: Sequence[jwt.PyJWK] = ()
         self._read_stamp: tuple[int, ...] = ()  # state of the file when it was read
         self._trouble = ""  # the last logged problem of the file
-        self._credentials: Credentials | None = None
+        self._credentials = credentials
         self._log = get_logger("signed tokens")
         if settings.token_keys_file is not None:
             try:
                 self._read(settings.token_keys_file)
             except (OSError, ValueError) as error:
                 raise StartupError(f"token_keys_file {settings.token_keys_file}: {error}") from error
+        credentials.verify = self.verify
         self._fetched: FetchedKeys | None = None
         if settings.token_keys_url is not None:
-            self._fetched = FetchedKeys(settings.token_keys_url, self._changed, self._looked)
+            # After a fetch, tokens that were refused for lack of a key may be valid.
+            self._fetched = FetchedKeys(settings.token_keys_url, credentials.forget, credentials.forget_refusals)
+            credentials.next_look = self._fetched.next_look
             if is_plain_http(settings.token_keys_url):
                 text = "token_keys_url uses http: anybody on the network path can replace the keys; use https"
                 self._log.warning(text)
 
     @staticmethod
-    def of(settings: SignedTokenSettings) -> SignedTokens | None:
+    def of(settings: SignedTokenSettings, credentials: Credentials) -> SignedTokens | None:
         """None if no signed tokens are accepted."""
         given = settings.token_keys_file is not None or settings.token_keys_url is not None
-        return SignedTokens(settings) if given else None
-
-    def check_for(self, credentials: Credentials) -> None:
-        """Let these credentials accept signed tokens."""
-        self._credentials = credentials
-        credentials.verify = self.verify
-        credentials.next_look = self._fetched.next_look if self._fetched is not None else None
+        return SignedTokens(settings, credentials) if given else None
 
     def verify(self, token: str) -> tuple[str, float]:
         """Implements `credentials.Verify`."""
@@ -142,7 +139,7 @@ class SignedTokens:
                 self._trouble = ""
             except NoKeys as error:  # keys that were removed from the file must not stay valid
                 self._of_file = ()
-                self._changed()
+                self._credentials.forget()
                 self._log.error("the replaced file has no usable key, so its tokens are refused", reason=str(error))
             except (OSError, ValueError) as error:
                 if str(error) != self._trouble:  # logged once
@@ -161,16 +158,7 @@ class SignedTokens:
             for reason in found.left_out:
                 self._log.warning("a key in the file is ignored", reason=reason)
             self._of_file = found.usable
-            self._changed()
-
-    def _changed(self) -> None:
-        if self._credentials is not None:
             self._credentials.forget()
-
-    def _looked(self) -> None:
-        """After a fetch, tokens that were refused for lack of a key may be valid."""
-        if self._credentials is not None:
-            self._credentials.forget_refusals()
 
 
 def is_plain_http(url: str) -> bool:

@@ -31,7 +31,6 @@ from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.mirrors.armada.source import CLUSTER as ARMADA
 from flotta_gateway.mirrors.failures import MirrorFailure, NotReached, SourceLost
 from flotta_gateway.mirrors.mirror_commands import MirrorCommands
-from flotta_gateway.mirrors.mirror_settings import MirrorSettings
 from flotta_gateway.mirrors.open_mirrors import (
     closed_unless_known,
     locks_out_anonymous,
@@ -55,6 +54,7 @@ from flotta_gateway.mirrors.replication.table_plan import (
     unmirrored,
 )
 from flotta_gateway.mirrors.replication.table_sources import TableSource
+from flotta_gateway.settings import GatewaySettings
 
 ROUND_MS: Final = 5_000
 SOON_MS: Final = 100  # the next round, after one that has changed something
@@ -75,7 +75,7 @@ class Mirrors:
 
     def __init__(
         self,
-        settings: MirrorSettings,
+        settings: GatewaySettings,
         source: TableSource,
         dispatcher: Dispatcher,
         maps: Maps,

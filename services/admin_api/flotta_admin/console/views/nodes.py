@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, Generic, NamedTuple, TypeVar
 from urllib.parse import quote
 
 from fastapi import APIRouter
@@ -136,12 +136,13 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         asked = [one for one in rows.shown if not one.is_well][:EXPLAINED_MAX]
         may_restart = partial(restarts.may_restart, coordinators, context.orders, context.recovery_commands, id)
         running = (job for job in seen.operations if job.subject == id and job.status == "RUNNING")
-        ping, restart, decisions, *why = await asyncio.gather(
+        results: list[Any] = await asyncio.gather(
             answers.get(f"ping {id}", lambda: context.probe.ping(summary.record.address, id)),
             answers.get(f"restart {id}", may_restart),
             answers.get(f"decisions {id}", lambda: find_decisions(coordinators, subject=id, limit=DECISIONS_SHOWN)),
             *(parts.explain(one.shard_id) for one in asked),
         )
+        ping, restart, decisions, *why = results
         return visit.show(
             "node.html",
             known=seen.known,

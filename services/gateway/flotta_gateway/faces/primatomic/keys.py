@@ -24,8 +24,7 @@ from flotta_proto.primatomic.kv_pb2_grpc import KeyValueServiceServicer
 
 from flotta_gateway.dispatch.node_call import reply_to
 from flotta_gateway.face_context import FaceContext
-from flotta_gateway.faces.primatomic.headers import request_id_of
-from flotta_gateway.faces.primatomic.namespace_access import check, checked_key, namespace_table
+from flotta_gateway.faces.primatomic.namespace_access import check, checked_key, namespace_table, request_id_of
 from flotta_gateway.faces.primatomic.rows import NamespaceRows, TooManyRows
 
 KEYS_MAX: Final = 1_000_000  # in one answer; the last page of a list with a limit may exceed this and LIST_BYTES_MAX

@@ -17,7 +17,7 @@ from weakref import WeakKeyDictionary, ref
 from flotta_cluster.errors import InvalidArgument
 from flotta_runtime.clock import Clock
 
-from flotta_gateway.faces.primatomic.headers import headers_of
+from flotta_gateway.faces.primatomic.namespace_access import headers_of
 
 SILENT_MS: Final = 10_000
 SESSION: Final = "primatomic-session"

@@ -22,11 +22,16 @@ from flotta_runtime.rpc.server import CALLS_MAX
 
 from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.face_context import FaceContext
-from flotta_gateway.faces.primatomic.headers import request_id_of
 from flotta_gateway.faces.primatomic.lock_broker import LockBroker, has_moved
 from flotta_gateway.faces.primatomic.lock_clients import LockClient, LockClients, public_name
 from flotta_gateway.faces.primatomic.lock_namespace import authenticate, lock_namespace
-from flotta_gateway.faces.primatomic.namespace_access import checked_key, checked_name, namespace_table
+from flotta_gateway.faces.primatomic.namespace_access import (
+    checked_key,
+    checked_name,
+    namespace_table,
+    request_id_of,
+    success_fields,
+)
 from flotta_gateway.faces.primatomic.rows import NamespaceRows
 
 FULL_RETRY_AFTER_MS: Final = 1_000
@@ -79,23 +84,19 @@ class LockService(LockServiceServicer):
     async def ForceReleaseLock(self, request: pb.ForceReleaseLockRequest, context: Any) -> pb.ForceReleaseLockResponse:
         force = LockRequest.Release(id=request_id_of(context) or secrets.token_hex(8))
         answer = await self._ask(request, context, read_write=False, force=force)
-        return pb.ForceReleaseLockResponse(
-            key=request.key, namespace=request.namespace, released=answer.holders > 0, status=_OK
-        )
+        return pb.ForceReleaseLockResponse(**success_fields(request), released=answer.holders > 0)
 
     async def _create(self, request: pb.CreateLockRequest, context: Any, *, read_write: bool) -> pb.CreateLockResponse:
         check_ttl("ttl_ms", request.ttl_ms)
         await self._ask(request, context, read_write=read_write, create=LockRequest.Create(ttl_ms=request.ttl_ms))
-        return pb.CreateLockResponse(key=request.key, namespace=request.namespace, status=_OK)
+        return pb.CreateLockResponse(**success_fields(request))
 
     async def _describe(
         self, request: pb.DescribeLockRequest, context: Any, *, read_write: bool
     ) -> pb.DescribeLockResponse:
         found = await self._ask(request, context, read_write=read_write, describe=LockRequest.Describe())
         return pb.DescribeLockResponse(
-            key=request.key,
-            namespace=request.namespace,
-            status=_OK,
+            **success_fields(request),
             ttl_ms=found.ttl_ms,
             token=found.token,
             holders=found.holders,
@@ -123,14 +124,7 @@ class LockService(LockServiceServicer):
                 self._brokers.waiting -= 1
             _check_code(code, request.key, request.namespace)
         token = claim.token if code == LockAnswer.DONE else 0
-        return pb.AcquireLockResponse(
-            key=request.key,
-            namespace=request.namespace,
-            acquired=token > 0,
-            token=token,
-            ttl_ms=claim.ttl_ms,
-            status=_OK,
-        )
+        return pb.AcquireLockResponse(**success_fields(request), acquired=token > 0, token=token, ttl_ms=claim.ttl_ms)
 
     async def _release(
         self, request: pb.ReleaseLockRequest, context: Any, *, read_write: bool
@@ -153,7 +147,7 @@ class LockService(LockServiceServicer):
                 raise
             broker.forget(client.session, client.claim, lock, read_write=read_write)
             _check_code(answer.code, request.key, request.namespace)
-        return pb.ReleaseLockResponse(key=request.key, namespace=request.namespace, released=True, status=_OK)
+        return pb.ReleaseLockResponse(**success_fields(request), released=True)
 
     async def _ask(self, request: Any, context: Any, *, read_write: bool, **fields: Any) -> LockAnswer:
         async with namespace_table(self._gateway, context, request.namespace) as table:

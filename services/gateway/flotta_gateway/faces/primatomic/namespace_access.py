@@ -1,4 +1,4 @@
-"""Rights and errors of all requests from Primatomic's clients.
+"""Rights, headers and errors of all requests from Primatomic's clients.
 
 Invariant, where rights are enforced: a client that may not use a namespace does not learn whether it exists, nor does
 one with a wrong token. Only an attempt to create the namespace reveals that its name is taken.
@@ -11,17 +11,20 @@ from contextlib import asynccontextmanager
 from typing import Any, Final
 
 from flotta_cluster import errors
-from flotta_cluster.errors import KvCode
+from flotta_cluster.errors import InvalidArgument, KvCode
 from flotta_cluster.namespace_rows import lock_name_fault
 from flotta_cluster.namespaces import namespace_name_fault, table_of_namespace
 from flotta_cluster.permissions import Right
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_proto.primatomic import kv_pb2
 from flotta_runtime.security.credentials import PRESENTED, authorization_of
 
 from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.face_context import FaceContext
 
+REQUEST: Final = "primatomic-request"
+NAME_CHARS_MAX: Final = 128
 _ERRORS: Final[dict[int, type[errors.ServiceError]]] = {
     KvCode.INVALID_ARGUMENT: errors.InvalidArgument,
     KvCode.PAYLOAD_TOO_LARGE: errors.InvalidArgument,
@@ -91,3 +94,22 @@ def check(status: Status) -> None:
     if status.code in (Status.NO_TABLE, Status.PERMISSION_DENIED):
         raise errors.NoTable("")  # `namespace_table` gives both the same answer
     raise _ERRORS.get(status.code, errors.PreconditionFailed)(status.message)
+
+
+def headers_of(context: Any, *names: str) -> dict[str, str]:
+    """Those of these headers that the request has. Raises InvalidArgument for an empty or too long one."""
+    found = {str(name): value for name, value in context.invocation_metadata() or () if name in names}
+    for name, value in found.items():
+        if not isinstance(value, str) or not 0 < len(value) <= NAME_CHARS_MAX:
+            raise InvalidArgument(f"{name} must have 1 to {NAME_CHARS_MAX} characters")
+    return found
+
+
+def request_id_of(context: Any) -> str:
+    """The id by which the cluster recognises repeats of a request; empty if the client gives none."""
+    return headers_of(context, REQUEST).get(REQUEST, "")
+
+
+def success_fields(request: Any) -> dict[str, Any]:
+    """The fields that most successful responses have: an empty status, and the key and namespace of the request."""
+    return {"key": request.key, "namespace": request.namespace, "status": kv_pb2.Status()}

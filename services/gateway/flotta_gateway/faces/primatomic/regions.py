@@ -24,19 +24,17 @@ from flotta_proto.flotta.regions_pb2 import StoredRegion
 from flotta_proto.flotta.storage_pb2 import Operation, ScanRange
 from flotta_proto.flotta.txn_pb2 import Compare, DeleteStep, PutStep, Step, Txn
 from flotta_proto.kvdb.gateway_pb2 import KeyValue
-from flotta_proto.primatomic import kv_pb2
 from flotta_proto.primatomic import memory_pb2 as pb
 from flotta_proto.primatomic.memory_pb2_grpc import MemoryServiceServicer
 
 from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.face_context import FaceContext
-from flotta_gateway.faces.primatomic.namespace_access import checked_name, namespace_table
+from flotta_gateway.faces.primatomic.namespace_access import checked_name, namespace_table, success_fields
 from flotta_gateway.faces.primatomic.rows import NamespaceRows
 from flotta_gateway.range_deletes import clear
 
 REGION_BYTES_MAX: Final = 64 << 30
 DELETED_AT_ONCE: Final = 5_000  # pieces beyond the end of a shortened region
-_OK: Final = kv_pb2.Status()
 
 
 class _Region:
@@ -79,20 +77,12 @@ class MemoryService(MemoryServiceServicer):
             if not made.succeeded:
                 raise AlreadyExists(f"region {request.key!r} already exists in namespace {request.namespace!r}")
             await self._delete_freed(table, deadline_ms)
-        return pb.AllocateMemoryResponse(
-            key=request.key, namespace=request.namespace, size_bytes=request.size_bytes, status=_OK
-        )
+        return pb.AllocateMemoryResponse(**success_fields(request), size_bytes=request.size_bytes)
 
     async def DescribeMemory(self, request: pb.DescribeMemoryRequest, context: Any) -> pb.DescribeMemoryResponse:
         async with namespace_table(self._gateway, context, request.namespace) as table:
             found = (await self._region(table, request, self._gateway.deadline_ms(context))).stored
-        return pb.DescribeMemoryResponse(
-            key=request.key,
-            namespace=request.namespace,
-            size_bytes=found.size,
-            data_length=found.length,
-            status=_OK,
-        )
+        return pb.DescribeMemoryResponse(**success_fields(request), size_bytes=found.size, data_length=found.length)
 
     async def ResizeMemory(self, request: pb.ResizeMemoryRequest, context: Any) -> pb.ResizeMemoryResponse:
         deadline_ms = self._gateway.deadline_ms(context)
@@ -116,7 +106,7 @@ class MemoryService(MemoryServiceServicer):
                     break
             if cut:
                 await self._trimmed(table, request, deadline_ms)
-        return pb.ResizeMemoryResponse(key=request.key, namespace=request.namespace, size_bytes=size, status=_OK)
+        return pb.ResizeMemoryResponse(**success_fields(request), size_bytes=size)
 
     async def FreeMemory(self, request: pb.FreeMemoryRequest, context: Any) -> pb.FreeMemoryResponse:
         deadline_ms = self._gateway.deadline_ms(context)
@@ -131,7 +121,7 @@ class MemoryService(MemoryServiceServicer):
                 if (await self._rows.commit(table, region.key, txn, deadline_ms)).succeeded:
                     break
             await self._delete_freed(table, deadline_ms)
-        return pb.FreeMemoryResponse(key=request.key, namespace=request.namespace, status=_OK)
+        return pb.FreeMemoryResponse(**success_fields(request))
 
     async def WriteMemory(self, request: pb.WriteMemoryRequest, context: Any) -> pb.WriteMemoryResponse:
         """A write beyond the end makes the region larger."""
@@ -143,7 +133,7 @@ class MemoryService(MemoryServiceServicer):
             _checked_size(request.offset + size, "offset and data end at")
             while not await self._write(table, request, deadline_ms):
                 continue  # at the deadline, a request fails
-        return pb.WriteMemoryResponse(key=request.key, namespace=request.namespace, written_bytes=size, status=_OK)
+        return pb.WriteMemoryResponse(**success_fields(request), written_bytes=size)
 
     async def ReadMemory(self, request: pb.ReadMemoryRequest, context: Any) -> pb.ReadMemoryResponse:
         """Read the region's row before and after its pieces, so that all bytes are of one region."""
@@ -165,7 +155,7 @@ class MemoryService(MemoryServiceServicer):
                 is_same = (before.region_id, before.cuts) == (now.stored.region_id, now.stored.cuts)
                 if is_same and (request.HasField("length") or now.stored.size == size):
                     break
-        return pb.ReadMemoryResponse(key=request.key, namespace=request.namespace, data=data, status=_OK)
+        return pb.ReadMemoryResponse(**success_fields(request), data=data)
 
     # --- regions
 

@@ -18,9 +18,9 @@ from flotta_gateway.core.scans import Residue
 from flotta_gateway.mirrors.armada.client import ArmadaClient
 from flotta_gateway.mirrors.armada.log import Spool
 from flotta_gateway.mirrors.armada.source import ArmadaSource
-from flotta_gateway.mirrors.mirror_settings import ARMADA, MirrorSettings
 from flotta_gateway.mirrors.replication.source_client import SourceClient
 from flotta_gateway.mirrors.replication.source_shard import FollowedShard
+from flotta_gateway.settings import ARMADA, GatewaySettings
 
 LOOK_MS: Final = 1_000
 
@@ -28,7 +28,7 @@ LOOK_MS: Final = 1_000
 class SourceToken:
     """Call it for the source's token. A replaced file is read within `LOOK_MS`; an unusable one changes nothing."""
 
-    def __init__(self, settings: MirrorSettings, clock: Clock) -> None:
+    def __init__(self, settings: GatewaySettings, clock: Clock) -> None:
         self._settings = settings
         self._clock = clock
         self._token = settings.source_token()
@@ -78,7 +78,7 @@ class TableSource(Protocol):
     async def close(self) -> None: ...
 
 
-def open_source(settings: MirrorSettings, dial: Dial, clock: Clock) -> TableSource:
+def open_source(settings: GatewaySettings, dial: Dial, clock: Clock) -> TableSource:
     """`dial` makes a connection without the internal token."""
     if settings.mirror_source_kind == ARMADA:
         return ArmadaSource(ArmadaClient(settings.mirror_source, dial), clock, Spool(settings.mirror_spool_bytes_max))
