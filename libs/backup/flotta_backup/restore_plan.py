@@ -9,7 +9,7 @@ from typing import Final
 from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed
 from flotta_cluster.hashing import DEFAULT_TABLE, has_tags
 from flotta_cluster.namespaces import any_table_name_fault, is_of_namespace
-from flotta_cluster.wording import name_some
+from flotta_cluster.text_format import name_some
 
 from flotta_backup.format.manifest import Manifest, SavedTable
 from flotta_backup.format.saved_permissions import saved_grants

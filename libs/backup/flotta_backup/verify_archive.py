@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from flotta_cluster.errors import InvalidArgument, PreconditionFailed
-from flotta_cluster.wording import count
+from flotta_cluster.text_format import count
 from flotta_proto.flotta.storage_pb2 import ShardChanges
 from flotta_runtime.config.settings_load import SettingsError, load_settings
 from google.protobuf.message import DecodeError

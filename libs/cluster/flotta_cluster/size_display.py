@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from flotta_proto.flotta.sizes_pb2 import Size
 
-from flotta_cluster.wording import byte_size, duration
+from flotta_cluster.text_format import byte_size, duration
 
 COLUMNS: Final = ("rows", "size", "age", "reads/s", "writes/s")
 UNKNOWN: Final = "?"

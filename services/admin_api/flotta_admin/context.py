@@ -15,7 +15,7 @@ from flotta_admin.backups.copier import Copier
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.cluster.key_client import KeyClient
 from flotta_admin.cluster.known_map import MapKeeper
-from flotta_admin.cluster.probe import NodeCommands, NodeProbe
+from flotta_admin.cluster.node_clients import NodeCommands, NodeProbe
 from flotta_admin.cluster.status import StatusReader
 from flotta_admin.operations.compactions import Compactions
 from flotta_admin.operations.coordinator_recovery import RecoveryCommands

@@ -24,7 +24,7 @@ from flotta_runtime.security import exposure
 from flotta_runtime.security.credential_watch import follow_credentials
 from flotta_runtime.security.credentials import Credentials
 from flotta_runtime.security.signed_tokens import SignedTokens
-from flotta_runtime.stats.growth import Rate
+from flotta_runtime.stats.counter_deltas import Rate
 from flotta_runtime.stats.recorder import StatsRecorder
 from flotta_runtime.tls.certificate_times import CertificateTimes
 from flotta_runtime.tls.tls_watch import follow_files
@@ -41,8 +41,8 @@ from flotta_admin.callers import Callers
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.cluster.key_client import KeyClient
 from flotta_admin.cluster.known_map import MapKeeper
+from flotta_admin.cluster.node_clients import NodeCommands, NodeProbe
 from flotta_admin.cluster.presence import AdminPresence
-from flotta_admin.cluster.probe import NodeCommands, NodeProbe
 from flotta_admin.cluster.status import StatusReader
 from flotta_admin.console.on_demand import ConsoleOnDemand
 from flotta_admin.context import Context

@@ -9,7 +9,7 @@ from typing import Annotated, ClassVar, Final, Self
 from flotta_backup.format.manifest import PARTIAL
 from flotta_backup.stores.places import in_s3, parse_s3
 from flotta_backup.stores.s3_settings import S3Settings
-from flotta_cluster.wording import duration
+from flotta_cluster.text_format import duration
 from flotta_runtime.config.secret_settings import read_secret
 from flotta_runtime.config.setting_types import (
     AddressList,

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 
 from flotta_consensus.groups import Groups, HostClosed
 from flotta_replica.node.group import HostGroup
-from flotta_runtime.stats.growth import Rate
+from flotta_runtime.stats.counter_deltas import Rate
 from flotta_runtime.stats.history import PERIOD_MS
 
 from flotta_coordinator.group import GROUP

@@ -23,7 +23,7 @@ from typing import IO, Any
 from flotta.local_cluster import DATA_VARIABLE, ENDPOINT_FILE, publish
 from flotta_admin.service import start as start_admin
 from flotta_admin.settings import AdminSettings
-from flotta_cluster.wording import count
+from flotta_cluster.text_format import count
 from flotta_coordinator.app import start as start_coordinator
 from flotta_coordinator.settings import CoordinatorSettings
 from flotta_gateway.app import Gateway

@@ -9,8 +9,8 @@ from flotta_proto.flotta.storage_pb2 import CLEAR, Cleared, Operation, Reply
 
 from flotta_gateway.core.scans import missing_residues
 from flotta_gateway.dispatch.node_call import answers_to, whole_reply
+from flotta_gateway.dispatch.shard_calls import ShardCall
 from flotta_gateway.face_context import FaceContext
-from flotta_gateway.watches.shard_requests import ShardCall
 
 
 @dataclass(frozen=True, slots=True)

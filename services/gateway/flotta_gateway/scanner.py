@@ -35,8 +35,8 @@ from flotta_gateway.dispatch.attempt_failures import NO_SHARDS, OVERLOAD_RETRY_A
 from flotta_gateway.dispatch.call import Caller, Maps
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.node_call import answers_to
+from flotta_gateway.dispatch.shard_calls import ShardCall
 from flotta_gateway.tenant_rates import TenantRates
-from flotta_gateway.watches.shard_requests import ShardCall
 
 _JITTER: Final = 0.5
 _NO_MAP: Final = "this gateway did not receive a shard map from a coordinator in time"

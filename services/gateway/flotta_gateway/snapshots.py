@@ -29,8 +29,8 @@ from flotta_gateway.core.scans import Residue, is_partition, missing_residues
 from flotta_gateway.dispatch.call import GatewayCall
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.node_call import RequestFailed, answers_to
+from flotta_gateway.dispatch.shard_calls import NO_ROWS, ShardCall
 from flotta_gateway.scanner import Scanner
-from flotta_gateway.watches.shard_requests import NO_ROWS, ShardCall
 
 READ_EVERY_S: Final = SNAPSHOT_IDLE_MS / 4_000
 CLOSE_MS: Final = 1_000

@@ -16,8 +16,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from flotta_cluster.errors import RateLimited
-from flotta_runtime.busiest import BusiestCounter
 from flotta_runtime.metrics import Metrics
+from flotta_runtime.top_counters import BusiestCounter
 
 from flotta_gateway.dispatch.call import NOBODY, Caller
 

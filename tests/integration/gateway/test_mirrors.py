@@ -15,15 +15,15 @@ from flotta_cluster.hashing import shard_index
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_gateway.app import Gateway
 from flotta_gateway.app import start as start_gateway
+from flotta_gateway.dispatch.shard_calls import WatchedTable
 from flotta_gateway.mirrors import mirror_commands, rejoins
 from flotta_gateway.mirrors import mirrors as mirrors_module
 from flotta_gateway.mirrors.failures import NotReached, SourceLost
 from flotta_gateway.mirrors.mirrors import Mirrors
 from flotta_gateway.mirrors.promotion import MirrorPromotion
 from flotta_gateway.mirrors.replication.local_shard import LocalShard
-from flotta_gateway.mirrors.replication.source_news import OWN
+from flotta_gateway.mirrors.replication.table_list_poller import OWN
 from flotta_gateway.settings import GatewaySettings
-from flotta_gateway.watches.shard_requests import WatchedTable
 from flotta_proto.flotta import access_pb2
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
 from flotta_proto.flotta.mirror_pb2 import ListMirrorsRequest, MirrorRequest, MirrorStatus, PromoteMirrorRequest

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from flotta_admin.console import access_words
+from flotta_admin.console import permission_effects
 from flotta_admin.models.credentials import Credential, Grant, GrantRequest
 
 
@@ -43,7 +43,7 @@ ALL = "Anonymous clients can fully access all tables"
 )
 def test_what_everybody_may_do(grants: list[Grant] | None, state: str, message: str, detail: str) -> None:
     anonymous = None if grants is None else credential("anonymous", *grants)
-    found = access_words.openness(anonymous, is_enforced=anonymous is not None)
+    found = permission_effects.openness(anonymous, is_enforced=anonymous is not None)
     assert (found.state, found.message) == (state, message)
     assert any(detail in text for text in found.details), found.details
 
@@ -97,7 +97,7 @@ CLOSED = credential("anonymous", grant("tables", "none"))
 def test_what_a_change_does(
     name: str, order: GrantRequest, known: list[Credential], title: str, effects: list[str]
 ) -> None:
-    assert access_words.title_of(name, order) == title
-    told = access_words.of_grant(name, order, known)
+    assert permission_effects.title_of(name, order) == title
+    told = permission_effects.of_grant(name, order, known)
     assert len(told) == len(effects), told
     assert all(wanted in text for wanted, text in zip(effects, told, strict=True)), told

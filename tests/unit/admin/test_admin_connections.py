@@ -9,7 +9,7 @@ from typing import Any
 
 import grpc
 import grpc.aio
-from flotta_admin.cluster.probe import CHANNELS_MAX, NodeCommands
+from flotta_admin.cluster.node_clients import CHANNELS_MAX, NodeCommands
 from flotta_proto.flotta import storage_pb2
 from flotta_runtime.rpc.server import Channels
 

@@ -8,10 +8,10 @@ import httpx
 from fastapi import FastAPI
 from flotta_admin.callers import Callers
 from flotta_admin.console import sign_in
-from flotta_admin.console.answers import AnswerCache
+from flotta_admin.console.answer_cache import AnswerCache
 from flotta_admin.console.pages import Pages
-from flotta_admin.console.parts import Acts, Parts, SignInNeeded
 from flotta_admin.console.sessions import Sessions
+from flotta_admin.console.visits import Acts, Parts, SignInNeeded
 from flotta_admin.context import Context
 from flotta_admin.operations.seals import Seals
 from flotta_admin.operations.sign_in_codes import SignInCodes

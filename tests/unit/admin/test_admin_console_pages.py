@@ -13,7 +13,7 @@ from flotta_admin.backups.overview import backup_overview
 from flotta_admin.callers import NOT_KNOWN_YET, Caller, Callers, RefusedCaller
 from flotta_admin.cluster.counted_map import CountedMap
 from flotta_admin.cluster.known_map import KnownMap
-from flotta_admin.console.answers import AnswerCache
+from flotta_admin.console.answer_cache import AnswerCache
 from flotta_admin.console.app import make_console
 from flotta_admin.operations.seals import Seals
 from flotta_admin.operations.sign_in_codes import SignInCodes

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
 import pytest
-from flotta_admin.cluster.probe import NodeCommands
+from flotta_admin.cluster.node_clients import NodeCommands
 from flotta_admin.console import stats
 from flotta_admin.console.plots import OF_CLUSTER, OF_COORDINATOR, OF_GATEWAY, OF_NODE
 from flotta_admin.console.stats import CLUSTER, MetricsReader

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 import pytest
-from flotta_admin.console.cancelling import TOO_LATE, cancelling
+from flotta_admin.console.cancel_effects import TOO_LATE, cancelling
 from flotta_admin.console.node_effects import DrainForecast, forecast_drain, removed_at_once, status_effects
 from flotta_proto.flotta.operator_pb2 import Job
 from flotta_proto.kvdb import coordinator_pb2 as pb

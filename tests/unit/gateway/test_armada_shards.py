@@ -20,9 +20,9 @@ from flotta_gateway.mirrors.armada.client import ArmadaClient
 from flotta_gateway.mirrors.armada.shard import ArmadaShard
 from flotta_gateway.mirrors.failures import SourceDoubtful, SourceHistoryGone
 from flotta_gateway.mirrors.replication import shard_copier
-from flotta_gateway.mirrors.replication.reached import ReachedRevisions
+from flotta_gateway.mirrors.replication.revision_waits import ReachedRevisions
 from flotta_gateway.mirrors.replication.shard_copier import MirrorParts, ShardMirror
-from flotta_gateway.mirrors.replication.source_turns import SourceTurns
+from flotta_gateway.mirrors.replication.source_throttle import SourceTurns
 from flotta_proto.regatta.mvcc_pb2 import Command, KeyValue
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.rpc.server import dialer

@@ -10,8 +10,8 @@ from flotta_gateway.tenant_rates import TenantRates
 from flotta_native import PlainRouter
 from flotta_proto.flotta.storage_pb2 import GET, PUT
 from flotta_proto.kvdb import gateway_pb2 as gw
-from flotta_runtime.busiest import SHOWN_MAX
 from flotta_runtime.metrics import Metrics
+from flotta_runtime.top_counters import SHOWN_MAX
 from gateway_support import Cluster
 
 Status = gw.Status

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from flotta_cluster.errors import InvalidArgument, KvCode
 from flotta_cluster.retry import Failure
+from flotta_gateway.dispatch.shard_calls import ShardCall
 from flotta_gateway.faces.flotta.kv_handlers import TableKvHandlers
-from flotta_gateway.watches.shard_requests import ShardCall
 from flotta_proto.flotta import kv_pb2, kv_tables_pb2
 from flotta_proto.flotta.storage_pb2 import SCAN, Operation
 from flotta_proto.kvdb.gateway_pb2 import GetRequest

@@ -7,13 +7,13 @@ from typing import Any, cast
 
 from flotta_cluster.change_rate import ChangeRate
 from flotta_cluster.shard_map import ShardMap
+from flotta_gateway.dispatch.shard_calls import WatchedTable
 from flotta_gateway.mirrors.failures import SourceDoubtful, SourceHistoryGone
 from flotta_gateway.mirrors.mirror_commands import MirrorCommands
 from flotta_gateway.mirrors.replication.shard_copier import MirrorParts
-from flotta_gateway.mirrors.replication.source_turns import SourceTurns
+from flotta_gateway.mirrors.replication.source_throttle import SourceTurns
 from flotta_gateway.mirrors.replication.table_mirror import TableMirror
 from flotta_gateway.mirrors.replication.table_plan import DROP_AFTER_MS, LocalMirror, SourceTables
-from flotta_gateway.watches.shard_requests import WatchedTable
 from flotta_proto.flotta.mirror_pb2 import CopyMirrorRequest, DescribeResponse, DropMirrorRequest, SourceTable
 from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
 from manual_clock import ManualClock

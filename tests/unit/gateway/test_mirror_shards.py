@@ -11,19 +11,19 @@ from typing import Any, cast
 import pytest
 from fake_cluster import wait_until
 from flotta_cluster.change_rate import ChangeRate
+from flotta_gateway.dispatch.shard_calls import WatchedTable
 from flotta_gateway.mirrors.failures import MirrorStalled, NotReached, SourceDoubtful, SourceHistoryGone, SourceLost
 from flotta_gateway.mirrors.forwarding import ANY_REVISION
 from flotta_gateway.mirrors.replication import shard_copier, shard_supervisor, source_shard
 from flotta_gateway.mirrors.replication.idle_waits import SHORT_MS, WAIT_MS, WAIT_MS_MAX, IdleWaits
 from flotta_gateway.mirrors.replication.local_shard import Landed
-from flotta_gateway.mirrors.replication.reached import ReachedRevisions
+from flotta_gateway.mirrors.replication.revision_waits import ReachedRevisions
 from flotta_gateway.mirrors.replication.shard_copier import CHECK_AFTER_MS, REPORT_AFTER_MS, MirrorParts, ShardMirror
 from flotta_gateway.mirrors.replication.shard_supervisor import STANDS_MS, MirrorShard
 from flotta_gateway.mirrors.replication.source_checks import UNPROVEN, Lineage, Witness, lineage_of
 from flotta_gateway.mirrors.replication.source_shard import SourceShard
-from flotta_gateway.mirrors.replication.source_turns import SourceTurns
+from flotta_gateway.mirrors.replication.source_throttle import SourceTurns
 from flotta_gateway.mirrors.replication.table_plan import LocalMirror
-from flotta_gateway.watches.shard_requests import WatchedTable
 from flotta_proto.flotta.mirror_pb2 import Progress, Term, TermLog
 from flotta_proto.flotta.storage_pb2 import Reply
 from flotta_proto.flotta.watch_pb2 import Row

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from flotta_runtime.busiest import HALF_LIFE_MS, OTHERS, Busiest, BusiestCounter
 from flotta_runtime.metrics import Metrics
+from flotta_runtime.top_counters import HALF_LIFE_MS, OTHERS, Busiest, BusiestCounter
 from manual_clock import ManualClock
 
 

@@ -11,7 +11,7 @@ from flotta_proto.flotta.figures_pb2 import ReadFiguresRequest
 from flotta_proto.flotta.figures_pb2_grpc import FiguresStub
 from flotta_runtime.config.setting_types import Transport
 from flotta_runtime.rpc.server import build_server, channel, service_of
-from flotta_runtime.stats.growth import Durations, Rate, quantile
+from flotta_runtime.stats.counter_deltas import Durations, Rate, quantile
 from flotta_runtime.stats.history import HOUR_MS, PERIOD_MS, SLOTS, StatsHistory
 from flotta_runtime.stats.recorder import StatsRecorder
 from manual_clock import ManualClock

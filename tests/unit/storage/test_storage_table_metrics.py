@@ -5,8 +5,8 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
-from flotta_runtime.busiest import OTHERS, SHOWN_MAX
 from flotta_runtime.metrics import Metrics
+from flotta_runtime.top_counters import OTHERS, SHOWN_MAX
 from flotta_storage.metrics.table_metrics import TableMetrics
 from manual_clock import ManualClock
 

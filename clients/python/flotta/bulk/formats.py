@@ -17,7 +17,7 @@ from functools import partial
 from itertools import chain, islice
 from typing import BinaryIO
 
-from flotta_cluster.wording import count
+from flotta_cluster.text_format import count
 
 from flotta._core.plain_text import printable
 from flotta.bulk.fields import BadInput

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from flotta_cluster.errors import PreconditionFailed
-from flotta_cluster.wording import duration, name_some
+from flotta_cluster.text_format import duration, name_some
 
 from flotta_backup.format.catalog import ListedTable
 from flotta_backup.pitr.coverage import LATE_MS, ChainStart, Coverage

@@ -16,7 +16,7 @@ from itertools import groupby
 from typing import Final
 
 from flotta_cluster.errors import PreconditionFailed, Unavailable
-from flotta_cluster.wording import name_some
+from flotta_cluster.text_format import name_some
 from flotta_proto.flotta.archive_pb2 import Block, Summary
 from flotta_runtime.saved_rows import split_rows
 

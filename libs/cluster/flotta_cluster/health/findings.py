@@ -17,7 +17,7 @@ from flotta_proto.kvdb import coordinator_pb2 as pb
 
 from flotta_cluster.hashing import DEFAULT_TABLE, table_of
 from flotta_cluster.health.map_survey import MapSurvey, Quorum, ThinShard, survey
-from flotta_cluster.wording import count, name_some
+from flotta_cluster.text_format import count, name_some
 
 QUORUM_LOST: Final = "quorum-lost"
 REPLICAS_MISSING: Final = "replicas-missing"

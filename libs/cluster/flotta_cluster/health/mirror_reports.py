@@ -15,7 +15,7 @@ from flotta_proto.kvdb import coordinator_pb2 as pb
 
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.health.findings import MIRROR_LEFT_OUT, MIRROR_STOPPED, ClusterFinding, finding_of_notice
-from flotta_cluster.wording import count, name_some
+from flotta_cluster.text_format import count, name_some
 
 SILENT_MS: Final = 7_000  # a source that works answers more often
 SILENCE: Final = (

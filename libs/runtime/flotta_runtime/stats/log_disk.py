@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from flotta_runtime.process.disk_watch import DiskWatch
 from flotta_runtime.process.log_sync_metrics import SyncTimes
 from flotta_runtime.rpc.native_stats import TIME_BOUNDS_S
-from flotta_runtime.stats.growth import Durations
+from flotta_runtime.stats.counter_deltas import Durations
 
 
 class LogDiskStats:

@@ -14,7 +14,7 @@ from flotta_proto.flotta.figures_pb2 import Figure, ReadFiguresRequest, ReadFigu
 from flotta_proto.flotta.figures_pb2_grpc import FiguresServicer
 
 from flotta_runtime.clock import SYSTEM_CLOCK, Clock
-from flotta_runtime.stats.growth import Rate
+from flotta_runtime.stats.counter_deltas import Rate
 from flotta_runtime.stats.history import PERIOD_MS, StatsHistory
 
 LOOK_S: Final = 2.5

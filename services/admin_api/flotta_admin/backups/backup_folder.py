@@ -20,7 +20,7 @@ from flotta_backup.format import armada_manifest, files
 from flotta_backup.format.manifest import MANIFEST_FILE, PARTIAL
 from flotta_backup.format.names import ChangesName, FullBackupName, StateName, parse
 from flotta_cluster.errors import Unavailable
-from flotta_cluster.wording import duration
+from flotta_cluster.text_format import duration
 from flotta_runtime.clock import Clock
 
 from flotta_admin.backups.saved_backups import LastRestoreTest, SavedBackup, newest_first

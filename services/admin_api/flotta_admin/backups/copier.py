@@ -38,7 +38,7 @@ from flotta_cluster.errors import (
 )
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.table_records import chosen_tables
-from flotta_cluster.wording import name_some
+from flotta_cluster.text_format import name_some
 from flotta_proto.flotta import operator_pb2 as pb
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
 from flotta_runtime.clock import Clock

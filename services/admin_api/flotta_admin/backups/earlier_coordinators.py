@@ -10,7 +10,7 @@ from flotta_backup.restore_plan import Target
 from flotta_cluster.errors import AlreadyExists, PreconditionFailed
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.table_records import tables_of
-from flotta_cluster.wording import name_some
+from flotta_cluster.text_format import name_some
 from flotta_proto.flotta import operator_pb2 as pb
 from flotta_proto.flotta import tables_pb2
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState

@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, Literal
 
-from flotta_cluster.wording import count, duration, name_some, sentence
+from flotta_cluster.text_format import count, duration, name_some, sentence
 
 from flotta_admin.backups.saved_backups import SavedBackup
 

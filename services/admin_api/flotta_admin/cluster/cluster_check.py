@@ -20,7 +20,7 @@ from flotta_proto.kvdb import coordinator_pb2
 from flotta_admin.cluster import map_checks
 from flotta_admin.cluster.convert import natural_key
 from flotta_admin.cluster.coordinator import CoordinatorClient
-from flotta_admin.cluster.probe import NodeCommands
+from flotta_admin.cluster.node_clients import NodeCommands
 from flotta_admin.models.checks import Check, CheckedReplica, CheckedShard
 
 TRIES: Final = 12

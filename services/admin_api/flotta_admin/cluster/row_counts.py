@@ -14,7 +14,7 @@ from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, Status
 from flotta_runtime.security.method_access import CHECKS_CREDENTIALS
 
-from flotta_admin.cluster.probe import NodeCommands, joined
+from flotta_admin.cluster.node_clients import NodeCommands, joined
 
 COUNT_S: Final = 1.0
 SHARDS_MAX: Final = 64  # a table with more is not counted

@@ -33,7 +33,7 @@ from flotta_runtime.tls.process_tls import Tls
 from flotta_admin.cluster.cluster_status import ProcessAnswers, overview_of
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.cluster.known_map import KnownMap, MapKeeper
-from flotta_admin.cluster.probe import NodeProbe
+from flotta_admin.cluster.node_clients import NodeProbe
 
 T = TypeVar("T")
 

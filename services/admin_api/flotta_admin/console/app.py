@@ -19,9 +19,8 @@ from starlette.responses import RedirectResponse, Response
 
 from flotta_admin.callers import Callers, RefusedCaller
 from flotta_admin.console import sign_in
-from flotta_admin.console.answers import AnswerCache
+from flotta_admin.console.answer_cache import AnswerCache
 from flotta_admin.console.pages import STATIC, Pages, static
-from flotta_admin.console.parts import Parts, SignInNeeded
 from flotta_admin.console.sessions import Sessions
 from flotta_admin.console.views import (
     access,
@@ -40,6 +39,7 @@ from flotta_admin.console.views import (
     stats,
     tables,
 )
+from flotta_admin.console.visits import Parts, SignInNeeded
 from flotta_admin.context import Context
 from flotta_admin.models.errors import explain
 from flotta_admin.operations.seals import Seals

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from flotta_cluster.health.map_survey import quorum_of
-from flotta_cluster.wording import count, name_some
+from flotta_cluster.text_format import count, name_some
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_runtime.notice_kinds import DISK_FAILING, DISK_NEARLY_FULL, LOG_SYNCS_SLOW, ROWS_UNREADABLE
 

@@ -15,7 +15,7 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from flotta_admin.console.sessions import Viewer, set_cookie
-from flotta_admin.console.words import FILTERS
+from flotta_admin.console.template_filters import FILTERS
 from flotta_admin.operations.seals import Seals
 
 STATIC: Final = resources.files("flotta_admin.console") / "static"

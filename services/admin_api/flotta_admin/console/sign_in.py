@@ -11,8 +11,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from flotta_admin.callers import THE_ADMIN_KEY, RefusedCaller
-from flotta_admin.console.parts import Parts, form_of, reason_of
 from flotta_admin.console.sessions import TOKEN_CHARS_MAX, Viewer
+from flotta_admin.console.visits import Parts, form_of, reason_of
 from flotta_admin.operations.sign_in_codes import SignInCodes
 
 CODE_EXPIRED: Final = "This sign-in link has already been used or has expired. Run `flotta console` for a new one."

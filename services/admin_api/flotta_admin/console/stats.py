@@ -17,7 +17,7 @@ from flotta_proto.flotta.figures_pb2_grpc import FiguresStub
 from flotta_runtime.stats.recorder import StatsRecorder
 
 from flotta_admin.cluster.coordinator import CoordinatorClient
-from flotta_admin.cluster.probe import NodeCommands
+from flotta_admin.cluster.node_clients import NodeCommands
 from flotta_admin.console.plots import OF_ADMIN, OF_CLUSTER, OF_COORDINATOR, OF_GATEWAY, OF_NODE, Measured, PlotKind
 
 CLUSTER: Final = "cluster"

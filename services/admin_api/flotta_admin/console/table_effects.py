@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
-from flotta_cluster.wording import count, way_between
+from flotta_cluster.text_format import count, way_between
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 

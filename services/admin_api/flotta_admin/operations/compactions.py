@@ -20,7 +20,7 @@ from flotta_proto.kvdb.coordinator_pb2 import DEAD, ClusterState
 from flotta_runtime.logging import get_logger
 
 from flotta_admin.cluster.coordinator import CoordinatorClient
-from flotta_admin.cluster.probe import NodeCommands, joined
+from flotta_admin.cluster.node_clients import NodeCommands, joined
 from flotta_admin.operations.operation import OperationEnded, RunningOperation, cancel
 
 LOOK_EVERY_S: Final = 1.0

@@ -24,7 +24,7 @@ from flotta_runtime.rpc.server import Channel, Dial
 from flotta_runtime.security.port_probe import probe_port
 from flotta_runtime.tls.process_tls import Tls
 
-from flotta_admin.cluster.probe import NodeCommands
+from flotta_admin.cluster.node_clients import NodeCommands
 from flotta_admin.models.recovery import CoordinatorHolding, CoordinatorRecovery, CoordinatorReplacement
 from flotta_admin.operations.surviving_coordinator import (
     READABLE,

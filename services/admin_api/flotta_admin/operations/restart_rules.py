@@ -12,7 +12,7 @@ from typing import Final
 
 from flotta_cluster.hashing import table_of
 from flotta_cluster.table_records import tables_of
-from flotta_cluster.wording import PLANNER, name_some
+from flotta_cluster.text_format import PLANNER, name_some
 from flotta_proto.flotta import operator_pb2
 from flotta_proto.flotta.roster_pb2 import RosterSurvey
 from flotta_proto.kvdb import coordinator_pb2 as pb

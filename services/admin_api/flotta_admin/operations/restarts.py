@@ -15,7 +15,7 @@ from flotta_proto.flotta import operator_pb2
 from flotta_proto.kvdb import coordinator_pb2
 
 from flotta_admin.cluster.coordinator import CoordinatorClient
-from flotta_admin.cluster.probe import NodeCommands
+from flotta_admin.cluster.node_clients import NodeCommands
 from flotta_admin.models.checks import MayRestart
 from flotta_admin.operations import restart_rules as rules
 from flotta_admin.operations.coordinator_recovery import RecoveryCommands

@@ -17,7 +17,7 @@ from flotta_proto.kvdb import coordinator_pb2
 
 from flotta_admin.cluster import convert, map_checks
 from flotta_admin.cluster.coordinator import CoordinatorClient
-from flotta_admin.cluster.probe import NodeCommands, joined
+from flotta_admin.cluster.node_clients import NodeCommands, joined
 from flotta_admin.models.operations import Order
 from flotta_admin.models.recovery import Recovery, Survivor
 from flotta_admin.operations.surviving_replica import SurvivingReplica, choose_replica

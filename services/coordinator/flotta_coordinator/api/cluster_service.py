@@ -9,7 +9,7 @@ from dataclasses import replace
 from flotta_cluster.errors import NotFound
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.health.findings import ADVICE_KINDS
-from flotta_cluster.wording import name_some
+from flotta_cluster.text_format import name_some
 from flotta_proto.flotta import cluster_pb2 as pb
 from flotta_proto.flotta import cluster_pb2_grpc
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from flotta_cluster.health.findings import LINK_BROKEN, ClusterFinding
-from flotta_cluster.wording import name_some
+from flotta_cluster.text_format import name_some
 
 BROKEN_AFTER_MS: Final = 10_000  # longer than others need to notice that a process has died or returned
 RUNNING_MS: Final = 3_000  # how long a node's heartbeat shows that it runs, and the coordinators that it reaches

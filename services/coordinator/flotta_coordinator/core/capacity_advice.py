@@ -12,7 +12,7 @@ from typing import Final
 
 from flotta_cluster.hashing import shard_name
 from flotta_cluster.health.findings import ClusterFinding
-from flotta_cluster.wording import byte_size, name_some
+from flotta_cluster.text_format import byte_size, name_some
 
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.access_transitions import CREDENTIALS_MAX

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flotta_cluster.wording import count, name_some
+from flotta_cluster.text_format import count, name_some
 
 __all__ = ["count", "name_some", "seconds"]
 

@@ -14,7 +14,7 @@ from flotta_cluster.errors import KvCode
 from flotta_cluster.health.health_call import ISOLATED
 from flotta_cluster.retry import Failure, Fate
 from flotta_cluster.shard_map import Route, ShardMap
-from flotta_cluster.wording import name_some
+from flotta_cluster.text_format import name_some
 from flotta_proto.kvdb.coordinator_pb2 import ALIVE
 
 CHECK_MS: Final = 200

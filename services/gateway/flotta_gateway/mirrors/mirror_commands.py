@@ -28,6 +28,7 @@ from flotta_runtime.logging import get_logger
 from flotta_gateway.coordinators import CoordinatorChannels
 from flotta_gateway.dispatch.call import Maps
 from flotta_gateway.dispatch.node_call import RequestFailed
+from flotta_gateway.dispatch.shard_calls import WatchedTable
 from flotta_gateway.mirrors import rejoins
 from flotta_gateway.mirrors.armada.source import CLUSTER as ARMADA
 from flotta_gateway.mirrors.failures import MirrorFailure, SourceDoubtful
@@ -46,7 +47,6 @@ from flotta_gateway.mirrors.replication.table_plan import (
     missing_mirrors,
     renewal_of,
 )
-from flotta_gateway.watches.shard_requests import WatchedTable
 
 COMMAND_TIMEOUT_MS: Final = 30_000
 MAP_LOOK_MS: Final = 50

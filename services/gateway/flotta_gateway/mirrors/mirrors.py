@@ -40,9 +40,9 @@ from flotta_gateway.mirrors.open_mirrors import (
 )
 from flotta_gateway.mirrors.promotion import MirrorPromotion
 from flotta_gateway.mirrors.replication.shard_copier import MirrorParts
-from flotta_gateway.mirrors.replication.source_news import SourceNews
 from flotta_gateway.mirrors.replication.source_splits import is_at_split
-from flotta_gateway.mirrors.replication.source_turns import SourceTurns
+from flotta_gateway.mirrors.replication.source_throttle import SourceTurns
+from flotta_gateway.mirrors.replication.table_list_poller import SourceNews
 from flotta_gateway.mirrors.replication.table_mirror import TEXT_CHARS_MAX, TableMirror, problems_in
 from flotta_gateway.mirrors.replication.table_plan import (
     LocalMirror,

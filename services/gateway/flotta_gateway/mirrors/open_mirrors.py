@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 
 from flotta_cluster.errors import PermissionDenied, Unauthenticated
 from flotta_cluster.permissions import ANONYMOUS, Right
-from flotta_cluster.wording import name_some
+from flotta_cluster.text_format import name_some
 from flotta_proto.flotta.mirror_pb2 import SourceTable
 
 from flotta_gateway.mirrors.replication.table_plan import LocalMirror, SourceTables

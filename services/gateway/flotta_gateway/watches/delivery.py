@@ -16,9 +16,9 @@ from flotta_runtime.rpc.native_calls import StreamContext
 from flotta_gateway.core.key_budget import KeyBudget
 from flotta_gateway.dispatch.call import Presented
 from flotta_gateway.dispatch.reply_memory import ReplyMemory
+from flotta_gateway.watches.backpressure import Holds
 from flotta_gateway.watches.batches import ChangeBatch
 from flotta_gateway.watches.feeds import Feed
-from flotta_gateway.watches.holds import Holds
 from flotta_gateway.watches.messages import change_messages
 from flotta_gateway.watches.shard_feed import Update
 from flotta_gateway.watches.watcher import Watcher

@@ -34,13 +34,13 @@ from flotta_proto.kvdb.coordinator_pb2 import DEAD
 from flotta_runtime.logging import get_logger
 
 from flotta_gateway.core.scans import Residue
+from flotta_gateway.dispatch.shard_calls import WatchCall, WatchedTable
 from flotta_gateway.scanner import Scanner
 from flotta_gateway.watches import positions
 from flotta_gateway.watches.batches import ChangeBatch
 from flotta_gateway.watches.hidden_rows import visible_changes
 from flotta_gateway.watches.prefixes import HasPrefix
 from flotta_gateway.watches.shard_feed import Reading, ShardFeed, Update
-from flotta_gateway.watches.shard_requests import WatchCall, WatchedTable
 
 ANSWER_BYTES_MAX: Final = 512 << 10
 WAIT_MS: Final = 10_000  # a storage node answers by then, also without changes

@@ -10,7 +10,7 @@ from flotta_proto.flotta.storage_pb2 import ShardSplit
 from flotta_proto.flotta.watch_pb2 import Position
 
 from flotta_gateway.core.scans import Residue, is_partition
-from flotta_gateway.watches.shard_requests import WatchedTable
+from flotta_gateway.dispatch.shard_calls import WatchedTable
 
 _READ_AGAIN: Final = "read the rows again, and watch from there"
 

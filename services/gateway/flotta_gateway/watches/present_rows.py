@@ -16,11 +16,11 @@ from flotta_proto.kvdb.gateway_pb2 import KeyValue
 
 from flotta_gateway.core.scans import PagePlan, Residue
 from flotta_gateway.dispatch.call import NOBODY
+from flotta_gateway.dispatch.shard_calls import WatchedTable
 from flotta_gateway.scanner import Scanner
 from flotta_gateway.snapshots import SnapshotShards, TableSnapshots
 from flotta_gateway.watches.hidden_rows import visible_bounds
 from flotta_gateway.watches.messages import MESSAGE_BYTES
-from flotta_gateway.watches.shard_requests import WatchedTable
 
 PAGE_ROWS: Final = 1 << 14
 PAGE_MS: Final = 10_000

@@ -19,15 +19,15 @@ from flotta_gateway.core.scans import Residue
 from flotta_gateway.dispatch.call import Presented
 from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.dispatch.reply_memory import ReplyMemory
+from flotta_gateway.dispatch.shard_calls import WatchedTable
 from flotta_gateway.scanner import Scanner
 from flotta_gateway.watches import positions
+from flotta_gateway.watches.backpressure import Holds
 from flotta_gateway.watches.delivery import Delivery
 from flotta_gateway.watches.feeds import Feed
-from flotta_gateway.watches.holds import Holds
 from flotta_gateway.watches.messages import position_message
-from flotta_gateway.watches.newest import NewestRevisions
 from flotta_gateway.watches.present_rows import PAGE_ROWS, PresentRows
-from flotta_gateway.watches.shard_requests import WatchedTable
+from flotta_gateway.watches.revision_lookup import NewestRevisions
 from flotta_gateway.watches.watcher import Watcher, Writer
 
 LOOK_MS: Final = 1_000  # how often the right and the table of a watch are checked

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from typing import Final
 
 from flotta_cluster.hashing import table_of
+from flotta_cluster.text_format import name_some
 from flotta_cluster.times import format_time
-from flotta_cluster.wording import name_some
 from flotta_proto.flotta import cross_shard_pb2 as pb
 from flotta_runtime.logging import get_logger
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from flotta_cluster.hashing import table_of
-from flotta_cluster.wording import name_some
+from flotta_cluster.text_format import name_some
 from flotta_consensus.api import Committed, StateDamaged, node_of
 from flotta_consensus.groups import Groups
 from flotta_proto.flotta import cross_shard_pb2 as pb

@@ -7,7 +7,7 @@ from math import nan
 from typing import Final
 
 from flotta_proto.kvdb.gateway_pb2 import Status
-from flotta_runtime.stats.growth import Rate
+from flotta_runtime.stats.counter_deltas import Rate
 
 from flotta_storage.clocks.stamps import Stamps
 from flotta_storage.metrics.node_metrics import NodeMetrics

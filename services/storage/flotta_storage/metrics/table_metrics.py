@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from flotta_cluster.hashing import table_of
-from flotta_runtime.busiest import OTHERS, Busiest
 from flotta_runtime.clock import SYSTEM_CLOCK, Clock
 from flotta_runtime.metrics import former_metric
+from flotta_runtime.top_counters import OTHERS, Busiest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Annotated, BinaryIO
 
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.wording import count
+from flotta_cluster.text_format import count
 from typer import Argument, Option
 
 from flotta.bulk.atomic_files import atomic_file

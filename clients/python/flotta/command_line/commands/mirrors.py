@@ -16,7 +16,7 @@ from flotta_cluster.health.mirror_reports import (
     span,
     state_of,
 )
-from flotta_cluster.wording import count
+from flotta_cluster.text_format import count
 from rich.progress import Progress, SpinnerColumn, TextColumn, TimeElapsedColumn
 from typer import Argument, Option
 

@@ -21,7 +21,7 @@ from flotta_backup.pitr.reading import ArchiveReader, ForeignArchive
 from flotta_backup.pitr.timeline import NEVER
 from flotta_backup.stores.store import Store, reason
 from flotta_cluster.errors import ServiceError, Unavailable
-from flotta_cluster.wording import name_some
+from flotta_cluster.text_format import name_some
 from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 from flotta_runtime.rpc.server import Dial

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from flotta_backup.pitr.coverage import Coverage
-from flotta_cluster.wording import name_some
+from flotta_cluster.text_format import name_some
 
 LATE_MS: Final = 60_000
 """An archive that is further behind than this is named by `flotta status`."""

@@ -9,8 +9,8 @@ from flotta_cluster.errors import NotFound
 from flotta_cluster.permissions import ANONYMOUS
 from starlette.responses import Response
 
-from flotta_admin.console import access_words
-from flotta_admin.console.parts import Parts, Sees
+from flotta_admin.console import permission_effects
+from flotta_admin.console.visits import Parts, Sees
 from flotta_admin.models.credentials import Credential
 from flotta_admin.operations.credential_commands import CredentialCommands, KnownCredentials
 
@@ -34,7 +34,7 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
             following=following,
             changes=log[: -NEWEST_CHANGES - 1 : -1],
             q=q,
-            words=access_words,
+            words=permission_effects,
         )
 
     @routes.get("/access-log")
@@ -61,19 +61,19 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
             open=_openness(known),
             changes=[one for one in log if one.subject == name][: -NEWEST_CHANGES - 1 : -1],
             keep_times=KEEP_TIMES,
-            words=access_words,
+            words=permission_effects,
         )
 
 
-def _openness(known: KnownCredentials) -> access_words.Openness:
-    return access_words.openness(known.find(ANONYMOUS), is_enforced=bool(known.state.credentials))
+def _openness(known: KnownCredentials) -> permission_effects.Openness:
+    return permission_effects.openness(known.find(ANONYMOUS), is_enforced=bool(known.state.credentials))
 
 
 def find(known: KnownCredentials, name: str) -> Credential:
     """`anonymous` is always there, with its first rights until they are changed."""
     found = known.find(name)
     if found is None and name == ANONYMOUS:
-        return Credential(name=ANONYMOUS, tokens=0, created_ms=0, grants=access_words.DEFAULT_GRANTS)
+        return Credential(name=ANONYMOUS, tokens=0, created_ms=0, grants=permission_effects.DEFAULT_GRANTS)
     if found is None:
         raise NotFound(f"Credential {name!r:.150} not found. It may have been dropped.")
     return found

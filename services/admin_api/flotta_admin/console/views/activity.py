@@ -7,15 +7,15 @@ from typing import Annotated, Final, Literal
 
 from fastapi import APIRouter, Query
 from flotta_cluster.errors import NotFound
-from flotta_cluster.wording import sentence
+from flotta_cluster.text_format import sentence
 from flotta_proto.flotta import operator_pb2 as pb
 from starlette.responses import Response
 
 from flotta_admin.cluster.counted_map import CountedMap
 from flotta_admin.cluster.decisions import find_decisions, steps_of
-from flotta_admin.console.cancelling import Cancelling, cancelling
-from flotta_admin.console.parts import Acts, Parts, Sees, Visit, form_of
+from flotta_admin.console.cancel_effects import Cancelling, cancelling
 from flotta_admin.console.subjects import place_of, with_places
+from flotta_admin.console.visits import Acts, Parts, Sees, Visit, form_of
 
 ROWS_MAX: Final = 100
 FEW: Final = 20  # rows of a part of the first page

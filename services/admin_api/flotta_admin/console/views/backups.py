@@ -10,14 +10,14 @@ from typing import Any, Final
 from fastapi import APIRouter
 from flotta_backup.stores.places import in_s3
 from flotta_cluster.errors import InvalidArgument, ServiceError
-from flotta_cluster.wording import count, name_some
+from flotta_cluster.text_format import count, name_some
 from flotta_proto.flotta import operator_pb2 as pb
 from starlette.responses import Response
 
 from flotta_admin.backups.overview import backup_overview
 from flotta_admin.backups.saved_backups import page_of
 from flotta_admin.cluster import convert
-from flotta_admin.console.parts import Acts, Parts, Sees, Visit, form_of
+from flotta_admin.console.visits import Acts, Parts, Sees, Visit, form_of
 from flotta_admin.context import check_disk
 from flotta_admin.models.archive import Archive
 

@@ -19,9 +19,9 @@ from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.cluster.row_counts import count_rows
 from flotta_admin.console import table_effects
 from flotta_admin.console.forms import field_and_reason, whole_number
-from flotta_admin.console.parts import Acts, Parts, Visit, form_of
 from flotta_admin.console.views.create_table import REPLICAS_MAX, SHARDS_MAX
 from flotta_admin.console.views.tables import find_table, link_to
+from flotta_admin.console.visits import Acts, Parts, Visit, form_of
 from flotta_admin.models.operations import Order
 from flotta_admin.models.tables import TableOptionsRequest
 from flotta_admin.operations import table_commands

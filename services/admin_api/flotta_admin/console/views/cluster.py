@@ -8,13 +8,13 @@ from typing import Final, NamedTuple
 
 from fastapi import APIRouter
 from flotta_cluster.health.findings import ClusterFinding
-from flotta_cluster.wording import sentence
+from flotta_cluster.text_format import sentence
 from starlette.responses import Response
 
 from flotta_admin.cluster.counted_map import CountedMap
-from flotta_admin.console.first_page import still_works, summary_tiles
-from flotta_admin.console.parts import Parts, Sees
+from flotta_admin.console.cluster_summary import still_works, summary_tiles
 from flotta_admin.console.subjects import Place, place_of, with_places
+from flotta_admin.console.visits import Parts, Sees
 
 ROWS_MAX: Final = 20
 FIRST_S: Final = 0.25  # the first look at a large cluster can take longer; then the page says so

@@ -11,8 +11,8 @@ from flotta_cluster.table_names import table_name_fault
 from starlette.responses import Response
 
 from flotta_admin.console.forms import field_and_reason, whole_number
-from flotta_admin.console.parts import Acts, Parts, Visit, form_of
 from flotta_admin.console.views.tables import link_to
+from flotta_admin.console.visits import Acts, Parts, Visit, form_of
 from flotta_admin.models.tables import CreateTableRequest
 from flotta_admin.operations import table_commands
 

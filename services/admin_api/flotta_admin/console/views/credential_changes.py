@@ -7,13 +7,13 @@ from urllib.parse import quote
 
 from fastapi import APIRouter
 from flotta_cluster.errors import InvalidArgument, ServiceError, Timeout
-from flotta_cluster.wording import duration
+from flotta_cluster.text_format import duration
 from pydantic import BaseModel, ValidationError
 from starlette.responses import Response
 
-from flotta_admin.console import access_words
-from flotta_admin.console.parts import Acts, Parts, Visit, form_of
+from flotta_admin.console import permission_effects
 from flotta_admin.console.views.access import find
+from flotta_admin.console.visits import Acts, Parts, Visit, form_of
 from flotta_admin.models import credentials as models
 from flotta_admin.operations.credential_commands import CredentialCommands
 
@@ -81,8 +81,8 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         if order.scope == "table" and order.table not in known.tables.values():
             raise InvalidArgument(f"Table {order.table!r:.150} not found. Go back and correct the name.")
         return visit.confirm(
-            title=access_words.title_of(name, order),
-            effects=access_words.of_grant(name, order, known.all()),
+            title=permission_effects.title_of(name, order),
+            effects=permission_effects.of_grant(name, order, known.all()),
             button="Revoke permission" if order.right == "none" else "Set permission",
             back=_page(name),
             fields={"name": name, **{field: str(value) for field, value in order.model_dump().items()}},
@@ -110,7 +110,7 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
     async def _dropping(visit: Visit, name: str, problem: str) -> Response:
         return visit.confirm(
             title=f"Drop {name}",
-            effects=access_words.of_drop(find(await orders.known(), name)),
+            effects=permission_effects.of_drop(find(await orders.known(), name)),
             button="Drop credential",
             back=_page(name),
             fields={"name": name},
@@ -134,7 +134,7 @@ def _page(name: str) -> str:
 
 
 def _grant(given: dict[str, str]) -> models.GrantRequest:
-    numbers = {field: _number(field, given.get(field, "")) for field, _ in access_words.LIMITS}
+    numbers = {field: _number(field, given.get(field, "")) for field, _ in permission_effects.LIMITS}
     scope, table = given.get("scope", "table"), given.get("table", "").strip()
     if scope == "table" and not table:
         raise InvalidArgument("Enter a table name, or choose all tables or the cluster.")

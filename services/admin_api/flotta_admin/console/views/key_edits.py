@@ -21,7 +21,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from flotta_admin.console import forms, key_bytes
-from flotta_admin.console.key_parts import (
+from flotta_admin.console.key_display import (
     HEX,
     HEX_BYTES,
     TEXT,
@@ -35,8 +35,8 @@ from flotta_admin.console.key_parts import (
     show_bytes,
     view_of,
 )
-from flotta_admin.console.parts import Parts, SignedIn, SignInNeeded, Visit, form_of, require_sign_in
 from flotta_admin.console.sessions import Viewer
+from flotta_admin.console.visits import Parts, SignedIn, SignInNeeded, Visit, form_of, require_sign_in
 
 FILE: Final = "file"
 TYPED_BYTES_MAX: Final = 1 << 20

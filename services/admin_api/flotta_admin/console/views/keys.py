@@ -14,7 +14,7 @@ from starlette.responses import Response, StreamingResponse
 
 from flotta_admin.callers import RefusedCaller
 from flotta_admin.console import key_bytes
-from flotta_admin.console.key_parts import (
+from flotta_admin.console.key_display import (
     HEX,
     TEXT,
     bytes_in,
@@ -26,7 +26,7 @@ from flotta_admin.console.key_parts import (
     size_of,
     view_of,
 )
-from flotta_admin.console.parts import Parts, SignedIn, form_of, reason_of
+from flotta_admin.console.visits import Parts, SignedIn, form_of, reason_of
 
 ROWS: Final = 100
 TABLES_SHOWN: Final = 100

@@ -7,14 +7,14 @@ from typing import Any
 
 from fastapi import APIRouter
 from flotta_cluster.errors import InvalidArgument
-from flotta_cluster.wording import sentence
+from flotta_cluster.text_format import sentence
 from flotta_proto.flotta import operator_pb2 as pb
 from starlette.responses import Response
 
-from flotta_admin.console.cancelling import returns
+from flotta_admin.console.cancel_effects import returns
 from flotta_admin.console.node_effects import forecast_drain, removed_at_once, status_effects
-from flotta_admin.console.parts import Acts, Parts, Visit, form_of
 from flotta_admin.console.views.nodes import Seen, look, page_of
+from flotta_admin.console.visits import Acts, Parts, Visit, form_of
 
 
 def add_routes(routes: APIRouter, parts: Parts) -> None:

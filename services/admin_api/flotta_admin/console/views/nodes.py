@@ -21,8 +21,8 @@ from flotta_admin.cluster.cluster_status import with_notices
 from flotta_admin.cluster.decisions import find_decisions
 from flotta_admin.cluster.known_map import KnownMap
 from flotta_admin.console.nodes_overview import DRAINS, Drain, NodeSummary, drains, held_shards, summaries
-from flotta_admin.console.parts import Parts, Sees
 from flotta_admin.console.subjects import with_places
+from flotta_admin.console.visits import Parts, Sees
 from flotta_admin.context import Context
 from flotta_admin.operations import restarts
 

@@ -13,14 +13,14 @@ from flotta_backup.pitr.restore_points import RestorePoint, parse_restore_point
 from flotta_backup.restore_plan import RestoreSpec
 from flotta_backup.stores.places import in_s3
 from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed, ServiceError
-from flotta_cluster.wording import count, name_some
+from flotta_cluster.text_format import count, name_some
 from flotta_proto.kvdb.coordinator_pb2 import DEAD
 from starlette.responses import Response
 
 from flotta_admin.backups.copier import PlannedRestore
 from flotta_admin.backups.restorable import trial_command
 from flotta_admin.backups.saved_backups import SavedBackup
-from flotta_admin.console.parts import Acts, Parts, Sees, Visit, form_of
+from flotta_admin.console.visits import Acts, Parts, Sees, Visit, form_of
 from flotta_admin.context import check_disk
 
 SHOWN_MAX: Final = 100

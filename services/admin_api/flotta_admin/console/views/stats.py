@@ -8,9 +8,9 @@ from fastapi import APIRouter
 from flotta_cluster.errors import ServiceError
 from starlette.responses import JSONResponse, Response
 
-from flotta_admin.console.parts import Parts, Sees
 from flotta_admin.console.plots import Merged, PlotKind
 from flotta_admin.console.stats import CLUSTER, MetricsReader
+from flotta_admin.console.visits import Parts, Sees
 
 
 def add_routes(routes: APIRouter, parts: Parts) -> None:

@@ -21,8 +21,8 @@ from starlette.responses import Response
 from flotta_admin.cluster import convert
 from flotta_admin.cluster.known_map import KnownMap
 from flotta_admin.cluster.table_pages import matching, page_of
-from flotta_admin.console.parts import Parts, Sees
 from flotta_admin.console.views.nodes import Rows
+from flotta_admin.console.visits import Parts, Sees
 from flotta_admin.models.operations import Operation
 
 ROWS: Final = 100

@@ -22,7 +22,7 @@ from dataclasses import replace
 from typing import Final
 
 from flotta_cluster.hashing import shard_name
-from flotta_cluster.wording import way_between
+from flotta_cluster.text_format import way_between
 
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.operation_commands import SwitchSplit

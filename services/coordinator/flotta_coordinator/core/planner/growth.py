@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from flotta_cluster.health.findings import GROWTH_BLOCKED, GROWTH_WAITS, TABLE_LARGE
-from flotta_cluster.wording import PLANNER
+from flotta_cluster.text_format import PLANNER
 from flotta_runtime.config.sizes import size_text
 
 from flotta_coordinator.core.checks import SHARDS_IN_ALL_MAX

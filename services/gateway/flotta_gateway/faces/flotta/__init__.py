@@ -17,7 +17,7 @@ from flotta_runtime.rpc.server import service_of
 
 from flotta_gateway.face_context import Face, FaceContext
 from flotta_gateway.faces.flotta.cross_shard import CrossShardService
-from flotta_gateway.faces.flotta.function_batch import FunctionHandlers
+from flotta_gateway.faces.flotta.functions import FunctionHandlers
 from flotta_gateway.faces.flotta.kv_handlers import KvHandlers, TableKvHandlers
 from flotta_gateway.faces.flotta.named_tables import FlottaTablesService
 from flotta_gateway.faces.flotta.ranges import RangesService

@@ -17,10 +17,10 @@ from flotta_proto.regatta import regatta_pb2 as pb
 from flotta_proto.regatta.regatta_pb2_grpc import ClusterServicer, MetricsServicer
 
 from flotta_gateway.dispatch.node_call import answers_to
+from flotta_gateway.dispatch.shard_calls import ShardCall
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.regatta.armada_errors import Unimplemented, from_failure
 from flotta_gateway.faces.regatta.table_access import TableAccess
-from flotta_gateway.watches.shard_requests import ShardCall
 
 VERSION: Final = "0.10.0"
 """The Armada version that is reported to its clients."""

@@ -28,10 +28,10 @@ from flotta_runtime.logging import get_logger
 from flotta_runtime.security.credentials import KnownCredential
 
 from flotta_gateway.dispatch.node_call import answers_to
+from flotta_gateway.dispatch.shard_calls import ShardCall
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.regatta.armada_errors import armada_errors, from_failure
 from flotta_gateway.faces.regatta.table_access import TableAccess
-from flotta_gateway.watches.shard_requests import ShardCall
 
 STEP_MS: Final = 30_000
 BATCH_ROWS: Final = 500

@@ -15,8 +15,8 @@ from flotta_runtime.security.credentials import ALL_ALLOWED
 
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.node_call import RequestFailed, answers_to
+from flotta_gateway.dispatch.shard_calls import PinnedCall, WatchedTable
 from flotta_gateway.mirrors.replication.source_shard import row_of
-from flotta_gateway.watches.shard_requests import PinnedCall, WatchedTable
 
 LAND_MS: Final = 20_000
 SCAN_ROWS: Final = 1_024

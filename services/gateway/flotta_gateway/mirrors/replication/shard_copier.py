@@ -39,7 +39,7 @@ from flotta_gateway.mirrors.failures import (
 )
 from flotta_gateway.mirrors.replication.idle_waits import WAIT_MS, IdleWaits
 from flotta_gateway.mirrors.replication.local_shard import LocalShard
-from flotta_gateway.mirrors.replication.reached import ReachedRevisions
+from flotta_gateway.mirrors.replication.revision_waits import ReachedRevisions
 from flotta_gateway.mirrors.replication.source_checks import newest_change, why_doubtful
 from flotta_gateway.mirrors.replication.source_proofs import check_newest_row, has_branched, prove_rows, prove_takeover
 from flotta_gateway.mirrors.replication.source_shard import (
@@ -50,7 +50,7 @@ from flotta_gateway.mirrors.replication.source_shard import (
     check_history,
     check_source,
 )
-from flotta_gateway.mirrors.replication.source_turns import SourceTurns
+from flotta_gateway.mirrors.replication.source_throttle import SourceTurns
 from flotta_gateway.mirrors.replication.steps import fold
 from flotta_gateway.mirrors.replication.table_sources import TableSource
 

@@ -22,7 +22,7 @@ from flotta_gateway.mirrors.failures import (
 )
 from flotta_gateway.mirrors.forwarding import ANY_REVISION
 from flotta_gateway.mirrors.replication.local_shard import LocalShard
-from flotta_gateway.mirrors.replication.reached import ReachedRevisions
+from flotta_gateway.mirrors.replication.revision_waits import ReachedRevisions
 from flotta_gateway.mirrors.replication.shard_copier import CHECK_AFTER_MS, MirrorParts, ShardMirror
 from flotta_gateway.mirrors.replication.source_shard import check_source
 from flotta_gateway.mirrors.replication.table_plan import LocalMirror

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from flotta_cluster.wording import name_some
+from flotta_cluster.text_format import name_some
 from flotta_proto.flotta.mirror_pb2 import MirrorStatus, RejoinMirrorRequest
 
 from flotta_gateway.mirrors.armada.source import CLUSTER as ARMADA

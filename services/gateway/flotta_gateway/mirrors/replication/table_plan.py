@@ -14,7 +14,7 @@ from flotta_proto.flotta.gateways_pb2 import Gateway
 from flotta_proto.flotta.mirror_pb2 import DescribeResponse, SourceTable
 from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
 
-from flotta_gateway.watches.shard_requests import WatchedTable
+from flotta_gateway.dispatch.shard_calls import WatchedTable
 
 DROP_AFTER_MS: Final = 300_000
 """So long a mirror that clients use outlives its source, because that may have been dropped by mistake. An operator who

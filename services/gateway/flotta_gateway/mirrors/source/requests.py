@@ -23,10 +23,10 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.security.credentials import PRESENTED
 
 from flotta_gateway.dispatch.node_call import answers_to
+from flotta_gateway.dispatch.shard_calls import PinnedCall, WatchedTable
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.mirrors.source.rules import TAKEN, WITH_KEY, check_request, hide_holders
 from flotta_gateway.watches.feeds import OTHER_REPLICA_WAIT_MS
-from flotta_gateway.watches.shard_requests import PinnedCall, WatchedTable
 
 SCAN_BYTES_MAX: Final = 4 << 20
 SCAN_ROWS_MAX: Final = 1 << 16

@@ -9,7 +9,7 @@ import shlex
 from typing import Final, NamedTuple
 
 from flotta_cluster.table_records import shards_of
-from flotta_cluster.wording import count
+from flotta_cluster.text_format import count
 from flotta_proto.flotta import operator_pb2
 from flotta_proto.kvdb import coordinator_pb2 as pb
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
-from flotta_cluster.wording import byte_size, count, duration
+from flotta_cluster.text_format import byte_size, count, duration
 from markupsafe import Markup, escape
 
 

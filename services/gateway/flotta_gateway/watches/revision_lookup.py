@@ -15,8 +15,8 @@ from flotta_runtime.logging import get_logger
 
 from flotta_gateway.core.scans import Residue, missing_residues
 from flotta_gateway.dispatch.node_call import RequestFailed, answers_to
+from flotta_gateway.dispatch.shard_calls import NO_ROWS, WatchCall, WatchedTable
 from flotta_gateway.scanner import SHARDS_CHANGING, Scanner
-from flotta_gateway.watches.shard_requests import NO_ROWS, WatchCall, WatchedTable
 
 WAIT_MS: Final = 10_000
 _PROBE: Final = Operation(kind=SCAN, consistency=STRONG, scan=NO_ROWS)  # storage nodes of all releases know scans

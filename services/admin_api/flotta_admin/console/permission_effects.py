@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final, Literal
 
 from flotta_cluster.permissions import ANONYMOUS
-from flotta_cluster.wording import count, name_some
+from flotta_cluster.text_format import count, name_some
 
 from flotta_admin.models.credentials import Credential, Grant, GrantRequest
 

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 from urllib.parse import quote, unquote_to_bytes, urlencode
 
 from flotta_cluster.errors import PermissionDenied, ServiceError, Unauthenticated
-from flotta_cluster.wording import byte_size, count
+from flotta_cluster.text_format import byte_size, count
 from flotta_proto.kvdb.gateway_pb2 import KeyValue
 from markupsafe import Markup
 from starlette.requests import Request
