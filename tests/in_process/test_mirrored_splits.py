@@ -8,7 +8,7 @@ import pytest
 from flotta_cluster.requests.request_kinds import SOURCE_SPLIT_ENTRIES
 from flotta_consensus.levels import LEVEL
 from flotta_coordinator.api import mirrors_service
-from flotta_gateway.mirrors.replication.shard_copier import ShardMirror
+from flotta_gateway.mirrors.replication.shard_copier import ShardCopier
 from flotta_gateway.mirrors.replication.source_shard import SourceShard
 from flotta_gateway.mirrors.source import requests as source_requests
 from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
@@ -150,14 +150,14 @@ def test_history_files_save_a_new_copy_after_a_split_and_a_restart_of_the_source
     sites.put_all(b"after")
     sites.restart()
     sites.forget_changes()
-    current, land = [], ShardMirror._land
+    current, land = [], ShardCopier._land
 
     async def record(self, turn):
         await land(self, turn)
         if not self._behind_ms:
             current.append(self.lag_changes)
 
-    monkeypatch.setattr(ShardMirror, "_land", record)
+    monkeypatch.setattr(ShardCopier, "_land", record)
     sites.rome.world.world.network.heal()
     sites.until_equal()
     assert (copy_of(sites), values(sites)) == (1, {b"after"})

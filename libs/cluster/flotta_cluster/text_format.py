@@ -46,7 +46,7 @@ def sentence(text: str) -> str:
     return f"{text[:1].upper()}{text[1:]}." if first.isalpha() else f"{text}."
 
 
-def way_between(before: int, after: int) -> str:
+def describe_reshard(before: int, after: int) -> str:
     """What happens to the shards, as a sentence without its end."""
     multiple, shards = math.lcm(before, after), count(before, "shard")
     if multiple == after:

@@ -39,7 +39,7 @@ class _Count:
         self.lately = 0.0
 
 
-class Busiest:
+class TopCounts:
     """The counts behind one metric. For one event loop."""
 
     def __init__(self, clock: Clock = SYSTEM_CLOCK, shown_max: int = SHOWN_MAX, known_max: int = KNOWN_MAX) -> None:
@@ -60,14 +60,14 @@ class Busiest:
             count = self._counts[names] = _Count()
         count.total += done
 
-    def look(self) -> list[tuple[Names, int]]:
+    def select_top(self) -> list[tuple[Names, int]]:
         """The names to show now, each with its total."""
         now_ms = self._clock.monotonic_ms()
         faded = 0.5 ** ((now_ms - self._looked_ms) / HALF_LIFE_MS)
         self._looked_ms = now_ms
         for count in self._counts.values():
             count.lately = count.lately * faded + count.total - count.seen
-        chosen = set(self._by_business()[: self._shown_max])
+        chosen = set(self._by_activity()[: self._shown_max])
         for names, count in self._counts.items():
             if names not in chosen:
                 self.others += count.total - count.seen
@@ -75,24 +75,24 @@ class Busiest:
         self._shown = {names: None for names in self._counts if names in chosen}
         return [(names, self._counts[names].total) for names in self._shown]
 
-    def _by_business(self) -> list[Names]:
+    def _by_activity(self) -> list[Names]:
         """The busiest first. Among equals, names that are shown already come first."""
         if len(self._counts) <= self._shown_max:
             return list(self._counts)
         return sorted(self._counts, key=lambda names: (-self._counts[names].lately, names not in self._shown))
 
     def _make_room(self) -> None:
-        self.look()
-        for names in self._by_business()[max(self._shown_max, self._known_max // 2) :]:
+        self.select_top()
+        for names in self._by_activity()[max(self._shown_max, self._known_max // 2) :]:
             del self._counts[names]
 
 
-class BusiestCounter(Collector):
+class TopCounter(Collector):
     """The metric; `name` ends in _total."""
 
     def __init__(self, name: str, documentation: str, labels: Sequence[str], clock: Clock = SYSTEM_CLOCK) -> None:
         self._name, self._documentation, self._labels = name, documentation, labels
-        self._busiest = Busiest(clock)
+        self._busiest = TopCounts(clock)
         self.add = self._busiest.add
 
     def count_others(self, done: int) -> None:
@@ -101,7 +101,7 @@ class BusiestCounter(Collector):
 
     def collect(self) -> Iterator[Metric]:
         family = CounterMetricFamily(self._name, self._documentation, labels=self._labels)
-        for names, total in self._busiest.look():
+        for names, total in self._busiest.select_top():
             family.add_metric(names, total)
         if self._busiest.others:
             family.add_metric([OTHERS] * len(self._labels), self._busiest.others)

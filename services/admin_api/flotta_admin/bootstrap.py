@@ -92,19 +92,19 @@ def differences(
 def check_alive(api: AdminApi, wanted: set[str]) -> None:
     """UnavailableError until all these nodes are ALIVE."""
     nodes = api.get("admin", "nodes")
-    alive = {node["node_id"] for node in nodes if heard(node)}
+    alive = {node["node_id"] for node in nodes if is_alive(node)}
     if missing := wanted - alive:
         raise UnavailableError(f"no heartbeat yet from {', '.join(sorted(missing))}")
 
 
 def check_count(api: AdminApi, wanted: int) -> None:
     """UnavailableError until so many nodes are ALIVE."""
-    alive = sum(map(heard, api.get("admin", "nodes")))
+    alive = sum(map(is_alive, api.get("admin", "nodes")))
     if alive < wanted:
         raise UnavailableError(f"{alive} of {wanted} nodes have sent a heartbeat")
 
 
-def heard(node: Mapping[str, Any]) -> bool:
+def is_alive(node: Mapping[str, Any]) -> bool:
     """Whether a node is ALIVE and has sent a heartbeat. Admin services of earlier releases also show a time for a node
     that was only registered."""
     return node["status"] == "ALIVE" and bool(node["last_heartbeat_ms"])
@@ -112,7 +112,7 @@ def heard(node: Mapping[str, Any]) -> bool:
 
 def check_led(api: AdminApi) -> None:
     """UnavailableError until each shard of `default` has a leader that is ALIVE."""
-    alive = {node["node_id"] for node in api.get("admin", "nodes") if heard(node)}
+    alive = {node["node_id"] for node in api.get("admin", "nodes") if is_alive(node)}
     shards = api.get("admin", "shards")
     if waiting := [shard["shard_id"] for shard in shards if shard["leader"] not in alive]:
         raise UnavailableError(f"no leader yet for {', '.join(sorted(waiting))}")

@@ -14,7 +14,7 @@ from flotta_admin.backups.backup_folder import BackupFolder
 from flotta_admin.backups.copier import Copier
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.cluster.key_client import KeyClient
-from flotta_admin.cluster.known_map import MapKeeper
+from flotta_admin.cluster.known_map import MapCache
 from flotta_admin.cluster.node_clients import NodeCommands, NodeProbe
 from flotta_admin.cluster.status import StatusReader
 from flotta_admin.operations.compactions import Compactions
@@ -33,7 +33,7 @@ class Context:
     metrics: Metrics
     clock: Clock
     readiness: Callable[[], tuple[bool, str]]
-    known_map: MapKeeper
+    known_map: MapCache
     status: StatusReader
     figures: StatsRecorder  # of this service
     archiver: Archiver | None = None  # None: this service archives nothing

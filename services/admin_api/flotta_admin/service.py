@@ -40,7 +40,7 @@ from flotta_admin.backups.metrics import BackupTimes
 from flotta_admin.callers import Callers
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.cluster.key_client import KeyClient
-from flotta_admin.cluster.known_map import MapKeeper
+from flotta_admin.cluster.known_map import MapCache
 from flotta_admin.cluster.node_clients import NodeCommands, NodeProbe
 from flotta_admin.cluster.presence import AdminPresence
 from flotta_admin.cluster.status import StatusReader
@@ -92,7 +92,7 @@ class AdminService:
         dial_without_token = dialer(None, self._tls, own)
         probe = NodeProbe(dial_without_token, settings.ping_timeout_ms)
         orders = NodeCommands(dial, settings.call_timeout_ms, self._tls)
-        known_map = MapKeeper(self._coordinators, own, SYSTEM_CLOCK)
+        known_map = MapCache(self._coordinators, own, SYSTEM_CLOCK)
         self.context = context = Context(
             coordinators=self._coordinators,
             probe=probe,

@@ -11,7 +11,7 @@ from flotta_proto.flotta.storage_pb2 import OperationKind
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.metrics import SIZE_BUCKETS, BeforeScrape, LoopCount, Metrics
 from flotta_runtime.rpc.call_metrics import CallMetrics
-from flotta_runtime.top_counters import BusiestCounter
+from flotta_runtime.top_counters import TopCounter
 
 from flotta_gateway.tenant_rates import TenantRates
 
@@ -37,7 +37,7 @@ class Telemetry:
         self._turns = metrics.loop_histogram(
             "flotta_gateway_batch_requests", "Requests routed in one pass.", buckets=SIZE_BUCKETS
         )
-        self._by_table = BusiestCounter(
+        self._by_table = TopCounter(
             "flotta_gateway_table_requests_total",
             "Single-key requests by table. The busiest tables are listed; the rest are summed.",
             ("table",),

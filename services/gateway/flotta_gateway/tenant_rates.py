@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable
 
 from flotta_cluster.errors import RateLimited
 from flotta_runtime.metrics import Metrics
-from flotta_runtime.top_counters import BusiestCounter
+from flotta_runtime.top_counters import TopCounter
 
 from flotta_gateway.dispatch.call import NOBODY, Caller
 
@@ -31,10 +31,10 @@ class TenantRates:
 
     def __init__(self, metrics: Metrics, rates: Rates | None = None) -> None:
         labels = ("tenant", "principal")
-        self._requests = BusiestCounter(
+        self._requests = TopCounter(
             "flotta_gateway_caller_requests_total", "Requests that named a tenant or a principal.", labels
         )
-        self._limited = BusiestCounter(
+        self._limited = TopCounter(
             "flotta_gateway_caller_limited_total", "Requests over the rate of their tenant or principal.", labels
         )
         for counter in (self._requests, self._limited):

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 from admin_support import Cluster, admin, until
-from flotta_admin.cluster.known_map import NOT_YET, MapKeeper
+from flotta_admin.cluster.known_map import NOT_YET, MapCache
 from flotta_admin.service import AdminService
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
@@ -21,17 +21,17 @@ async def service(cluster: Cluster) -> AsyncIterator[AdminService]:
 
 
 async def test_a_change_of_this_service_is_seen_at_once(cluster: Cluster, service: AdminService) -> None:
-    keeper: MapKeeper = service.context.known_map
-    first = await keeper.look()
+    keeper: MapCache = service.context.known_map
+    first = await keeper.latest()
     assert (first.state.map_version, first.silence, first.view.tables[0].name) == (5, "", "default")
     request = pb.RegisterNodeRequest(node_id="node-1", address="localhost:7000")
     await service.context.coordinators.write("RegisterNode", request)
-    assert list((await keeper.look()).state.nodes) == ["node-1"]
+    assert list((await keeper.latest()).state.nodes) == ["node-1"]
 
 
 async def test_the_last_map_stays_while_nobody_leads(cluster: Cluster, service: AdminService) -> None:
-    keeper: MapKeeper = service.context.known_map
-    first = await keeper.look()
+    keeper: MapCache = service.context.known_map
+    first = await keeper.latest()
     cluster.follow(-1)
     found = await until(keeper.look, lambda known: known.silence)
     assert (found.view, found.told_ms >= first.told_ms) == (first.view, True)
@@ -42,6 +42,6 @@ async def test_the_last_map_stays_while_nobody_leads(cluster: Cluster, service: 
 
 async def test_there_is_no_map_before_a_coordinator_has_led(cluster: Cluster, service: AdminService) -> None:
     cluster.follow(-1)
-    found = await service.context.known_map.look()
+    found = await service.context.known_map.latest()
     assert (found.told_ms, found.state.map_version, found.view.tables) == (0, 0, [])
     assert found.silence != NOT_YET

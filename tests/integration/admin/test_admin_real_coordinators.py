@@ -13,7 +13,7 @@ from unittest import mock
 import httpx
 import pytest
 from admin_support import TOKEN, admin, client, until
-from flotta_admin.cluster.known_map import MapKeeper
+from flotta_admin.cluster.known_map import MapCache
 from flotta_coordinator.app import CoordinatorApp, launch
 from flotta_coordinator.group import GROUP
 from flotta_coordinator.settings import CoordinatorSettings
@@ -202,7 +202,7 @@ async def test_a_large_map_is_kept_current_by_its_changes(stack: AsyncExitStack,
     async with beating_nodes(cluster, 2):
         assert (await init_when_nodes_beat(web, 4, 2)).status_code == 200
         await all_led(web)
-    keeper = MapKeeper(coordinators, OwnCluster(), SYSTEM_CLOCK, whole_max=0)
+    keeper = MapCache(coordinators, OwnCluster(), SYSTEM_CLOCK, whole_max=0)
     first = await until(keeper.look, lambda known: known.told_ms)
     assert await coordinators.map_changes(first.state.map_version) is None
     assert (await web.post("/admin/nodes/node-2/status", content="DEAD")).status_code == 200

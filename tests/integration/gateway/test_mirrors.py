@@ -15,7 +15,7 @@ from flotta_cluster.hashing import shard_index
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_gateway.app import Gateway
 from flotta_gateway.app import start as start_gateway
-from flotta_gateway.dispatch.shard_calls import WatchedTable
+from flotta_gateway.dispatch.shard_calls import PinnedTable
 from flotta_gateway.mirrors import mirror_commands, rejoins
 from flotta_gateway.mirrors import mirrors as mirrors_module
 from flotta_gateway.mirrors.failures import NotReached, SourceLost
@@ -244,7 +244,7 @@ async def test_a_source_that_is_started_again_is_followed_on(sites: Sites) -> No
     newest = (await mirrors.ask(mirror_id, 0, request, SYSTEM_CLOCK.monotonic_ms() + 20_000)).revision
 
     assert paris.gateway is not None
-    mirror = WatchedTable("orders", mirror_id)
+    mirror = PinnedTable("orders", mirror_id)
     shard = LocalShard(paris.gateway.core.dispatcher, mirror, 0, SYSTEM_CLOCK)
 
     async def has_newest() -> bool:

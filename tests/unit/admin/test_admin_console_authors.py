@@ -11,7 +11,7 @@ from flotta_admin.console import sign_in
 from flotta_admin.console.answer_cache import AnswerCache
 from flotta_admin.console.pages import Pages
 from flotta_admin.console.sessions import Sessions
-from flotta_admin.console.visits import Acts, Parts, SignInNeeded
+from flotta_admin.console.visits import ConsoleContext, MayAdminister, SignInNeeded
 from flotta_admin.context import Context
 from flotta_admin.operations.seals import Seals
 from flotta_admin.operations.sign_in_codes import SignInCodes
@@ -25,14 +25,14 @@ async def test_an_action_of_the_console_has_the_name_of_the_viewer() -> None:
     seals = Seals("key", "token", SYSTEM_CLOCK)
     sessions = Sessions(Callers("key", Credentials.unenforced(), SYSTEM_CLOCK), seals)
     console = FastAPI()
-    console.state.parts = parts = Parts(
+    console.state.parts = parts = ConsoleContext(
         cast("Context", None), Pages(seals, SYSTEM_CLOCK), sessions, AnswerCache(SYSTEM_CLOCK)
     )
     sign_in.add_routes(console.router, parts, cast("SignInCodes", None))
     console.add_exception_handler(SignInNeeded, lambda request, error: Response(status_code=401))
 
     @console.post("/do")
-    async def do(visit: Acts) -> dict[str, Any]:
+    async def do(visit: MayAdminister) -> dict[str, Any]:
         return {"viewer": visit.viewer.name, "by": REQUESTED_BY.get()}
 
     async with httpx.AsyncClient(transport=httpx.ASGITransport(console), base_url="http://console") as browser:

@@ -21,17 +21,17 @@ async def test_all_who_look_share_an_answer_and_keep_the_last_one() -> None:
         return asked
 
     newest = NewestAnswer(ask, clock)
-    assert await asyncio.gather(newest.look(9), newest.look(9)) == [1, 1]
-    assert (await newest.look(9), asked) == (1, 1), "a moment later it is still new"
+    assert await asyncio.gather(newest.latest(9), newest.latest(9)) == [1, 1]
+    assert (await newest.latest(9), asked) == (1, 1), "a moment later it is still new"
     clock.advance(PAUSE_MS)
-    assert await newest.look(9) == 2
+    assert await newest.latest(9) == 2
     clock.advance(PAUSE_MS)
     is_broken = True
-    assert (await newest.look(9), asked) == (2, 3)
+    assert (await newest.latest(9), asked) == (2, 3)
     await newest.close()
 
 
 async def test_nobody_waits_for_ever() -> None:
     newest: NewestAnswer[None] = NewestAnswer(asyncio.Event().wait, ManualClock())  # type: ignore[arg-type]
-    assert await newest.look(0.01) is None
+    assert await newest.latest(0.01) is None
     await newest.close()

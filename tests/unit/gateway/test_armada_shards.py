@@ -21,8 +21,8 @@ from flotta_gateway.mirrors.armada.shard import ArmadaShard
 from flotta_gateway.mirrors.failures import SourceDoubtful, SourceHistoryGone
 from flotta_gateway.mirrors.replication import shard_copier
 from flotta_gateway.mirrors.replication.revision_waits import ReachedRevisions
-from flotta_gateway.mirrors.replication.shard_copier import MirrorParts, ShardMirror
-from flotta_gateway.mirrors.replication.source_throttle import SourceTurns
+from flotta_gateway.mirrors.replication.shard_copier import MirrorContext, ShardCopier
+from flotta_gateway.mirrors.replication.source_throttle import SourceThrottle
 from flotta_proto.regatta.mvcc_pb2 import Command, KeyValue
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.rpc.server import dialer
@@ -43,11 +43,11 @@ class Move:
         self.local = TakingShard()
         self.running: list[asyncio.Task[None]] = []
 
-    def follow(self, copy: int = 1) -> ShardMirror:
+    def follow(self, copy: int = 1) -> ShardCopier:
         now_ms, draw = SYSTEM_CLOCK.monotonic_ms(), random.Random(1)
-        never, rate, turns = cast("Any", None), ChangeRate(now_ms), SourceTurns(SYSTEM_CLOCK)
-        parts = MirrorParts(never, never, SYSTEM_CLOCK, draw.random, never, rate, turns, copying=asyncio.Semaphore(1))
-        mirror = ShardMirror(parts, copy, self.source, cast("Any", self.local), ReachedRevisions(SYSTEM_CLOCK))
+        never, rate, turns = cast("Any", None), ChangeRate(now_ms), SourceThrottle(SYSTEM_CLOCK)
+        parts = MirrorContext(never, never, SYSTEM_CLOCK, draw.random, never, rate, turns, copying=asyncio.Semaphore(1))
+        mirror = ShardCopier(parts, copy, self.source, cast("Any", self.local), ReachedRevisions(SYSTEM_CLOCK))
         self.running.append(asyncio.create_task(mirror.run()))
         return mirror
 

@@ -7,11 +7,11 @@ from typing import Any, cast
 
 from flotta_cluster.change_rate import ChangeRate
 from flotta_cluster.shard_map import ShardMap
-from flotta_gateway.dispatch.shard_calls import WatchedTable
+from flotta_gateway.dispatch.shard_calls import PinnedTable
 from flotta_gateway.mirrors.failures import SourceDoubtful, SourceHistoryGone
 from flotta_gateway.mirrors.mirror_commands import MirrorCommands
-from flotta_gateway.mirrors.replication.shard_copier import MirrorParts
-from flotta_gateway.mirrors.replication.source_throttle import SourceTurns
+from flotta_gateway.mirrors.replication.shard_copier import MirrorContext
+from flotta_gateway.mirrors.replication.source_throttle import SourceThrottle
 from flotta_gateway.mirrors.replication.table_mirror import TableMirror
 from flotta_gateway.mirrors.replication.table_plan import DROP_AFTER_MS, LocalMirror, SourceTables
 from flotta_proto.flotta.mirror_pb2 import CopyMirrorRequest, DescribeResponse, DropMirrorRequest, SourceTable
@@ -28,19 +28,19 @@ class Site:
         self.clock = ManualClock(monotonic_ms=1_000)
         self.ordered: list[Any] = []
         never = cast("Any", None)
-        parts = MirrorParts(
+        parts = MirrorContext(
             cast("Any", SimpleNamespace(shard=lambda *which: None, unfit={})),
             never,
             self.clock,
             lambda: 0.5,
             never,
             ChangeRate(0),
-            SourceTurns(self.clock),
+            SourceThrottle(self.clock),
         )
         maps = SimpleNamespace(current=SimpleNamespace(version=1))
         self.orders = MirrorCommands(parts, cast("Any", maps), cast("Any", self), bool)
         of = MirrorOf(cluster_id="rome", table_id="t7", copy=1)
-        self.table = TableMirror(parts, LocalMirror(WatchedTable("orders", "t10001"), "orders", 1, False, of))
+        self.table = TableMirror(parts, LocalMirror(PinnedTable("orders", "t10001"), "orders", 1, False, of))
 
     async def call(self, stub: object, method: str, request: object, deadline_ms: float) -> Any:
         self.ordered.append(request)

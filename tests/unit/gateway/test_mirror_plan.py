@@ -12,11 +12,11 @@ from flotta_gateway.mirrors.replication.table_plan import (
     Missing,
     Renewal,
     SourceTables,
-    heir_of,
     mirrors_of,
     missing_mirrors,
     owner_of,
     renewal_of,
+    replacement_of,
     unmirrored,
 )
 from flotta_gateway.mirrors.source.service import dropped_tables, source_tables
@@ -126,8 +126,8 @@ def test_a_source_with_another_number_of_shards_is_copied_anew() -> None:
     assert renewal_of(found, described(("orders", "t2", 3))) == Renewal("", 3)
     assert renewal_of(found, described(("orders", "t3", 3))) is None
     assert renewal_of(found._replace(is_changing=True), described(("orders", "t2", 3))) is None
-    assert heir_of(found, described(("orders", "t3", 3))) == Renewal("t3", 3)
-    assert heir_of(found, described(("others", "t3", 3), ("orders", "g4", 1))) is None
+    assert replacement_of(found, described(("orders", "t3", 3))) == Renewal("t3", 3)
+    assert replacement_of(found, described(("others", "t3", 3), ("orders", "g4", 1))) is None
 
 
 @pytest.mark.parametrize("table_id", ["t10001", "t10002", "t10003", "default"])

@@ -96,7 +96,7 @@ async def test_a_mirror_that_fails_does_not_stop_the_others(monkeypatch: pytest.
         given.append(one.mirror.name)
         return False
 
-    monkeypatch.setattr(site.mirrors._orders, "give", give)
+    monkeypatch.setattr(site.mirrors._commands, "give", give)
     problem = "this gateway failed to submit a command for it: see its log"
     assert await site.problems() == {"orders": problem, "web": ""}
     assert given == ["web"]
@@ -135,7 +135,7 @@ async def test_a_source_is_looked_at_as_soon_as_its_tables_change(monkeypatch: p
         looks.append(site.state)
         return False
 
-    monkeypatch.setattr(site.mirrors._orders, "create_missing", create_missing)
+    monkeypatch.setattr(site.mirrors._commands, "create_missing", create_missing)
     site.state = b"1"
     running = asyncio.create_task(site.mirrors.run())
     await wait_until(lambda: site.described == [b"", b"1"])
@@ -149,7 +149,7 @@ async def test_a_source_is_looked_at_as_soon_as_its_tables_change(monkeypatch: p
     await wait_until(lambda: site.described == [b"", b"1", b"2", b"2"])
     assert looks == [b"1", b"2", b"2"]
     running.cancel()
-    site.mirrors._news.stop()
+    site.mirrors._poller.stop()
 
 
 async def test_promotions_do_not_wait_for_new_tables(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -164,7 +164,7 @@ async def test_promotions_do_not_wait_for_new_tables(monkeypatch: pytest.MonkeyP
         begun.set()
         return False
 
-    monkeypatch.setattr(site.mirrors._orders, "create_missing", create_missing)
+    monkeypatch.setattr(site.mirrors._commands, "create_missing", create_missing)
     monkeypatch.setattr(site.mirrors, "_promote", promote)
     running = asyncio.create_task(site.mirrors.run())
     await wait_until(lambda: site.mirrors._creating is not None)

@@ -11,18 +11,18 @@ from typing import Any, cast
 import pytest
 from fake_cluster import wait_until
 from flotta_cluster.change_rate import ChangeRate
-from flotta_gateway.dispatch.shard_calls import WatchedTable
+from flotta_gateway.dispatch.shard_calls import PinnedTable
 from flotta_gateway.mirrors.failures import MirrorStalled, NotReached, SourceDoubtful, SourceHistoryGone, SourceLost
 from flotta_gateway.mirrors.forwarding import ANY_REVISION
 from flotta_gateway.mirrors.replication import shard_copier, shard_supervisor, source_shard
 from flotta_gateway.mirrors.replication.idle_waits import SHORT_MS, WAIT_MS, WAIT_MS_MAX, IdleWaits
 from flotta_gateway.mirrors.replication.local_shard import Landed
 from flotta_gateway.mirrors.replication.revision_waits import ReachedRevisions
-from flotta_gateway.mirrors.replication.shard_copier import CHECK_AFTER_MS, REPORT_AFTER_MS, MirrorParts, ShardMirror
+from flotta_gateway.mirrors.replication.shard_copier import CHECK_AFTER_MS, REPORT_AFTER_MS, MirrorContext, ShardCopier
 from flotta_gateway.mirrors.replication.shard_supervisor import STANDS_MS, MirrorShard
 from flotta_gateway.mirrors.replication.source_checks import UNPROVEN, Lineage, Witness, lineage_of
 from flotta_gateway.mirrors.replication.source_shard import SourceShard
-from flotta_gateway.mirrors.replication.source_throttle import SourceTurns
+from flotta_gateway.mirrors.replication.source_throttle import SourceThrottle
 from flotta_gateway.mirrors.replication.table_plan import LocalMirror
 from flotta_proto.flotta.mirror_pb2 import Progress, Term, TermLog
 from flotta_proto.flotta.storage_pb2 import Reply
@@ -46,16 +46,16 @@ class Site:
         self.draw = random.Random(1)
         self.running: list[asyncio.Task[None]] = []
         self.waits = IdleWaits()
-        self.turns = SourceTurns(self.clock)
+        self.turns = SourceThrottle(self.clock)
         for number in range(rows):
             self.source.change(put(b"%03d" % number))
 
-    def follow(self, copy: int = 1, *, is_guarded: bool = False) -> ShardMirror:
+    def follow(self, copy: int = 1, *, is_guarded: bool = False) -> ShardCopier:
         source = SourceShard(self.source.ask, (0, 1), self.clock)
         rate = ChangeRate(self.clock.monotonic_ms())
         never, copying = cast("Any", None), asyncio.Semaphore(1)
-        parts = MirrorParts(never, never, self.clock, self.draw.random, never, rate, self.turns, self.waits, copying)
-        mirror = ShardMirror(
+        parts = MirrorContext(never, never, self.clock, self.draw.random, never, rate, self.turns, self.waits, copying)
+        mirror = ShardCopier(
             parts, copy, source, cast("Any", self.local), ReachedRevisions(self.clock), is_guarded=is_guarded
         )
         self.running.append(asyncio.create_task(mirror.run()))
@@ -69,7 +69,7 @@ class Site:
                 await self.local.moved.wait()
         assert self.local.rows == self.source.states[-1]
 
-    async def stopped(self, mirror: ShardMirror) -> str:
+    async def stopped(self, mirror: ShardCopier) -> str:
         async with asyncio.timeout(20):
             await self.running[-1]
         assert mirror.stopped is not None
@@ -127,7 +127,7 @@ async def test_lost_answers_cost_nothing_but_time(site: Site) -> None:
 
 async def test_few_shards_ask_a_source_that_does_not_answer() -> None:
     """With thousands, the others would take the time of the whole cluster."""
-    turns, went = SourceTurns(ManualClock()), []
+    turns, went = SourceThrottle(ManualClock()), []
 
     async def go(number: int) -> None:
         await turns.wait()
@@ -481,8 +481,8 @@ def shard_of(site: Site) -> MirrorShard:
     rate, of = ChangeRate(site.clock.monotonic_ms()), MirrorOf(cluster_id="rome", table_id="t7", copy=1)
     followed = SourceShard(site.source.ask, (0, 1), site.clock)
     source = cast("Any", SimpleNamespace(shard=lambda *which: followed))
-    parts = MirrorParts(source, cast("Any", None), site.clock, site.draw.random, spawn, rate, site.turns)
-    shard = MirrorShard(parts, LocalMirror(WatchedTable("orders", "t10001"), "orders", 1, False, of), 0)
+    parts = MirrorContext(source, cast("Any", None), site.clock, site.draw.random, spawn, rate, site.turns)
+    shard = MirrorShard(parts, LocalMirror(PinnedTable("orders", "t10001"), "orders", 1, False, of), 0)
     shard.local = cast("Any", site.local)
     return shard
 

@@ -147,8 +147,8 @@ async def test_a_wrong_answer_takes_no_keys_away(name: str, monkeypatch: pytest.
             with pytest.raises(Unavailable):
                 credentials.holder(token(NEW, "new"))
             async with asyncio.timeout(HELD_S):
-                assert credentials.next_look is not None
-                await credentials.next_look()
+                assert credentials.next_fetch is not None
+                await credentials.next_fetch()
             assert credentials.holder(token(OLD, "old")).name == "billing"
             with pytest.raises(Unavailable):
                 credentials.holder(token(NEW, "new"))
@@ -174,14 +174,14 @@ async def test_a_set_without_usable_keys_takes_the_old_ones_away(left: str) -> N
             with pytest.raises(Unavailable):
                 credentials.holder(token(NEW, "new"))
             async with asyncio.timeout(HELD_S):
-                assert credentials.next_look is not None
-                await credentials.next_look()
+                assert credentials.next_fetch is not None
+                await credentials.next_fetch()
             for presented in (token(OLD, "old"), token(NEW, "new")):
                 for _ in range(3):  # also after fetches that began when the token was known to be waiting
                     with pytest.raises(Unavailable):
                         credentials.holder(presented)
                     async with asyncio.timeout(HELD_S):
-                        await credentials.next_look()
+                        await credentials.next_fetch()
             server.answer = body(key_set(public(NEW, "new")))
             assert await until_known(credentials, token(NEW, "new")) == "billing"
 

@@ -56,7 +56,7 @@ class ShardJudge:
     def state_of(self, shard: pb.ShardRecord) -> str:
         replicas = tuple(shard.replicas)
         known = self._placements.get(replicas)
-        is_lost, all_alive = known or self._look_at(replicas)
+        is_lost, all_alive = known or self._judge_placement(replicas)
         if is_lost or not shard.leader:
             phase = shard.detail.phase
             if is_lost and phase != pb.ShardDetail.AWAITED:  # the keys of an AWAITED child still belong to its parent
@@ -68,7 +68,7 @@ class ShardJudge:
             return DEGRADED
         return TOO_FEW if len(replicas) < self._wanted.get(table_of(shard.shard_id), 0) else HEALTHY
 
-    def _look_at(self, replicas: tuple[str, ...]) -> tuple[bool, bool]:
+    def _judge_placement(self, replicas: tuple[str, ...]) -> tuple[bool, bool]:
         """Whether a quorum on these nodes is lost, and whether all of them are ALIVE."""
         dead = sum(one in self._dead or one not in self._known for one in replicas)
         found = dead > (len(replicas) - 1) // 2, self._alive.issuperset(replicas)

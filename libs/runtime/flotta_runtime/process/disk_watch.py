@@ -44,7 +44,7 @@ def disk_id_of(folder: Path) -> int:
 
 
 class DiskWatch:
-    """`run()` is its only task. It calls `on_look` after each check."""
+    """`run()` is its only task. It calls `on_fetch` after each check."""
 
     def __init__(self, folder: Path, reserve_max_bytes: int, clock: Clock) -> None:
         self.folder = folder
@@ -63,11 +63,11 @@ class DiskWatch:
             lambda: self.room.total_bytes
         )
 
-    async def run(self, sync_times: SyncTimes, on_look: Callable[[], object] = lambda: None) -> None:
+    async def run(self, sync_times: SyncTimes, on_fetch: Callable[[], object] = lambda: None) -> None:
         while True:
             self.look(sync_times)
             await self.refresh()
-            on_look()
+            on_fetch()
             await asyncio.sleep(LOOK_MS / 1000)
 
     async def refresh(self) -> None:

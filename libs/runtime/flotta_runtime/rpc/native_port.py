@@ -124,7 +124,7 @@ class NativePort:
             raise _not_listening(listen, error, "is another process using this port?") from error
         if self._metrics is not None:
             self._metrics.only(NativePortMetrics).add(server)
-        self._looking = loop.call_later(_LOOK_MS / 1000, self._look)
+        self._looking = loop.call_later(_LOOK_MS / 1000, self._poll_notices)
         return port
 
     def share(self, listen: str) -> None:
@@ -166,13 +166,13 @@ class NativePort:
     def unread_bytes(self) -> int:
         return self._server.stats().reply_bytes if self._server is not None else 0
 
-    def _look(self) -> None:
+    def _poll_notices(self) -> None:
         """Logs attacks on the port, at most one line for each kind and period, and records its plaintext clients."""
         if self._server is not None:
-            self._attacks.tell(self._server)
+            self._attacks.log_notices(self._server)
             if self._tls is not None:
                 self._tls.plaintext_clients.record(self._server.plaintext_hosts())
-            self._looking = asyncio.get_running_loop().call_later(_LOOK_MS / 1000, self._look)
+            self._looking = asyncio.get_running_loop().call_later(_LOOK_MS / 1000, self._poll_notices)
 
     # --- arrived calls and events
 

@@ -117,7 +117,7 @@ class AttackLog:
         self._throttle = Throttle(SYSTEM_CLOCK)
         self._log = get_logger("grpc")
 
-    def tell(self, server: flotta_native.RpcServer) -> None:
+    def log_notices(self, server: flotta_native.RpcServer) -> None:
         for kind, address, count in server.notices():
             left_out = self._throttle.admit(kind)
             if left_out is not None:

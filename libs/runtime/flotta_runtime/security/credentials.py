@@ -122,7 +122,7 @@ class Credentials:
     def __init__(self, clock: Clock, *, own: Mapping[str, KnownCredential] | None = None) -> None:
         self._clock = clock
         self.verify: Verify | None = None  # checks signed tokens, if the process accepts them
-        self.next_look: Callable[[], Awaitable[None]] | None = None  # waits for the next fetch of their keys
+        self.next_fetch: Callable[[], Awaitable[None]] | None = None  # waits for the next fetch of their keys
         self._own = {digest_of(token): (holder, 0) for token, holder in (own or {}).items()}
         self._by_name: dict[str, pb.Credential] = {}
         self._holders: dict[str, KnownCredential] = {}  # decoded on first use: each change brings all credentials
@@ -229,11 +229,11 @@ class Credentials:
             try:
                 return self.holder(presented)
             except Unavailable:
-                if self.next_look is None:
+                if self.next_fetch is None:
                     raise
             async with asyncio.timeout(KNOWN_S):
                 while True:
-                    await self.next_look()
+                    await self.next_fetch()
                     with suppress(Unavailable):
                         return self.holder(presented)
         return self.holder(presented)

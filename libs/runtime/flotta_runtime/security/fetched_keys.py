@@ -46,20 +46,20 @@ def fetch(url: str) -> str:
 
 
 class FetchedKeys:
-    """`run` keeps `keys` current. `on_keys` is called when it has replaced them, `on_look` after each fetch."""
+    """`run` keeps `keys` current. `on_keys` is called when it has replaced them, `on_fetch` after each fetch."""
 
     def __init__(
         self,
         url: str,
         on_keys: Callable[[], None],
-        on_look: Callable[[], None],
+        on_fetch: Callable[[], None],
         *,
         fetch: Callable[[str], str] = fetch,
     ) -> None:
         self.keys: Sequence[jwt.PyJWK] = ()
         self._url = url
         self._on_keys = on_keys
-        self._on_look = on_look
+        self._on_fetch = on_fetch
         self._fetch = fetch
         self._text = ""
         self._began_ms = 0
@@ -83,16 +83,16 @@ class FetchedKeys:
         if is_new:
             raise Unavailable(PENDING, retry_after_ms=int(SOON_S * 1000))
 
-    async def next_look(self) -> None:
+    async def next_fetch(self) -> None:
         """Return at the next end of a fetch, whether it succeeds or not. The fetch may have begun before this call."""
         await self._ended.wait()
 
     async def run(self) -> None:
         while True:
-            await self._look()
+            await self._refresh()
             await self._until_due()
 
-    async def _look(self) -> None:
+    async def _refresh(self) -> None:
         self._began_ms = SYSTEM_CLOCK.monotonic_ms()
         shown, self._shown = self._shown, set()
         self._is_new = self._is_old = False
@@ -112,7 +112,7 @@ class FetchedKeys:
                     self._log.warning("a fetched key is ignored", reason=reason)
                 self._on_keys()
         ended, self._ended = self._ended, asyncio.Event()
-        self._on_look()
+        self._on_fetch()
         ended.set()
 
     def _read(self) -> tuple[str, Keys]:

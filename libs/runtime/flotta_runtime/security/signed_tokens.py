@@ -79,7 +79,7 @@ class SignedTokens:
         if settings.token_keys_url is not None:
             # After a fetch, tokens that were refused for lack of a key may be valid.
             self._fetched = FetchedKeys(settings.token_keys_url, credentials.forget, credentials.forget_refusals)
-            credentials.next_look = self._fetched.next_look
+            credentials.next_fetch = self._fetched.next_fetch
             if is_plain_http(settings.token_keys_url):
                 text = "token_keys_url uses http: anybody on the network path can replace the keys; use https"
                 self._log.warning(text)

@@ -21,7 +21,7 @@ from flotta_admin.backups.archiver.archiver import Archiver
 from flotta_admin.backups.backup_folder import BackupFolder
 from flotta_admin.backups.restorable import restore_points
 from flotta_admin.backups.saved_backups import SavedBackup
-from flotta_admin.cluster.known_map import MapKeeper
+from flotta_admin.cluster.known_map import MapCache
 
 EVERY_S: Final = 30.0
 NOTICE_AFTER_MS: Final = 1_800_000  # as long as the alert FlottaNoBackup waits
@@ -41,12 +41,12 @@ class BackupTimes(Collector):
         self._missing_since_ms: dict[str, int] = {}  # the tables without a backup
         metrics.registry.register(self)
 
-    async def run(self, known_map: MapKeeper) -> None:
+    async def run(self, known_map: MapCache) -> None:
         for rounds in count():
             with suppress(Unavailable):  # the disk does not answer
                 self.take((await self._folder.found()).backups if self._folder is not None else ())
             is_due = rounds or self._backups or self._archiver  # without backups, the start needs no shard map
-            if is_due and (known := await known_map.look()).told_ms:
+            if is_due and (known := await known_map.latest()).told_ms:
                 self.check_tables(known.state)
             await asyncio.sleep(EVERY_S)
 

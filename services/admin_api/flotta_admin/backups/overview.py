@@ -16,7 +16,7 @@ from flotta_admin.backups.archiver.archiver import Archiver
 from flotta_admin.backups.backup_folder import BackupFolder, BackupList
 from flotta_admin.backups.restorable import NO_PLACE, ArchiveWindow, Restorable, judge
 from flotta_admin.backups.saved_backups import SavedBackup
-from flotta_admin.cluster.known_map import MapKeeper
+from flotta_admin.cluster.known_map import MapCache
 from flotta_admin.models.archive import Archive
 
 
@@ -33,7 +33,7 @@ class BackupOverview:
 
 
 async def backup_overview(
-    folder: BackupFolder | None, archiver: Archiver | None, known_map: MapKeeper, now_ms: int
+    folder: BackupFolder | None, archiver: Archiver | None, known_map: MapCache, now_ms: int
 ) -> BackupOverview:
     """Unavailable if the disk with the backups does not answer, and never did."""
     archive, reach = (None, None) if archiver is None else await _reach(archiver, now_ms)
@@ -42,7 +42,7 @@ async def backup_overview(
     found = BackupList([], 0) if folder is None else await folder.found()
     problem, root = found.problem, None if folder is None else folder.root
     tables: tuple[str, ...] | None
-    known = await known_map.look()  # an open page asks every two seconds, and the map can be large
+    known = await known_map.latest()  # an open page asks every two seconds, and the map can be large
     if known.silence:
         problem = problem or f"Cannot check for new tables without a backup: {known.silence}"
     if known.told_ms:

@@ -40,11 +40,11 @@ async def check(coordinators: CoordinatorClient, orders: NodeCommands) -> Check:
     ]
     slots = asyncio.Semaphore(SHARDS_AT_ONCE)
 
-    async def look(shard_id: str) -> CheckedShard | None:
+    async def check_one(shard_id: str) -> CheckedShard | None:
         async with slots:
             return await _check_shard(coordinators, orders, shard_id, names[table_of(shard_id)])
 
-    looked = await asyncio.gather(*(look(shard_id) for shard_id in sorted(wanted, key=natural_key)))
+    looked = await asyncio.gather(*(check_one(shard_id) for shard_id in sorted(wanted, key=natural_key)))
     shards = [one for one in looked if one is not None]
     wrong = [f"{one.shard_id}: {one.text}" for one in shards if one.state in ("DIFFER", "SILENT")]
     return Check(

@@ -45,7 +45,7 @@ class KnownMap:
         return self.view.state
 
 
-class MapKeeper:
+class MapCache:
     """`whole_max`: of a map with more shards, only the changed records are fetched."""
 
     def __init__(
@@ -70,7 +70,7 @@ class MapKeeper:
         if self.is_empty:
             self._refresh_once()
 
-    async def look(self) -> KnownMap:
+    async def latest(self) -> KnownMap:
         """The newest map, or the last one if that takes too long."""
         if self._is_behind() or self._clock.monotonic_ms() >= self._next_ms:
             await self._refreshed()

@@ -32,7 +32,7 @@ from flotta_runtime.tls.process_tls import Tls
 
 from flotta_admin.cluster.cluster_status import ProcessAnswers, overview_of
 from flotta_admin.cluster.coordinator import CoordinatorClient
-from flotta_admin.cluster.known_map import KnownMap, MapKeeper
+from flotta_admin.cluster.known_map import KnownMap, MapCache
 from flotta_admin.cluster.node_clients import NodeProbe
 
 T = TypeVar("T")
@@ -51,7 +51,7 @@ class NewestAnswer(Generic[T]):
         self._asking: asyncio.Task[None] | None = None
         self._next_ms = 0
 
-    async def look(self, wait_s: float) -> T | None:
+    async def latest(self, wait_s: float) -> T | None:
         """The newest answer, or the last one if that takes too long. None: there is none after `wait_s` either."""
         if self._clock.monotonic_ms() >= self._next_ms:
             if self._asking is None or self._asking.done():
@@ -97,7 +97,7 @@ class StatusReader:
         tls: Tls | None,
         coordinators: CoordinatorClient,
         probe: NodeProbe,
-        keeper: MapKeeper,
+        keeper: MapCache,
         clock: Clock,
     ) -> None:
         """`dial`: without the internal token, since anybody may have reported a gateway."""
@@ -113,21 +113,21 @@ class StatusReader:
         self._decisions = NewestAnswer(partial(coordinators.decisions, ListDecisionsRequest(limit=DECISIONS)), clock)
         self._operations = NewestAnswer(partial(coordinators.operations, ListJobsRequest()), clock)
 
-    async def look(self) -> ClusterStatus | None:
+    async def latest(self) -> ClusterStatus | None:
         """None: the answers take long, or the map that a coordinator has does. Ask again in a moment."""
-        known, answers = await asyncio.gather(self._keeper.look(), self._newest.look(WAIT_S))
+        known, answers = await asyncio.gather(self._keeper.latest(), self._newest.latest(WAIT_S))
         if answers is None or (answers.has_leader and not known.told_ms):
             return None
         return ClusterStatus(known, overview_of(known.view, answers), answers)
 
     async def decisions(self) -> Sequence[Decision] | None:
         """The newest decisions, newest first; None: no coordinator has reported any yet."""
-        found = await self._decisions.look(ANSWER_S)
+        found = await self._decisions.latest(ANSWER_S)
         return None if found is None else found.decisions[::-1]
 
     async def running(self) -> Sequence[Job] | None:
         """The running operations; None: no coordinator has reported them yet."""
-        found = await self._operations.look(ANSWER_S)
+        found = await self._operations.latest(ANSWER_S)
         return None if found is None else [one for one in found.jobs if one.status == "RUNNING"]
 
     async def close(self) -> None:
@@ -139,7 +139,7 @@ class StatusReader:
         has_leader = any(answer.map is not None for answer in told.answers)
         if has_leader:
             self._gateways = tuple(sorted(told.gateways))
-        view = (await self._keeper.look()).view
+        view = (await self._keeper.latest()).view
         gateways, nodes, mirrors = await asyncio.gather(
             asyncio.gather(*map(self._gateway, self._gateways[:GATEWAYS_MAX])),
             self._nodes({} if has_leader else {name: node.address for name, node in view.state.nodes.items()}),

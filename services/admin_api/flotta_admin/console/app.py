@@ -39,7 +39,7 @@ from flotta_admin.console.views import (
     stats,
     tables,
 )
-from flotta_admin.console.visits import Parts, SignInNeeded
+from flotta_admin.console.visits import ConsoleContext, SignInNeeded
 from flotta_admin.context import Context
 from flotta_admin.models.errors import explain
 from flotta_admin.operations.seals import Seals
@@ -86,7 +86,7 @@ UNEXPECTED: Final = "An unexpected error occurred. See the admin service's log f
 
 def make_console(context: Context, callers: Callers, seals: Seals, codes: SignInCodes, answers: AnswerCache) -> AsgiApp:
     app = FastAPI(openapi_url=None, docs_url=None, redoc_url=None, redirect_slashes=False)
-    parts = Parts(context, Pages(seals, context.clock), Sessions(callers, seals), answers)
+    parts = ConsoleContext(context, Pages(seals, context.clock), Sessions(callers, seals), answers)
     app.state.parts = parts
     sign_in.add_routes(app.router, parts, codes)
     for view in VIEWS:
@@ -106,7 +106,7 @@ def make_console(context: Context, callers: Callers, seals: Seals, codes: SignIn
     return _checked(app, parts)
 
 
-def _checked(app: AsgiApp, parts: Parts) -> AsgiApp:
+def _checked(app: AsgiApp, parts: ConsoleContext) -> AsgiApp:
     """Wrap an app with CSRF protection, and add the security headers to every response."""
 
     async def served(scope: Scope, receive: Receive, send: Send) -> None:
@@ -136,7 +136,7 @@ def is_own_form(request: Request) -> bool:
     return bool(origin) and origin in [name.strip() for name in asked.split(",")]
 
 
-def _install_errors(app: FastAPI, parts: Parts) -> None:
+def _install_errors(app: FastAPI, parts: ConsoleContext) -> None:
     async def error_page(request: Request, text: str, status: int) -> Response:
         found = await parts.sessions.find(request)
         viewer = None if isinstance(found, RefusedCaller) else found

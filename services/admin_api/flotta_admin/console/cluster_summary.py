@@ -20,21 +20,21 @@ SHARD_STATES = {
 GOOD, WARN, BAD = "good", "warn", "bad"
 
 
-class Part(NamedTuple):
+class StateCount(NamedTuple):
     """How many are in one state."""
 
     text: str
     kind: str  # good, warn or bad
 
 
-class Figure(NamedTuple):
+class SummaryTile(NamedTuple):
     name: str
     link: str
     total: int
-    parts: Sequence[Part]
+    parts: Sequence[StateCount]
 
 
-def summary_tiles(overview: Overview, view: CountedMap) -> list[Figure]:
+def summary_tiles(overview: Overview, view: CountedMap) -> list[SummaryTile]:
     shards = view.survey
     nodes: dict[str, int] = {}
     replicas: dict[str, int] = {}
@@ -42,18 +42,18 @@ def summary_tiles(overview: Overview, view: CountedMap) -> list[Figure]:
         nodes[node.status] = nodes.get(node.status, 0) + 1
         replicas[node.status] = replicas.get(node.status, 0) + node.replicas
     states = [
-        Part(f"{number:,} {SHARD_STATES.get(state, state)}", _kind_of_shards(state))
+        StateCount(f"{number:,} {SHARD_STATES.get(state, state)}", _kind_of_shards(state))
         for state, number in sorted(shards.states.items(), key=lambda one: -one[1])
     ]
     if shards.without_leader:
-        states.append(Part(f"{len(shards.without_leader):,} without a leader", BAD))
+        states.append(StateCount(f"{len(shards.without_leader):,} without a leader", BAD))
     if shards.thin:
-        states.append(Part(f"{len(shards.thin):,} with too few replicas", WARN))
+        states.append(StateCount(f"{len(shards.thin):,} with too few replicas", WARN))
     return [
-        Figure("Nodes", "nodes", len(overview.nodes), _by_status(nodes, "")),
-        Figure("Tables", "tables", len(view.tables), ()),
-        Figure("Shards", "tables", sum(shards.states.values()), states),
-        Figure("Replicas", "nodes", sum(replicas.values()), _by_status(replicas, "on nodes marked ")),
+        SummaryTile("Nodes", "nodes", len(overview.nodes), _by_status(nodes, "")),
+        SummaryTile("Tables", "tables", len(view.tables), ()),
+        SummaryTile("Shards", "tables", sum(shards.states.values()), states),
+        SummaryTile("Replicas", "nodes", sum(replicas.values()), _by_status(replicas, "on nodes marked ")),
     ]
 
 
@@ -70,9 +70,11 @@ def still_works(answers: ProcessAnswers) -> str:
     return " ".join(("Reads and writes continue wherever storage nodes and gateways are running.", *told))
 
 
-def _by_status(numbers: Mapping[str, int], prefix: str) -> list[Part]:
+def _by_status(numbers: Mapping[str, int], prefix: str) -> list[StateCount]:
     kinds = {"ALIVE": GOOD, "SUSPECT": WARN}
-    return [Part(f"{number:,} {prefix}{status}", kinds.get(status, BAD)) for status, number in sorted(numbers.items())]
+    return [
+        StateCount(f"{number:,} {prefix}{status}", kinds.get(status, BAD)) for status, number in sorted(numbers.items())
+    ]
 
 
 def _kind_of_shards(state: str) -> str:

@@ -12,7 +12,7 @@ from starlette.responses import Response
 
 from flotta_admin.callers import THE_ADMIN_KEY, RefusedCaller
 from flotta_admin.console.sessions import TOKEN_CHARS_MAX, Viewer
-from flotta_admin.console.visits import Parts, form_of, reason_of
+from flotta_admin.console.visits import ConsoleContext, form_of, reason_of
 from flotta_admin.operations.sign_in_codes import SignInCodes
 
 CODE_EXPIRED: Final = "This sign-in link has already been used or has expired. Run `flotta console` for a new one."
@@ -21,7 +21,7 @@ CODE_UNCHECKED: Final = (
 )
 
 
-def add_routes(routes: APIRouter, parts: Parts, codes: SignInCodes) -> None:
+def add_routes(routes: APIRouter, parts: ConsoleContext, codes: SignInCodes) -> None:
     def form(request: Request, page: str, problem: str = "", status: int = 200) -> Response:
         return parts.pages.show(request, None, "sign_in.html", status, page=page, problem=problem)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
-from flotta_cluster.text_format import count, way_between
+from flotta_cluster.text_format import count, describe_reshard
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 
@@ -14,7 +14,7 @@ def of_shard_count(table: pb.TableRecord, shards: Sequence[pb.ShardRecord], want
     multiple = math.lcm(before, wanted)
     replicas = sum(len(one.replicas) for one in shards)
     per_shard = max((len(one.replicas) for one in shards), default=table.replication_factor)
-    effects = [f"{way_between(before, wanted)}. Reads and writes continue during the change."]
+    effects = [f"{describe_reshard(before, wanted)}. Reads and writes continue during the change."]
     if multiple > before:
         effects.append("The new shards start on the same nodes. A split can be cancelled only during its copy.")
     if multiple > wanted:

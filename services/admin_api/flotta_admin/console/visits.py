@@ -31,7 +31,7 @@ class SignInNeeded(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Parts:
+class ConsoleContext:
     """`context`: the parts of the admin service that its HTTP routes use, too. `answers`: of processes, for all
     pages."""
 
@@ -82,7 +82,7 @@ class Visit:
 
 
 async def require_sign_in(request: Request) -> Visit:
-    parts: Parts = request.app.state.parts
+    parts: ConsoleContext = request.app.state.parts
     viewer = await parts.sessions.find(request)
     if viewer is None:
         raise SignInNeeded
@@ -109,9 +109,9 @@ async def _require_admin(request: Request) -> Visit:
 
 SignedIn = Annotated[Visit, Depends(require_sign_in)]
 """A route with such a parameter is for everybody who has signed in."""
-Sees = Annotated[Visit, Depends(_require_read)]
+MayRead = Annotated[Visit, Depends(_require_read)]
 """… for those who may see the cluster."""
-Acts = Annotated[Visit, Depends(_require_admin)]
+MayAdminister = Annotated[Visit, Depends(_require_admin)]
 """… for those who may change it."""
 
 

@@ -17,7 +17,7 @@ NO_ROWS: Final = ScanRange(end=b"\0", rows_max=1, bytes_max=1, keys_only=True)
 
 
 @dataclass(frozen=True, slots=True)
-class WatchedTable:
+class PinnedTable:
     """A table is known by its id, since another one may get its name once it is dropped."""
 
     name: str
@@ -79,7 +79,7 @@ class PinnedCall(ShardCall):
     address = ""  # of the replica to ask; empty: the leader
 
     def __init__(
-        self, table: WatchedTable, index: int, request: Operation, deadline_ms: float, done: Callable[[Any], None]
+        self, table: PinnedTable, index: int, request: Operation, deadline_ms: float, done: Callable[[Any], None]
     ) -> None:
         super().__init__(table.name, index, request, deadline_ms, done, self.with_address)
         self._table = table

@@ -28,12 +28,12 @@ from flotta_runtime.logging import get_logger
 from flotta_gateway.coordinators import CoordinatorChannels
 from flotta_gateway.dispatch.call import Maps
 from flotta_gateway.dispatch.node_call import RequestFailed
-from flotta_gateway.dispatch.shard_calls import WatchedTable
+from flotta_gateway.dispatch.shard_calls import PinnedTable
 from flotta_gateway.mirrors import rejoins
 from flotta_gateway.mirrors.armada.source import CLUSTER as ARMADA
 from flotta_gateway.mirrors.failures import MirrorFailure, SourceDoubtful
 from flotta_gateway.mirrors.replication.local_shard import LocalShard
-from flotta_gateway.mirrors.replication.shard_copier import MirrorParts
+from flotta_gateway.mirrors.replication.shard_copier import MirrorContext
 from flotta_gateway.mirrors.replication.source_checks import UNPROVEN, why_doubtful
 from flotta_gateway.mirrors.replication.source_proofs import has_branched
 from flotta_gateway.mirrors.replication.source_splits import can_follow_split, is_at_split, record_split
@@ -43,9 +43,9 @@ from flotta_gateway.mirrors.replication.table_plan import (
     LocalMirror,
     Renewal,
     SourceTables,
-    heir_of,
     missing_mirrors,
     renewal_of,
+    replacement_of,
 )
 
 COMMAND_TIMEOUT_MS: Final = 30_000
@@ -58,7 +58,7 @@ class MirrorCommands:
 
     def __init__(
         self,
-        parts: MirrorParts,
+        parts: MirrorContext,
         maps: Maps,
         coordinators: CoordinatorChannels,
         is_wanted: Callable[[str], bool],
@@ -146,7 +146,7 @@ class MirrorCommands:
         RequestFailed or ServiceError."""
         mirror = table.mirror
         if there is not None and mirror.of.table_id in there.dropped:
-            return await self._outlive(table, there)
+            return await self._handle_dropped_source(table, there)
         if there is not None and mirror.table.table_id in there.mirrored:
             return await self._end_loop(table, there)
         if there is not None:
@@ -196,16 +196,16 @@ class MirrorCommands:
             return await self._renew(table, renewal, by_operator=is_ordered and not mirror.of.promotion)
         return False
 
-    async def _outlive(self, table: TableMirror, there: SourceTables) -> bool:
+    async def _handle_dropped_source(self, table: TableMirror, there: SourceTables) -> bool:
         """The source was dropped. The mirror is dropped as well: some time later, or at once while it is hidden. If the
-        source has an heir for it by then (`heir_of`), that is copied instead. An operator who orders a new copy need
-        not wait."""
+        source has replaced it by then (`replacement_of`), the new table is copied. An operator who orders a new copy
+        need not wait."""
         mirror, now_ms = table.mirror, self._parts.clock.monotonic_ms()
         since_ms, copy = self._dropped.setdefault(_source_of(mirror), (now_ms, mirror.of.copy))
         if mirror.is_changing:
             return False
         left_ms = 0 if copy != mirror.of.copy or mirror.is_hidden else since_ms + DROP_AFTER_MS - now_ms
-        heir = heir_of(mirror, there)
+        heir = replacement_of(mirror, there)
         if left_ms > 0:
             table.is_source_gone = True
             end = "dropped here, too" if heir is None else "replaced by the new table that has its name there"
@@ -241,7 +241,7 @@ class MirrorCommands:
         present = current.table(source.name)
         if present is None:
             return
-        known = WatchedTable(source.name, present.table_id)
+        known = PinnedTable(source.name, present.table_id)
         for index in range(present.num_shards):
             landed = await LocalShard(self._parts.dispatcher, known, index, self._parts.clock).progress()
             if landed.progress != Progress():

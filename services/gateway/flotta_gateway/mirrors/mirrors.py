@@ -39,18 +39,18 @@ from flotta_gateway.mirrors.open_mirrors import (
     source_permission,
 )
 from flotta_gateway.mirrors.promotion import MirrorPromotion
-from flotta_gateway.mirrors.replication.shard_copier import MirrorParts
+from flotta_gateway.mirrors.replication.shard_copier import MirrorContext
 from flotta_gateway.mirrors.replication.source_splits import is_at_split
-from flotta_gateway.mirrors.replication.source_throttle import SourceTurns
-from flotta_gateway.mirrors.replication.table_list_poller import SourceNews
+from flotta_gateway.mirrors.replication.source_throttle import SourceThrottle
+from flotta_gateway.mirrors.replication.table_list_poller import TableListPoller
 from flotta_gateway.mirrors.replication.table_mirror import TEXT_CHARS_MAX, TableMirror, problems_in
 from flotta_gateway.mirrors.replication.table_plan import (
     LocalMirror,
     SourceTables,
     able,
+    gateways_of_source,
     mirrors_of,
     owner_of,
-    rivals_in,
     unmirrored,
 )
 from flotta_gateway.mirrors.replication.table_sources import TableSource
@@ -65,7 +65,7 @@ DESCRIBE_MS: Final = 4_000
 TENDED_AT_ONCE: Final = 100  # in one step of the event loop
 COMMANDS_MAX: Final = 16  # that are given at a time
 
-Order = Callable[[TableMirror, SourceTables | None], Awaitable[bool]]
+MirrorCommand = Callable[[TableMirror, SourceTables | None], Awaitable[bool]]
 Failures: Final = (MirrorFailure, RequestFailed, ServiceError)
 
 
@@ -89,15 +89,15 @@ class Mirrors:
         self._source = source
         self._has_token = bool(settings.source_token())
         self._described: SourceTables | None = None  # the source's last answer
-        self._news = SourceNews(source, clock)
+        self._poller = TableListPoller(source, clock)
         self._maps = maps
         self._gateways = gateways
         self._clock = clock
         self._coordinators = coordinators
-        shared = ChangeRate(clock.monotonic_ms()), SourceTurns(clock)
-        self._parts = MirrorParts(source, dispatcher, clock, jitter, spawn, *shared)
-        self._orders = MirrorCommands(self._parts, maps, coordinators, settings.mirrors_table)
-        self._ordering = asyncio.Semaphore(COMMANDS_MAX)
+        shared = ChangeRate(clock.monotonic_ms()), SourceThrottle(clock)
+        self._parts = MirrorContext(source, dispatcher, clock, jitter, spawn, *shared)
+        self._commands = MirrorCommands(self._parts, maps, coordinators, settings.mirrors_table)
+        self._command_slots = asyncio.Semaphore(COMMANDS_MAX)
         self._tables: dict[str, TableMirror] = {}  # by the mirror's id
         self._promotions: dict[str, tuple[int, asyncio.Task[None]]] = {}  # by the mirror's id, with their kind
         self._creating: asyncio.Task[None] | None = None
@@ -108,19 +108,19 @@ class Mirrors:
 
     @property
     def source_lost(self) -> bool:
-        return self._news.is_lost
+        return self._poller.is_lost
 
     @property
     def source_problem(self) -> str:
         """Why nothing can be mirrored: the source is lost, or is this cluster. Empty if there is no such problem."""
-        return self._news.problem
+        return self._poller.problem
 
     # For writes of clients
 
     async def ask(self, mirror_table_id: str, shard_index: int, request: Operation, deadline_ms: float) -> Reply:
         """The answer of a mirror's source to one request. A request with a key goes to the shard of the key. Number,
         shard, epoch and deadline of `request` are not used. Raises SourceLost."""
-        self._look_at_map()
+        self._sync_with_map()
         mirror = self._mirrors.get(mirror_table_id)
         if mirror is None:
             raise SourceLost(False, f"table {mirror_table_id} is no longer a mirror")
@@ -136,7 +136,7 @@ class Mirrors:
 
         The wait continues across splits within one copy: a shard splits only once it has all earlier changes, so its
         children have them too. After a new copy, one shard says nothing about the keys that it has given away."""
-        self._look_at_map()
+        self._sync_with_map()
         first = mirror = self._mirrors.get(mirror_table_id)
         while first is not None and mirror is not None and mirror.of.copy == first.of.copy:
             table = self._table(mirror)
@@ -150,7 +150,7 @@ class Mirrors:
                 await asyncio.sleep(SPLIT_LOOK_MS / 1000)
             else:
                 break
-            self._look_at_map()
+            self._sync_with_map()
             mirror = self._mirrors.get(mirror_table_id)
         raise NotReached("the table is no longer a mirror, or its shards are being split or merged")
 
@@ -158,9 +158,9 @@ class Mirrors:
 
     def statuses(self) -> list[MirrorStatus]:
         """The mirrors that this gateway copies, and the tables that it cannot mirror."""
-        source, silent_ms, rejoins = self.source_name, self._news.silent_ms, self._orders.rejoins
+        source, silent_ms, rejoins = self.source_name, self._poller.silent_ms, self._commands.rejoins
         found = [table.status(source, silent_ms) for table in self._tables.values() if table.is_followed]
-        for name, problem in self._orders.refused.items():
+        for name, problem in self._commands.refused.items():
             found.append(
                 MirrorStatus(name=name, source=source, problem=problem[:TEXT_CHARS_MAX], rejoin=rejoins.get(name))
             )
@@ -168,12 +168,12 @@ class Mirrors:
 
     def is_absent(self, name: str) -> bool:
         """Whether a table of the source cannot be created here."""
-        return name in self._orders.absent
+        return name in self._commands.absent
 
     def problems(self) -> list[str]:
         """A few sentences, as the coordinators take few from each gateway. A table that is not mirrored is no
         problem."""
-        own = [f"mirrors: {self._news.problem[:TEXT_CHARS_MAX]}"] if self._news.problem else []
+        own = [f"mirrors: {self._poller.problem[:TEXT_CHARS_MAX]}"] if self._poller.problem else []
         mirrors = [(table.mirror.name, table.trouble) for table in self._tables.values() if table.is_followed]
         return [*own, *problems_in(sorted(mirrors))]
 
@@ -184,7 +184,7 @@ class Mirrors:
         return open_mirrors_problem(mirrors, lambda mirror: self._source_permission(mirror, self._described), local)
 
     def _source_permission(self, mirror: LocalMirror, there: SourceTables | None) -> Right | None:
-        if locks_out_anonymous(self._news.refusal, has_token=self._has_token):
+        if locks_out_anonymous(self._poller.refusal, has_token=self._has_token):
             return Right.NONE
         return source_permission(mirror, there)
 
@@ -204,31 +204,31 @@ class Mirrors:
                 get_logger("gateway.mirrors").error("checking the mirrors failed", exc_info=error)
             next_ms = self._clock.monotonic_ms() + SOON_MS if has_changed else began_ms + ROUND_MS
             if not has_changed:
-                self._news.await_until(next_ms, self._source_ids())
+                self._poller.poll_until(next_ms, self._source_ids())
             while (left_ms := next_ms - self._clock.monotonic_ms()) > 0:
                 await asyncio.sleep(min(LOOK_MS, left_ms) / 1000)
-                self._look_at_map()
-                has_rivals = able(rivals_in(self._gateways(), self.source_name)) != self._rivals
+                self._sync_with_map()
+                has_rivals = able(gateways_of_source(self._gateways(), self.source_name)) != self._rivals
                 if self._has_news or has_rivals or self._is_any_to_show() or self._is_any_to_split():
-                    self._news.stop()
+                    self._poller.stop()
                     break
-                if self._clock.monotonic_ms() - began_ms >= NEWS_MS and self._news.have_come():
+                if self._clock.monotonic_ms() - began_ms >= NEWS_MS and self._poller.has_changed():
                     break
 
     async def close(self) -> None:
-        self._news.stop()
+        self._poller.stop()
         if self._creating is not None:
             self._creating.cancel()
         await self._source.close()
 
     async def _round(self) -> bool:
         """Returns whether the coordinators have changed something."""
-        self._look_at_map()
+        self._sync_with_map()
         self._has_news = False
         ids, until_ms = self._source_ids(), self._clock.monotonic_ms() + DESCRIBE_MS
-        there = await self._news.tables(ids, self._maps.current.cluster_id, until_ms)
+        there = await self._poller.tables(ids, self._maps.current.cluster_id, until_ms)
         self._described = there or self._described
-        rivals = rivals_in(self._gateways(), self.source_name)
+        rivals = gateways_of_source(self._gateways(), self.source_name)
         own, self._rivals = rivals[0].gateway_id, able(rivals)
         tended = []
         async with asyncio.TaskGroup() as group:
@@ -239,12 +239,12 @@ class Mirrors:
                     continue  # the map has changed meanwhile, and the next round is soon
                 table = self._table(mirror)
                 if owner_of(mirror.table.table_id, rivals) == own:
-                    tended.append(group.create_task(self._tend(table, there)))
+                    tended.append(group.create_task(self._reconcile(table, there)))
                 elif table.is_followed:
                     table.leave()
         has_changed = any(one.result() for one in tended)
         if there is not None:
-            self._look_at_map()
+            self._sync_with_map()
             new = unmirrored(there, self._mirrors.values())
             mine = [one for one in new if owner_of(one.table_id, rivals) == own]
             if self._creating is None or self._creating.done():
@@ -256,14 +256,14 @@ class Mirrors:
         if self._has_token:  # without a token, this cluster can do only what any client of the source can
             new = [closed_unless_known(source) for source in new]
         try:
-            self._has_news |= await self._orders.create_missing(cluster_id, new, self._maps.current)
+            self._has_news |= await self._commands.create_missing(cluster_id, new, self._maps.current)
         except Exception as error:  # the next round tries again
             get_logger("gateway.mirrors").error("mirrors could not be created", exc_info=error)
 
     def _source_ids(self) -> list[str]:
         return [mirror.of.table_id for mirror in self._mirrors.values()]
 
-    async def _tend(self, table: TableMirror, there: SourceTables | None) -> bool:
+    async def _reconcile(self, table: TableMirror, there: SourceTables | None) -> bool:
         """Follow a mirror, and submit the command that it needs. Returns whether there was one."""
         mirror, table.awaits_split = table.mirror, False
         is_of_source = there is None or there.cluster_id == mirror.of.cluster_id
@@ -276,8 +276,8 @@ class Mirrors:
         if not mirror.is_changing:
             table.follow()
         if (limit := new_limit(mirror, self._source_permission(mirror, there))) is not None:
-            return await self._run_command(lambda table, _: self._orders.limit(table, limit), table, there)
-        return await self._run_command(self._orders.give, table, there)
+            return await self._run_command(lambda table, _: self._commands.limit(table, limit), table, there)
+        return await self._run_command(self._commands.give, table, there)
 
     def _note_other_cluster(self, table: TableMirror, there: SourceTables) -> None:
         """The source was restored into a new cluster, for example. An operator decides whose rows count."""
@@ -294,8 +294,8 @@ class Mirrors:
             f"{mirror.of.cluster_id}: correct the setting, promote the mirror with --unsafe, or {last}"
         )
 
-    async def _run_command(self, give: Order, table: TableMirror, there: SourceTables | None) -> bool:
-        async with self._ordering:
+    async def _run_command(self, give: MirrorCommand, table: TableMirror, there: SourceTables | None) -> bool:
+        async with self._command_slots:
             try:
                 return await give(table, there)
             except Failures as failure:
@@ -318,9 +318,9 @@ class Mirrors:
             table.problem, table.is_source_gone = "", False
         if mirror.is_changing or (running is not None and not running.done()):
             return False
-        if mirror.of.promotion == MirrorOf.PLANNED and await self._run_command(self._orders.renew, table, there):
+        if mirror.of.promotion == MirrorOf.PLANNED and await self._run_command(self._commands.renew, table, there):
             return True
-        self._look_at_map()
+        self._sync_with_map()
         if self._mirrors.get(table_id) != mirror:
             return False  # it was cancelled meanwhile, for example
         work = self._promoted(table, there)
@@ -353,7 +353,7 @@ class Mirrors:
         known.update(mirror)
         return known
 
-    def _look_at_map(self) -> None:
+    def _sync_with_map(self) -> None:
         """Learn which mirrors there are now."""
         current = self._maps.current
         if current is self._seen:

@@ -23,7 +23,7 @@ from flotta_gateway.coordinators import CoordinatorChannels
 from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.mirrors.failures import MovedOn, SourceDoubtful, SourceRefused
 from flotta_gateway.mirrors.mirror_commands import COMMAND_TIMEOUT_MS
-from flotta_gateway.mirrors.replication.shard_copier import MirrorParts
+from flotta_gateway.mirrors.replication.shard_copier import MirrorContext
 from flotta_gateway.mirrors.replication.shard_supervisor import MirrorShard
 from flotta_gateway.mirrors.replication.table_mirror import TableMirror
 from flotta_gateway.mirrors.replication.table_plan import SourceTables
@@ -44,7 +44,9 @@ OLD_NODES: Final = (
 class MirrorPromotion:
     """`own_id`: of this cluster."""
 
-    def __init__(self, parts: MirrorParts, coordinators: CoordinatorChannels, table: TableMirror, own_id: str) -> None:
+    def __init__(
+        self, parts: MirrorContext, coordinators: CoordinatorChannels, table: TableMirror, own_id: str
+    ) -> None:
         self._parts = parts
         self._coordinators = coordinators
         self._table = table

@@ -34,7 +34,7 @@ from flotta_proto.kvdb.coordinator_pb2 import DEAD
 from flotta_runtime.logging import get_logger
 
 from flotta_gateway.core.scans import Residue
-from flotta_gateway.dispatch.shard_calls import WatchCall, WatchedTable
+from flotta_gateway.dispatch.shard_calls import PinnedTable, WatchCall
 from flotta_gateway.scanner import Scanner
 from flotta_gateway.watches import positions
 from flotta_gateway.watches.batches import ChangeBatch
@@ -88,7 +88,7 @@ class Feed(Generic[W]):
 
     def __init__(
         self,
-        table: WatchedTable,
+        table: PinnedTable,
         residue: Residue,
         scanner: Scanner,
         rate: ChangeRate,

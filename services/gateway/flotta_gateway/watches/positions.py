@@ -10,7 +10,7 @@ from flotta_proto.flotta.storage_pb2 import ShardSplit
 from flotta_proto.flotta.watch_pb2 import Position
 
 from flotta_gateway.core.scans import Residue, is_partition
-from flotta_gateway.dispatch.shard_calls import WatchedTable
+from flotta_gateway.dispatch.shard_calls import PinnedTable
 
 _READ_AGAIN: Final = "read the rows again, and watch from there"
 
@@ -25,7 +25,7 @@ def revisions_of(position: Position) -> dict[Residue, int]:
     return found
 
 
-def check_origin(position: Position, cluster_id: str, table: WatchedTable) -> None:
+def check_origin(position: Position, cluster_id: str, table: PinnedTable) -> None:
     """Raise HistoryCompacted for a position of another cluster, or of an earlier table with this name."""
     if position.cluster_id != cluster_id:
         raise HistoryCompacted(f"after belongs to another cluster, {position.cluster_id[:64]!r}: {_READ_AGAIN}")

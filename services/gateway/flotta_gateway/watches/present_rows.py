@@ -16,7 +16,7 @@ from flotta_proto.kvdb.gateway_pb2 import KeyValue
 
 from flotta_gateway.core.scans import PagePlan, Residue
 from flotta_gateway.dispatch.call import NOBODY
-from flotta_gateway.dispatch.shard_calls import WatchedTable
+from flotta_gateway.dispatch.shard_calls import PinnedTable
 from flotta_gateway.scanner import Scanner
 from flotta_gateway.snapshots import SnapshotShards, TableSnapshots
 from flotta_gateway.watches.hidden_rows import visible_bounds
@@ -32,7 +32,7 @@ class PresentRows:
     `next_message` raises Unavailable if the snapshot is lost, such as after that hour, or because a node has started
     again. It raises RequestFailed if a node cannot be reached for `PAGE_MS`."""
 
-    def __init__(self, scanner: Scanner, table: WatchedTable, prefix: bytes) -> None:
+    def __init__(self, scanner: Scanner, table: PinnedTable, prefix: bytes) -> None:
         self._scanner = scanner
         self._snapshots = TableSnapshots(scanner)
         self._table = table

@@ -15,7 +15,7 @@ from flotta_runtime.logging import get_logger
 
 from flotta_gateway.core.scans import Residue, missing_residues
 from flotta_gateway.dispatch.node_call import RequestFailed, answers_to
-from flotta_gateway.dispatch.shard_calls import NO_ROWS, WatchCall, WatchedTable
+from flotta_gateway.dispatch.shard_calls import NO_ROWS, PinnedTable, WatchCall
 from flotta_gateway.scanner import SHARDS_CHANGING, Scanner
 
 WAIT_MS: Final = 10_000
@@ -24,16 +24,16 @@ _PROBE: Final = Operation(kind=SCAN, consistency=STRONG, scan=NO_ROWS)  # storag
 Revisions = dict[Residue, int]
 
 
-class NewestRevisions:
+class RevisionLookup:
     """`spawn` runs a task of the gateway."""
 
     def __init__(self, scanner: Scanner, spawn: Callable[[Coroutine[Any, Any, None]], object]) -> None:
         self._scanner = scanner
         self._spawn = spawn
-        self._running: set[WatchedTable] = set()
-        self._next: dict[WatchedTable, asyncio.Future[Revisions | str]] = {}
+        self._running: set[PinnedTable] = set()
+        self._next: dict[PinnedTable, asyncio.Future[Revisions | str]] = {}
 
-    async def of(self, table: WatchedTable) -> Revisions:
+    async def of(self, table: PinnedTable) -> Revisions:
         """The newest revision of each shard, which covers all writes that were acknowledged before this call. Raises
         Unavailable."""
         answer = self._next.get(table)
@@ -47,7 +47,7 @@ class NewestRevisions:
             raise Unavailable(found)
         return found
 
-    async def _serve(self, table: WatchedTable) -> None:
+    async def _serve(self, table: PinnedTable) -> None:
         """Ask until no caller waits (single-flight). A question that has begun is too old for those who come later."""
         try:
             while (answer := self._next.pop(table, None)) is not None:
@@ -63,7 +63,7 @@ class NewestRevisions:
         finally:
             self._running.discard(table)
 
-    async def _read(self, table: WatchedTable) -> Revisions:
+    async def _read(self, table: PinnedTable) -> Revisions:
         scanner = self._scanner
         deadline_ms, pauses = self._scanner.clock.monotonic_ms() + WAIT_MS, 0
         while True:

@@ -19,7 +19,7 @@ from flotta_gateway.core.scans import Residue
 from flotta_gateway.dispatch.call import Presented
 from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.dispatch.reply_memory import ReplyMemory
-from flotta_gateway.dispatch.shard_calls import WatchedTable
+from flotta_gateway.dispatch.shard_calls import PinnedTable
 from flotta_gateway.scanner import Scanner
 from flotta_gateway.watches import positions
 from flotta_gateway.watches.backpressure import Holds
@@ -27,7 +27,7 @@ from flotta_gateway.watches.delivery import Delivery
 from flotta_gateway.watches.feeds import Feed
 from flotta_gateway.watches.messages import position_message
 from flotta_gateway.watches.present_rows import PAGE_ROWS, PresentRows
-from flotta_gateway.watches.revision_lookup import NewestRevisions
+from flotta_gateway.watches.revision_lookup import RevisionLookup
 from flotta_gateway.watches.watcher import Watcher, Writer
 
 LOOK_MS: Final = 1_000  # how often the right and the table of a watch are checked
@@ -48,13 +48,13 @@ class Watches:
         self._permissions = scanner.dispatcher.permissions
         self._max = watches_max
         self._rate = ChangeRate(clock.monotonic_ms())
-        self._newest = NewestRevisions(scanner, spawn)
+        self._newest = RevisionLookup(scanner, spawn)
         self.memory = ReplyMemory(clock)
         self.holds = Holds(self._permissions, self.memory, clock)
         self.delivery = Delivery(self.holds, self.memory, clock)
         self.open_count = 0
         self._open: dict[Watcher, None] = {}
-        self._feeds: dict[tuple[WatchedTable, Residue], Feed[Watcher]] = {}
+        self._feeds: dict[tuple[PinnedTable, Residue], Feed[Watcher]] = {}
         self._unseen: list[Watcher] = []  # the watches that this round of looks has not come to
         self._looking: asyncio.TimerHandle | None = None
         self._is_stopping = False
@@ -104,13 +104,13 @@ class Watches:
         routes = self.scanner.maps.current.table(name)
         if routes is None:
             raise Unavailable(f"table {name!r} is being dropped")
-        table, presented = WatchedTable(name, routes.table_id), PRESENTED.get()
+        table, presented = PinnedTable(name, routes.table_id), PRESENTED.get()
         self._permissions.admit_reader(presented, table.table_id, name, self.clock.monotonic_ms())
         watcher = Watcher(
             table, request.prefix, presented, writer, self.memory, self._forget, follows_splits=request.follows_splits
         )
         self._open[watcher] = None
-        self._look_soon()
+        self._schedule_sweep()
         return watcher
 
     async def _send_present(self, watcher: Watcher, deadline_ms: float) -> dict[Residue, int]:
@@ -202,11 +202,11 @@ class Watches:
         for watcher in tuple(self._open):
             watcher.end(Unavailable(_STOPPING))
 
-    def _look_soon(self) -> None:
+    def _schedule_sweep(self) -> None:
         if self._looking is None and not self._is_stopping:
-            self._looking = asyncio.get_running_loop().call_later(LOOK_MS / LOOKS / 1000, self._look)
+            self._looking = asyncio.get_running_loop().call_later(LOOK_MS / LOOKS / 1000, self._sweep)
 
-    def _look(self) -> None:
+    def _sweep(self) -> None:
         """End the watches whose table was dropped, whose client has lost its permission, or that have waited too long
         for memory. Send the silent ones their positions. Each look is at a part of the watches."""
         self._looking = None
@@ -215,7 +215,7 @@ class Watches:
         size = len(self._open) // LOOKS + 1
         part, self._unseen = self._unseen[:size], self._unseen[size:]
         now_ms, current = self.clock.monotonic_ms(), self.scanner.maps.current
-        errors: dict[tuple[WatchedTable, Presented], ServiceError | None] = {}
+        errors: dict[tuple[PinnedTable, Presented], ServiceError | None] = {}
         silent: dict[tuple[tuple[Residue, int], ...], list[Watcher]] = {}
         for watcher in part:
             seen = (watcher.table, watcher.presented)
@@ -228,7 +228,7 @@ class Watches:
         for known, watchers in silent.items():
             self.delivery.send(watchers, (position_message(dict(known)),))
         if self._open:
-            self._look_soon()
+            self._schedule_sweep()
 
     def _why_refused(self, watcher: Watcher) -> ServiceError | None:
         table = watcher.table

@@ -16,7 +16,7 @@ from flotta_runtime.rpc.native_calls import StreamContext
 from flotta_gateway.core.scans import Residue
 from flotta_gateway.dispatch.call import Presented
 from flotta_gateway.dispatch.reply_memory import ReplyMemory
-from flotta_gateway.dispatch.shard_calls import WatchedTable
+from flotta_gateway.dispatch.shard_calls import PinnedTable
 from flotta_gateway.watches.feeds import Feed
 
 WAITING_BYTES_MAX: Final = 1 << 20  # a client that leaves more unread follows no feed until it has read them
@@ -30,7 +30,7 @@ class Writer(Protocol):
 
 @dataclass(slots=True, eq=False)
 class Hold:
-    """The limit that a watcher waits for (`backpressure.py`). It is kept after the wait, until the source has delivered."""
+    """The limit that a watcher waits for (`backpressure.py`). It is kept until the source has delivered."""
 
     keys: int = 0
     paid: int = 0  # keys that were charged in advance
@@ -48,7 +48,7 @@ class Watcher:
 
     def __init__(
         self,
-        table: WatchedTable,
+        table: PinnedTable,
         prefix: bytes,
         presented: Presented,
         writer: Writer,

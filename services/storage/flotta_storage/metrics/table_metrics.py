@@ -13,7 +13,7 @@ from typing import Final
 from flotta_cluster.hashing import table_of
 from flotta_runtime.clock import SYSTEM_CLOCK, Clock
 from flotta_runtime.metrics import former_metric
-from flotta_runtime.top_counters import OTHERS, Busiest
+from flotta_runtime.top_counters import OTHERS, TopCounts
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
@@ -46,12 +46,12 @@ class TableMetrics(ReplicaMetrics):
         clock: Clock = SYSTEM_CLOCK,
     ) -> None:
         super().__init__(replicas, health, name_of)
-        self._written = Busiest(clock)
+        self._written = TopCounts(clock)
         self._seen: dict[int, int] = {}  # by replica: entries that it had applied at the last scrape
 
     def collect(self) -> Iterator[Metric]:
         replicas, led = self._look()
-        applied = [({"table": name}, count) for (name,), count in self._written.look()]
+        applied = [({"table": name}, count) for (name,), count in self._written.select_top()]
         shown = {labels["table"] for labels, _ in applied}
         if self._written.others:
             applied.append(({"table": OTHERS}, self._written.others))

@@ -46,7 +46,7 @@ def router(context: Context) -> APIRouter:
     async def status() -> Status:
         """Get the cluster's health and recommended actions, as `flotta status` reports them. Coordinators and gateways
         are queried live. While the coordinators have no leader, nodes and counts come from the last known map."""
-        found = await context.status.look()
+        found = await context.status.latest()
         if found is None:
             raise Unavailable("the cluster map is still loading; retry in a second")
         known, survey = found.known, found.known.view.survey

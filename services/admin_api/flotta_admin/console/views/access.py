@@ -10,7 +10,7 @@ from flotta_cluster.permissions import ANONYMOUS
 from starlette.responses import Response
 
 from flotta_admin.console import permission_effects
-from flotta_admin.console.visits import Parts, Sees
+from flotta_admin.console.visits import ConsoleContext, MayRead
 from flotta_admin.models.credentials import Credential
 from flotta_admin.operations.credential_commands import CredentialCommands, KnownCredentials
 
@@ -20,11 +20,11 @@ KEEP_TIMES: Final = {"0": "none", "3600000": "1 hour", "86400000": "1 day", "604
 """How long the old tokens may count once there is a new one, by the time in ms."""
 
 
-def add_routes(routes: APIRouter, parts: Parts) -> None:
+def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     orders = CredentialCommands(parts.context.coordinators)
 
     @routes.get("/access")
-    async def access(visit: Sees, q: str = "", after: str = "") -> Response:
+    async def access(visit: MayRead, q: str = "", after: str = "") -> Response:
         known, log = await orders.known(), (await orders.log()).decisions
         found, following = known.page(q, after, SHOWN_MAX)
         return visit.show(
@@ -38,14 +38,14 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         )
 
     @routes.get("/access-log")
-    async def access_log(visit: Sees, q: str = "", before: int = 1 << 62) -> Response:
+    async def access_log(visit: MayRead, q: str = "", before: int = 1 << 62) -> Response:
         log = (await orders.log()).decisions
         found = [one for one in reversed(log) if one.number < before and (q in one.subject or q in one.reason)]
         following = found[SHOWN_MAX - 1].number if len(found) > SHOWN_MAX else 0
         return visit.show("access_log.html", changes=found[:SHOWN_MAX], following=following, q=q)
 
     @routes.get("/credential")
-    async def credential(visit: Sees, name: str = "", after: str = "") -> Response:
+    async def credential(visit: MayRead, name: str = "", after: str = "") -> Response:
         known, log = await orders.known(), (await orders.log()).decisions
         found = find(known, name)
         grants = [one for one in found.grants if one.scope != "table"]

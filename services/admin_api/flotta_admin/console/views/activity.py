@@ -15,7 +15,7 @@ from flotta_admin.cluster.counted_map import CountedMap
 from flotta_admin.cluster.decisions import find_decisions, steps_of
 from flotta_admin.console.cancel_effects import Cancelling, cancelling
 from flotta_admin.console.subjects import place_of, with_places
-from flotta_admin.console.visits import Acts, Parts, Sees, Visit, form_of
+from flotta_admin.console.visits import ConsoleContext, MayAdminister, MayRead, Visit, form_of
 
 ROWS_MAX: Final = 100
 FEW: Final = 20  # rows of a part of the first page
@@ -29,7 +29,7 @@ Part = Literal["", "decisions", "operations", "credentials"]
 Before = Annotated[int, Query(ge=0, le=NUMBER_MAX)]
 
 
-def add_routes(routes: APIRouter, parts: Parts) -> None:
+def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     coordinators = parts.context.coordinators
     answers = parts.answers
 
@@ -38,7 +38,7 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         reply = await coordinators.operations(pb.ListJobsRequest(number=number))
         if not reply.jobs:
             raise NotFound(f"Operation {number} not found. The cluster keeps the last 200.")
-        view = (await parts.context.known_map.look()).view
+        view = (await parts.context.known_map.latest()).view
         return reply.jobs[0], cancelling(view.state, reply.jobs[0]), view
 
     async def show_operation(visit: Visit, number: int, status: int = 200) -> Response:
@@ -55,9 +55,9 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
 
     @routes.get("/activity")
     async def activity(
-        visit: Sees, subject: Words = "", q: Words = "", before: Before = 0, only: Part = ""
+        visit: MayRead, subject: Words = "", q: Words = "", before: Before = 0, only: Part = ""
     ) -> Response:
-        known = await parts.context.known_map.look()
+        known = await parts.context.known_map.latest()
         if subject or q or before or only == "decisions":
             table = known.view.tables_by_name.get(subject.strip())  # decisions are about ids, which people do not know
             about = subject.strip() if table is None else table.table_id
@@ -86,11 +86,11 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         )
 
     @routes.get("/operation")
-    async def operation(visit: Sees, number: Number) -> Response:
+    async def operation(visit: MayRead, number: Number) -> Response:
         return await show_operation(visit, number)
 
     @routes.get("/cancel-operation")
-    async def ask_cancel(visit: Acts, number: Number) -> Response:
+    async def ask_cancel(visit: MayAdminister, number: Number) -> Response:
         found, after, _ = await operation_of(number)
         if after.refusal:
             return await show_operation(visit, number, 409)
@@ -103,7 +103,7 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         )
 
     @routes.post("/cancel-operation")
-    async def cancel(visit: Acts) -> Response:
+    async def cancel(visit: MayAdminister) -> Response:
         given = (await form_of(visit.request)).get("number", "")
         number = int(given) if given.isdecimal() and len(given) < 19 else 0
         if not number:

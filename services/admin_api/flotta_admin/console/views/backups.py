@@ -17,7 +17,7 @@ from starlette.responses import Response
 from flotta_admin.backups.overview import backup_overview
 from flotta_admin.backups.saved_backups import page_of
 from flotta_admin.cluster import convert
-from flotta_admin.console.visits import Acts, Parts, Sees, Visit, form_of
+from flotta_admin.console.visits import ConsoleContext, MayAdminister, MayRead, Visit, form_of
 from flotta_admin.context import check_disk
 from flotta_admin.models.archive import Archive
 
@@ -30,11 +30,11 @@ KEEP_DAYS: Final = (7, 30, 90, 365)
 DAY_MS: Final = 86_400_000
 
 
-def add_routes(routes: APIRouter, parts: Parts) -> None:
+def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     context = parts.context
 
     @routes.get("/backups")
-    async def backups(visit: Sees, q: str = "", after: str = "") -> Response:
+    async def backups(visit: MayRead, q: str = "", after: str = "") -> Response:
         found, copies, unfinished = await asyncio.gather(
             backup_overview(context.backups, context.archiver, context.known_map, context.clock.wall_ms()),
             context.coordinators.operations(pb.ListJobsRequest()),
@@ -72,12 +72,12 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         return visit.show("backups.html", **shown)
 
     @routes.get("/back-up")
-    async def choose(visit: Acts) -> Response:
+    async def choose(visit: MayAdminister) -> Response:
         name = f"{datetime.fromtimestamp(context.clock.wall_ms() / 1000, UTC):%Y-%m-%d-%H%M%S}"
         return _form(visit, {"name": name})
 
     @routes.get("/back-up-now")
-    async def ask(visit: Acts) -> Response:
+    async def ask(visit: MayAdminister) -> Response:
         given = dict(visit.request.query_params)
         try:
             return await _confirmed(visit, given)
@@ -85,7 +85,7 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
             return _form(visit, given, error.message)
 
     @routes.post("/back-up-now")
-    async def back_up(visit: Acts) -> Response:
+    async def back_up(visit: MayAdminister) -> Response:
         given = await form_of(visit.request)
         try:
             name, tables, keep_ms = _parse_form(given)

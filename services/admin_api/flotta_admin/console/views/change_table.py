@@ -21,7 +21,7 @@ from flotta_admin.console import table_effects
 from flotta_admin.console.forms import field_and_reason, whole_number
 from flotta_admin.console.views.create_table import REPLICAS_MAX, SHARDS_MAX
 from flotta_admin.console.views.tables import find_table, link_to
-from flotta_admin.console.visits import Acts, Parts, Visit, form_of
+from flotta_admin.console.visits import ConsoleContext, MayAdminister, Visit, form_of
 from flotta_admin.models.operations import Order
 from flotta_admin.models.tables import TableOptionsRequest
 from flotta_admin.operations import table_commands
@@ -63,22 +63,22 @@ NUMBERS: Final = (
 )
 
 
-def add_routes(routes: APIRouter, parts: Parts) -> None:
+def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     for number in NUMBERS:
         _add_number(routes, parts, number)
     _add_options(routes, parts)
     _add_drop(routes, parts)
 
 
-def _add_number(routes: APIRouter, parts: Parts, what: _Number) -> None:
+def _add_number(routes: APIRouter, parts: ConsoleContext, what: _Number) -> None:
     coordinators, known_map = parts.context.coordinators, parts.context.known_map
 
     def form(visit: Visit, table: pb.TableRecord, typed: str, problem: str) -> Response:
         return visit.show_form("table_number.html", problem, table=table, typed=typed, what=what, now=what.now(table))
 
     @routes.get(f"/{what.page}")
-    async def ask(visit: Acts, name: str = "", number: str | None = None) -> Response:
-        known = await known_map.look()
+    async def ask(visit: MayAdminister, name: str = "", number: str | None = None) -> Response:
+        known = await known_map.latest()
         table = find_table(known, name)
         now = what.now(table)
         if number is None:
@@ -95,10 +95,10 @@ def _add_number(routes: APIRouter, parts: Parts, what: _Number) -> None:
         )
 
     @routes.post(f"/{what.page}")
-    async def change(visit: Acts) -> Response:
+    async def change(visit: MayAdminister) -> Response:
         given = await form_of(visit.request)
         name, typed = given.get("name", ""), given.get("number", "")
-        table = find_table(await known_map.look(), name)
+        table = find_table(await known_map.latest(), name)
         wanted, problem = whole_number(typed, 1, what.most)
         if problem:
             return form(visit, table, typed, problem)
@@ -109,15 +109,15 @@ def _add_number(routes: APIRouter, parts: Parts, what: _Number) -> None:
         return visit.redirect(link_to(name), f"{name}: {done.message}.")
 
 
-def _add_options(routes: APIRouter, parts: Parts) -> None:
+def _add_options(routes: APIRouter, parts: ConsoleContext) -> None:
     coordinators, known_map = parts.context.coordinators, parts.context.known_map
 
     def form(visit: Visit, table: pb.TableRecord, given: dict[str, str], problem: str) -> Response:
         return visit.show_form("table_options.html", problem, table=table, given=given, most=VALUE_BYTES_MAX)
 
     @routes.get("/table-options")
-    async def ask(visit: Acts, name: str = "") -> Response:
-        table = find_table(await known_map.look(), name)
+    async def ask(visit: MayAdminister, name: str = "") -> Response:
+        table = find_table(await known_map.latest(), name)
         was = _options_of(table)
         given = (
             was | {"largest": was["was_largest"]} | {box: "on" for box in ("read_only", "grow") if was[f"was_{box}"]}
@@ -125,10 +125,10 @@ def _add_options(routes: APIRouter, parts: Parts) -> None:
         return form(visit, table, given, "")
 
     @routes.post("/table-options")
-    async def change(visit: Acts) -> Response:
+    async def change(visit: MayAdminister) -> Response:
         given = await form_of(visit.request)
         name, read_only = given.get("name", ""), "read_only" in given
-        table = find_table(await known_map.look(), name)
+        table = find_table(await known_map.latest(), name)
         given = _options_of(table) | given
         largest, problem = whole_number(given.get("largest", "") or "0", 0, VALUE_BYTES_MAX)
         if problem:
@@ -170,13 +170,13 @@ def _options_of(table: pb.TableRecord) -> dict[str, str]:
     return {"was_read_only": read_only, "was_grow": grow, "was_largest": str(table.options.value_bytes_max or "")}
 
 
-def _add_drop(routes: APIRouter, parts: Parts) -> None:
+def _add_drop(routes: APIRouter, parts: ConsoleContext) -> None:
     coordinators, known_map = parts.context.coordinators, parts.context.known_map
 
     async def confirm(visit: Visit, name: str, table_id: str = "", problem: str = "") -> Response:
         if name == DEFAULT_TABLE:
             raise PreconditionFailed("The default table cannot be dropped because KvDB clients depend on it.")
-        known = await known_map.look()
+        known = await known_map.latest()
         table = find_table(known, name)
         shards = known.view.shards.get(table.table_id, ())
         rows, all_counted = await count_rows(parts.context.orders, known.state, shards)
@@ -191,11 +191,11 @@ def _add_drop(routes: APIRouter, parts: Parts) -> None:
         )
 
     @routes.get("/drop-table")
-    async def ask(visit: Acts, name: str = "") -> Response:
+    async def ask(visit: MayAdminister, name: str = "") -> Response:
         return await confirm(visit, name)
 
     @routes.post("/drop-table")
-    async def drop(visit: Acts) -> Response:
+    async def drop(visit: MayAdminister) -> Response:
         given = await form_of(visit.request)
         name, table_id = given.get("name", ""), given.get("table_id", "")
         if not same_text(given.get("typed", ""), name):

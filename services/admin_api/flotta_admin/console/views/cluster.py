@@ -14,7 +14,7 @@ from starlette.responses import Response
 from flotta_admin.cluster.counted_map import CountedMap
 from flotta_admin.console.cluster_summary import still_works, summary_tiles
 from flotta_admin.console.subjects import Place, place_of, with_places
-from flotta_admin.console.visits import Parts, Sees
+from flotta_admin.console.visits import ConsoleContext, MayRead
 
 ROWS_MAX: Final = 20
 FIRST_S: Final = 0.25  # the first look at a large cluster can take longer; then the page says so
@@ -25,14 +25,14 @@ class ShownFinding(NamedTuple):
     place: Place | None  # the page where an operator can look further, or act
 
 
-def add_routes(routes: APIRouter, parts: Parts) -> None:
+def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     status = parts.context.status
 
     @routes.get("/")
-    async def cluster(visit: Sees) -> Response:
+    async def cluster(visit: MayRead) -> Response:
         try:
             async with asyncio.timeout(FIRST_S if parts.context.known_map.is_empty else None):
-                found, decisions, running = await asyncio.gather(status.look(), status.decisions(), status.running())
+                found, decisions, running = await asyncio.gather(status.latest(), status.decisions(), status.running())
         except TimeoutError:  # the requests keep running, for the next refresh
             found = None
         if found is None:

@@ -12,7 +12,7 @@ from starlette.responses import Response
 
 from flotta_admin.console.forms import field_and_reason, whole_number
 from flotta_admin.console.views.tables import link_to
-from flotta_admin.console.visits import Acts, Parts, Visit, form_of
+from flotta_admin.console.visits import ConsoleContext, MayAdminister, Visit, form_of
 from flotta_admin.models.tables import CreateTableRequest
 from flotta_admin.operations import table_commands
 
@@ -22,17 +22,17 @@ FIELDS: Final = {"name": "name", "num_shards": "shards", "replication_factor": "
 """Fields of requests to the coordinators, and those of the form."""
 
 
-def add_routes(routes: APIRouter, parts: Parts) -> None:
+def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     def form(visit: Visit, given: Mapping[str, str], problems: Mapping[str, str]) -> Response:
         status = 400 if problems else 200
         return visit.show("create_table.html", status, given=given, problems=problems)
 
     @routes.get("/create-table")
-    async def ask(visit: Acts, name: str = "") -> Response:
+    async def ask(visit: MayAdminister, name: str = "") -> Response:
         return form(visit, {"name": name, "shards": "1"}, {})
 
     @routes.post("/create-table")
-    async def create(visit: Acts) -> Response:
+    async def create(visit: MayAdminister) -> Response:
         given = await form_of(visit.request)
         name = given.get("name", "").strip()
         shards, shards_fault = whole_number(given.get("shards", ""), 1, SHARDS_MAX)

@@ -13,22 +13,22 @@ from starlette.responses import Response
 
 from flotta_admin.console import permission_effects
 from flotta_admin.console.views.access import find
-from flotta_admin.console.visits import Acts, Parts, Visit, form_of
+from flotta_admin.console.visits import ConsoleContext, MayAdminister, Visit, form_of
 from flotta_admin.models import credentials as models
 from flotta_admin.operations.credential_commands import CredentialCommands
 
 M = TypeVar("M", bound=BaseModel)
 
 
-def add_routes(routes: APIRouter, parts: Parts) -> None:
+def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     orders = CredentialCommands(parts.context.coordinators)
 
     @routes.get("/create-credential")
-    async def ask_create(visit: Acts) -> Response:
+    async def ask_create(visit: MayAdminister) -> Response:
         return _creation(visit, "")
 
     @routes.post("/create-credential")
-    async def create(visit: Acts) -> Response:
+    async def create(visit: MayAdminister) -> Response:
         given = await form_of(visit.request)
         name = given.get("name", "").strip()
         try:
@@ -43,7 +43,7 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         return _token(visit, made)
 
     @routes.get("/rotate-token")
-    async def ask_rotate(visit: Acts, name: str = "", keep_ms: str = "0") -> Response:
+    async def ask_rotate(visit: MayAdminister, name: str = "", keep_ms: str = "0") -> Response:
         found = find(await orders.known(), name)
         kept = _parse_form(models.RotateRequest, keep_ms=_number("keep_ms", keep_ms)).keep_ms
         old = f"Its old {'token' if found.tokens == 1 else 'tokens'}"
@@ -60,7 +60,7 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         )
 
     @routes.post("/rotate-token")
-    async def rotate(visit: Acts) -> Response:
+    async def rotate(visit: MayAdminister) -> Response:
         given = await form_of(visit.request)
         order = _parse_form(models.RotateRequest, keep_ms=_number("keep_ms", given.get("keep_ms", "0")))
         name = given.get("name", "")
@@ -74,7 +74,7 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         return _token(visit, made)
 
     @routes.get("/set-right")
-    async def ask_grant(visit: Acts) -> Response:
+    async def ask_grant(visit: MayAdminister) -> Response:
         given = dict(visit.request.query_params)
         name, order, known = given.get("name", ""), _grant(given), await orders.known()
         find(known, name)
@@ -89,17 +89,17 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         )
 
     @routes.post("/set-right")
-    async def grant(visit: Acts) -> Response:
+    async def grant(visit: MayAdminister) -> Response:
         given = await form_of(visit.request)
         done = await orders.grant(given.get("name", ""), _grant(given), visit.viewer.name)
         return visit.redirect(_page(done.name), f"{done.message}.")
 
     @routes.get("/drop-credential")
-    async def ask_drop(visit: Acts, name: str = "") -> Response:
+    async def ask_drop(visit: MayAdminister, name: str = "") -> Response:
         return await _dropping(visit, name, "")
 
     @routes.post("/drop-credential")
-    async def drop(visit: Acts) -> Response:
+    async def drop(visit: MayAdminister) -> Response:
         given = await form_of(visit.request)
         name = given.get("name", "")
         if given.get("typed", "").strip() != name:

@@ -36,7 +36,7 @@ from flotta_admin.console.key_display import (
     view_of,
 )
 from flotta_admin.console.sessions import Viewer
-from flotta_admin.console.visits import Parts, SignedIn, SignInNeeded, Visit, form_of, require_sign_in
+from flotta_admin.console.visits import ConsoleContext, SignedIn, SignInNeeded, Visit, form_of, require_sign_in
 
 FILE: Final = "file"
 TYPED_BYTES_MAX: Final = 1 << 20
@@ -68,7 +68,7 @@ class Typed:
         return cls(**{name: value for name, value in given.items() if name in names and isinstance(value, str)})
 
 
-def add_routes(routes: APIRouter, parts: Parts) -> None:
+def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     client = parts.context.keys
     clock = parts.context.clock
 

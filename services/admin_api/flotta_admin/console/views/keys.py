@@ -26,14 +26,14 @@ from flotta_admin.console.key_display import (
     size_of,
     view_of,
 )
-from flotta_admin.console.visits import Parts, SignedIn, form_of, reason_of
+from flotta_admin.console.visits import ConsoleContext, SignedIn, form_of, reason_of
 
 ROWS: Final = 100
 TABLES_SHOWN: Final = 100
 CHUNK_BYTES: Final = 64 << 10
 
 
-def add_routes(routes: APIRouter, parts: Parts) -> None:
+def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     client = parts.context.keys
 
     @routes.get("/keys")

@@ -12,7 +12,7 @@ from starlette.responses import Response
 from flotta_admin.console.forms import field_and_reason
 from flotta_admin.console.views.change_table import same_text
 from flotta_admin.console.views.tables import find_table, link_to
-from flotta_admin.console.visits import Acts, Parts, Visit, form_of
+from flotta_admin.console.visits import ConsoleContext, MayAdminister, Visit, form_of
 from flotta_admin.operations import mirror_commands
 
 PLANNED: Final = (
@@ -27,11 +27,11 @@ UNSAFE: Final = (
 )
 
 
-def add_routes(routes: APIRouter, parts: Parts) -> None:
+def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     coordinators = parts.context.coordinators
 
     async def find(name: str) -> MirrorReport:
-        known = await parts.context.known_map.look()
+        known = await parts.context.known_map.latest()
         table = find_table(known, name)
         reports = reports_of_list(await coordinators.mirrors(), known.state)
         found = next((one for one in reports if one.table_id == table.table_id), None)
@@ -53,11 +53,11 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         )
 
     @routes.get("/promote-mirror")
-    async def ask(visit: Acts, name: str = "", unsafe: str = "") -> Response:
+    async def ask(visit: MayAdminister, name: str = "", unsafe: str = "") -> Response:
         return await confirm(visit, name, unsafe=bool(unsafe))
 
     @routes.post("/promote-mirror")
-    async def promote(visit: Acts) -> Response:
+    async def promote(visit: MayAdminister) -> Response:
         given = await form_of(visit.request)
         name, unsafe = given.get("name", ""), bool(given.get("unsafe"))
         if unsafe and not same_text(given.get("typed", ""), name):
@@ -71,7 +71,7 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         return visit.redirect(link_to(name), f"{done.message}.")
 
     @routes.get("/cancel-promotion")
-    async def ask_cancel(visit: Acts, name: str = "") -> Response:
+    async def ask_cancel(visit: MayAdminister, name: str = "") -> Response:
         await find(name)
         return visit.confirm(
             title=f"Cancel the promotion of {name}",
@@ -85,7 +85,7 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         )
 
     @routes.post("/cancel-promotion")
-    async def cancel(visit: Acts) -> Response:
+    async def cancel(visit: MayAdminister) -> Response:
         name = (await form_of(visit.request)).get("name", "")
         done = await mirror_commands.cancel(coordinators, (await find(name)).name)
         return visit.redirect(link_to(name), f"{done.message}.")

@@ -13,11 +13,11 @@ from starlette.responses import Response
 
 from flotta_admin.console.cancel_effects import returns
 from flotta_admin.console.node_effects import forecast_drain, removed_at_once, status_effects
-from flotta_admin.console.views.nodes import Seen, look, page_of
-from flotta_admin.console.visits import Acts, Parts, Visit, form_of
+from flotta_admin.console.views.nodes import NodesSnapshot, page_of, read_nodes
+from flotta_admin.console.visits import ConsoleContext, MayAdminister, Visit, form_of
 
 
-def add_routes(routes: APIRouter, parts: Parts) -> None:
+def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     context = parts.context
 
     async def order(visit: Visit, node_id: str, method: str, message: Any) -> Response:
@@ -25,8 +25,8 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         return visit.redirect(page_of(node_id), sentence(reply.message))
 
     @routes.get("/drain")
-    async def ask_drain(visit: Acts, id: str) -> Response:
-        seen = await look(context)
+    async def ask_drain(visit: MayAdminister, id: str) -> Response:
+        seen = await read_nodes(context)
         seen.summary(id)
         return visit.confirm(
             title=f"Drain {id}?",
@@ -41,13 +41,13 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         )
 
     @routes.post("/drain")
-    async def drain(visit: Acts) -> Response:
+    async def drain(visit: MayAdminister) -> Response:
         node_id = (await form_of(visit.request)).get("id", "")
         return await order(visit, node_id, "DrainNode", pb.DrainNodeRequest(node_id=node_id))
 
     @routes.get("/end-drain")
-    async def ask_end(visit: Acts, id: str) -> Response:
-        summary = (await look(context)).summary(id)
+    async def ask_end(visit: MayAdminister, id: str) -> Response:
+        summary = (await read_nodes(context)).summary(id)
         left = f"{id} keeps the replicas that have not moved yet." if summary.replicas else f"{id} has no replicas."
         return visit.confirm(
             title=f"Stop draining {id}?",
@@ -58,11 +58,11 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         )
 
     @routes.post("/end-drain")
-    async def end_drain(visit: Acts) -> Response:
+    async def end_drain(visit: MayAdminister) -> Response:
         node_id = (await form_of(visit.request)).get("id", "")
         return await order(visit, node_id, "DrainNode", pb.DrainNodeRequest(node_id=node_id, cancel=True))
 
-    async def confirm_removal(visit: Visit, seen: Seen, node_id: str, problem: str = "") -> Response:
+    async def confirm_removal(visit: Visit, seen: NodesSnapshot, node_id: str, problem: str = "") -> Response:
         seen.summary(node_id)
         at_once = removed_at_once(seen.state, node_id, seen.drains.get(node_id, ""))
         if at_once:
@@ -80,13 +80,13 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         )
 
     @routes.get("/remove-node")
-    async def ask_remove(visit: Acts, id: str) -> Response:
-        return await confirm_removal(visit, await look(context), id)
+    async def ask_remove(visit: MayAdminister, id: str) -> Response:
+        return await confirm_removal(visit, await read_nodes(context), id)
 
     @routes.post("/remove-node")
-    async def remove(visit: Acts) -> Response:
+    async def remove(visit: MayAdminister) -> Response:
         given = await form_of(visit.request)
-        node_id, seen = given.get("id", ""), await look(context)
+        node_id, seen = given.get("id", ""), await read_nodes(context)
         if given.get("typed", "").strip() != node_id:
             return await confirm_removal(visit, seen, node_id, f"Type {node_id} to confirm. Nothing was changed.")
         if not removed_at_once(seen.state, node_id, seen.drains.get(node_id, "")):
@@ -96,7 +96,7 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         return visit.redirect("nodes", sentence(reply.message))
 
     async def status_form(visit: Visit, node_id: str, problem: str = "") -> Response:
-        seen = await look(context)
+        seen = await read_nodes(context)
         summary = seen.summary(node_id)
         return visit.show_form(
             "node_status.html",
@@ -109,11 +109,11 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         )
 
     @routes.get("/node-status")
-    async def ask_status(visit: Acts, id: str) -> Response:
+    async def ask_status(visit: MayAdminister, id: str) -> Response:
         return await status_form(visit, id)
 
     @routes.post("/node-status")
-    async def set_status(visit: Acts) -> Response:
+    async def set_status(visit: MayAdminister) -> Response:
         given = await form_of(visit.request)
         node_id, word = given.get("id", ""), given.get("status", "")
         try:
@@ -123,7 +123,7 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         return visit.redirect(page_of(node_id), f"{node_id} was set to {word}.")
 
 
-async def _forecast(seen: Seen, node_id: str) -> list[str]:
+async def _forecast(seen: NodesSnapshot, node_id: str) -> list[str]:
     """In a thread, because it looks at every shard."""
     found = await asyncio.to_thread(forecast_drain, seen.state, seen.nodes, node_id, seen.drains)
     return found.sentences()

@@ -22,7 +22,7 @@ from flotta_admin.cluster.decisions import find_decisions
 from flotta_admin.cluster.known_map import KnownMap
 from flotta_admin.console.nodes_overview import DRAINS, Drain, NodeSummary, drains, held_shards, summaries
 from flotta_admin.console.subjects import with_places
-from flotta_admin.console.visits import Parts, Sees
+from flotta_admin.console.visits import ConsoleContext, MayRead
 from flotta_admin.context import Context
 from flotta_admin.operations import restarts
 
@@ -35,7 +35,7 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class NodesSnapshot:
     """The cluster at one moment. While no coordinator leads, it is as it was last known."""
 
     known: KnownMap
@@ -82,16 +82,16 @@ def page_of(node_id: str) -> str:
     return f"node?id={quote(node_id, safe='')}"
 
 
-async def look(context: Context) -> Seen:
+async def read_nodes(context: Context) -> NodesSnapshot:
     """Does not wait long for processes that do not answer."""
-    status = await context.status.look()
+    status = await context.status.latest()
     if status is None:
-        known = await context.known_map.look()
+        known = await context.known_map.latest()
         overview = Overview((), (), findings=judge(known.state, shards=known.view.survey))
-        return Seen(known, known.state.nodes, overview, await _operations(context), is_early=True)
+        return NodesSnapshot(known, known.state.nodes, overview, await _operations(context), is_early=True)
     operations = await _operations(context) if status.answers.has_leader else ()
     nodes = with_notices(status.known.view, status.answers).nodes
-    return Seen(status.known, nodes, status.overview, operations)
+    return NodesSnapshot(status.known, nodes, status.overview, operations)
 
 
 async def _operations(context: Context) -> Sequence[operator_pb2.Job]:
@@ -102,13 +102,13 @@ async def _operations(context: Context) -> Sequence[operator_pb2.Job]:
         return ()
 
 
-def add_routes(routes: APIRouter, parts: Parts) -> None:
+def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     context, coordinators = parts.context, parts.context.coordinators
     answers = parts.answers
 
     @routes.get("/nodes")
-    async def nodes(visit: Sees, q: str = "", page: int = 1) -> Response:
-        seen = await look(context)
+    async def nodes(visit: MayRead, q: str = "", page: int = 1) -> Response:
+        seen = await read_nodes(context)
         every = seen.summaries()
         found = [one for one in every if _matches(one, q)]
         told: dict[str, list[str]] = {}
@@ -128,8 +128,8 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         )
 
     @routes.get("/node")
-    async def node(visit: Sees, id: str, page: int = 1) -> Response:
-        seen = await look(context)
+    async def node(visit: MayRead, id: str, page: int = 1) -> Response:
+        seen = await read_nodes(context)
         summary = seen.summary(id)
         held = await asyncio.to_thread(held_shards, seen.known.view, id)
         rows = Rows.of(held, page)

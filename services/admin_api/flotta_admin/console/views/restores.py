@@ -20,18 +20,18 @@ from starlette.responses import Response
 from flotta_admin.backups.copier import PlannedRestore
 from flotta_admin.backups.restorable import trial_command
 from flotta_admin.backups.saved_backups import SavedBackup
-from flotta_admin.console.visits import Acts, Parts, Sees, Visit, form_of
+from flotta_admin.console.visits import ConsoleContext, MayAdminister, MayRead, Visit, form_of
 from flotta_admin.context import check_disk
 
 SHOWN_MAX: Final = 100
 FIELDS: Final = ("from", "table", "as", "until", "shards", "replicas")
 
 
-def add_routes(routes: APIRouter, parts: Parts) -> None:
+def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     context = parts.context
 
     @routes.get("/backup")
-    async def backup(visit: Sees, name: str = "", q: str = "", after: str = "") -> Response:
+    async def backup(visit: MayRead, name: str = "", q: str = "", after: str = "") -> Response:
         found, root = await _find(parts, name)
         sizes = {}
         if not found.is_archive and found.is_complete and not found.damage:
@@ -52,13 +52,13 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         )
 
     @routes.get("/restore")
-    async def choose(visit: Acts) -> Response:
+    async def choose(visit: MayAdminister) -> Response:
         given = dict(visit.request.query_params)
         table = given.get("table", "")
         return await _form(visit, {"as": f"{table}-restored" if table else ""} | given)
 
     @routes.get("/restore-table")
-    async def ask(visit: Acts) -> Response:
+    async def ask(visit: MayAdminister) -> Response:
         given = dict(visit.request.query_params)
         try:
             directory, spec, until = _parse_form(given)
@@ -77,7 +77,7 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         )
 
     @routes.post("/restore-table")
-    async def restore(visit: Acts) -> Response:
+    async def restore(visit: MayAdminister) -> Response:
         given = await form_of(visit.request)
         try:
             directory, ordered, until = _parse_form(given)
@@ -89,7 +89,7 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         return visit.redirect("backups", text)
 
     @routes.get("/continue-restore")
-    async def ask_to_continue(visit: Acts) -> Response:
+    async def ask_to_continue(visit: MayAdminister) -> Response:
         directory = visit.request.query_params.get("from", "")
         await _unfinished(directory)
         await check_disk(context)
@@ -104,7 +104,7 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         )
 
     @routes.post("/continue-restore")
-    async def resume(visit: Acts) -> Response:
+    async def resume(visit: MayAdminister) -> Response:
         directory = (await form_of(visit.request)).get("from", "")
         await _unfinished(directory)
         await check_disk(context)
@@ -112,11 +112,11 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         return visit.redirect("backups", f"Restore resumed as operation {done.job.number}.")
 
     @routes.get("/abandon-restore")
-    async def ask_to_abandon(visit: Acts) -> Response:
+    async def ask_to_abandon(visit: MayAdminister) -> Response:
         return await _abandoning(visit, visit.request.query_params.get("from", ""))
 
     @routes.post("/abandon-restore")
-    async def abandon(visit: Acts) -> Response:
+    async def abandon(visit: MayAdminister) -> Response:
         given = await form_of(visit.request)
         directory = given.get("from", "")
         if given.get("typed", "").strip() != directory:
@@ -184,7 +184,7 @@ def _keys(rows: int, of: str = "") -> str:
     return f"1 key{of} is" if rows == 1 else f"{rows:,} keys{of} are"
 
 
-async def _find(parts: Parts, name: str) -> tuple[SavedBackup, str]:
+async def _find(parts: ConsoleContext, name: str) -> tuple[SavedBackup, str]:
     """The backup with this name, and where all are. The archive of this service may be in S3."""
     archiver = parts.context.archiver
     if in_s3(name) and archiver is not None and archiver.report.place == name:

@@ -10,14 +10,14 @@ from starlette.responses import JSONResponse, Response
 
 from flotta_admin.console.plots import Merged, PlotKind
 from flotta_admin.console.stats import CLUSTER, MetricsReader
-from flotta_admin.console.visits import Parts, Sees
+from flotta_admin.console.visits import ConsoleContext, MayRead
 
 
-def add_routes(routes: APIRouter, parts: Parts) -> None:
+def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     reader = MetricsReader(parts.context.coordinators, parts.context.orders, parts.context.figures)
 
     @routes.get("/figures")
-    async def figures(visit: Sees, of: str = CLUSTER) -> Response:
+    async def figures(visit: MayRead, of: str = CLUSTER) -> Response:
         """For `plots.js`. An error is a sentence among the notes."""
         try:
             found = await reader.read(of)
@@ -33,7 +33,7 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         )
 
     @routes.get("/plots")
-    async def plots(visit: Sees, of: str = CLUSTER) -> Response:
+    async def plots(visit: MayRead, of: str = CLUSTER) -> Response:
         found = await reader.read(of)
         merged = Merged(found.processes, parts.context.clock.wall_ms())
         drawn = [(kind, merged.drawn(kind)) for kind in found.plots]

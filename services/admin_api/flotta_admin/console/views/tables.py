@@ -22,7 +22,7 @@ from flotta_admin.cluster import convert
 from flotta_admin.cluster.known_map import KnownMap
 from flotta_admin.cluster.table_pages import matching, page_of
 from flotta_admin.console.views.nodes import Rows
-from flotta_admin.console.visits import Parts, Sees
+from flotta_admin.console.visits import ConsoleContext, MayRead
 from flotta_admin.models.operations import Operation
 
 ROWS: Final = 100
@@ -34,10 +34,10 @@ SHARDS_LOOKED_AT: Final = 20_000
 NEW: Final = TableHealth("CREATING", 0, 0)
 
 
-def add_routes(routes: APIRouter, parts: Parts) -> None:
+def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     @routes.get("/tables")
-    async def tables(visit: Sees, q: str = "", after: str = "", show: str = "") -> Response:
-        known = await parts.context.known_map.look()
+    async def tables(visit: MayRead, q: str = "", after: str = "", show: str = "") -> Response:
+        known = await parts.context.known_map.latest()
         every, health = known.view.tables, await asyncio.to_thread(lambda: known.view.health)
         text = q.strip()[:SEARCH_CHARS_MAX]
         found = matching(every, text) if text else every
@@ -58,8 +58,8 @@ def add_routes(routes: APIRouter, parts: Parts) -> None:
         return visit.show("tables.html", **content, **counts)
 
     @routes.get("/table")
-    async def table(visit: Sees, name: str = "", page: int = 1, why: str = "") -> Response:
-        known = await parts.context.known_map.look()
+    async def table(visit: MayRead, name: str = "", page: int = 1, why: str = "") -> Response:
+        known = await parts.context.known_map.latest()
         state = known.state
         found = find_table(known, name)
         every = (await asyncio.to_thread(lambda: known.view.shards)).get(found.table_id, ())
@@ -105,7 +105,9 @@ def link_to(name: str) -> str:
     return f"table?name={quote(name, safe='')}"
 
 
-async def _explain(parts: Parts, state: pb.ClusterState, ill: Sequence[str], first: str) -> dict[str, list[str]]:
+async def _explain(
+    parts: ConsoleContext, state: pb.ClusterState, ill: Sequence[str], first: str
+) -> dict[str, list[str]]:
     """Why shards are not healthy, and what comes next, for as many as there is time for. `first`: the one that the
     viewer asks about."""
     many = max(3, min(ROWS, SHARDS_LOOKED_AT // max(1, len(state.shards))))
@@ -128,13 +130,15 @@ async def _explain(parts: Parts, state: pb.ClusterState, ill: Sequence[str], fir
     return found
 
 
-async def _sizes(parts: Parts, table_id: str) -> ReadSizesResponse:
+async def _sizes(parts: ConsoleContext, table_id: str) -> ReadSizesResponse:
     """All sizes are unknown while no coordinator responds."""
     sizes = await parts.answers.get(f"sizes {table_id}", lambda: parts.context.coordinators.sizes(table_id))
     return ReadSizesResponse() if isinstance(sizes, str) else sizes
 
 
-async def _mirror(parts: Parts, state: pb.ClusterState, table: pb.TableRecord) -> tuple[dict[str, Any] | None, str]:
+async def _mirror(
+    parts: ConsoleContext, state: pb.ClusterState, table: pb.TableRecord
+) -> tuple[dict[str, Any] | None, str]:
     """The mirror that this table is, and what is not known about it, as a sentence."""
     if not table.options.HasField("mirror"):
         return None, ""
@@ -151,7 +155,7 @@ async def _mirror(parts: Parts, state: pb.ClusterState, table: pb.TableRecord) -
     return {"report": report, "state": state_of(report), "behind": behind(report)}, missing
 
 
-async def _operations(parts: Parts, table: pb.TableRecord, shard_ids: set[str]) -> tuple[list[Operation], str]:
+async def _operations(parts: ConsoleContext, table: pb.TableRecord, shard_ids: set[str]) -> tuple[list[Operation], str]:
     """The running operations about this table or its shards, and what is not known, as a sentence."""
     try:
         async with asyncio.timeout(EXPLAIN_S):

@@ -22,7 +22,7 @@ from dataclasses import replace
 from typing import Final
 
 from flotta_cluster.hashing import shard_name
-from flotta_cluster.text_format import way_between
+from flotta_cluster.text_format import describe_reshard
 
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.operation_commands import SwitchSplit
@@ -109,7 +109,7 @@ def change_shard_count(
         _split(draft, table, shards, multiple, num_shards)
     else:
         merge_transitions.begin(draft, table, num_shards, operation.number)
-    return way_between(table.num_shards, num_shards), operation.number
+    return describe_reshard(table.num_shards, num_shards), operation.number
 
 
 def switch_split(draft: Draft, command: SwitchSplit) -> Applied:

@@ -15,7 +15,7 @@ from flotta_runtime.security.credentials import ALL_ALLOWED
 
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.node_call import RequestFailed, answers_to
-from flotta_gateway.dispatch.shard_calls import PinnedCall, WatchedTable
+from flotta_gateway.dispatch.shard_calls import PinnedCall, PinnedTable
 from flotta_gateway.mirrors.replication.source_shard import row_of
 
 LAND_MS: Final = 20_000
@@ -39,7 +39,7 @@ class LocalShard:
     """All methods raise RequestFailed. `first_copy`: as in `MirrorOf`."""
 
     def __init__(
-        self, dispatcher: Dispatcher, table: WatchedTable, index: int, clock: Clock, first_copy: int = 0
+        self, dispatcher: Dispatcher, table: PinnedTable, index: int, clock: Clock, first_copy: int = 0
     ) -> None:
         self.first_copy = first_copy
         self._dispatcher = dispatcher
@@ -99,7 +99,7 @@ async def still_follows(dispatcher: Dispatcher, clock: Clock, table: str, table_
     """True only if the shard had taken no write of a client when this call began. The shard learns of its
     promotion before the gateway's map does."""
     try:
-        landed = await LocalShard(dispatcher, WatchedTable(table, table_id), index, clock).progress()
+        landed = await LocalShard(dispatcher, PinnedTable(table, table_id), index, clock).progress()
     except RequestFailed:
         return False
     return not landed.progress.ended_ms

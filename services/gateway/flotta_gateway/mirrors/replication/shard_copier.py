@@ -50,7 +50,7 @@ from flotta_gateway.mirrors.replication.source_shard import (
     check_history,
     check_source,
 )
-from flotta_gateway.mirrors.replication.source_throttle import SourceTurns
+from flotta_gateway.mirrors.replication.source_throttle import SourceThrottle
 from flotta_gateway.mirrors.replication.steps import fold
 from flotta_gateway.mirrors.replication.table_sources import TableSource
 
@@ -68,7 +68,7 @@ AT_SPLIT: Final = "the source has split its shards, and the mirror continues onc
 
 
 @dataclass(frozen=True, slots=True)
-class MirrorParts:
+class MirrorContext:
     """What all mirrors of a gateway share. `spawn` runs a task of the gateway."""
 
     source: TableSource
@@ -77,7 +77,7 @@ class MirrorParts:
     jitter: Callable[[], float]
     spawn: Callable[[str, Coroutine[Any, Any, None]], asyncio.Task[None]]
     rate: ChangeRate  # counts the changes of all mirrors
-    turns: SourceTurns
+    turns: SourceThrottle
     waits: IdleWaits = field(default_factory=IdleWaits)
     copying: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, COPIED_AT_ONCE))
     importing: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, COPIED_AT_ONCE))
@@ -91,12 +91,12 @@ class _MirrorTurn(NamedTuple):
     is_last: bool = True
 
 
-class ShardMirror:
+class ShardCopier:
     """`is_guarded`: no operator asked for this copy, so it begins only if the source once had the rows here."""
 
     def __init__(
         self,
-        parts: MirrorParts,
+        parts: MirrorContext,
         copy: int,
         source: FollowedShard,
         local: LocalShard,

@@ -23,7 +23,7 @@ from flotta_gateway.mirrors.failures import (
 from flotta_gateway.mirrors.forwarding import ANY_REVISION
 from flotta_gateway.mirrors.replication.local_shard import LocalShard
 from flotta_gateway.mirrors.replication.revision_waits import ReachedRevisions
-from flotta_gateway.mirrors.replication.shard_copier import CHECK_AFTER_MS, MirrorParts, ShardMirror
+from flotta_gateway.mirrors.replication.shard_copier import CHECK_AFTER_MS, MirrorContext, ShardCopier
 from flotta_gateway.mirrors.replication.source_shard import check_source
 from flotta_gateway.mirrors.replication.table_plan import LocalMirror
 
@@ -34,7 +34,7 @@ LINGER_MS: Final = 10_000  # and it stops this long after the last write
 
 
 class MirrorShard:
-    def __init__(self, parts: MirrorParts, mirror: LocalMirror, index: int) -> None:
+    def __init__(self, parts: MirrorContext, mirror: LocalMirror, index: int) -> None:
         self._parts = parts
         self._copy, self._is_guarded = mirror.of.copy, mirror.of.guarded
         self._name = f"mirror {mirror.table.table_id}-{index}"
@@ -42,7 +42,7 @@ class MirrorShard:
         self.source = parts.source.shard(of.cluster_id, of.table_id, mirror.name, residue)
         self.local = LocalShard(parts.dispatcher, mirror.table, index, parts.clock, of.first_copy)
         self.reached = ReachedRevisions(parts.clock)
-        self.following: ShardMirror | None = None
+        self.following: ShardCopier | None = None
         self._task: asyncio.Task[None] | None = None
         self._helper: asyncio.Task[None] | None = None
         self._only_helps = False  # this gateway follows the source only because writes wait
@@ -55,7 +55,7 @@ class MirrorShard:
         self._only_helps = False
         if self.following is None:
             parts = self._parts
-            self.following = ShardMirror(
+            self.following = ShardCopier(
                 parts, self._copy, self.source, self.local, self.reached, is_guarded=self._is_guarded
             )
             parts.waits.shards += 1
@@ -90,16 +90,16 @@ class MirrorShard:
     async def reach(self, revision: int, key: bytes | None, deadline_ms: float) -> int:
         """Wait until the shard shows a revision of the source. Returns a local revision that shows it. Raises
         NotReached at the deadline, or earlier if the shard is stalled until it is copied from scratch."""
-        self._look_soon()
+        self._start_source_check()
         if self._stopped is not None:
-            await self._looked(deadline_ms)
+            await self._await_source_check(deadline_ms)
         self._raise_if_stopped()
         if self._helper is None or self._helper.done():
             self._helper = self._parts.spawn(f"{self._name} writes", self._help())
         shown = await self.reached.wait((revision, key), deadline_ms)
         if revision > ANY_REVISION:
             # A source with older disks reuses revision numbers, so the shard seems to show them already.
-            await self._looked(deadline_ms)
+            await self._await_source_check(deadline_ms)
             self._raise_if_stopped()
         return shown
 
@@ -108,21 +108,21 @@ class MirrorShard:
         if stopped is not None:
             raise (MirrorStalled if isinstance(stopped, SourceDoubtful) else NotReached)(stopped.message)
 
-    def _look_soon(self) -> None:
+    def _start_source_check(self) -> None:
         """Look at the source after a silence, while it does the first write, and now and then while the shard stands
         still, because another gateway may follow the source with success."""
         now_ms = self._parts.clock.monotonic_ms()
         is_old = now_ms - self._looked_ms >= (CHECK_AFTER_MS if self._stopped is None else STANDS_MS)
         if is_old and (self._looking is None or self._looking.done()):
             self._looked_ms = now_ms
-            self._looking = self._parts.spawn(f"{self._name} check", self._look_at_source())
+            self._looking = self._parts.spawn(f"{self._name} check", self._check_source())
 
-    async def _looked(self, deadline_ms: float) -> None:
+    async def _await_source_check(self, deadline_ms: float) -> None:
         if self._looking is not None:
             left_ms = deadline_ms - self._parts.clock.monotonic_ms()
             await asyncio.wait((self._looking,), timeout=max(0.0, left_ms) / 1000)
 
-    async def _look_at_source(self) -> None:
+    async def _check_source(self) -> None:
         """Find out whether the source still has what the shard has copied."""
         with suppress(SourceLost, SourceRefused, SourceChanging, RequestFailed, ServiceError):  # nothing is known then
             at = (await self.local.progress()).progress
@@ -148,7 +148,7 @@ class MirrorShard:
                 continue
             idle_ms = 0
             with suppress(MirrorFailure, RequestFailed, ServiceError):  # the next look is soon
-                await self._look()
+                await self._poll_progress()
             stands_ms = self._parts.clock.monotonic_ms() - self.reached.moved_ms
             if self.reached.lowest_wanted and self.following is None and stands_ms >= STANDS_MS:
                 self.follow()
@@ -156,7 +156,7 @@ class MirrorShard:
         if self._only_helps:
             self.leave()
 
-    async def _look(self) -> None:
+    async def _poll_progress(self) -> None:
         if self.following is None:
             self.reached.land(await self.local.progress())
         if self.reached.lowest_wanted and self.reached.is_whole:

@@ -16,7 +16,7 @@ AT_ONCE: Final = 200  # shards
 LOST_EVERY_MS: Final = 10  # while the source does not answer, one shard asks in this time
 
 
-class SourceTurns:
+class SourceThrottle:
     """`here` is to be held for the question how far the mirror's shard is, then `there` for the first questions to the
     source."""
 

@@ -22,7 +22,7 @@ LATE_MS: Final = 1_000  # a source that answers does so by then
 OWN: Final = "mirror_source points to this cluster's own gateways, so nothing is mirrored: point it to another cluster"
 
 
-class SourceNews:
+class TableListPoller:
     def __init__(self, source: TableSource, clock: Clock) -> None:
         self._source = source
         self._clock = clock
@@ -43,7 +43,7 @@ class SourceNews:
         """Since the source last listed its tables, or since this gateway started."""
         return self._clock.monotonic_ms() - self._heard_ms
 
-    def await_until(self, at_ms: float, table_ids: Iterable[str]) -> None:
+    def poll_until(self, at_ms: float, table_ids: Iterable[str]) -> None:
         """Let the source answer as soon as its tables change, and otherwise at this time."""
         self.stop()
         if self._state:
@@ -58,7 +58,7 @@ class SourceNews:
             self._coming.cancel()
             self._coming = None
 
-    def have_come(self) -> bool:
+    def has_changed(self) -> bool:
         """Whether the tables have changed. After a failure, the source is asked again at the next look."""
         coming = self._coming
         if coming is None or not coming.done():

@@ -10,7 +10,7 @@ from flotta_proto.flotta.mirror_pb2 import MirrorStatus, RejoinMirrorRequest
 
 from flotta_gateway.mirrors.armada.source import CLUSTER as ARMADA
 from flotta_gateway.mirrors.failures import SourceDoubtful, SourceHistoryGone
-from flotta_gateway.mirrors.replication.shard_copier import MirrorParts, ShardMirror
+from flotta_gateway.mirrors.replication.shard_copier import MirrorContext, ShardCopier
 from flotta_gateway.mirrors.replication.shard_supervisor import MirrorShard
 from flotta_gateway.mirrors.replication.source_checks import newest_change
 from flotta_gateway.mirrors.replication.table_plan import LocalMirror
@@ -21,7 +21,7 @@ NAME_CHARS_MAX: Final = 50
 
 
 class TableMirror:
-    def __init__(self, parts: MirrorParts, mirror: LocalMirror) -> None:
+    def __init__(self, parts: MirrorContext, mirror: LocalMirror) -> None:
         self.mirror = mirror
         self._clock = parts.clock
         self.shards = [MirrorShard(parts, mirror, index) for index in range(mirror.num_shards)]
@@ -127,7 +127,7 @@ class TableMirror:
             newest_change_age_ms=max(0, self._clock.wall_ms() - changed_ms) if changed_ms else 0,
         )
 
-    def _following(self) -> list[ShardMirror]:
+    def _following(self) -> list[ShardCopier]:
         return [shard.following for shard in self.shards if shard.following is not None]
 
 

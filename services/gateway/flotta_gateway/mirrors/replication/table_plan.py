@@ -14,7 +14,7 @@ from flotta_proto.flotta.gateways_pb2 import Gateway
 from flotta_proto.flotta.mirror_pb2 import DescribeResponse, SourceTable
 from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
 
-from flotta_gateway.dispatch.shard_calls import WatchedTable
+from flotta_gateway.dispatch.shard_calls import PinnedTable
 
 DROP_AFTER_MS: Final = 300_000
 """So long a mirror that clients use outlives its source, because that may have been dropped by mistake. An operator who
@@ -24,7 +24,7 @@ orders a new copy ends this sooner."""
 class LocalMirror(NamedTuple):
     """A mirror on the map of this cluster. `name` is the one that clients use once all rows are copied."""
 
-    table: WatchedTable
+    table: PinnedTable
     name: str
     num_shards: int
     is_changing: bool  # its shards are being split or merged
@@ -43,7 +43,7 @@ def mirrors_of(current: ShardMap) -> dict[str, LocalMirror]:
         if table.options is not None and table.options.HasField("mirror"):
             of, count = table.options.mirror, table.num_shards
             is_changing = len(table.routes) != count or shard_name(table.table_id, count) in current.shards
-            known = WatchedTable(name, table.table_id)
+            known = PinnedTable(name, table.table_id)
             found[table.table_id] = LocalMirror(known, of.name or name, count, is_changing, of)
     return found
 
@@ -105,7 +105,7 @@ def missing_mirrors(tables: Iterable[SourceTable], current: ShardMap, is_wanted:
     return missing
 
 
-def rivals_in(gateways: Iterable[Gateway], source: str) -> list[Gateway]:
+def gateways_of_source(gateways: Iterable[Gateway], source: str) -> list[Gateway]:
     """Those that mirror a source, which divide its tables among them. The first of `gateways` always does."""
     own, *others = gateways
     return [own, *(one for one in others if one.mirror_source == source)]
@@ -143,7 +143,7 @@ def renewal_of(mirror: LocalMirror, there: SourceTables) -> Renewal | None:
     return Renewal("", source.num_shards)
 
 
-def heir_of(mirror: LocalMirror, there: SourceTables) -> Renewal | None:
+def replacement_of(mirror: LocalMirror, there: SourceTables) -> Renewal | None:
     """A new copy, of the table that has got the mirror's name at the source since its own source was dropped. A mirror
     cannot take over the rows of a table that spreads its keys in another way."""
     source = there.by_name.get(mirror.name)

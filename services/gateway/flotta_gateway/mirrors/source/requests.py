@@ -23,7 +23,7 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.security.credentials import PRESENTED
 
 from flotta_gateway.dispatch.node_call import answers_to
-from flotta_gateway.dispatch.shard_calls import PinnedCall, WatchedTable
+from flotta_gateway.dispatch.shard_calls import PinnedCall, PinnedTable
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.mirrors.source.rules import TAKEN, WITH_KEY, check_request, hide_holders
 from flotta_gateway.watches.feeds import OTHER_REPLICA_WAIT_MS
@@ -94,7 +94,7 @@ class SourceRequests:
             hide_holders(request.kind, reply)
         return reply
 
-    def _table_of(self, wanted: AskRequest) -> WatchedTable:
+    def _table_of(self, wanted: AskRequest) -> PinnedTable:
         """The table of a request that may be made."""
         kind, current = wanted.request.kind, self._gateway.scanner.maps.current
         if kind not in TAKEN:
@@ -115,10 +115,10 @@ class SourceRequests:
             raise PreconditionFailed(f"table {name} is a mirror here: send writes to the cluster that it follows")
         if is_restore_table(name):  # no client may see its rows yet
             raise PreconditionFailed(f"table {found.table_id} is still being filled")
-        return WatchedTable(name, found.table_id)
+        return PinnedTable(name, found.table_id)
 
     async def _ask(
-        self, table: WatchedTable, index: int, request: Operation, address: str, deadline_ms: float, weight: int = 1
+        self, table: PinnedTable, index: int, request: Operation, address: str, deadline_ms: float, weight: int = 1
     ) -> tuple[str, Reply]:
         def make(done: Callable[[Any], None]) -> PinnedCall:
             kind = _KeyedSourceCall if request.kind in WITH_KEY else PinnedCall
@@ -133,7 +133,7 @@ class SourceRequests:
         return (answer.address, reply_of(answer)) if isinstance(answer, Failure) else answer
 
     async def _ask_others(
-        self, table: WatchedTable, index: int, request: Operation, first: tuple[str, Reply], deadline_ms: float
+        self, table: PinnedTable, index: int, request: Operation, first: tuple[str, Reply], deadline_ms: float
     ) -> Reply:
         """The reply of the first replica that still knows the changes. If none does, it is that of the leader."""
         address, reply = first
@@ -148,7 +148,7 @@ class SourceRequests:
                     return _short_enough(found)
         return reply
 
-    def _count_rows(self, table: WatchedTable, request: Operation, reply: Reply) -> None:
+    def _count_rows(self, table: PinnedTable, request: Operation, reply: Reply) -> None:
         """Rows of scans and changes count as found keys for credentials with limits."""
         permissions = self._gateway.permissions
         if reply.code != Status.OK or not permissions.are_enforced or not permissions.caller().is_limited:
