@@ -216,7 +216,7 @@ class MatrixCluster:
         version = (await context.coordinators.state()).map_version
 
         async def is_current() -> bool:
-            return (await context.known_map.look()).state.map_version >= version
+            return (await context.known_map.latest()).state.map_version >= version
 
         await until(is_current)
 

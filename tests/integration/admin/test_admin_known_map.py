@@ -33,11 +33,11 @@ async def test_the_last_map_stays_while_nobody_leads(cluster: Cluster, service: 
     keeper: MapCache = service.context.known_map
     first = await keeper.latest()
     cluster.follow(-1)
-    found = await until(keeper.look, lambda known: known.silence)
+    found = await until(keeper.latest, lambda known: known.silence)
     assert (found.view, found.told_ms >= first.told_ms) == (first.view, True)
     assert "the coordinators have no leader" in found.silence
     cluster.follow(1)
-    await until(keeper.look, lambda known: not known.silence)
+    await until(keeper.latest, lambda known: not known.silence)
 
 
 async def test_there_is_no_map_before_a_coordinator_has_led(cluster: Cluster, service: AdminService) -> None:

@@ -203,12 +203,12 @@ async def test_a_large_map_is_kept_current_by_its_changes(stack: AsyncExitStack,
         assert (await init_when_nodes_beat(web, 4, 2)).status_code == 200
         await all_led(web)
     keeper = MapCache(coordinators, OwnCluster(), SYSTEM_CLOCK, whole_max=0)
-    first = await until(keeper.look, lambda known: known.told_ms)
+    first = await until(keeper.latest, lambda known: known.told_ms)
     assert await coordinators.map_changes(first.state.map_version) is None
     assert (await web.post("/admin/nodes/node-2/status", content="DEAD")).status_code == 200
     assert (await web.post("/admin/nodes", json={"node_id": "node-7", "address": "localhost:8007"})).status_code == 200
     with mock.patch.object(coordinators, "newer_state", side_effect=AssertionError("the whole map was fetched")):
-        found = await until(keeper.look, lambda known: "node-7" in known.state.nodes)
+        found = await until(keeper.latest, lambda known: "node-7" in known.state.nodes)
     assert found.state == await coordinators.state(all_tables=True)
     assert first.state.nodes["node-2"].status == coordinator_pb2.ALIVE, "others may still look at that version"
     await keeper.close()

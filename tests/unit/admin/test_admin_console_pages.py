@@ -127,7 +127,7 @@ async def test_a_browser_keeps_a_file_only_for_pages_of_the_same_release(browser
 async def test_many_viewers_of_a_table_ask_the_coordinator_once(
     browser: httpx.AsyncClient, context: mock.MagicMock
 ) -> None:
-    context.known_map.look = mock.AsyncMock(return_value=KnownMap(CountedMap(MAP), 1, ""))
+    context.known_map.latest = mock.AsyncMock(return_value=KnownMap(CountedMap(MAP), 1, ""))
     context.coordinators.operations = mock.AsyncMock(return_value=ListJobsResponse())
     context.coordinators.explain = mock.AsyncMock(return_value=ExplainShardResponse(now=["node-1 is away"]))
     context.coordinators.sizes = mock.AsyncMock(return_value=ReadSizesResponse())
@@ -141,7 +141,7 @@ async def test_many_viewers_of_a_table_ask_the_coordinator_once(
 async def test_backups_are_judged_by_the_last_known_map(context: mock.MagicMock) -> None:
     context.archiver = None
     context.backups.found = mock.AsyncMock(return_value=BackupList([], 0))
-    context.known_map.look = mock.AsyncMock(return_value=KnownMap(CountedMap(MAP), 1, "nobody leads"))
+    context.known_map.latest = mock.AsyncMock(return_value=KnownMap(CountedMap(MAP), 1, "nobody leads"))
     found = await backup_overview(context.backups, context.archiver, context.known_map, context.clock.wall_ms())
     assert found.judged.state == "bad"
     assert found.problem == "Cannot check for new tables without a backup: nobody leads"

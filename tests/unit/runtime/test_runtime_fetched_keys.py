@@ -285,5 +285,5 @@ async def test_a_key_server_that_is_away_lets_no_memory_grow() -> None:
         for number in range(first, first + fetched_keys.UNSIGNED_MAX):
             with pytest.raises(Unavailable):
                 keys.miss(f"Bearer {number}")
-        await keys._look()
+        await keys._refresh()
         assert len(keys._shown) == fetched_keys.UNSIGNED_MAX

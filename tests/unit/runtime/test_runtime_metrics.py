@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from flotta_runtime.metrics import SIZE_BUCKETS, Metrics
+from prometheus_client import Histogram
 
 SEEN = (0, 1, 1.5, 2, 3, 4096, 5000)
 
@@ -26,7 +27,7 @@ def test_a_counter_of_the_loop_reads_as_any_other() -> None:
 def test_a_histogram_of_the_loop_reads_as_any_other() -> None:
     metrics = Metrics("test")
     ours = metrics.loop_histogram("flotta_ours", "Seen.", SIZE_BUCKETS)
-    theirs = metrics.histogram("flotta_their", "Seen.", buckets=SIZE_BUCKETS)
+    theirs = Histogram("flotta_their", "Seen.", registry=metrics.registry, buckets=SIZE_BUCKETS)
     for value in SEEN:
         ours.observe(value)
         theirs.observe(value)
