@@ -14,8 +14,8 @@ from flotta_admin.backups.copier import Copier
 from flotta_admin.backups.inventory.backup_folder import BackupFolder
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.cluster.key_client import KeyClient
-from flotta_admin.cluster.known_map import MapKeeper
-from flotta_admin.cluster.probe import NodeCommands, NodeProbe
+from flotta_admin.cluster.known_map import MapCache
+from flotta_admin.cluster.node_clients import NodeCommands, NodeProbe
 from flotta_admin.cluster.status import StatusReader
 from flotta_admin.operations.compactions import Compactions
 from flotta_admin.operations.coordinator_recovery import RecoveryCommands
@@ -33,11 +33,11 @@ class Context:
     metrics: Metrics
     clock: Clock
     readiness: Callable[[], tuple[bool, str]]
-    known_map: MapKeeper
+    known_map: MapCache
     status: StatusReader
+    figures: StatsRecorder  # of this service
     archiver: Archiver | None = None  # None: this service archives nothing
     backups: BackupFolder | None = None  # None: this service has no `backup_dir`
-    figures: StatsRecorder | None = None  # of this service
 
 
 async def check_disk(context: Context) -> None:

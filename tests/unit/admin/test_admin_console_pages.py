@@ -13,7 +13,7 @@ from flotta_admin.backups.inventory.overview import backup_overview
 from flotta_admin.callers import NOT_KNOWN_YET, Caller, Callers, RefusedCaller
 from flotta_admin.cluster.counted_map import CountedMap
 from flotta_admin.cluster.known_map import KnownMap
-from flotta_admin.console.answers import AnswerCache
+from flotta_admin.console.answer_cache import AnswerCache
 from flotta_admin.console.app import make_console
 from flotta_admin.operations.seals import Seals
 from flotta_admin.operations.sign_in_codes import SignInCodes
@@ -24,6 +24,7 @@ from flotta_proto.flotta.operator_pb2 import ListJobsResponse
 from flotta_proto.flotta.sizes_pb2 import ReadSizesResponse
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_runtime.clock import SYSTEM_CLOCK
+from flotta_runtime.security.credentials import Credentials
 
 MAP = pb.ClusterState(
     map_version=1,
@@ -35,7 +36,7 @@ MAP = pb.ClusterState(
 
 @pytest.fixture
 def callers() -> Callers:
-    return Callers("key", None, SYSTEM_CLOCK)
+    return Callers("key", Credentials.unenforced(), SYSTEM_CLOCK)
 
 
 @pytest.fixture
@@ -126,7 +127,7 @@ async def test_a_browser_keeps_a_file_only_for_pages_of_the_same_release(browser
 async def test_many_viewers_of_a_table_ask_the_coordinator_once(
     browser: httpx.AsyncClient, context: mock.MagicMock
 ) -> None:
-    context.known_map.look = mock.AsyncMock(return_value=KnownMap(CountedMap(MAP), 1, ""))
+    context.known_map.latest = mock.AsyncMock(return_value=KnownMap(CountedMap(MAP), 1, ""))
     context.coordinators.operations = mock.AsyncMock(return_value=ListJobsResponse())
     context.coordinators.explain = mock.AsyncMock(return_value=ExplainShardResponse(now=["node-1 is away"]))
     context.coordinators.sizes = mock.AsyncMock(return_value=ReadSizesResponse())
@@ -140,7 +141,7 @@ async def test_many_viewers_of_a_table_ask_the_coordinator_once(
 async def test_backups_are_judged_by_the_last_known_map(context: mock.MagicMock) -> None:
     context.archiver = None
     context.backups.found = mock.AsyncMock(return_value=BackupList([], 0))
-    context.known_map.look = mock.AsyncMock(return_value=KnownMap(CountedMap(MAP), 1, "nobody leads"))
+    context.known_map.latest = mock.AsyncMock(return_value=KnownMap(CountedMap(MAP), 1, "nobody leads"))
     found = await backup_overview(context.backups, context.archiver, context.known_map, context.clock.wall_ms())
     assert found.judged.state == "bad"
     assert found.problem == "Cannot check for new tables without a backup: nobody leads"

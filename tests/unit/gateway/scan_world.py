@@ -10,13 +10,14 @@ from unittest.mock import patch
 
 from flotta_cluster.hashing import DEFAULT_TABLE, shard_name, table_key_hash
 from flotta_cluster.shard_map import ShardMap
-from flotta_gateway.dispatch.call import GatewayCall, RateLimiter, StorageLinks
+from flotta_gateway.dispatch.call import GatewayCall, StorageLinks
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.plain_requests import PlainRequests
 from flotta_gateway.faces.flotta.scans import page
 from flotta_gateway.scanner import Scanner
 from flotta_gateway.settings import GatewaySettings
 from flotta_gateway.storage_link import Attempt
+from flotta_gateway.tenant_rates import TenantRates
 from flotta_native import PlainRouter
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
 from flotta_proto.flotta.storage_pb2 import LINEARIZABLE, Operation, Reply
@@ -86,7 +87,7 @@ class ScanWorld:
         self,
         rows: dict[bytes, bytes],
         shards: int = 3,
-        admission: RateLimiter | None = None,
+        admission: TenantRates | None = None,
         memory_bytes_max: int = 256 << 20,
         plain: PlainRequests | None = None,
         table: str = DEFAULT_TABLE,

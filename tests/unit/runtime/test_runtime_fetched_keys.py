@@ -55,9 +55,8 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
 async def credentials_by(server: WebAnswers, **settings: object) -> AsyncIterator[Credentials]:
     """With one credential, billing, and the keys of `server`."""
     credentials = Credentials(SYSTEM_CLOCK)
-    signed = SignedTokens.of(Settings(token_keys_url=server.url, **settings))
+    signed = SignedTokens.of(Settings(token_keys_url=server.url, **settings), credentials)
     assert signed is not None
-    signed.check_for(credentials)
     credentials.take(pb.AccessState(credentials=[pb.Credential(name="billing")]))
     task = asyncio.create_task(signed.run())
     try:
@@ -148,8 +147,8 @@ async def test_a_wrong_answer_takes_no_keys_away(name: str, monkeypatch: pytest.
             with pytest.raises(Unavailable):
                 credentials.holder(token(NEW, "new"))
             async with asyncio.timeout(HELD_S):
-                assert credentials.next_look is not None
-                await credentials.next_look()
+                assert credentials.next_fetch is not None
+                await credentials.next_fetch()
             assert credentials.holder(token(OLD, "old")).name == "billing"
             with pytest.raises(Unavailable):
                 credentials.holder(token(NEW, "new"))
@@ -175,14 +174,14 @@ async def test_a_set_without_usable_keys_takes_the_old_ones_away(left: str) -> N
             with pytest.raises(Unavailable):
                 credentials.holder(token(NEW, "new"))
             async with asyncio.timeout(HELD_S):
-                assert credentials.next_look is not None
-                await credentials.next_look()
+                assert credentials.next_fetch is not None
+                await credentials.next_fetch()
             for presented in (token(OLD, "old"), token(NEW, "new")):
                 for _ in range(3):  # also after fetches that began when the token was known to be waiting
                     with pytest.raises(Unavailable):
                         credentials.holder(presented)
                     async with asyncio.timeout(HELD_S):
-                        await credentials.next_look()
+                        await credentials.next_fetch()
             server.answer = body(key_set(public(NEW, "new")))
             assert await until_known(credentials, token(NEW, "new")) == "billing"
 
@@ -197,8 +196,8 @@ async def test_a_key_that_was_taken_out_of_the_file_does_not_count(
     for file, text in ((path, key_set(public(OLD))), (other, left)):
         file.write_text(text)
         os.utime(file, (1, 1))
-    credentials, signed = Credentials(SYSTEM_CLOCK), SignedTokens(Settings(token_keys_file=path))
-    signed.check_for(credentials)
+    credentials = Credentials(SYSTEM_CLOCK)
+    signed = SignedTokens(Settings(token_keys_file=path), credentials)
     credentials.take(pb.AccessState(credentials=[pb.Credential(name="billing")]))
     assert credentials.holder(token(OLD)).name == "billing"
     changed = asyncio.Event()
@@ -286,5 +285,5 @@ async def test_a_key_server_that_is_away_lets_no_memory_grow() -> None:
         for number in range(first, first + fetched_keys.UNSIGNED_MAX):
             with pytest.raises(Unavailable):
                 keys.miss(f"Bearer {number}")
-        await keys._look()
+        await keys._refresh()
         assert len(keys._shown) == fetched_keys.UNSIGNED_MAX

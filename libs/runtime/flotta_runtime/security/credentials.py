@@ -18,13 +18,13 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from contextvars import ContextVar
 from hashlib import sha256
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Self
 
 from flotta_cluster.errors import PermissionDenied, Unauthenticated, Unavailable
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
 from flotta_proto.flotta import access_pb2 as pb
 
-from flotta_runtime.clock import Clock
+from flotta_runtime.clock import SYSTEM_CLOCK, Clock
 
 TRUSTED_MS: Final = 3_600_000
 SILENT_MS: Final = 10_000  # after this time the operator is warned
@@ -122,7 +122,7 @@ class Credentials:
     def __init__(self, clock: Clock, *, own: Mapping[str, KnownCredential] | None = None) -> None:
         self._clock = clock
         self.verify: Verify | None = None  # checks signed tokens, if the process accepts them
-        self.next_look: Callable[[], Awaitable[None]] | None = None  # waits for the next fetch of their keys
+        self.next_fetch: Callable[[], Awaitable[None]] | None = None  # waits for the next fetch of their keys
         self._own = {digest_of(token): (holder, 0) for token, holder in (own or {}).items()}
         self._by_name: dict[str, pb.Credential] = {}
         self._holders: dict[str, KnownCredential] = {}  # decoded on first use: each change brings all credentials
@@ -136,6 +136,13 @@ class Credentials:
         self.is_enforced = False
         self.anonymous = ALL_ALLOWED
         self.on_change: Callable[[], None] = lambda: None  # called when any right may have changed
+
+    @classmethod
+    def unenforced(cls) -> Self:
+        """The state of a cluster that has no credentials."""
+        credentials = cls(SYSTEM_CLOCK)
+        credentials.none_yet()
+        return credentials
 
     async def known(self) -> None:
         """Return once a coordinator has sent the credentials."""
@@ -222,11 +229,11 @@ class Credentials:
             try:
                 return self.holder(presented)
             except Unavailable:
-                if self.next_look is None:
+                if self.next_fetch is None:
                     raise
             async with asyncio.timeout(KNOWN_S):
                 while True:
-                    await self.next_look()
+                    await self.next_fetch()
                     with suppress(Unavailable):
                         return self.holder(presented)
         return self.holder(presented)

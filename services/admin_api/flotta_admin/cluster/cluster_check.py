@@ -20,7 +20,7 @@ from flotta_proto.kvdb import coordinator_pb2
 from flotta_admin.cluster import map_checks
 from flotta_admin.cluster.convert import natural_key
 from flotta_admin.cluster.coordinator import CoordinatorClient
-from flotta_admin.cluster.probe import NodeCommands
+from flotta_admin.cluster.node_clients import NodeCommands
 from flotta_admin.models.checks import Check, CheckedReplica, CheckedShard
 
 TRIES: Final = 12
@@ -40,11 +40,11 @@ async def check(coordinators: CoordinatorClient, orders: NodeCommands) -> Check:
     ]
     slots = asyncio.Semaphore(SHARDS_AT_ONCE)
 
-    async def look(shard_id: str) -> CheckedShard | None:
+    async def check_one(shard_id: str) -> CheckedShard | None:
         async with slots:
             return await _check_shard(coordinators, orders, shard_id, names[table_of(shard_id)])
 
-    looked = await asyncio.gather(*(look(shard_id) for shard_id in sorted(wanted, key=natural_key)))
+    looked = await asyncio.gather(*(check_one(shard_id) for shard_id in sorted(wanted, key=natural_key)))
     shards = [one for one in looked if one is not None]
     wrong = [f"{one.shard_id}: {one.text}" for one in shards if one.state in ("DIFFER", "SILENT")]
     return Check(

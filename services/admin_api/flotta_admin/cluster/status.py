@@ -32,8 +32,8 @@ from flotta_runtime.tls.process_tls import Tls
 
 from flotta_admin.cluster.cluster_status import ProcessAnswers, overview_of
 from flotta_admin.cluster.coordinator import CoordinatorClient
-from flotta_admin.cluster.known_map import KnownMap, MapKeeper
-from flotta_admin.cluster.probe import NodeProbe
+from flotta_admin.cluster.known_map import KnownMap, MapCache
+from flotta_admin.cluster.node_clients import NodeProbe
 
 T = TypeVar("T")
 
@@ -51,7 +51,7 @@ class NewestAnswer(Generic[T]):
         self._asking: asyncio.Task[None] | None = None
         self._next_ms = 0
 
-    async def look(self, wait_s: float) -> T | None:
+    async def latest(self, wait_s: float) -> T | None:
         """The newest answer, or the last one if that takes too long. None: there is none after `wait_s` either."""
         if self._clock.monotonic_ms() >= self._next_ms:
             if self._asking is None or self._asking.done():
@@ -92,17 +92,16 @@ class ClusterStatus:
 class StatusReader:
     def __init__(
         self,
-        addresses: tuple[str, ...],
         dial: Dial,
         own: OwnCluster,
         tls: Tls | None,
         coordinators: CoordinatorClient,
         probe: NodeProbe,
-        keeper: MapKeeper,
+        keeper: MapCache,
         clock: Clock,
     ) -> None:
         """`dial`: without the internal token, since anybody may have reported a gateway."""
-        self._addresses = tuple(dict.fromkeys(addresses))
+        self._addresses = tuple(dict.fromkeys(coordinators.addresses))
         self._channels = Channels(dial, CHANNELS_MAX)
         self._own = own
         self._tls = tls
@@ -114,21 +113,21 @@ class StatusReader:
         self._decisions = NewestAnswer(partial(coordinators.decisions, ListDecisionsRequest(limit=DECISIONS)), clock)
         self._operations = NewestAnswer(partial(coordinators.operations, ListJobsRequest()), clock)
 
-    async def look(self) -> ClusterStatus | None:
+    async def latest(self) -> ClusterStatus | None:
         """None: the answers take long, or the map that a coordinator has does. Ask again in a moment."""
-        known, answers = await asyncio.gather(self._keeper.look(), self._newest.look(WAIT_S))
+        known, answers = await asyncio.gather(self._keeper.latest(), self._newest.latest(WAIT_S))
         if answers is None or (answers.has_leader and not known.told_ms):
             return None
         return ClusterStatus(known, overview_of(known.view, answers), answers)
 
     async def decisions(self) -> Sequence[Decision] | None:
         """The newest decisions, newest first; None: no coordinator has reported any yet."""
-        found = await self._decisions.look(ANSWER_S)
+        found = await self._decisions.latest(ANSWER_S)
         return None if found is None else found.decisions[::-1]
 
     async def running(self) -> Sequence[Job] | None:
         """The running operations; None: no coordinator has reported them yet."""
-        found = await self._operations.look(ANSWER_S)
+        found = await self._operations.latest(ANSWER_S)
         return None if found is None else [one for one in found.jobs if one.status == "RUNNING"]
 
     async def close(self) -> None:
@@ -140,11 +139,11 @@ class StatusReader:
         has_leader = any(answer.map is not None for answer in told.answers)
         if has_leader:
             self._gateways = tuple(sorted(told.gateways))
-        view = (await self._keeper.look()).view
+        view = (await self._keeper.latest()).view
         gateways, nodes, mirrors = await asyncio.gather(
             asyncio.gather(*map(self._gateway, self._gateways[:GATEWAYS_MAX])),
             self._nodes({} if has_leader else {name: node.address for name, node in view.state.nodes.items()}),
-            self._mirrors() if has_leader and view.mirrors else _nothing(),
+            self._mirrors(are_expected=has_leader and bool(view.mirrors)),
         )
         silent = sorted(told.silent - {answer.peer.address for answer in gateways})
         probed = await of_silent_processes(view.state if has_leader else None, silent, self._tls)
@@ -165,9 +164,9 @@ class StatusReader:
         found = await asyncio.gather(*(self._probe.ping(address, node_id) for node_id, address in some.items()))
         return {node_id: answers for node_id, (answers, _) in zip(some, found, strict=True)}
 
-    async def _mirrors(self) -> ListMirrorsResponse | None:
+    async def _mirrors(self, *, are_expected: bool) -> ListMirrorsResponse | None:
         try:
-            return await self._coordinators.mirrors()
+            return await self._coordinators.mirrors() if are_expected else None
         except ServiceError:
             return None
 
@@ -185,7 +184,3 @@ async def _call(channel: grpc.aio.Channel, method: str, request: bytes, timeout_
         code, details, message = error.code().name, error.details() or "", b""
     trailers = {name: value for name, value in await call.trailing_metadata() or () if isinstance(value, str)}
     return questions.RpcAnswer(code, details, message, trailers)
-
-
-async def _nothing() -> None:
-    return None

@@ -29,14 +29,15 @@ from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
 from flotta_gateway.coordinators import CoordinatorChannels
 from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.mirrors.failures import MovedOn, SourceDoubtful, SourceRefused
-from flotta_gateway.mirrors.replication.shard_supervisor import MirrorParts, MirrorShard
+from flotta_gateway.mirrors.mirror_commands import COMMAND_TIMEOUT_MS
+from flotta_gateway.mirrors.replication.shard_copier import MirrorContext
+from flotta_gateway.mirrors.replication.shard_supervisor import MirrorShard
 from flotta_gateway.mirrors.replication.table_mirror import TableMirror
 from flotta_gateway.mirrors.replication.table_plan import SourceTables
 
 T = TypeVar("T")
 
 REACH_MS: Final = 60_000
-COMMAND_TIMEOUT_MS: Final = 30_000
 NO_REQUEST_IDS: Final = (
     "the source runs a release that cannot hand over request ids, so a retried write could be applied twice: "
     "upgrade it to let the promotion continue, or cancel the promotion"
@@ -50,7 +51,9 @@ OLD_NODES: Final = (
 class MirrorPromotion:
     """`own_id`: of this cluster."""
 
-    def __init__(self, parts: MirrorParts, coordinators: CoordinatorChannels, table: TableMirror, own_id: str) -> None:
+    def __init__(
+        self, parts: MirrorContext, coordinators: CoordinatorChannels, table: TableMirror, own_id: str
+    ) -> None:
         self._parts = parts
         self._coordinators = coordinators
         self._table = table

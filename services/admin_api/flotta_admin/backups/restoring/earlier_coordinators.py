@@ -14,7 +14,7 @@ from flotta_cluster.table_options import (
     OPTIONS,
 )
 from flotta_cluster.table_records import tables_of
-from flotta_cluster.wording import name_some
+from flotta_cluster.text_format import name_some
 from flotta_proto.flotta import operator_pb2 as pb
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
 

@@ -7,11 +7,10 @@ from typing import Final
 from fastapi import APIRouter
 from flotta_cluster.errors import NotFound
 from flotta_cluster.permissions import ANONYMOUS
-from starlette.requests import Request
 from starlette.responses import Response
 
-from flotta_admin.console import access_words
-from flotta_admin.console.parts import Parts, Sees
+from flotta_admin.console import permission_effects
+from flotta_admin.console.visits import ConsoleContext, MayRead
 from flotta_admin.models.credentials import Credential
 from flotta_admin.operations.credential_commands import CredentialCommands, KnownCredentials
 
@@ -21,41 +20,39 @@ KEEP_TIMES: Final = {"0": "none", "3600000": "1 hour", "86400000": "1 day", "604
 """How long the old tokens may count once there is a new one, by the time in ms."""
 
 
-def router(parts: Parts) -> APIRouter:
-    routes = APIRouter()
+def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     orders = CredentialCommands(parts.context.coordinators)
-    show = parts.pages.show
 
     @routes.get("/access")
-    async def access(request: Request, viewer: Sees, q: str = "", after: str = "") -> Response:
+    async def access(visit: MayRead, q: str = "", after: str = "") -> Response:
         known, log = await orders.known(), (await orders.log()).decisions
         found, following = known.page(q, after, SHOWN_MAX)
-        return show(
-            *(request, viewer, "access.html"),
+        return visit.show(
+            "access.html",
             open=_openness(known),
             found=found,
             following=following,
             changes=log[: -NEWEST_CHANGES - 1 : -1],
             q=q,
-            words=access_words,
+            words=permission_effects,
         )
 
     @routes.get("/access-log")
-    async def access_log(request: Request, viewer: Sees, q: str = "", before: int = 1 << 62) -> Response:
+    async def access_log(visit: MayRead, q: str = "", before: int = 1 << 62) -> Response:
         log = (await orders.log()).decisions
         found = [one for one in reversed(log) if one.number < before and (q in one.subject or q in one.reason)]
         following = found[SHOWN_MAX - 1].number if len(found) > SHOWN_MAX else 0
-        return show(request, viewer, "access_log.html", changes=found[:SHOWN_MAX], following=following, q=q)
+        return visit.show("access_log.html", changes=found[:SHOWN_MAX], following=following, q=q)
 
     @routes.get("/credential")
-    async def credential(request: Request, viewer: Sees, name: str = "", after: str = "") -> Response:
+    async def credential(visit: MayRead, name: str = "", after: str = "") -> Response:
         known, log = await orders.known(), (await orders.log()).decisions
         found = find(known, name)
         grants = [one for one in found.grants if one.scope != "table"]
         on_tables = (one for one in found.grants if one.scope == "table" and one.table > after)
         grants += sorted(on_tables, key=lambda one: one.table)
-        return show(
-            *(request, viewer, "credential.html"),
+        return visit.show(
+            "credential.html",
             found=found,
             grants=grants[:SHOWN_MAX],
             following=grants[SHOWN_MAX - 1].table if len(grants) > SHOWN_MAX else "",
@@ -64,21 +61,19 @@ def router(parts: Parts) -> APIRouter:
             open=_openness(known),
             changes=[one for one in log if one.subject == name][: -NEWEST_CHANGES - 1 : -1],
             keep_times=KEEP_TIMES,
-            words=access_words,
+            words=permission_effects,
         )
 
-    return routes
 
-
-def _openness(known: KnownCredentials) -> access_words.Openness:
-    return access_words.openness(known.find(ANONYMOUS), is_enforced=bool(known.state.credentials))
+def _openness(known: KnownCredentials) -> permission_effects.Openness:
+    return permission_effects.openness(known.find(ANONYMOUS), is_enforced=bool(known.state.credentials))
 
 
 def find(known: KnownCredentials, name: str) -> Credential:
     """`anonymous` is always there, with its first rights until they are changed."""
     found = known.find(name)
     if found is None and name == ANONYMOUS:
-        return Credential(name=ANONYMOUS, tokens=0, created_ms=0, grants=access_words.DEFAULT_GRANTS)
+        return Credential(name=ANONYMOUS, tokens=0, created_ms=0, grants=permission_effects.DEFAULT_GRANTS)
     if found is None:
         raise NotFound(f"Credential {name!r:.150} not found. It may have been dropped.")
     return found

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 from urllib.parse import quote
 
@@ -13,18 +14,15 @@ from flotta_cluster.errors import NotFound, ServiceError
 from flotta_cluster.health.findings import findings_about, judge
 from flotta_cluster.health.overview import Overview
 from flotta_proto.flotta import operator_pb2
-from flotta_proto.flotta.cluster_pb2 import ExplainShardResponse
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState, NodeRecord
-from starlette.requests import Request
 from starlette.responses import Response
 
 from flotta_admin.cluster.cluster_status import with_notices
 from flotta_admin.cluster.decisions import find_decisions
 from flotta_admin.cluster.known_map import KnownMap
-from flotta_admin.console.answers import AnswerCache
-from flotta_admin.console.nodes_overview import DRAINS, Drain, HeldShard, NodeSummary, drains, held_shards, summaries
-from flotta_admin.console.parts import Parts, Sees
-from flotta_admin.console.views.activity import with_places
+from flotta_admin.console.nodes_overview import DRAINS, Drain, NodeSummary, drains, held_shards, summaries
+from flotta_admin.console.subjects import with_places
+from flotta_admin.console.visits import ConsoleContext, MayRead
 from flotta_admin.context import Context
 from flotta_admin.operations import restarts
 
@@ -37,7 +35,7 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class NodesSnapshot:
     """The cluster at one moment. While no coordinator leads, it is as it was last known."""
 
     known: KnownMap
@@ -84,16 +82,16 @@ def page_of(node_id: str) -> str:
     return f"node?id={quote(node_id, safe='')}"
 
 
-async def look(context: Context) -> Seen:
+async def read_nodes(context: Context) -> NodesSnapshot:
     """Does not wait long for processes that do not answer."""
-    status = await context.status.look()
+    status = await context.status.latest()
     if status is None:
-        known = await context.known_map.look()
+        known = await context.known_map.latest()
         overview = Overview((), (), findings=judge(known.state, shards=known.view.survey))
-        return Seen(known, known.state.nodes, overview, await _operations(context), is_early=True)
+        return NodesSnapshot(known, known.state.nodes, overview, await _operations(context), is_early=True)
     operations = await _operations(context) if status.answers.has_leader else ()
     nodes = with_notices(status.known.view, status.answers).nodes
-    return Seen(status.known, nodes, status.overview, operations)
+    return NodesSnapshot(status.known, nodes, status.overview, operations)
 
 
 async def _operations(context: Context) -> Sequence[operator_pb2.Job]:
@@ -104,22 +102,19 @@ async def _operations(context: Context) -> Sequence[operator_pb2.Job]:
         return ()
 
 
-def router(parts: Parts) -> APIRouter:
-    routes = APIRouter()
+def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     context, coordinators = parts.context, parts.context.coordinators
     answers = parts.answers
 
     @routes.get("/nodes")
-    async def nodes(request: Request, viewer: Sees, q: str = "", page: int = 1) -> Response:
-        seen = await look(context)
+    async def nodes(visit: MayRead, q: str = "", page: int = 1) -> Response:
+        seen = await read_nodes(context)
         every = seen.summaries()
         found = [one for one in every if _matches(one, q)]
         told: dict[str, list[str]] = {}
         for one in seen.overview.findings:
             told.setdefault(one.subject, []).append(one.text)
-        return parts.pages.show(
-            request,
-            viewer,
+        return visit.show(
             "nodes.html",
             known=seen.known,
             total=len(every),
@@ -133,34 +128,28 @@ def router(parts: Parts) -> APIRouter:
         )
 
     @routes.get("/node")
-    async def node(request: Request, viewer: Sees, id: str, page: int = 1) -> Response:
-        seen = await look(context)
+    async def node(visit: MayRead, id: str, page: int = 1) -> Response:
+        seen = await read_nodes(context)
         summary = seen.summary(id)
         held = await asyncio.to_thread(held_shards, seen.known.view, id)
         rows = Rows.of(held, page)
         asked = [one for one in rows.shown if not one.is_well][:EXPLAINED_MAX]
-        ping, restart, decisions, *why = await asyncio.gather(
+        may_restart = partial(restarts.may_restart, coordinators, context.orders, context.recovery_commands, id)
+        running = (job for job in seen.operations if job.subject == id and job.status == "RUNNING")
+        results: list[Any] = await asyncio.gather(
             answers.get(f"ping {id}", lambda: context.probe.ping(summary.record.address, id)),
-            answers.get(f"restart {id}", lambda: _may_restart(context, id)),
+            answers.get(f"restart {id}", may_restart),
             answers.get(f"decisions {id}", lambda: find_decisions(coordinators, subject=id, limit=DECISIONS_SHOWN)),
-            *(_why(context, answers, one) for one in asked),
+            *(parts.explain(one.shard_id) for one in asked),
         )
-        return parts.pages.show(
-            request,
-            viewer,
+        ping, restart, decisions, *why = results
+        return visit.show(
             "node.html",
             known=seen.known,
             id=id,
             node=summary,
             problems=findings_about(seen.state, seen.overview.findings, id),
-            operation=next(
-                (
-                    one
-                    for one in seen.operations
-                    if one.subject == id and one.kind in DRAINS and one.status == "RUNNING"
-                ),
-                None,
-            ),
+            operation=next((job for job in running if job.kind in DRAINS), None),
             ping=(False, ping) if isinstance(ping, str) else ping,
             restart=restart,
             rows=rows,
@@ -170,18 +159,8 @@ def router(parts: Parts) -> APIRouter:
             decisions=decisions if isinstance(decisions, str) else with_places(seen.known.view, decisions),
         )
 
-    return routes
-
 
 def _matches(node: NodeSummary, words: str) -> bool:
     record = node.record
     text = f"{record.node_id} {record.address} {record.zone} {node.status} {node.drain} {record.detail.release}"
     return all(word in text.casefold() for word in words.casefold().split())
-
-
-async def _may_restart(context: Context, node_id: str) -> Any:
-    return await restarts.may_restart(context.coordinators, context.orders, context.recovery_commands, node_id)
-
-
-async def _why(context: Context, answers: AnswerCache, shard: HeldShard) -> ExplainShardResponse | str:
-    return await answers.get(f"why {shard.shard_id}", lambda: context.coordinators.explain(shard.shard_id))

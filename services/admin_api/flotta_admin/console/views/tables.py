@@ -16,13 +16,13 @@ from flotta_cluster.table_options import options_in_words
 from flotta_proto.flotta.operator_pb2 import ListJobsRequest
 from flotta_proto.flotta.sizes_pb2 import ReadSizesResponse
 from flotta_proto.kvdb import coordinator_pb2 as pb
-from starlette.requests import Request
 from starlette.responses import Response
 
 from flotta_admin.cluster import convert
 from flotta_admin.cluster.known_map import KnownMap
 from flotta_admin.cluster.table_pages import matching, page_of
-from flotta_admin.console.parts import Parts, Sees
+from flotta_admin.console.views.nodes import Rows
+from flotta_admin.console.visits import ConsoleContext, MayRead
 from flotta_admin.models.operations import Operation
 
 ROWS: Final = 100
@@ -34,12 +34,10 @@ SHARDS_LOOKED_AT: Final = 20_000
 NEW: Final = TableHealth("CREATING", 0, 0)
 
 
-def router(parts: Parts) -> APIRouter:
-    routes = APIRouter()
-
+def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     @routes.get("/tables")
-    async def tables(request: Request, viewer: Sees, q: str = "", after: str = "", show: str = "") -> Response:
-        known = await parts.context.known_map.look()
+    async def tables(visit: MayRead, q: str = "", after: str = "", show: str = "") -> Response:
+        known = await parts.context.known_map.latest()
         every, health = known.view.tables, await asyncio.to_thread(lambda: known.view.health)
         text = q.strip()[:SEARCH_CHARS_MAX]
         found = matching(every, text) if text else every
@@ -57,20 +55,18 @@ def router(parts: Parts) -> APIRouter:
         ]
         content: dict[str, Any] = {"text": text, "show": show, "page": page, "rows": rows, "known": known}
         counts = {"total": len(every), "found": len(found), "ill": len(ill)}
-        return parts.pages.show(request, viewer, "tables.html", **content, **counts)
+        return visit.show("tables.html", **content, **counts)
 
     @routes.get("/table")
-    async def table(request: Request, viewer: Sees, name: str = "", page: int = 1, why: str = "") -> Response:
-        known = await parts.context.known_map.look()
+    async def table(visit: MayRead, name: str = "", page: int = 1, why: str = "") -> Response:
+        known = await parts.context.known_map.latest()
         state = known.state
         found = find_table(known, name)
         every = (await asyncio.to_thread(lambda: known.view.shards)).get(found.table_id, ())
         judge = ShardJudge(state)
         shards = [(one, judge.state_of(one)) for one in every]
         shards.sort(key=lambda one: (one[0].shard_id != why, WORST_FIRST.index(one[1])))
-        pages = max(1, -(-len(shards) // ROWS))
-        page = min(max(page, 1), pages)
-        shown = shards[(page - 1) * ROWS : page * ROWS]
+        shown, page, pages = Rows.of(shards, page)
         reasons, (mirror, missing), (operations, late), sizes = await asyncio.gather(
             _explain(parts, state, [one.shard_id for one, health in shown if health != HEALTHY], why),
             _mirror(parts, state, found),
@@ -92,9 +88,7 @@ def router(parts: Parts) -> APIRouter:
             "operations": operations,
             "missing": [one for one in (missing, late) if one],
         }
-        return parts.pages.show(request, viewer, "table.html", page=page, pages=pages, total=len(shards), **content)
-
-    return routes
+        return visit.show("table.html", page=page, pages=pages, total=len(shards), **content)
 
 
 def find_table(known: KnownMap, name: str) -> pb.TableRecord:
@@ -111,7 +105,9 @@ def link_to(name: str) -> str:
     return f"table?name={quote(name, safe='')}"
 
 
-async def _explain(parts: Parts, state: pb.ClusterState, ill: Sequence[str], first: str) -> dict[str, list[str]]:
+async def _explain(
+    parts: ConsoleContext, state: pb.ClusterState, ill: Sequence[str], first: str
+) -> dict[str, list[str]]:
     """Why shards are not healthy, and what comes next, for as many as there is time for. `first`: the one that the
     viewer asks about."""
     many = max(3, min(ROWS, SHARDS_LOOKED_AT // max(1, len(state.shards))))
@@ -121,8 +117,7 @@ async def _explain(parts: Parts, state: pb.ClusterState, ill: Sequence[str], fir
 
     async def explain(shard_id: str) -> None:
         async with slots:
-            question = f"why {shard_id}"
-            told = await parts.answers.get(question, lambda: parts.context.coordinators.explain(shard_id))
+            told = await parts.explain(shard_id)
             if not isinstance(told, str):
                 found[shard_id] = [*told.now, *told.next]
 
@@ -135,13 +130,15 @@ async def _explain(parts: Parts, state: pb.ClusterState, ill: Sequence[str], fir
     return found
 
 
-async def _sizes(parts: Parts, table_id: str) -> ReadSizesResponse:
+async def _sizes(parts: ConsoleContext, table_id: str) -> ReadSizesResponse:
     """All sizes are unknown while no coordinator responds."""
     sizes = await parts.answers.get(f"sizes {table_id}", lambda: parts.context.coordinators.sizes(table_id))
     return ReadSizesResponse() if isinstance(sizes, str) else sizes
 
 
-async def _mirror(parts: Parts, state: pb.ClusterState, table: pb.TableRecord) -> tuple[dict[str, Any] | None, str]:
+async def _mirror(
+    parts: ConsoleContext, state: pb.ClusterState, table: pb.TableRecord
+) -> tuple[dict[str, Any] | None, str]:
     """The mirror that this table is, and what is not known about it, as a sentence."""
     if not table.options.HasField("mirror"):
         return None, ""
@@ -158,7 +155,7 @@ async def _mirror(parts: Parts, state: pb.ClusterState, table: pb.TableRecord) -
     return {"report": report, "state": state_of(report), "behind": behind(report)}, missing
 
 
-async def _operations(parts: Parts, table: pb.TableRecord, shard_ids: set[str]) -> tuple[list[Operation], str]:
+async def _operations(parts: ConsoleContext, table: pb.TableRecord, shard_ids: set[str]) -> tuple[list[Operation], str]:
     """The running operations about this table or its shards, and what is not known, as a sentence."""
     try:
         async with asyncio.timeout(EXPLAIN_S):

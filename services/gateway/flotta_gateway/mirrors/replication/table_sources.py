@@ -18,9 +18,9 @@ from flotta_gateway.core.scans import Residue
 from flotta_gateway.mirrors.armada.client import ArmadaClient
 from flotta_gateway.mirrors.armada.log import Spool
 from flotta_gateway.mirrors.armada.source import ArmadaSource
-from flotta_gateway.mirrors.mirror_settings import ARMADA, MirrorSettings
 from flotta_gateway.mirrors.replication.source_client import SourceClient
 from flotta_gateway.mirrors.replication.source_shard import FollowedShard
+from flotta_gateway.settings import ARMADA, GatewaySettings
 
 LOOK_MS: Final = 1_000
 
@@ -28,7 +28,7 @@ LOOK_MS: Final = 1_000
 class SourceToken:
     """Call it for the source's token. A replaced file is read within `LOOK_MS`; an unusable one changes nothing."""
 
-    def __init__(self, settings: MirrorSettings, clock: Clock) -> None:
+    def __init__(self, settings: GatewaySettings, clock: Clock) -> None:
         self._settings = settings
         self._clock = clock
         self._token = settings.source_token()
@@ -43,19 +43,14 @@ class SourceToken:
         now_ms = self._clock.monotonic_ms()
         if self._settings.mirror_token_file is not None and now_ms - self._looked_ms >= LOOK_MS:
             self._looked_ms = now_ms
-            self._look()
+            try:
+                self._token, self._trouble = self._settings.source_token(), ""
+            except ValueError as error:
+                if str(error) != self._trouble:
+                    log = get_logger("gateway.mirrors")
+                    log.error("the replaced token cannot be used; the old one stays in force", reason=str(error))
+                self._trouble = str(error)
         return self._token
-
-    def _look(self) -> None:
-        trouble = ""
-        try:
-            self._token = self._settings.source_token()
-        except ValueError as error:
-            trouble = str(error)
-            if trouble != self._trouble:
-                log = get_logger("gateway.mirrors")
-                log.error("the replaced token cannot be used; the old one stays in force", reason=trouble)
-        self._trouble = trouble
 
 
 class TableSource(Protocol):
@@ -85,7 +80,7 @@ class TableSource(Protocol):
     async def close(self) -> None: ...
 
 
-def open_source(settings: MirrorSettings, dial: Dial, clock: Clock) -> TableSource:
+def open_source(settings: GatewaySettings, dial: Dial, clock: Clock) -> TableSource:
     """`dial` makes a connection without the internal token."""
     if settings.mirror_source_kind == ARMADA:
         return ArmadaSource(ArmadaClient(settings.mirror_source, dial), clock, Spool(settings.mirror_spool_bytes_max))
