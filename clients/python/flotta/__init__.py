@@ -150,24 +150,30 @@ _MODULES = {
 """The module of each class in `flotta._sync`, and with `Async` before its name in `flotta._async`."""
 
 
-def _found(name: str) -> Any:
+def _lazy_attribute(name: str) -> Any:
     """Imports a client when it is first used: that takes long, and most programs need one kind."""
     if name == "__version__":
         from importlib.metadata import version
 
         return version("flotta")
     if name in ("key", "split_key"):
-        return globals().setdefault(name, getattr(import_module("flotta.keys"), name))
+        return globals().setdefault(name, _import_name("flotta.keys", name))
     module = _MODULES.get(name.removeprefix("Async"))
     if module is None:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     package = "_async" if name.startswith("Async") else "_sync"
-    globals()[name] = found = getattr(import_module(f"flotta.{package}.{module}"), name)
-    return found
+    return globals().setdefault(name, _import_name(f"flotta.{package}.{module}", name))
+
+
+def _import_name(module: str, name: str) -> Any:
+    try:
+        return getattr(import_module(module), name)
+    except AttributeError as error:  # `from flotta import …` would drop it, and say only "cannot import name"
+        raise ImportError(f"{module} cannot be imported: {error}", name=module) from error
 
 
 if not TYPE_CHECKING:  # otherwise a type checker would accept every name
-    __getattr__ = _found
+    __getattr__ = _lazy_attribute
 
 
 def __dir__() -> list[str]:

@@ -35,11 +35,9 @@ def main() -> None:
     """Run the command line. Ends with SystemExit."""
     os.environ.setdefault(RESOLVER_VARIABLE, RESOLVER)
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # the command itself explains failed handshakes
-    from flotta.command_line.output import nowhere, output
+    from flotta.command_line.output import set_up_streams
 
-    sys.stdout = nowhere() if sys.stdout is None else output(sys.stdout)
-    if sys.stderr is None:
-        sys.stderr = nowhere()
+    set_up_streams()
     words = sys.argv[1:]
     if words[:1] == ["help"]:
         words = [*words[1:], "--help"]

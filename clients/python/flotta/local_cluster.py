@@ -15,6 +15,7 @@ uses the same ports.
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Mapping
 from pathlib import Path
 from typing import IO, NamedTuple
@@ -137,6 +138,8 @@ def publish(directory: Path, addresses: Mapping[str, str]) -> IO[str]:
 
 def _can_lock(file: IO[str], kind: str) -> bool:
     """Lock the file: LOCK_EX to hold it, LOCK_SH to check that it is free. Also False if the system has no locks."""
+    if sys.platform == "win32":
+        return False
     try:
         import fcntl
 

@@ -5,11 +5,13 @@ Invariant: no error message contains the token, also not if the URL is malformed
 
 from __future__ import annotations
 
+import os
 import re
+import sys
 from typing import NamedTuple
 from urllib.parse import unquote
 
-from flotta_runtime.tls.tls_files import TlsFiles
+from flotta_runtime.tls.tls_files import WINDOWS_ROOTS, TlsFiles
 
 from flotta.errors import InvalidArgumentError
 
@@ -96,6 +98,11 @@ def _system_ca() -> str:
     import ssl
 
     paths = ssl.get_default_verify_paths()
+    if paths.openssl_cafile_env not in os.environ and paths.openssl_capath_env not in os.environ:
+        if sys.platform == "win32":
+            return WINDOWS_ROOTS
+        if sys.platform == "darwin":
+            return paths.cafile or "/etc/ssl/cert.pem"  # Python from python.org comes without CAs
     if (path := paths.cafile or paths.capath) is None:
         raise InvalidArgumentError("the URL needs the option ca, since this system has no trusted CAs")
     return path

@@ -6,7 +6,9 @@ measures lifetimes.
 
 from __future__ import annotations
 
+import sys
 import time
+from functools import partial
 from typing import Protocol
 
 
@@ -26,7 +28,11 @@ class Clock(Protocol):
         ...
 
 
-_ELAPSED = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)  # only Linux has CLOCK_BOOTTIME
+# These count during sleep: CLOCK_BOOTTIME on Linux, CLOCK_MONOTONIC on macOS, and the performance counter on Windows.
+if sys.platform != "win32" and hasattr(time, "clock_gettime_ns"):
+    _elapsed_ns = partial(time.clock_gettime_ns, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+else:
+    _elapsed_ns = partial(time.perf_counter_ns)
 
 
 class SystemClock:
@@ -39,7 +45,7 @@ class SystemClock:
         return time.monotonic_ns() // 1_000_000
 
     def elapsed_ms(self) -> int:
-        return time.clock_gettime_ns(_ELAPSED) // 1_000_000
+        return _elapsed_ns() // 1_000_000
 
 
 SYSTEM_CLOCK = SystemClock()

@@ -3,7 +3,7 @@ written by hand.
 
 Calls that tasks make in one turn of the loop are sent together. The next call of a lone task is sent at once. The
 socket is watched with `add_reader`: a transport of asyncio would stay open, and warn, when a program ends its loop
-without closing its client.
+without closing its client. A loop without `add_reader` gets a `SocketWatcher`.
 
 Invariants:
 - While calls are open, a timer of the loop refers to the connection and keeps it alive. Otherwise only its client
@@ -20,9 +20,11 @@ import os
 import time
 import weakref
 from collections.abc import Callable
+from functools import partial
 
 from flotta.transport.calls import Kind, Rpc
 from flotta.transport.liveness import TICK_S
+from flotta.transport.socket_watcher import SocketWatcher
 from flotta.transport.wire import BaseConnection, Job, Wire
 
 
@@ -37,8 +39,14 @@ class AsyncConnection(BaseConnection):
         self._is_writing = False  # the loop watches for room in the socket
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = math.inf
-        self._loop.add_reader(wire.socket.fileno(), _on_ready, weakref.ref(self))
-        self._forgotten = weakref.finalize(self, _forget, self._loop, wire)
+        self._watcher: SocketWatcher | None = None
+        self._forgotten: weakref.finalize[..., AsyncConnection]
+        try:
+            self._loop.add_reader(wire.socket.fileno(), _on_ready, weakref.ref(self))
+            self._forgotten = weakref.finalize(self, _forget, self._loop, wire)
+        except NotImplementedError:
+            self._watcher = SocketWatcher(self._loop, wire, partial(_on_ready, weakref.ref(self)))
+            self._forgotten = weakref.finalize(self, wire.core.end, "the client was garbage-collected")
         self._forgotten.atexit = False
 
     async def call(self, call: Rpc) -> None:
@@ -100,6 +108,9 @@ class AsyncConnection(BaseConnection):
             self._end()
 
     def _watch_writable(self) -> None:
+        if self._watcher is not None:
+            self._watcher.wake()
+            return
         self._is_writing = not self._is_writing
         if self._is_writing:
             self._loop.add_writer(self._wire.socket.fileno(), _on_ready, weakref.ref(self))
@@ -133,7 +144,10 @@ class AsyncConnection(BaseConnection):
         if self._timer is not None:
             self._timer.cancel()
         self._forgotten.detach()
-        _close(self._loop, self._wire)
+        if self._watcher is None:
+            _close(self._loop, self._wire)
+        else:
+            self._watcher.wake()
 
 
 def _wake(call: Rpc) -> None:

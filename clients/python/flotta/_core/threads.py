@@ -8,11 +8,14 @@ this also works for greenlets.
 from __future__ import annotations
 
 import _thread
+import sys
 import threading
+import time
 from collections.abc import Callable
 
 from flotta._core.interruptions import is_from_signal_handler
 
+_WAIT_S_MAX = 0.1 if sys.platform == "win32" else threading.TIMEOUT_MAX  # on Windows, Ctrl-C does not end an `acquire`
 Waiter = _thread.LockType
 """Its thread waits with `acquire`. It keeps a wake-up that comes earlier."""
 
@@ -64,8 +67,12 @@ class Event:
             waiter = new_waiter()
             try:
                 self._waiters.add(waiter)
+                until_s = time.monotonic() + timeout_s
+                while not self.is_set() and timeout_s > _WAIT_S_MAX:
+                    waiter.acquire(timeout=_WAIT_S_MAX)
+                    timeout_s = until_s - time.monotonic()
                 if not self.is_set():
-                    waiter.acquire(timeout=max(0.0, min(timeout_s, threading.TIMEOUT_MAX)))
+                    waiter.acquire(timeout=max(0.0, timeout_s))
             finally:
                 self._waiters.discard(waiter)
         return self._is_set

@@ -18,7 +18,6 @@ Invariants:
 from __future__ import annotations
 
 import os
-import socket
 import threading
 import time
 import weakref
@@ -42,10 +41,7 @@ _YIELD_S = 0.001  # it stops yielding after this time
 class Connection(BaseConnection):
     def __init__(self, wire: Wire, kind: Kind) -> None:
         super().__init__(wire)
-        self._bell, self._bell_push = pair = socket.socketpair()  # wakes the poller
-        wire.sockets += pair
-        for sock in pair:
-            sock.setblocking(False)
+        self._bell, self._bell_push = wire.wakeup_pair()  # wakes the poller
         self._roles: dict[int, Waiter] = {}  # `setdefault` takes a role and records its owner in one step
         self._threads: dict[Waiter, int] = {}  # all that are in `_run`
         self._sleeper: Waiter | None = None  # the poller, while it may be in `Wire.wait`

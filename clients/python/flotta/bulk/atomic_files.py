@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import os
+import sys
+import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
+
+_REPLACE_PAUSES_S = (0.01, 0.04, 0.15, 0.3, 0.5, 1.0) if sys.platform == "win32" else ()
 
 
 @contextmanager
@@ -19,12 +23,21 @@ def atomic_file(path: Path) -> Iterator[BinaryIO]:
         with beside.open("wb") as file:
             yield file
             file.flush()
-            os.fsync(file.fileno())
-        os.replace(beside, path)
+            _sync(file.fileno())
+        _replace(beside, path)
     except BaseException:
         beside.unlink(missing_ok=True)
         raise
     _sync_names(path.parent)
+
+
+def _replace(source: Path, target: Path) -> None:
+    """Windows refuses while either file is open, and virus scanners briefly open each new file."""
+    for pause_s in _REPLACE_PAUSES_S:
+        with suppress(PermissionError):
+            return os.replace(source, target)
+        time.sleep(pause_s)
+    return os.replace(source, target)
 
 
 def _sync_names(folder: Path) -> None:
@@ -32,6 +45,15 @@ def _sync_names(folder: Path) -> None:
         return
     descriptor = os.open(folder, os.O_RDONLY)
     try:
-        os.fsync(descriptor)
+        _sync(descriptor)
     finally:
         os.close(descriptor)
+
+
+def _sync(descriptor: int) -> None:
+    os.fsync(descriptor)
+    if sys.platform == "darwin":  # fsync leaves the data in the drive's cache there
+        import fcntl
+
+        with suppress(OSError):  # not all file systems support it
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)

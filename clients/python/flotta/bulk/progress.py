@@ -17,7 +17,7 @@ class ProgressLine:
         self._terminal = to.isatty()
         self._clock_s = clock_s
         self._next_s = clock_s() + (0 if self._terminal else LOG_EVERY_S)
-        self._shown = False
+        self._width = 0  # of the line; it is erased with spaces, since a Windows console may not know escape codes
 
     def update(self, text: str) -> None:
         """May be called often; shows only some of the texts."""
@@ -26,12 +26,12 @@ class ProgressLine:
             return
         self._next_s = now_s + (TERMINAL_EVERY_S if self._terminal else LOG_EVERY_S)
         text = printable(text).replace("\n", " ")
-        self._to.write(f"\r\x1b[K{text[:100]}" if self._terminal else f"flotta: {text}\n")
+        self._to.write(f"\r{text[:100].ljust(self._width)}" if self._terminal else f"flotta: {text}\n")
         self._to.flush()
-        self._shown = True
+        self._width = len(text[:100])
 
     def end(self) -> None:
         """Clear the line of a terminal."""
-        if self._terminal and self._shown:
-            self._to.write("\r\x1b[K")
+        if self._terminal and self._width:
+            self._to.write(f"\r{' ' * self._width}\r")
             self._to.flush()

@@ -8,8 +8,11 @@ from __future__ import annotations
 
 import http.client
 import json
+import socket
 import ssl
+import sys
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any, NoReturn
 from urllib.parse import quote, urlencode, urlsplit
 
@@ -19,6 +22,7 @@ from flotta_runtime.tls.process_tls import Tls, TlsError, TlsFiles
 from flotta_runtime.tls.ssl_contexts import client_ssl_context
 
 from flotta import errors
+from flotta._sync.primitives import run_all
 
 ANSWER_BYTES_MAX = 64 << 20
 
@@ -68,7 +72,12 @@ class AdminApi:
     def delete(self, *path: str) -> Any:
         return self._call("DELETE", path, {}, None)
 
-    def _call(
+    def _call(self, *request: Any) -> Any:
+        if sys.platform == "win32":  # Ctrl-C does not end a socket call there, so this thread only waits for another
+            return run_all([lambda: None, lambda: self._request(*request)])[1]
+        return self._request(*request)
+
+    def _request(
         self, method: str, path: tuple[str, ...], query: Mapping[str, str | int], body: bytes | None, kind: str = ""
     ) -> Any:
         target = (
@@ -135,22 +144,27 @@ class AdminApi:
 
     def _connection(self) -> http.client.HTTPConnection:
         host, port = self._url.hostname or "", self._url.port
-        if self._context is not None:
-            return _Https(host, port, self._timeout_s, self._context, self._server_name or host)
-        return http.client.HTTPConnection(host, port, timeout=self._timeout_s)
+        return _HttpConnection(host, port, self._timeout_s, self._context, self._server_name or host)
 
 
-class _Https(http.client.HTTPConnection):
-    """HTTPS that accepts only a certificate for `name`: `tls_server_name`, or the host if that is not set."""
+class _HttpConnection(http.client.HTTPConnection):
+    """With a `context`, HTTPS that accepts only a certificate for `name`: `tls_server_name`, or else the host."""
 
-    def __init__(self, host: str, port: int | None, timeout_s: float, context: ssl.SSLContext, name: str) -> None:
-        super().__init__(host, port or http.client.HTTPS_PORT, timeout=timeout_s)
+    def __init__(
+        self, host: str, port: int | None, timeout_s: float, context: ssl.SSLContext | None, name: str
+    ) -> None:
+        super().__init__(host, port or (http.client.HTTPS_PORT if context else None), timeout=timeout_s)
         self._context = context
         self._name = name
 
     def connect(self) -> None:
-        super().connect()
-        self.sock = self._context.wrap_socket(self.sock, server_hostname=self._name.removesuffix("."))
+        if sys.platform == "win32" and self.host == "localhost":  # Windows tries a closed port on ::1 for two seconds
+            with suppress(ConnectionRefusedError):
+                self.sock = socket.create_connection(("127.0.0.1", self.port), self.timeout)
+        if not self.sock:
+            super().connect()
+        if self._context is not None:
+            self.sock = self._context.wrap_socket(self.sock, server_hostname=self._name.removesuffix("."))
 
 
 def _raise(status: int, found: Any, key: str, *, reads: bool) -> NoReturn:

@@ -138,7 +138,7 @@ def scratch_cluster(timeout_ms: int) -> Iterator[ScratchCluster]:
 def _ended_by_signals() -> Iterator[None]:
     """SIGTERM and SIGHUP end this process as an exception does, which clears up. Signals that this process ignores, as
     after `nohup`, stay ignored."""
-    if threading.current_thread() is not threading.main_thread():
+    if sys.platform == "win32" or threading.current_thread() is not threading.main_thread():
         yield
         return
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import os
 import socket
+import sys
 import time
 from binascii import b2a_base64
 from collections.abc import Callable
@@ -32,6 +33,7 @@ from flotta.transport.wire import NO_SIGPIPE, Wire, describe
 PIPELINE_VARIABLE = "FLOTTA_PIPELINE"
 CONNECT_S = 5.0  # for each step with each address
 STAGGER_S = 0.25
+_SO_NOSIGPIPE = 0x1022  # from <sys/socket.h> on macOS
 _PROXY_ANSWER_BYTES_MAX = 16 << 10
 
 
@@ -69,13 +71,15 @@ class _Dial:
                 return
 
     def _resolve(self) -> list[tuple[int, Any]]:
-        if self._target.path:
+        if sys.platform != "win32" and self._target.path:
             return [(socket.AF_UNIX, self._target.path)]
         host, port = self._target[:2] if self._proxy is None else (self._proxy.hostname or "", self._proxy.port)
         try:  # bytes need no codec, which takes long to import
             places = socket.getaddrinfo(host.encode() if host.isascii() else host, port, type=socket.SOCK_STREAM)
         except (OSError, UnicodeError) as error:
             raise ValueError(f"the name {host} cannot be resolved: {describe(error)}") from error
+        if sys.platform == "win32" and host == "localhost":  # Windows tries a closed port on ::1 for two seconds
+            places.sort(key=lambda place: place[0] != socket.AF_INET)
         return [(family, place) for family, _, _, _, place in places]
 
     def _attempt(self, family: int, place: Any, ended: Event) -> None:
@@ -83,6 +87,8 @@ class _Dial:
         try:
             sock = unused.enter_context(socket.socket(family, socket.SOCK_STREAM))
             sock.settimeout(CONNECT_S)
+            if sys.platform == "darwin":  # Python may lack MSG_NOSIGNAL there
+                sock.setsockopt(socket.SOL_SOCKET, _SO_NOSIGPIPE, 1)
             sock.connect(place)
             is_connected = True
             if not self._target.path:

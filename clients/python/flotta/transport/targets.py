@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from ipaddress import ip_address, ip_network
@@ -31,6 +32,8 @@ def target_of(address: str) -> DialTarget:
     """For `host:port`, and gRPC's forms `dns:`, `ipv4:`, `ipv6:` and `unix:`. ValueError if it is malformed."""
     scheme, _, rest = unquote(address).partition(":")  # gRPC's forms are URIs
     if scheme == "unix":
+        if sys.platform == "win32":
+            raise ValueError('Python has no Unix sockets on Windows; write "host:port"')
         path = rest.removeprefix("//")
         if not path or (rest.startswith("//") and not path.startswith("/")):
             raise ValueError('write "unix:///absolute/path" or "unix:relative/path"')

@@ -13,7 +13,8 @@ from flotta.transport.wire import CLOSED_BY_PEER, NO_SIGPIPE
 
 _no_fork = threading.RLock()
 """Held for each step of a handshake: a child that is forked inside OpenSSL finds that library's locks taken."""
-os.register_at_fork(before=_no_fork.acquire, after_in_parent=_no_fork.release, after_in_child=_no_fork.release)
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(before=_no_fork.acquire, after_in_parent=_no_fork.release, after_in_child=_no_fork.release)
 
 
 class TlsLayer:

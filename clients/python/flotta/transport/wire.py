@@ -12,6 +12,7 @@ import math
 import os
 import select
 import socket
+import sys
 import time
 import weakref
 from abc import ABC, abstractmethod
@@ -93,7 +94,7 @@ class Wire:
 
     def wait(self, timeout_s: float, other: socket.socket | None = None) -> bool:
         """Block until `exchange` has something to do, or `other` can be read. Returns whether it can."""
-        if not hasattr(select, "poll"):  # eventlet removes it
+        if sys.platform == "win32" or not hasattr(select, "poll"):  # eventlet removes it
             reads = [self.socket, other] if other else [self.socket]
             try:
                 return other in select.select(reads, [self.socket] if self.unsent else [], [], timeout_s)[0]
@@ -107,6 +108,16 @@ class Wire:
             poll.register(other, select.POLLIN)
         ready = poll.poll(math.ceil(timeout_s * 1000))
         return other is not None and other.fileno() in dict(ready)
+
+    def wakeup_pair(self) -> tuple[socket.socket, socket.socket]:
+        """Sockets that are closed with this one. A byte sent on the second ends a `wait` for the first."""
+        pair = socket.socketpair()
+        self.sockets += pair
+        for sock in pair:
+            sock.setblocking(False)
+            if sys.platform == "win32":  # the pair is TCP there, so a byte could wait for a delayed ACK
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        return pair
 
     def close(self) -> None:
         """The socket must not be in use, because the next one can get the same descriptor."""
@@ -173,6 +184,8 @@ class BaseConnection(ABC):
 def describe(error: Exception) -> str:
     """Why a connection failed. A TLS alert or an early end is how a server refuses a certificate."""
     text = str(getattr(error, "strerror", None) or error)
+    if isinstance(error, ConnectionResetError | ConnectionAbortedError):
+        return "Connection reset by peer"  # `tls_hint` looks for this; Windows has other words, in the user's language
     is_refusal = CLOSED_BY_PEER not in text and any(word in text for word in ("ALERT", "EOF", "Broken pipe"))
     return f"{CLOSED_BY_PEER}: {text}" if is_refusal else text
 
@@ -194,4 +207,5 @@ def _close_in_child() -> None:
         wire.close()
 
 
-os.register_at_fork(after_in_child=_close_in_child)
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_close_in_child)

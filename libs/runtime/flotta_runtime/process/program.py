@@ -54,6 +54,8 @@ def how_to_install(extra: str) -> str:
     from importlib.metadata import PackageNotFoundError, distribution
     from urllib.parse import unquote
 
+    if sys.platform == "win32":
+        return "only the SDK and the command line run on Windows; use WSL or a container for the rest"
     try:
         origin = json.loads(distribution("flotta").read_text("direct_url.json") or "{}")
     except PackageNotFoundError:

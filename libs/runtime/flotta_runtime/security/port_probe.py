@@ -62,7 +62,7 @@ def _probe_with_tls(tls: Tls, place: tuple[str, int]) -> PortProbe:
             return PortProbe(True, "" if _greets(secured) else _refusal(tls))
     except ssl.SSLCertVerificationError as error:
         return PortProbe(True, f"answers with a certificate that is not trusted here ({error.verify_message})")
-    except (ssl.SSLError, ConnectionResetError) as error:
+    except (ssl.SSLError, ConnectionResetError, ConnectionAbortedError) as error:
         if "ALERT" in str(error):
             return PortProbe(True, f"answers, but refuses the TLS handshake ({getattr(error, 'reason', error)})")
     return PortProbe(True, "answers without TLS") if _answers_plaintext(place) else PortProbe()

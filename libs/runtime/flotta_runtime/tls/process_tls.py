@@ -12,6 +12,7 @@ Invariants:
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -19,6 +20,7 @@ from os import PathLike
 from typing import TYPE_CHECKING, Literal
 
 from flotta_runtime.tls.plaintext_clients import PlaintextClients
+from flotta_runtime.tls.tls_files import WINDOWS_ROOTS
 from flotta_runtime.tls.tls_files import TlsError as TlsError
 from flotta_runtime.tls.tls_files import TlsFiles as TlsFiles
 
@@ -219,6 +221,10 @@ def _read(files: TlsFiles) -> TlsContent:
 def _read_one(setting: str, path: str | PathLike[str] | None, sign: bytes, what: str) -> bytes:
     if path is None:
         return b""
+    if sys.platform == "win32" and path == WINDOWS_ROOTS:
+        from flotta_runtime.tls.ssl_contexts import windows_roots
+
+        return windows_roots()
     from pathlib import Path
 
     try:

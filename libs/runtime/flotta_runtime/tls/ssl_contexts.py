@@ -7,8 +7,12 @@ of a chain.
 from __future__ import annotations
 
 import ssl
+import sys
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
+
+from flotta_runtime.tls.tls_files import TlsError
 
 
 class CurrentContext(ssl.SSLContext):
@@ -34,3 +38,18 @@ def client_ssl_context(ca_pem: bytes | None = None) -> ssl.SSLContext:
 
 def set_verify_flags(context: ssl.SSLContext) -> None:
     context.verify_flags = (context.verify_flags | ssl.VERIFY_X509_PARTIAL_CHAIN) & ~ssl.VERIFY_X509_STRICT
+
+
+if sys.platform == "win32":
+
+    def windows_roots() -> bytes:
+        """The root CAs that Windows trusts for servers, as PEM. Never empty, which would turn TLS off."""
+        parser, roots = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), []
+        for certificate, encoding, purposes in ssl.enum_certificates("ROOT"):
+            if encoding == "x509_asn" and (purposes is True or ssl.Purpose.SERVER_AUTH.oid in (purposes or ())):
+                with suppress(ssl.SSLError):  # one that OpenSSL cannot parse must not disable the others
+                    parser.load_verify_locations(cadata=certificate)
+                    roots.append(ssl.DER_cert_to_PEM_cert(certificate))
+        if not roots:
+            raise TlsError("tls_ca_file is missing, and this system has no trusted CAs")
+        return "".join(sorted(roots)).encode()

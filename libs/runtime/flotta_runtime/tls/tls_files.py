@@ -36,6 +36,7 @@ class TlsFiles:
 
 
 NO_TLS = TlsFiles()
+WINDOWS_ROOTS = "<Windows root store>"  # as `ca_file`; no file can have this name there
 
 
 def _stamp(path: str | os.PathLike[str] | None) -> object:

@@ -39,6 +39,8 @@ from flotta.command_line.support import (
 )
 from flotta.errors import CompactedError
 
+KEYBOARD_SIGNALS = ("SIGINT", "SIGBREAK")  # Ctrl-C, and Ctrl-Break on Windows
+DEFERRED_SIGNALS = (*KEYBOARD_SIGNALS, "SIGTERM", "SIGHUP")
 POLL_MS = 250  # how often a wait checks that the reader is still there
 GRACE_S = 1.0  # after a signal, the reader has this long to take the rest of a change
 ATOMIC_BYTES = getattr(select, "PIPE_BUF", 512)  # a writable pipe takes this much at once, without blocking
@@ -103,8 +105,8 @@ def watch(
 
 
 class _Signals:
-    """Defers SIGINT, SIGTERM and SIGHUP to the next `interruptible` block, where they raise KeyboardInterrupt. The last
-    two are delivered again at the end, so that the parent process sees which signal ended the command."""
+    """Defers signals to the next `interruptible` block, where they raise KeyboardInterrupt. SIGTERM and SIGHUP
+    are delivered again at the end, so that the parent process sees which signal ended the command."""
 
     def __init__(self) -> None:
         self.deadline_s = math.inf  # for output; set by the first signal
@@ -115,13 +117,13 @@ class _Signals:
     def __enter__(self) -> Self:
         if threading.current_thread() is threading.main_thread():
             for number in signal.Signals:
-                if number.name in ("SIGINT", "SIGTERM", "SIGHUP") and signal.getsignal(number) is not signal.SIG_IGN:
+                if number.name in DEFERRED_SIGNALS and signal.getsignal(number) is not signal.SIG_IGN:
                     self._handlers.callback(signal.signal, number, signal.signal(number, self._handle))
         return self
 
     def __exit__(self, *_: object) -> None:
         self._handlers.close()
-        if self._received not in (None, signal.SIGINT):
+        if self._received is not None and signal.Signals(self._received).name not in KEYBOARD_SIGNALS:
             signal.raise_signal(self._received)
 
     def _handle(self, number: int, _: object) -> None:
@@ -146,16 +148,19 @@ class _Stream:
 
     def __init__(self, stream: TextIO, signals: _Signals) -> None:
         self._stream, self._signals = stream, signals
-        self._poll = None
-        with contextlib.suppress(AttributeError, OSError):  # Windows has no poll, and a replaced stream no descriptor
-            poll = select.poll()
-            poll.register(stream, select.POLLOUT)
+        self._poll: Any = None
+        with contextlib.suppress(AttributeError, OSError):  # a replaced stream has no descriptor
             self._file = getattr(stream.buffer, "raw", stream.buffer)
-            self._encoder = codecs.getincrementalencoder(stream.encoding)("backslashreplace")
-            self._poll = poll
+            self._encoder = codecs.getincrementalencoder(stream.encoding or "utf-8")("backslashreplace")
+            if sys.platform != "win32":
+                poll = select.poll()
+                poll.register(stream, select.POLLOUT)
+                self._poll = poll
 
     def has_reader(self) -> bool:
-        return not (self._poll and any(events & (select.POLLERR | select.POLLHUP) for _, events in self._poll.poll(0)))
+        if sys.platform == "win32" or self._poll is None:
+            return True
+        return not any(events & (select.POLLERR | select.POLLHUP) for _, events in self._poll.poll(0))
 
     def print(self, text: str) -> bool:
         """Whether all of `text` was written. If not, a pipe ends with a whole line, unless that line is very long."""
