@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs what `make test-system` needs beyond the build: a container engine with compose, mmdebstrap, network tools, grpcurl, helm,
 # an S3 store, systemd with its containers, Prometheus, a browser, nginx, HAProxy, and what the benchmark measures with and
-# compares with: h2load, etcd, Redis.
+# compares with: h2load, etcd, Redis. Also Wine with Windows' Python.
 set -euo pipefail
 compile() { # runs in parallel, because it takes longest and needs none of the packages
     "$(dirname "$0")/go_tools.sh" grpcurl helm
@@ -61,4 +61,5 @@ if [ $((${#packages[@]} + ${#proxies[@]})) -gt 0 ]; then
     [ ${#packages[@]} -eq 0 ] || install_packages "${packages[@]}"
     [ ${#proxies[@]} -eq 0 ] || install_without_services "${proxies[@]}"
 fi
+"$(dirname "$0")/setup_wine.sh" >/dev/null # after the other packages, because apt runs once at a time
 wait "$compiling"

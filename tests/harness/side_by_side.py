@@ -25,6 +25,7 @@ ALONE = (
 )
 TOGETHER = (
     "tests/e2e/test_kvdb_sequences.py",
+    "tests/e2e/test_windows.py",
     "tests/integration/dev/test_dev_mode.py",
     "tests/integration/dev/test_primatomic_locks.py",
 )

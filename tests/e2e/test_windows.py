@@ -1,0 +1,107 @@
+"""The SDK and the command line in Windows' Python under Wine, which has no server dependencies."""
+
+from __future__ import annotations
+
+import os
+import pty
+import re
+import shutil
+import subprocess
+import sysconfig
+import termios
+import tomllib
+from pathlib import Path
+
+import manual_examples
+import pytest
+from dev_process import dev
+from flotta import Client
+
+pytestmark = [pytest.mark.system, pytest.mark.timeout(600)]
+ROOT = Path(__file__).resolve().parents[2]
+
+
+class WindowsPython:
+    """Imports Flotta from the checkout, runs in `folder`, and finds the cluster there."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self._program = subprocess.check_output([ROOT / "scripts/setup_wine.sh"], text=True).strip()
+        (metadata,) = Path(sysconfig.get_path("purelib")).glob("flotta-*.dist-info")  # has the entry points
+        shutil.copytree(metadata, folder / metadata.name)
+        sources = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]["build"]["dev-mode-dirs"]
+        self._environ = {name: os.environ[name] for name in ("PATH", "HOME")} | {
+            "PYTHONPATH": ";".join(f"Z:{ROOT / path}" for path in (folder, *sources)),
+            "FLOTTA_DATA": "data",
+        }
+
+    def start(self, *words: str, terminal: int | None = None) -> subprocess.Popen[bytes]:
+        streams = dict.fromkeys(("stdin", "stdout", "stderr"), terminal or subprocess.PIPE)
+        session = ("setsid", "--ctty") if terminal else ()
+        return subprocess.Popen([*session, self._program, *words], cwd=self.folder, env=self._environ, **streams)
+
+    def run(self, *words: str, code: int = 0) -> str:
+        with self.start(*words) as process:
+            try:
+                output = b"".join(process.communicate()).decode(errors="replace")
+            finally:
+                process.kill()
+        assert process.returncode == code, output
+        return output
+
+
+@pytest.fixture(scope="module")
+def windows(tmp_path_factory):
+    python = WindowsPython(tmp_path_factory.mktemp("windows"))
+    # Wine starts its services with the first program, and stops them after the last.
+    with python.start("-c", "import sys; print(sys.platform, flush=True); sys.stdin.read()") as first:
+        assert first.stdout.readline().strip() == b"win32"
+        yield python
+
+
+@pytest.fixture(scope="module")
+def cluster(windows):
+    with dev(windows.folder / "data", "--shards", "4", **manual_examples.write_functions(windows.folder)) as run:
+        run.announced()
+        yield run
+
+
+def test_portable_suite_passes(windows):
+    folder = f"Z:{ROOT}/tests/portable"
+    output = windows.run("-m", "pytest", "-c", f"{folder}/standalone.ini", folder)
+    print(re.findall(r"= (\d+ passed) in ", output)[0])
+
+
+def test_manual_examples_pass(windows, cluster):
+    output = windows.run(f"Z:{manual_examples.__file__}")
+    assert re.fullmatch(r"\d{3} examples passed\s*", output)
+    print(output)
+
+
+def test_commands_reach_coordinators_and_admin_service(windows, cluster):
+    assert "ALIVE" in windows.run("-m", "flotta", "nodes", "--timeout", "1m")
+    assert "anonymous" in windows.run("-m", "flotta", "credential", "list", "--timeout", "1m")
+
+
+def test_dev_explains_where_servers_run(windows):
+    assert "use WSL or a container" in windows.run("-m", "flotta", "dev", code=2)
+
+
+def test_console_shows_unicode_and_delivers_ctrl_c(windows, cluster):
+    with Client(cluster.endpoints()["gateway"], timeout_ms=60_000) as client:
+        client.create_table("console")
+        client.table("console").put("k", "größe-ключ-end")
+    ours, theirs = pty.openpty()
+    termios.tcsetwinsize(theirs, (24, 200))
+    words = ("-m", "flotta", "watch", "--present", "--table", "console", "--timeout", "1m")
+    with open(ours, "r+b", buffering=0) as terminal, windows.start(*words, terminal=theirs) as process:
+        os.close(theirs)
+        try:
+            screen = b""
+            while b"-end" not in screen:
+                screen += terminal.read(4096)
+            assert "größe-ключ-end" in screen.decode()
+            terminal.write(b"\x03")
+            assert process.wait(60) == 0
+        finally:
+            process.kill()
