@@ -7,13 +7,15 @@ version=3.12
 dependencies=$(python3 -c 'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["project"]["dependencies"], sep="\n")')
 digest=$(cat - scripts/setup_wine.sh constraints.txt tests/portable/requirements.txt <<<"$dependencies" | sha256sum)
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/flotta/wine
-environment="WINEPREFIX=$(printf %q "$cache/prefix") WINEDEBUG=-all WINEDLLOVERRIDES=mscoree,mshtml,winemenubuilder.exe= DISPLAY= LC_ALL=C.UTF-8"
+
+# No .NET, browser, menu entries or device drivers: the SDK needs none, and the drivers slow down every `stat`.
+environment="WINEPREFIX=$(printf %q "$cache/prefix") WINEDEBUG=-all WINEDLLOVERRIDES=mscoree,mshtml,winemenubuilder.exe,winedevice.exe= DISPLAY= LC_ALL=C.UTF-8"
 
 install_python() {
     micromamba create --yes --quiet --platform win-64 --prefix "$cache/env" --channel conda-forge "python=$version"
     rm -rf "$cache/env/lib" # pip, in a Unix layout; it would collide with Lib
     # pip evaluates markers for this system, so it would miss colorama, which typer and pytest need on Windows.
-    python3 -m pip install --quiet --no-compile --root-user-action ignore --only-binary :all: --platform win_amd64 \
+    python3 -m pip install --quiet --no-compile --no-warn-conflicts --root-user-action ignore --only-binary :all: --platform win_amd64 \
         --python-version "$version" --target "$cache/env/Lib/site-packages" \
         --requirement tests/portable/requirements.txt --requirement <(echo "$dependencies") colorama
 }
