@@ -7,7 +7,6 @@ import socket
 import subprocess
 import sys
 from types import SimpleNamespace
-
 from unittest import mock
 
 import pytest

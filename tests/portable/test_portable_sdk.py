@@ -14,7 +14,7 @@ import pytest
 from certificates import Authority
 from flotta import AsyncClient, Client, InvalidArgumentError, OutcomeUnknownError, UnavailableError
 from flotta._async import connection, lock_heartbeat
-from flotta._core.threads import Event
+from flotta._threads import Event
 from flotta.transport import socket_watcher, targets
 from flotta.transport.wire import describe
 from flotta_runtime.tls.process_tls import is_refusal

@@ -9,6 +9,7 @@ b'hello'
 `AsyncClient` offers the same API for asyncio.
 """
 
+import os
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
@@ -35,6 +36,7 @@ from flotta.errors import (
 )
 from flotta.models import (
     Call,
+    Codec,
     Consistency,
     Data,
     Delete,
@@ -49,7 +51,6 @@ from flotta.models import (
     TableInfo,
 )
 from flotta.urls import split_url
-from flotta.values import Codec
 
 if TYPE_CHECKING:
     from flotta._async.client import AsyncClient
@@ -76,6 +77,7 @@ if TYPE_CHECKING:
 
     __version__: str
 
+__path__.append(os.path.join(__path__[0], "_deprecated"))
 __all__ = [
     "AlreadyExistsError",
     "AsyncClient",

@@ -13,7 +13,7 @@ import threading
 import time
 from collections.abc import Callable
 
-from flotta._core.interruptions import is_from_signal_handler
+from flotta._interruptions import is_from_signal_handler
 
 _WAIT_S_MAX = 0.1 if sys.platform == "win32" else threading.TIMEOUT_MAX  # on Windows, Ctrl-C does not end an `acquire`
 Waiter = _thread.LockType

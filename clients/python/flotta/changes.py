@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import MutableMapping, Sequence
-from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, Generic
+from dataclasses import dataclass, field
+from typing import Generic
 
 from flotta_cluster.hashing import shard_index, tag_of
 
 from flotta.models import Entry, V
-
-if TYPE_CHECKING:
-    from flotta.values import Values
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,13 +44,6 @@ class Change(Generic[V]):
             for (key, value), times in zip(self.rows, self._times, strict=True)
             if value is not None
         ]
-
-    def _decoded(self: Change, values: Values | None) -> Change[Any]:
-        if values is None:
-            return self
-        return replace(
-            self, rows=[(key, data if data is None else values.decode(key, data)) for key, data in self.rows]
-        )
 
     def clears(self, key: bytes) -> bool:
         """Whether `key` is in a deleted range, and belongs to this shard."""

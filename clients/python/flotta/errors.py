@@ -7,10 +7,7 @@ were applied. A missing key is not an error: `get` and `delete` return None.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from flotta.changes import Change
+from flotta.changes import Change
 
 
 class FlottaError(Exception):

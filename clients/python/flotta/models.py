@@ -7,7 +7,7 @@ import enum
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta
-from typing import Any, Generic
+from typing import Any, Generic, Protocol
 
 from typing_extensions import TypeVar
 
@@ -15,8 +15,21 @@ Data = str | bytes | bytearray | memoryview
 """Keys and values; a `str` is encoded as UTF-8."""
 Duration = float | timedelta
 """A number of milliseconds, or a timedelta."""
+T = TypeVar("T")
 V = TypeVar("V", default=bytes)
 """The type of a table's values."""
+
+
+class Codec(Protocol[T]):
+    """Any object with these two methods can be passed to `Client.table` in place of a type."""
+
+    def encode(self, value: T, /) -> bytes:
+        """Return the bytes to store. Exceptions are re-raised as InvalidArgumentError."""
+        ...
+
+    def decode(self, data: bytes, /) -> T:
+        """Return the value for the stored bytes. Exceptions are re-raised as DecodeError."""
+        ...
 
 
 class Consistency(enum.IntEnum):

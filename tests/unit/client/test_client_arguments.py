@@ -13,8 +13,8 @@ import pytest
 from flotta import AsyncClient, Call, Client, Consistency, Delete, Get, InvalidArgumentError, OutcomeUnknownError, Put
 from flotta._core import token_file
 from flotta._core.addresses import AddressError, parse
-from flotta._core.arguments import shown, token_of
-from flotta._core.rpc_failures import not_reached, raise_transport
+from flotta._core.arguments import auth_metadata, token_of
+from flotta._core.rpc_failures import raise_transport, unreachable_error
 from flotta.transport.status import Code, RpcError
 from flotta_proto.kvdb import gateway_pb2 as gw
 
@@ -223,7 +223,7 @@ def test_a_call_that_is_not_answered_says_where_to_look():
     ],
 )
 def test_connection_errors_are_explained(reason, words):
-    assert words in str(not_reached("a:1", reason, "", False, None))
+    assert words in str(unreachable_error("a:1", reason, "", False, None))
 
 
 def test_a_list_of_several_kinds_has_a_type():
@@ -296,11 +296,11 @@ async def test_a_client_without_an_address_goes_where_the_environment_says(gatew
 @pytest.mark.parametrize("saved", [b"abc", b"\xef\xbb\xbfabc\r\n", "\ufeffabc\n".encode("utf-16-le")])
 def test_a_token_comes_from_the_file_that_a_variable_names(monkeypatch, tmp_path, saved):
     monkeypatch.delenv("FLOTTA_TOKEN", raising=False)
-    assert token_of(None) == "" and shown("") == ()
+    assert token_of(None) == "" and auth_metadata("") == ()
     (tmp_path / "token").write_bytes(saved)
     monkeypatch.setenv("FLOTTA_TOKEN_FILE", "~/token")
     monkeypatch.setenv("HOME", str(tmp_path))
-    assert shown(token_of(None)) == (("authorization", "Bearer abc"),)
+    assert auth_metadata(token_of(None)) == (("authorization", "Bearer abc"),)
     assert token_of("given") == "given" and token_of("") == ""
     monkeypatch.setenv("FLOTTA_TOKEN", "other")
     assert token_of(None) == "other"
@@ -316,7 +316,7 @@ def test_a_token_file_that_is_replaced_is_read_anew(monkeypatch, tmp_path):
     for saved, then in [("second", "second"), ("", "second"), ("not one", "second"), ("third", "third")]:
         (tmp_path / "token").write_text(saved)
         now_s += token_file.CHECK_S
-        assert shown(token) == (("authorization", f"Bearer {then}"),)
+        assert auth_metadata(token) == (("authorization", f"Bearer {then}"),)
 
 
 async def test_a_call_waits_until_the_gateway_knows_the_token_of_a_replaced_file(gateway, monkeypatch, tmp_path):
@@ -361,8 +361,8 @@ def test_a_token_is_read_from_a_pipe_once(monkeypatch):
     monkeypatch.setenv("FLOTTA_TOKEN_FILE", f"/dev/fd/{reader}")
     token = token_of(None)
     os.close(reader)
-    assert shown(token) == (("authorization", "Bearer first"),)
-    assert shown(pickle.loads(pickle.dumps(token))) == (("authorization", "Bearer first"),)
+    assert auth_metadata(token) == (("authorization", "Bearer first"),)
+    assert auth_metadata(pickle.loads(pickle.dumps(token))) == (("authorization", "Bearer first"),)
 
 
 def test_a_token_file_without_a_token_is_refused_with_its_name(monkeypatch, tmp_path):

@@ -170,7 +170,7 @@ def test_an_interrupted_first_call_leaves_a_client_that_works(gateway):
         with Client(gateway.address, timeout_ms=TIMEOUT_MS) as client:
             lines.survives(lambda: client.get("k"))
             assert client.get("k") is None, lines.place
-    assert {"dial.py", "threads.py"} <= lines.files()
+    assert {"dial.py", "_threads.py"} <= lines.files()
 
 
 def test_a_call_that_cannot_be_retried_is_in_doubt_if_an_interrupt_drops_its_connection(gateway, monkeypatch):

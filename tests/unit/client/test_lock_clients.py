@@ -20,8 +20,8 @@ from typing import Any
 
 import pytest
 from flotta import primatomic
-from flotta._async import lock_lease
 from flotta._async.lock_heartbeat import HEARTBEAT_EVERY_S
+from flotta._core import lock_lease
 from flotta_proto.primatomic import locks_pb2 as pb
 from manual_clock import ManualClock
 
@@ -60,16 +60,15 @@ def client(tmp_path: Path) -> Noted:
 @pytest.fixture
 def lasting_leases(monkeypatch: pytest.MonkeyPatch) -> None:
     """Heartbeats are as frequent as `LIFE_MS` requires, but one that is late on a busy machine loses no lock."""
-    for flavour in ("_sync", "_async"):
-        monkeypatch.setattr(f"flotta.{flavour}.lock_lease.TRUSTED_SHARE", 30_000 / LIFE_MS)
+    monkeypatch.setattr("flotta._core.lock_lease.TRUSTED_SHARE", 30_000 / LIFE_MS)
 
 
 @pytest.mark.usefixtures("lasting_leases")
 def test_a_lock_with_a_short_life_is_renewed_whatever_the_client_had_before(
     client: Noted, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name in ("lock_heartbeat.HEARTBEAT_EVERY_S", "lock_lease.SILENT_S", "locks.SILENT_S"):
-        monkeypatch.setattr(f"flotta._sync.{name}", 3_600.0)  # a heartbeat on the first lock's schedule is too late
+    for name in ("_sync.lock_heartbeat.HEARTBEAT_EVERY_S", "_core.lock_lease.SILENT_S", "_sync.locks.SILENT_S"):
+        monkeypatch.setattr(f"flotta.{name}", 3_600.0)  # a heartbeat on the first lock's schedule is too late
     with client.lock("app", "first"):
         pass
     with client.lock("app", "short") as held:

@@ -8,7 +8,7 @@ from multiprocessing import get_context
 import pytest
 from certificates import Authority
 from flotta import AsyncClient, Client, FlottaError, TlsFiles, UnavailableError, primatomic
-from flotta._core.arguments import shown
+from flotta._core.arguments import auth_metadata
 
 
 def copied(client):
@@ -49,7 +49,7 @@ def test_a_copy_reads_tokens_and_certificates_itself(monkeypatch, tmp_path):
     data = pickle.dumps(client)
     (tmp_path / "token").write_text("second")
     gateways = pickle.loads(data)._calls.cluster
-    assert shown(gateways._token) == (("authorization", "Bearer second"),)
+    assert auth_metadata(gateways._token) == (("authorization", "Bearer second"),)
     assert gateways._channels.tls.dials
 
 
@@ -67,8 +67,12 @@ def test_a_smart_client_and_errors_travel_too():
 async def test_a_pickle_with_the_module_names_of_earlier_builds_loads(gateway, tmp_path, monkeypatch):
     (tmp_path / "token").write_text("secret")
     monkeypatch.setenv("FLOTTA_TOKEN_FILE", str(tmp_path / "token"))
-    data = pickle.dumps((AsyncClient(gateway.address), TlsFiles(ca_file="ca.pem")), protocol=0)
+    data = pickle.dumps(
+        (original := AsyncClient(gateway.address), original.table("default", int), TlsFiles(ca_file="ca.pem")),
+        protocol=0,
+    )
     for now, earlier in (
+        (b"flotta._core.values", b"flotta.values"),
         (b"flotta._core.token_file", b"flotta.token_file"),
         (b"flotta._core.arguments", b"flotta.arguments"),
         (b"flotta._core.request_ids", b"flotta.write_ids"),
@@ -76,8 +80,9 @@ async def test_a_pickle_with_the_module_names_of_earlier_builds_loads(gateway, t
     ):
         assert now in data
         data = data.replace(now, earlier)
-    client, files = pickle.loads(data)
+    client, numbers, files = pickle.loads(data)
     async with client:
         await client.put("k", "1")
         assert (await client.get("k")).value == b"1"
+        assert (await numbers.get("k")).value == 1
     assert files == TlsFiles(ca_file="ca.pem")

@@ -18,6 +18,8 @@ NAMES = {
         AlreadyExistsError CertificateError CompactedError FlottaError InternalError InvalidArgumentError NoTableError
         OutOfRangeError OutcomeUnknownError PayloadTooLargeError PermissionDeniedError PreconditionFailedError
         RateLimitedError UnavailableError VersionMismatchError""",
+    "flotta.key_hash": "key_hash",
+    "flotta.shard_map": "ForeignClusterError Route ShardMap",
     "flotta.primatomic": """
         AlreadyExists AsyncClient AsyncHeldLock Client DeadlineExceeded FailedPrecondition HeldLock InvalidArgument
         LockInfo NotFound OutOfRange PermissionDenied PrimatomicError Unavailable""",

@@ -14,7 +14,7 @@ from zoneinfo import ZoneInfo
 import pydantic
 import pytest
 from flotta import DecodeError, InvalidArgumentError
-from flotta.values import Values
+from flotta._core.values import Values
 
 
 class Colour(enum.Enum):

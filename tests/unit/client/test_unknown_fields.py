@@ -8,7 +8,7 @@ from typing import Annotated, Generic, NamedTuple, TypeVar
 import pydantic
 import pytest
 from flotta import InvalidArgumentError
-from flotta.values import Values
+from flotta._core.values import Values
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from typing_extensions import TypedDict

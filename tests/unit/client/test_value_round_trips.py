@@ -16,7 +16,7 @@ from zoneinfo import ZoneInfo
 import pydantic
 import pytest
 from flotta import InvalidArgumentError
-from flotta.values import Values
+from flotta._core.values import Values
 from hypothesis import given, settings
 from hypothesis import strategies as st
 

@@ -25,11 +25,11 @@ from flotta._core import arguments
 from flotta._core.addresses import COORDINATOR_PORT, GATEWAY_PORT, AddressError, parse
 from flotta._core.arguments import Token, secret, tls_of, token_of
 from flotta._core.request_ids import WriteIds
+from flotta._core.values import values_of
 from flotta.errors import InvalidArgumentError
 from flotta.local_cluster import Named, named_in
-from flotta.models import Duration, TableInfo
+from flotta.models import Codec, Duration, TableInfo
 from flotta.urls import URL_VARIABLE, Url, client_url, is_url
-from flotta.values import Codec, values_of
 
 if TYPE_CHECKING:
     from flotta._async.client_locks import AsyncClientLocks, AsyncLockBlock

@@ -9,15 +9,18 @@ from __future__ import annotations
 import os
 import weakref
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, TypeAlias
 
 from flotta._async.channels import CLOSED
+from flotta._async.gateways import AsyncGateways
 from flotta._async.primitives import current_owner, is_gone
 from flotta._core import isolation
+from flotta._core.arguments import tls_of, token_of
 from flotta.errors import UnavailableError
+from flotta.urls import client_url
 
 if TYPE_CHECKING:
-    from flotta._async.gateways import AsyncGateways
     from flotta._async.leaders import AsyncLeaders
 
 Cluster: TypeAlias = "AsyncGateways | AsyncLeaders"
@@ -68,9 +71,9 @@ class AsyncConnections:
 
     def _redirect(self, url: str) -> AsyncConnections:
         if url not in self._redirects:
-            from flotta._async.client import AsyncClient  # it imports this module
-
-            self._redirects.setdefault(url, AsyncClient(url)._calls.connections)
+            server, addresses = client_url(url), isolation.addresses_in(url).split(",")
+            make = partial(AsyncGateways, addresses, tls_of(server.tls), token_of(server.token))
+            self._redirects.setdefault(url, AsyncConnections(make, addresses))
         self._redirects[url]._closed = self._closed
         return self._redirects[url]
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import partial
 
-from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, is_within_one_tag, table_key_hash, table_of
+from flotta_cluster.hashing import DEFAULT_TABLE, table_of
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, GetRequest, Status
 
@@ -19,6 +19,13 @@ from flotta._async.transactions import COMMIT, until_known
 from flotta._core.attempts import Attempts
 from flotta._core.messages import raise_unless_ok
 from flotta._core.retries import nothing_written
+from flotta._core.txn_routing import (
+    begins_with_written_key,
+    is_refused_as_spread,
+    participant_txn,
+    spans_shards,
+    step_key,
+)
 from flotta.errors import FlottaError, InvalidArgumentError, OutcomeUnknownError, PreconditionFailedError
 from flotta.transport.methods import service
 from flotta.transport.status import Code, RpcError
@@ -41,13 +48,13 @@ async def answer_to(
         return await _across_shards(calls, txns, attempts, options)
     ((table, txn),) = txns.items()
     layouts = calls.cluster.layouts
-    if (layout := layouts.get(table)) is not None and _spans_shards(txn, *layout):
+    if (layout := layouts.get(table)) is not None and spans_shards(txn, *layout):
         try:
             return await _across_shards(calls, txns, attempts, options)
         except (InvalidArgumentError, PreconditionFailedError):
             layouts.pop(table, None)  # the keys may be in one shard by now, where fewer limits apply
     request = pb.CommitRequest(table=table, txn=txn, ticket=options.ticket)
-    is_spread = partial(_is_refused_as_spread, txn)
+    is_spread = partial(is_refused_as_spread, txn)
     response: pb.CommitResponse = await until_known(
         calls, COMMIT, request, attempts, writes=bool(txn.success), proves_nothing=is_spread
     )
@@ -78,12 +85,12 @@ async def _across_shards(
     request.MergeFrom(options)
     request.ctx.request_id, tables = id_in_doubt, request.tables
     for name, txn in txns.items():
-        tables.add(name=name, txn=_part_of(txn, reorder=not id_in_doubt))
+        tables.add(name=name, txn=participant_txn(txn, reorder=not id_in_doubt))
     writes = bool(options.answer) or any(table.txn.success for table in tables)
     if writes and len(tables) > 1:
         if not options.idempotency_key:
-            tables.sort(key=lambda table: (not _begins_with_written_key(table.txn), not table.txn.success))
-        home_key = options.idempotency_key.encode() or _key_of(tables[0].txn.success[0])
+            tables.sort(key=lambda table: (not begins_with_written_key(table.txn), not table.txn.success))
+        home_key = options.idempotency_key.encode() or step_key(tables[0].txn.success[0])
         home_id = await _table_id(calls, tables[0], home_key, attempts)
         retry_fields = pb.CrossShardRequest(retry_table_id=home_id).SerializeToString()
     try:
@@ -118,45 +125,10 @@ async def _table_id(calls: AsyncCalls, table: pb.CrossShardRequest.Table, key: b
     request = GetRequest(key=key, head_only=True)
     request.options.consistency = EVENTUAL  # waits for no lock
     with nothing_written():
-        response = await calls.past_overload(partial(calls.cluster.call, table.name, request, attempts), attempts)
+        response = await calls.retry_on_overload(partial(calls.cluster.call, table.name, request, attempts), attempts)
         if response.status.code != Status.NOT_FOUND:
             raise_unless_ok(response.status)
     return table_of(response.status.shard_id)
-
-
-def _part_of(txn: pb.Txn, *, reorder: bool) -> pb.Txn:
-    """Drop the get steps. `reorder`: put the compares of written keys first. The shard of the first key decides, and
-    logs an entry in any case."""
-    steps = [step for step in txn.success if not step.HasField("get")]
-    written = set(map(_key_of, steps)) if reorder else ()
-    return pb.Txn(compares=sorted(txn.compares, key=lambda compare: compare.key not in written), success=steps)
-
-
-def _begins_with_written_key(txn: pb.Txn) -> bool:
-    return not txn.compares or txn.compares[0].key in map(_key_of, txn.success)
-
-
-def _key_of(step: pb.Step) -> bytes:
-    return step.put.key or step.delete.key or step.get.key
-
-
-def _spans_shards(txn: pb.Txn, table_id: str, shard_count: int) -> bool:
-    if shard_count <= 1:
-        return False
-    ranges = (compare for compare in txn.compares if compare.HasField("range_end"))
-    if not all(has_tags(table_id) and is_within_one_tag(scan.key, scan.range_end) for scan in ranges):
-        return True
-    keys = {*(compare.key for compare in txn.compares), *map(_key_of, txn.success)}
-    shards = (table_key_hash(table_id, key) % shard_count for key in keys)
-    first = next(shards)
-    return any(shard != first for shard in shards)
-
-
-def _is_refused_as_spread(txn: pb.Txn, response: pb.CommitResponse) -> bool:
-    status = response.status
-    return status.code == Status.INVALID_ARGUMENT and _spans_shards(
-        txn, table_of(status.shard_id), response.shard_count
-    )
 
 
 def _is_not_ok(response: pb.CrossShardResponse) -> bool:

@@ -19,14 +19,12 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NoReturn
 
-from flotta_cluster import retry
 from flotta_cluster.cluster_ids import cluster_metadata
-from flotta_cluster.errors import KvCode, NoTable
+from flotta_cluster.errors import KvCode
 from flotta_cluster.retry import Failure, Fate
 from flotta_cluster.shard_map import Route, TableRoutes
 from flotta_proto.flotta import storage_pb2
-from flotta_proto.flotta.storage_pb2 import Operation, OperationFrame, Reply
-from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.tls.process_tls import Tls
 
@@ -35,7 +33,15 @@ from flotta._async.map_watch import AsyncMapWatch
 from flotta._async.primitives import Background, Event, Lock, run_all
 from flotta._core.attempts import Attempts
 from flotta._core.messages import Request, Response
-from flotta._core.routing import Item, Outcome, item_of, settle
+from flotta._core.routing import (
+    Item,
+    Outcome,
+    answer_missing_table,
+    drop_answered,
+    item_of,
+    next_frame,
+    settle,
+)
 from flotta.errors import CertificateError, InvalidArgumentError, UnavailableError
 from flotta.transport.calls import Kind, Metadata, Rpc
 from flotta.transport.dial import CONNECT_S
@@ -47,31 +53,12 @@ TOKEN_HEADER = "x-kvdb-internal-token"
 CHECKS = ("x-flotta-checks", "credentials")
 """Without this, nodes refuse tables that `anonymous` may not write. A smart client has no credential to check: its
 internal token gives it all permissions."""
-_DECIDED = (
-    *(Status.OK, Status.NOT_FOUND, Status.ALREADY_EXISTS, Status.VERSION_MISMATCH, Status.PRECONDITION_FAILED),
-    *(Status.INVALID_ARGUMENT, Status.PAYLOAD_TOO_LARGE),
-)
-"""Codes after which later requests about the same key are still sent."""
 
 _Sent = tuple[Item, Route]
 
 _EXECUTE = service(storage_pb2, "Shards")["Execute"]
 GREETING = "x-flotta-accepted"
 GREETING_TIMEOUT_S = 1.5
-FRAME_BYTES_MAX = 1 << 20  # a larger request gets a frame of its own
-
-
-def next_frame(unsent: dict[int, Operation]) -> bytes | None:
-    """Take the first requests. One may also be on its way to another node, so numbers are set only in the frame."""
-    frame, total = OperationFrame(), 0
-    for number, request in unsent.copy().items():
-        total += request.ByteSize()
-        if frame.operations and total > FRAME_BYTES_MAX:
-            break
-        if unsent.pop(number, None) is not None:
-            frame.operations.append(request)
-            frame.operations[-1].call = number
-    return frame.SerializeToString() if frame.operations else None
 
 
 class AsyncNodeStream:
@@ -200,7 +187,7 @@ class AsyncLeaders:
             chains.setdefault(item.key, deque()).append(item)
         while True:
             for chain in chains.values():
-                _drop_answered(chain)
+                drop_answered(chain)
             chains = {key: chain for key, chain in chains.items() if chain}
             if not chains:
                 break
@@ -210,7 +197,7 @@ class AsyncLeaders:
             if routes is not None:
                 later = await self._send_once(routes, heads, attempts)
             else:
-                later = _without_table(table, heads, is_settled)
+                later = answer_missing_table(table, heads, is_settled)
             if later:
                 async with self._opening:
                     self.map.fetch_soon()
@@ -291,33 +278,3 @@ class AsyncLeaders:
                 metadata = (*self._metadata, *cluster_metadata(self.map.current.cluster_id))
                 stream = self._streams[address] = AsyncNodeStream(self._channels, address, metadata)
             return stream
-
-
-def _without_table(name: str, items: Sequence[Item], is_settled: bool) -> Sequence[Item]:
-    """Answer the items if there is certainly no such table. Otherwise return them, to look again after a pause."""
-    if is_settled:
-        for item in items:
-            item.answer(retry.failure_of_error(NoTable(name)))
-        return ()
-    message = f"no coordinator could confirm whether table {name!r} exists"
-    for item in items:
-        item.last = Failure(Fate.NOT_SENT, KvCode.UNAVAILABLE, message)
-    return items
-
-
-def _drop_answered(chain: deque[Item]) -> None:
-    """Remove answered items from the front. If the outcome of one is unknown, or it could still succeed when it is sent
-    again, answer all later ones, too."""
-    while chain and (response := chain[0].response) is not None:
-        chain.popleft()
-        code = response.status.code
-        soon = code == Status.RATE_LIMITED or getattr(response, "untimely", False)
-        if code in _DECIDED and not soon:
-            continue
-        follows = KvCode.RATE_LIMITED if soon else KvCode.UNAVAILABLE
-        message = "not sent: an earlier request about this key failed, or its outcome is unknown"
-        if code == Status.NO_TABLE:
-            follows, message = KvCode.NO_TABLE, response.status.message
-        failure = Failure(Fate.NOT_SENT, follows, message, retry_after_ms=response.status.retry_after_ms)
-        for item in chain:
-            item.answer(failure)

@@ -25,15 +25,17 @@ from flotta_cluster.namespace_rows import HIDDEN_START
 from flotta_cluster.ranges import after_prefix
 from flotta_proto.kvdb.gateway_pb2 import GetRequest
 
+from flotta import _threads
 from flotta._async.calls import AsyncCalls
 from flotta._async.channels import CLOSED
 from flotta._async.gateways import AsyncGateways
 from flotta._async.primitives import Background, Event, from_any_thread, run_in_thread
 from flotta._async.watches import PAUSE_S, AsyncWatch
-from flotta._core import arguments, threads
+from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.live_rows import Key, LiveRows, RowForm
 from flotta._core.retries import nothing_written
+from flotta._core.values import decode_change
 from flotta._core.watch_progress import WatchProgress
 from flotta.changes import Change
 from flotta.errors import CompactedError, FlottaError, InvalidArgumentError, RateLimitedError, UnavailableError
@@ -72,7 +74,7 @@ class AsyncLive(LiveRows[Key, V]):
         self._followed: AsyncWatch | None = None  # the watch whose rows readers see; `_watch` may be a newer one
         self._closed = Event()
         self._known = Event()  # set when all rows are here, or will never be
-        self._restarted: dict[int, threads.Event] = {}  # the same for each forked process
+        self._restarted: dict[int, _threads.Event] = {}  # the same for each forked process
         self._stops: dict[int, Callable[[], None]] = {}  # end the restarted copy of each process
         self._is_over = False
         self._trouble = ""
@@ -158,7 +160,7 @@ class AsyncLive(LiveRows[Key, V]):
             wake()
         for callback in self._callbacks.copy():
             try:
-                callback(change._decoded(self._values))
+                callback(decode_change(change, self._values))
             except Exception:
                 _LOG.exception("on_change of a live copy of table %s failed", self._calls.table)
 
@@ -179,14 +181,14 @@ class AsyncLive(LiveRows[Key, V]):
 
     def _restart(self) -> None:
         process = os.getpid()
-        known = self._restarted.setdefault(process, threads.Event())
+        known = self._restarted.setdefault(process, _threads.Event())
         if not self._is_over:
             if not known.is_set() and not run_in_thread(partial(self._follow_in_child, known)):
                 raise self._form.error(UnavailableError("no thread can be started to keep this copy up to date"))
             known.wait(START_TIMEOUT_MS / 1000)
         self._process = process
 
-    async def _follow_in_child(self, known: threads.Event) -> None:
+    async def _follow_in_child(self, known: _threads.Event) -> None:
         """Each of the first readers starts this, and one continues. Nothing that the parent's threads used is safe."""
         stop = from_any_thread(self._interrupt)
         if self._stops.setdefault(os.getpid(), stop) is not stop:

@@ -19,8 +19,8 @@ from socket import gethostname
 from typing import Final
 from weakref import WeakMethod
 
-from flotta._async.lock_lease import Lease, now_s
 from flotta._async.primitives import Background, Event
+from flotta._core.lock_lease import Lease, now_s
 from flotta.primatomic_errors import PrimatomicError
 
 HEARTBEAT_EVERY_S: Final = 3.0  # sooner if a lock lasts less than 9 s without one
@@ -117,8 +117,7 @@ class AsyncLockHeartbeat:
             for lease in self.held():
                 if lease.is_orphaned:
                     self.remove(lease)
-                    lease.on_lost.clear()
-                    lease.lost = True
+                    lease.abandon()
                 lease.report_loss()
             await self._send_due()
             await changed.wait(self._pause_s())

@@ -21,16 +21,17 @@ import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from types import TracebackType
 from typing import Any, Final, cast
 
 from flotta_proto.primatomic import locks_pb2 as pb
 
 from flotta._async.lock_heartbeat import AsyncLockHeartbeat, new_session
-from flotta._async.lock_lease import SILENT_S, Lease, now_s
-from flotta._async.primitives import Background, current_caller, current_owner, is_gone
-from flotta._core.interruptions import Block, watched_exit
+from flotta._async.primitives import Background, call_back, current_caller, current_owner, is_gone
+from flotta._core.lock_lease import SILENT_S, Lease, now_s
 from flotta._core.primatomic_arguments import checked
+from flotta._interruptions import Block, watched_exit
 from flotta.models import Data, Duration, LockInfo
 from flotta.primatomic_errors import DeadlineExceeded, FailedPrecondition, PrimatomicError, Unavailable
 from flotta.transport.methods import service
@@ -264,8 +265,7 @@ class AsyncLocks(ABC):
             raise FailedPrecondition(f"the lock {held.key!r} belongs to the process from which this one was forked")
         try:
             self._here().remove(held)
-            held.on_lost.clear()
-            held.lost = True
+            held.abandon()
             await self._send_release(held)
         except PrimatomicError:
             raise
@@ -286,8 +286,7 @@ class AsyncLocks(ABC):
 
     def _give_up_in_background(self, held: Lease) -> None:
         """Do `_give_up` in the background."""
-        held.on_lost.clear()
-        held.lost = True
+        held.abandon()
         self._here().release_in_background(held, Background(lambda: self._give_up(held)))
 
     async def _release_all(self) -> None:
@@ -351,7 +350,7 @@ class AsyncLockContext:
         lease = Lease(self.namespace, self.key, new_session(), read_write=False, renew=True)
         lease.ttl_ms = self.ttl_ms
         if self.on_lost is not None:
-            lease.on_lost.append(self.on_lost)
+            lease.on_lost.append(partial(call_back, self.on_lost, f"on_lost of the lock {self.key!r}"))
         lease.block = block
         if lease.is_orphaned:  # no `with` statement has looked up the exit
             lease.block = None

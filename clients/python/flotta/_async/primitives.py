@@ -15,7 +15,7 @@ import os
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
-from flotta._core.threads import start_thread
+from flotta._threads import start_thread
 from flotta.errors import InvalidArgumentError
 
 _LOG = logging.getLogger("flotta")

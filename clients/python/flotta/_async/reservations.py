@@ -15,10 +15,10 @@ from flotta_cluster.requests.txn_checks import HOLD_MS_MAX, HOLD_MS_MIN, point_k
 from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._async.calls import AsyncCalls
-from flotta._async.turn_queues import Place
 from flotta._core.attempts import Attempts
 from flotta._core.messages import raise_unless_ok
 from flotta._core.retries import nothing_written
+from flotta._core.txn_accesses import Place
 from flotta.errors import FlottaError, UnavailableError
 from flotta.transport.methods import service
 

@@ -32,7 +32,7 @@ class AsyncPager:
 
     async def ask(self, request: ScanRequest) -> ScanResponse:
         attempts = self._attempts or self._calls.attempts(self._timeout_ms)
-        response: ScanResponse = await self._calls.past_overload(lambda: self._send(request, attempts), attempts)
+        response: ScanResponse = await self._calls.retry_on_overload(lambda: self._send(request, attempts), attempts)
         return response
 
     async def count(self, request: ScanRequest) -> int:

@@ -16,10 +16,10 @@ from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.messages import raise_unless_ok, scan_request, sizes
+from flotta._core.values import values_of
 from flotta.errors import DecodeError, FlottaError, InvalidArgumentError
-from flotta.models import Data, Duration, Entry, V
+from flotta.models import Codec, Data, Duration, Entry, V
 from flotta.transport.methods import service
-from flotta.values import Codec, values_of
 
 _SNAPSHOTS = service(pb, "Snapshots", "snapshots")
 _OPEN_TABLES = service(pb, "Snapshots", "snapshots of several tables")["OpenTables"]
@@ -46,7 +46,7 @@ async def open_tables(calls: AsyncCalls, request: pb.OpenTablesRequest, attempts
     method, sent = (
         (_SNAPSHOTS["Open"], pb.OpenRequest(table=request.tables[0])) if is_simple else (_OPEN_TABLES, request)
     )
-    response = await calls.past_overload(partial(calls.cluster.exchange, method, sent, attempts), attempts)
+    response = await calls.retry_on_overload(partial(calls.cluster.exchange, method, sent, attempts), attempts)
     raise_unless_ok(response.status)
     return dict(zip(request.tables, [response.snapshot] if is_simple else response.snapshots, strict=True))
 

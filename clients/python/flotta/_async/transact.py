@@ -18,7 +18,7 @@ import threading
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import nullcontext
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from typing import Any, Generic, TypeVar, cast, overload
 
 from flotta_cluster.hashing import DEFAULT_TABLE
@@ -34,14 +34,16 @@ from flotta._async.reservations import AsyncReservation
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._async.snapshot_reads import AsyncSnapshotReads
 from flotta._async.tables import AsyncTable
-from flotta._async.turn_queues import AsyncTurn, Place
+from flotta._async.turn_queues import AsyncTurn
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
-from flotta._core.interruptions import is_interruption
 from flotta._core.kept_results import NO_RESULT, AlreadyCommitted, decode_result, encode_result
 from flotta._core.messages import entry_in, get_request, raise_unless_ok, scan_request, sizes
 from flotta._core.retries import nothing_written
+from flotta._core.txn_accesses import RunAccesses, TableAccesses, step_count, written_entry
 from flotta._core.txn_fields import KeyErrors, describe, incremented, name_large_value
+from flotta._core.values import values_of
+from flotta._interruptions import is_interruption
 from flotta.errors import (
     AlreadyExistsError,
     FlottaError,
@@ -51,8 +53,7 @@ from flotta.errors import (
     RateLimitedError,
     UnavailableError,
 )
-from flotta.models import Consistency, Data, Duration, Entry, Get, V
-from flotta.values import Codec, values_of
+from flotta.models import Codec, Consistency, Data, Duration, Entry, Get, V
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -61,7 +62,6 @@ CONFLICTS_TO_RESERVE = 2
 REQUEST_ID_BYTES_MAX = 256
 _NOT_WRITTEN = "nothing was written"
 _IN_DOUBT = "what the function wrote may have been committed"
-_VERSION = pb.Compare.VERSION
 _CLUSTER_FAILURES = (UnavailableError, OutcomeUnknownError, RateLimitedError, InternalError)
 
 REMEMBERED_KEYS = 1_000
@@ -69,70 +69,26 @@ DRIFT_MS_MAX = 50
 PROBES_MAX = 2
 
 
-@dataclass(slots=True)
-class _Accesses:
-    """The reads and writes of one run of the function in one table."""
-
-    read: dict[bytes, Entry | None] = field(default_factory=dict)
-    ranges: list[pb.Compare] = field(default_factory=list)
-    written: dict[bytes, pb.Step] = field(default_factory=dict)
-    absent: dict[bytes, bool] = field(default_factory=dict)  # keys put with `if_absent`; False: after its own put
-
-    def txn(self, *, write: bool) -> pb.Txn:
-        txn = pb.Txn(success=self.written.values() if write else ())
-        for key, entry in self.read.items():
-            txn.compares.add(key=key, target=_VERSION, version=entry.version if entry is not None else 0)
-        for key in self.absent if write else ():
-            if self.read.get(key, True) is not None:  # another task has put it during the commit
-                txn.compares.add(key=key, target=_VERSION)
-        txn.compares.extend(self.ranges)
-        return txn
-
-
-class _RunState:
+class _RunState(RunAccesses):
     """One run of the function. The views of a transaction for each of its tables share it."""
 
     def __init__(
         self, calls: AsyncCalls, request_id: str, snapshot: AsyncSnapshotReads, reservation: AsyncReservation
     ) -> None:
+        super().__init__()
         self.calls, self.request_id = calls, request_id  # the id belongs to the table of these calls
         self.snapshot, self.reservation = snapshot, reservation
         self.kept_result = NO_RESULT if request_id else b""
         self.scanned: list[pb.CrossShardRequest.Rows] = []
         self.took_s = 0.0  # without the commit
         self.passed_on: Entry | None = None  # the key of the turn after the commit
-        self.lock = threading.RLock()  # for all below; never held during a request
-        self.tables: dict[str, _Accesses] = {}
-        self.closed_by = ""  # once this is set, the reads and writes above no longer change
+        self.lock = threading.RLock()  # for `tables` and all below; never held during a request
+        self.closed_by = ""  # once this is set, the reads and writes no longer change
         self.committed: bool | FlottaError | None = None  # None: no commit has begun; False: there was a conflict
-
-    def only_reads(self) -> bool:
-        return not any(table.written for table in self.tables.values())
 
     def listed_rows(self) -> list[pb.CrossShardRequest.Rows]:
         """What a gateway needs to validate scans of several shards. Without it, it refuses only those."""
         return self.scanned if sum(len(rows.keys) for rows in self.scanned) <= SCANNED_ROWS_MAX else []
-
-    def written_in(self, place: Place | None) -> dict[bytes, pb.Step]:
-        """The writes to the table of `place`."""
-        return self.tables[place[0]].written if place is not None and place[0] in self.tables else {}
-
-    def contended(self, before: _RunState, *, only_written: bool = True) -> list[Place]:
-        """Keys that this run has read, and that probably caused its conflict. With several reads, that shows only by
-        comparison with those of the run `before`."""
-        is_one_read = sum(len(table.read) for table in self.tables.values()) == 1
-        places = []
-        for name, table in self.tables.items():
-            earlier = before.tables[name].read if name in before.tables else {}
-            for key, entry in table.read.items():
-                if (key in table.written or not only_written) and (is_one_read or earlier.get(key, entry) != entry):
-                    places.append((name, key))
-        return places
-
-    def describe_conflicts(self, before: _RunState, conflicts: int) -> str:
-        places = [describe(*place) for place in self.contended(before, only_written=False)]
-        places = places or [f"table {name}" for name, table in self.tables.items() if table.read or table.ranges]
-        return f"others changed what was read, {conflicts} times in a row ({'; '.join(places[:3] or self.tables)})"
 
 
 class AsyncTransaction(Generic[V]):
@@ -145,7 +101,7 @@ class AsyncTransaction(Generic[V]):
         self._attempts = attempts
         self._state, self._lock = state, state.lock
         self._table = calls.table or DEFAULT_TABLE
-        mine = state.tables.setdefault(self._table, _Accesses())
+        mine = state.tables.setdefault(self._table, TableAccesses())
         self._read, self._ranges, self._written = mine.read, mine.ranges, mine.written
 
     @overload
@@ -196,7 +152,7 @@ class AsyncTransaction(Generic[V]):
             await self._take_turn([key for key in keys if key not in self._read])
         with self._lock:
             self._check_open()
-            found = {key: _entry_of(self._written[key]) for key in keys if own_writes and key in self._written}
+            found = {key: written_entry(self._written[key]) for key in keys if own_writes and key in self._written}
             missing = [key for key in dict.fromkeys(keys) if key not in found and key not in self._read]
         entries = await snapshot.get(self._calls, missing) if snapshot.is_consistent else None
         with nothing_written():
@@ -259,7 +215,7 @@ class AsyncTransaction(Generic[V]):
             self._ranges.append(pb.Compare(key=low, range_end=high, target=pb.Compare.ROWS, value=digest))
             self._state.scanned.append(pb.CrossShardRequest.Rows(keys=list(versions), versions=versions.values()))
         merged: dict[bytes, Entry | None] = {entry.key: entry for entry in stored}
-        merged.update((key, _entry_of(step)) for key, step in written.items() if _is_within(key, low, high))
+        merged.update((key, written_entry(step)) for key, step in written.items() if _is_within(key, low, high))
         ordered = [entry for key in sorted(merged, reverse=reverse) if (entry := merged[key]) is not None]
         return [self._decoded(entry) for entry in (ordered[:limit] if limit else ordered)]
 
@@ -289,7 +245,7 @@ class AsyncTransaction(Generic[V]):
         left_ms = 0 if entry is None else await _ttl_left_ms(self._calls, self, entry)
         with self._lock:
             if (own := self._written.get(name)) is not None:  # perhaps by another task, during the read
-                entry, left_ms = _entry_of(own), own.put.ttl_ms
+                entry, left_ms = written_entry(own), own.put.ttl_ms
             number = incremented(self._table, name, b"0" if entry is None else entry.value, by)
             self.table(self._table).put(name, b"%d" % number, ttl_ms=ttl if entry is None else left_ms)
         return number
@@ -402,7 +358,7 @@ class AsyncTransaction(Generic[V]):
             try:
                 response = await self._exchange(txns, attempts)
             except UnavailableError as unreached:
-                if _size_of(txns) > 1 or self._state.scanned or self._state.request_id:
+                if step_count(txns) > 1 or self._state.scanned or self._state.request_id:
                     raise
                 # No gateway is left to ask, and a single get shows one moment.
                 unknown = "it is unknown whether other clients changed what the function read"
@@ -429,7 +385,7 @@ class AsyncTransaction(Generic[V]):
         """The compares and steps of each table that has any."""
         with self._lock:
             txns = {name: table.txn(write=write) for name, table in self._state.tables.items()}
-        if (count := _size_of(txns)) > STEPS_MAX:
+        if (count := step_count(txns)) > STEPS_MAX:
             raise InvalidArgumentError(
                 f"the function reads and writes {count} keys and ranges; the limit is {STEPS_MAX}"
             )
@@ -440,7 +396,7 @@ class AsyncTransaction(Generic[V]):
             return True
         writes, place = any(txn.success for txn in txns.values()), self._turn.place
         put: pb.PutStep | None = None  # of the key that is passed on
-        if writes and place is not None and _size_of(txns) < STEPS_MAX:
+        if writes and place is not None and step_count(txns) < STEPS_MAX:
             step = self._state.written_in(place).get(place[1])
             if step is not None and step.HasField("put"):
                 put = step.put
@@ -473,16 +429,8 @@ class AsyncTransaction(Generic[V]):
         return response
 
 
-def _size_of(txns: dict[str, pb.Txn]) -> int:
-    return sum(len(txn.compares) + len(txn.success) for txn in txns.values())
-
-
 def _is_within(key: bytes, low: bytes, high: bytes) -> bool:
     return low <= key and (not high or key < high)
-
-
-def _entry_of(step: pb.Step) -> Entry | None:
-    return Entry(step.put.key, step.put.value, 0, 0, 0, 0) if step.HasField("put") else None
 
 
 async def transact(

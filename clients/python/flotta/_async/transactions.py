@@ -72,9 +72,9 @@ async def until_known(
     send = partial(
         calls.cluster.exchange, method, request, attempts, changes=writes, safe=safe, retry_fields=retry_fields
     )
-    response = await calls.past_overload(send, attempts)
+    response = await calls.retry_on_overload(send, attempts)
     while ids is not None and renewed_id(ids, request, response, attempts):
-        response = await calls.past_overload(send, attempts)
+        response = await calls.retry_on_overload(send, attempts)
     if attempts.in_doubt and writes:
         raise_in_doubt(response)
         if proves_nothing is not None and proves_nothing(response):
@@ -138,7 +138,7 @@ async def clear_range(calls: AsyncCalls, prefix: Data, start: Data, end: Data, t
 
 async def _clear(calls: AsyncCalls, request: pb.ClearRequest, attempts: Attempts, *, changes: bool) -> pb.ClearResponse:
     send = partial(calls.cluster.exchange, _CLEAR, request, attempts, changes=changes, safe=not changes)
-    response: pb.ClearResponse = await calls.past_overload(send, attempts)
+    response: pb.ClearResponse = await calls.retry_on_overload(send, attempts)
     raise_unless_ok(response.status)
     return response
 

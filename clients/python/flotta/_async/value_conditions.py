@@ -18,8 +18,8 @@ from flotta._async.calls import AsyncCalls
 from flotta._async.reservations import AsyncReservation
 from flotta._core.attempts import Attempts
 from flotta._core.retries import nothing_written
+from flotta._core.values import Values
 from flotta.errors import UnavailableError
-from flotta.values import Values
 
 _ATTEMPTS_AT_ONCE = 3
 

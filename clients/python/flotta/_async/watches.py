@@ -24,7 +24,8 @@ from flotta._async.gateways import AsyncGateways
 from flotta._async.primitives import Event
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
-from flotta._core.rpc_failures import passing_trouble
+from flotta._core.rpc_failures import transient_watch_error
+from flotta._core.values import decode_change
 from flotta._core.watch_progress import WatchProgress
 from flotta.changes import Change
 from flotta.errors import DecodeError, FlottaError, InvalidArgumentError, RateLimitedError, UnavailableError
@@ -122,7 +123,7 @@ class AsyncWatch(Generic[V]):
         if change is None:
             return None
         try:
-            return change._decoded(self._calls.values)
+            return decode_change(change, self._calls.values)
         except DecodeError as error:
             error.change = change
             raise
@@ -228,7 +229,7 @@ class AsyncWatch(Generic[V]):
             self._drop()
             if self._is_over():
                 return UnavailableError("the watch is closed")
-            trouble = passing_trouble(error, address, has_answered=self._has_heard)
+            trouble = transient_watch_error(error, address, has_answered=self._has_heard)
             if (self._has_heard or not error.was_sent) and not error.is_failover:
                 return trouble  # perhaps only a proxy's doing, so this gateway gets another try
         else:
@@ -241,5 +242,5 @@ class AsyncWatch(Generic[V]):
                 return None
             trouble = UnavailableError(f"the gateway at {address} sent nothing for {self._silent_s():.1f} s")
         self._drop()
-        cast("AsyncGateways", self._gateways).turn_from(address)
+        cast("AsyncGateways", self._gateways).switch_from(address)
         return trouble

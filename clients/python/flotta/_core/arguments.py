@@ -134,7 +134,7 @@ def _token_in(path: str) -> str:
         raise InvalidArgumentError(f"FLOTTA_TOKEN_FILE: {error}") from error
 
 
-def shown(token: Token) -> tuple[tuple[str, str], ...]:
+def auth_metadata(token: Token) -> tuple[tuple[str, str], ...]:
     """The request metadata for a token."""
     found = secret("token", token()) if callable(token) else token
     return (("authorization", f"Bearer {found}"),) if found else ()

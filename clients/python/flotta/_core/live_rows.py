@@ -14,10 +14,10 @@ from typing import Any, Generic, TypeVar, overload
 
 from flotta._core.arguments import data
 from flotta._core.sorted_keys import SortedKeys
+from flotta._core.values import Values
 from flotta.changes import Change
 from flotta.errors import FlottaError
 from flotta.models import Data, V
-from flotta.values import Values
 
 Key = TypeVar("Key", bound=str | bytes)
 Default = TypeVar("Default")

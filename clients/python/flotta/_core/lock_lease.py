@@ -13,8 +13,7 @@ from typing import Final
 
 from flotta_runtime.clock import SYSTEM_CLOCK
 
-from flotta._async.primitives import call_back
-from flotta._core.interruptions import Block
+from flotta._interruptions import Block
 
 SILENT_S: Final = 10.0  # after this silence of a client the cluster gives its locks to others
 TRUSTED_SHARE: Final = 0.98  # of a lease; the rest allows for a faster clock in the cluster
@@ -74,6 +73,11 @@ class Lease:
         self.lost = True
         self.report_loss()
 
+    def abandon(self) -> None:
+        """End the lease without calling `on_lost`."""
+        self.on_lost.clear()
+        self.lost = True
+
     def report_loss(self) -> None:
         """If the lock is lost, call `on_lost`, once."""
         if self.is_held:
@@ -82,7 +86,7 @@ class Lease:
             on_lost = self.on_lost.pop()  # only one of several threads gets it
         except IndexError:
             return
-        call_back(on_lost, f"on_lost of the lock {self.key!r}")
+        on_lost()
 
     def is_of(self, session: str, namespace: str, key: str, *, read_write: bool) -> bool:
         return (self.session, self.namespace, self.key, self.read_write) == (session, namespace, key, read_write)

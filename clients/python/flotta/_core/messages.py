@@ -6,7 +6,7 @@ import base64
 import re
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Generic
+from typing import Any, Generic
 
 from flotta_proto.flotta import kv_pb2
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
@@ -16,11 +16,9 @@ from flotta import errors
 from flotta._core import arguments
 from flotta._core.request_ids import WriteIds
 from flotta._core.tracing import add_trace
+from flotta._core.values import Values
 from flotta.models import Consistency, Data, Duration, Entry, Get, Guarantee, Page, Put, V
 from flotta.models import Request as Operation
-
-if TYPE_CHECKING:
-    from flotta.values import Values
 
 PAGE_ROWS = 1_000
 PAGE_ROWS_MAX = 10_000  # what a gateway takes unless it is set otherwise

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from flotta_runtime.plain_text import printable
 
-__all__ = ["on_a_line", "printable", "shown"]
+__all__ = ["printable", "shown", "single_line"]
 
 
 def shown(data: bytes) -> str:
@@ -12,6 +12,6 @@ def shown(data: bytes) -> str:
     return printable(data.decode("utf-8", "backslashreplace"))
 
 
-def on_a_line(data: bytes) -> str:
+def single_line(data: bytes) -> str:
     """Readable text without line ends and tabs, for a line with a tab between key and value."""
     return shown(data).replace("\r", "\\r").replace("\n", "\\n").replace("\t", "\\t")

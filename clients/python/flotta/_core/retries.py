@@ -21,16 +21,19 @@ UnavailableError (`raise_in_doubt`).
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from typing import Any
 
+from flotta_proto.flotta import kv_pb2
 from flotta_proto.flotta.txn_pb2 import CallRequest, CallResponse, CommitRequest, CrossShardRequest
 from flotta_proto.kvdb import gateway_pb2 as pb
 
 from flotta import errors
 from flotta._core.attempts import Attempts
-from flotta._core.messages import ERRORS, Request
+from flotta._core.messages import ERRORS, Request, response_of
 from flotta._core.request_ids import REMEMBERED_MS, TIMED, WriteIds, WriteResponse
+from flotta.errors import OutcomeUnknownError
 
 _PROVE_NOTHING = (
     *(errors.UnavailableError, errors.NoTableError, errors.PermissionDeniedError),
@@ -83,3 +86,18 @@ def nothing_written(words: str = "nothing was done") -> Iterator[None]:
         yield
     except errors.OutcomeUnknownError as error:
         raise errors.UnavailableError(f"{words}: {error}", shard_id=error.shard_id) from error
+
+
+def may_be_cut_off(reply: Any) -> bool:
+    """Whether the gateway got no answer from storage. If the shard itself is down, failing over is harmless."""
+    if isinstance(reply, kv_pb2.BatchResponse):
+        return any(may_be_cut_off(response_of(result)) for result in reply.results)
+    return hasattr(reply, "status") and reply.status.code in (pb.Status.UNAVAILABLE, pb.Status.TIMEOUT)
+
+
+def check_request_age(requests: Sequence[Request], attempts: Attempts) -> None:
+    age_ms = attempts.begin()
+    if age_ms and is_forgotten(requests, age_ms):
+        raise OutcomeUnknownError(
+            "an earlier attempt may have been carried out, and the cluster may have forgotten its request_id since"
+        )

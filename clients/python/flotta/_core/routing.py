@@ -6,16 +6,18 @@ These are pure decisions, by the rules that gateways use (`flotta_cluster.retry`
 from __future__ import annotations
 
 import sys
+from collections import deque
+from collections.abc import Sequence
 from typing import cast
 
 from flotta_cluster import retry
-from flotta_cluster.errors import KvCode, ServiceError
+from flotta_cluster.errors import KvCode, NoTable, ServiceError
 from flotta_cluster.requests import replies
 from flotta_cluster.requests.node_requests import node_request_of
 from flotta_cluster.requests.request_checks import RequestLimits
 from flotta_cluster.retry import Failure, Fate
 from flotta_cluster.shard_map import Route
-from flotta_proto.flotta.storage_pb2 import Operation, Reply
+from flotta_proto.flotta.storage_pb2 import Operation, OperationFrame, Reply
 from flotta_proto.kvdb import gateway_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
 
@@ -32,6 +34,12 @@ _RESPONSES: dict[type[Request], type[Response]] = {
 }
 
 
+_DECIDED = (
+    *(Status.OK, Status.NOT_FOUND, Status.ALREADY_EXISTS, Status.VERSION_MISMATCH, Status.PRECONDITION_FAILED),
+    *(Status.INVALID_ARGUMENT, Status.PAYLOAD_TOO_LARGE),
+)
+"""Codes after which later requests about the same key are still sent."""
+FRAME_BYTES_MAX = 1 << 20  # a larger request gets a frame of its own
 Outcome = Reply | RpcError
 """DEADLINE_EXCEEDED and not sent: there was hardly any time, which says nothing about the node."""
 
@@ -143,3 +151,46 @@ def _done(item: Item, reply: Reply, route: Route) -> Response:
     reply.shard_id = reply.shard_id or route.shard_id
     kind = item.node_request.kind
     return replies.RESPONSE_CLASS[kind].FromString(replies.SUCCESS_RESPONSE[kind](item.key, reply, route.shard_count))
+
+
+def next_frame(unsent: dict[int, Operation]) -> bytes | None:
+    """Take the first requests. One may also be on its way to another node, so numbers are set only in the frame."""
+    frame, total = OperationFrame(), 0
+    for number, request in unsent.copy().items():
+        total += request.ByteSize()
+        if frame.operations and total > FRAME_BYTES_MAX:
+            break
+        if unsent.pop(number, None) is not None:
+            frame.operations.append(request)
+            frame.operations[-1].call = number
+    return frame.SerializeToString() if frame.operations else None
+
+
+def answer_missing_table(name: str, items: Sequence[Item], is_settled: bool) -> Sequence[Item]:
+    """Answer the items if there is certainly no such table. Otherwise return them, to look again after a pause."""
+    if is_settled:
+        for item in items:
+            item.answer(retry.failure_of_error(NoTable(name)))
+        return ()
+    message = f"no coordinator could confirm whether table {name!r} exists"
+    for item in items:
+        item.last = Failure(Fate.NOT_SENT, KvCode.UNAVAILABLE, message)
+    return items
+
+
+def drop_answered(chain: deque[Item]) -> None:
+    """Remove answered items from the front. If the outcome of one is unknown, or it could still succeed when it is sent
+    again, answer all later ones, too."""
+    while chain and (response := chain[0].response) is not None:
+        chain.popleft()
+        code = response.status.code
+        soon = code == Status.RATE_LIMITED or getattr(response, "untimely", False)
+        if code in _DECIDED and not soon:
+            continue
+        follows = KvCode.RATE_LIMITED if soon else KvCode.UNAVAILABLE
+        message = "not sent: an earlier request about this key failed, or its outcome is unknown"
+        if code == Status.NO_TABLE:
+            follows, message = KvCode.NO_TABLE, response.status.message
+        failure = Failure(Fate.NOT_SENT, follows, message, retry_after_ms=response.status.retry_after_ms)
+        for item in chain:
+            item.answer(failure)

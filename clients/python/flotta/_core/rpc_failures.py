@@ -45,7 +45,9 @@ _REFUSED: dict[Code, type[errors.FlottaError]] = {
 NOT_FOUND is about a key, lock or region, and `primatomic_errors` translates it."""
 
 
-def not_reached(address: str, reason: str, certificate: str, in_doubt: bool, tls: Tls | None) -> errors.FlottaError:
+def unreachable_error(
+    address: str, reason: str, certificate: str, in_doubt: bool, tls: Tls | None
+) -> errors.FlottaError:
     """The error when no gateway was reached; `address` was tried last. `certificate`: the certificate problem
     that is the reason; empty if none is known. `in_doubt`: an earlier attempt was sent."""
     reason = next((plain for words, plain in _PLAIN.items() if words in reason), reason)
@@ -106,7 +108,7 @@ def raise_transport(
     raise errors.InternalError(f"the gateway at {address} answered {code.name}: {details}") from error
 
 
-def passing_trouble(error: RpcError, address: str, *, has_answered: bool) -> errors.FlottaError:
+def transient_watch_error(error: RpcError, address: str, *, has_answered: bool) -> errors.FlottaError:
     """Why a watch ended at the gateway at `address`, if it can resume. Otherwise raise the error.
 
     `has_answered`: the gateway had accepted the watch. Then another attempt is worth it also if the token was refused,

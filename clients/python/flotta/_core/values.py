@@ -5,11 +5,13 @@ from __future__ import annotations
 import operator
 import re
 from collections.abc import Callable
+from dataclasses import replace
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from flotta._core import arguments
-from flotta._core.interruptions import is_interruption
+from flotta._interruptions import is_interruption
+from flotta.changes import Change
 from flotta.errors import DecodeError, InvalidArgumentError
 
 if TYPE_CHECKING:
@@ -17,18 +19,6 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 _PROBLEMS_MAX = 3  # in one message
-
-
-class Codec(Protocol[T]):
-    """Any object with these two methods can be passed to `Client.table` in place of a type."""
-
-    def encode(self, value: T, /) -> bytes:
-        """Return the bytes to store. Exceptions are re-raised as InvalidArgumentError."""
-        ...
-
-    def decode(self, data: bytes, /) -> T:
-        """Return the value for the stored bytes. Exceptions are re-raised as DecodeError."""
-        ...
 
 
 class Values:
@@ -115,6 +105,13 @@ UNREAD = _Unread()
 def values_of(kind: Any) -> Values | None:
     """None for plain bytes."""
     return None if kind is bytes else Values(kind)
+
+
+def decode_change(change: Change, values: Values | None) -> Change[Any]:
+    if values is None:
+        return change
+    rows = [(key, data if data is None else values.decode(key, data)) for key, data in change.rows]
+    return replace(change, rows=rows)
 
 
 class _Type:

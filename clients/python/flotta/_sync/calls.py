@@ -17,10 +17,10 @@ from flotta._core.messages import Request, Response, answer_to, entry_of, reques
 from flotta._core.request_ids import WriteIds
 from flotta._core.retries import raise_in_doubt, renewed_id
 from flotta._core.session_revisions import SessionRevisions
+from flotta._core.values import UNREAD, Values
 from flotta._sync.connections import Cluster, Connections
 from flotta.errors import FlottaError, OutcomeUnknownError, PayloadTooLargeError
 from flotta.models import AnyRequest, Delete, Duration, Entry, Get, Put
-from flotta.values import UNREAD, Values
 
 BATCH_ITEMS = 1_000  # what a gateway takes by default
 
@@ -182,7 +182,7 @@ class Calls:
             waiting = again
         return results
 
-    def past_overload(self, send: Callable[[], Any], attempts: Attempts) -> Any:
+    def retry_on_overload(self, send: Callable[[], Any], attempts: Attempts) -> Any:
         """The response to `send`, which is called again while the cluster is overloaded and time is left."""
         cluster = self.cluster
         while True:

@@ -16,10 +16,10 @@ from flotta_cluster.namespaces import LOCK_NAMESPACE
 from flotta_proto.primatomic import locks_pb2 as pb
 
 from flotta._core import arguments
-from flotta._core.interruptions import Block, watched_exit
+from flotta._core.lock_lease import Lease
+from flotta._interruptions import Block, watched_exit
 from flotta._sync import locks, primatomic
 from flotta._sync.calls import Calls
-from flotta._sync.lock_lease import Lease
 from flotta.errors import FlottaError, InvalidArgumentError, LockLostError, LockTimeoutError
 from flotta.models import Duration
 from flotta.primatomic_errors import DeadlineExceeded, FailedPrecondition, NotFound, PrimatomicError

@@ -25,7 +25,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
-from flotta._core.threads import Waiter, new_waiter, start_thread, wake
+from flotta._threads import Waiter, new_waiter, start_thread, wake
 from flotta.transport.calls import Kind, Rpc
 from flotta.transport.liveness import TICK_S
 from flotta.transport.wire import BaseConnection, Job, Wire

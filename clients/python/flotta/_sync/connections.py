@@ -10,15 +10,18 @@ from __future__ import annotations
 import os
 import weakref
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, TypeAlias
 
 from flotta._core import isolation
+from flotta._core.arguments import tls_of, token_of
 from flotta._sync.channels import CLOSED
+from flotta._sync.gateways import Gateways
 from flotta._sync.primitives import current_owner, is_gone
 from flotta.errors import UnavailableError
+from flotta.urls import client_url
 
 if TYPE_CHECKING:
-    from flotta._sync.gateways import Gateways
     from flotta._sync.leaders import Leaders
 
 Cluster: TypeAlias = "Gateways | Leaders"
@@ -69,9 +72,9 @@ class Connections:
 
     def _redirect(self, url: str) -> Connections:
         if url not in self._redirects:
-            from flotta._sync.client import Client  # it imports this module
-
-            self._redirects.setdefault(url, Client(url)._calls.connections)
+            server, addresses = client_url(url), isolation.addresses_in(url).split(",")
+            make = partial(Gateways, addresses, tls_of(server.tls), token_of(server.token))
+            self._redirects.setdefault(url, Connections(make, addresses))
         self._redirects[url]._closed = self._closed
         return self._redirects[url]
 

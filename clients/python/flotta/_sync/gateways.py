@@ -21,11 +21,11 @@ from flotta_proto.kvdb import gateway_pb2 as pb
 from flotta_runtime.tls.process_tls import Tls
 from google.protobuf.message import Message
 
-from flotta._core.arguments import Token, shown
+from flotta._core.arguments import Token, auth_metadata
 from flotta._core.attempts import Attempts
 from flotta._core.messages import Request, Response, response_of
-from flotta._core.retries import is_forgotten, is_repeatable
-from flotta._core.rpc_failures import LOST, UNANSWERED, is_overload, is_refusal, not_reached, raise_transport
+from flotta._core.retries import check_request_age, is_repeatable, may_be_cut_off
+from flotta._core.rpc_failures import LOST, UNANSWERED, is_overload, is_refusal, raise_transport, unreachable_error
 from flotta._core.token_file import TokenFile
 from flotta._core.tracing import add_trace, trace_headers
 from flotta._sync.channels import CLOSED, Channels, Stream
@@ -126,14 +126,14 @@ class Gateways:
         data = message if isinstance(message, bytes) else message.SerializeToString()
         kind = Kind.WAITING if waits else Kind.ALONE if len(data) > CALL_BYTES_MAX else Kind.SHORT
         lane, metadata = "" if table == DEFAULT_TABLE else table, metadata + trace
-        check_age = partial(_check_age, requests, attempts)
+        check_age = partial(check_request_age, requests, attempts)
         is_safe, failovers = safe and all(map(is_repeatable, requests)), 0
         while True:
             if len(self._addresses) > 1 and self._channels.must_leave(self._address):
-                self.turn_from(self._address)
+                self.switch_from(self._address)
             address = self._address
             body = data + retry_fields if attempts.in_doubt else data
-            call = Rpc(kind, method.path, body, attempts.deadline_s, shown(self._token), metadata, lane)
+            call = Rpc(kind, method.path, body, attempts.deadline_s, auth_metadata(self._token), metadata, lane)
             call.may_fail_over = is_safe
             if failovers > len(self._addresses):  # all gateways may be cut off, or by now only this one
                 call.failover_delay_s = FAILOVER_BACKOFF_S * (failovers - len(self._addresses))
@@ -142,11 +142,11 @@ class Gateways:
                 reply = method.parse(call.reply or b"")
                 if isinstance(status := getattr(reply, "status", None), pb.Status) and status.cut_off:
                     self._channels.retire(kind)  # behind a load balancer, a new connection may reach another gateway
-                    self.turn_from(address, is_failover=True)
+                    self.switch_from(address, is_failover=True)
                     if self.rest(attempts):
                         continue
-                elif len(self._addresses) > 1 and _may_be_cut_off(reply):
-                    self.turn_from(address)
+                elif len(self._addresses) > 1 and may_be_cut_off(reply):
+                    self.switch_from(address)
                 return reply
             except RpcError as error:
                 failovers += error.is_failover
@@ -154,14 +154,13 @@ class Gateways:
                 if is_refused and cast("TokenFile", self._token).is_new() and self.rest(attempts):
                     continue  # nothing was done, and the gateway may know the token soon
                 if error.code in LOST and self._channels.are_closed:
-                    kind_of_error = OutcomeUnknownError if error.was_sent or attempts.in_doubt else UnavailableError
-                    raise kind_of_error(CLOSED) from error
+                    raise self._unreachable_error(address, error, error.was_sent or attempts.in_doubt) from error
                 if error.code in UNANSWERED and not error.others_answered:
-                    self.turn_from(address, is_failover=error.is_failover)
+                    self.switch_from(address, is_failover=error.is_failover)
                 if error.code in LOST and not error.was_sent:
                     if self.rest(attempts):
                         continue
-                    raise self._not_reached(address, error, attempts.in_doubt) from None
+                    raise self._unreachable_error(address, error, attempts.in_doubt) from None
                 if not error.was_sent and not attempts.in_doubt:
                     raise UnavailableError(f"the gateway at {address} did not accept the request in time") from error
                 if not (is_safe and error.code in LOST):
@@ -177,16 +176,16 @@ class Gateways:
         """The answers to a message that has many, from the first gateway that is reached, and its address."""
         while True:
             address = self._address
-            call = Rpc(Kind.STREAM, method.path, message.SerializeToString(), math.inf, shown(self._token))
+            call = Rpc(Kind.STREAM, method.path, message.SerializeToString(), math.inf, auth_metadata(self._token))
             call.may_fail_over = True
             try:
                 return address, self._channels.stream(address, call, self._reach_s(attempts.left_s()))
             except RpcError as error:
-                self.turn_from(address)
+                self.switch_from(address)
                 if not self.rest(attempts):
-                    raise self._not_reached(address, error, False) from None
+                    raise self._unreachable_error(address, error, False) from None
 
-    def turn_from(self, address: str, *, is_failover: bool = False) -> None:
+    def switch_from(self, address: str, *, is_failover: bool = False) -> None:
         """Use the next gateway, unless another call has turned from this one already."""
         if self._address == address:
             self._address = self._successors[address]
@@ -204,22 +203,7 @@ class Gateways:
         """The part of the time that each gateway gets."""
         return attempts.left_s() / len(self._addresses)
 
-    def _not_reached(self, address: str, error: RpcError, in_doubt: bool) -> FlottaError:
+    def _unreachable_error(self, address: str, error: RpcError, in_doubt: bool) -> FlottaError:
         if self._channels.are_closed:
             return (OutcomeUnknownError if in_doubt else UnavailableError)(CLOSED)
-        return not_reached(address, error.details, error.certificate, in_doubt, self._channels.tls)
-
-
-def _may_be_cut_off(reply: Any) -> bool:
-    """Whether the gateway got no answer from storage. If the shard itself is down, failing over is harmless."""
-    if isinstance(reply, kv_pb2.BatchResponse):
-        return any(_may_be_cut_off(response_of(result)) for result in reply.results)
-    return hasattr(reply, "status") and reply.status.code in (pb.Status.UNAVAILABLE, pb.Status.TIMEOUT)
-
-
-def _check_age(requests: Sequence[Request], attempts: Attempts) -> None:
-    age_ms = attempts.begin()
-    if age_ms and is_forgotten(requests, age_ms):
-        raise OutcomeUnknownError(
-            "an earlier attempt may have been carried out, and the cluster may have forgotten its request_id since"
-        )
+        return unreachable_error(address, error.details, error.certificate, in_doubt, self._channels.tls)

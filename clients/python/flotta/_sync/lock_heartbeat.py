@@ -20,7 +20,7 @@ from socket import gethostname
 from typing import Final
 from weakref import WeakMethod
 
-from flotta._sync.lock_lease import Lease, now_s
+from flotta._core.lock_lease import Lease, now_s
 from flotta._sync.primitives import Background, Event
 from flotta.primatomic_errors import PrimatomicError
 
@@ -118,8 +118,7 @@ class LockHeartbeat:
             for lease in self.held():
                 if lease.is_orphaned:
                     self.remove(lease)
-                    lease.on_lost.clear()
-                    lease.lost = True
+                    lease.abandon()
                 lease.report_loss()
             self._send_due()
             changed.wait(self._pause_s())

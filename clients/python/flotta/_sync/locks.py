@@ -22,16 +22,17 @@ import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from types import TracebackType
 from typing import Any, Final, cast
 
 from flotta_proto.primatomic import locks_pb2 as pb
 
-from flotta._core.interruptions import Block, watched_exit
+from flotta._core.lock_lease import SILENT_S, Lease, now_s
 from flotta._core.primatomic_arguments import checked
+from flotta._interruptions import Block, watched_exit
 from flotta._sync.lock_heartbeat import LockHeartbeat, new_session
-from flotta._sync.lock_lease import SILENT_S, Lease, now_s
-from flotta._sync.primitives import Background, current_caller, current_owner, is_gone
+from flotta._sync.primitives import Background, call_back, current_caller, current_owner, is_gone
 from flotta.models import Data, Duration, LockInfo
 from flotta.primatomic_errors import DeadlineExceeded, FailedPrecondition, PrimatomicError, Unavailable
 from flotta.transport.methods import service
@@ -265,8 +266,7 @@ class Locks(ABC):
             raise FailedPrecondition(f"the lock {held.key!r} belongs to the process from which this one was forked")
         try:
             self._here().remove(held)
-            held.on_lost.clear()
-            held.lost = True
+            held.abandon()
             self._send_release(held)
         except PrimatomicError:
             raise
@@ -287,8 +287,7 @@ class Locks(ABC):
 
     def _give_up_in_background(self, held: Lease) -> None:
         """Do `_give_up` in the background."""
-        held.on_lost.clear()
-        held.lost = True
+        held.abandon()
         self._here().release_in_background(held, Background(lambda: self._give_up(held)))
 
     def _release_all(self) -> None:
@@ -352,7 +351,7 @@ class LockContext:
         lease = Lease(self.namespace, self.key, new_session(), read_write=False, renew=True)
         lease.ttl_ms = self.ttl_ms
         if self.on_lost is not None:
-            lease.on_lost.append(self.on_lost)
+            lease.on_lost.append(partial(call_back, self.on_lost, f"on_lost of the lock {self.key!r}"))
         lease.block = block
         if lease.is_orphaned:  # no `with` statement has looked up the exit
             lease.block = None

@@ -15,8 +15,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TypeVar
 
-from flotta._core.threads import Event as Event
-from flotta._core.threads import start_thread
+from flotta._threads import Event as Event
+from flotta._threads import start_thread
 from flotta.errors import InvalidArgumentError
 
 _LOG = logging.getLogger("flotta")

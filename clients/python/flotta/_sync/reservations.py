@@ -18,8 +18,8 @@ from flotta_proto.flotta import txn_pb2 as pb
 from flotta._core.attempts import Attempts
 from flotta._core.messages import raise_unless_ok
 from flotta._core.retries import nothing_written
+from flotta._core.txn_accesses import Place
 from flotta._sync.calls import Calls
-from flotta._sync.turn_queues import Place
 from flotta.errors import FlottaError, UnavailableError
 from flotta.transport.methods import service
 

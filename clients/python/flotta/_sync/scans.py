@@ -33,7 +33,7 @@ class Pager:
 
     def ask(self, request: ScanRequest) -> ScanResponse:
         attempts = self._attempts or self._calls.attempts(self._timeout_ms)
-        response: ScanResponse = self._calls.past_overload(lambda: self._send(request, attempts), attempts)
+        response: ScanResponse = self._calls.retry_on_overload(lambda: self._send(request, attempts), attempts)
         return response
 
     def count(self, request: ScanRequest) -> int:

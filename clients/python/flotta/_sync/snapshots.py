@@ -15,12 +15,12 @@ from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.messages import raise_unless_ok, scan_request, sizes
+from flotta._core.values import values_of
 from flotta._sync.calls import Calls
 from flotta._sync.scans import Pager, Scan
 from flotta.errors import DecodeError, FlottaError, InvalidArgumentError
-from flotta.models import Data, Duration, Entry, V
+from flotta.models import Codec, Data, Duration, Entry, V
 from flotta.transport.methods import service
-from flotta.values import Codec, values_of
 
 _SNAPSHOTS = service(pb, "Snapshots", "snapshots")
 _OPEN_TABLES = service(pb, "Snapshots", "snapshots of several tables")["OpenTables"]
@@ -47,7 +47,7 @@ def open_tables(calls: Calls, request: pb.OpenTablesRequest, attempts: Attempts)
     method, sent = (
         (_SNAPSHOTS["Open"], pb.OpenRequest(table=request.tables[0])) if is_simple else (_OPEN_TABLES, request)
     )
-    response = calls.past_overload(partial(calls.cluster.exchange, method, sent, attempts), attempts)
+    response = calls.retry_on_overload(partial(calls.cluster.exchange, method, sent, attempts), attempts)
     raise_unless_ok(response.status)
     return dict(zip(request.tables, [response.snapshot] if is_simple else response.snapshots, strict=True))
 

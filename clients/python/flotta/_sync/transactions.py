@@ -73,9 +73,9 @@ def until_known(
     send = partial(
         calls.cluster.exchange, method, request, attempts, changes=writes, safe=safe, retry_fields=retry_fields
     )
-    response = calls.past_overload(send, attempts)
+    response = calls.retry_on_overload(send, attempts)
     while ids is not None and renewed_id(ids, request, response, attempts):
-        response = calls.past_overload(send, attempts)
+        response = calls.retry_on_overload(send, attempts)
     if attempts.in_doubt and writes:
         raise_in_doubt(response)
         if proves_nothing is not None and proves_nothing(response):
@@ -139,7 +139,7 @@ def clear_range(calls: Calls, prefix: Data, start: Data, end: Data, timeout_ms: 
 
 def _clear(calls: Calls, request: pb.ClearRequest, attempts: Attempts, *, changes: bool) -> pb.ClearResponse:
     send = partial(calls.cluster.exchange, _CLEAR, request, attempts, changes=changes, safe=not changes)
-    response: pb.ClearResponse = calls.past_overload(send, attempts)
+    response: pb.ClearResponse = calls.retry_on_overload(send, attempts)
     raise_unless_ok(response.status)
     return response
 

@@ -6,12 +6,11 @@ from __future__ import annotations
 import time
 from collections.abc import Container
 
+from flotta._core.txn_accesses import Place
 from flotta._sync.primitives import Event, current_caller
 from flotta.models import Entry
 
 TURN_S_MAX = 2.0  # for one turn: its caller may be waiting for a later one, or have been interrupted in `leave`
-Place = tuple[str, bytes]
-"""Table and key."""
 
 
 class TurnQueue:

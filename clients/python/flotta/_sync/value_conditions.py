@@ -16,11 +16,11 @@ from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._core.attempts import Attempts
 from flotta._core.retries import nothing_written
+from flotta._core.values import Values
 from flotta._sync import transactions
 from flotta._sync.calls import Calls
 from flotta._sync.reservations import Reservation
 from flotta.errors import UnavailableError
-from flotta.values import Values
 
 _ATTEMPTS_AT_ONCE = 3
 

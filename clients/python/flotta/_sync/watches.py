@@ -21,7 +21,8 @@ from flotta_proto.flotta import watch_pb2
 
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
-from flotta._core.rpc_failures import passing_trouble
+from flotta._core.rpc_failures import transient_watch_error
+from flotta._core.values import decode_change
 from flotta._core.watch_progress import WatchProgress
 from flotta._sync.calls import Calls
 from flotta._sync.channels import Stream
@@ -123,7 +124,7 @@ class Watch(Generic[V]):
         if change is None:
             return None
         try:
-            return change._decoded(self._calls.values)
+            return decode_change(change, self._calls.values)
         except DecodeError as error:
             error.change = change
             raise
@@ -229,7 +230,7 @@ class Watch(Generic[V]):
             self._drop()
             if self._is_over():
                 return UnavailableError("the watch is closed")
-            trouble = passing_trouble(error, address, has_answered=self._has_heard)
+            trouble = transient_watch_error(error, address, has_answered=self._has_heard)
             if (self._has_heard or not error.was_sent) and not error.is_failover:
                 return trouble  # perhaps only a proxy's doing, so this gateway gets another try
         else:
@@ -242,5 +243,5 @@ class Watch(Generic[V]):
                 return None
             trouble = UnavailableError(f"the gateway at {address} sent nothing for {self._silent_s():.1f} s")
         self._drop()
-        cast("Gateways", self._gateways).turn_from(address)
+        cast("Gateways", self._gateways).switch_from(address)
         return trouble

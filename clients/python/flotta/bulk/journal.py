@@ -7,7 +7,7 @@ from dataclasses import asdict
 from pathlib import Path
 
 from flotta.bulk.atomic_files import atomic_file
-from flotta.bulk.plan import Reached
+from flotta.bulk.plan import LoadCheckpoint
 
 _FORMAT = 1
 
@@ -22,7 +22,7 @@ class Journal:
     def __init__(self, path: Path | None) -> None:
         self.path = path
 
-    def read(self) -> Reached | None:
+    def read(self) -> LoadCheckpoint | None:
         """How far an earlier load has come. None: there is no journal of one."""
         if self.path is None:
             return None
@@ -30,14 +30,14 @@ class Journal:
             content = json.loads(self.path.read_text("utf-8"))
             if content.pop("format") != _FORMAT:
                 raise ValueError("it was written by another release")
-            return Reached(**(content | {"gateways": tuple(content["gateways"])}))
+            return LoadCheckpoint(**(content | {"gateways": tuple(content["gateways"])}))
         except FileNotFoundError:
             return None
         except (OSError, ValueError, TypeError, KeyError, AttributeError) as error:
             wrong = f"{self.path} is not a valid progress file: {error}"
             raise UnusableJournal(f"{wrong}; remove it to load from the beginning") from error
 
-    def write(self, reached: Reached) -> None:
+    def write(self, reached: LoadCheckpoint) -> None:
         """The journal is on disk when this returns."""
         if self.path is None:
             return

@@ -27,7 +27,7 @@ from flotta._core.request_ids import REMEMBERED_MS
 from flotta._sync.tables import Table
 from flotta.bulk.fields import BadInput
 from flotta.bulk.journal import Journal, UnusableJournal
-from flotta.bulk.plan import Passed, Reached, batches, late_put_of, put_of, wanted
+from flotta.bulk.plan import LoadCheckpoint, RowDigest, batches, late_put_of, put_of, wanted
 from flotta.bulk.rows import Row
 from flotta.models import Entry, Get, Put
 
@@ -82,12 +82,12 @@ class Loading:
         because the earlier load was of another file or cluster. FlottaError: there was no progress for too long, or the
         cluster refuses the load.
         """
-        given, passed = iter(rows), Passed()
+        given, passed = iter(rows), RowDigest()
         earlier = self._journal.read()
         self.has_started = earlier is not None
         load = secrets.token_hex(8)
         revisions: Mapping[str, int] = {}
-        reached: Reached | None = None
+        reached: LoadCheckpoint | None = None
         if earlier is not None:
             reached, load, revisions = self._resume(earlier, given, passed), earlier.load, earlier.revisions
         try:
@@ -95,7 +95,7 @@ class Loading:
                 if reached is None:
                     sent_ms, revisions = self._now_ms(), self._retried(self._revisions)
                     done = (load, self._gateways, passed.rows, passed.digest)
-                    reached = Reached(*done, len(batch), sent_ms, revisions, self._if_absent)
+                    reached = LoadCheckpoint(*done, len(batch), sent_ms, revisions, self._if_absent)
                     self._journal.write(reached)
                 self.has_started = True
                 self._write(batch, reached)
@@ -106,11 +106,11 @@ class Loading:
         except BadInput:
             if reached is None and self.has_started:
                 done = (load, self._gateways, passed.rows, passed.digest)
-                self._journal.write(Reached(*done, revisions=revisions, if_absent=self._if_absent))
+                self._journal.write(LoadCheckpoint(*done, revisions=revisions, if_absent=self._if_absent))
             raise
         self._journal.remove()
 
-    def _resume(self, earlier: Reached, given: Iterator[Row], passed: Passed) -> Reached | None:
+    def _resume(self, earlier: LoadCheckpoint, given: Iterator[Row], passed: RowDigest) -> LoadCheckpoint | None:
         """Skip the rows that are done. Returns the batch that was under way, if there was one."""
         if not set(earlier.gateways) & set(self._gateways):
             before, now = ",".join(earlier.gateways), ",".join(self._gateways)
@@ -138,7 +138,7 @@ class Loading:
             return None
         return _comparable(earlier, revisions)
 
-    def _write(self, batch: Sequence[Row], reached: Reached) -> None:
+    def _write(self, batch: Sequence[Row], reached: LoadCheckpoint) -> None:
         waiting = [(row, put_of(row, reached)) for row in wanted(batch, reached.sent_ms, if_absent=self._if_absent)]
         expired = sum(0 < row.ends_ms(reached.sent_ms) <= reached.sent_ms for row in batch)
         self.expired += expired
@@ -149,7 +149,7 @@ class Loading:
             part, waiting = waiting[:most], waiting[most:]
             try:
                 if not 0 <= self._now_ms() - reached.sent_ms < REMEMBERED_MS:
-                    part = self._still_due([row for row, _ in part], reached)
+                    part = self._pending_writes([row for row, _ in part], reached)
                 results = self._table.batch([put for _, put in part], timeout_ms=self._attempt_ms) if part else []
             except errors.InvalidArgumentError as error:
                 if len(part) > 1:  # more than this gateway accepts at once
@@ -169,7 +169,7 @@ class Loading:
                     self.skipped += self._if_absent
                 elif isinstance(result, errors.FlottaError):
                     raise result
-            self._progressed() if stuck is None else self._rest(stuck)
+            self._progressed() if stuck is None else self._back_off(stuck)
         if refused:
             first, why = min(refused, key=lambda one: one[0].line)
             keys = {row.key for row, _ in refused}
@@ -177,7 +177,7 @@ class Loading:
             also = f"; line {same} has the same key as a rejected line, so it is not loaded either" if same else ""
             raise BadInput(f"line {first.line}: {why}{also}") from why
 
-    def _still_due(self, rows: Sequence[Row], reached: Reached) -> list[tuple[Row, Put]]:
+    def _pending_writes(self, rows: Sequence[Row], reached: LoadCheckpoint) -> list[tuple[Row, Put]]:
         """The writes that are still to be done, after the cluster may have forgotten the request ids of this batch."""
         now_ms = self._now_ms()
         gets = [Get(row.key, head_only=True) for row in rows]
@@ -208,7 +208,7 @@ class Loading:
             try:
                 answer = ask()
             except _PASSING as error:
-                self._rest(error)
+                self._back_off(error)
             else:
                 self._progressed()
                 return answer
@@ -216,7 +216,7 @@ class Loading:
     def _progressed(self) -> None:
         self._stuck_since_s, self._retries, self.waits_for = None, 0, ""
 
-    def _rest(self, why: errors.FlottaError) -> None:
+    def _back_off(self, why: errors.FlottaError) -> None:
         """Pause before another attempt. Raises `why` if there has been no progress for too long."""
         now_s = time.monotonic()
         if self._stuck_since_s is None:
@@ -230,6 +230,6 @@ class Loading:
         self._retries += 1
 
 
-def _comparable(reached: Reached, now: Mapping[str, int]) -> Reached:
+def _comparable(reached: LoadCheckpoint, now: Mapping[str, int]) -> LoadCheckpoint:
     """The batch without its revisions if the table has other shards `now`: they can be compared only within a shard."""
     return reached if now.keys() == reached.revisions.keys() else replace(reached, revisions={})

@@ -22,7 +22,7 @@ BYTES_MAX = 4 << 20  # of a batch with several rows
 
 
 @dataclass(frozen=True, slots=True)
-class Reached:
+class LoadCheckpoint:
     """How far a load has come, and which batch may have been under way."""
 
     load: str
@@ -42,7 +42,7 @@ class Reached:
     """Whether the load leaves existing keys as they are."""
 
 
-class Passed:
+class RowDigest:
     """Counts rows, and makes a digest by which they are recognised."""
 
     def __init__(self) -> None:
@@ -94,7 +94,7 @@ def wanted(batch: Sequence[Row], now_ms: int, *, if_absent: bool = False) -> lis
     return list(chosen.values())
 
 
-def put_of(row: Row, reached: Reached) -> Put:
+def put_of(row: Row, reached: LoadCheckpoint) -> Put:
     """The write for a row, as it is sent first, and again while the cluster remembers its request id."""
     digest = hashlib.blake2b(content(row), digest_size=12).hexdigest()
     request_id = f"load:{reached.load}:{reached.rows}:{digest}"
@@ -102,7 +102,7 @@ def put_of(row: Row, reached: Reached) -> Put:
     return Put(row.key, row.value, ttl_ms, if_version=0 if reached.if_absent else None, request_id=request_id)
 
 
-def late_put_of(row: Row, entry: Entry | None, reached: Reached, now_ms: int) -> Put | None:
+def late_put_of(row: Row, entry: Entry | None, reached: LoadCheckpoint, now_ms: int) -> Put | None:
     """The write for a row whose request id the cluster may have forgotten. `entry` is what is under the key now.
 
     None: there is nothing to write, because the key was written since the batch began, or the row has expired. A key

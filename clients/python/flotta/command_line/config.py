@@ -55,13 +55,13 @@ class Config:
 
     def file(self, key: str) -> Path | None:
         value = self.values.get(key)
-        return None if value is None or self.path is None else self.path.parent / home_known(value, str(self.path))
+        return None if value is None or self.path is None else self.path.parent / expand_home(value, str(self.path))
 
 
 def load(named: Path | None, environ: Mapping[str, str]) -> Config:
     """The configuration in force. EndpointError if a named file is missing, or if the file is wrong."""
     wanted = named or environ.get("FLOTTA_CONFIG")
-    path = home_known(wanted, "--config" if named else "FLOTTA_CONFIG") if wanted else user_file(environ)
+    path = expand_home(wanted, "--config" if named else "FLOTTA_CONFIG") if wanted else user_file(environ)
     if not wanted and not path.exists():
         return Config()
     import tomllib
@@ -77,7 +77,7 @@ def load(named: Path | None, environ: Mapping[str, str]) -> Config:
     return Config(path, {key: _text(path, key, value) for key, value in content.items()})
 
 
-def home_known(path: str | os.PathLike[str], source: str) -> Path:
+def expand_home(path: str | os.PathLike[str], source: str) -> Path:
     """A path in which `~` is replaced, if no shell did that. EndpointError names the source."""
     try:
         return expanded(path)

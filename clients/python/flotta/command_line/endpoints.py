@@ -25,7 +25,7 @@ from flotta import urls
 from flotta._core.addresses import COORDINATOR_PORT, GATEWAY_PORT, GRPC_TARGETS, AddressError, parse
 from flotta._core.arguments import secret
 from flotta.command_line import config as files
-from flotta.command_line.config import Config, EndpointError, home_known
+from flotta.command_line.config import Config, EndpointError, expand_home
 from flotta.errors import InvalidArgumentError
 from flotta.local_cluster import DATA_VARIABLE, ENDPOINT_FILE, LocalClusterError, data_dir, look, no_cluster
 
@@ -110,11 +110,11 @@ def find(flags: Flags, environ: Mapping[str, str] = os.environ, needs: Sequence[
     gateway, gateway_from = first("gateway", flags.gateway, ",".join(GATEWAY_DEFAULT))
     coordinators, coordinators_from = first("coordinators", flags.coordinators, ",".join(COORDINATORS_DEFAULT))
     admin, admin_from = first("admin", flags.admin, ADMIN_DEFAULT)
-    tls = _at_home(flags.tls) if flags.tls else url.tls or _configured_tls(config)
+    tls = _expand_tls_paths(flags.tls) if flags.tls else url.tls or _configured_tls(config)
     if not tls and "tls_ca" in written and gateway_from == str(path):
         tls = TlsFiles(ca_file=Path(written["tls_ca"]))
     if not is_named:
-        _stay_here(path, written, {"gateway": gateway_from, "coordinators": coordinators_from, "admin": admin_from})
+        _require_local(path, written, {"gateway": gateway_from, "coordinators": coordinators_from, "admin": admin_from})
     local_dir = {str(path): path.parent, "the default": Path(LOCAL_DATA_DIR)}.get(admin_from)
     return Endpoints(
         parse_addresses(gateway, gateway_from, GATEWAY_PORT) if gateway else (),
@@ -137,7 +137,7 @@ def _url_in(environ: Mapping[str, str]) -> urls.Url:
         raise EndpointError(f"{urls.URL_VARIABLE}: {error}") from None
 
 
-def _stay_here(path: Path, written: Mapping[str, str], sources: Mapping[str, str]) -> None:
+def _require_local(path: Path, written: Mapping[str, str], sources: Mapping[str, str]) -> None:
     """Refuse addresses that were found in `path` and are not on this machine.
 
     The user did not choose this file: it is in the current directory, which may be untrusted. `flotta dev` writes only
@@ -177,10 +177,10 @@ def parse_url(text: str, source: str) -> str:
     return text
 
 
-def _at_home(files: TlsFiles) -> TlsFiles:
+def _expand_tls_paths(files: TlsFiles) -> TlsFiles:
     """Replace `~` in paths, which may come from the environment."""
     cert, key, ca = (
-        home_known(path, name) if path is not None else None
+        expand_home(path, name) if path is not None else None
         for path, name in ((files.cert_file, "--tls-cert"), (files.key_file, "--tls-key"), (files.ca_file, "--tls-ca"))
     )
     return TlsFiles(cert, key, None, ca, files.server_name)
@@ -211,7 +211,7 @@ def _secret(environ: Mapping[str, str], config: Config, name: str, variables: Se
             return given
     file_variable = f"{variables[0]}_FILE"
     if path := environ.get(file_variable):
-        return _read_key(home_known(path, file_variable), file_variable)
+        return _read_key(expand_home(path, file_variable), file_variable)
     if found := config.get(name):
         return found
     configured = config.file(f"{name}_file")

@@ -10,7 +10,7 @@ from flotta._core.request_ids import WriteIds
 from flotta._sync.calls import Calls
 from flotta._sync.connections import Connections
 from flotta._sync.gateways import Gateways
-from flotta.command_line.support import duration_ms, explained, find, where_to_look
+from flotta.command_line.support import duration_ms, explained, find, gateway_hint
 
 
 @contextmanager
@@ -20,7 +20,7 @@ def gateway_calls(
     """Errors end the command with an explanation. `ids` makes writes exactly-once."""
     where = find(gateway=gateway)
     timeout_ms = duration_ms(timeout, "--timeout")
-    with explained(where_to_look(where), unknown_hint, condition_hint):
+    with explained(gateway_hint(where), unknown_hint, condition_hint):
         tls = tls_of(where.tls)
         calls = Calls(Connections(lambda: Gateways(where.gateway, tls, where.token)), timeout_ms, ids)
         try:

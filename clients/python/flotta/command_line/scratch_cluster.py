@@ -19,11 +19,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, NoReturn
 
+from flotta_cluster.permissions import ANONYMOUS
 from flotta_runtime.tls.tls_files import NO_TLS
 
 from flotta import Client
 from flotta.command_line.admin_api import AdminApi
-from flotta.command_line.commands.credentials import ANONYMOUS
 from flotta.command_line.endpoints import ADMIN_KEY_FILE
 from flotta.errors import PermissionDeniedError, UnavailableError
 from flotta.local_cluster import look

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import base64
-import binascii
 import contextlib
 import enum
 import os
@@ -90,7 +89,7 @@ def run(
     unknown_hint: str = WRITE_HINT,
 ) -> T:
     """Run the work of a command. An expected error ends it with its exit code and a hint."""
-    with explained(unreachable_hint or where_to_look(where), unknown_hint):
+    with explained(unreachable_hint or gateway_hint(where), unknown_hint):
         return asyncio.run(work)
 
 
@@ -131,7 +130,7 @@ def explained(
         fail(str(error), code, hint.removeprefix(NOTHING_DONE) if in_parts else hint)
 
 
-def where_to_look(where: endpoints.Endpoints) -> str:
+def gateway_hint(where: endpoints.Endpoints) -> str:
     """The hint for when no gateway answers."""
     source = f"(gateway address from {where.gateway_from})"
     return f"see `flotta status`; start a cluster with `flotta dev`, or specify one with --gateway {source}"
@@ -204,7 +203,7 @@ def token_bytes(text: str, flag: str) -> bytes:
     """The token that was given with `flag`."""
     try:
         return base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True)
-    except (binascii.Error, ValueError):
+    except ValueError:
         fail(f"{flag} is not a token", Exit.USAGE, "use the token that the previous command printed, or omit it")
 
 

@@ -11,12 +11,13 @@ from collections.abc import Awaitable, Callable, Iterable
 from functools import cache, cached_property
 from typing import TypeVar
 
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
+
 import flotta
 from flotta import InvalidArgumentError, NoTableError, split_url
 from flotta.urls import parse_url
 
 R = TypeVar("R")
-KEY_BYTES_MAX = 1024
 CREATE_TIMEOUT_MS = 10_000  # a new table has to elect its leaders, which an adapter's short timeout does not allow for
 OUTAGE_ERRORS = (flotta.UnavailableError, flotta.OutcomeUnknownError, flotta.RateLimitedError)
 

@@ -10,14 +10,11 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from enum import IntEnum
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from flotta.transport.http2 import Metadata as Metadata
+from flotta.transport.http2 import Stream
 from flotta.transport.status import RpcError
-
-if TYPE_CHECKING:
-    from flotta.transport.http2 import Stream
-
-Metadata = tuple[tuple[str, str], ...]
 
 
 class Kind(IntEnum):

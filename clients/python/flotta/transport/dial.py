@@ -22,13 +22,14 @@ from urllib.parse import SplitResult, unquote_to_bytes
 
 from flotta_runtime.tls.process_tls import Tls
 
-from flotta._core.threads import Event, start_thread
+from flotta._threads import Event, start_thread
 from flotta.transport.calls import Kind, Rpc
 from flotta.transport.core import Core
 from flotta.transport.methods import HEALTH
+from flotta.transport.socket_errors import NO_SIGPIPE, describe
 from flotta.transport.status import Code, RpcError, not_sent
 from flotta.transport.targets import proxy_for, target_of
-from flotta.transport.wire import NO_SIGPIPE, Wire, describe
+from flotta.transport.wire import Wire
 
 PIPELINE_VARIABLE = "FLOTTA_PIPELINE"
 CONNECT_S = 5.0  # for each step with each address

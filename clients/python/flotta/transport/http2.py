@@ -13,7 +13,7 @@ Invariants:
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import unquote
 
 from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
@@ -28,9 +28,7 @@ from hyperframe.frame import Frame, GoAwayFrame
 
 from flotta.transport.status import Code, RpcError, lost, not_sent, too_long
 
-if TYPE_CHECKING:
-    from flotta.transport.calls import Metadata
-
+Metadata = tuple[tuple[str, str], ...]
 STREAMS_MAX = 1_000  # also if the server allows more: h2 walks all streams to open one
 _CONNECTION_WINDOW_BYTES = 16 << 20
 _INITIAL_WINDOW_BYTES = 65_535

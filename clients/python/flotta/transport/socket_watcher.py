@@ -16,7 +16,7 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 
-from flotta._core.threads import Event, start_thread
+from flotta._threads import Event, start_thread
 from flotta.transport.wire import Wire
 
 _CHECK_S = 1.0  # a closed loop or a garbage-collected connection is noticed within this time

@@ -9,7 +9,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import suppress
 
-from flotta.transport.wire import CLOSED_BY_PEER, NO_SIGPIPE
+from flotta.transport.socket_errors import CLOSED_BY_PEER, NO_SIGPIPE
 
 _no_fork = threading.RLock()
 """Held for each step of a handshake: a child that is forked inside OpenSSL finds that library's locks taken."""

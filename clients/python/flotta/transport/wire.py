@@ -21,16 +21,15 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from flotta._core.interruptions import is_from_signal_handler
+from flotta._interruptions import is_from_signal_handler
 from flotta.transport.calls import Rpc
 from flotta.transport.core import Core
+from flotta.transport.socket_errors import CLOSED_BY_PEER, NO_SIGPIPE, describe
 from flotta.transport.status import RpcError
 
 if TYPE_CHECKING:
     from flotta.transport.tls_layer import TlsLayer
 
-CLOSED_BY_PEER = "Socket closed"  # the words that `tls_hint` looks for
-NO_SIGPIPE = getattr(socket, "MSG_NOSIGNAL", 0)  # programs may have restored the default, which kills them
 _READ_BYTES = 64 << 10  # above 128 KiB the C library asks the kernel for memory each time, which takes 18 µs
 _READS_MAX = 16  # in one exchange
 _TICK_S = 0.01  # so often the core ticks, after a read: the connection may have ended unnoticed
@@ -179,15 +178,6 @@ class BaseConnection(ABC):
         """End now; calls that wait fail."""
         self.core.end(reason)
         self.work()
-
-
-def describe(error: Exception) -> str:
-    """Why a connection failed. A TLS alert or an early end is how a server refuses a certificate."""
-    text = str(getattr(error, "strerror", None) or error)
-    if isinstance(error, ConnectionResetError | ConnectionAbortedError):
-        return "Connection reset by peer"  # `tls_hint` looks for this; Windows has other words, in the user's language
-    is_refusal = CLOSED_BY_PEER not in text and any(word in text for word in ("ALERT", "EOF", "Broken pipe"))
-    return f"{CLOSED_BY_PEER}: {text}" if is_refusal else text
 
 
 def _reason(error: OSError) -> str:

@@ -27,7 +27,7 @@ from flotta.bulk.rows import Row
 from flotta.command_line.commands.key_commands import client_of
 from flotta.command_line.commands.keys import Gateway, Json, Table, Timeout
 from flotta.command_line.commands.scan import End, Prefix, Start
-from flotta.command_line.support import Exit, duration_ms, explained, fail, find, where_to_look
+from flotta.command_line.support import Exit, duration_ms, explained, fail, find, gateway_hint
 from flotta.errors import FlottaError
 from flotta.models import Consistency
 
@@ -81,7 +81,7 @@ def load(
     with (
         _opened(source, encoding) as file,
         client_of(where, timeout) as client,
-        explained(where_to_look(where), in_doubt, in_parts=True),
+        explained(gateway_hint(where), in_doubt, in_parts=True),
     ):
         regular = source != PIPE and source.is_file()
         journal = Journal(state or (source.with_name(f"{source.name}.loading") if regular else None))
@@ -135,7 +135,7 @@ def export(
     where = find(gateway=gateway)
     form = "csv" if csv or target.suffix.lower() == ".csv" else "json"
     progress = ProgressLine(sys.stderr)
-    with client_of(where, timeout) as client, explained(where_to_look(where), "the rows were not read; try again"):
+    with client_of(where, timeout) as client, explained(gateway_hint(where), "the rows were not read; try again"):
         rows = client.table(table).scan(
             os.fsencode(prefix),
             start=os.fsencode(start),

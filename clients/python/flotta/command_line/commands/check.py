@@ -15,7 +15,7 @@ from flotta.command_line.commands.keys import Json, Timeout
 from flotta.command_line.commands.operations import Admin, KeyFile, Service
 from flotta.command_line.support import Exit, duration_ms, fail
 from flotta.command_line.tables import coloured, console, joined, table
-from flotta.command_line.trial import try_restore
+from flotta.command_line.trial_restore import try_restore
 
 _GOOD = {"AGREE": "green", "BUSY": "yellow"}
 

@@ -6,6 +6,7 @@ import json
 from typing import Annotated, Any
 
 import typer
+from flotta_cluster.permissions import ANONYMOUS
 from typer import Argument, Option
 
 from flotta._core.plain_text import printable
@@ -15,7 +16,6 @@ from flotta.command_line.support import Exit, duration_ms, fail
 from flotta.command_line.tables import console, table
 from flotta.command_line.times import local_time
 
-ANONYMOUS = "anonymous"
 ABOUT = "see `flotta credential list` and `flotta table list`"
 ANONYMOUS_DEFAULT = "admin all tables, read the cluster"
 PERMISSIONS = ("none", "read", "write", "admin")
@@ -212,7 +212,7 @@ def _described(given: dict[str, Any]) -> str:
 
 
 def _print_result(service: Service, done: dict[str, Any]) -> None:
-    print(json.dumps(done, indent=2) if service.prints_json else printable(done["message"]))
+    service.report(done, done["message"])
 
 
 def _print_token(service: Service, made: dict[str, Any]) -> None:

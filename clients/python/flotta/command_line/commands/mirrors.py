@@ -130,8 +130,6 @@ def promote(
     wanted = list(dict.fromkeys(names or before))
     if cancel:
         orders = [_request(service, name, "cancel") for name in wanted]
-        for one in orders:
-            one.pop("read_only", None)
         _print_outcomes(service, orders, "the promotion of {} was not cancelled")
         return
     risky = [before[name] for name in wanted if name in before]
@@ -142,7 +140,7 @@ def promote(
         confirm_by_typing(word, f"This cannot be undone: {LOST}.")
         before |= {one["name"]: one for one in service.ask("get", "mirrors") if one["table_id"]}  # time has passed
     orders = [_request(service, name, "promote", unsafe=unsafe) for name in wanted]
-    read_only = {one["name"] for one in orders if one.pop("read_only", False)}
+    read_only = {one["name"] for one in orders if one.get("read_only")}
     waiting = {one["name"]: before[one["name"]] for one in orders if "refused" not in one and one["name"] in before}
     stuck = _follow(service, waiting, unsafe=unsafe) if waiting else {}
     for one in orders:
@@ -182,10 +180,7 @@ def copy(
         typer.echo(printable(_problems([known])[0]), err=True)
         typer.confirm("Rows that exist only in this cluster will be lost. Copy it again?", abort=True, err=True)
     done = service.ask("post", "ops", "mirrors", "copy", body={"name": name})
-    if service.prints_json:
-        print(json.dumps(done, indent=2))
-    else:
-        print(printable(f"{done['message']}; `flotta mirror` shows the progress"))
+    service.report(done, f"{done['message']}; `flotta mirror` shows the progress")
 
 
 @group.command()
@@ -224,8 +219,6 @@ def rejoin(
     # Without a source that the user has seen, the admin service refuses and says why.
     followed = {name: one["cluster_id"] or "" for name, one in found.items()} | sources
     orders = [_request(service, name, "rejoin", cluster_id=followed.get(name, "")) for name in wanted]
-    for one in orders:
-        one.pop("read_only", None)
     _print_outcomes(service, orders, "{} has not rejoined")
 
 
@@ -281,6 +274,8 @@ def _problems(mirrors: Iterable[Mirror]) -> list[str]:
 
 def _print_outcomes(service: Service, orders: list[dict[str, Any]], refused: str = "{} was not promoted") -> None:
     """Print the outcome of each request, and exit with the highest of their codes."""
+    for one in orders:
+        one.pop("read_only", None)
     codes = [one.pop("code") for one in orders if "refused" in one]
     if service.prints_json:
         print(json.dumps(orders, indent=2))

@@ -84,6 +84,10 @@ class Service:
                     )
                 raise
 
+    def report(self, answer: Any, text: str) -> None:
+        """Print the answer with --json, and otherwise the text."""
+        print(json.dumps(answer, indent=2) if self.prints_json else printable(text))
+
     def findings(self, about: str) -> list[Any]:
         """Problems and remarks about a node or a shard. Earlier releases have none."""
         with explained(self.unreachable, self.unknown), contextlib.suppress(NotFoundError):
@@ -178,10 +182,7 @@ def transfer(service: Service, shard: ShardId, node: NodeId) -> None:
         flotta transfer shard-7 node-2
     """
     found = service.ask("post", "shards", shard, "leader", text=node)
-    if service.prints_json:
-        print(json.dumps(found, indent=2))
-    else:
-        print(printable(f"transferring {shard} to {node}; current leader: {found['leader'] or 'none'}"))
+    service.report(found, f"transferring {shard} to {node}; current leader: {found['leader'] or 'none'}")
 
 
 @admin_command("10s")
@@ -327,11 +328,8 @@ def report_started(service: Service, answer: Any, wait: bool) -> None:
         if not service.prints_json:
             print(printable(answer["message"]))
         _end(service, operation["id"])
-    if service.prints_json:
-        print(json.dumps(answer, indent=2))
-        return
-    print(printable(answer["message"]))
-    if operation is not None and operation["status"] == "RUNNING":
+    service.report(answer, answer["message"])
+    if operation is not None and operation["status"] == "RUNNING" and not service.prints_json:
         number = operation["id"]
         print(f"operation {number}: follow it with `flotta ops {number} --wait`{_how_to_cancel(operation)}")
 
@@ -396,10 +394,7 @@ def answers(service: Service, *path: str) -> Iterator[Any]:
 def _end(service: Service, number: int) -> None:
     """Follow an operation to its end, and end the command with its outcome."""
     operation = waited(service, number)
-    if service.prints_json:
-        print(json.dumps(operation, indent=2))
-    else:
-        text = operation["outcome"] or operation["text"]
-        print(printable(f"operation {operation['id']} is {operation['status']}: {text}"))
+    text = operation["outcome"] or operation["text"]
+    service.report(operation, f"operation {operation['id']} is {operation['status']}: {text}")
     codes = {"DONE": Exit.OK, "CANCELLED": Exit.CONDITION, "RUNNING": Exit.UNKNOWN}
     raise typer.Exit(codes.get(operation["status"], Exit.FAILED))

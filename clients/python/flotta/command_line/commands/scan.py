@@ -10,7 +10,7 @@ from typing import Annotated
 from flotta_cluster.hashing import DEFAULT_TABLE
 from typer import Option
 
-from flotta._core.plain_text import on_a_line
+from flotta._core.plain_text import single_line
 from flotta.command_line.commands.key_commands import client_of
 from flotta.command_line.commands.keys import Gateway, Json, Table, Timeout
 from flotta.command_line.support import (
@@ -19,9 +19,9 @@ from flotta.command_line.support import (
     explained,
     fail,
     find,
+    gateway_hint,
     token_bytes,
     token_text,
-    where_to_look,
 )
 from flotta.errors import FlottaError
 from flotta.models import Consistency, Entry
@@ -66,7 +66,7 @@ def scan(
     consistency = Consistency.EVENTUAL if eventual else Consistency.STRONG
     low, high, begins = os.fsencode(start), os.fsencode(end), os.fsencode(prefix)
     reached = token_bytes(token, "--token")
-    with client_of(where, timeout) as client, explained(where_to_look(where), "the rows were not read; try again"):
+    with client_of(where, timeout) as client, explained(gateway_hint(where), "the rows were not read; try again"):
         if count:
             number = client.table(table).count(begins, start=low, end=high, consistency=consistency)
             print(json.dumps({"count": number}) if json_ else number)
@@ -107,8 +107,8 @@ def scan(
 
 def _line(entry: Entry, keys_only: bool, json_: bool) -> str:
     if not json_:
-        key = on_a_line(entry.key)
-        return key if keys_only else f"{key}\t{on_a_line(entry.value)}"
+        key = single_line(entry.key)
+        return key if keys_only else f"{key}\t{single_line(entry.value)}"
     facts = {"version": entry.version, "update_time_ms": entry.update_time_ms, "expire_time_ms": entry.expire_time_ms}
     value = {} if keys_only else as_json("value", entry.value)
     return json.dumps(as_json("key", entry.key) | value | facts)

@@ -12,7 +12,7 @@ from flotta_proto.flotta import txn_pb2 as pb
 from typer import Argument
 
 from flotta._core.arguments import table as table_name
-from flotta._core.plain_text import on_a_line, shown
+from flotta._core.plain_text import shown, single_line
 from flotta._core.request_ids import WriteIds
 from flotta._sync.transactions import commit
 from flotta.bulk.fields import BadInput
@@ -108,8 +108,8 @@ def _print_result(step: pb.Step, result: pb.StepResult) -> None:
     kind = step.WhichOneof("step")
     if kind == "get":
         for row in result.rows:
-            print(f"{on_a_line(row.key)}\t{on_a_line(row.value)}")
+            print(f"{single_line(row.key)}\t{single_line(row.value)}")
         if result.more:
             print(f"flotta: more rows match {shown(step.get.key)} than were printed", file=sys.stderr)
     elif kind == "add":
-        print(f"{on_a_line(step.add.key)}\t{result.number}")
+        print(f"{single_line(step.add.key)}\t{result.number}")

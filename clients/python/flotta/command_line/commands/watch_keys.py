@@ -22,7 +22,7 @@ from typing import Annotated, Any, Self, TextIO
 from flotta_cluster.hashing import DEFAULT_TABLE
 from typer import Argument, Option
 
-from flotta._core.plain_text import on_a_line
+from flotta._core.plain_text import single_line
 from flotta._sync.watches import Watch
 from flotta.changes import Change
 from flotta.command_line.commands.key_commands import client_of
@@ -33,9 +33,9 @@ from flotta.command_line.support import (
     explained,
     fail,
     find,
+    gateway_hint,
     token_bytes,
     token_text,
-    where_to_look,
 )
 from flotta.errors import CompactedError
 
@@ -87,7 +87,7 @@ def watch(
     with (
         _Signals() as signals,
         client_of(where, timeout) as client,
-        explained(where_to_look(where), "nothing was read; try again"),
+        explained(gateway_hint(where), "nothing was read; try again"),
     ):
         changes = client.table(table).watch(os.fsencode(prefix), after=token, present=present)
         printer = _Printer(changes, signals)
@@ -210,9 +210,9 @@ class _Printer:
 
 
 def _lines(change: Change) -> list[str]:
-    cleared = [f"clear\t{on_a_line(low)}\t{on_a_line(high or b'')}" for low, high in change.cleared]
+    cleared = [f"clear\t{single_line(low)}\t{single_line(high or b'')}" for low, high in change.cleared]
     return cleared + [
-        f"delete\t{on_a_line(key)}" if value is None else f"put\t{on_a_line(key)}\t{on_a_line(value)}"
+        f"delete\t{single_line(key)}" if value is None else f"put\t{single_line(key)}\t{single_line(value)}"
         for key, value in change.rows
     ]
 

@@ -1,0 +1,73 @@
+"""What one run of a `transact` function has read and written. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from flotta_proto.flotta import txn_pb2 as pb
+
+from flotta._core.txn_fields import describe
+from flotta.models import Entry
+
+Place = tuple[str, bytes]
+"""Table and key."""
+_VERSION = pb.Compare.VERSION
+
+
+@dataclass(slots=True)
+class TableAccesses:
+    """The reads and writes of one run of the function in one table."""
+
+    read: dict[bytes, Entry | None] = field(default_factory=dict)
+    ranges: list[pb.Compare] = field(default_factory=list)
+    written: dict[bytes, pb.Step] = field(default_factory=dict)
+    absent: dict[bytes, bool] = field(default_factory=dict)  # keys put with `if_absent`; False: after its own put
+
+    def txn(self, *, write: bool) -> pb.Txn:
+        txn = pb.Txn(success=self.written.values() if write else ())
+        for key, entry in self.read.items():
+            txn.compares.add(key=key, target=_VERSION, version=entry.version if entry is not None else 0)
+        for key in self.absent if write else ():
+            if self.read.get(key, True) is not None:  # another task has put it during the commit
+                txn.compares.add(key=key, target=_VERSION)
+        txn.compares.extend(self.ranges)
+        return txn
+
+
+class RunAccesses:
+    """The same for all tables."""
+
+    def __init__(self) -> None:
+        self.tables: dict[str, TableAccesses] = {}
+
+    def only_reads(self) -> bool:
+        return not any(table.written for table in self.tables.values())
+
+    def written_in(self, place: Place | None) -> dict[bytes, pb.Step]:
+        """The writes to the table of `place`."""
+        return self.tables[place[0]].written if place is not None and place[0] in self.tables else {}
+
+    def contended(self, before: RunAccesses, *, only_written: bool = True) -> list[Place]:
+        """Keys that this run has read, and that probably caused its conflict. With several reads, that shows only by
+        comparison with those of the run `before`."""
+        is_one_read = sum(len(table.read) for table in self.tables.values()) == 1
+        places = []
+        for name, table in self.tables.items():
+            earlier = before.tables[name].read if name in before.tables else {}
+            for key, entry in table.read.items():
+                if (key in table.written or not only_written) and (is_one_read or earlier.get(key, entry) != entry):
+                    places.append((name, key))
+        return places
+
+    def describe_conflicts(self, before: RunAccesses, conflicts: int) -> str:
+        places = [describe(*place) for place in self.contended(before, only_written=False)]
+        places = places or [f"table {name}" for name, table in self.tables.items() if table.read or table.ranges]
+        return f"others changed what was read, {conflicts} times in a row ({'; '.join(places[:3] or self.tables)})"
+
+
+def step_count(txns: dict[str, pb.Txn]) -> int:
+    return sum(len(txn.compares) + len(txn.success) for txn in txns.values())
+
+
+def written_entry(step: pb.Step) -> Entry | None:
+    return Entry(step.put.key, step.put.value, 0, 0, 0, 0) if step.HasField("put") else None

@@ -1,0 +1,40 @@
+"""Decides whether a transaction spans shards, and which of its keys comes first. Pure."""
+
+from __future__ import annotations
+
+from flotta_cluster.hashing import has_tags, is_within_one_tag, table_key_hash, table_of
+from flotta_proto.flotta import txn_pb2 as pb
+from flotta_proto.kvdb.gateway_pb2 import Status
+
+
+def participant_txn(txn: pb.Txn, *, reorder: bool) -> pb.Txn:
+    """Drop the get steps. `reorder`: put the compares of written keys first. The shard of the first key decides, and
+    logs an entry in any case."""
+    steps = [step for step in txn.success if not step.HasField("get")]
+    written = set(map(step_key, steps)) if reorder else ()
+    return pb.Txn(compares=sorted(txn.compares, key=lambda compare: compare.key not in written), success=steps)
+
+
+def begins_with_written_key(txn: pb.Txn) -> bool:
+    return not txn.compares or txn.compares[0].key in map(step_key, txn.success)
+
+
+def step_key(step: pb.Step) -> bytes:
+    return step.put.key or step.delete.key or step.get.key
+
+
+def spans_shards(txn: pb.Txn, table_id: str, shard_count: int) -> bool:
+    if shard_count <= 1:
+        return False
+    ranges = (compare for compare in txn.compares if compare.HasField("range_end"))
+    if not all(has_tags(table_id) and is_within_one_tag(scan.key, scan.range_end) for scan in ranges):
+        return True
+    keys = {*(compare.key for compare in txn.compares), *map(step_key, txn.success)}
+    shards = (table_key_hash(table_id, key) % shard_count for key in keys)
+    first = next(shards)
+    return any(shard != first for shard in shards)
+
+
+def is_refused_as_spread(txn: pb.Txn, response: pb.CommitResponse) -> bool:
+    status = response.status
+    return status.code == Status.INVALID_ARGUMENT and spans_shards(txn, table_of(status.shard_id), response.shard_count)
