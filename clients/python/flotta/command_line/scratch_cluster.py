@@ -19,11 +19,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, NoReturn
 
+from flotta_cluster.permissions import ANONYMOUS
 from flotta_runtime.tls.tls_files import NO_TLS
 
 from flotta import Client
 from flotta.command_line.admin_api import AdminApi
-from flotta.command_line.commands.credentials import ANONYMOUS
 from flotta.command_line.endpoints import ADMIN_KEY_FILE
 from flotta.errors import PermissionDeniedError, UnavailableError
 from flotta.local_cluster import look
@@ -138,7 +138,7 @@ def scratch_cluster(timeout_ms: int) -> Iterator[ScratchCluster]:
 def _ended_by_signals() -> Iterator[None]:
     """SIGTERM and SIGHUP end this process as an exception does, which clears up. Signals that this process ignores, as
     after `nohup`, stay ignored."""
-    if threading.current_thread() is not threading.main_thread():
+    if sys.platform == "win32" or threading.current_thread() is not threading.main_thread():
         yield
         return
 

@@ -12,6 +12,7 @@ import math
 import os
 import select
 import socket
+import sys
 import time
 import weakref
 from abc import ABC, abstractmethod
@@ -20,16 +21,15 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from flotta._core.interruptions import is_from_signal_handler
+from flotta._interruptions import is_from_signal_handler
 from flotta.transport.calls import Rpc
 from flotta.transport.core import Core
+from flotta.transport.socket_errors import CLOSED_BY_PEER, NO_SIGPIPE, describe
 from flotta.transport.status import RpcError
 
 if TYPE_CHECKING:
     from flotta.transport.tls_layer import TlsLayer
 
-CLOSED_BY_PEER = "Socket closed"  # the words that `tls_hint` looks for
-NO_SIGPIPE = getattr(socket, "MSG_NOSIGNAL", 0)  # programs may have restored the default, which kills them
 _READ_BYTES = 64 << 10  # above 128 KiB the C library asks the kernel for memory each time, which takes 18 µs
 _READS_MAX = 16  # in one exchange
 _TICK_S = 0.01  # so often the core ticks, after a read: the connection may have ended unnoticed
@@ -93,7 +93,7 @@ class Wire:
 
     def wait(self, timeout_s: float, other: socket.socket | None = None) -> bool:
         """Block until `exchange` has something to do, or `other` can be read. Returns whether it can."""
-        if not hasattr(select, "poll"):  # eventlet removes it
+        if sys.platform == "win32" or not hasattr(select, "poll"):  # eventlet removes it
             reads = [self.socket, other] if other else [self.socket]
             try:
                 return other in select.select(reads, [self.socket] if self.unsent else [], [], timeout_s)[0]
@@ -107,6 +107,16 @@ class Wire:
             poll.register(other, select.POLLIN)
         ready = poll.poll(math.ceil(timeout_s * 1000))
         return other is not None and other.fileno() in dict(ready)
+
+    def wakeup_pair(self) -> tuple[socket.socket, socket.socket]:
+        """Sockets that are closed with this one. A byte sent on the second ends a `wait` for the first."""
+        pair = socket.socketpair()
+        self.sockets += pair
+        for sock in pair:
+            sock.setblocking(False)
+            if sys.platform == "win32":  # the pair is TCP there, so a byte could wait for a delayed ACK
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        return pair
 
     def close(self) -> None:
         """The socket must not be in use, because the next one can get the same descriptor."""
@@ -170,13 +180,6 @@ class BaseConnection(ABC):
         self.work()
 
 
-def describe(error: Exception) -> str:
-    """Why a connection failed. A TLS alert or an early end is how a server refuses a certificate."""
-    text = str(getattr(error, "strerror", None) or error)
-    is_refusal = CLOSED_BY_PEER not in text and any(word in text for word in ("ALERT", "EOF", "Broken pipe"))
-    return f"{CLOSED_BY_PEER}: {text}" if is_refusal else text
-
-
 def _reason(error: OSError) -> str:
     """Raises the error again if it is a program's time limit: TimeoutError is an OSError."""
     if error.errno is None or is_from_signal_handler(error):
@@ -194,4 +197,5 @@ def _close_in_child() -> None:
         wire.close()
 
 
-os.register_at_fork(after_in_child=_close_in_child)
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_close_in_child)
