@@ -20,7 +20,7 @@ import pytest
 from built_command_line import command_line
 from certificates import Authority, Pair
 from flotta import AsyncClient, InvalidArgumentError, UnavailableError
-from flotta_admin.bootstrap import heard
+from flotta_admin.bootstrap import is_alive
 from flotta_proto.kvdb import gateway_pb2
 from flotta_runtime.tls.process_tls import Tls, TlsFiles
 from load import PATIENT_S, Load, acks_grow, under_load
@@ -169,7 +169,7 @@ async def test_everything_is_replaced_under_load_and_no_call_fails(tmp_path: Pat
 async def all_nodes_are_heard(cluster: ProcessCluster) -> bool:
     """By the coordinator that leads now."""
     status, nodes = await cluster.admin("GET", "/admin/nodes")
-    return status == 200 and [heard(node) for node in nodes] == [True] * 3
+    return status == 200 and [is_alive(node) for node in nodes] == [True] * 3
 
 
 async def strangers_are_refused(cluster: ProcessCluster, rotation: Rotation) -> None:

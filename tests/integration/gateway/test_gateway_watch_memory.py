@@ -10,7 +10,7 @@ import pytest
 from fake_cluster import FakeCluster, wait_until
 from fake_history import history_cluster
 from flotta_gateway.dispatch import reply_memory
-from flotta_gateway.watches import delivery, feeds, holds
+from flotta_gateway.watches import backpressure, delivery, feeds
 from flotta_proto.flotta import storage_pb2
 from flotta_proto.flotta.watch_pb2 import Position, Row
 from flotta_proto.kvdb.gateway_pb2 import Status
@@ -76,7 +76,7 @@ async def test_unread_present_rows_wait_for_memory(cluster, start_gateway):
 
 
 async def test_a_watch_that_gets_no_memory_ends_and_can_be_resumed(cluster, start_gateway, monkeypatch):
-    monkeypatch.setattr(holds, "MEMORY_WAIT_MS", 0)
+    monkeypatch.setattr(backpressure, "MEMORY_WAIT_MS", 0)
     gateway, _ = await start_gateway(cluster)
     *unread, last = [await Watch(gateway).begin() for _ in range(4)]
     await cluster.shards.change("shard-1", Row(key=KEY, value=VALUE))

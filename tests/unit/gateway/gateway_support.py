@@ -69,7 +69,7 @@ class Observer:
 
 def face_context(dispatcher: Dispatcher, scanner: Scanner, clock: Clock, settings: GatewaySettings) -> FaceContext:
     coordinators = CoordinatorChannels((), dialer(None, None), clock, lambda: 0.5)
-    watches = Watches(dispatcher, scanner, clock, settings.watches_max, asyncio.create_task)
+    watches = Watches(scanner, settings.watches_max, asyncio.create_task)
     return FaceContext(dispatcher, coordinators, scanner, clock, watches, DeadlineLimits(5_000, 60_000), settings)
 
 
