@@ -359,7 +359,7 @@ class LogStats:
     rotations: int  # how often a new segment was begun
     removed: int  # deleted segments
     rewritten_entries: int
-    wakes: int  # how often the eventfd of the host was written
+    wakes: int  # how often the host woke Python
 
 @final
 class Polled:
@@ -725,7 +725,7 @@ class RpcServer:
         """Listen on all addresses of `host:port`, or on `unix:/path`. Can be called several times. Returns the port, or
         0 for a path. `shared`: other servers of this user that set it may listen on the same port."""
     def notify_fd(self) -> int:
-        """An eventfd that is readable while `poll` has something."""
+        """A descriptor that is readable while `poll` has something."""
     def poll(
         self,
     ) -> tuple[
@@ -811,7 +811,7 @@ class LinkStats:
     raft_frames_out: int
     raft_frames_lost: int  # dropped from a full queue for newer ones, or given to an ending link
     turned_away: int  # connections above the limit, or without a valid HELLO in time
-    wakes: int  # how often the eventfd was written
+    wakes: int  # how often Python was woken
 
 @final
 class LinkHub:
@@ -838,7 +838,7 @@ class LinkHub:
     ) -> LinkHub:
         """ValueError names an invalid option."""
     def notify_fd(self) -> int:
-        """An eventfd that is readable while `poll` has something."""
+        """A descriptor that is readable while `poll` has something."""
     def poll(self) -> list[tuple[int, int, tuple[str, bytes, RpcPeer] | bytes | str]]:
         """The events since the last call, in order: (kind, link, data)."""
     def connect(
@@ -925,7 +925,7 @@ class RaftHost:
         - `in_step`: all leaders of this host send heartbeats at the same ticks. The default is True in threaded mode.
         """
     def notify_fd(self) -> int:
-        """An eventfd that is readable while `poll` has something. Threaded mode only."""
+        """A descriptor that is readable while `poll` has something. Threaded mode only."""
     def start(self) -> None: ...
     def stop(self, timeout_ms: int = 10_000) -> None:
         """End the thread after its current round."""

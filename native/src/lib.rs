@@ -9,12 +9,12 @@
 
 pub mod chain;
 pub mod cross_shard;
-pub mod eventfd;
 pub mod hash;
 pub mod io;
 pub mod kv;
 pub mod link;
 pub mod locks;
+pub mod os;
 pub mod peer;
 pub mod plain;
 pub mod raft;

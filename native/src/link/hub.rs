@@ -1,15 +1,15 @@
 //! All links of a service: their numbers, their events, and the wake-ups between threads.
 //!
 //! Other threads change a link and add it to `kicked`. One wake-up of the I/O thread serves all links of such a call.
-//! Events go the other way: a task writes the eventfd after all other tasks that were ready in this turn of the I/O
+//! Events go the other way: a task wakes Python after all other tasks that were ready in this turn of the I/O
 //! thread, and only once until the application polls. So a wake-up brings more events under load, and a lone event
 //! does not wait.
 
 use super::endpoint::Link;
 use super::options::Options;
-use super::raft::{monotonic_ms, RaftLinks};
-use crate::eventfd::EventFd;
+use super::raft::RaftLinks;
 use crate::locks::lock;
+use crate::os::{monotonic_ms, Wakeup};
 use crate::peer::Peer;
 use crate::rpc::stats::Count;
 use bytes::Bytes;
@@ -91,7 +91,7 @@ pub struct Hub {
     told_ahead_ms: AtomicU64,
     links: Mutex<Links>,
     outbox: Mutex<Outbox>,
-    pub event: EventFd,
+    pub event: Wakeup,
     kicked: Mutex<Vec<Arc<Link>>>,
     attention: Notify,
     closed: AtomicBool,
@@ -107,7 +107,7 @@ impl Hub {
             told_ahead_ms: AtomicU64::new(0),
             links: Mutex::default(),
             outbox: Mutex::default(),
-            event: EventFd::new()?,
+            event: Wakeup::new()?,
             kicked: Mutex::default(),
             attention: Notify::new(),
             closed: AtomicBool::new(false),

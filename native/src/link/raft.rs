@@ -9,6 +9,7 @@
 use super::endpoint::{Link, Role};
 use super::hub::Hub;
 use crate::locks::lock;
+use crate::os::monotonic_ms;
 use crate::plain::message::put_number;
 use crate::plain::puts::puts_in;
 use crate::raft::answers::Answer;
@@ -243,14 +244,6 @@ fn tell_unreachable(host: Option<Arc<Mailbox>>, nodes: &[u32]) {
             let _ = host.send(Command::Unreachable(*node));
         }
     }
-}
-
-/// The time of Python's `time.monotonic`.
-pub fn monotonic_ms() -> u64 {
-    let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: fills a live local; this clock always exists.
-    unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC, &mut now) };
-    now.tv_sec as u64 * 1000 + now.tv_nsec as u64 / 1_000_000
 }
 
 #[cfg(test)]

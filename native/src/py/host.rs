@@ -5,6 +5,7 @@ use super::disk::SimDisk;
 use super::polled::{apply_tuple, Polled};
 use super::proposals::{entry, PyPlan, PyProposal};
 use super::{fatal_error, open_error, APPLY_CONF, APPLY_EMPTY, APPLY_NORMAL};
+use crate::os::random_seed;
 use crate::raft::clock::Clock;
 use crate::raft::error::Fatal;
 use crate::raft::failpoints::Failpoints;
@@ -68,16 +69,6 @@ impl RaftHost {
     }
 }
 
-fn system_seed() -> std::io::Result<u64> {
-    let mut bytes = [0u8; 8];
-    // SAFETY: writes at most eight bytes into a live local array of eight.
-    let filled = unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), bytes.len(), 0) };
-    if filled != bytes.len() as isize {
-        return Err(std::io::Error::last_os_error());
-    }
-    Ok(u64::from_le_bytes(bytes))
-}
-
 fn applied_map(applied: &Bound<'_, PyMapping>) -> PyResult<BTreeMap<u64, u64>> {
     let mut map = BTreeMap::new();
     for item in applied.items()?.iter() {
@@ -132,7 +123,7 @@ impl RaftHost {
                 )))
             }
         };
-        let seed = if manual { seed } else { mix(seed ^ system_seed()?) };
+        let seed = if manual { seed } else { mix(seed ^ random_seed()?) };
         let options = Options {
             node_num,
             seed,

@@ -1,9 +1,9 @@
-//! The inbox and outbox that connect a host's thread to other threads, and an eventfd that wakes Python.
+//! The inbox and outbox that connect a host's thread to other threads, and a descriptor that wakes Python.
 //!
 //! - Both boxes are bounded. A full inbox still takes commands without a payload, such as tasks.
 //! - Python is woken only for what it must do, and once until it polls. Messages that links take do not wake it, and
 //!   delayed entries wake it later (`delayed_entries`).
-//! - When the host ends, the reason stays here, and the eventfd becomes readable.
+//! - When the host ends, the reason stays here, and the `Wakeup` becomes readable.
 
 use super::answers::Answer;
 use super::clock::Clock;
@@ -15,8 +15,8 @@ use super::outbox::Outbox;
 use super::proposals::{PlainPut, Proposal};
 use super::runner::{guarded, handle};
 use super::wire::Outbound;
-use crate::eventfd::EventFd;
 use crate::locks::lock;
+use crate::os::Wakeup;
 use crate::plain::gets::PlainGets;
 use crate::rpc::stats::Count;
 use bytes::Bytes;
@@ -63,9 +63,9 @@ struct Inbox {
 /// The outbox, and whether the application knows that there is something to poll.
 struct Held {
     outbox: Outbox,
-    /// The eventfd was written since the last poll.
+    /// The `Wakeup` was notified since the last poll.
     told: bool,
-    /// A thread waits in `take_lone_entry`, and needs no eventfd.
+    /// A thread waits in `take_lone_entry`, and needs no `Wakeup`.
     awaited: bool,
 }
 
@@ -88,8 +88,8 @@ pub struct Mailbox {
     links: Mutex<Option<Arc<dyn Links>>>,
     /// The clock for delays.
     pub clock: Clock,
-    pub event: EventFd,
-    /// How often the eventfd was written.
+    pub event: Wakeup,
+    /// How often the `Wakeup` was notified.
     pub wakes: Count,
     inbox_bytes_max: u64,
 }
@@ -115,7 +115,7 @@ impl Mailbox {
             reason: Mutex::default(),
             links: Mutex::default(),
             clock,
-            event: EventFd::new()?,
+            event: Wakeup::new()?,
             wakes: Count::default(),
             inbox_bytes_max: options.inbox_bytes_max,
         })

@@ -1,6 +1,6 @@
 //! The events that Python polls: new calls, news of streams, and calls that ended without an answer.
 //!
-//! The I/O thread adds events, and writes the eventfd once at the end of its turn, but not again before Python has
+//! The I/O thread adds events, and wakes Python once at the end of its turn, but not again before Python has
 //! polled. Python never hears of a unary call that has ended before its turn to be polled.
 //!
 //! Python takes as many calls at once as it can serve in a short turn. The others wait here, in a lane for each
@@ -10,8 +10,8 @@
 use super::connection::Conn;
 use super::fair::FairQueue;
 use super::headers::Metadata;
-use crate::eventfd::EventFd;
 use crate::locks::lock;
+use crate::os::Wakeup;
 use crate::plain::job::CallAttempts;
 use bytes::Bytes;
 use std::collections::HashSet;
@@ -136,12 +136,12 @@ impl Held {
 pub struct Inbox {
     held: Mutex<Held>,
     signalled: AtomicBool,
-    pub event: EventFd,
+    pub event: Wakeup,
 }
 
 impl Inbox {
     pub fn new() -> io::Result<Inbox> {
-        Ok(Inbox { held: Mutex::default(), signalled: AtomicBool::new(false), event: EventFd::new()? })
+        Ok(Inbox { held: Mutex::default(), signalled: AtomicBool::new(false), event: Wakeup::new()? })
     }
 
     pub fn lock(&self) -> MutexGuard<'_, Held> {
