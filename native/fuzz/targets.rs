@@ -7,18 +7,18 @@
 
 #[path = "targets/cross_shard_entries.rs"]
 pub mod cross_shard_entries;
+#[path = "targets/fast_path_operations.rs"]
+pub mod fast_path_operations;
+#[path = "targets/fast_path_pages.rs"]
+pub mod fast_path_pages;
+#[path = "targets/fast_path_replies.rs"]
+pub mod fast_path_replies;
 #[path = "targets/input.rs"]
 mod input;
 #[path = "targets/kv_entries.rs"]
 pub mod kv_entries;
 #[path = "targets/kv_rows.rs"]
 pub mod kv_rows;
-#[path = "targets/plain_operations.rs"]
-pub mod plain_operations;
-#[path = "targets/plain_pages.rs"]
-pub mod plain_pages;
-#[path = "targets/plain_replies.rs"]
-pub mod plain_replies;
 #[path = "targets/raft_payloads.rs"]
 pub mod raft_payloads;
 #[path = "targets/rpc_headers.rs"]
@@ -33,16 +33,16 @@ pub mod tls_files;
 mod host_options;
 
 use bytes::{Bytes, BytesMut};
-use flotta_native::cross_shard::messages::{read_finish, Decide, Part};
-use flotta_native::cross_shard::request::CommitRequest;
+use flotta_native::fast_path::commit_request::CommitRequest;
+use flotta_native::fast_path::page::{Page, Pages};
+use flotta_native::fast_path::puts::Put;
+use flotta_native::fast_path::request::{read, Limits, Method};
+use flotta_native::fast_path::routes::Table;
+use flotta_native::kv::commit_messages::{read_finish, Decide, Part};
 use flotta_native::kv::stored::Outcome;
 use flotta_native::kv::writes::Run;
 use flotta_native::link::wire as link;
-use flotta_native::plain::message::{Fields, Value};
-use flotta_native::plain::page::{Page, Pages};
-use flotta_native::plain::puts::Put;
-use flotta_native::plain::request::{read, Limits, Method};
-use flotta_native::plain::routes::Table;
+use flotta_native::proto::{Fields, Value};
 use flotta_native::raft::frame::{self, Parsed};
 use flotta_native::raft::record;
 use flotta_native::raft::recover::recover;
@@ -59,7 +59,7 @@ pub const ALL: &[(&str, Target)] = &[
     ("kv_writes", kv_writes),
     ("link_wire", link_wire),
     ("cross_shard", cross_shard),
-    ("plain_requests", plain_requests),
+    ("fast_path_requests", fast_path_requests),
     ("raft_wire", raft_wire),
     ("raft_frame", raft_frame),
     ("raft_record", raft_record),
@@ -69,9 +69,9 @@ pub const ALL: &[(&str, Target)] = &[
     ("cross_shard_entries", cross_shard_entries::check),
     ("kv_entries", kv_entries::check),
     ("kv_rows", kv_rows::check),
-    ("plain_operations", plain_operations::check),
-    ("plain_pages", plain_pages::check),
-    ("plain_replies", plain_replies::check),
+    ("fast_path_operations", fast_path_operations::check),
+    ("fast_path_pages", fast_path_pages::check),
+    ("fast_path_replies", fast_path_replies::check),
     ("raft_payloads", raft_payloads::check),
     ("rpc_headers", rpc_headers::check),
     ("rpc_pipeline", rpc_pipeline::check),
@@ -261,7 +261,7 @@ fn put_frame(segment: &mut Vec<u8>, flags: u8, body: &[u8], sequence: &mut u64) 
 
 /// A client's request, after a byte that says by which method it came. What a storage node is asked for it is one
 /// operation, and the node finds the same key and value in it.
-pub fn plain_requests(input: &[u8]) {
+pub fn fast_path_requests(input: &[u8]) {
     let paths = [
         "/kvdb.gateway.KvGateway/Get",
         "/kvdb.gateway.KvGateway/Put",

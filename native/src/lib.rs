@@ -8,18 +8,19 @@
 //! - `py`: the Python binding.
 
 pub mod chain;
-pub mod cross_shard;
+pub mod fast_path;
 pub mod hash;
 pub mod io;
 pub mod kv;
 pub mod link;
 pub mod locks;
+pub mod metrics;
 pub mod os;
 pub mod peer;
-pub mod plain;
+pub mod proto;
 pub mod raft;
 pub mod rpc;
-pub mod times;
+pub mod socket;
 pub mod tls;
 
 #[cfg(feature = "python")]

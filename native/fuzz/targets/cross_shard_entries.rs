@@ -4,10 +4,10 @@
 //! finish, or `w | position u8 | row`, which overwrites a stored row.
 
 use super::input::items;
-use flotta_native::cross_shard::entries::{Applied, Before, Shard};
-use flotta_native::cross_shard::messages::Part;
+use flotta_native::kv::commit_entries::{Applied, Before, Shard};
+use flotta_native::kv::commit_messages::Part;
 use flotta_native::kv::stored::data_key;
-use flotta_native::plain::message::{bytes_in, put_bytes};
+use flotta_native::proto::{bytes_in, put_bytes};
 use std::collections::BTreeMap;
 
 const LEDGER: &[u8] = b"n\x0dflotta.ledger";

@@ -1,6 +1,6 @@
 //! Splits one fuzz input into the several byte strings that a target needs.
 
-use flotta_native::plain::message::Fields;
+use flotta_native::proto::Fields;
 
 /// Reads a list of `length u16 | bytes`. The last item may be cut short, so that every input is valid.
 pub fn items(input: &[u8]) -> Vec<&[u8]> {

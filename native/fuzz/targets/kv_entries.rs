@@ -3,12 +3,12 @@
 //! The Raft host answers puts early, by what `effects` finds in the entries before them. So `effects` must miss no
 //! request id and no lock that applying an entry would record.
 
-use flotta_native::cross_shard::messages::{Decide, Part};
 use flotta_native::kv::changes::{tell, Record, Wanted};
+use flotta_native::kv::commit_messages::{Decide, Part};
 use flotta_native::kv::effects::{is_commit_step, leaves_shard, note_locks};
 use flotta_native::kv::entry::{number, stamp_ms, Write, FORMAT, NAME_AT};
 use flotta_native::kv::txn::txn_entry;
-use flotta_native::plain::message::{bytes_in, bytes_of, number_in};
+use flotta_native::proto::{bytes_in, bytes_of, number_in};
 
 pub fn check(entry: &[u8]) {
     let (mut ids, mut locks) = (Vec::new(), Vec::new());

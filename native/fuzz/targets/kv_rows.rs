@@ -1,12 +1,12 @@
 //! The input is a key or a row from the storage engine, or a row that a storage node has serialised.
 
+use flotta_native::fast_path::get_run::GetRun;
 use flotta_native::kv::armada::{self, Chunk};
 use flotta_native::kv::calls::{CallRows, Touched};
 use flotta_native::kv::scan::{self, Room, Wanted};
 use flotta_native::kv::stored::{id_by_time_key, split_id_by_time_key, Answer, Head, ROW_HEAD};
 use flotta_native::kv::txn::SimpleTxn;
-use flotta_native::plain::get_run::GetRun;
-use flotta_native::plain::message::{bytes_in, bytes_of, number_in};
+use flotta_native::proto::{bytes_in, bytes_of, number_in};
 
 const NOW_MS: u64 = 1_000;
 /// An `OperationFrame` with a get of `k` and a read barrier.

@@ -1,7 +1,7 @@
 //! The input is a client's `flotta.pipeline.v1.RequestFrame`.
 
 use super::input::split_fields;
-use flotta_native::plain::message::{bytes_in, bytes_of, number_in, put_bytes};
+use flotta_native::proto::{bytes_in, bytes_of, number_in, put_bytes};
 use flotta_native::rpc::headers::parse_pair;
 use flotta_native::rpc::pipeline::{read_frame, PipelineRequest};
 use flotta_native::rpc::status::INVALID_ARGUMENT;

@@ -1,6 +1,6 @@
 //! Turns the rows that other clients get into those of Armada's clients (`faces/regatta/chunks.py`).
 
-use crate::plain::message::{bytes_bytes, put_bytes, put_head, varint_bytes, Fields, Value};
+use crate::proto::{bytes_bytes, put_bytes, put_head, varint_bytes, Fields, Value};
 
 /// The size of an unfinished response, and its limits. `limit` 0: any number of rows.
 #[derive(Clone, Copy)]

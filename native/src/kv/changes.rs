@@ -2,7 +2,7 @@
 //! (`watches/change_messages.py`).
 
 use super::entry::Write;
-use crate::plain::message::{bytes_bytes, put_bytes, put_head, put_number};
+use crate::proto::{bytes_bytes, put_bytes, put_head, put_number};
 
 /// A run of writes as a shard's history keeps it. `created_ms`: the creation time of the row that each write put.
 /// `refused`: the positions of the writes that changed nothing, in order. `before_ms`: the group time before the run.

@@ -1,7 +1,7 @@
 //! The effects of a log entry on its shard besides changed rows, as far as the entry itself shows them.
 
 use super::entry::{Write, FORMAT, NAME_AT};
-use crate::plain::message::{bytes_in, bytes_of, Fields, Value};
+use crate::proto::{bytes_in, bytes_of, Fields, Value};
 
 /// Entries that change nothing of their shard but rows, record no request ids, and lock no keys.
 const PLAIN: [&[u8]; 5] = [b"kv.expire@1", b"kv.expire@2", b"kv.clear@1", b"kv.finish@1", b"kv.fence@1"];
@@ -99,7 +99,7 @@ fn note_calls(args: &[u8], mut note: impl FnMut(&[u8], &[u8])) -> Option<()> {
 mod tests {
     use super::super::entry::tests::{encode, named, put};
     use super::*;
-    use crate::plain::message::put_bytes;
+    use crate::proto::put_bytes;
 
     fn ids(entry: &[u8]) -> Option<Vec<(String, String)>> {
         let (mut ids, text) = (Vec::new(), |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned());

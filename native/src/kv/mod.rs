@@ -10,6 +10,8 @@
 pub mod armada;
 pub mod calls;
 pub mod changes;
+pub mod commit_entries;
+pub mod commit_messages;
 pub mod effects;
 pub mod entry;
 pub mod ids;

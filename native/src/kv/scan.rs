@@ -2,7 +2,7 @@
 //! (`scans/scan_cursor.py`).
 
 use super::stored::{Head, ROW_HEAD};
-use crate::plain::message::{bytes_bytes, number_bytes, put_bytes, put_head, put_number};
+use crate::proto::{bytes_bytes, number_bytes, put_bytes, put_head, put_number};
 
 /// Counted for each row besides its key and value.
 const ROW_BYTES: usize = 48;

@@ -6,7 +6,7 @@
 
 use super::entry::{blake2b, head, KEY_BYTES_MAX, TTL_MS_MAX};
 use super::stored::{data_key, expiry_key, Head, ROW_HEAD};
-use crate::plain::message::{put_bytes, put_head, put_number, Fields};
+use crate::proto::{put_bytes, put_head, put_number, Fields};
 
 pub const PARTS_MAX: usize = 16;
 const BYTES_MAX: usize = 64 << 10;

@@ -8,7 +8,7 @@ use super::endpoint::{Link, Phase};
 use super::hub::Hub;
 use super::wire::{self, Kind};
 use crate::peer::Peer;
-use crate::rpc::socket::{twin, Socket};
+use crate::socket::{twin, Socket};
 use crate::tls::ClientTls;
 use bytes::BytesMut;
 use std::future::Future;

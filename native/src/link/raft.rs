@@ -8,11 +8,11 @@
 
 use super::endpoint::{Link, Role};
 use super::hub::Hub;
+use crate::fast_path::answers::Answer;
+use crate::fast_path::puts::puts_in;
 use crate::locks::lock;
 use crate::os::monotonic_ms;
-use crate::plain::message::put_number;
-use crate::plain::puts::puts_in;
-use crate::raft::answers::Answer;
+use crate::proto::put_number;
 use crate::raft::error::Fatal;
 use crate::raft::mailbox::{Command, Links, Mailbox};
 use crate::raft::wire::{self, Outbound};
@@ -76,7 +76,7 @@ impl Links for HubLinks {
 type Frames = Vec<(u64, Vec<u8>)>;
 
 /// Join answers by link. Returns the frames for the application, then those for the peers. Requests with barriers have
-/// a frame of their own. `plain::lanes` has counted the puts already, and the frame signals this to the application.
+/// a frame of their own. `fast_path::lanes` has counted the puts already, and the frame signals this to the application.
 fn joined(answers: Vec<Answer>) -> (Frames, Frames) {
     let mut replies: BTreeMap<u64, Vec<u8>> = BTreeMap::new();
     let mut requests: BTreeMap<(u64, bool), Vec<u8>> = BTreeMap::new();
@@ -249,7 +249,7 @@ fn tell_unreachable(host: Option<Arc<Mailbox>>, nodes: &[u32]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plain::gets::tests::gets;
+    use crate::fast_path::gets::tests::gets;
 
     #[test]
     fn requests_get_no_barrier_of_others() {

@@ -1,9 +1,9 @@
-//! `GetRun` for Python: the plain gets of a frame with read barriers (`plain/get_run.rs`).
+//! `GetRun` for Python: the plain gets of a frame with read barriers (`fast_path/get_run.rs`).
 //!
 //! `barriers` has the index of an entry for each group. The state of a group may not have applied that entry yet. The
 //! caller has to check this before it reads the rows.
 
-use crate::plain::get_run;
+use crate::fast_path::get_run;
 use pyo3::exceptions::{PyIndexError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList};

@@ -5,13 +5,13 @@ mod disk;
 mod get_run;
 mod hash;
 mod host;
+mod lanes;
 mod link;
 mod parts;
-mod plain;
 mod polled;
 mod proposals;
-mod puts;
 mod rounds;
+mod router;
 mod rpc;
 mod rpc_values;
 mod scan;
@@ -100,7 +100,7 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
         module.add(name, number)?;
     }
     module.add("LINK_NOT_SPOKEN", crate::link::connection::NOT_SPOKEN)?;
-    module.add("TIME_BOUNDS_US", PyTuple::new(py, crate::times::BOUNDS_US)?)?;
+    module.add("TIME_BOUNDS_US", PyTuple::new(py, crate::metrics::BOUNDS_US)?)?;
     module.add("FAILPOINTS", PyTuple::new(py, failpoints::ALL)?)?;
     module.add("LogCorruption", py.get_type::<LogCorruption>())?;
     module.add("HostFailed", py.get_type::<HostFailed>())?;
@@ -132,8 +132,8 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<rpc::RpcServer>()?;
     module.add_class::<link::LinkStats>()?;
     module.add_class::<link::LinkHub>()?;
-    module.add_class::<plain::PlainRouter>()?;
-    module.add_class::<puts::PlainPuts>()?;
+    module.add_class::<router::PlainRouter>()?;
+    module.add_class::<lanes::PlainPuts>()?;
     module.add_class::<get_run::GetRun>()?;
     module.add_class::<host::RaftHost>()
 }

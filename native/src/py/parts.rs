@@ -1,7 +1,7 @@
 //! `SimpleParts`: applies entries of transactions across shards. `flotta_native.pyi` documents it.
 
 use super::writes::{written, Written};
-use crate::cross_shard::entries::{Before, Shard};
+use crate::kv::commit_entries::{Before, Shard};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;

@@ -1,6 +1,6 @@
 //! Converts proposals from Python.
 
-use crate::raft::answers::{ClientCall, Plan};
+use crate::fast_path::answers::{ClientCall, Plan};
 use crate::raft::proposals::Proposal;
 use bytes::Bytes;
 use pyo3::exceptions::PyValueError;

@@ -1,7 +1,7 @@
 //! `pack_round`: a log entry of the embedded database, which is the head of a command and a `flotta.database.v1.Round`.
 //! Python packs the rounds that clear ranges.
 
-use crate::plain::message::varint_bytes;
+use crate::proto::varint_bytes;
 use bytes::BufMut;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};

@@ -1,7 +1,7 @@
 //! `RpcServer`: the gRPC server. `flotta_native.pyi` documents its methods and events.
 
 use super::link::LinkHub;
-use super::plain::{tried_tuple, PlainRouter};
+use super::router::{tried_tuple, PlainRouter};
 use super::rpc_values::{headers_of, metadata_tuple, peer_of, RpcStats};
 use super::tls::ServerTls;
 use crate::rpc::codec::frame;

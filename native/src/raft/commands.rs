@@ -13,7 +13,7 @@ use super::out::Reason;
 use super::record::{Base, Hard};
 use super::store::Store;
 use super::wire;
-use crate::plain::gets::PlainGets;
+use crate::fast_path::gets::PlainGets;
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType, Snapshot};
 use raft::{ProgressState, SnapshotStatus, Storage as _};

@@ -1,14 +1,14 @@
 //! One replica of a group: the Raft core, its part of the log, and its open requests.
 
-use super::answers::Answer;
 use super::catch_up::Response;
-use super::log_tail::LogTail;
 use super::mix;
 use super::options::Options;
 use super::out::{Out, Payload, Reason, RoleChange};
 use super::pending::Pending;
 use super::reads::Reads;
 use super::store::{names, sorted, Store};
+use crate::fast_path::answers::Answer;
+use crate::fast_path::log_tail::LogTail;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeV2, ConfState, Entry, EntryType};
 use raft::{Config, ProgressState, RawNode, ReadOnlyOption, SnapshotStatus, StateRole};

@@ -5,7 +5,6 @@
 //!   delayed entries wake it later (`delayed_entries`).
 //! - When the host ends, the reason stays here, and the `Wakeup` becomes readable.
 
-use super::answers::Answer;
 use super::clock::Clock;
 use super::error::Fatal;
 use super::host::Host;
@@ -15,9 +14,10 @@ use super::outbox::Outbox;
 use super::proposals::{PlainPut, Proposal};
 use super::runner::{guarded, handle};
 use super::wire::Outbound;
+use crate::fast_path::answers::Answer;
+use crate::fast_path::gets::PlainGets;
 use crate::locks::lock;
 use crate::os::Wakeup;
-use crate::plain::gets::PlainGets;
 use crate::rpc::stats::Count;
 use bytes::Bytes;
 use std::io;

@@ -6,7 +6,6 @@
 //! - How a follower learns of a commit: `commit_notices`.
 //! - How a replica that is far behind gets its entries: `spill` and `catch_up`.
 
-pub mod answers;
 pub mod catch_up;
 pub mod clock;
 pub mod commands;
@@ -22,7 +21,6 @@ pub mod host;
 pub mod inline;
 pub mod live_entries;
 pub mod log;
-pub mod log_tail;
 pub mod mailbox;
 pub mod options;
 pub mod out;
@@ -30,8 +28,6 @@ pub mod outbox;
 pub mod pending;
 pub mod proposals;
 pub mod reads;
-pub mod recent_ids;
-pub mod recent_locks;
 pub mod record;
 pub mod recover;
 pub mod round;

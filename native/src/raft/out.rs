@@ -1,10 +1,10 @@
 //! The output of a host: messages, entries to apply, and results. In each list, the items of a group keep their order.
 
-use super::answers::Answer;
 use super::node_of;
 use super::reads::ReadRequest;
 use super::wire::Outbound;
-use crate::plain::gets::PlainGets;
+use crate::fast_path::answers::Answer;
+use crate::fast_path::gets::PlainGets;
 use bytes::Bytes;
 use raft::eraftpb::{ConfState, Message};
 use std::collections::BTreeSet;

@@ -8,11 +8,11 @@
 //! - The other items of a group leave with or after the entries before them, since they describe a state with these
 //!   entries. Only `created` comes before the group's first entry.
 
-use super::answers::Answer;
 use super::clock::Clock;
 use super::delayed_entries::DelayedEntries;
 use super::out::{Applied, Out};
 use super::wire::Outbound;
+use crate::fast_path::answers::Answer;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 

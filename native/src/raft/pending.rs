@@ -5,7 +5,7 @@
 //! local log: another member may still commit the proposal. If a snapshot replaces the index, the outcome stays
 //! unknown.
 
-use super::answers::Answer;
+use crate::fast_path::answers::Answer;
 use std::collections::VecDeque;
 
 /// The index of the entry, the request id, and the answer that the host sends after the commit.

@@ -1,13 +1,13 @@
 //! Appends proposals to the logs of groups that are led here. Most come from the application. Writes may come from
 //! gateways directly.
 
-use super::answers::{Answer, ClientCall};
 use super::group::Group;
 use super::host::Host;
-use super::log_tail::LogTail;
 use super::out::Reason;
-use crate::plain::puts::without_values;
-use crate::plain::ticket::Ticket;
+use crate::fast_path::answers::{Answer, ClientCall};
+use crate::fast_path::log_tail::LogTail;
+use crate::fast_path::puts::without_values;
+use crate::fast_path::ticket::Ticket;
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
 use std::collections::BTreeMap;

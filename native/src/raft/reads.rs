@@ -5,8 +5,8 @@
 //! would answer a repeated context with an old index. The Raft core loses reads silently, so the host reports them as
 //! dropped when the leader changes, and after a timeout.
 
-use super::answers::Answer;
-use crate::plain::gets::PlainGets;
+use crate::fast_path::answers::Answer;
+use crate::fast_path::gets::PlainGets;
 use std::collections::BTreeMap;
 
 const CONTEXT_BYTES: usize = 24;
@@ -110,7 +110,7 @@ impl ReadRequest {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plain::gets::tests::gets;
+    use crate::fast_path::gets::tests::gets;
 
     #[test]
     fn a_context_answers_once_and_only_its_own_incarnation() {

@@ -1,7 +1,7 @@
 //! Durations of the syncs of the log's frames. Only the log's thread writes them. Any thread can read them, even while
 //! a sync hangs.
 
-use crate::times::Times;
+use crate::metrics::Times;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 

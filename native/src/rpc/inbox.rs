@@ -10,9 +10,9 @@
 use super::connection::Conn;
 use super::fair::FairQueue;
 use super::headers::Metadata;
+use crate::fast_path::job::CallAttempts;
 use crate::locks::lock;
 use crate::os::Wakeup;
-use crate::plain::job::CallAttempts;
 use bytes::Bytes;
 use std::collections::HashSet;
 use std::io;

@@ -2,10 +2,10 @@
 
 use super::connection;
 use super::server::Server;
-use super::socket::{first_byte, twin, Socket};
 use crate::io::handle;
 use crate::link;
 use crate::peer::Peer;
+use crate::socket::{first_byte, twin, Socket};
 use crate::tls::{ServerTls, ALPN_LINK};
 use socket2::{Domain, Type};
 use std::io;

@@ -15,7 +15,7 @@ use super::gathering::Gathering;
 use super::headers::{bytes_of, parse_pair, Metadata};
 use super::status::{Status, INVALID_ARGUMENT, UNAVAILABLE};
 use super::writer::Outcome;
-use crate::plain::message::{bytes_bytes, put_bytes, put_head, put_number, Fields};
+use crate::proto::{bytes_bytes, put_bytes, put_head, put_number, Fields};
 use bytes::Bytes;
 use http::HeaderMap;
 use std::collections::{HashMap, HashSet, VecDeque};

@@ -14,15 +14,15 @@ use super::listener::Listening;
 use super::pipeline;
 use super::plaintext::PlaintextHosts;
 use super::reader::Reader;
+use super::router_driver::RouterDriver;
 use super::stats::{Counters, Notices};
 use super::status::{Status, RESOURCE_EXHAUSTED, UNIMPLEMENTED};
 use super::writer::{Outcome, Writer};
+use crate::fast_path::job::CallAttempts;
 use crate::link::hub::Hub;
 use crate::locks::lock;
+use crate::metrics::Times;
 use crate::peer::Peer;
-use crate::plain::job::CallAttempts;
-use crate::plain::router_driver::RouterDriver;
-use crate::times::Times;
 use crate::tls::ServerTls;
 use bytes::Bytes;
 use h2::server::SendResponse;
@@ -279,7 +279,7 @@ impl Server {
         self.timed[method as usize].1.add(took);
     }
 
-    /// The path of each called method, its calls by duration (`times.rs`), and the sum of their durations in
+    /// The path of each called method, its calls by duration (`metrics.rs`), and the sum of their durations in
     /// nanoseconds.
     pub fn call_times(&self) -> Vec<(String, Vec<u64>, u64)> {
         let seen = self.timed.iter().map(|(path, times)| (path.to_string(), times.seen()));

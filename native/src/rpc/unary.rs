@@ -7,7 +7,7 @@ use super::connection::Conn;
 use super::headers::Metadata;
 use super::inbox::Unary;
 use super::server::Server;
-use crate::plain::job::CallAttempts;
+use crate::fast_path::job::CallAttempts;
 use bytes::Bytes;
 use std::mem::take;
 use std::sync::Arc;

@@ -24,7 +24,7 @@ fn number(name: &str, default: u64) -> u64 {
 fn default_rounds(target: &str) -> u64 {
     match target {
         "raft_payloads" | "tls_files" => 2_000,
-        "plain_replies" => 5_000,
+        "fast_path_replies" => 5_000,
         _ => ROUNDS,
     }
 }

@@ -1,7 +1,7 @@
 //! Work that the I/O thread does on a host whose own thread sleeps.
 
 use crate::common::*;
-use flotta_native::raft::answers::Answer;
+use flotta_native::fast_path::answers::Answer;
 use flotta_native::raft::clock::Clock;
 use flotta_native::raft::error::Fatal;
 use flotta_native::raft::guard::Change;

@@ -1,9 +1,9 @@
 //! When the mailbox wakes the application, and what the links take without it. The tests drive the hosts and the clock.
 
 use crate::common::*;
+use flotta_native::fast_path::answers::{Answer, ClientCall, Plan};
+use flotta_native::fast_path::gets::PlainGets;
 use flotta_native::kv::entry::Write;
-use flotta_native::plain::gets::PlainGets;
-use flotta_native::raft::answers::{Answer, ClientCall, Plan};
 use flotta_native::raft::clock::Clock;
 use flotta_native::raft::error::Fatal;
 use flotta_native::raft::mailbox::{Command, Links, Mailbox};

@@ -46,7 +46,7 @@ from flotta_runtime.tls.tls_watch import follow_files
 from flotta_runtime.tracing import open_tracer
 from flotta_runtime.web.server import HttpServer, status_server
 
-from flotta_gateway.dispatch.plain_requests import open_router
+from flotta_gateway.dispatch.fast_path_requests import open_router
 from flotta_gateway.face_context import Face, rules_of
 from flotta_gateway.faces.regatta.tokens import holders
 from flotta_gateway.gateway_core import GatewayCore

@@ -2,7 +2,7 @@
 
 A face is the adapter for one family of clients. It turns their messages into requests, and the outcomes into responses.
 The dispatcher finds the storage nodes, and decides about further attempts. With the native transport, most gets, puts
-and deletes need neither a face nor the dispatcher (`plain_requests.py`). A new face is a folder in `faces/` with a
+and deletes need neither a face nor the dispatcher (`fast_path_requests.py`). A new face is a folder in `faces/` with a
 function `face`, and a line in `faces/__init__.py`.
 """
 

@@ -25,7 +25,7 @@ from flotta_gateway.core.partition import CHECK_MS
 from flotta_gateway.dispatch.attempt_failures import NO_SHARDS
 from flotta_gateway.dispatch.call import CallObserver, RateLimiter, Traces
 from flotta_gateway.dispatch.dispatcher import Dispatcher
-from flotta_gateway.dispatch.plain_requests import PlainRequests, open_router
+from flotta_gateway.dispatch.fast_path_requests import PlainRequests, open_router
 from flotta_gateway.face_context import FaceContext, no_metrics
 from flotta_gateway.faces import open_faces
 from flotta_gateway.link_pool import LinkPool

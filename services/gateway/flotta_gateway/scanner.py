@@ -4,7 +4,7 @@ All shards are asked at once, through the dispatcher. A range within one tag nee
 names the keys that its shard had. While shards split or merge, the answers may overlap or leave a gap: then missing
 shards are asked, or the page is made again.
 
-The native router makes most pages of `Kv/Scan` that need one shard (`native/src/plain/page.rs`), and must agree with
+The native router makes most pages of `Kv/Scan` that need one shard (`native/src/fast_path/page.rs`), and must agree with
 this module.
 
 Invariants: memory for the rows of a page is reserved before its shards are asked, except those that a split adds

@@ -37,7 +37,7 @@ from flotta_storage.metrics.node_metrics import NodeMetrics
 from flotta_storage.mirrors.mirror_requests import MirrorSteps
 from flotta_storage.mirrors.request_id_requests import RequestIdTransfers
 from flotta_storage.mirrors.term_requests import TermRequests
-from flotta_storage.reads.plain_gets import PlainGets
+from flotta_storage.reads.fast_path_gets import PlainGets
 from flotta_storage.reads.turn_reads import TurnReads
 from flotta_storage.replicas.full_disk import refusal
 from flotta_storage.replicas.replica_table import Levels, ReplicaTable

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from flotta_embedded.testing.wires import REFUSED, End, Endpoint, Wires
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_runtime.links import LinkOwner
-from flotta_storage.reads.plain_gets import PlainGets
+from flotta_storage.reads.fast_path_gets import PlainGets
 from flotta_storage.requests.connection import Connections
 from flotta_storage.requests.request_handler import RequestHandler
 

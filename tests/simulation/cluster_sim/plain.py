@@ -13,7 +13,7 @@ from typing import Any
 import grpc
 from flotta_cluster.errors import ServiceError
 from flotta_embedded.testing.rpc import SimServer
-from flotta_gateway.dispatch.plain_requests import open_router
+from flotta_gateway.dispatch.fast_path_requests import open_router
 from flotta_gateway.settings import GatewaySettings
 from flotta_proto.flotta import kv_pb2, kv_tables_pb2, txn_pb2
 from flotta_runtime.clock import Clock

@@ -48,7 +48,7 @@ from flotta_storage.history.files import FileLimits, HistoryFiles
 from flotta_storage.history.upkeep import record_to_files
 from flotta_storage.locks.lock_requests import Locks
 from flotta_storage.node_parts import NodeParts
-from flotta_storage.reads.plain_gets import PlainGets
+from flotta_storage.reads.fast_path_gets import PlainGets
 from flotta_storage.reads.turn_reads import TurnReads
 from flotta_storage.replicas.membership import MembershipAsker
 from flotta_storage.replicas.records import NodeRecords

@@ -13,7 +13,7 @@ from flotta_cluster.shard_map import ShardMap
 from flotta_gateway.core.deadlines import DeadlineLimits
 from flotta_gateway.dispatch.call import GatewayCall
 from flotta_gateway.dispatch.dispatcher import Dispatcher
-from flotta_gateway.dispatch.plain_requests import PlainRequests, open_router
+from flotta_gateway.dispatch.fast_path_requests import PlainRequests, open_router
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.flotta.cross_shard import CrossShardService
 from flotta_gateway.faces.flotta.kv_handlers import TableKvHandlers

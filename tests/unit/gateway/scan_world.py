@@ -14,7 +14,7 @@ from flotta_gateway.coordinators import CoordinatorChannels
 from flotta_gateway.core.deadlines import DeadlineLimits
 from flotta_gateway.dispatch.call import GatewayCall, RateLimiter, StorageLinks
 from flotta_gateway.dispatch.dispatcher import Dispatcher
-from flotta_gateway.dispatch.plain_requests import PlainRequests
+from flotta_gateway.dispatch.fast_path_requests import PlainRequests
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.flotta.scans import page
 from flotta_gateway.scanner import Scanner

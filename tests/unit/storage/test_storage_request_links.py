@@ -14,7 +14,7 @@ from flotta_proto.flotta import storage_pb2 as pb
 from flotta_runtime.links import Links, hello_of
 from flotta_runtime.rpc.turns import Turns
 from flotta_runtime.security.method_access import BAD_TOKEN_TEXT, Access, token_metadata
-from flotta_storage.reads.plain_gets import PlainGets
+from flotta_storage.reads.fast_path_gets import PlainGets
 from flotta_storage.replicas.replica_table import ReplicaTable
 from flotta_storage.requests.budget import Budget
 from flotta_storage.requests.connection import STOPPING, Answer, Connections

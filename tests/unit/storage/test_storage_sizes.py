@@ -24,7 +24,7 @@ from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.keys import data_key
 from flotta_storage.core.rows import encode_row
 from flotta_storage.core.writes import Write
-from flotta_storage.reads.plain_gets import PlainGets
+from flotta_storage.reads.fast_path_gets import PlainGets
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
 from flotta_storage.requests.connection import Connection
 from flotta_storage.sizes import row_counts

@@ -2,7 +2,7 @@
 
 The gateway keeps nothing that matters. If it stops at any step, the shards end the attempt by themselves
 (`flotta_storage/cross_shard/recovery.py`). The native router makes the first attempt at most simple requests
-(`native/src/cross_shard/attempt.rs`), and they come here only if that has no result.
+(`native/src/fast_path/commit_attempt.rs`), and they come here only if that has no result.
 
 Invariants:
 - Only the home says "committed" or "conflict". A failed prepare may have met the rows of this very request, committed

@@ -1,6 +1,6 @@
 """The way of a request through Python: from a face to a storage node, perhaps to further ones, and back with an answer.
 A write or transaction on a mirror may go to the mirror's source instead (`mirrors/forwarding.py`).
-The native router does most plain requests without this (`plain_requests.py`), and hands over those that it cannot end.
+The native router does most plain requests without this (`fast_path_requests.py`), and hands over those that it cannot end.
 
 `submit` takes the requests of a turn and finds their shards in one pass over the map. `Intake` checks each once.
 `_advance` takes each step of one request; its docstring says what happens when the map is old. `_send` hands each node
@@ -39,7 +39,7 @@ from flotta_gateway.dispatch.attempt_failures import OVERLOAD_RETRY_AFTER_MS, SO
 from flotta_gateway.dispatch.call import AttemptLink, CallObserver, GatewayCall, Maps, RateLimiter, StorageLinks, Traces
 from flotta_gateway.dispatch.intake import TOO_MANY, Intake
 from flotta_gateway.dispatch.open_calls import OpenCalls
-from flotta_gateway.dispatch.plain_requests import PlainRequests
+from flotta_gateway.dispatch.fast_path_requests import PlainRequests
 from flotta_gateway.mirrors import forwarding
 from flotta_gateway.permissions import Permissions
 from flotta_gateway.settings import GatewaySettings

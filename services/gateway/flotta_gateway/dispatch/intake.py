@@ -1,6 +1,6 @@
 """The checks that a call passes once, before its first attempt: limits, rates, and room on this gateway.
 
-The native router makes these checks itself for the plain requests that it sends (`plain_requests.py`). Such calls never
+The native router makes these checks itself for the plain requests that it sends (`fast_path_requests.py`). Such calls never
 come here. So a new check belongs in the router too.
 
 The dispatcher checks the caller's rights, before each attempt, because they may change while a call waits.
@@ -23,7 +23,7 @@ from flotta_gateway.core import routing
 from flotta_gateway.dispatch.attempt_failures import NO_SHARDS, OVERLOAD_RETRY_AFTER_MS
 from flotta_gateway.dispatch.call import FROM_CONTEXT, GatewayCall, RateLimiter, Traces
 from flotta_gateway.dispatch.open_calls import OpenCalls
-from flotta_gateway.dispatch.plain_requests import PlainRequests
+from flotta_gateway.dispatch.fast_path_requests import PlainRequests
 from flotta_gateway.permissions import Permissions
 
 TOO_MANY: Final = "too many requests are open on this gateway"

@@ -1,5 +1,5 @@
 """Prepares, decides and finishes, from the request to the reply. Those of simple parts mostly take their shard's lane
-instead (`requests/native_puts.py`), so a new check here needs its counterpart there.
+instead (`requests/fast_path_lanes.py`), so a new check here needs its counterpart there.
 
 Invariant: only the log gives a verdict on a decide, because the request may repeat one that has committed. A leader
 that cannot take a decide logs it as declined, or answers `locked`, which says nothing about its duplicates.

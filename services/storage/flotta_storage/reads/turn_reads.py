@@ -1,4 +1,4 @@
-"""Reads of single keys, except most plain gets (`plain_gets.py`). Those of a shard in one turn that need a read barrier
+"""Reads of single keys, except most plain gets (`fast_path_gets.py`). Those of a shard in one turn that need a read barrier
 share one.
 
 Invariants:

@@ -5,8 +5,8 @@ writes of a shard are proposed to its log in one call, and its STRONG gets share
 Requests of another kind go to the part of the node that `request_kinds.py` names for it. Unknown kinds
 are refused.
 
-Many writes and plain gets never come here. While the lane of their shard is open (`native_puts.py`), the Raft host
-takes most puts, deletes and simple transactions by itself, and `reads/plain_gets.py` answers most of the gets. A check
+Many writes and plain gets never come here. While the lane of their shard is open (`fast_path_lanes.py`), the Raft host
+takes most puts, deletes and simple transactions by itself, and `reads/fast_path_gets.py` answers most of the gets. A check
 or a count that is only here or in `txns/txn_requests.py` misses them.
 
 Invariant: each request gets exactly one reply.
@@ -48,7 +48,7 @@ from flotta_storage.requests.admission import Admission, Proposal
 from flotta_storage.requests.budget import OVERHEAD_BYTES
 from flotta_storage.requests.connection import Answer, FrameObserver
 from flotta_storage.requests.early_answers import check_early_answer, plan_of
-from flotta_storage.requests.native_puts import Lanes
+from flotta_storage.requests.fast_path_lanes import Lanes
 from flotta_storage.requests.replies import NOT_SERVING
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.requests.tracing import RequestTracer
@@ -246,7 +246,7 @@ class RequestHandler:
             self.close_lanes()
 
     def open_lanes(self, lanes: PlainPuts) -> None:
-        """From now on, a write or a plain get opens the lane of its shard (`native_puts.py`). While the lane is open,
+        """From now on, a write or a plain get opens the lane of its shard (`fast_path_lanes.py`). While the lane is open,
         few others come here."""
         self._lanes = Lanes(lanes, self._shards)
         self._reservations.close_lane = self._pauses.close_lane = self._lanes.close_to_writes

@@ -21,7 +21,7 @@ from flotta_proto.flotta import storage_pb2 as pb
 from flotta_runtime.links import LinkOwner, Links, metadata_of
 from flotta_runtime.security.method_access import BAD_TOKEN_TEXT, Access
 
-from flotta_storage.reads.plain_gets import PlainGets
+from flotta_storage.reads.fast_path_gets import PlainGets
 from flotta_storage.requests.closed_tables import Handler, checks_credentials
 from flotta_storage.requests.connection import STOPPING, Connections
 

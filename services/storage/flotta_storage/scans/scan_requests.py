@@ -5,7 +5,7 @@ Each request asks one shard for one piece of a scan. Invariants:
   has no row that had expired by then, by the clocks as this node knows them.
 - In that state, no key of the piece is locked exclusively. Session and bounded scans wait only for the parts that are
   open when they first meet a lock, because a follower cannot keep new ones away.
-- Other requests wait for one step at most, besides those of `plain_scans.py`.
+- Other requests wait for one step at most, besides those of `fast_path_scans.py`.
 - After half of the time that its sender waits, a piece ends with its next step, and has the rows found by then.
 - The numbers of frozen views and of waiting scans are bounded.
 """

@@ -1,6 +1,6 @@
 """`Kv/Batch`: many requests that a client sends as one.
 
-Batches that the native router answers by itself (`plain_requests.py`) do not come here. Each item becomes a call of its
+Batches that the native router answers by itself (`fast_path_requests.py`) do not come here. Each item becomes a call of its
 own, and only the answers are put together here. The dispatcher sends the items for one node together, and the node
 proposes those writes for one shard together that arrive together.
 

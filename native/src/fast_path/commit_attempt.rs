@@ -1,0 +1,213 @@
+//! A gateway's first attempt at a two-phase commit. `commit.py` defines the protocol, and makes all further attempts.
+//!
+//! Invariants:
+//! - Only the home says "committed" or "conflict".
+//! - The decide is sent at most once, so a refusal proves that this attempt cannot commit.
+//! - If the outcome of the decide is unknown, no part is finished until the home has answered a query (`commit.py`).
+
+use super::commit_request::{CommitRequest, ShardPart};
+use super::context::Caller;
+use super::job::Fate;
+use super::request::Kind;
+use crate::kv::commit_messages::{COMMITTED, CONFLICT, PREPARED};
+use crate::kv::entry::FINGERPRINT_BYTES;
+use crate::kv::ids::attempt_ms;
+use crate::proto::{bytes_in, number_in, put_bytes, put_number};
+
+// The numbers of `kvdb.gateway.Status.Code`.
+const OK: u64 = 1;
+const TIMEOUT: u64 = 10;
+const INTERNAL: u64 = 11;
+/// No lane takes a `Finish` with this field, so it cannot overtake a prepare that waits for the node's Python.
+const EMPTY_DECISION: [u8; 2] = [2 << 3 | 2, 0];
+
+/// A shard that has answered a decide of Python, so all its replicas can log `kv.fence`.
+pub struct Home {
+    pub fence: u64,
+    /// The second half of the last attempt id. It counts up from a random number.
+    pub nonce: u64,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// A `CrossShardResponse`.
+    Response(Vec<u8>),
+    NotCommitted,
+    /// A `flotta.storage.v1.Reply` that names the home. Its value is the attempt.
+    Unknown(Vec<u8>),
+}
+
+pub struct Attempt {
+    /// The kind of the requests that `requests` returns.
+    pub stage: Kind,
+    pub request_id: String,
+    ticket: u64,
+    caller: [String; 2],
+    fingerprint: [u8; FINGERPRINT_BYTES],
+    /// A `flotta.crossshard.v1.Attempt`.
+    attempt: Vec<u8>,
+    home: ShardPart,
+    /// The parts that are yet to be prepared, or may hold locks.
+    others: Vec<ShardPart>,
+    /// The last fields of the `Decide`.
+    votes: Vec<u8>,
+    decision: Vec<u8>,
+    layouts: Vec<u8>,
+    /// A prepare or the decide has got no answer.
+    in_doubt: bool,
+}
+
+impl Attempt {
+    /// `divided`: by a map that is not newer than `map_version`. `None`: the request needs no two-phase commit, or its
+    /// id names no time.
+    pub fn new(
+        request: &CommitRequest<'_>,
+        divided: (Vec<ShardPart>, Vec<u8>),
+        known: &mut Home,
+        map_version: u64,
+    ) -> Option<Self> {
+        let ((mut others, layouts), context) = (divided, request.context);
+        let first_ms = attempt_ms(context.request_id.as_bytes()).filter(|_| others.len() > 1)?;
+        let (home, mut attempt) = (others.remove(0), Vec::new());
+        known.nonce = known.nonce.wrapping_add(1);
+        put_bytes(&mut attempt, 1, &[first_ms.to_be_bytes(), known.nonce.to_be_bytes()].concat());
+        put_number(&mut attempt, 2, home.route.group);
+        put_number(&mut attempt, 3, known.fence);
+        put_number(&mut attempt, 4, map_version);
+        Some(Attempt {
+            stage: Kind::Prepare,
+            request_id: context.request_id.into(),
+            ticket: request.ticket,
+            caller: [context.caller.tenant.into(), context.caller.principal.into()],
+            fingerprint: request.fingerprint(),
+            attempt,
+            home,
+            others,
+            votes: Vec::new(),
+            decision: Vec::new(),
+            layouts,
+            in_doubt: false,
+        })
+    }
+
+    pub fn caller(&self) -> Caller<'_> {
+        Caller { tenant: &self.caller[0], principal: &self.caller[1] }
+    }
+
+    /// The reservation that the requests of this stage end. Queries and finishes end none.
+    pub fn ticket(&self) -> u64 {
+        if self.stage == Kind::Finish || self.in_doubt {
+            return 0;
+        }
+        self.ticket
+    }
+
+    /// The messages of this stage. Without any, the attempt is over.
+    pub fn requests(&self) -> impl ExactSizeIterator<Item = (&ShardPart, Vec<u8>)> {
+        let parts = if self.stage == Kind::Decide { std::slice::from_ref(&self.home) } else { &self.others };
+        parts.iter().map(|part| (part, self.message_to(part)))
+    }
+
+    fn message_to(&self, part: &ShardPart) -> Vec<u8> {
+        let mut message = Vec::new();
+        if self.stage == Kind::Finish {
+            put_bytes(&mut message, 1, bytes_in(&self.attempt, 1));
+            put_bytes(&mut message, 2, &self.decision);
+            if self.in_doubt && self.decision.is_empty() {
+                message.extend_from_slice(&EMPTY_DECISION);
+            }
+            return message;
+        }
+        put_bytes(&mut message, 1, &self.attempt);
+        match self.stage {
+            Kind::Prepare => put_number(&mut message, 2, part.route.group),
+            _ => put_bytes(&mut message, 2, &part.key),
+        }
+        put_number(&mut message, 3, part.route.epoch());
+        put_bytes(&mut message, 4, if self.in_doubt { &[] } else { &part.txn });
+        if self.stage == Kind::Decide {
+            put_bytes(&mut message, 5, self.request_id.as_bytes());
+            put_bytes(&mut message, 6, &self.fingerprint);
+            message.extend_from_slice(&self.votes);
+        }
+        message
+    }
+
+    /// Take the fate of each of `requests`, and go to the next stage. Returns the outcome once. Queries and finishes
+    /// that have failed remain in `requests`. `may_decide`: the client still waits, and there is time left.
+    pub fn advance(&mut self, fates: &[Fate], may_decide: bool) -> Option<Outcome> {
+        let mut each = fates.iter();
+        match std::mem::replace(&mut self.stage, Kind::Finish) {
+            Kind::Prepare => {
+                self.in_doubt = fates.iter().any(is_unknown);
+                self.others.retain(|_| {
+                    each.next().is_some_and(|fate| kind_of(fate) == PREPARED || is_unknown(fate))
+                });
+                if !may_decide || !fates.iter().all(|fate| matches!(kind_of(fate), PREPARED | CONFLICT)) {
+                    return Some(Outcome::NotCommitted);
+                }
+                fates.iter().for_each(|fate| put_bytes(&mut self.votes, 7, bytes_in(verdict_of(fate), 2)));
+                put_number(&mut self.votes, 8, u64::from(self.others.len() < fates.len()));
+                self.stage = Kind::Decide;
+                None
+            }
+            Kind::Decide if self.in_doubt => {
+                match each.next().filter(|fate| kind_of(fate) != 0) {
+                    Some(fate) => self.decision = bytes_in(verdict_of(fate), 3).into(),
+                    None => self.stage = Kind::Decide,
+                }
+                None
+            }
+            Kind::Decide => each.next().map(|fate| self.decided(fate)),
+            _ => {
+                self.others.retain(|_| each.next().and_then(success).is_none());
+                None
+            }
+        }
+    }
+
+    fn decided(&mut self, fate: &Fate) -> Outcome {
+        let mut message = Vec::new();
+        if is_unknown(fate) {
+            (self.stage, self.in_doubt) = (Kind::Decide, true);
+            put_number(&mut message, 2, TIMEOUT);
+            put_bytes(&mut message, 4, &self.attempt);
+            put_bytes(&mut message, 10, self.home.route.shard_id());
+            return Outcome::Unknown(message);
+        }
+        let (Some(reply), COMMITTED | CONFLICT) = (success(fate), kind_of(fate)) else {
+            return Outcome::NotCommitted;
+        };
+        self.decision = bytes_in(verdict_of(fate), 3).into();
+        put_bytes(&mut message, 1, &[1 << 3, OK as u8]);
+        put_number(&mut message, 2, u64::from(kind_of(fate) == COMMITTED));
+        message.extend_from_slice(&self.layouts);
+        put_number(&mut message, 6, number_in(reply, 103));
+        Outcome::Response(message)
+    }
+}
+
+/// The reply, if its code is OK.
+pub fn success(fate: &Fate) -> Option<&[u8]> {
+    match fate {
+        Fate::Replied(reply) if number_in(reply, 2) == OK => Some(reply),
+        _ => None,
+    }
+}
+
+pub fn is_unknown(fate: &Fate) -> bool {
+    match fate {
+        Fate::Replied(reply) => matches!(number_in(reply, 2), 0 | TIMEOUT | INTERNAL),
+        Fate::Lost(_) => true,
+        Fate::NotSent(_) => false,
+    }
+}
+
+/// Empty after a failure.
+fn verdict_of(fate: &Fate) -> &[u8] {
+    bytes_in(success(fate).unwrap_or_default(), 4)
+}
+
+fn kind_of(fate: &Fate) -> u64 {
+    number_in(verdict_of(fate), 1)
+}

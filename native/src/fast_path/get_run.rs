@@ -1,0 +1,213 @@
+//! Makes the replies to the plain gets of a frame with read barriers, from the rows that Python has read.
+//!
+//! `reads/turn_reads.py` does the same for STRONG reads, in more steps and with more copies of a value.
+
+use crate::kv::stored::{data_key, Head, ROW_HEAD};
+use crate::proto::{number_bytes, put_bytes, put_head, put_number, Fields, Value};
+
+/// Limit for one part, whose rows are in memory together.
+const GETS_MAX: usize = 32;
+/// A frame takes another reply only if its bytes and the next value are no more than this together.
+const FRAME_BYTES: usize = 1 << 20;
+const OK: u64 = 1;
+const NOT_FOUND: u64 = 3;
+const LINEARIZABLE: u64 = 1;
+
+struct Get {
+    call: u64,
+    head_only: bool,
+}
+
+/// Gets of one shard with the same epoch.
+#[derive(Default)]
+pub struct Part {
+    pub shard_id: String,
+    pub epoch: u64,
+    /// The keys under which the rows are stored.
+    pub keys: Vec<Vec<u8>>,
+    gets: Vec<Get>,
+    operations: Vec<u8>,
+}
+
+#[derive(Default)]
+pub struct GetRun {
+    pub parts: Vec<Part>,
+    /// Groups, each with the index of an entry that a state must have applied.
+    pub barriers: Vec<(u64, u64)>,
+    /// The scans of the frame as received, in a frame.
+    scans: Vec<u8>,
+}
+
+/// Serialised replies without their values, and the position of each value in them.
+#[derive(Default)]
+pub struct Replies<'a> {
+    around: Vec<u8>,
+    values: Vec<(usize, &'a [u8])>,
+    value_bytes: usize,
+    pub absent: usize,
+}
+
+impl GetRun {
+    /// Read a frame. `None`: the frame has no get, no barrier, or something besides gets and scans.
+    pub fn of(frame: &[u8]) -> Option<GetRun> {
+        let mut run = GetRun::default();
+        for field in Fields(frame) {
+            match field? {
+                (1, Value::Bytes(operation)) => run.add(operation)?,
+                (2, Value::Bytes(barrier)) => run.barriers.push(read_barrier(barrier)?),
+                _ => return None,
+            }
+        }
+        (!run.barriers.is_empty() && !run.parts.is_empty()).then_some(run)
+    }
+
+    fn add(&mut self, operation: &[u8]) -> Option<()> {
+        let shard_id = std::str::from_utf8(super::gets::shard_of(operation)?).ok()?;
+        let (mut get, mut epoch, mut key) = (Get { call: 0, head_only: false }, 0, &b""[..]);
+        for field in Fields(operation) {
+            match field? {
+                (1, Value::Number(call)) => get.call = call,
+                (4, Value::Number(number)) => epoch = number,
+                (5, Value::Bytes(found)) => key = found,
+                (13, Value::Number(flag)) => get.head_only = flag != 0,
+                (30, _) => {
+                    put_bytes(&mut self.scans, 1, operation);
+                    return Some(());
+                }
+                _ => {}
+            }
+        }
+        if epoch == 0 || key.is_empty() {
+            return None;
+        }
+        let fits =
+            |part: &Part| part.shard_id == shard_id && part.epoch == epoch && part.gets.len() < GETS_MAX;
+        let place = match self.parts.iter().rposition(fits) {
+            Some(place) => place,
+            None => {
+                self.parts.push(Part { shard_id: shard_id.to_owned(), epoch, ..Part::default() });
+                self.parts.len() - 1
+            }
+        };
+        let part = &mut self.parts[place];
+        part.gets.push(get);
+        part.keys.push(data_key(key));
+        put_head(&mut part.operations, 1, operation.len());
+        part.operations.extend_from_slice(operation);
+        Some(())
+    }
+
+    /// A frame of these parts and all scans. It has the barriers only if there are scans.
+    pub fn frame_of(&self, places: &[usize]) -> Vec<u8> {
+        let parts = places.iter().filter_map(|place| self.parts.get(*place));
+        let mut frame: Vec<u8> =
+            parts.flat_map(|part| &part.operations).chain(&self.scans).copied().collect();
+        for (group, index) in self.barriers.iter().filter(|_| !self.scans.is_empty()) {
+            put_head(&mut frame, 2, number_bytes(1, *group) + number_bytes(2, *index));
+            put_number(&mut frame, 1, *group);
+            put_number(&mut frame, 2, *index);
+        }
+        frame
+    }
+}
+
+fn read_barrier(message: &[u8]) -> Option<(u64, u64)> {
+    let mut barrier = (0, 0);
+    for field in Fields(message) {
+        match field? {
+            (1, Value::Number(group)) => barrier.0 = group,
+            (2, Value::Number(index)) => barrier.1 = index,
+            _ => return None,
+        }
+    }
+    Some(barrier)
+}
+
+impl Part {
+    /// Make the replies. `rows`: the rows of `keys`, in order. `group_ms`: the group time. `wall_ms`: the time
+    /// of the clocks, if it is known. `None`: a row has an unknown format, or may have expired although the group time
+    /// has not reached its end.
+    pub fn replies<'a>(
+        &self,
+        rows: &[Option<&'a [u8]>],
+        revision: u64,
+        group_ms: u64,
+        wall_ms: Option<u64>,
+    ) -> Option<Vec<Replies<'a>>> {
+        let mut frames = vec![Replies::default()];
+        for (get, row) in self.gets.iter().zip(rows) {
+            let found = match row {
+                Some(row) => Some((Head::of(row)?, &row[ROW_HEAD..])),
+                None => None,
+            };
+            let ends = |head: &Head, now_ms: u64| (1..=now_ms).contains(&head.expire_ms);
+            let found = found.filter(|(head, _)| !ends(head, group_ms));
+            if found.is_some_and(|(head, _)| {
+                head.expire_ms != 0 && wall_ms.is_none_or(|now_ms| ends(&head, now_ms))
+            }) {
+                return None;
+            }
+            let value_bytes = found.map_or(0, |(_, value)| value.len());
+            if frames.last().is_some_and(|last| last.bytes() > 0 && last.bytes() + value_bytes > FRAME_BYTES)
+            {
+                frames.push(Replies::default());
+            }
+            if let Some(last) = frames.last_mut() {
+                last.add(get, self.shard_id.as_bytes(), found, revision);
+            }
+        }
+        Some(frames)
+    }
+}
+
+impl<'a> Replies<'a> {
+    fn add(&mut self, get: &Get, shard_id: &[u8], found: Option<(Head, &'a [u8])>, revision: u64) {
+        let (mut before, mut after, mut value) = (Vec::with_capacity(24), Vec::with_capacity(90), &b""[..]);
+        put_number(&mut before, 1, get.call);
+        match found {
+            Some((head, stored)) => {
+                put_number(&mut before, 2, OK);
+                if !get.head_only && !stored.is_empty() {
+                    value = stored;
+                    put_head(&mut before, 4, value.len());
+                }
+                let times = [head.version, head.create_ms, head.update_ms, head.expire_ms];
+                (5..).zip(times).for_each(|(field, number)| put_number(&mut after, field, number));
+            }
+            None => {
+                self.absent += 1;
+                put_number(&mut before, 2, NOT_FOUND);
+                put_bytes(&mut before, 3, b"key does not exist");
+            }
+        }
+        put_bytes(&mut after, 10, shard_id);
+        put_number(&mut after, 13, revision);
+        put_number(&mut after, 15, LINEARIZABLE);
+        put_head(&mut self.around, 1, before.len() + value.len() + after.len());
+        self.around.extend_from_slice(&before);
+        if !value.is_empty() {
+            self.values.push((self.around.len(), value));
+            self.value_bytes += value.len();
+        }
+        self.around.extend_from_slice(&after);
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.around.len() + self.value_bytes
+    }
+
+    /// Write the replies into `frame`, which has `bytes()` bytes.
+    pub fn write_to(&self, frame: &mut [u8]) {
+        let (mut from, mut to) = (0, 0);
+        let mut put = |bytes: &[u8]| {
+            frame[to..to + bytes.len()].copy_from_slice(bytes);
+            to += bytes.len();
+        };
+        for (at, value) in &self.values {
+            put(&self.around[from..*at]);
+            put(value);
+            from = *at;
+        }
+        put(&self.around[from..]);
+    }
+}

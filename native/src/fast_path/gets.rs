@@ -1,0 +1,98 @@
+//! Plain gets that `lanes` takes at a storage node. The Raft host asks for their ReadIndex. When they can be answered,
+//! Python reads the rows, and `get_run` makes the replies. If the host cannot ask, or gets no answer, Python asks.
+//!
+//! STRONG scans get their ReadIndex in the same way, and then go to Python's request handler.
+//!
+//! Invariant: a plain get asks for the newest value of a key, or for its head only.
+
+use super::answers::Answer;
+use super::ticket::Ticket;
+use crate::proto::{put_head, put_number, Fields, Value};
+
+const GET: u64 = 1;
+const SCAN: u64 = 4;
+const STRONG: u64 = 1;
+
+/// The gets of one frame for one shard.
+pub struct PlainGets {
+    pub group: u64,
+    pub link: u64,
+    /// The gets as received, in a frame.
+    pub operations: Vec<u8>,
+    pub tickets: Vec<Ticket>,
+}
+
+impl PlainGets {
+    pub fn new(group: u64, link: u64) -> PlainGets {
+        PlainGets { group, link, operations: Vec::new(), tickets: Vec::new() }
+    }
+
+    /// Give the gets to the application, which asks for a ReadIndex itself.
+    pub fn unasked(self) -> Answer {
+        Answer::request(self.link, self.operations)
+    }
+
+    /// Give the gets to the application with a barrier: a state that has applied the entry at `index` can answer them.
+    pub fn behind(mut self, index: u64) -> Answer {
+        let mut barrier = Vec::with_capacity(22);
+        put_number(&mut barrier, 1, self.group);
+        put_number(&mut barrier, 2, index);
+        put_head(&mut self.operations, 2, barrier.len());
+        self.operations.extend_from_slice(&barrier);
+        Answer { has_barrier: true, ..self.unasked() }
+    }
+}
+
+/// The shard of an operation, if that is a plain get or a STRONG scan.
+pub fn shard_of(operation: &[u8]) -> Option<&[u8]> {
+    let (mut kind, mut shard_id, mut expected) = (0, None, GET);
+    for field in Fields(operation) {
+        match field? {
+            (2, Value::Number(number)) => kind = number,
+            (3, Value::Bytes(found)) => shard_id = Some(found),
+            (10, Value::Number(consistency)) if consistency <= STRONG => {}
+            (30, Value::Bytes(_)) => expected = SCAN,
+            // The call, the epoch, the key, the deadline, whether the value is wanted, and the trace.
+            (1 | 4 | 7 | 13, Value::Number(_)) | (5 | 8 | 9, Value::Bytes(_)) => {}
+            _ => return None,
+        }
+    }
+    shard_id.filter(|_| kind == expected)
+}
+
+#[cfg(test)]
+pub mod tests {
+    use super::*;
+    use crate::proto::put_bytes;
+
+    pub fn gets(link: u64) -> PlainGets {
+        PlainGets { operations: b"\x0a\x01x".to_vec(), ..PlainGets::new(4, link) }
+    }
+
+    #[test]
+    fn python_is_told_up_to_where_nothing_is_missing() {
+        assert_eq!(gets(3).behind(300).frame, b"\x0a\x01x\x12\x05\x08\x04\x10\xac\x02");
+        let unasked = gets(3).unasked();
+        assert_eq!((unasked.link, &unasked.frame[..], unasked.is_request), (3, &b"\x0a\x01x"[..], true));
+    }
+
+    #[test]
+    fn whatever_asks_for_more_is_no_plain_get() {
+        let get = |more: &[(u64, u64)]| {
+            let mut operation = Vec::new();
+            put_bytes(&mut operation, 3, b"s");
+            put_bytes(&mut operation, 5, b"key");
+            for (field, number) in [(2, GET)].iter().chain(more) {
+                put_number(&mut operation, *field, *number);
+            }
+            operation
+        };
+        assert_eq!(shard_of(&get(&[(1, 7), (4, 2), (7, 900), (10, STRONG), (13, 1)])), Some(&b"s"[..]));
+        assert_eq!(shard_of(&[get(&[(2, SCAN)]), b"\xf2\x01\x00".to_vec()].concat()), Some(&b"s"[..]));
+        for other in [(2, 2), (2, SCAN), (10, 2), (11, 1), (12, 5), (14, 9), (99, 1)] {
+            assert_eq!(shard_of(&get(&[other])), None, "{other:?}");
+        }
+        assert_eq!(shard_of(b"\x10\x01"), None, "no shard");
+        assert_eq!(shard_of(b"\x10"), None);
+    }
+}

@@ -1,0 +1,193 @@
+//! Reads the options of a client's read or write, and writes them for a storage node.
+//!
+//! Invariant: options that `flotta_cluster/request_checks.py` refuses are `None`, and Python reports the error.
+//! Only a missing request id is left to `request.rs`.
+
+use crate::kv::entry::TTL_MS_MAX;
+use crate::proto::{once, Fields};
+
+const STRONG: u64 = 1;
+const EVENTUAL: u64 = 2;
+const READ_YOUR_WRITES: u64 = 1;
+const LOW_LATENCY: u64 = 2;
+const DURABILITY_MAX: u64 = 3;
+
+/// The states that a read may see. The default is STRONG: a state with all acknowledged writes.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct ReadOptions {
+    consistency: u64,
+    mode: u64,
+    staleness_ms_max: u64,
+    /// The revision of the client's session, which the state must have.
+    revision: u64,
+    /// The number of shards of the table when the session got that revision. 0: unknown.
+    shard_count: u64,
+}
+
+impl ReadOptions {
+    pub fn read(message: &[u8]) -> Option<ReadOptions> {
+        let (mut options, mut seen) = (ReadOptions::default(), 0);
+        for field in Fields(message) {
+            let (number, value) = field?;
+            once(&mut seen, number)?;
+            let (found, most) = match number {
+                1 => (&mut options.consistency, EVENTUAL),
+                2 => (&mut options.mode, LOW_LATENCY),
+                3 => (&mut options.staleness_ms_max, u64::from(u32::MAX)),
+                100 => (&mut options.revision, u64::MAX),
+                101 => (&mut options.shard_count, u64::from(u32::MAX)),
+                _ => return None,
+            };
+            *found = value.number().filter(|number| *number <= most)?;
+        }
+        if options.revision != 0 && options.mode != READ_YOUR_WRITES {
+            return None;
+        }
+        Some(if options.is_strong() { ReadOptions::default() } else { options })
+    }
+
+    /// Whether the read is a STRONG one, as `demand` in `reads/guarantees.py` decides.
+    fn is_strong(&self) -> bool {
+        match (self.consistency, self.mode) {
+            (STRONG, _) => true,
+            (_, READ_YOUR_WRITES) => self.revision == 0,
+            (consistency, _) => consistency != EVENTUAL,
+        }
+    }
+
+    /// The options for a key in a table with this many shards. If the number has changed, the revision of the session
+    /// may be that of another shard, so the read becomes a STRONG one.
+    pub fn for_shards(self, shard_count: u64) -> ReadOptions {
+        if self.shard_count == 0 || self.shard_count == shard_count {
+            return self;
+        }
+        ReadOptions::default()
+    }
+
+    /// Whether a follower may serve the read.
+    pub fn any_replica(&self) -> bool {
+        self.consistency == EVENTUAL
+    }
+
+    pub fn wants_the_quickest(&self) -> bool {
+        self.mode == LOW_LATENCY
+    }
+
+    /// The fields for a `flotta.storage.v1.Operation`.
+    pub fn fields(&self) -> [(u64, u64); 4] {
+        [(10, self.consistency), (11, self.mode), (12, self.staleness_ms_max), (14, self.revision)]
+    }
+}
+
+/// The conditions of a write, and how long its row lives.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct WriteOptions {
+    /// The storage node looks for an earlier attempt with the same request id.
+    pub has_id: bool,
+    ttl_ms: u64,
+    if_version_equals: u64,
+    if_not_exists: bool,
+}
+
+impl WriteOptions {
+    pub fn read(message: &[u8], is_delete: bool) -> Option<WriteOptions> {
+        let (mut options, mut seen) = (WriteOptions::default(), 0);
+        for field in Fields(message) {
+            let (number, value) = field?;
+            once(&mut seen, number)?;
+            let value = value.number()?;
+            match number {
+                1 if value <= DURABILITY_MAX => {}
+                2 => options.has_id = value != 0,
+                3 if value <= TTL_MS_MAX => options.ttl_ms = value,
+                4 => options.if_version_equals = value,
+                5 => options.if_not_exists = value != 0,
+                _ => return None,
+            }
+        }
+        let is_refused = if is_delete {
+            options.if_not_exists || options.ttl_ms != 0
+        } else {
+            options.if_not_exists && options.if_version_equals != 0
+        };
+        (!is_refused).then_some(options)
+    }
+
+    /// The fields for a `flotta.storage.v1.Operation`.
+    pub fn fields(&self) -> [(u64, u64); 3] {
+        [(20, self.ttl_ms), (21, self.if_version_equals), (22, u64::from(self.if_not_exists))]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::put_number;
+
+    fn numbers(fields: &[(u64, u64)]) -> Vec<u8> {
+        let mut out = Vec::new();
+        fields.iter().for_each(|(field, number)| put_number(&mut out, *field, *number));
+        out
+    }
+
+    fn read(fields: &[(u64, u64)]) -> Option<ReadOptions> {
+        ReadOptions::read(&numbers(fields))
+    }
+
+    fn write(fields: &[(u64, u64)], is_delete: bool) -> Option<WriteOptions> {
+        WriteOptions::read(&numbers(fields), is_delete)
+    }
+
+    #[test]
+    fn most_reads_come_to_strong_ones() {
+        let strong: [&[(u64, u64)]; 6] = [
+            &[],
+            &[(1, 1)],
+            &[(1, 1), (2, 1)],             // KvDB's load tools
+            &[(1, 1), (2, 1), (100, 700)], // a session that asks for more than its own writes
+            &[(2, 2), (3, 50)],
+            &[(1, 2), (2, 1)], // its own writes, though it does not say which these are
+        ];
+        for fields in strong {
+            assert_eq!(read(fields), Some(ReadOptions::default()), "{fields:?}");
+        }
+    }
+
+    #[test]
+    fn a_session_and_a_bound_are_passed_on() {
+        let session = read(&[(1, 2), (2, 1), (100, 700), (101, 8)]).unwrap();
+        assert_eq!(session.fields(), [(10, 2), (11, 1), (12, 0), (14, 700)]);
+        assert!(session.any_replica() && !session.wants_the_quickest());
+        assert_eq!(session.for_shards(8), session);
+        assert_eq!(session.for_shards(16), ReadOptions::default());
+        let of_the_leader = read(&[(2, 1), (100, 700)]).unwrap();
+        assert!(!of_the_leader.any_replica() && of_the_leader.for_shards(16) == of_the_leader);
+        let stale = read(&[(1, 2), (2, 2), (3, 50)]).unwrap();
+        assert_eq!(stale.fields(), [(10, 2), (11, 2), (12, 50), (14, 0)]);
+        assert!(stale.wants_the_quickest());
+    }
+
+    #[test]
+    fn conditions_and_life_spans_are_passed_on() {
+        assert_eq!(write(&[(1, 3), (2, 1)], false).map(|options| options.has_id), Some(true));
+        let fields = |options: Option<WriteOptions>| options.unwrap().fields();
+        assert_eq!(fields(write(&[(3, 900), (4, 7)], false)), [(20, 900), (21, 7), (22, 0)]);
+        assert_eq!(fields(write(&[(3, 900), (5, 1)], false)), [(20, 900), (21, 0), (22, 1)]);
+        assert_eq!(fields(write(&[(4, 7)], true)), [(20, 0), (21, 7), (22, 0)]);
+    }
+
+    #[test]
+    fn what_python_refuses_is_left_to_it() {
+        for fields in [&[(1, 3)][..], &[(2, 3)], &[(3, 1 << 32)], &[(100, 5)], &[(9, 1)], &[(1, 1), (1, 2)]] {
+            assert_eq!(read(fields), None, "{fields:?}");
+        }
+        for fields in [&[(1, 4)][..], &[(3, TTL_MS_MAX + 1)], &[(4, 1), (5, 1)], &[(6, 1)]] {
+            assert_eq!(write(fields, false), None, "{fields:?}");
+        }
+        for fields in [&[(3, 1)][..], &[(5, 1)]] {
+            assert_eq!(write(fields, true), None, "{fields:?}");
+        }
+        assert_eq!(ReadOptions::read(b"\x0a\x01x"), None);
+        assert_eq!(WriteOptions::read(b"\x0a\x01x", false), None);
+    }
+}

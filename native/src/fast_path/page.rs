@@ -1,0 +1,255 @@
+//! A page of a scan that one shard has completely: its table has one shard, or its range lies within one tag. This
+//! module reads the client's request, and turns the shard's reply into the response. `faces/flotta/scans.py` and
+//! `scanner.py` define both.
+//!
+//! Invariant: anything that Python would refuse, or would ask a shard about again, is `None`. Python then makes the
+//! page from the start.
+
+use super::context::{Caller, Context};
+use super::options::ReadOptions;
+use super::reply::Reply;
+use super::request::{Kind, Request, KEY_BYTES_MAX};
+use super::routes::{tag, Table};
+use super::ticket::{InWork, Ticket};
+use crate::hash::key_hash;
+use crate::proto::{bytes_bytes, number_bytes, once, put_bytes, put_head, put_number, Fields};
+use std::sync::Arc;
+
+const ROWS_DEFAULT: u64 = 1_000;
+const PAGE_BYTES_DEFAULT: u64 = 1 << 20;
+const COUNT_ROWS: u64 = 1 << 16;
+
+/// The limits of pages, and the memory that is reserved for them here and in Python.
+#[derive(Debug, Default)]
+pub struct Pages {
+    /// 0: Python makes all pages.
+    pub rows_max: u64,
+    pub page_bytes_max: u64,
+    pub bytes_max: u64,
+    pub python_bytes: u64,
+    routed: Arc<InWork>,
+}
+
+impl Pages {
+    pub fn bytes(&self) -> u64 {
+        self.python_bytes + self.routed.now().1
+    }
+
+    /// A lone page may be larger than the limit.
+    pub fn has_room(&self, bytes: u64) -> bool {
+        self.bytes() == 0 || self.bytes() + bytes <= self.bytes_max
+    }
+}
+
+/// Has its memory reserved until it is dropped.
+#[derive(Debug)]
+pub struct Page {
+    /// The first key of the range, and the serialised `flotta.storage.v1.ScanRange`.
+    start: Vec<u8>,
+    range: Vec<u8>,
+    is_within_one_tag: bool,
+    count_only: bool,
+    rows: u64,
+    bytes: u64,
+    /// The fields of the request that a token is valid for.
+    identity: Vec<u8>,
+    /// The table id in the request's token, if there is a token. That of `default` is empty.
+    token_table: Option<Vec<u8>>,
+    tenant: Box<str>,
+    principal: Box<str>,
+    _reserved: Ticket,
+}
+
+impl Page {
+    /// Read a `flotta.kv.v1.ScanRequest`. The request lacks its range, which `complete` adds.
+    pub fn read<'a>(message: &'a [u8], pages: &Pages) -> Option<(Page, Request<'a>)> {
+        let (mut request, mut seen) = (Request { kind: Kind::Scan, ..Request::default() }, 0);
+        let (mut keys, mut numbers, mut token) = ([&b""[..]; 3], [0; 5], &b""[..]);
+        for field in Fields(message) {
+            let (number, value) = field?;
+            once(&mut seen, number)?;
+            match number {
+                1 => {
+                    let context = Context::read(value.bytes()?)?;
+                    (request.caller, request.trace) = (context.caller, context.trace);
+                }
+                2..=4 => {
+                    keys[number as usize - 2] = value.bytes().filter(|key| key.len() <= KEY_BYTES_MAX)?
+                }
+                5..=9 => numbers[number as usize - 5] = value.number()?,
+                10 => token = value.bytes().filter(|token| token.len() <= 2 * KEY_BYTES_MAX)?,
+                // A scan has no session, whose fields begin at 100.
+                11 if Fields(value.bytes()?).flatten().all(|(number, _)| number < 100) => {
+                    request.read = ReadOptions::read(value.bytes()?)?;
+                }
+                _ => return None,
+            }
+        }
+        let [reverse, keys_only, count_only, rows, bytes] = numbers;
+        let are_flags = reverse <= 1 && keys_only <= 1 && count_only <= 1 - keys_only;
+        if !are_flags || pages.rows_max == 0 || rows > pages.rows_max || bytes > pages.page_bytes_max {
+            return None;
+        }
+        let (mut start, mut end) = bounds_of(keys)?;
+        let mut identity = Vec::new();
+        for part in keys.into_iter().chain([&b"r"[..reverse as usize]]) {
+            identity.extend_from_slice(&(part.len() as u16).to_be_bytes());
+            identity.extend_from_slice(part);
+        }
+        let mut token_table = None;
+        if !token.is_empty() {
+            let (table, bound) = read_token(token, &identity)?;
+            if if reverse == 1 { !end.is_empty() && bound > &end[..] } else { bound < &start[..] } {
+                return None; // an edited token, which Python refuses
+            }
+            token_table = Some(table.to_vec());
+            *(if reverse == 1 { &mut end } else { &mut start }) = bound.to_vec();
+        }
+        let (rows, bytes) = match count_only {
+            1 => (COUNT_ROWS, 1),
+            _ => (
+                if rows == 0 { ROWS_DEFAULT.min(pages.rows_max) } else { rows },
+                if bytes == 0 { PAGE_BYTES_DEFAULT.min(pages.page_bytes_max) } else { bytes },
+            ),
+        };
+        if (!end.is_empty() && start >= end) || !pages.has_room(bytes) {
+            return None;
+        }
+        let mut range = Vec::with_capacity(start.len() + end.len() + 24);
+        put_bytes(&mut range, 1, &start);
+        put_bytes(&mut range, 2, &end);
+        let numbers = [reverse, keys_only, count_only, rows, bytes];
+        (3..).zip(numbers).for_each(|(field, number)| put_number(&mut range, field, number));
+        let page = Page {
+            is_within_one_tag: is_within_one_tag(&start, &end),
+            start,
+            range,
+            count_only: count_only == 1,
+            rows,
+            bytes,
+            identity,
+            token_table,
+            tenant: request.caller.tenant.into(),
+            principal: request.caller.principal.into(),
+            _reserved: Ticket::new(&pages.routed, bytes as usize),
+        };
+        Some((page, request))
+    }
+
+    /// The request with the key that finds its shard, and with its range.
+    pub fn complete<'a>(&'a self, request: Request<'a>) -> Request<'a> {
+        Request { key: &self.start, value: &self.range, ..request }
+    }
+
+    pub fn is_in_one_shard(&self, table: &Table) -> bool {
+        table.places.len() == 1 || (table.has_tags && self.is_within_one_tag)
+    }
+
+    pub fn caller(&self) -> Caller<'_> {
+        Caller { tenant: &self.tenant, principal: &self.principal }
+    }
+
+    /// Write the `flotta.kv.v1.ScanResponse` for a reply that has a `flotta.storage.v1.ScanPart`.
+    pub fn put_response(&self, out: &mut Vec<u8>, reply: &Reply<'_>) -> Option<()> {
+        reply.is_done().then_some(())?;
+        put_bytes(out, 1, b"\x08\x01"); // the status OK
+        let (mut rest, mut shard_id, mut numbers) = (&b""[..], &b""[..], [0; 11]);
+        let (mut rows, mut bytes) = (0, 0);
+        for field in Fields(reply.value) {
+            match field? {
+                (2, _) => {} // each entry has its key, too
+                (3, entry) => {
+                    let entry = entry.bytes()?;
+                    put_head(out, 2, entry.len());
+                    out.extend_from_slice(entry);
+                    (rows, bytes) = (rows + 1, bytes + entry.len() as u64);
+                }
+                (5, value) => rest = value.bytes()?,
+                (8, value) => shard_id = value.bytes()?,
+                (number @ (4 | 6 | 7 | 9 | 10), value) => numbers[number as usize] = value.number()?,
+                _ => return None,
+            }
+        }
+        let [_, _, _, _, count, _, shard_index, shard_count, _, revision, guarantee] = numbers;
+        let table = table_of(shard_id);
+        let has_all_keys = shard_count == 1
+            || (self.is_within_one_tag
+                && table.starts_with(b"g")
+                && i64::from(key_hash(tag(&self.start)))
+                    .checked_rem_euclid(i64::try_from(shard_count).ok()?)? as u64
+                    == shard_index);
+        // No row, but more to come: the next row is larger than a page, or lies behind many expired ones.
+        let is_stuck = !self.count_only && rows == 0 && !rest.is_empty();
+        let fits = rows <= self.rows && bytes <= self.bytes && (self.count_only || rows == count);
+        if !has_all_keys || is_stuck || !fits || self.token_table.as_ref().is_some_and(|id| id != table) {
+            return None;
+        }
+        put_number(out, 3, count);
+        put_bytes(out, 4, &token_of(&self.identity, table, rest)?);
+        put_head(
+            out,
+            5,
+            bytes_bytes(1, shard_id.len()) + number_bytes(2, revision) + number_bytes(3, guarantee),
+        );
+        put_bytes(out, 1, shard_id);
+        put_number(out, 2, revision);
+        put_number(out, 3, guarantee);
+        Some(())
+    }
+}
+
+/// The bounds of the keys in [start, end) that begin with the prefix. An empty end is no end.
+fn bounds_of([prefix, start, end]: [&[u8]; 3]) -> Option<(Vec<u8>, Vec<u8>)> {
+    (end.is_empty() || start <= end).then_some(())?;
+    let after = after_prefix(prefix);
+    let is_prefix_end = end.is_empty() || (!after.is_empty() && &after[..] < end);
+    Some((start.max(prefix).to_vec(), if is_prefix_end { after } else { end.to_vec() }))
+}
+
+/// The first key after all keys with this prefix; empty if there is none.
+fn after_prefix(prefix: &[u8]) -> Vec<u8> {
+    let Some(last) = prefix.iter().rposition(|byte| *byte != 0xff) else { return Vec::new() };
+    [&prefix[..last], &[prefix[last] + 1]].concat()
+}
+
+fn is_within_one_tag(start: &[u8], end: &[u8]) -> bool {
+    let Some(open) = start.iter().position(|byte| *byte == b'{') else { return false };
+    let length = tag(start).len();
+    length < start.len() && !end.is_empty() && end <= &after_prefix(&start[..open + length + 2])[..]
+}
+
+/// The id of a shard's table; empty for `default`.
+fn table_of(shard_id: &[u8]) -> &[u8] {
+    let table = &shard_id[..shard_id.iter().rposition(|byte| *byte == b'-').unwrap_or(0)];
+    match table {
+        [b't' | b'g', digits @ ..] if !digits.is_empty() && digits.iter().all(u8::is_ascii_digit) => table,
+        _ => b"",
+    }
+}
+
+fn checksum(identity: &[u8], rest: &[u8]) -> [u8; 4] {
+    let mut crc = flate2::Crc::new();
+    crc.update(identity);
+    crc.update(rest);
+    crc.sum().to_be_bytes()
+}
+
+/// The table id and the key in a token.
+fn read_token<'a>(token: &'a [u8], identity: &[u8]) -> Option<(&'a [u8], &'a [u8])> {
+    let ([version, sum @ ..], rest) = token.split_first_chunk::<5>()?;
+    let (table, bound) = match (version, rest) {
+        (1, _) => (&b""[..], rest),
+        (2, [length @ 1..=255, rest @ ..]) => rest.split_at_checked(usize::from(*length))?,
+        _ => return None,
+    };
+    (*sum == checksum(identity, rest) && !bound.is_empty()).then_some((table, bound))
+}
+
+fn token_of(identity: &[u8], table: &[u8], bound: &[u8]) -> Option<Vec<u8>> {
+    let (version, rest) = match (table, bound) {
+        (_, []) => return Some(Vec::new()),
+        ([], _) => (1, bound.to_vec()),
+        _ => (2, [&[u8::try_from(table.len()).ok()?][..], table, bound].concat()),
+    };
+    Some([&[version][..], &checksum(identity, &rest), &rest].concat())
+}

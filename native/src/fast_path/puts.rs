@@ -1,0 +1,152 @@
+//! Reads the puts, deletes, simple transactions and steps of two-phase commits in the frames of gateways.
+//!
+//! Invariant: a write whose fields `admission.py`, `txn_requests.py` or `part_requests.py` refuses is `None`, or does
+//! not fit its lane.
+
+use super::lanes::Lane;
+use crate::kv::commit_messages::{read_finish, Decide, Part};
+use crate::kv::entry::{Write, FORMAT, KEY_BYTES_MAX, TTL_MS_MAX};
+use crate::kv::ids::attempt_ms;
+use crate::kv::txn::{txn_entry, SimpleTxn};
+use crate::proto::{put_bytes, put_number, Fields, Value};
+
+/// Python checks longer request ids.
+const REQUEST_ID_BYTES_MAX: usize = 64;
+const PUT: u64 = 2;
+const DELETE: u64 = 3;
+const TXN: u64 = 5;
+const PREPARE: u64 = 19;
+const DECIDE: u64 = 20;
+const FINISH: u64 = 21;
+
+fn writes_in(frame: &[u8]) -> impl Iterator<Item = Put<'_>> {
+    Fields(frame)
+        .flatten()
+        .filter(|(field, _)| *field == 1)
+        .filter_map(|(_, value)| Put::read(value.bytes()?))
+}
+
+/// How many writes of an `OperationFrame` a lane could take.
+pub fn puts_in(frame: &[u8]) -> usize {
+    writes_in(frame).count()
+}
+
+/// An `OperationFrame` with only those fields of the writes in `frame` that their replies need.
+pub fn without_values(frame: &[u8]) -> Vec<u8> {
+    let mut out = Vec::new();
+    for put in writes_in(frame) {
+        let mut operation =
+            Vec::with_capacity(20 + put.shard_id.len() + put.key.len() + put.request_id.len());
+        put_number(&mut operation, 1, put.call);
+        put_number(&mut operation, 2, put.kind);
+        for (field, text) in [(3, put.shard_id), (5, put.key), (23, put.request_id)] {
+            put_bytes(&mut operation, field, text);
+        }
+        put_bytes(&mut out, 1, &operation);
+    }
+    out
+}
+
+/// The fields of a write. The value of a transaction is a `flotta.txn.v1.Txn`.
+#[derive(Default)]
+pub struct Put<'a> {
+    pub call: u64,
+    kind: u64,
+    pub shard_id: &'a [u8],
+    pub epoch: u64,
+    pub key: &'a [u8],
+    pub value: &'a [u8],
+    request_id: &'a [u8],
+    ttl_ms: u64,
+    if_version_equals: u64,
+    if_not_exists: bool,
+}
+
+impl<'a> Put<'a> {
+    pub fn read(operation: &'a [u8]) -> Option<Put<'a>> {
+        let mut put = Put::default();
+        for field in Fields(operation) {
+            match field? {
+                (1, Value::Number(call)) => put.call = call,
+                (2, Value::Number(kind)) => put.kind = kind,
+                (3, Value::Bytes(shard_id)) => put.shard_id = shard_id,
+                (4, Value::Number(epoch)) => put.epoch = epoch,
+                (5, Value::Bytes(key)) => put.key = key,
+                (6, Value::Bytes(value)) => put.value = value,
+                // The gateway watches the deadline, and a trace changes nothing.
+                (7, Value::Number(_)) | (8 | 9, Value::Bytes(_)) => {}
+                (20, Value::Number(ttl_ms)) if ttl_ms <= TTL_MS_MAX => put.ttl_ms = ttl_ms,
+                (21, Value::Number(version)) => put.if_version_equals = version,
+                (22, Value::Number(flag)) => put.if_not_exists = flag != 0,
+                (23, Value::Bytes(request_id)) => put.request_id = request_id,
+                // A ticket has no reservation to end, because a shard with reservations has no open lane.
+                (40, Value::Number(_)) => {}
+                _ => return None,
+            }
+        }
+        let is_valid = match put.kind {
+            PUT => !put.if_not_exists || put.if_version_equals == 0,
+            DELETE => !put.if_not_exists && put.ttl_ms == 0 && put.value.is_empty(),
+            kind => matches!(kind, TXN | PREPARE | DECIDE | FINISH),
+        };
+        let is_routed =
+            put.epoch != 0 && (put.kind == FINISH || (1..=KEY_BYTES_MAX).contains(&put.key.len()));
+        let id_fits =
+            put.request_id.len() <= REQUEST_ID_BYTES_MAX && std::str::from_utf8(put.request_id).is_ok();
+        (is_valid && is_routed && id_fits).then_some(put)
+    }
+
+    /// Whether the result does not depend on the stored row.
+    pub fn is_plain(&self) -> bool {
+        self.kind == PUT && !self.if_not_exists && self.if_version_equals == 0
+    }
+
+    /// Whether the lane takes writes of this kind, shape and size.
+    pub fn fits(&self, lane: &Lane) -> bool {
+        let txn_fits = |txn: SimpleTxn<'_>| lane.takes_txns && txn.longest_value() <= lane.value_bytes_max;
+        let part_fits = |part: Part<'_>| lane.takes_parts && part.group == lane.group && txn_fits(part.txn);
+        match self.kind {
+            TXN => SimpleTxn::read(self.value).is_some_and(txn_fits),
+            PREPARE => Part::of_prepare(self.value).is_some_and(part_fits),
+            DECIDE => Decide::read(self.value).is_some_and(|decide| part_fits(decide.part)),
+            FINISH => lane.takes_parts && read_finish(self.value).is_some(),
+            _ => self.value.len() <= lane.value_bytes_max,
+        }
+    }
+
+    /// Whether the Raft host may find that the request id is new: there is none, or it names a time after `after_ms`.
+    pub fn may_be_new(&self, after_ms: u64) -> bool {
+        self.request_id.is_empty() || attempt_ms(self.request_id).is_some_and(|first_ms| first_ms > after_ms)
+    }
+
+    pub fn began_before(&self, time_ms: u64) -> bool {
+        attempt_ms(self.request_id).is_some_and(|first_ms| first_ms < time_ms)
+    }
+
+    pub fn entry(&self, stamp_ms: u64) -> Vec<u8> {
+        let Put { epoch, key, value, request_id, ttl_ms, if_version_equals, if_not_exists, .. } = *self;
+        let step =
+            |name: &[u8]| [&[FORMAT][..], &stamp_ms.to_be_bytes(), &[name.len() as u8], name, value].concat();
+        match self.kind {
+            TXN => return txn_entry(stamp_ms, epoch, key, request_id, value),
+            PREPARE => return step(b"kv.prepare@2"),
+            DECIDE => return step(b"kv.decide@2"),
+            FINISH => return step(b"kv.finish@1"),
+            _ => {}
+        }
+        let (delete, fingerprint) = (self.kind == DELETE, &[][..]);
+        Write {
+            stamp_ms,
+            epoch,
+            delete,
+            if_not_exists,
+            ttl_ms,
+            if_version_equals,
+            key,
+            request_id,
+            fingerprint,
+            value,
+        }
+        .entry()
+    }
+}

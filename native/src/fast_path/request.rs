@@ -1,0 +1,399 @@
+//! Reads gets, puts, deletes, batches and scans of clients, and writes them for a storage node.
+//!
+//! Invariant: a call that is malformed, too large or unusual is `None`. Python reports the error, or serves the call.
+
+use super::context::{Caller, Context, Trace};
+use super::options::{ReadOptions, WriteOptions};
+use super::page::{Page, Pages};
+use crate::kv::txn::SimpleTxn;
+use crate::proto::{bytes_bytes, number_bytes, once, put_bytes, put_head, put_number, Fields};
+use std::collections::HashSet;
+
+pub const KEY_BYTES_MAX: usize = 1024;
+
+/// The numbers are those of `flotta.storage.v1.OperationKind`, and of the fields in a batch item.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    #[default]
+    Get = 1,
+    Put = 2,
+    Delete = 3,
+    /// Never in a batch.
+    Scan = 4,
+    /// A simple transaction. Never in a batch.
+    Txn = 5,
+    /// The steps of a transaction across shards.
+    Prepare = 19,
+    Decide = 20,
+    Finish = 21,
+}
+
+impl Kind {
+    pub fn is_read(self) -> bool {
+        matches!(self, Kind::Get | Kind::Scan)
+    }
+
+    fn of(number: u64) -> Option<Kind> {
+        [Kind::Get, Kind::Put, Kind::Delete].into_iter().find(|kind| *kind as u64 == number)
+    }
+}
+
+/// A method whose calls may be plain requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Method {
+    /// `None` for a batch.
+    kind: Option<Kind>,
+    /// The message begins with the name of a table.
+    names_table: bool,
+}
+
+impl Method {
+    pub fn of(path: &str) -> Option<Method> {
+        let (service, name) = path.strip_prefix('/')?.split_once('/')?;
+        let kind = match name {
+            "Get" => Some(Kind::Get),
+            "Put" => Some(Kind::Put),
+            "Delete" => Some(Kind::Delete),
+            "Scan" => Some(Kind::Scan),
+            "Commit" => Some(Kind::Txn),
+            "Batch" => None,
+            _ => return None,
+        };
+        match (service, kind) {
+            ("flotta.txn.v1.CrossShard", Some(Kind::Txn)) => {
+                Some(Method { kind: Some(Kind::Decide), names_table: true })
+            }
+            (_, Some(Kind::Txn)) => {
+                (service == "flotta.txn.v1.Transactions").then_some(Method { kind, names_table: true })
+            }
+            ("kvdb.gateway.KvGateway", Some(Kind::Get | Kind::Put | Kind::Delete))
+            | ("flotta.kv.v1.Kv", None | Some(Kind::Scan)) => Some(Method { kind, names_table: false }),
+            ("flotta.kv.v2.Kv", _) => Some(Method { kind, names_table: true }),
+            _ => None,
+        }
+    }
+
+    pub fn is_scan(self) -> bool {
+        self.kind == Some(Kind::Scan)
+    }
+
+    pub fn is_cross_shard(self) -> bool {
+        self.kind == Some(Kind::Decide)
+    }
+
+    pub fn is_batch(self) -> bool {
+        self.kind.is_none()
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct Limits {
+    pub value_bytes_max: usize,
+    /// Limit for the items of a batch.
+    pub items_max: usize,
+    pub batch_bytes_max: usize,
+    /// Whether Python makes spans. Then it takes all traced requests.
+    pub has_spans: bool,
+}
+
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct Request<'a> {
+    pub kind: Kind,
+    /// Of a scan: a key in its shard.
+    pub key: &'a [u8],
+    /// Of a scan: its serialised range.
+    pub value: &'a [u8],
+    /// Empty: the shard does not look for an earlier attempt.
+    pub request_id: &'a str,
+    /// The reservation that a transaction passes and ends; 0: none.
+    pub ticket: u64,
+    pub head_only: bool,
+    pub caller: Caller<'a>,
+    pub trace: Trace<'a>,
+    pub read: ReadOptions,
+    pub write: WriteOptions,
+}
+
+/// The table, or `None` for the one of KvDB's clients, and the requests.
+pub type TableRequests<'a> = (Option<&'a str>, Vec<Request<'a>>);
+
+pub fn read(method: Method, message: &[u8], limits: Limits) -> Option<TableRequests<'_>> {
+    if method.kind == Some(Kind::Txn) {
+        return read_commit(message, limits);
+    }
+    let mut table = None;
+    let mut requests = Vec::with_capacity(1);
+    let first = if method.names_table { 2 } else { 1 };
+    if method.names_table || method.is_batch() {
+        for field in Fields(message) {
+            match field? {
+                (1, name) if method.names_table && table.is_none() => {
+                    table = Some(std::str::from_utf8(name.bytes()?).ok()?);
+                }
+                (number, item) if number == first && requests.len() < limits.items_max => {
+                    requests.push(read_item(method, item.bytes()?, limits)?);
+                }
+                _ => return None,
+            }
+        }
+    } else {
+        requests.push(Request::read(method.kind?, message, limits)?);
+    }
+    let is_whole = table.is_some() == method.names_table && !requests.is_empty();
+    let fits = if method.is_batch() { message.len() <= limits.batch_bytes_max } else { requests.len() == 1 };
+    (is_whole && fits && are_apart(&requests)).then_some((table, requests))
+}
+
+/// Like `read`, for a scan.
+pub fn read_scan<'a>(
+    method: Method,
+    message: &'a [u8],
+    limits: Limits,
+    pages: &Pages,
+) -> Option<(Option<&'a str>, Page, Request<'a>)> {
+    let (mut table, mut scan) = (None, message);
+    if method.names_table {
+        let mut fields = Fields(message);
+        let ((1, name), (2, inner), None) = (fields.next()??, fields.next()??, fields.next()) else {
+            return None;
+        };
+        (table, scan) = (Some(std::str::from_utf8(name.bytes()?).ok()?), inner.bytes()?);
+    }
+    let (page, request) = Page::read(scan, pages)?;
+    (!limits.has_spans || request.trace.parent.is_empty()).then_some((table, page, request))
+}
+
+/// Reads a `flotta.txn.v1.CommitRequest`. The value of its request is the transaction.
+fn read_commit(message: &[u8], limits: Limits) -> Option<TableRequests<'_>> {
+    let (mut table, mut context, mut value, mut seen) = (None, Context::default(), &[][..], 0);
+    let mut ticket = 0;
+    for field in Fields(message) {
+        let (number, content) = field?;
+        once(&mut seen, number)?;
+        match number {
+            1 => table = Some(std::str::from_utf8(content.bytes()?).ok()?),
+            2 => context = Context::read(content.bytes()?)?,
+            3 => value = content.bytes()?,
+            40 => ticket = content.number()?,
+            _ => return None,
+        }
+    }
+    let txn = SimpleTxn::read(value).filter(|txn| txn.longest_value() <= limits.value_bytes_max)?;
+    let (Context { request_id, caller, trace }, key) = (context, *txn.keys.first()?);
+    let request =
+        Request { kind: Kind::Txn, key, value, request_id, ticket, caller, trace, ..Request::default() };
+    (!limits.has_spans || trace.parent.is_empty()).then(|| (table, vec![request]))
+}
+
+fn read_item<'a>(method: Method, item: &'a [u8], limits: Limits) -> Option<Request<'a>> {
+    if let Some(kind) = method.kind {
+        return Request::read(kind, item, limits);
+    }
+    let mut fields = Fields(item);
+    let (kind, request) = fields.next()??;
+    fields.next().is_none().then_some(())?;
+    Request::read(Kind::of(kind)?, request.bytes()?, limits)
+}
+
+/// Whether the requests of a batch can be sent together. No two may have the same key, because requests of
+/// one key go one after the other. All of them must be repeatable, or none, because the two kinds have
+/// different time limits.
+fn are_apart(requests: &[Request<'_>]) -> bool {
+    let [first, others @ ..] = requests else { return true };
+    let mut keys = HashSet::with_capacity(if others.is_empty() { 0 } else { requests.len() });
+    others.is_empty()
+        || (others.iter().all(|one| one.is_repeatable() == first.is_repeatable())
+            && requests.iter().all(|one| keys.insert(one.key)))
+}
+
+impl<'a> Request<'a> {
+    fn read(kind: Kind, message: &'a [u8], limits: Limits) -> Option<Request<'a>> {
+        let (mut request, mut seen) = (Request { kind, ..Request::default() }, 0);
+        for field in Fields(message) {
+            let (number, value) = field?;
+            once(&mut seen, number)?;
+            match (kind, number) {
+                (_, 1) => {
+                    let context = Context::read(value.bytes()?)?;
+                    (request.request_id, request.caller) = (context.request_id, context.caller);
+                    request.trace = context.trace;
+                }
+                (_, 2) => request.key = value.bytes()?,
+                (Kind::Put, 3) => request.value = value.bytes()?,
+                (Kind::Get, 3) => request.read = ReadOptions::read(value.bytes()?)?,
+                (Kind::Get, 4) => request.head_only = value.number()? != 0,
+                (Kind::Put, 4) => request.write = WriteOptions::read(value.bytes()?, false)?,
+                (Kind::Delete, 3) => request.write = WriteOptions::read(value.bytes()?, true)?,
+                _ => return None,
+            }
+        }
+        if !request.write.has_id {
+            request.request_id = "";
+        } else if request.request_id.is_empty() {
+            return None;
+        }
+        let fits =
+            (1..=KEY_BYTES_MAX).contains(&request.key.len()) && request.value.len() <= limits.value_bytes_max;
+        let is_pythons = limits.has_spans && !request.trace.parent.is_empty();
+        (fits && !is_pythons).then_some(request)
+    }
+
+    /// Whether the request may be sent again if nothing is known of the first attempt.
+    pub fn is_repeatable(&self) -> bool {
+        self.kind.is_read() || !self.request_id.is_empty()
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.key.len() + self.value.len()
+    }
+
+    /// Add the request to a `flotta.storage.v1.OperationFrame`. `head`: the serialised fields that are the same for
+    /// all requests to the shard. `deadline_ms`: the time left.
+    pub fn put_into(&self, frame: &mut Vec<u8>, head: &[u8], call: u64, deadline_ms: u64) {
+        let [consistency, mode, staleness, revision] = self.read.fields();
+        let [ttl, version, absence] = self.write.fields();
+        let head_only = (13, u64::from(self.head_only));
+        let numbers = [
+            (1, call),
+            (2, self.kind as u64),
+            (7, deadline_ms),
+            head_only,
+            consistency,
+            mode,
+            staleness,
+            revision,
+            ttl,
+            version,
+            absence,
+            (40, self.ticket),
+        ];
+        let is_scan = self.kind == Kind::Scan;
+        let texts = [
+            (5, if is_scan { &[][..] } else { self.key }),
+            (if is_scan { 30 } else { 6 }, self.value),
+            (8, self.trace.parent.as_bytes()),
+            (9, self.trace.state.as_bytes()),
+            (23, self.request_id.as_bytes()),
+        ];
+        let of_numbers: usize = numbers.iter().map(|(field, number)| number_bytes(*field, *number)).sum();
+        let of_texts: usize = texts.iter().map(|(field, text)| bytes_bytes(*field, text.len())).sum();
+        put_head(frame, 1, head.len() + of_numbers + of_texts);
+        frame.extend_from_slice(head);
+        numbers.iter().for_each(|(field, number)| put_number(frame, *field, *number));
+        texts.iter().for_each(|(field, text)| put_bytes(frame, *field, text));
+    }
+}
+
+#[cfg(test)]
+pub mod tests {
+    use super::*;
+
+    pub const LIMITS: Limits =
+        Limits { value_bytes_max: 100, items_max: 3, batch_bytes_max: 200, has_spans: false };
+
+    /// A message with these fields, each of them text.
+    pub fn message(fields: &[(u64, &[u8])]) -> Vec<u8> {
+        let mut out = Vec::new();
+        for (field, text) in fields {
+            put_head(&mut out, *field, text.len());
+            out.extend_from_slice(text);
+        }
+        out
+    }
+
+    fn one(path: &str, message: &[u8]) -> Option<Request<'static>> {
+        let message = message.to_vec().leak();
+        read(Method::of(path).unwrap(), message, LIMITS).map(|(_, requests)| requests[0])
+    }
+
+    const PUT: &str = "/kvdb.gateway.KvGateway/Put";
+    const GET: &str = "/kvdb.gateway.KvGateway/Get";
+    const BATCH: &str = "/flotta.kv.v1.Kv/Batch";
+
+    #[test]
+    fn a_put_has_a_key_a_value_and_perhaps_a_request_id() {
+        let found = one(PUT, &message(&[(2, b"key"), (3, b"value")])).unwrap();
+        assert_eq!((found.kind, found.key, found.value), (Kind::Put, &b"key"[..], &b"value"[..]));
+        assert!(!found.is_repeatable());
+        let id = message(&[(1, b"id")]);
+        let guarded = one(PUT, &message(&[(1, &id), (2, b"key"), (4, b"\x08\x02\x10\x01")])).unwrap();
+        assert_eq!((guarded.request_id, guarded.is_repeatable()), ("id", true));
+        let unguarded = one(PUT, &message(&[(1, &id), (2, b"key")])).unwrap();
+        assert_eq!(unguarded.request_id, "");
+    }
+
+    #[test]
+    fn what_python_refuses_is_left_to_it() {
+        let key = (2, &b"key"[..]);
+        let new = message(&[(5, b"new")]);
+        let others: [&[(u64, &[u8])]; 9] = [
+            &[(3, b"no key")],
+            &[(2, &[b'k'; 1025])],
+            &[key, (3, &[0; 101])],
+            &[key, key],
+            &[key, (9, b"new")],
+            &[key, (1, &new)],
+            &[key, (1, b"\x0a\x01\xff")],
+            &[key, (4, b"\x10\x01")],
+            &[key, (4, b"\x08\x04")],
+        ];
+        for fields in others {
+            assert_eq!(one(PUT, &message(fields)), None, "{fields:?}");
+        }
+        assert_eq!(one(GET, &message(&[key, (3, b"\x08\x03")])), None);
+    }
+
+    #[test]
+    fn requests_that_are_traced_are_pythons_if_it_makes_spans() {
+        let parent = b"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+        let traced = message(&[(1, &message(&[(4, parent)])), (2, b"key")]);
+        let method = Method::of(GET).unwrap();
+        assert!(read(method, &traced, LIMITS).is_some());
+        let limits = Limits { has_spans: true, ..LIMITS };
+        assert!(read(method, &traced, limits).is_none());
+        assert!(read(method, &message(&[(1, &message(&[(4, b"00-")])), (2, b"key")]), limits).is_some());
+    }
+
+    #[test]
+    fn a_batch_is_plain_if_all_of_it_is() {
+        let put = |key: &'static [u8]| message(&[(2, &message(&[(2, key), (3, b"v")]))]);
+        let get = |key: &'static [u8]| message(&[(1, &message(&[(2, key)]))]);
+        let batch = |items: &[Vec<u8>]| {
+            let fields: Vec<(u64, &[u8])> = items.iter().map(|item| (1, &item[..])).collect();
+            message(&fields)
+        };
+        let is_plain = |items: &[Vec<u8>]| read(Method::of(BATCH).unwrap(), &batch(items), LIMITS).is_some();
+        assert!(is_plain(&[put(b"a"), put(b"b")]) && is_plain(&[get(b"a"), get(b"b")]));
+        assert!(!is_plain(&[]) && !is_plain(&[put(b"a"), put(b"a")]), "in the order of their keys");
+        assert!(!is_plain(&[put(b"a"), get(b"b")]), "one may be repeated, and the other may not");
+        assert!(!is_plain(&[get(b"a"), get(b"b"), get(b"c"), get(b"d")]), "too many");
+        assert!(!is_plain(&[message(&[(4, b"")])]) && !is_plain(&[vec![]]));
+    }
+
+    #[test]
+    fn tables_are_named_first() {
+        let put = message(&[(2, b"key")]);
+        let method = Method::of("/flotta.kv.v2.Kv/Put").unwrap();
+        let named = message(&[(1, b"books"), (2, &put)]);
+        let (table, requests) = read(method, &named, LIMITS).unwrap();
+        assert_eq!((table, requests.len(), requests[0].key), (Some("books"), 1, &b"key"[..]));
+        for other in
+            [message(&[(2, &put)]), message(&[(1, b"books")]), message(&[(1, b"a"), (2, &put), (2, &put)])]
+        {
+            assert!(read(method, &other, LIMITS).is_none());
+        }
+        assert!(
+            Method::of("/flotta.txn.v1.Snapshots/Scan").is_none()
+                && Method::of("/flotta.kv.v1.Kv/Put").is_none()
+        );
+    }
+
+    #[test]
+    fn a_node_is_asked_what_the_client_asked() {
+        let request = Request { key: b"key", head_only: true, ..Request::default() };
+        let mut frame = Vec::new();
+        request.put_into(&mut frame, b"\x1a\x01s\x20\x07", 300, 5);
+        let expected = b"\x0a\x13\x1a\x01s\x20\x07\x08\xac\x02\x10\x01\x38\x05\x68\x01\x2a\x03key";
+        assert_eq!(frame, expected);
+    }
+}

@@ -1,0 +1,444 @@
+//! The way of a plain call through a gateway, in the order of the functions: `offer`, `take_frames`, `replied`,
+//! `take_done`. The router uses no clock, no socket and no thread.
+//!
+//! A call has one request, or several of different keys in a batch. The router answers a call when each request was
+//! done or found no such key. A call with any other reply, a lost link, a late reply or too long a response goes to
+//! Python with the attempts so far. Python begins a scan again, so the router leaves it half of the call's time.
+//!
+//! Invariants: each call is answered or given to Python once, unless its client or its deadline ends it first. Attempts
+//! of the router have odd numbers and those of Python even ones, so the number in a reply identifies which of them
+//! waits for it. The open calls and their bytes are bounded.
+
+use super::commit_attempt::{is_unknown, success, Home};
+use super::counts::{Counts, Times};
+use super::job::{CallAttempts, Fate, Job, Part};
+pub use super::links::Frame;
+use super::links::{Link, Links};
+use super::page::Pages;
+use super::permissions::Rights;
+use super::rates::Rates;
+use super::reply::Reply;
+use super::request::{read, read_scan, Kind, Limits, Method, Request};
+use super::routes::Table;
+use crate::proto::{Fields, Value};
+use bytes::Bytes;
+pub use commits::Commit;
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
+
+pub const DEFAULT_TABLE: &str = "default";
+/// The router gives up before the deadline of the client, so that the client gets the reason instead of its
+/// own timeout: at least a twentieth of the remaining time earlier, or this much if that is less.
+const EARLY_US_MAX: u64 = 20_000;
+const EARLY_PARTS: u64 = 20;
+
+#[derive(Debug, Clone)]
+pub struct Bounds {
+    pub calls_max: usize,
+    pub bytes_max: usize,
+    pub link_calls_max: usize,
+    pub link_bytes_max: usize,
+    pub requests: Limits,
+    /// Time limit of an attempt at a request that may be repeated.
+    pub attempt_us: u64,
+    /// Time limit of a request without a deadline, and the longest one with a deadline.
+    pub default_us: u64,
+    pub longest_us: u64,
+    /// Upper bounds of the slots in the histogram of call times.
+    pub slots_us: Vec<u64>,
+    /// Requests a second of each tenant and of each principal. 0: no limit.
+    pub tenant_rate: u64,
+    pub principal_rate: u64,
+}
+
+impl Bounds {
+    fn link_has_room(&self, link: &Link, requests: usize, bytes: usize) -> bool {
+        link.calls + requests <= self.link_calls_max
+            && (link.bytes == 0 || link.bytes + bytes <= self.link_bytes_max)
+    }
+}
+
+pub struct Arrival<'a> {
+    pub call: u64,
+    /// The position of its method in `serve`.
+    pub method: usize,
+    pub message: &'a Bytes,
+    /// The `authorization` of the client.
+    pub shown: Option<&'a str>,
+    pub remaining_us: Option<u64>,
+}
+
+/// The fate of a call. `T` was kept with the call.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Done<T> {
+    /// The response, with the prefix of a gRPC message.
+    Answer(u64, Bytes),
+    /// Python has to answer the call.
+    Back(u64, T, CallAttempts),
+    /// More attempts of a call that Python has are over.
+    More(u64, CallAttempts),
+}
+
+pub struct Router<T> {
+    bounds: Bounds,
+    methods: Vec<(Box<str>, Option<Method>)>,
+    times: Vec<Times>,
+    pub rights: Rights,
+    pub rates: Rates,
+    pub pages: Pages,
+    tables: HashMap<Box<str>, Table>,
+    /// No table has routes of a later map.
+    pub map_version: u64,
+    /// By Raft group.
+    homes: HashMap<u64, Home>,
+    /// The Raft groups that may be down. Neither the router nor Python locks keys for their transactions.
+    suspects: HashSet<u64>,
+    pub links: Links,
+    jobs: HashMap<u64, Job<T>>,
+    /// The call of each open attempt, and its position there, by the number of the attempt.
+    attempts: HashMap<u64, (u64, usize)>,
+    next_number: u64,
+    /// The bytes of the open attempts, without those of calls that Python has.
+    pub bytes: usize,
+    done: Vec<Done<T>>,
+    /// Calls with news for Python. The news of a turn is delivered together, because a batch may lose all its requests
+    /// at once.
+    changed: Vec<u64>,
+    /// Calls that Python has, with attempts that are still open here.
+    given: usize,
+    /// No open attempt times out before this time.
+    due_us: u64,
+    /// A commit has new frames, or a new `due_us`. The driver resets this.
+    pub needs_turn: bool,
+    counts: Counts,
+}
+
+impl<T> Router<T> {
+    /// Take a call, and keep `held` with it. Err: Python has to answer the call.
+    pub fn offer(&mut self, arrival: &Arrival<'_>, held: T, now_us: u64) -> Result<(), T> {
+        let Some(job) = self.begin(arrival, now_us) else { return Err(held) };
+        self.due_us = self.due_us.min(job.until_us);
+        self.jobs.insert(arrival.call, Job { held: Some(held), ..job });
+        Ok(())
+    }
+
+    /// Put the requests of a call into the next frames of their links. `None`: Python has to send one of them, so none
+    /// is sent here.
+    fn begin(&mut self, arrival: &Arrival<'_>, now_us: u64) -> Option<Job<T>> {
+        let method = self.methods.get(arrival.method)?.1?;
+        if method.is_cross_shard() {
+            return self.begin_commit(arrival, now_us);
+        }
+        let mut page = None;
+        let (name, mut requests) = if method.is_scan() {
+            let (name, read, request) =
+                read_scan(method, arrival.message, self.bounds.requests, &self.pages)?;
+            page = Some(Box::new(read));
+            (name, vec![page.as_ref()?.complete(request)])
+        } else {
+            read(method, arrival.message, self.bounds.requests)?
+        };
+        let name = name.unwrap_or(DEFAULT_TABLE);
+        let allowed_us = self.allowed_us(arrival, requests.iter().map(Request::bytes).sum())?;
+        let table = self.tables.get_mut(name)?;
+        if page.as_ref().is_some_and(|page| !page.is_in_one_shard(table)) {
+            return None;
+        }
+        let mut parts = Vec::with_capacity(requests.len());
+        let mut bytes = 0;
+        for request in &mut requests {
+            if table.is_mirror && !request.kind.is_read() {
+                return None;
+            }
+            let route = table.route(request.key)?.clone();
+            request.read = request.read.for_shards(route.shard_count);
+            let number = self.links.choose(request, &route)?;
+            let link = self.links.get(number)?;
+            bytes += request.bytes();
+            let has_room = self.bounds.link_has_room(link, parts.len() + 1, bytes);
+            if !has_room || !self.rights.has(arrival.shown, name, request.kind, now_us) {
+                return None;
+            }
+            parts.push(Part {
+                kind: request.kind,
+                key: match request.kind {
+                    Kind::Get => arrival.message.slice_ref(request.key),
+                    _ => Bytes::new(),
+                },
+                bytes: request.bytes(),
+                link: number,
+                address: link.address.clone(),
+                route,
+                number: 0,
+                fate: None,
+            });
+        }
+        let transfer_us = (bytes as u64 >> 16) * 64_000; // as in Python: about 1 s for each MiB
+        let is_repeatable = requests.first()?.is_repeatable();
+        let attempt_us = if is_repeatable { self.bounds.attempt_us + transfer_us } else { u64::MAX };
+        if !are_admitted(&mut self.rates, &requests, now_us) {
+            return None;
+        }
+        table.requests += if page.is_some() { 0 } else { requests.len() as u64 };
+        let time_us = if page.is_some() { allowed_us / 2 } else { allowed_us }.min(attempt_us);
+        for (place, (part, request)) in parts.iter_mut().zip(&requests).enumerate() {
+            part.number = self.next_number;
+            self.next_number += 2;
+            self.attempts.insert(part.number, (arrival.call, place));
+            self.links.put(part.link, request, &part.route, part.number, time_us.div_ceil(1_000));
+            if page.is_none() {
+                self.counts.callers.add(request.caller);
+            }
+        }
+        self.bytes += bytes;
+        Some(Job {
+            is_batch: method.is_batch(),
+            is_repeatable,
+            page,
+            until_us: now_us + time_us,
+            left: parts.len(),
+            parts,
+            ..Job::new(arrival.method, now_us)
+        })
+    }
+
+    /// The time limit of a call with this many bytes. `None`: it is too short, or the router is full.
+    fn allowed_us(&self, arrival: &Arrival<'_>, bytes: usize) -> Option<u64> {
+        let is_full = self.calls() >= self.bounds.calls_max
+            || (self.bytes > 0 && self.bytes + bytes > self.bounds.bytes_max);
+        let allowed_us = match arrival.remaining_us {
+            None => self.bounds.default_us,
+            Some(left_us) => {
+                (left_us - (left_us / EARLY_PARTS).min(EARLY_US_MAX)).min(self.bounds.longest_us)
+            }
+        };
+        (!is_full && allowed_us >= 1_000).then_some(allowed_us)
+    }
+
+    pub fn take_frames(&mut self) -> Vec<Frame> {
+        let frames = self.links.take_frames();
+        if !frames.is_empty() {
+            let requests = frames.iter().map(|frame| frame.numbers.len()).sum();
+            *self.counts.passes.entry(requests).or_default() += 1;
+        }
+        frames
+    }
+
+    /// Take the replies to attempts of this router out of a `ReplyFrame`, and return the rest.
+    pub fn replied(&mut self, link: u64, body: Bytes, now_us: u64) -> Bytes {
+        let Some(known) = self.links.get_mut(link) else { return body };
+        let (mut ours, mut rest) = (Vec::new(), Vec::new());
+        let mut fields = Fields(&body);
+        loop {
+            let before = fields.0;
+            match fields.next() {
+                None => break,
+                Some(None) => return body, // Python reports the error
+                Some(Some((1, Value::Bytes(reply)))) if number_of(reply) % 2 == 1 => {
+                    ours.push((number_of(reply), body.slice_ref(reply)));
+                }
+                Some(Some(_)) => rest.extend_from_slice(&before[..before.len() - fields.0.len()]),
+            }
+        }
+        if ours.is_empty() {
+            return body;
+        }
+        known.has_answered = true;
+        for (number, reply) in ours {
+            self.settle(number, Fate::Replied(reply), now_us);
+        }
+        rest.into()
+    }
+
+    /// Record the end of an attempt. An attempt of a forgotten call is unknown.
+    fn settle(&mut self, number: u64, fate: Fate, now_us: u64) {
+        let Some((call, place)) = self.attempts.remove(&number) else { return };
+        let Some(job) = self.jobs.get_mut(&call) else { return };
+        let part = &mut job.parts[place];
+        let is_plain = matches!(&fate, Fate::Replied(reply) if Reply::read(reply).is_some());
+        let is_news = job.commit.is_some() && (is_unknown(&fate) || success(&fate).is_some());
+        let health = is_news.then(|| (part.route.group, is_unknown(&fate)));
+        part.fate = Some(fate);
+        let (link, bytes) = (part.link, part.bytes);
+        job.left -= 1;
+        self.links.settle(link, bytes);
+        if job.commit.is_some() {
+            if job.left == 0 {
+                self.advance_commit(call, now_us);
+            }
+            if let Some((group, is_suspect)) = health {
+                self.set_suspect(group, is_suspect);
+            }
+            return;
+        }
+        job.news.push(place);
+        job.settled_us = now_us;
+        let (is_here, was_back) = (job.held.is_some(), job.is_back);
+        // The call goes to Python at once: the other requests may take long, and Python may be able to repeat this
+        // one.
+        job.is_back |= !is_plain;
+        let is_answered = job.left == 0 && !job.is_back;
+        if job.is_back && (!was_back || (!is_here && job.news.len() == 1)) {
+            self.changed.push(call);
+        }
+        self.bytes -= if is_here { bytes } else { 0 };
+        if is_answered {
+            self.answer(call);
+        }
+    }
+
+    /// Answer a call whose requests all have a reply.
+    fn answer(&mut self, call: u64) {
+        let Some(job) = self.jobs.get_mut(&call) else { return };
+        let Some((response, found)) = job.response() else {
+            job.is_back = true; // the response is too large, or the page is incomplete
+            self.changed.push(call);
+            return;
+        };
+        for (part, is_done) in job.parts.iter().zip(found) {
+            self.counts.answered[part.kind as usize][usize::from(!is_done)] += 1;
+        }
+        if let Some(page) = &job.page {
+            self.counts.callers.add(page.caller()); // only now, because Python counts the scans that it gets
+        }
+        let (method, took_us) = (job.method, job.settled_us.saturating_sub(job.began_us));
+        self.jobs.remove(&call);
+        self.note_time(method, took_us);
+        self.done.push(Done::Answer(call, response));
+    }
+
+    pub fn take_done(&mut self) -> Vec<Done<T>> {
+        let mut done = std::mem::take(&mut self.done);
+        for call in std::mem::take(&mut self.changed) {
+            let Some(job) = self.jobs.get_mut(&call) else { continue };
+            let (tried, is_over) = (job.tried(), job.left == 0);
+            let held = job.held.take();
+            if let Some(page) = job.page.take() {
+                self.rates.give_back(page.caller());
+            }
+            if held.is_some() && !is_over {
+                // From here on Python counts the call.
+                self.given += 1;
+                let open = job.parts.iter().filter(|part| part.fate.is_none());
+                self.bytes -= open.map(|part| part.bytes).sum::<usize>();
+            } else if held.is_none() && is_over {
+                self.given -= 1;
+            }
+            if is_over {
+                self.jobs.remove(&call);
+            }
+            done.push(match held {
+                Some(held) => Done::Back(call, held, tried),
+                None => Done::More(call, tried),
+            });
+        }
+        done
+    }
+
+    /// A frame was not sent, because its link is full or down.
+    pub fn not_taken(&mut self, frame: &Frame, now_us: u64) {
+        let address = self.links.get(frame.link).map_or_else(|| "".into(), |link| link.address.clone());
+        let why: Arc<str> =
+            format!("the connection to storage node {address} accepts no more requests").into();
+        for number in &frame.numbers {
+            self.settle(*number, Fate::NotSent(why.clone()), now_us);
+        }
+    }
+
+    /// End the attempts on a link that is down.
+    pub fn lose_link(&mut self, link: u64, reason: &str, now_us: u64) {
+        self.links.leave(link);
+        let Some(lost) = self.links.get_mut(link) else { return };
+        let unsent: HashSet<u64> = lost.drop_frame().into_iter().collect();
+        let why: Arc<str> = format!("storage node {}: {reason}", lost.address).into();
+        for (number, _) in self.open_parts(|_, part| part.link == link) {
+            let why = why.clone();
+            let fate = if unsent.contains(&number) { Fate::NotSent(why) } else { Fate::Lost(why) };
+            self.settle(number, fate, now_us);
+        }
+    }
+
+    /// Stop using a silent link, and end the attempts on it that may be retried. The others can only wait.
+    pub fn suspect_link(&mut self, link: u64, now_us: u64) {
+        self.links.leave(link);
+        for (number, address) in self.open_parts(|job, part| job.is_repeatable && part.link == link) {
+            self.settle(number, Fate::Lost(format!("storage node {address} is silent").into()), now_us);
+        }
+    }
+
+    /// End the attempts that have taken too long.
+    pub fn expire(&mut self, now_us: u64) {
+        if now_us < self.due_us {
+            return;
+        }
+        for (number, address) in self.open_parts(|job, _| job.until_us <= now_us) {
+            let why = format!("storage node {address} did not answer in time").into();
+            self.settle(number, Fate::Lost(why), now_us);
+        }
+        let rested = self.jobs.iter().filter(|(_, job)| job.commit.is_some() && job.until_us <= now_us);
+        for call in rested.map(|(call, _)| *call).collect::<BTreeSet<_>>() {
+            self.advance_commit(call, now_us);
+        }
+        let open = self.jobs.values().filter(|job| job.left > 0 || job.commit.is_some());
+        self.due_us = open.map(|job| job.until_us).min().unwrap_or(u64::MAX);
+    }
+
+    pub fn due_us(&self) -> Option<u64> {
+        (self.due_us != u64::MAX).then_some(self.due_us)
+    }
+
+    /// Forget a call that its client or its deadline has ended.
+    pub fn forget(&mut self, call: u64, now_us: u64) {
+        let Some(job) = self.jobs.remove(&call) else { return };
+        if job.held.is_some() {
+            self.note_time(job.method, now_us.saturating_sub(job.began_us));
+            self.times[job.method].cancelled += 1;
+        }
+        if job.commit.is_some() {
+            self.jobs.insert(call, Job { held: None, ..job }); // its locks must be released all the same
+            return;
+        }
+        self.given -= usize::from(job.held.is_none());
+        for part in job.parts.iter().filter(|part| part.fate.is_none()) {
+            self.attempts.remove(&part.number);
+            self.links.settle(part.link, part.bytes);
+            self.bytes -= if job.held.is_some() { part.bytes } else { 0 };
+        }
+    }
+
+    /// The open attempts with the addresses of their nodes, oldest first.
+    fn open_parts(&self, is_wanted: impl Fn(&Job<T>, &Part) -> bool) -> Vec<(u64, Arc<str>)> {
+        let parts = self.jobs.values().flat_map(|job| job.parts.iter().map(move |part| (job, part)));
+        let open = parts.filter(|(job, part)| part.fate.is_none() && is_wanted(job, part));
+        let mut found: Vec<_> = open.map(|(_, part)| (part.number, part.address.clone())).collect();
+        found.sort_unstable();
+        found
+    }
+
+    fn note_time(&mut self, method: usize, took_us: u64) {
+        let times = &mut self.times[method];
+        times.slots[self.bounds.slots_us.partition_point(|bound_us| *bound_us < took_us)] += 1;
+        times.total_us += took_us;
+    }
+}
+
+/// Whether the rates allow all these requests. Python looks at each request of a batch with several callers.
+fn are_admitted(rates: &mut Rates, asked: &[Request<'_>], now_us: u64) -> bool {
+    let [first, others @ ..] = asked else { return false };
+    !rates.are_set()
+        || (others.iter().all(|one| one.caller == first.caller)
+            && rates.admit_all(first.caller, asked.len() as u64, now_us))
+}
+
+fn number_of(reply: &[u8]) -> u64 {
+    let found = Fields(reply).find_map(|field| match field {
+        Some((1, Value::Number(number))) => Some(number),
+        _ => None,
+    });
+    found.unwrap_or(0)
+}
+
+mod commits;
+mod setup;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,84 @@
+//! The shards of a table and their nodes, as Python has read them off the shard map (`flotta_cluster/shard_map.py`).
+
+use crate::hash::key_hash;
+use crate::proto::{bytes_in, number_in};
+use std::sync::Arc;
+
+#[derive(Debug, Default)]
+pub struct Route {
+    /// The serialised beginning of each request to the shard: its id and epoch.
+    pub head: Vec<u8>,
+    /// The address of the leader. Empty: unknown, or its node is dead.
+    pub leader: Arc<str>,
+    /// The addresses of all replicas, dead nodes last.
+    pub replicas: Vec<Arc<str>>,
+    /// The modulus by which the shard's keys are found. While shards split or merge, others have another one.
+    pub shard_count: u64,
+    pub group: u64,
+}
+
+impl Route {
+    pub fn shard_id(&self) -> &[u8] {
+        bytes_in(&self.head, 3)
+    }
+
+    pub fn epoch(&self) -> u64 {
+        number_in(&self.head, 4)
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct Table {
+    /// Only the `tag` of a key is hashed.
+    pub has_tags: bool,
+    /// The table follows one of another cluster. Python sends its writes there, or refuses them.
+    pub is_mirror: bool,
+    /// The id of the table, if transactions across shards may write to it.
+    pub writable_id: Option<String>,
+    pub routes: Vec<Arc<Route>>,
+    /// The position in `routes` for each remainder of a key's hash. A position beyond the end: no route.
+    pub places: Vec<u32>,
+    /// Requests that the router has sent since the metrics were last read.
+    pub requests: u64,
+}
+
+impl Table {
+    pub fn route(&self, key: &[u8]) -> Option<&Arc<Route>> {
+        let hashed = key_hash(if self.has_tags { tag(key) } else { key });
+        let count = i64::try_from(self.places.len()).ok().filter(|count| *count > 0)?;
+        let place = self.places[i64::from(hashed).rem_euclid(count) as usize];
+        self.routes.get(place as usize)
+    }
+}
+
+/// The text between the first `{` and the next `}`, or the whole key without such a text.
+pub fn tag(key: &[u8]) -> &[u8] {
+    let place = |byte: u8, from: usize| key[from..].iter().position(|one| *one == byte).map(|at| from + at);
+    let Some(begin) = place(b'{', 0).map(|at| at + 1) else { return key };
+    place(b'}', begin).filter(|end| *end > begin).map_or(key, |end| &key[begin..end])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_of_one_tag_go_together() {
+        assert_eq!(tag(b"{ann}:name"), b"ann");
+        for whole in [&b"ann"[..], b"{}x", b"{ann", b"}{", b"", b"a}b{c"] {
+            assert_eq!(tag(whole), whole);
+        }
+    }
+
+    #[test]
+    fn a_route_is_found_by_the_remainder_of_the_hash_which_may_be_negative() {
+        let route = |count| Arc::new(Route { shard_count: count, ..Route::default() });
+        let mut table =
+            Table { routes: vec![route(10), route(11)], places: vec![0, 1, 9], ..Table::default() };
+        // -735,052,737 modulo 3 is 0, 134,061 modulo 3 is 0, 128 modulo 3 is 2.
+        assert_eq!(table.route(b"smoke-key10").map(|route| route.shard_count), Some(10));
+        assert!(table.route(b"a").is_none());
+        table.places.clear();
+        assert!(table.route(b"a").is_none());
+    }
+}

@@ -1,0 +1,108 @@
+//! Reads the messages of `flotta.crossshard.v1`.
+//!
+//! Invariant: a message is accepted only if protobuf would serialise it to the same bytes. So its parts can be copied
+//! into rows and compared as bytes, with the result that Python gets by parsing them.
+
+use super::entry::{FINGERPRINT_BYTES, KEY_BYTES_MAX};
+use super::ids::attempt_ms;
+use super::stored::REQUEST_ID_BYTES_MAX;
+use super::txn::SimpleTxn;
+use crate::proto::{bytes_in, bytes_of, number_in, put_bytes, put_number, Fields, Value};
+
+// The numbers of `Verdict.Kind`.
+pub const PREPARED: u64 = 1;
+pub const COMMITTED: u64 = 2;
+pub const CONFLICT: u64 = 3;
+
+pub const ATTEMPT_ID_BYTES: usize = 16;
+
+/// The type of a field. A message lists them in the order of their numbers, from 1 on.
+enum Type {
+    Bits(u32),
+    Bytes,
+    Text,
+    One(&'static [Type]),
+    Many(&'static [Type]),
+}
+use Type::{Bits, Bytes, Many, One, Text};
+
+const ATTEMPT: &[Type] = &[Bytes, Bits(64), Bits(63), Bits(64)];
+const VOTE: &[Type] = &[Text, Bits(64), Bits(32), Bits(32), Bits(64), Bits(1)];
+const DECISION: &[Type] = &[One(ATTEMPT), One(VOTE), Many(VOTE), Bits(64)];
+
+fn is_canonical(message: &[u8], types: &[Type]) -> bool {
+    let (mut copy, mut last) = (Vec::with_capacity(message.len()), 0);
+    for field in Fields(message) {
+        let Some((number, value)) = field else { return false };
+        let kind = types.get(number as usize - 1);
+        let fits = match (kind, value) {
+            (Some(Bits(bits)), Value::Number(value)) => 64 - value.leading_zeros() <= *bits,
+            (Some(Bytes), Value::Bytes(_)) => true,
+            (Some(Text), Value::Bytes(text)) => std::str::from_utf8(text).is_ok(),
+            (Some(One(inner) | Many(inner)), Value::Bytes(bytes)) => is_canonical(bytes, inner),
+            _ => false,
+        };
+        if !fits || number < last || (number == last && !matches!(kind, Some(Many(_)))) {
+            return false;
+        }
+        last = number;
+        match value {
+            Value::Number(value) => put_number(&mut copy, number, value),
+            Value::Bytes(bytes) => put_bytes(&mut copy, number, bytes),
+        }
+    }
+    copy == message
+}
+
+/// A `Prepare`, or the fields that a `Decide` has in common with it.
+pub struct Part<'a> {
+    pub attempt: &'a [u8],
+    pub attempt_id: &'a [u8],
+    /// The Raft group that has to log it.
+    pub group: u64,
+    pub epoch: u64,
+    pub txn: SimpleTxn<'a>,
+}
+
+impl<'a> Part<'a> {
+    pub fn of_prepare(message: &'a [u8]) -> Option<Self> {
+        is_canonical(message, &[One(ATTEMPT), Bits(64), Bits(64), Bytes]).then_some(())?;
+        Part::read(message, number_in(message, 2))
+    }
+
+    fn read(message: &'a [u8], group: u64) -> Option<Self> {
+        let (attempt, txn) = (bytes_in(message, 1), SimpleTxn::read(bytes_in(message, 4))?);
+        let attempt_id = Some(bytes_in(attempt, 1)).filter(|id| id.len() == ATTEMPT_ID_BYTES)?;
+        Some(Part { attempt, attempt_id, group, epoch: number_in(message, 3), txn })
+    }
+}
+
+/// A `Decide` that asks for a commit: it has no conflict, and is not declined.
+pub struct Decide<'a> {
+    pub part: Part<'a>,
+    pub fence: u64,
+    pub key: &'a [u8],
+    pub request_id: &'a [u8],
+    pub fingerprint: &'a [u8],
+    pub votes: Vec<&'a [u8]>,
+}
+
+impl<'a> Decide<'a> {
+    pub fn read(message: &'a [u8]) -> Option<Self> {
+        let [attempt, key, request_id, fingerprint] = [1, 2, 5, 6].map(|field| bytes_in(message, field));
+        let is_valid =
+            is_canonical(message, &[One(ATTEMPT), Bytes, Bits(64), Bytes, Bytes, Bytes, Many(VOTE)])
+                && key.len() <= KEY_BYTES_MAX
+                && request_id.len() <= REQUEST_ID_BYTES_MAX
+                && attempt_ms(request_id).is_some()
+                && fingerprint.len() == FINGERPRINT_BYTES;
+        let part = Part::read(message, number_in(attempt, 2)).filter(|_| is_valid)?;
+        let votes = bytes_of(message, 7).collect();
+        Some(Decide { part, fence: number_in(attempt, 3), key, request_id, fingerprint, votes })
+    }
+}
+
+/// The attempt id and the decision of a `Finish`.
+pub fn read_finish(message: &[u8]) -> Option<(&[u8], &[u8])> {
+    is_canonical(message, &[Bytes, One(DECISION)]).then(|| (bytes_in(message, 1), bytes_in(message, 2)))
+}

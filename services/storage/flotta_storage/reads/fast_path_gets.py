@@ -1,0 +1,120 @@
+"""Plain gets whose read barriers the Raft host has done already: Python reads the rows, and the native half makes the
+replies. Short scans with such barriers are answered here too (`scans/fast_path_scans.py`).
+
+The request handler can answer the same gets, and defines the right replies; a test compares both. Invariant: a frame is
+answered from states that have all entries up to its barriers, under the epoch by which it was routed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from flotta_consensus.api import StateDamaged
+from flotta_consensus.groups import Groups
+from flotta_native import GetRun
+from flotta_proto.flotta.storage_pb2 import SCAN, OperationFrame
+
+from flotta_storage.clocks.stamps import StampSource
+from flotta_storage.core.key_locks import writers_of
+from flotta_storage.core.keys import DATA_PREFIX
+from flotta_storage.replicas.replica_table import Replica, ReplicaTable
+from flotta_storage.requests.budget import OVERHEAD_BYTES, Budget
+from flotta_storage.requests.connection import Connection, FrameObserver
+from flotta_storage.scans.fast_path_scans import FRAME_SCANS_MAX, one_step_reply
+
+
+class PlainGets:
+    """Leaves all gets to the request handler before `attach` and after `detach`."""
+
+    def __init__(self, replicas: ReplicaTable, stamp_ms: StampSource, budget: Budget, observer: FrameObserver) -> None:
+        self._replicas = replicas
+        self._stamp_ms = stamp_ms
+        self._budget = budget
+        self._observer = observer
+        self._host: Groups | None = None
+
+    def attach(self, host: Groups) -> None:
+        self._host = host
+
+    def detach(self) -> None:
+        self._host = None
+
+    def take(self, frame: bytes, connection: Connection) -> bytes:
+        """Answer the gets of a frame, and return those that the request handler has to answer; empty: none is left.
+        Scans are always left. A frame that also has other requests is returned whole."""
+        host = self._host
+        run = GetRun.of(frame) if host is not None else None
+        if host is None or run is None:
+            return frame
+        barriers, left, answered, absent = run.barriers, list[int](), 0, 0
+        for place, (shard_id, epoch, keys) in enumerate(run.parts()):
+            replica = self._replicas.of_shard(shard_id)
+            index = barriers.get(replica.group, 0) if replica is not None else 0
+            made = None
+            if replica is not None and index:
+                if replica.machine.applied_index() < index:
+                    host.catch_up(replica.group)
+                if replica.machine.applied_index() >= index:
+                    made = self._replies(run, place, replica, epoch, keys)
+            if made is None:
+                left.append(place)
+                continue
+            frames, missing = made
+            answered += len(keys)
+            absent += missing
+            connection.answer_frames(frames, len(keys))
+        if answered:
+            self._observer.frame(answered)
+            self._observer.done(answered - absent, absent)
+        return run.frame_of(left)
+
+    def take_scans(self, frame: OperationFrame, connection: Connection) -> bool:
+        """Answer scans of a frame with barriers, and remove them from it. False: no request is left."""
+        host, requests, answered = self._host, frame.operations, 0
+        if host is None:
+            return True
+        for place, request in enumerate(requests[:FRAME_SCANS_MAX]):
+            replica = self._replicas.of_shard(request.shard_id) if request.kind == SCAN else None
+            if replica is None:
+                continue
+            index = max([barrier.index for barrier in frame.barriers if barrier.group_id == replica.group], default=0)
+            if replica.machine.applied_index() < index:
+                host.catch_up(replica.group)
+            size = OVERHEAD_BYTES + request.scan.bytes_max
+            if not 0 < index <= replica.machine.applied_index() or not request.scan.bytes_max:
+                continue
+            reply = one_step_reply(request, replica, self._stamp_ms)
+            if reply is not None and self._budget.take_of_half(size):
+                replica.reads += 1
+                connection.answer_frames([reply], 1, size)
+                del requests[place - answered]
+                answered += 1
+        if answered:
+            self._observer.frame(answered)
+            self._observer.done(answered, 0)
+        return bool(requests)
+
+    def _replies(
+        self, run: GetRun, place: int, replica: Replica, epoch: int, keys: Sequence[bytes]
+    ) -> tuple[list[bytes], int] | None:
+        """The frames of the replies, and the number of absent keys; None: the request handler has to decide."""
+        machine, state = replica.machine, replica.state()
+        if state is None or state.sealed or state.epoch != epoch or self._budget.full:
+            return None
+        if replica.holds.committing and any(replica.holds.committers_of(key[len(DATA_PREFIX) :]) for key in keys):
+            return None
+        try:
+            if state.has_ledger and replica.ledger().parts:
+                user_keys = [key[len(DATA_PREFIX) :] for key in keys]
+                if any(writers_of(machine.view(), user_keys, machine.group_time_ms())):
+                    return None
+            rows = machine.view().multi_get(keys)
+        except StateDamaged:
+            return None
+        revision, group_ms = replica.applied_revision(), machine.group_time_ms()
+        made = run.replies(place, rows, revision, group_ms)
+        # Most rows never expire, so the time is looked up only if one may.
+        made = made or run.replies(place, rows, revision, group_ms, self._stamp_ms(replica))
+        if made is not None:
+            replica.reads += len(keys)
+        return made

@@ -1,0 +1,160 @@
+"""The native router's attempt at a transaction across shards: its messages, and what it leaves to Python."""
+
+import pytest
+from flotta_gateway.cross_shard.parts import divide, fingerprint_of
+from flotta_proto.flotta import cross_shard_pb2 as pb
+from flotta_proto.flotta.cross_shard_pb2 import Verdict
+from flotta_proto.flotta.storage_pb2 import DECIDE, FINISH, PREPARE, Reply
+from flotta_proto.flotta.txn_pb2 import CrossShardRequest, CrossShardResponse
+from flotta_proto.kvdb.gateway_pb2 import Status
+from gateway_support import SHARDS, Cluster
+from test_gateway_fast_path_requests import SECOND_US, Routed
+
+TXN = {
+    "compares": [{"key": b"b", "target": "VERSION", "version": 4}, {"key": b"c"}],
+    "success": [{"put": {"key": b"a", "value": b"1", "ttl_ms": 9}}, {"delete": {"key": b"b"}}],
+}
+TABLE = {"name": "default", "txn": TXN}
+REQUEST = CrossShardRequest(tables=[TABLE], ctx={"request_id": "flotta:5:x"})
+ATTEMPT = pb.Attempt(id=(5).to_bytes(8) + (71).to_bytes(8), fence=6, map_version=1)
+PREPARED = Verdict(kind=Verdict.PREPARED, vote={"revision": 8})
+COMMITTED = Verdict(kind=Verdict.COMMITTED, decision={"votes": [PREPARED.vote]})
+CONFLICT, STALE = Verdict(kind=Verdict.CONFLICT), Verdict(kind=Verdict.STALE)
+ABORT = pb.Finish(attempt_id=ATTEMPT.id)
+ORDERED_ABORT = pb.Finish(attempt_id=ATTEMPT.id, decision={})
+
+
+class Committing(Routed):
+    def __init__(self):
+        self.map = Cluster().current
+        super().__init__(self.map)
+        self.router.serve(["/flotta.txn.v1.CrossShard/Commit"])
+        self.router.set_home(0, 6, 70)
+
+    def answer(self, kind, *answers):
+        """Answer the next requests with verdicts, or with codes. Returns their messages."""
+        messages = []
+        for (link, request), answer in zip(sorted(self.sent(), key=lambda sent: sent[1].call), answers, strict=True):
+            assert request.kind == kind
+            code, value = (answer, b"") if isinstance(answer, int) else (Status.OK, answer.SerializeToString())
+            self.reply(link, [Reply(call=request.call, code=code, value=value, time_ms=77)])
+            message = {PREPARE: pb.Prepare, DECIDE: pb.Decide, FINISH: pb.Finish}[kind].FromString(request.value)
+            assert message.SerializeToString() == request.value, "otherwise no lane would take it"
+            messages.append(message)
+        return messages
+
+    def response(self):
+        ((_, response, _),) = self.router.take_done()
+        return CrossShardResponse.FromString(response)
+
+    def replies_for_python(self):
+        ((_, _, (_, attempts)),) = self.router.take_done()
+        return [Reply.FromString(attempt[3]) for attempt in attempts]
+
+
+@pytest.fixture
+def begun():
+    routed = Committing()
+    assert routed.offer(1, 0, REQUEST)
+    yield routed
+    router = routed.router
+    assert (routed.sent(), router.take_done(), router.calls_open(), router.bytes_open()) == ([], [], 0, 0)
+    assert router.open_on(1) == router.open_on(2) == (0, 0)
+
+
+def test_the_steps_are_those_of_python(begun):
+    home, *others = divide(REQUEST, begun.map)
+    prepares = [pb.Prepare(attempt=ATTEMPT, epoch=3, txn=part.txn) for part in others]
+    assert begun.answer(PREPARE, PREPARED, PREPARED) == prepares
+    identity = {"key": home.key, "request_id": b"flotta:5:x", "fingerprint": fingerprint_of(REQUEST)}
+    decide = pb.Decide(attempt=ATTEMPT, epoch=3, txn=home.txn, votes=[PREPARED.vote] * 2, **identity)
+    assert begun.answer(DECIDE, COMMITTED) == [decide]
+    tables = [{"table_id": "default", "shard_count": SHARDS}]
+    assert begun.response() == CrossShardResponse(status={"code": "OK"}, succeeded=True, tables=tables, time_ms=77)
+    finish = pb.Finish(attempt_id=ATTEMPT.id, decision=COMMITTED.decision)
+    assert begun.answer(FINISH, Status.OK, Status.OK) == [finish] * 2
+    assert begun.router.take_counts()[0] == [(PREPARE, 2, 0), (DECIDE, 1, 0), (FINISH, 2, 0)]
+
+
+@pytest.mark.parametrize("verdict", [CONFLICT, Verdict(kind=Verdict.COMMITTED)], ids=["new", "retry"])
+def test_only_the_home_reports_a_conflict(begun, verdict):
+    begun.answer(PREPARE, CONFLICT, PREPARED)
+    assert begun.answer(DECIDE, verdict)[0].has_conflict
+    assert begun.response().succeeded == (verdict != CONFLICT)
+    assert begun.answer(FINISH, Status.OK) == [ABORT]
+
+
+@pytest.mark.parametrize(("answer", "aborts"), [(STALE, 1), (Status.NOT_LEADER, 1), (Status.TIMEOUT, 2)])
+def test_a_failed_prepare_aborts_the_parts_that_may_hold_locks(begun, answer, aborts):
+    begun.answer(PREPARE, answer, PREPARED)
+    assert begun.replies_for_python() == []
+    assert (
+        begun.answer(FINISH, *[Status.OK] * aborts) == [ORDERED_ABORT if answer == Status.TIMEOUT else ABORT] * aborts
+    )
+
+
+@pytest.mark.parametrize("answer", [STALE, Status.NOT_LEADER, Status.INVALID_ARGUMENT])
+def test_a_refused_decide_aborts_all_parts(begun, answer):
+    begun.answer(PREPARE, PREPARED, PREPARED)
+    begun.answer(DECIDE, answer)
+    assert begun.replies_for_python() == []
+    assert begun.answer(FINISH, Status.OK, Status.OK) == [ABORT] * 2
+
+
+@pytest.mark.parametrize("how", [Status.TIMEOUT, Status.INTERNAL, "link", "late"])
+def test_a_decide_in_doubt_is_followed_by_a_query(begun, how):
+    begun.answer(PREPARE, PREPARED, PREPARED)
+    ((link, decide),) = begun.sent()
+    if how == "link":
+        begun.router.lose_link(link, "closed", 0)
+        begun.router.add_link(link, divide(REQUEST, begun.map)[0].route.leader)
+        begun.router.expire(SECOND_US // 10)
+    elif how == "late":
+        begun.router.expire(2 * SECOND_US)
+    else:
+        begun.reply(link, [Reply(call=decide.call, code=how)])
+    assert begun.replies_for_python() == [
+        Reply(code=Status.TIMEOUT, shard_id=decide.shard_id, value=ATTEMPT.SerializeToString())
+    ]
+    assert begun.router.is_suspect(0) and not begun.offer(2, 0, REQUEST)
+    query = pb.Decide.FromString(decide.value)
+    query.ClearField("txn")
+    assert begun.answer(DECIDE, COMMITTED) == [query]
+    assert not begun.router.is_suspect(0)
+    assert begun.answer(FINISH, Status.OK, Status.OK)[0].decision == COMMITTED.decision
+
+
+def test_a_cancelled_commit_is_aborted_and_a_failed_finish_is_retried_for_a_second(begun):
+    begun.router.forget(1, 0)
+    begun.answer(PREPARE, PREPARED, PREPARED)
+    begun.answer(FINISH, Status.NOT_LEADER, Status.OK)
+    assert begun.sent() == []
+    begun.router.expire(begun.router.expire(SECOND_US // 100))
+    assert begun.answer(FINISH, Status.NOT_LEADER) == [ABORT]
+    assert begun.router.expire(SECOND_US) is None
+
+
+def test_a_commit_that_is_cancelled_during_its_decide_is_finished(begun):
+    begun.answer(PREPARE, PREPARED, PREPARED)
+    begun.router.forget(1, 0)
+    begun.answer(DECIDE, COMMITTED)
+    assert begun.answer(FINISH, Status.OK, Status.OK)[0].decision == COMMITTED.decision
+
+
+@pytest.mark.parametrize(
+    "changed",
+    [
+        {"ctx": {}},
+        {"ctx": {"request_id": "no time"}},
+        {"retry_table_id": "default"},
+        {"tables": []},
+        {"tables": [TABLE, TABLE]},
+        {"tables": [TABLE, {**TABLE, "name": "missing"}]},
+        {"tables": [{**TABLE, "txn": {"compares": TXN["compares"]}}]},
+        {"tables": [{**TABLE, "txn": {**TXN, "success": [{"put": {"key": b"a", "value": bytes(1_001)}}]}}]},
+    ],
+)
+def test_other_requests_are_left_to_python(changed):
+    routed = Committing()
+    assert not routed.offer(1, 0, CrossShardRequest(**{"tables": [TABLE], "ctx": REQUEST.ctx, **changed}))
+    assert routed.sent() == []

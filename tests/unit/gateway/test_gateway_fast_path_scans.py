@@ -1,0 +1,220 @@
+"""Pages that need one shard: Python asks only that shard, and the native router makes the same page byte for byte."""
+
+import random
+from types import SimpleNamespace
+
+import pytest
+from flotta_cluster.errors import RateLimited
+from flotta_cluster.hashing import key_hash
+from flotta_cluster.permissions import Right
+from flotta_gateway.dispatch.fast_path_requests import PlainRequests
+from flotta_gateway.faces.flotta.scans import token_of
+from flotta_gateway.permissions import Permissions
+from flotta_native import PlainRouter
+from flotta_proto.flotta import kv_tables_pb2
+from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
+from flotta_proto.flotta.storage_pb2 import OperationFrame, Reply, ReplyFrame
+from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_runtime.security.credentials import PRESENTED, GrantLimits, KnownCredential
+from flotta_storage.reads.turn_reads import demand_of
+from scan_world import NODES, ScanWorld
+from test_gateway_fast_path_requests import some_context, some_read_options
+
+TAGS = [b"{%s}" % name for name in (b"ann", b"bob", b"\xff", b"eve", b"a{b")]
+KEYS = [tag + bytes([byte]) for tag in [*TAGS, b"{}", b"x", b"\xff"] for byte in (0, 1, 97, 98, 255)]
+ROWS = {key: key * (number % 9) for number, key in enumerate(KEYS)}
+PAGE_BYTES = 1 << 20
+
+
+class RoutedWorld(ScanWorld):
+    def __init__(self, shards=1, table="default", memory_bytes_max=256 << 20, **options):
+        self.plain = PlainRequests(PlainRouter(**options), Permissions())
+        super().__init__(ROWS, shards, None, memory_bytes_max, self.plain, table, self.plain.router)
+        self.plain.map_changed(self.current)
+        self.router.serve(["/flotta.kv.v1.Kv/Scan", "/flotta.kv.v2.Kv/Scan"])
+        for link, address in enumerate(NODES):
+            self.router.add_link(link, address)
+
+    def offer(self, call=1, shown=None, remaining_ms=None, **fields):
+        request, is_named = ScanRequest(**fields), self.table != "default"
+        message = kv_tables_pb2.ScanRequest(table=self.table, scan=request) if is_named else request
+        data = message.SerializeToString()
+        return self.router.offer(call, int(is_named), data, shown=shown, remaining_ms=remaining_ms, now_us=0)
+
+    def responses(self):
+        """Let the shards reply. None for each call that goes to Python."""
+        for link, frame in self.router.take_frames():
+            replies = [self.carry_out(NODES[link], one) for one in OperationFrame.FromString(frame).operations]
+            self.router.replied(link, ReplyFrame(replies=replies).SerializeToString(), 0)
+        return [response for _, response, _ in self.router.take_done()]
+
+    def native_page(self, **fields):
+        return self.responses()[0] if self.offer(**fields) else None
+
+
+def some_scan(rng):
+    """Invalid now and then."""
+    bounds = [*KEYS, *TAGS, b"{ann~", b"{ann~x", b"{", b"\xff", b"k" * 1_025]
+    choices = {
+        "prefix": (0.7, rng.choice([*TAGS * 8, *bounds])),
+        "start": (0.3, rng.choice(bounds)),
+        "end": (0.3, rng.choice(bounds)),
+        "reverse": (0.4, True),
+        "keys_only": (0.2, True),
+        "count_only": (0.15, True),
+        "limit": (0.7, rng.choice((1, 2, 3, 3, 10_000, 10_001))),
+        "limit_bytes": (0.2, rng.choice((1, 70, 200, 4 << 20, (4 << 20) + 1))),
+        "ctx": (0.2, some_context(rng)),
+        "options": (0.3, some_read_options(rng)),
+    }
+    return {name: value for name, (chance, value) in choices.items() if rng.random() < chance}
+
+
+@pytest.mark.parametrize(("shards", "table"), [(1, "default"), (1, "t10001"), (3, "g10002")])
+async def test_both_ways_make_the_same_pages(shards, table):
+    world, rng, native_pages, tokens = RoutedWorld(shards, table), random.Random(shards), 0, 0
+    for _ in range(200):
+        fields = some_scan(rng)
+        world.steps_max, world.step_rows = rng.choice((0, 0, 1)), 2
+        for _ in range(4):
+            world.asked.clear()
+            native, expected = world.native_page(**fields), await world.page(**fields)
+            if native is not None:
+                assert native == expected.SerializeToString(), fields
+                (_, routed), (_, by_python) = world.asked
+                assert (routed.shard_id, routed.epoch, routed.key) == (by_python.shard_id, by_python.epoch, b"")
+                assert (routed.scan, demand_of(routed)) == (by_python.scan, demand_of(by_python))
+                native_pages, tokens = native_pages + 1, tokens + ("page_token" in fields)
+            assert (world.router.calls_open(), world.router.bytes_open(), world.scanner.bytes_open) == (0, 0, 0)
+            if not expected.next_page_token:
+                break
+            fields["page_token"] = expected.next_page_token
+    assert native_pages > 60 and tokens > 20
+
+
+async def test_a_range_within_one_tag_asks_one_shard():
+    world = RoutedWorld(8, "g10002")
+    for tag in TAGS:
+        for fields in ({}, {"reverse": True}, {"count_only": True}):
+            world.asked.clear()
+            assert (await world.page(prefix=tag, **fields)).count == 5
+            assert [request.shard_id for _, request in world.asked] == [f"g10002-{key_hash(tag[1:-1]) % 8}"]
+
+
+@pytest.mark.parametrize(
+    ("table", "fields"),
+    [
+        ("t10001", {"prefix": b"{ann}"}),
+        ("g10002", {"prefix": b"{ann"}),
+        ("g10002", {"prefix": b"{}"}),
+        ("g10002", {"start": b"{ann}"}),
+        ("g10002", {"start": b"{ann}", "end": b"{ann~\x00"}),
+    ],
+)
+async def test_other_ranges_ask_all_shards(table, fields):
+    world = RoutedWorld(3, table)
+    assert not world.offer(**fields)
+    assert len((await world.page(**fields)).shards) == 3
+
+
+@pytest.mark.parametrize(("shards", "table"), [(1, "default"), (1, "g10002"), (2, "g10002")])
+async def test_a_shard_that_has_split_hides_no_rows(shards, table):
+    """The map still routes all keys to the parent, with its new epoch."""
+    world, left = RoutedWorld(shards, table), 0
+    for shard_id in list(world.classes):
+        world.split(shard_id, 3)
+    world.plain.map_changed(world.current)
+    for tag in TAGS:
+        assert (await world.page(prefix=tag)).count == 5
+        assert world.offer(prefix=tag)
+        (native,) = world.responses()
+        assert native is None or ScanResponse.FromString(native).count == 5
+        left += native is None
+    assert left
+
+
+async def test_a_table_without_tags_that_takes_the_name_is_read_whole():
+    world, other = RoutedWorld(3, "g10002"), RoutedWorld(3, "t10001")
+
+    def replace_table(request):
+        world.script = lambda _: None
+        world.table, world.classes, world.epochs = other.table, other.classes, other.epochs
+        world.current = type(other.current)(version=9, others={"g10002": other.current.others["t10001"]})
+        return Reply(code=Status.SHARD_MOVED)
+
+    world.script = replace_table
+    assert (await world.page(prefix=b"{ann}")).count == 5
+
+
+def test_tokens_of_other_scans_and_tables_are_left_to_python():
+    world, request = RoutedWorld(1, "t10001"), ScanRequest(prefix=b"x")
+    token = token_of(request, b"xa", "t10001")
+    assert world.native_page(prefix=b"x", page_token=token) is not None
+    assert world.native_page(prefix=b"x", page_token=token, reverse=True) is None
+    for other in (token[:-1], token[:3], b"\x03" + token[1:], token_of(request, b"xa"), token_of(request, b"xa", "t7")):
+        assert world.native_page(prefix=b"x", page_token=other) is None
+
+
+@pytest.mark.parametrize("code", [Status.NOT_LEADER, Status.NOT_FOUND, Status.OK])
+def test_a_page_that_python_takes_over_counts_once(code):
+    world, ctx = RoutedWorld(tenant_rate=2, principal_rate=2), {"tenant_id": "dev", "principal": "k6"}
+    world.script = lambda _: Reply(code=code)
+    assert [world.offer(call, ctx=ctx) for call in range(3)] == [True, True, False]
+    assert world.responses() == [None, None]
+    assert [world.router.admit("dev", "k6", now_us=0) == (0, 0) for _ in range(3)] == [True, True, False]
+    assert (world.router.take_counts()[-1], world.scanner.bytes_open) == (([], 0), 0)
+
+
+def test_python_and_the_router_share_the_memory_for_pages():
+    world = RoutedWorld(memory_bytes_max=3 * PAGE_BYTES)
+    world.scanner.take(PAGE_BYTES)
+    assert [world.offer(call) for call in range(3)] == [True, True, False]
+    with pytest.raises(RateLimited):
+        world.scanner.take(1)
+    world.router.forget(0, 0)
+    assert world.scanner.bytes_open == 2 * PAGE_BYTES
+    assert len(world.responses()) == 1
+    world.scanner.give_back(PAGE_BYTES)
+    assert world.scanner.bytes_open == 0
+
+
+def test_a_silent_node_leaves_python_half_of_the_time():
+    world = RoutedWorld()
+    assert world.offer(remaining_ms=1_020)
+    assert world.router.expire(0) == 500_000
+    world.router.expire(500_000)
+    assert [response for _, response, _ in world.router.take_done()] == [None]
+    assert world.scanner.bytes_open == 0
+
+
+def test_a_scan_needs_the_permission_to_read_its_table():
+    world = RoutedWorld()
+    world.router.allow_everybody(False)
+    world.router.allow("Bearer writer", "default", writes=True, now_us=0)
+    world.router.allow("Bearer other", "orders", writes=False, now_us=0)
+    world.router.allow("Bearer reader", "default", writes=False, now_us=0)
+    shown = [None, "Bearer writer", "Bearer other", "Bearer reader"]
+    assert [world.offer(shown=one) for one in shown] == [False, False, False, True]
+
+
+def test_python_makes_the_spans_of_traced_scans():
+    world = RoutedWorld(has_spans=True)
+    assert not world.offer(ctx={"traceparent": f"00-{7:032x}-{7:016x}-01"})
+    assert world.offer()
+
+
+@pytest.mark.parametrize(
+    ("options", "is_cached"),
+    [({}, True), ({"services": ["regatta.v1.Cluster"]}, False), ({"limits": {"default": GrantLimits(0, 0, 9)}}, False)],
+)
+async def test_the_router_caches_no_permission_of_a_restricted_credential(options, is_cached):
+    """Python counts the keys of credentials with limits. Armada's tokens are not valid for `Kv`."""
+    world, holder = RoutedWorld(), KnownCredential("app", {"default": Right.READ}, **options)
+    world.dispatcher.permissions.credentials = SimpleNamespace(
+        is_enforced=True, holder=lambda _: holder, anonymous=holder
+    )
+    world.plain.now_us = lambda: 0
+    world.router.allow_everybody(False)
+    PRESENTED.set("Bearer app")
+    assert (await world.page()).count == len(ROWS)
+    assert world.offer(shown="Bearer app") == is_cached
