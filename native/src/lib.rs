@@ -1,11 +1,16 @@
 //! The native half of Flotta: the Raft host, the gRPC server, and the links between processes.
 //!
-//! - `raft`: all replicas of a process, and their log.
-//! - `rpc`: the gRPC server. `link`: connections between processes of a cluster.
-//! - `plain`: requests that are served without Python. `kv`: the loops over all keys of a batch.
-//! - `cross_shard`: simple transactions across shards.
-//! - `io`: the thread of all sockets. The other modules are shared by those above.
-//! - `py`: the Python binding.
+//! A module imports only from those in earlier lines of this list. `tests/suite/layers.rs` enforces that.
+//!
+//! 1. `hash`, `io`, `locks`, `metrics`, `os`, `peer`, `proto`, `ranges`, `schema`, `socket`: shared basics.
+//! 2. `tls`: TLS configuration.
+//! 3. `chain`: certificate chain checks.
+//! 4. `raft`: all replicas of a process, and their log. Entries are opaque to it.
+//! 5. `kv`: the formats of entries and rows, and the loops over a batch of them.
+//! 6. `fast_path`: the decisions for requests that bypass Python. It does no I/O.
+//! 7. `link`: connections between the processes of a cluster.
+//! 8. `rpc`: the gRPC server.
+//! 9. `py`: the Python binding.
 
 pub mod chain;
 pub mod fast_path;
@@ -19,6 +24,7 @@ pub mod os;
 pub mod peer;
 pub mod proto;
 pub mod raft;
+pub mod ranges;
 pub mod rpc;
 pub mod socket;
 pub mod tls;

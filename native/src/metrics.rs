@@ -1,7 +1,20 @@
-//! A histogram of durations. Any thread may add to it and read it at any time.
+//! A counter, and a histogram of durations. Any thread may update and read them at any time.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
+
+#[derive(Debug, Default)]
+pub struct Count(AtomicU64);
+
+impl Count {
+    pub fn add(&self, amount: u64) {
+        self.0.fetch_add(amount, Relaxed);
+    }
+
+    pub fn get(&self) -> u64 {
+        self.0.load(Relaxed)
+    }
+}
 
 /// Upper bounds of the slots in microseconds. One more slot is for longer durations.
 pub const BOUNDS_US: [u64; 14] = [

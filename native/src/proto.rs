@@ -1,4 +1,7 @@
-//! Reads and writes the parts of protobuf that plain requests and their replies use.
+//! The protobuf wire format, as far as Flotta needs it: varints and length-delimited fields. `schema` has the numbers.
+
+/// gRPC puts a compression flag and a 32-bit length before each message.
+pub const PREFIX_BYTES: usize = 5;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Value<'a> {

@@ -3,13 +3,13 @@
 use super::input::split_fields;
 use bytes::Bytes;
 use flotta_native::fast_path::get_run::GetRun;
+use flotta_native::fast_path::host::FastPathWrite;
 use flotta_native::fast_path::lanes::{Lane, Lanes};
 use flotta_native::fast_path::puts::{puts_in, without_values};
 use flotta_native::kv::effects::{is_commit_step, leaves_shard};
 use flotta_native::kv::entry::{stamp_ms, Write};
 use flotta_native::kv::stored::data_key;
 use flotta_native::proto::{bytes_in, bytes_of, number_in};
-use flotta_native::raft::proposals::PlainPut;
 
 const LINK: u64 = 1;
 const REQUESTS_MAX: u64 = 4;
@@ -56,7 +56,7 @@ pub fn check(input: &[u8]) {
 }
 
 /// The log entry says what the operation said.
-fn check_write(put: &PlainPut) {
+fn check_write(put: &FastPathWrite) {
     let operation = bytes_in(&put.operation, 1);
     let [key, value, request_id] = [5, 6, 23].map(|field| bytes_in(operation, field));
     assert_eq!((put.asked.call, LANE.epoch), (number_in(operation, 1), number_in(operation, 4)));

@@ -1,10 +1,10 @@
 //! The input is the data of an entry in a Raft message, which `wire::decode` leaves opaque: the context of a
 //! ReadIndex request, or a membership change.
 
+use flotta_native::fast_path::host::{Host, Out};
 use flotta_native::raft::failpoints::Failpoints;
-use flotta_native::raft::host::Host;
 use flotta_native::raft::options::Options;
-use flotta_native::raft::out::{Out, Payload};
+use flotta_native::raft::out::Payload;
 use flotta_native::raft::reads::Reads;
 use flotta_native::raft::simdisk::SimDisk;
 use flotta_native::raft::wire::Outbound;

@@ -14,7 +14,8 @@ const SCAN: u64 = 4;
 const STRONG: u64 = 1;
 
 /// The gets of one frame for one shard.
-pub struct PlainGets {
+#[derive(Default)]
+pub struct FastPathGets {
     pub group: u64,
     pub link: u64,
     /// The gets as received, in a frame.
@@ -22,9 +23,9 @@ pub struct PlainGets {
     pub tickets: Vec<Ticket>,
 }
 
-impl PlainGets {
-    pub fn new(group: u64, link: u64) -> PlainGets {
-        PlainGets { group, link, operations: Vec::new(), tickets: Vec::new() }
+impl FastPathGets {
+    pub fn new(group: u64, link: u64) -> FastPathGets {
+        FastPathGets { group, link, operations: Vec::new(), tickets: Vec::new() }
     }
 
     /// Give the gets to the application, which asks for a ReadIndex itself.
@@ -65,8 +66,8 @@ pub mod tests {
     use super::*;
     use crate::proto::put_bytes;
 
-    pub fn gets(link: u64) -> PlainGets {
-        PlainGets { operations: b"\x0a\x01x".to_vec(), ..PlainGets::new(4, link) }
+    pub fn gets(link: u64) -> FastPathGets {
+        FastPathGets { operations: b"\x0a\x01x".to_vec(), ..FastPathGets::new(4, link) }
     }
 
     #[test]

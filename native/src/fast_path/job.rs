@@ -5,8 +5,8 @@ use super::reply::Reply;
 use super::request::Kind;
 use super::router::Commit;
 use super::routes::Route;
+use crate::proto::PREFIX_BYTES;
 use crate::proto::{put_head, varint_bytes};
-use crate::rpc::codec::PREFIX_BYTES;
 use bytes::Bytes;
 use std::sync::Arc;
 

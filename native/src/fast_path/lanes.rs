@@ -9,19 +9,16 @@
 //! Python answers such *undecided* writes once it has applied them, and gets after the host has done their ReadIndex.
 
 use super::answers::{ClientCall, Plan};
-use super::gets::{shard_of, PlainGets};
+use super::gets::{shard_of, FastPathGets};
+use super::host::Command;
+use super::host::FastPathWrite;
 use super::puts::Put;
 use super::ticket::{InWork, Ticket};
-use crate::link::hub::FrameTaker;
-use crate::locks::lock;
 use crate::proto::{Fields, Value};
 use crate::raft::error::Fatal;
-use crate::raft::mailbox::{Command, Mailbox};
-use crate::raft::proposals::PlainPut;
 use bytes::Bytes;
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
-use std::time::Instant;
+use std::sync::Arc;
 
 const OPEN_US: u64 = 1_000_000;
 
@@ -107,7 +104,7 @@ impl Lanes {
             return Sorted::nothing(body);
         }
         let (mut rest, mut puts) = (Vec::new(), Vec::new());
-        let mut gets: BTreeMap<u64, PlainGets> = BTreeMap::new();
+        let mut gets: BTreeMap<u64, FastPathGets> = BTreeMap::new();
         let mut plans: HashMap<&[u8], Arc<Plan>> = HashMap::new();
         let mut fields = Fields(&body);
         loop {
@@ -126,7 +123,7 @@ impl Lanes {
             {
                 puts.push(put);
             } else if let Some(group) = self.led_group(operation, now_us) {
-                let some = gets.entry(group).or_insert_with(|| PlainGets::new(group, link));
+                let some = gets.entry(group).or_insert_with(|| FastPathGets::new(group, link));
                 some.operations.extend_from_slice(raw);
                 some.tickets.push(Ticket::new(&self.in_work, operation.len()));
             } else {
@@ -161,7 +158,7 @@ impl Lanes {
         link: u64,
         now_us: u64,
         plans: &mut HashMap<&'a [u8], Arc<Plan>>,
-    ) -> Option<PlainPut> {
+    ) -> Option<FastPathWrite> {
         let put = Put::read(operation)?;
         let lane = self.by_shard.get(put.shard_id)?;
         let age_us = now_us.saturating_sub(lane.opened_us);
@@ -182,7 +179,7 @@ impl Lanes {
             })
         });
         let payload = put.entry(lane.stamp_ms + age_ms);
-        Some(PlainPut {
+        Some(FastPathWrite {
             group: lane.group,
             ticket: Ticket::new(&self.in_work, payload.len()),
             payload: payload.into(),
@@ -200,8 +197,8 @@ fn is_traced(operation: &[u8]) -> bool {
 pub struct Sorted {
     /// The requests for Python.
     pub rest: Bytes,
-    pub puts: Vec<PlainPut>,
-    pub gets: Vec<PlainGets>,
+    pub puts: Vec<FastPathWrite>,
+    pub gets: Vec<FastPathGets>,
 }
 
 impl Sorted {
@@ -212,53 +209,12 @@ impl Sorted {
     /// Give the host its requests, and return the rest.
     pub fn send(self, mut give: impl FnMut(Command) -> Result<(), Fatal>) -> Result<Bytes, Fatal> {
         if !self.puts.is_empty() {
-            give(Command::ProposePlain(self.puts))?;
+            give(Command::ProposeDirect(self.puts))?;
         }
         if !self.gets.is_empty() {
-            give(Command::ReadPlain(self.gets))?;
+            give(Command::ReadDirect(self.gets))?;
         }
         Ok(self.rest)
-    }
-}
-
-/// Connects the links of a storage node with its Raft host.
-pub struct HostLanes {
-    lanes: Mutex<Lanes>,
-    host: OnceLock<Arc<Mailbox>>,
-    began: Instant,
-}
-
-impl HostLanes {
-    pub fn new(lanes: Lanes) -> HostLanes {
-        HostLanes { lanes: Mutex::new(lanes), host: OnceLock::new(), began: Instant::now() }
-    }
-
-    pub fn lock(&self) -> MutexGuard<'_, Lanes> {
-        lock(&self.lanes)
-    }
-
-    pub fn now_us(&self) -> u64 {
-        self.began.elapsed().as_micros() as u64
-    }
-
-    /// False: the host is set already.
-    pub fn propose_to(&self, host: Arc<Mailbox>) -> bool {
-        self.host.set(host).is_ok()
-    }
-}
-
-impl FrameTaker for HostLanes {
-    fn frame(&self, link: u64, body: Bytes) -> Bytes {
-        let Some(host) = self.host.get() else { return body };
-        let sorted = self.lock().sort(link, body, self.now_us());
-        // The process exits with its host, so no answer is needed.
-        let rest = sorted.rest.clone();
-        let _ = sorted.send(|command| host.run_or_send(command));
-        rest
-    }
-
-    fn down(&self, link: u64, _reason: &str) {
-        self.lock().links.remove(&link);
     }
 }
 

@@ -24,6 +24,7 @@ pub mod context;
 pub mod counts;
 pub mod get_run;
 pub mod gets;
+pub mod host;
 pub mod job;
 pub mod lanes;
 pub mod links;

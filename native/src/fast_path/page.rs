@@ -9,9 +9,9 @@ use super::context::{Caller, Context};
 use super::options::ReadOptions;
 use super::reply::Reply;
 use super::request::{Kind, Request, KEY_BYTES_MAX};
-use super::routes::{tag, Table};
+use super::routes::Table;
 use super::ticket::{InWork, Ticket};
-use crate::hash::key_hash;
+use crate::hash::{self, tag};
 use crate::proto::{bytes_bytes, number_bytes, once, put_bytes, put_head, put_number, Fields};
 use std::sync::Arc;
 
@@ -175,9 +175,7 @@ impl Page {
         let has_all_keys = shard_count == 1
             || (self.is_within_one_tag
                 && table.starts_with(b"g")
-                && i64::from(key_hash(tag(&self.start)))
-                    .checked_rem_euclid(i64::try_from(shard_count).ok()?)? as u64
-                    == shard_index);
+                && hash::shard_index(&self.start, true, shard_count)? == shard_index);
         // No row, but more to come: the next row is larger than a page, or lies behind many expired ones.
         let is_stuck = !self.count_only && rows == 0 && !rest.is_empty();
         let fits = rows <= self.rows && bytes <= self.bytes && (self.count_only || rows == count);

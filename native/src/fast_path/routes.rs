@@ -1,6 +1,6 @@
 //! The shards of a table and their nodes, as Python has read them off the shard map (`flotta_cluster/shard_map.py`).
 
-use crate::hash::key_hash;
+use crate::hash::shard_index;
 use crate::proto::{bytes_in, number_in};
 use std::sync::Arc;
 
@@ -44,31 +44,14 @@ pub struct Table {
 
 impl Table {
     pub fn route(&self, key: &[u8]) -> Option<&Arc<Route>> {
-        let hashed = key_hash(if self.has_tags { tag(key) } else { key });
-        let count = i64::try_from(self.places.len()).ok().filter(|count| *count > 0)?;
-        let place = self.places[i64::from(hashed).rem_euclid(count) as usize];
+        let place = self.places[shard_index(key, self.has_tags, self.places.len() as u64)? as usize];
         self.routes.get(place as usize)
     }
-}
-
-/// The text between the first `{` and the next `}`, or the whole key without such a text.
-pub fn tag(key: &[u8]) -> &[u8] {
-    let place = |byte: u8, from: usize| key[from..].iter().position(|one| *one == byte).map(|at| from + at);
-    let Some(begin) = place(b'{', 0).map(|at| at + 1) else { return key };
-    place(b'}', begin).filter(|end| *end > begin).map_or(key, |end| &key[begin..end])
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn keys_of_one_tag_go_together() {
-        assert_eq!(tag(b"{ann}:name"), b"ann");
-        for whole in [&b"ann"[..], b"{}x", b"{ann", b"}{", b"", b"a}b{c"] {
-            assert_eq!(tag(whole), whole);
-        }
-    }
 
     #[test]
     fn a_route_is_found_by_the_remainder_of_the_hash_which_may_be_negative() {

@@ -10,8 +10,7 @@ use super::ids::{attempt_ms, untimely};
 use super::stored::{data_key, expiry_key, id_key, id_tail, timed_id_key, Head};
 use super::timed_ids::PROMPT_MS;
 use super::txn::{Done, Written, PARTS_MAX as KEYS_MAX};
-use crate::fast_path::routes::tag;
-use crate::hash::key_hash;
+use crate::hash::shard_index;
 use crate::proto::{bytes_in, bytes_of, number_in, put_bytes, put_head, put_number};
 use std::ops::Deref;
 
@@ -171,10 +170,8 @@ impl<'a, R: Deref<Target = [u8]>, F: FnMut(&[Vec<u8>]) -> Option<Vec<Option<R>>>
     /// compares hold, and no row of `absent` exists.
     fn run(&mut self, part: &Part<'_>, mut absent: Vec<Vec<u8>>) -> Option<(Done, Vec<Option<R>>)> {
         let (shard, keys) = (self.shard, &part.txn.keys);
-        let is_owned = |key: &&[u8]| {
-            let hash = i64::from(key_hash(if shard.has_tags { tag(key) } else { key }));
-            hash.checked_rem_euclid(shard.count.into()) == Some(shard.index.into())
-        };
+        let is_owned =
+            |key: &&[u8]| shard_index(key, shard.has_tags, shard.count.into()) == Some(shard.index.into());
         (part.epoch == shard.epoch && keys.iter().all(is_owned)).then_some(())?;
         if self.open()?.len() > 0 {
             absent.extend(keys.iter().map(|key| [LOCKS, key].concat()));

@@ -3,7 +3,7 @@
 //! - Frames: `wire` defines them, `queue` holds those that wait to be written, `pipe` has the buffers of the socket.
 //! - A link: `endpoint` is shared between threads, `connection` is its task on the I/O thread, `direct` writes from
 //!   other threads, `dial` makes connections.
-//! - All links of a process: `hub` has their events, and `raft` connects them with the Raft host.
+//! - All links of a process: `hub` has their events, and `raft` and `lanes` connect them to the Raft host.
 //!
 //! The end of a link is reported at once, and is final. The user of the link decides whether to make a new one.
 
@@ -12,6 +12,7 @@ pub mod dial;
 pub mod direct;
 pub mod endpoint;
 pub mod hub;
+pub mod lanes;
 pub mod options;
 pub mod pipe;
 pub mod queue;

@@ -1,6 +1,6 @@
 //! The limits of a hub's links. An error names the option.
 
-use crate::rpc::limits::check_ranges;
+use crate::ranges::check_ranges;
 use std::time::Duration;
 
 #[derive(Debug, Clone)]

@@ -9,12 +9,13 @@
 use super::endpoint::{Link, Role};
 use super::hub::Hub;
 use crate::fast_path::answers::Answer;
+use crate::fast_path::host::{Command, Mailbox};
 use crate::fast_path::puts::puts_in;
 use crate::locks::lock;
 use crate::os::monotonic_ms;
 use crate::proto::put_number;
 use crate::raft::error::Fatal;
-use crate::raft::mailbox::{Command, Links, Mailbox};
+use crate::raft::mailbox::Links;
 use crate::raft::wire::{self, Outbound};
 use bytes::Bytes;
 use std::collections::{BTreeMap, HashMap};
@@ -48,7 +49,7 @@ struct HubLinks {
     host: Weak<Mailbox>,
 }
 
-impl Links for HubLinks {
+impl Links<Answer> for HubLinks {
     fn carry(&self, messages: &mut Outbound) {
         if let Some(hub) = self.hub.upgrade() {
             hub.raft.carry(&hub, messages);

@@ -6,7 +6,8 @@
 use super::fatal_error;
 use super::host::RaftHost;
 use super::link::LinkHub;
-use crate::fast_path::lanes::{HostLanes, Lane, Lanes};
+use crate::fast_path::lanes::{Lane, Lanes};
+use crate::link::lanes::HostLanes;
 use bytes::Bytes;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;

@@ -4,8 +4,9 @@
 use super::{
     APPLY_ANSWERED, APPLY_CONF, APPLY_EMPTY, APPLY_NORMAL, APPLY_PLAIN_PUT, APPLY_RUN, APPLY_SNAPSHOT,
 };
+use crate::fast_path::host::Out;
 use crate::raft::host::Membership;
-use crate::raft::out::{Applied, Out, Payload};
+use crate::raft::out::{Applied, Payload};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList};
 use std::collections::{BTreeMap, HashMap};
@@ -97,7 +98,7 @@ fn runs_of<'py>(py: Python<'py>, applies: &[Applied]) -> PyResult<Bound<'py, PyL
         let Applied { group, index, term, request, .. } = *applied;
         let bytes = match &applied.payload {
             Payload::Normal(bytes) if request == 0 => bytes,
-            Payload::Plain(bytes) | Payload::Undecided(bytes, ..) => bytes,
+            Payload::Direct(bytes) | Payload::Undecided(bytes, ..) => bytes,
             _ => {
                 open.remove(&group);
                 tuples.append(apply_tuple(py, applied)?)?;
@@ -127,8 +128,8 @@ pub fn apply_tuple<'py>(py: Python<'py>, applied: &Applied) -> PyResult<Bound<'p
         Payload::Normal(bytes) | Payload::Undecided(bytes, ..) => {
             (APPLY_NORMAL, PyBytes::new(py, bytes).into_any())
         }
-        Payload::Told(bytes) => (APPLY_ANSWERED, PyBytes::new(py, bytes).into_any()),
-        Payload::Plain(bytes) => (APPLY_PLAIN_PUT, PyBytes::new(py, bytes).into_any()),
+        Payload::Answered(bytes) => (APPLY_ANSWERED, PyBytes::new(py, bytes).into_any()),
+        Payload::Direct(bytes) => (APPLY_PLAIN_PUT, PyBytes::new(py, bytes).into_any()),
         Payload::Empty => (APPLY_EMPTY, PyBytes::new(py, b"").into_any()),
         Payload::Conf(conf) => (APPLY_CONF, Bound::new(py, Membership::from(conf.clone()))?.into_any()),
         Payload::Snapshot(conf, manifest) => {

@@ -1,7 +1,7 @@
 //! Converts proposals from Python.
 
 use crate::fast_path::answers::{ClientCall, Plan};
-use crate::raft::proposals::Proposal;
+use crate::fast_path::host::Proposal;
 use bytes::Bytes;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;

@@ -1,7 +1,8 @@
 //! `ServerTls` and `ClientTls`: certificates in PEM form. Python replaces them when their files have valid new ones.
 //! `flotta_native.pyi` documents them, and what `chain_objection` finds.
 
-use crate::{chain, tls};
+use crate::chain;
+use crate::tls;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use std::sync::Arc;

@@ -8,6 +8,7 @@
 
 use super::group::Group;
 use super::options::Options;
+use super::responder::Responder;
 use raft::eraftpb::{Message, MessageType};
 use raft::ProgressState;
 use std::collections::BTreeMap;
@@ -35,7 +36,7 @@ fn is_response(message: &Message) -> bool {
     matches!(message.get_msg_type(), MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse)
 }
 
-impl Group {
+impl<R: Responder> Group<R> {
     /// Whether a message has entries that must wait at the leader. `outbox_bytes`: what the application has yet to
     /// poll. Because of that, only committed entries are dropped, so no commit is delayed.
     pub fn drops_append(&self, message: &Message, outbox_bytes: u64, options: &Options) -> bool {

@@ -11,16 +11,16 @@ use super::live_entries;
 use super::node_of;
 use super::out::Reason;
 use super::record::{Base, Hard};
+use super::responder::{Outcome, Responder};
 use super::store::Store;
 use super::wire;
-use crate::fast_path::gets::PlainGets;
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType, Snapshot};
 use raft::{ProgressState, SnapshotStatus, Storage as _};
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::resume_unwind;
 
-impl Host {
+impl<R: Responder> Host<R> {
     pub fn tick(&mut self) {
         self.ticks += 1;
         let oldest = self.ticks.saturating_sub(2 * self.options.election_ticks as u64);
@@ -29,21 +29,21 @@ impl Host {
             // Most ticks only change a count, and then the round can skip the group.
             let mut changed = group.tick(self.ticks, &self.options);
             changed |= group.age_snapshots(self.options.snapshot_timeout_ticks);
-            self.out.drop_reads(id, group.reads.drop_older(oldest), Reason::NoLeader, group.leader());
+            self.out.drop_reads::<R>(id, group.reads.drop_older(oldest), Reason::NoLeader, group.leader());
             if changed {
                 self.touch(id);
             }
         }
     }
 
-    /// Take plain gets, which the application gets back once their states can be read.
-    pub fn read_plain(&mut self, gets: Vec<PlainGets>) {
-        for some in gets {
-            let id = some.group;
-            let leads = |group: &&mut Group| group.is_leader() && group.node.raft.commit_to_current_term();
+    /// Take direct reads, which the application gets back once their states can be read.
+    pub fn read_direct(&mut self, reads: Vec<R::Read>) {
+        for read in reads {
+            let (id, _) = R::describe_read(&read);
+            let leads = |group: &&mut Group<R>| group.is_leader() && group.node.raft.commit_to_current_term();
             match self.groups.get_mut(&id).filter(leads) {
-                Some(group) => group.reads.add_gets(some),
-                None => self.out.answers.push(some.unasked()),
+                Some(group) => group.reads.add_direct(read),
+                None => self.out.answers.push(R::answer(Outcome::ReadRefused(read))),
             }
             self.touch(id);
         }
@@ -250,9 +250,9 @@ impl Host {
         }
         self.failpoints.pass(points::BEFORE_REMOVE_RECORD)?;
         if let Some(mut group) = self.groups.remove(&id) {
-            self.out.drop_reads(id, group.reads.drop_all(), Reason::UnknownGroup, 0);
+            self.out.drop_reads::<R>(id, group.reads.drop_all(), Reason::UnknownGroup, 0);
             for (request, answer) in group.pending.jumped_over(u64::MAX) {
-                self.out.unknown(id, request, answer, "the group was removed here");
+                self.out.unknown::<R>(id, request, answer, "the group was removed here");
             }
         }
         self.tombstones.entry(id).or_default().insert(replica);

@@ -8,12 +8,13 @@ use super::group::Group;
 use super::host::Host;
 use super::options::Options;
 use super::out::Out;
+use super::responder::Responder;
 use raft::eraftpb::{Message, MessageType};
 use std::time::{Duration, Instant};
 
-impl Group {
+impl<R: Responder> Group<R> {
     /// Send messages of the Raft core, and remember the commit index that they carry.
-    pub fn send(&mut self, mut messages: Vec<Message>, options: &Options, out: &mut Out) {
+    pub fn send(&mut self, mut messages: Vec<Message>, options: &Options, out: &mut Out<R::Answer>) {
         self.mark_responses(&mut messages);
         if self.is_leader() {
             let appends = messages.iter().filter(|message| message.get_msg_type() == MessageType::MsgAppend);
@@ -37,7 +38,7 @@ impl Group {
     }
 }
 
-impl Host {
+impl<R: Responder> Host<R> {
     /// When `send_commits_if_due` must be called.
     pub fn commits_due_at(&self) -> Option<Instant> {
         self.commits_due_at

@@ -48,7 +48,7 @@ impl DelayedEntries {
     }
 
     /// Take the entries that may wait out of `out`. Add the entries that waited and must leave now to `out`.
-    pub fn keep_back(&mut self, out: &mut Out, clock: &Clock) {
+    pub fn keep_back<A: Default>(&mut self, out: &mut Out<A>, clock: &Clock) {
         if self.delay.is_zero() || (out.applies.is_empty() && self.entries == 0) {
             return;
         }
@@ -88,7 +88,7 @@ impl DelayedEntries {
     }
 
     /// Put the entries of a group into `out`.
-    pub fn release_group(&mut self, group: u64, out: &mut Out) {
+    pub fn release_group<A: Default>(&mut self, group: u64, out: &mut Out<A>) {
         for applied in self.by_group.remove(&group).into_iter().flatten() {
             self.entries -= 1;
             self.bytes -= applied.bytes();
@@ -97,7 +97,7 @@ impl DelayedEntries {
     }
 
     /// Put all entries into `out`.
-    pub fn release(&mut self, out: &mut Out) {
+    pub fn release<A: Default>(&mut self, out: &mut Out<A>) {
         for applied in std::mem::take(&mut self.by_group).into_values().flatten() {
             out.apply(applied);
         }

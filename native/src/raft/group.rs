@@ -6,9 +6,8 @@ use super::options::Options;
 use super::out::{Out, Payload, Reason, RoleChange};
 use super::pending::Pending;
 use super::reads::Reads;
+use super::responder::Responder;
 use super::store::{names, sorted, Store};
-use crate::fast_path::answers::Answer;
-use crate::fast_path::log_tail::LogTail;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeV2, ConfState, Entry, EntryType};
 use raft::{Config, ProgressState, RawNode, ReadOnlyOption, SnapshotStatus, StateRole};
@@ -17,7 +16,7 @@ use std::collections::BTreeMap;
 
 const COMMITTED_BYTES_PER_READY: u64 = 16 << 20;
 
-pub struct Group {
+pub struct Group<R: Responder> {
     pub id: u64,
     pub replica: u64,
     pub node: RawNode<Store>,
@@ -25,9 +24,9 @@ pub struct Group {
     pub delivered: u64,
     /// The state machine had entries up to here at the start. Only their membership changes are replayed.
     pub applied_at_open: u64,
-    pub pending: Pending,
-    pub log_tail: LogTail,
-    pub reads: Reads,
+    pub pending: Pending<R::Answer>,
+    pub responder: R,
+    pub reads: Reads<R::Read>,
     /// The highest index that an answered read waits for.
     pub read_index: u64,
     /// Listed in `Host::dirty`.
@@ -65,10 +64,10 @@ pub fn role_number(role: StateRole) -> u8 {
     }
 }
 
-impl Group {
+impl<R: Responder> Group<R> {
     /// `applied`: the durable applied index of the state machine. It may be above the recovered commit index, since a
     /// new commit index alone causes no sync.
-    pub fn open(id: u64, mut store: Store, applied: u64, options: &Options) -> Result<Group, String> {
+    pub fn open(id: u64, mut store: Store, applied: u64, options: &Options) -> Result<Group<R>, String> {
         let (base, last) = (store.base.index, store.last());
         if applied > last {
             return Err(format!(
@@ -116,7 +115,7 @@ impl Group {
             delivered: base,
             applied_at_open: applied,
             pending: Pending::default(),
-            log_tail: LogTail::default(),
+            responder: R::default(),
             reads: Reads::default(),
             read_index: 0,
             dirty: false,
@@ -179,25 +178,25 @@ impl Group {
         raft.set_randomized_election_timeout(options.election_ticks + (draw % spread) as usize);
     }
 
-    pub fn note_role(&mut self, out: &mut Out) {
+    pub fn note_role(&mut self, out: &mut Out<R::Answer>) {
         let raft = &self.node.raft;
         let now = (role_number(raft.state), raft.term, raft.leader_id);
         if self.seen == Some(now) {
             return;
         }
         if self.seen.is_some_and(|(_, term, leader)| (term, leader) != (now.1, now.2)) {
-            out.drop_reads(self.id, self.reads.drop_all(), Reason::NoLeader, now.2);
+            out.drop_reads::<R>(self.id, self.reads.drop_all(), Reason::NoLeader, now.2);
         }
         self.seen = Some(now);
         if !self.is_leader() {
-            self.log_tail = LogTail::default();
+            self.responder = R::default();
             self.responses.clear();
         }
         out.roles.push(RoleChange { group: self.id, role: now.0, term: now.1, leader: now.2 });
     }
 
     /// Give a committed entry to the application. Membership changes take effect here.
-    pub fn deliver(&mut self, entry: Entry, out: &mut Out) -> Result<(), String> {
+    pub fn deliver(&mut self, entry: Entry, out: &mut Out<R::Answer>) -> Result<(), String> {
         let (group, index, term) = (self.id, entry.index, entry.term);
         if index != self.delivered + 1 {
             return Err(format!("group {group}: entry {index} delivered after {}", self.delivered));
@@ -208,24 +207,16 @@ impl Group {
             kind => Payload::Conf(self.change_conf(kind, &entry)?),
         };
         self.delivered = index;
-        let (request, mut answer) =
-            self.pending.committed(index, term, |lost, answer| out.lost(group, lost, answer));
-        let undecided = answer.take_if(|answer| answer.undecided.is_some());
-        let payload = match (payload, undecided) {
-            (Payload::Normal(data), Some(Answer { link, undecided: Some(operation), .. })) => {
-                Payload::Undecided(data, link, operation)
-            }
-            (payload, _) => payload,
-        };
-        let (request, payload) = match (payload, &answer) {
-            (Payload::Normal(data), Some(answer)) if request == 0 => (answer.revision, Payload::Plain(data)),
-            (Payload::Normal(data), Some(_)) => (request, Payload::Told(data)),
-            (payload, _) => (request, payload),
+        let (request, answer) =
+            self.pending.committed(index, term, |lost, answer| out.lost::<R>(group, lost, answer));
+        let (request, payload, answer) = match (payload, answer) {
+            (Payload::Normal(data), Some(answer)) => R::committed(answer, request, data),
+            (payload, answer) => (request, payload, answer),
         };
         out.answers.extend(answer);
         if index > self.applied_at_open {
             // Entries whose clients have their answers may be delayed.
-            let is_told = matches!(payload, Payload::Told(_) | Payload::Plain(_));
+            let is_told = matches!(payload, Payload::Answered(_) | Payload::Direct(_));
             if (self.is_leader() && !is_told) || index <= self.read_index {
                 out.want(group);
             }
@@ -254,7 +245,7 @@ impl Group {
 
     /// Ask the application for the snapshot that a follower needs. The same request is repeated after an election
     /// timeout.
-    pub fn note_wish(&mut self, tick: u64, options: &Options, out: &mut Out) {
+    pub fn note_wish(&mut self, tick: u64, options: &Options, out: &mut Out<R::Answer>) {
         let Some((index, to)) = self.node.store().wanted.take() else { return };
         let again = options.election_ticks as u64;
         if let Some((at, replica, since)) = self.wished {

@@ -13,6 +13,7 @@ use super::options::Options;
 use super::out::Out;
 use super::record::{Base, Hard, Writer};
 use super::recover::Replayed;
+use super::responder::Responder;
 use super::store::Store;
 use super::sync_times::SyncTimes;
 use bytes::Bytes;
@@ -22,13 +23,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-pub struct Host {
+pub struct Host<R: Responder> {
     pub options: Options,
-    pub(super) groups: BTreeMap<u64, Group>,
+    pub(super) groups: BTreeMap<u64, Group<R>>,
     /// The removed replicas of each group. They are never created again.
     pub(super) tombstones: BTreeMap<u64, BTreeSet<u64>>,
     pub(super) log: Log,
-    pub(super) out: Out,
+    pub(super) out: Out<R::Answer>,
     /// Groups that the next round must look at.
     pub(super) dirty: Vec<u64>,
     /// Events that are reported once the next frame is durable.
@@ -49,14 +50,14 @@ pub struct Host {
 }
 
 /// The states of all groups, for the checkpoint at the beginning of a segment.
-pub(super) struct States<'a> {
+pub(super) struct States<'a, R: Responder> {
     pub node_num: u32,
     pub incarnation: u64,
-    pub groups: &'a BTreeMap<u64, Group>,
+    pub groups: &'a BTreeMap<u64, Group<R>>,
     pub tombstones: &'a BTreeMap<u64, BTreeSet<u64>>,
 }
 
-impl Checkpoint for States<'_> {
+impl<R: Responder> Checkpoint for States<'_, R> {
     fn write(&self, writer: &mut Writer<'_>) {
         writer.checkpoint(self.node_num, self.incarnation);
         for (group, replicas) in self.tombstones {
@@ -128,13 +129,13 @@ pub struct PendingInstall {
     pub manifest: Bytes,
 }
 
-impl Host {
+impl<R: Responder> Host<R> {
     pub fn open(
         options: Options,
         files: Arc<dyn Files>,
         applied: &BTreeMap<u64, u64>,
         failpoints: Failpoints,
-    ) -> Result<Host, OpenError> {
+    ) -> Result<Host<R>, OpenError> {
         options.check()?;
         let Opened { log, groups, tombstones, node_num, incarnation } =
             Log::open(files, &options, options.seed, failpoints.clone())?;
@@ -228,7 +229,7 @@ impl Host {
         Ok(())
     }
 
-    pub fn out(&mut self) -> &mut Out {
+    pub fn out(&mut self) -> &mut Out<R::Answer> {
         &mut self.out
     }
 
@@ -282,7 +283,7 @@ pub(super) fn first_state(voters: &[u64]) -> (Base, Hard) {
     (Base { index: 1, term: 1, conf }, Hard { term: 1, vote: 0, commit: 1 })
 }
 
-fn status_of(group: &Group, tick: u64, options: &Options) -> GroupStatus {
+fn status_of<R: Responder>(group: &Group<R>, tick: u64, options: &Options) -> GroupStatus {
     let raft = &group.node.raft;
     let store = group.store();
     let mut status = GroupStatus {

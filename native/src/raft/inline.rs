@@ -10,6 +10,7 @@ use super::host::Host;
 use super::mailbox::Command;
 use super::options::OUTBOX_BYTES_MAX;
 use super::out::Out;
+use super::responder::Responder;
 use super::round::changes_membership;
 use super::wire;
 use raft::eraftpb::{Message, MessageType};
@@ -17,11 +18,11 @@ use raft::eraftpb::{Message, MessageType};
 const FRAME_BYTES_MAX: usize = 1 << 10;
 const ENTRIES_MAX: usize = 256;
 
-impl Host {
+impl<R: Responder> Host<R> {
     /// Whether handling the command takes little time and reads no file.
-    pub fn is_light(&self, command: &Command) -> bool {
+    pub fn is_light(&self, command: &Command<R>) -> bool {
         match command {
-            Command::ReadPlain(_) => true,
+            Command::ReadDirect(_) => true,
             Command::Step(frames)
                 if frames.iter().map(|frame| frame.len()).sum::<usize>() <= FRAME_BYTES_MAX =>
             {
@@ -39,7 +40,7 @@ impl Host {
 
     /// Like `drive`, but stops before a round that would write to the log. False: rounds are left for the host's
     /// thread.
-    pub fn drive_lightly(&mut self, publish: &mut dyn FnMut(&mut Out)) -> Result<bool, Fatal> {
+    pub fn drive_lightly(&mut self, publish: &mut dyn FnMut(&mut Out<R::Answer>)) -> Result<bool, Fatal> {
         loop {
             let is_heavy = |id| self.groups.get(id).is_some_and(Group::has_heavy_round);
             if self.must_flush
@@ -55,7 +56,7 @@ impl Host {
     }
 }
 
-impl Group {
+impl<R: Responder> Group<R> {
     fn is_light(&self, message: &Message) -> bool {
         let raft = &self.node.raft;
         match message.get_msg_type() {

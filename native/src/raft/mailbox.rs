@@ -11,47 +11,46 @@ use super::host::Host;
 use super::options::{Options, OUTBOX_BYTES_MAX};
 use super::out::{Applied, Out, Reason};
 use super::outbox::Outbox;
-use super::proposals::{PlainPut, Proposal};
+use super::proposals::Proposal;
+use super::responder::{Outcome, Responder};
 use super::runner::{guarded, handle};
 use super::wire::Outbound;
-use crate::fast_path::answers::Answer;
-use crate::fast_path::gets::PlainGets;
 use crate::locks::lock;
+use crate::metrics::Count;
 use crate::os::Wakeup;
-use crate::rpc::stats::Count;
 use bytes::Bytes;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-pub type Task = Box<dyn FnOnce(&mut Host) -> Result<(), Fatal> + Send>;
+pub type Task<R> = Box<dyn FnOnce(&mut Host<R>) -> Result<(), Fatal> + Send>;
 
-pub enum Command {
-    Propose(Vec<Proposal>),
-    ProposePlain(Vec<PlainPut>),
-    ReadPlain(Vec<PlainGets>),
+pub enum Command<R: Responder> {
+    Propose(Vec<Proposal<R::Call>>),
+    ProposeDirect(Vec<R::Write>),
+    ReadDirect(Vec<R::Read>),
     Step(Vec<Bytes>),
     /// Messages to this node were lost.
     Unreachable(u32),
     /// Any other work, in the order of the commands.
-    Task(Task),
+    Task(Task<R>),
 }
 
 /// Sends messages to other hosts without Python.
-pub trait Links: Send + Sync {
+pub trait Links<A>: Send + Sync {
     /// Take the frames for nodes with a link, and leave the others. The host calls this before the sync of each round,
     /// and after the last round.
     fn carry(&self, messages: &mut Outbound);
     /// Send answers by their links, and give returned requests to the application. Answers of ended links are dropped.
-    fn answer(&self, answers: Vec<Answer>);
+    fn answer(&self, answers: Vec<A>);
     /// The host neither sends nor receives any more.
     fn host_ended(&self, reason: &Fatal);
 }
 
 #[derive(Default)]
-struct Inbox {
-    commands: Vec<Command>,
+struct Inbox<R: Responder> {
+    commands: Vec<Command<R>>,
     bytes: u64,
     stop: bool,
     /// Rounds may continue: the application has polled a crowded outbox, or the I/O thread has left work.
@@ -61,8 +60,8 @@ struct Inbox {
 }
 
 /// The outbox, and whether the application knows that there is something to poll.
-struct Held {
-    outbox: Outbox,
+struct Held<R: Responder> {
+    outbox: Outbox<R::Answer>,
     /// The `Wakeup` was notified since the last poll.
     told: bool,
     /// A thread waits in `take_lone_entry`, and needs no `Wakeup`.
@@ -73,19 +72,19 @@ struct Held {
 /// then. The sync of a good disk takes 100 µs.
 const SPIN: Duration = Duration::from_micros(150);
 
-pub struct Mailbox {
+pub struct Mailbox<R: Responder> {
     /// The host while its thread runs. That thread holds the lock unless it is in `wait`.
-    pub(super) host: Mutex<Option<Host>>,
-    inbox: Mutex<Inbox>,
+    pub(super) host: Mutex<Option<Host<R>>>,
+    inbox: Mutex<Inbox<R>>,
     wake: Condvar,
-    outbox: Mutex<Held>,
+    outbox: Mutex<Held<R>>,
     /// Wakes `take_lone_entry`: the outbox has something.
     said: Condvar,
     is_said: AtomicBool,
     /// There are several cores, so that a thread can spin while the others work.
     has_cores: bool,
     reason: Mutex<Option<Fatal>>,
-    links: Mutex<Option<Arc<dyn Links>>>,
+    links: Mutex<Option<Arc<dyn Links<R::Answer>>>>,
     /// The clock for delays.
     pub clock: Clock,
     pub event: Wakeup,
@@ -94,8 +93,8 @@ pub struct Mailbox {
     inbox_bytes_max: u64,
 }
 
-impl Mailbox {
-    pub fn new(options: &Options, clock: Clock) -> io::Result<Mailbox> {
+impl<R: Responder> Mailbox<R> {
+    pub fn new(options: &Options, clock: Clock) -> io::Result<Mailbox<R>> {
         Ok(Mailbox {
             host: Mutex::default(),
             inbox: Mutex::default(),
@@ -126,17 +125,17 @@ impl Mailbox {
     }
 
     /// From now on these links get all messages and answers first.
-    pub fn set_links(&self, links: Option<Arc<dyn Links>>) {
+    pub fn set_links(&self, links: Option<Arc<dyn Links<R::Answer>>>) {
         *lock(&self.links) = links;
     }
 
-    fn links(&self) -> Option<Arc<dyn Links>> {
+    fn links(&self) -> Option<Arc<dyn Links<R::Answer>>> {
         lock(&self.links).clone()
     }
 
     // -- out ------------------------------------------------------------------------------------------------------
 
-    pub fn publish(&self, out: &mut Out) {
+    pub fn publish(&self, out: &mut Out<R::Answer>) {
         let is_any = !out.messages.is_empty() || !out.answers.is_empty();
         let links = is_any.then(|| self.links()).flatten();
         let mut answers = Vec::new();
@@ -173,7 +172,7 @@ impl Mailbox {
         lock(&self.outbox).outbox.want_next(group)
     }
 
-    fn tell(&self, held: &mut Held) {
+    fn tell(&self, held: &mut Held<R>) {
         if !held.told {
             held.told = true;
             self.event.notify();
@@ -207,18 +206,18 @@ impl Mailbox {
     }
 
     /// Let the host know how much the application has yet to poll.
-    pub(super) fn note_backlog(&self, host: &mut Host) {
+    pub(super) fn note_backlog(&self, host: &mut Host<R>) {
         let held = lock(&self.outbox);
         (host.backlog_bytes, host.backlog_entries) = (held.outbox.bytes(), held.outbox.entries());
     }
 
     /// After a simulated crash: the output that had left the host before.
-    pub fn salvage(&self) -> Out {
+    pub fn salvage(&self) -> Out<R::Answer> {
         lock(&self.outbox).outbox.take_all(&self.clock)
     }
 
     /// All messages and answers, and the next portion of everything else. Delayed entries come when they are due.
-    pub fn poll(&self) -> Result<Out, Fatal> {
+    pub fn poll(&self) -> Result<Out<R::Answer>, Fatal> {
         self.event.clear();
         // After an orderly stop the outbox is still delivered; after an error only the reason.
         let reason = self.reason();
@@ -286,9 +285,9 @@ impl Mailbox {
     // -- in -------------------------------------------------------------------------------------------------------
 
     /// Put a command into the inbox of the host's thread. If the inbox is full, the outbox gets the refusal of a
-    /// proposal, the application gets plain puts and gets, and frames of other hosts are dropped. Err: the host has
+    /// proposal, the application gets direct requests, and frames of other hosts are dropped. Err: the host has
     /// ended.
-    pub fn send(&self, command: Command) -> Result<(), Fatal> {
+    pub fn send(&self, command: Command<R>) -> Result<(), Fatal> {
         if let Some(reason) = self.reason() {
             return Err(reason);
         }
@@ -296,8 +295,10 @@ impl Mailbox {
             Command::Propose(proposals) => {
                 proposals.iter().map(|proposal| proposal.2.len() as u64 + 64).sum()
             }
-            Command::ProposePlain(puts) => puts.iter().map(|put| put.payload.len() as u64 + 64).sum(),
-            Command::ReadPlain(gets) => gets.iter().map(|some| some.operations.len() as u64 + 64).sum(),
+            Command::ProposeDirect(writes) => {
+                writes.iter().map(|write| R::describe_write(write).1.len() as u64 + 64).sum()
+            }
+            Command::ReadDirect(reads) => reads.iter().map(|read| R::describe_read(read).1 as u64 + 64).sum(),
             Command::Step(frames) => frames.iter().map(|frame| frame.len() as u64).sum(),
             Command::Unreachable(_) | Command::Task(_) => 0,
         };
@@ -315,7 +316,7 @@ impl Mailbox {
     }
 
     /// Like `send`, but runs a light command on this thread if the host's thread sleeps (`inline`).
-    pub fn run_or_send(&self, command: Command) -> Result<(), Fatal> {
+    pub fn run_or_send(&self, command: Command<R>) -> Result<(), Fatal> {
         // Taking the host before looking at the inbox keeps the order of the commands.
         let Ok(mut held) = self.host.try_lock() else { return self.send(command) };
         let is_idle = {
@@ -347,7 +348,7 @@ impl Mailbox {
         Ok(())
     }
 
-    fn refuse(&self, command: Command) {
+    fn refuse(&self, command: Command<R>) {
         let mut out = Out::default();
         match command {
             Command::Propose(proposals) => {
@@ -355,10 +356,12 @@ impl Mailbox {
                     out.drop_one(group, request, Reason::Overloaded, 0);
                 }
             }
-            Command::ProposePlain(puts) => out.answers.extend(
-                puts.into_iter().map(|put| Answer::request(put.asked.plan.link, put.operation.to_vec())),
-            ),
-            Command::ReadPlain(gets) => out.answers.extend(gets.into_iter().map(PlainGets::unasked)),
+            Command::ProposeDirect(writes) => {
+                out.answers.extend(writes.into_iter().map(Outcome::WriteRefused).map(R::answer))
+            }
+            Command::ReadDirect(reads) => {
+                out.answers.extend(reads.into_iter().map(Outcome::ReadRefused).map(R::answer))
+            }
             _ => out.event(0, "inbox_full", 0, "a frame was dropped"),
         }
         self.publish(&mut out);
@@ -371,7 +374,7 @@ impl Mailbox {
     }
 
     /// The next commands. The list is empty at `until`, or if rounds may continue. None: the host must stop.
-    pub fn wait(&self, until: Instant) -> Option<Vec<Command>> {
+    pub fn wait(&self, until: Instant) -> Option<Vec<Command<R>>> {
         let mut tell_at = self.tell_if_due();
         let mut inbox = lock(&self.inbox);
         loop {

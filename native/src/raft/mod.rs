@@ -2,6 +2,7 @@
 //!
 //! - A request: `mailbox` → `runner` → `commands`, `proposals` or `reads` → `round` → `out`.
 //! - What the I/O thread runs itself: `inline`.
+//! - Answers that need no application: `responder`.
 //! - The log: `log`, `segment`, `frame`, `record`, and `recover` at the start.
 //! - How a follower learns of a commit: `commit_notices`.
 //! - How a replica that is far behind gets its entries: `spill` and `catch_up`.
@@ -30,6 +31,7 @@ pub mod proposals;
 pub mod reads;
 pub mod record;
 pub mod recover;
+pub mod responder;
 pub mod round;
 pub mod runner;
 pub mod segment;

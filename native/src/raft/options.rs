@@ -1,7 +1,7 @@
 //! The host's options and their bounds.
 
 use super::error::OpenError;
-use crate::rpc::limits::check_ranges;
+use crate::ranges::check_ranges;
 
 /// The host begins no round while the outbox has more than this.
 pub const OUTBOX_BYTES_MAX: u64 = 256 << 20;

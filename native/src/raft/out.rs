@@ -2,9 +2,8 @@
 
 use super::node_of;
 use super::reads::ReadRequest;
+use super::responder::{Outcome, Responder};
 use super::wire::Outbound;
-use crate::fast_path::answers::Answer;
-use crate::fast_path::gets::PlainGets;
 use bytes::Bytes;
 use raft::eraftpb::{ConfState, Message};
 use std::collections::BTreeSet;
@@ -24,10 +23,10 @@ pub enum Reason {
 pub enum Payload {
     Normal(Bytes),
     /// A proposal of the application, whose client the host has answered.
-    Told(Bytes),
-    /// A put that the host took and answered without the application. `Applied::request` is the revision in the answer.
-    Plain(Bytes),
-    /// A write that the host took and the application has to answer: its entry, its link and `Answer::undecided`.
+    Answered(Bytes),
+    /// A direct write that the host has answered.
+    Direct(Bytes),
+    /// A direct write that the application has to answer: its entry, its link and its request.
     Undecided(Bytes, u64, Vec<u8>),
     Empty,
     Conf(ConfState),
@@ -39,7 +38,7 @@ pub struct Applied {
     pub group: u64,
     pub index: u64,
     pub term: u64,
-    /// The id of the proposal, if the application made it here. With `Payload::Plain` a revision. Otherwise 0.
+    /// The id of the proposal, if the application made it here. With `Payload::Direct` the responder sets it. Otherwise 0.
     pub request: u64,
     pub payload: Payload,
 }
@@ -49,8 +48,8 @@ impl Applied {
     pub fn bytes(&self) -> u64 {
         64 + match &self.payload {
             Payload::Normal(bytes)
-            | Payload::Told(bytes)
-            | Payload::Plain(bytes)
+            | Payload::Answered(bytes)
+            | Payload::Direct(bytes)
             | Payload::Snapshot(_, bytes) => bytes.len() as u64,
             Payload::Undecided(bytes, _, operation) => (bytes.len() + operation.len()) as u64,
             Payload::Empty | Payload::Conf(_) => 0,
@@ -102,10 +101,10 @@ pub struct SnapshotMessage {
 
 /// `Polled` in `flotta_native.pyi` explains the tuples.
 #[derive(Default)]
-pub struct Out {
+pub struct Out<A> {
     pub messages: Outbound,
     /// Answers for links of this process. They leave after the entries that they describe are in the outbox.
-    pub answers: Vec<Answer>,
+    pub answers: Vec<A>,
     pub snapshot_messages: Vec<SnapshotMessage>,
     pub applies: Vec<Applied>,
     pub roles: Vec<RoleChange>,
@@ -123,7 +122,7 @@ pub struct Out {
     told: BTreeSet<(u64, &'static str, u64)>,
 }
 
-impl Out {
+impl<A: Default> Out<A> {
     pub fn is_empty(&self) -> bool {
         self.messages.is_empty()
             && self.answers.is_empty()
@@ -195,7 +194,7 @@ impl Out {
     pub fn apply(&mut self, applied: Applied) {
         self.applied_bytes += applied.bytes();
         let is_waited_for = match applied.payload {
-            Payload::Told(_) | Payload::Plain(_) => false,
+            Payload::Answered(_) | Payload::Direct(_) => false,
             Payload::Normal(_) | Payload::Empty => applied.request != 0,
             Payload::Undecided(..) | Payload::Conf(_) | Payload::Snapshot(..) => true,
         };
@@ -209,27 +208,44 @@ impl Out {
         self.dropped.push(Dropped { group, request, reason, leader });
     }
 
-    /// Report dropped reads, and return the gets to the application.
-    pub fn drop_reads(&mut self, group: u64, dropped: ReadRequest, reason: Reason, leader: u64) {
+    /// Report dropped reads, and return the direct ones to the application.
+    pub fn drop_reads<R: Responder<Answer = A>>(
+        &mut self,
+        group: u64,
+        dropped: ReadRequest<R::Read>,
+        reason: Reason,
+        leader: u64,
+    ) {
         for read in dropped.reads {
             self.drop_one(group, read, reason, leader);
         }
-        self.answers.extend(dropped.gets.into_iter().map(PlainGets::unasked));
+        self.answers.extend(dropped.direct.into_iter().map(Outcome::ReadRefused).map(R::answer));
+    }
+
+    pub fn release_reads<R: Responder<Answer = A>>(&mut self, ready: Vec<(u64, R::Read)>) {
+        self.answers
+            .extend(ready.into_iter().map(|(index, read)| R::answer(Outcome::ReadReady(read, index))));
     }
 
     /// Another entry was committed at the index of a proposal. The application notifies its client. The host notifies
-    /// the client of a put that it took by itself (request id 0).
-    pub fn lost(&mut self, group: u64, request: u64, answer: Option<Answer>) {
+    /// the client of a direct write (request id 0).
+    pub fn lost<R: Responder<Answer = A>>(&mut self, group: u64, request: u64, answer: Option<A>) {
         match answer {
-            Some(answer) if request == 0 => self.answers.push(answer.lost()),
+            Some(answer) if request == 0 => self.answers.push(R::answer(Outcome::WriteLost(answer))),
             _ => self.drop_one(group, request, Reason::Lost, 0),
         }
     }
 
     /// The outcome of a proposal will never be known here.
-    pub fn unknown(&mut self, group: u64, request: u64, answer: Option<Answer>, text: &str) {
+    pub fn unknown<R: Responder<Answer = A>>(
+        &mut self,
+        group: u64,
+        request: u64,
+        answer: Option<A>,
+        text: &str,
+    ) {
         match answer {
-            Some(answer) if request == 0 => self.answers.push(answer.unknown()),
+            Some(answer) if request == 0 => self.answers.push(R::answer(Outcome::WriteUnknown(answer))),
             _ => self.event(group, "outcome_unknown", request, text),
         }
     }
@@ -270,7 +286,7 @@ impl Out {
     }
 
     /// Append the items of `later`.
-    pub fn absorb(&mut self, later: &mut Out, frame_bytes_max: usize) {
+    pub fn absorb(&mut self, later: &mut Out<A>, frame_bytes_max: usize) {
         self.messages.absorb(std::mem::take(&mut later.messages), frame_bytes_max);
         self.answers.append(&mut later.answers);
         self.snapshot_messages.append(&mut later.snapshot_messages);

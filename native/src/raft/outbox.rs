@@ -12,22 +12,21 @@ use super::clock::Clock;
 use super::delayed_entries::DelayedEntries;
 use super::out::{Applied, Out};
 use super::wire::Outbound;
-use crate::fast_path::answers::Answer;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 #[derive(Default)]
-pub struct Outbox {
+pub struct Outbox<A> {
     messages: Outbound,
-    answers: Vec<Answer>,
-    portions: VecDeque<Out>,
+    answers: Vec<A>,
+    portions: VecDeque<Out<A>>,
     delayed: DelayedEntries,
     portion_bytes: u64,
     frame_bytes_max: usize,
 }
 
-impl Outbox {
-    pub fn new(apply_delay: Duration, portion_bytes: u64, frame_bytes_max: usize) -> Outbox {
+impl<A: Default> Outbox<A> {
+    pub fn new(apply_delay: Duration, portion_bytes: u64, frame_bytes_max: usize) -> Outbox<A> {
         Outbox {
             delayed: DelayedEntries::new(apply_delay),
             portion_bytes,
@@ -51,7 +50,7 @@ impl Outbox {
     }
 
     /// Take everything out of `out`. False if all of it is delayed.
-    pub fn put(&mut self, out: &mut Out, clock: &Clock) -> bool {
+    pub fn put(&mut self, out: &mut Out<A>, clock: &Clock) -> bool {
         self.delayed.keep_back(out, clock);
         if out.is_empty() {
             return false;
@@ -61,7 +60,7 @@ impl Outbox {
     }
 
     /// Take all messages and the next portion. Delayed entries join the portions when they are due, or with `all`.
-    pub fn take(&mut self, all: bool, clock: &Clock) -> Out {
+    pub fn take(&mut self, all: bool, clock: &Clock) -> Out<A> {
         if all || self.delayed.due_at().is_some_and(|at| clock.now() >= at) {
             let mut late = Out::default();
             self.delayed.release(&mut late);
@@ -105,7 +104,7 @@ impl Outbox {
     }
 
     /// Take everything at once.
-    pub fn take_all(&mut self, clock: &Clock) -> Out {
+    pub fn take_all(&mut self, clock: &Clock) -> Out<A> {
         let mut all = self.take(true, clock);
         while all.more {
             let mut next = self.take(true, clock);
@@ -121,7 +120,7 @@ impl Outbox {
         taken.into_iter().map(|(_, frame)| frame).collect()
     }
 
-    fn add(&mut self, out: &mut Out) {
+    fn add(&mut self, out: &mut Out<A>) {
         self.messages.absorb(std::mem::take(&mut out.messages), self.frame_bytes_max);
         self.answers.append(&mut out.answers);
         if out.applied_bytes() <= self.portion_bytes {
@@ -141,7 +140,7 @@ impl Outbox {
     }
 
     /// Add to the last portion if it has room, or as a new one.
-    fn push(&mut self, out: &mut Out) {
+    fn push(&mut self, out: &mut Out<A>) {
         if out.is_empty() {
             return;
         }
@@ -172,20 +171,20 @@ mod tests {
         Outbox::new(Duration::ZERO, 300, 1 << 20) // three entries of a hundred bytes
     }
 
-    fn indexes(out: &Out) -> Vec<u64> {
+    fn indexes(out: &Out<()>) -> Vec<u64> {
         out.applies.iter().map(|applied| applied.index).collect()
     }
 
     #[test]
     fn entries_leave_in_portions_and_in_order_and_messages_at_once() {
         let (mut outbox, clock) = (outbox(), Clock::System);
-        let mut out = Out::default();
+        let mut out = Out::<()>::default();
         (2..10).for_each(|index| out.apply(entry(1, index)));
         out.event(1, "created", 0, "");
         out.event(1, "removed", 0, "");
         out.roles.push(RoleChange { group: 1, role: 1, term: 1, leader: 0 });
         assert!(outbox.put(&mut out, &clock) && out.is_empty());
-        let mut more = Out::default();
+        let mut more = Out::<()>::default();
         more.apply(entry(1, 10));
         more.apply(entry(1, 11));
         outbox.put(&mut more, &clock);
@@ -208,7 +207,7 @@ mod tests {
     #[test]
     fn an_entry_larger_than_a_portion_is_one() {
         let (mut outbox, clock) = (Outbox::new(Duration::ZERO, 1, 1 << 20), Clock::System);
-        let mut out = Out::default();
+        let mut out = Out::<()>::default();
         (2..5).for_each(|index| out.apply(entry(1, index)));
         outbox.put(&mut out, &clock);
         assert_eq!(indexes(&outbox.take(false, &clock)), vec![2]);

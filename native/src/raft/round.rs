@@ -16,6 +16,7 @@ use super::options::OUTBOX_BYTES_MAX;
 use super::out::{Applied, Out, Payload};
 use super::reads::ReadRequest;
 use super::record::{Base, Hard};
+use super::responder::Responder;
 use super::store::sorted;
 use raft::eraftpb::{Entry, EntryType, HardState, Message, Snapshot};
 use raft::Ready;
@@ -33,9 +34,9 @@ fn hard_of(state: &HardState) -> Hard {
     Hard { term: state.term, vote: state.vote, commit: state.commit }
 }
 
-impl Host {
+impl<R: Responder> Host<R> {
     /// Run rounds until nothing is ready, or the outbox is full. Returns their number.
-    pub fn drive(&mut self, publish: &mut dyn FnMut(&mut Out)) -> Result<u64, Fatal> {
+    pub fn drive(&mut self, publish: &mut dyn FnMut(&mut Out<R::Answer>)) -> Result<u64, Fatal> {
         let mut rounds = 0;
         while self.backlog_bytes + self.out.bytes() <= OUTBOX_BYTES_MAX && self.round(publish)? {
             rounds += 1;
@@ -44,7 +45,7 @@ impl Host {
     }
 
     /// Run one round. False if nothing was ready. `publish` gets what may leave before the sync.
-    pub(super) fn round(&mut self, publish: &mut dyn FnMut(&mut Out)) -> Result<bool, Fatal> {
+    pub(super) fn round(&mut self, publish: &mut dyn FnMut(&mut Out<R::Answer>)) -> Result<bool, Fatal> {
         let dirty = std::mem::take(&mut self.dirty);
         if dirty.is_empty() && !self.must_flush {
             return Ok(false);
@@ -84,7 +85,7 @@ impl Host {
         group.dirty = false;
         group.note_role(&mut self.out);
         group.note_wish(self.ticks, &self.options, &mut self.out);
-        if let Some(context) = group.reads.ask_for_gets(group.replica, self.incarnation, self.ticks) {
+        if let Some(context) = group.reads.ask_for_direct(group.replica, self.incarnation, self.ticks) {
             group.node.read_index(context);
         }
         if !*sync {
@@ -101,14 +102,14 @@ impl Host {
         }
         let mut ready = group.node.ready();
         for state in ready.take_read_states() {
-            let ReadRequest { reads, gets, .. } =
+            let ReadRequest { reads, direct, .. } =
                 group.reads.answered(group.replica, self.incarnation, &state.request_ctx);
-            if !reads.is_empty() || !gets.is_empty() {
+            if !reads.is_empty() || !direct.is_empty() {
                 group.read_index = group.read_index.max(state.index);
             }
             self.out.reads.extend(reads.into_iter().map(|read| (id, read, state.index)));
-            group.reads.hold(state.index, gets);
-            self.out.answers.extend(group.reads.take_held(group.delivered));
+            group.reads.hold(state.index, direct);
+            self.out.release_reads::<R>(group.reads.take_held(group.delivered));
         }
         group.send(ready.take_messages(), &self.options, &mut self.out);
         let mut installed = None;
@@ -170,7 +171,7 @@ impl Host {
         for entry in committed {
             group.deliver(entry, &mut self.out).map_err(Fatal::Broken)?;
         }
-        self.out.answers.extend(group.reads.take_held(group.delivered));
+        self.out.release_reads::<R>(group.reads.take_held(group.delivered));
         let last = group.node.raft.raft_log.last_index();
         group.node.advance_apply();
         if group.is_leader() && group.node.raft.raft_log.last_index() > last {
@@ -197,7 +198,7 @@ pub(super) fn changes_membership(entry: &Entry) -> bool {
     entry.entry_type == EntryType::EntryConfChangeV2
 }
 
-fn install(group: &mut Group, snapshot: Snapshot, out: &mut Out) -> Applied {
+fn install<R: Responder>(group: &mut Group<R>, snapshot: Snapshot, out: &mut Out<R::Answer>) -> Applied {
     let metadata = snapshot.get_metadata();
     let conf = sorted(metadata.get_conf_state().clone());
     let base = Base { index: metadata.index, term: metadata.term, conf: conf.clone() };
@@ -206,7 +207,7 @@ fn install(group: &mut Group, snapshot: Snapshot, out: &mut Out) -> Applied {
     group.delivered = index;
     group.installing = Some(index);
     for (request, answer) in group.pending.jumped_over(index) {
-        out.unknown(group.id, request, answer, "a snapshot covers the proposal's index");
+        out.unknown::<R>(group.id, request, answer, "a snapshot covers the proposal's index");
     }
     Applied { group: group.id, index, term, request: 0, payload: Payload::Snapshot(conf, snapshot.data) }
 }

@@ -9,6 +9,7 @@ use super::host::Host;
 use super::mailbox::{Command, Mailbox};
 use super::options::OUTBOX_BYTES_MAX;
 use super::out::Out;
+use super::responder::Responder;
 use crate::locks::lock;
 use std::io;
 use std::panic::{catch_unwind, AssertUnwindSafe};
@@ -32,18 +33,18 @@ pub fn guarded<T>(run: impl FnOnce() -> Result<T, Fatal>) -> Result<T, Fatal> {
 }
 
 /// The running thread, and the channel that returns the host after an orderly end.
-type Thread = (JoinHandle<()>, mpsc::Receiver<Option<Host>>);
+type Thread<R> = (JoinHandle<()>, mpsc::Receiver<Option<Host<R>>>);
 
-pub struct Runner {
-    pub mailbox: Arc<Mailbox>,
+pub struct Runner<R: Responder> {
+    pub mailbox: Arc<Mailbox<R>>,
     /// The host before `start` and after an orderly end.
-    host: Mutex<Option<Host>>,
-    thread: Mutex<Option<Thread>>,
+    host: Mutex<Option<Host<R>>>,
+    thread: Mutex<Option<Thread<R>>>,
     tick: Duration,
 }
 
-impl Runner {
-    pub fn new(host: Host, clock: Clock) -> io::Result<Runner> {
+impl<R: Responder> Runner<R> {
+    pub fn new(host: Host<R>, clock: Clock) -> io::Result<Runner<R>> {
         let mailbox = Arc::new(Mailbox::new(&host.options, clock)?);
         let tick = Duration::from_millis(host.options.tick_ms);
         Ok(Runner { mailbox, host: Mutex::new(Some(host)), thread: Mutex::default(), tick })
@@ -100,7 +101,7 @@ impl Runner {
     }
 
     /// Put a command into the inbox, or run it at once if the thread does not run yet.
-    pub fn send(&self, command: Command) -> Result<(), Fatal> {
+    pub fn send(&self, command: Command<R>) -> Result<(), Fatal> {
         if let Some(reason) = self.reason() {
             return Err(reason);
         }
@@ -115,10 +116,10 @@ impl Runner {
     /// Run something between two rounds, and wait for its result.
     pub fn ask<T: Send + 'static>(
         &self,
-        run: impl FnOnce(&mut Host) -> Result<T, Fatal> + Send + 'static,
+        run: impl FnOnce(&mut Host<R>) -> Result<T, Fatal> + Send + 'static,
     ) -> Result<T, Fatal> {
         let (sender, receiver) = mpsc::channel();
-        let task = move |host: &mut Host| {
+        let task = move |host: &mut Host<R>| {
             let answer = guarded(|| run(host));
             let fatal = answer.as_ref().err().cloned();
             // An error means that the caller no longer waits.
@@ -181,7 +182,7 @@ impl Runner {
     }
 }
 
-impl Drop for Runner {
+impl<R: Responder> Drop for Runner<R> {
     fn drop(&mut self) {
         self.stop(Duration::from_secs(10));
         // Even if the thread never ran: the links must release the mailbox.
@@ -189,11 +190,11 @@ impl Drop for Runner {
     }
 }
 
-pub(super) fn handle(host: &mut Host, command: Command) -> Result<(), Fatal> {
+pub(super) fn handle<R: Responder>(host: &mut Host<R>, command: Command<R>) -> Result<(), Fatal> {
     match command {
         Command::Propose(proposals) => host.propose(proposals),
-        Command::ProposePlain(puts) => host.propose_plain(puts),
-        Command::ReadPlain(gets) => host.read_plain(gets),
+        Command::ProposeDirect(writes) => host.propose_direct(writes),
+        Command::ReadDirect(reads) => host.read_direct(reads),
         Command::Step(frames) => frames.iter().for_each(|frame| host.step(frame)),
         Command::Unreachable(node_num) => host.report_unreachable(node_num),
         Command::Task(task) => return task(host),
@@ -201,10 +202,10 @@ pub(super) fn handle(host: &mut Host, command: Command) -> Result<(), Fatal> {
     Ok(())
 }
 
-fn run(mailbox: &Mailbox, tick: Duration) -> Result<(), Fatal> {
+fn run<R: Responder>(mailbox: &Mailbox<R>, tick: Duration) -> Result<(), Fatal> {
     let mut next_tick = Instant::now() + tick;
     let mut until = Instant::now();
-    let publish = &mut |out: &mut Out| mailbox.publish(out);
+    let publish = &mut |out: &mut Out<R::Answer>| mailbox.publish(out);
     loop {
         let commands = mailbox.wait(until);
         let mut held = lock(&mailbox.host);

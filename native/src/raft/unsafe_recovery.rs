@@ -14,12 +14,13 @@ use super::live_entries;
 use super::node_of;
 use super::out::Reason;
 use super::record::{Base, Hard};
+use super::responder::Responder;
 use super::store::Store;
 use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfState, Entry, EntryType};
 
-impl Host {
+impl<R: Responder> Host<R> {
     /// Replica `from` becomes `replica`, in a term above its own and above `term_min`. After its log come the change to
     /// one voter and the payloads, all of them committed. The change is durable at the event `recovered`. The inner
     /// error says why it was refused.
@@ -40,9 +41,9 @@ impl Host {
         }
         self.failpoints.pass(points::BEFORE_CREATE_RECORD)?;
         let Some(mut old) = self.groups.remove(&id) else { return Ok(Ok(())) };
-        self.out.drop_reads(id, old.reads.drop_all(), Reason::NoLeader, 0);
+        self.out.drop_reads::<R>(id, old.reads.drop_all(), Reason::NoLeader, 0);
         for (request, answer) in old.pending.jumped_over(u64::MAX) {
-            self.out.unknown(id, request, answer, "the group was recovered here");
+            self.out.unknown::<R>(id, request, answer, "the group was recovered here");
         }
         let store = old.store();
         let term = store.hard.term.max(old.node.raft.term).max(term_min) + 1;

@@ -4,11 +4,10 @@
 //! that.
 
 use super::status::{Status, INTERNAL, RESOURCE_EXHAUSTED};
+pub use crate::proto::PREFIX_BYTES;
 use bytes::{BufMut, Bytes, BytesMut};
 use std::io::{self, Read};
 
-/// The flag and the length in front of each message.
-pub const PREFIX_BYTES: usize = 5;
 pub const ACCEPT_ENCODING: &str = "identity,gzip,deflate,zstd,snappy";
 /// Longer messages are compressed and decompressed on another thread.
 pub const INLINE_BYTES_MAX: usize = 64 << 10;

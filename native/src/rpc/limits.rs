@@ -1,16 +1,9 @@
 //! The limits of a server, and their counters.
 
 use super::status::{Status, RESOURCE_EXHAUSTED};
+use crate::ranges::check_ranges;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
-
-/// Check options, each with its name, value, minimum and maximum. Err: the name of the wrong option, and its limits.
-pub fn check_ranges(options: &[(&str, u64, u64, u64)]) -> Result<(), String> {
-    let wrong = options.iter().find(|(_, value, least, most)| !(least..=most).contains(&value));
-    wrong.map_or(Ok(()), |(name, value, least, most)| {
-        Err(format!("{name} is {value}: it must be from {least} to {most}"))
-    })
-}
 
 #[derive(Debug, Clone)]
 pub struct Options {

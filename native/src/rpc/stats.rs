@@ -1,22 +1,9 @@
 //! The counters of a server, and its notices for the log: at most one for each kind of attack or fault.
 
 use crate::locks::lock;
+use crate::metrics::Count;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::Mutex;
-
-#[derive(Debug, Default)]
-pub struct Count(AtomicU64);
-
-impl Count {
-    pub fn add(&self, amount: u64) {
-        self.0.fetch_add(amount, Relaxed);
-    }
-
-    pub fn get(&self) -> u64 {
-        self.0.load(Relaxed)
-    }
-}
 
 /// Counters since the start of the server.
 #[derive(Debug, Default)]

@@ -2,11 +2,11 @@
 
 use crate::common::*;
 use flotta_native::fast_path::answers::Answer;
+use flotta_native::fast_path::host::{Command, Runner};
 use flotta_native::raft::clock::Clock;
 use flotta_native::raft::error::Fatal;
 use flotta_native::raft::guard::Change;
-use flotta_native::raft::mailbox::{Command, Links};
-use flotta_native::raft::runner::Runner;
+use flotta_native::raft::mailbox::Links;
 use flotta_native::raft::wire::Outbound;
 use raft::eraftpb::{Message, MessageType};
 use std::sync::{mpsc, Arc};
@@ -58,7 +58,7 @@ fn elections_and_membership_changes_never_sync_inline() {
 /// Reports the name of the thread that sends messages.
 struct Senders(mpsc::Sender<Option<String>>);
 
-impl Links for Senders {
+impl Links<Answer> for Senders {
     fn carry(&self, messages: &mut Outbound) {
         if !messages.take().is_empty() {
             self.0.send(std::thread::current().name().map(str::to_owned)).unwrap();

@@ -2,13 +2,14 @@
 
 use crate::common::*;
 use flotta_native::fast_path::answers::{Answer, ClientCall, Plan};
-use flotta_native::fast_path::gets::PlainGets;
+use flotta_native::fast_path::gets::FastPathGets;
+use flotta_native::fast_path::host::{Command, Mailbox, Out};
 use flotta_native::kv::entry::Write;
 use flotta_native::raft::clock::Clock;
 use flotta_native::raft::error::Fatal;
-use flotta_native::raft::mailbox::{Command, Links, Mailbox};
+use flotta_native::raft::mailbox::Links;
 use flotta_native::raft::options::Options;
-use flotta_native::raft::out::{Applied, Out, Payload, Reason, RoleChange};
+use flotta_native::raft::out::{Applied, Payload, Reason, RoleChange};
 use flotta_native::raft::wire::{decode, Outbound};
 use raft::eraftpb::MessageType;
 use std::sync::{Arc, Mutex};
@@ -179,7 +180,7 @@ fn who_writes_is_answered_by_the_host_before_the_leader_applies_it() {
     let applied = mailbox.poll().unwrap().applies;
     assert!(!mailbox.release(GROUP));
     assert_eq!(applied.len(), 1);
-    assert!(matches!(applied[0].payload, Payload::Told(_)) && applied[0].request == 7);
+    assert!(matches!(applied[0].payload, Payload::Answered(_)) && applied[0].request == 7);
     // What the proposer has not seen may have changed the shard.
     propose(&mut cluster, leader, 8);
     write(&mut cluster, leader, 9, last + 1);
@@ -200,7 +201,7 @@ fn gets_are_for_the_application_once_a_quorum_has_said_who_leads() {
     let links = Arc::new(Taking::default());
     mailbox.set_links(Some(links.clone()));
     let read = |cluster: &mut Cluster, node: u32, link: u64| {
-        cluster.host(node).read_plain(vec![PlainGets::new(GROUP, link)]);
+        cluster.host(node).read_direct(vec![FastPathGets::new(GROUP, link)]);
     };
     let told = || std::mem::take(&mut *links.answers.lock().unwrap());
     let last = cluster.host(leader).status(None)[0].last_index;
@@ -440,7 +441,7 @@ struct Taking {
     ended: Mutex<Vec<Fatal>>,
 }
 
-impl Links for Taking {
+impl Links<Answer> for Taking {
     fn carry(&self, messages: &mut Outbound) {
         self.frames.lock().unwrap().extend(messages.take_for(|node| node == 2));
     }

@@ -74,8 +74,8 @@ impl Run {
         for applied in &state.applies[from..] {
             let payload = match &applied.payload {
                 Payload::Normal(bytes)
-                | Payload::Told(bytes)
-                | Payload::Plain(bytes)
+                | Payload::Answered(bytes)
+                | Payload::Direct(bytes)
                 | Payload::Undecided(bytes, ..) => bytes.to_vec(),
                 Payload::Empty => Vec::new(),
                 Payload::Conf(conf) => format!("{conf:?}").into_bytes(),

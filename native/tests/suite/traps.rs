@@ -1,10 +1,11 @@
 //! The sixteen traps of driving raft 0.7.0, each as a test named after what would go wrong.
 
 use crate::common::*;
+use flotta_native::fast_path::host::Runner;
 use flotta_native::raft::clock::Clock;
 use flotta_native::raft::guard::Change;
 use flotta_native::raft::out::{Payload, Reason};
-use flotta_native::raft::runner::{guarded, Runner};
+use flotta_native::raft::runner::guarded;
 use flotta_native::raft::simdisk::SimDisk;
 use raft::eraftpb::{Entry, MessageType};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,9 +1,10 @@
 //! A cluster of hosts in manual mode, on simulated disks and a simulated network.
 
+use flotta_native::fast_path::host::Host;
 use flotta_native::raft::error::{Fatal, OpenError};
 use flotta_native::raft::failpoints::Failpoints;
 use flotta_native::raft::guard::Change;
-use flotta_native::raft::host::{GroupStatus, Host};
+use flotta_native::raft::host::GroupStatus;
 use flotta_native::raft::mix;
 use flotta_native::raft::options::Options;
 use flotta_native::raft::out::{Applied, Dropped, Event, Payload, SnapshotMessage};
