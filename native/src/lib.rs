@@ -26,6 +26,7 @@ pub mod proto;
 pub mod raft;
 pub mod ranges;
 pub mod rpc;
+pub mod schema;
 pub mod socket;
 pub mod tls;
 

@@ -124,9 +124,14 @@ pub fn number_bytes(field: u64, number: u64) -> usize {
 /// Write a field unless it is 0, as protobuf does.
 pub fn put_number(out: &mut Vec<u8>, field: u64, number: u64) {
     if number != 0 {
-        varint(out, field << 3);
-        varint(out, number);
+        put_optional(out, field, number);
     }
+}
+
+/// Write an `optional` field, which is present even if it is 0.
+pub fn put_optional(out: &mut Vec<u8>, field: u64, number: u64) {
+    varint(out, field << 3);
+    varint(out, number);
 }
 
 /// The length of a field that `put_bytes` writes.
@@ -149,6 +154,24 @@ pub fn put_bytes(out: &mut Vec<u8>, field: u64, bytes: &[u8]) {
 pub fn put_head(out: &mut Vec<u8>, field: u64, length: usize) {
     varint(out, field << 3 | 2);
     varint(out, length as u64);
+}
+
+/// Write a nested message with these fields.
+#[inline]
+pub fn put_message<const N: usize>(out: &mut Vec<u8>, field: u64, fields: [(u64, Value<'_>); N]) {
+    let lengths = fields.iter().map(|(field, value)| match value {
+        Value::Number(number) => number_bytes(*field, *number),
+        Value::Bytes(bytes) => bytes_bytes(*field, bytes.len()),
+    });
+    put_head(out, field, lengths.sum());
+    fields.iter().for_each(|(field, value)| put_value(out, *field, *value));
+}
+
+pub fn put_value(out: &mut Vec<u8>, field: u64, value: Value<'_>) {
+    match value {
+        Value::Number(number) => put_number(out, field, number),
+        Value::Bytes(bytes) => put_bytes(out, field, bytes),
+    }
 }
 
 #[cfg(test)]

@@ -6,7 +6,8 @@
 //! the log before a committed entry never changes.
 
 use super::ticket::Ticket;
-use crate::proto::{put_bytes, put_number, Fields, Value};
+use crate::proto::{bytes_in, number_in, put_bytes, put_number};
+use crate::schema::{code, reply, reply_frame};
 use std::sync::Arc;
 
 /// The common part of several proposals of a group. See `AnswerPlan` in `flotta_consensus/api.py`.
@@ -63,51 +64,45 @@ impl Answer {
     /// The answer if another entry was committed at the index of the write.
     pub fn lost(&self) -> Answer {
         self.ticket.iter().for_each(Ticket::note_lost);
-        self.refusal(9, "the storage node refused the request: lost") // UNAVAILABLE
+        self.refusal(code::UNAVAILABLE, "the storage node refused the request: lost")
     }
 
     /// The answer if the outcome stays unknown: a snapshot has replaced the index, the replica is removed, or it
     /// continues alone after an unsafe recovery. A change of leaders alone decides nothing.
     pub fn unknown(&self) -> Answer {
         self.ticket.iter().for_each(Ticket::note_unknown);
-        self.refusal(10, "the deadline passed; the write may have happened") // TIMEOUT
+        self.refusal(code::TIMEOUT, "the deadline passed; the write may have happened")
     }
 
     fn refusal(&self, code: u64, text: &str) -> Answer {
-        let reply = Fields(&self.frame).flatten().find_map(|(_, value)| value.bytes()).unwrap_or_default();
+        let reply = bytes_in(&self.frame, reply_frame::REPLIES);
         let mut refused = Vec::with_capacity(100);
-        for field in Fields(reply).flatten() {
-            match field {
-                (1, Value::Number(call)) => put_number(&mut refused, 1, call),
-                (10, Value::Bytes(shard_id)) => put_bytes(&mut refused, 10, shard_id),
-                _ => {}
-            }
-        }
-        put_number(&mut refused, 2, code);
-        put_bytes(&mut refused, 3, text.as_bytes());
+        put_number(&mut refused, reply::CALL, number_in(reply, reply::CALL));
+        put_bytes(&mut refused, reply::SHARD_ID, bytes_in(reply, reply::SHARD_ID));
+        put_number(&mut refused, reply::CODE, code);
+        put_bytes(&mut refused, reply::MESSAGE, text.as_bytes());
         Answer { link: self.link, frame: framed(&refused), ..Answer::default() }
     }
 }
 
 /// The answer to a put at this index.
 pub fn answer(asked: &ClientCall, index: u64, has_request_id: bool) -> Answer {
-    const OK: u64 = 1;
     let plan = &asked.plan;
     let revision = plan.revision_base + index;
     let mut reply = Vec::with_capacity(50 + plan.shard_id.len());
-    put_number(&mut reply, 1, asked.call);
-    put_number(&mut reply, 2, OK);
-    put_number(&mut reply, 5, revision);
-    put_bytes(&mut reply, 10, &plan.shard_id);
-    put_number(&mut reply, 13, revision);
-    put_number(&mut reply, 103, if has_request_id { plan.time_ms } else { 0 });
+    put_number(&mut reply, reply::CALL, asked.call);
+    put_number(&mut reply, reply::CODE, code::OK);
+    put_number(&mut reply, reply::VERSION, revision);
+    put_bytes(&mut reply, reply::SHARD_ID, &plan.shard_id);
+    put_number(&mut reply, reply::REVISION, revision);
+    put_number(&mut reply, reply::TIME_MS, if has_request_id { plan.time_ms } else { 0 });
     Answer { link: plan.link, frame: framed(&reply), revision, ..Answer::default() }
 }
 
 /// A `ReplyFrame` with one reply.
 fn framed(reply: &[u8]) -> Vec<u8> {
     let mut frame = Vec::with_capacity(reply.len() + 3);
-    put_bytes(&mut frame, 1, reply);
+    put_bytes(&mut frame, reply_frame::REPLIES, reply);
     frame
 }
 

@@ -9,17 +9,15 @@ use super::commit_request::{CommitRequest, ShardPart};
 use super::context::Caller;
 use super::job::Fate;
 use super::request::Kind;
-use crate::kv::commit_messages::{COMMITTED, CONFLICT, PREPARED};
-use crate::kv::entry::FINGERPRINT_BYTES;
 use crate::kv::ids::attempt_ms;
-use crate::proto::{bytes_in, number_in, put_bytes, put_number};
+use crate::proto::{bytes_in, number_in, put_bytes, put_message, put_number, Value};
+use crate::schema::{
+    attempt, code, cross_response, decide, finish, part_request, prepare, reply, status, verdict,
+    verdict_kind, FINGERPRINT_BYTES,
+};
 
-// The numbers of `kvdb.gateway.Status.Code`.
-const OK: u64 = 1;
-const TIMEOUT: u64 = 10;
-const INTERNAL: u64 = 11;
 /// No lane takes a `Finish` with this field, so it cannot overtake a prepare that waits for the node's Python.
-const EMPTY_DECISION: [u8; 2] = [2 << 3 | 2, 0];
+const EMPTY_DECISION: [u8; 2] = [(finish::DECISION as u8) << 3 | 2, 0];
 
 /// A shard that has answered a decide of Python, so all its replicas can log `kv.fence`.
 pub struct Home {
@@ -70,10 +68,10 @@ impl Attempt {
         let first_ms = attempt_ms(context.request_id.as_bytes()).filter(|_| others.len() > 1)?;
         let (home, mut attempt) = (others.remove(0), Vec::new());
         known.nonce = known.nonce.wrapping_add(1);
-        put_bytes(&mut attempt, 1, &[first_ms.to_be_bytes(), known.nonce.to_be_bytes()].concat());
-        put_number(&mut attempt, 2, home.route.group);
-        put_number(&mut attempt, 3, known.fence);
-        put_number(&mut attempt, 4, map_version);
+        put_bytes(&mut attempt, attempt::ID, &[first_ms.to_be_bytes(), known.nonce.to_be_bytes()].concat());
+        put_number(&mut attempt, attempt::HOME_GROUP, home.route.group);
+        put_number(&mut attempt, attempt::FENCE, known.fence);
+        put_number(&mut attempt, attempt::MAP_VERSION, map_version);
         Some(Attempt {
             stage: Kind::Prepare,
             request_id: context.request_id.into(),
@@ -111,23 +109,23 @@ impl Attempt {
     fn message_to(&self, part: &ShardPart) -> Vec<u8> {
         let mut message = Vec::new();
         if self.stage == Kind::Finish {
-            put_bytes(&mut message, 1, bytes_in(&self.attempt, 1));
-            put_bytes(&mut message, 2, &self.decision);
+            put_bytes(&mut message, finish::ATTEMPT_ID, bytes_in(&self.attempt, attempt::ID));
+            put_bytes(&mut message, finish::DECISION, &self.decision);
             if self.in_doubt && self.decision.is_empty() {
                 message.extend_from_slice(&EMPTY_DECISION);
             }
             return message;
         }
-        put_bytes(&mut message, 1, &self.attempt);
+        put_bytes(&mut message, part_request::ATTEMPT, &self.attempt);
         match self.stage {
-            Kind::Prepare => put_number(&mut message, 2, part.route.group),
-            _ => put_bytes(&mut message, 2, &part.key),
+            Kind::Prepare => put_number(&mut message, prepare::GROUP, part.route.group),
+            _ => put_bytes(&mut message, decide::KEY, &part.key),
         }
-        put_number(&mut message, 3, part.route.epoch());
-        put_bytes(&mut message, 4, if self.in_doubt { &[] } else { &part.txn });
+        put_number(&mut message, part_request::EPOCH, part.route.epoch());
+        put_bytes(&mut message, part_request::TXN, if self.in_doubt { &[] } else { &part.txn });
         if self.stage == Kind::Decide {
-            put_bytes(&mut message, 5, self.request_id.as_bytes());
-            put_bytes(&mut message, 6, &self.fingerprint);
+            put_bytes(&mut message, decide::REQUEST_ID, self.request_id.as_bytes());
+            put_bytes(&mut message, decide::FINGERPRINT, &self.fingerprint);
             message.extend_from_slice(&self.votes);
         }
         message
@@ -141,19 +139,26 @@ impl Attempt {
             Kind::Prepare => {
                 self.in_doubt = fates.iter().any(is_unknown);
                 self.others.retain(|_| {
-                    each.next().is_some_and(|fate| kind_of(fate) == PREPARED || is_unknown(fate))
+                    each.next()
+                        .is_some_and(|fate| kind_of(fate) == verdict_kind::PREPARED || is_unknown(fate))
                 });
-                if !may_decide || !fates.iter().all(|fate| matches!(kind_of(fate), PREPARED | CONFLICT)) {
+                if !may_decide
+                    || !fates
+                        .iter()
+                        .all(|fate| matches!(kind_of(fate), verdict_kind::PREPARED | verdict_kind::CONFLICT))
+                {
                     return Some(Outcome::NotCommitted);
                 }
-                fates.iter().for_each(|fate| put_bytes(&mut self.votes, 7, bytes_in(verdict_of(fate), 2)));
-                put_number(&mut self.votes, 8, u64::from(self.others.len() < fates.len()));
+                fates.iter().for_each(|fate| {
+                    put_bytes(&mut self.votes, decide::VOTES, bytes_in(verdict_of(fate), verdict::VOTE))
+                });
+                put_number(&mut self.votes, decide::HAS_CONFLICT, u64::from(self.others.len() < fates.len()));
                 self.stage = Kind::Decide;
                 None
             }
             Kind::Decide if self.in_doubt => {
                 match each.next().filter(|fate| kind_of(fate) != 0) {
-                    Some(fate) => self.decision = bytes_in(verdict_of(fate), 3).into(),
+                    Some(fate) => self.decision = bytes_in(verdict_of(fate), verdict::DECISION).into(),
                     None => self.stage = Kind::Decide,
                 }
                 None
@@ -170,19 +175,24 @@ impl Attempt {
         let mut message = Vec::new();
         if is_unknown(fate) {
             (self.stage, self.in_doubt) = (Kind::Decide, true);
-            put_number(&mut message, 2, TIMEOUT);
-            put_bytes(&mut message, 4, &self.attempt);
-            put_bytes(&mut message, 10, self.home.route.shard_id());
+            put_number(&mut message, reply::CODE, code::TIMEOUT);
+            put_bytes(&mut message, reply::VALUE, &self.attempt);
+            put_bytes(&mut message, reply::SHARD_ID, self.home.route.shard_id());
             return Outcome::Unknown(message);
         }
-        let (Some(reply), COMMITTED | CONFLICT) = (success(fate), kind_of(fate)) else {
+        let (Some(reply), verdict_kind::COMMITTED | verdict_kind::CONFLICT) = (success(fate), kind_of(fate))
+        else {
             return Outcome::NotCommitted;
         };
-        self.decision = bytes_in(verdict_of(fate), 3).into();
-        put_bytes(&mut message, 1, &[1 << 3, OK as u8]);
-        put_number(&mut message, 2, u64::from(kind_of(fate) == COMMITTED));
+        self.decision = bytes_in(verdict_of(fate), verdict::DECISION).into();
+        put_message(&mut message, cross_response::STATUS, [(status::CODE, Value::Number(code::OK))]);
+        put_number(
+            &mut message,
+            cross_response::SUCCEEDED,
+            u64::from(kind_of(fate) == verdict_kind::COMMITTED),
+        );
         message.extend_from_slice(&self.layouts);
-        put_number(&mut message, 6, number_in(reply, 103));
+        put_number(&mut message, cross_response::TIME_MS, number_in(reply, reply::TIME_MS));
         Outcome::Response(message)
     }
 }
@@ -190,14 +200,14 @@ impl Attempt {
 /// The reply, if its code is OK.
 pub fn success(fate: &Fate) -> Option<&[u8]> {
     match fate {
-        Fate::Replied(reply) if number_in(reply, 2) == OK => Some(reply),
+        Fate::Replied(reply) if number_in(reply, reply::CODE) == code::OK => Some(reply),
         _ => None,
     }
 }
 
 pub fn is_unknown(fate: &Fate) -> bool {
     match fate {
-        Fate::Replied(reply) => matches!(number_in(reply, 2), 0 | TIMEOUT | INTERNAL),
+        Fate::Replied(reply) => matches!(number_in(reply, reply::CODE), 0 | code::TIMEOUT | code::INTERNAL),
         Fate::Lost(_) => true,
         Fate::NotSent(_) => false,
     }
@@ -205,9 +215,9 @@ pub fn is_unknown(fate: &Fate) -> bool {
 
 /// Empty after a failure.
 fn verdict_of(fate: &Fate) -> &[u8] {
-    bytes_in(success(fate).unwrap_or_default(), 4)
+    bytes_in(success(fate).unwrap_or_default(), reply::VALUE)
 }
 
 fn kind_of(fate: &Fate) -> u64 {
-    number_in(verdict_of(fate), 1)
+    number_in(verdict_of(fate), verdict::KIND)
 }

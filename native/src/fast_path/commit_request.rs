@@ -5,9 +5,12 @@
 use super::context::Context;
 use super::request::Limits;
 use super::routes::{Route, Table};
-use crate::kv::entry::{blake2b, FINGERPRINT_BYTES};
+use crate::kv::entry::blake2b;
 use crate::kv::txn::SimpleTxn;
 use crate::proto::{bytes_in, once, put_bytes, put_number, Fields};
+use crate::schema::{
+    cross_layout, cross_request, cross_response, cross_table, txn, txn_item, FINGERPRINT_BYTES,
+};
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -35,9 +38,10 @@ impl<'a> CommitRequest<'a> {
         let (mut request, mut seen) = (CommitRequest::default(), 0);
         for field in Fields(message) {
             match field? {
-                (1, table) if request.tables.len() < TABLES_MAX => {
+                (cross_request::TABLES, table) if request.tables.len() < TABLES_MAX => {
                     let mut fields = Fields(table.bytes()?);
-                    let ((1, name), (2, txn), None) = (fields.next()??, fields.next()??, fields.next())
+                    let ((cross_table::NAME, name), (cross_table::TXN, txn), None) =
+                        (fields.next()??, fields.next()??, fields.next())
                     else {
                         return None;
                     };
@@ -47,8 +51,11 @@ impl<'a> CommitRequest<'a> {
                         .then_some(())?;
                     request.tables.push((name, txn));
                 }
-                (2, context) => request.context = once(&mut seen, 2).and(Context::read(context.bytes()?))?,
-                (41, ticket) => request.ticket = ticket.number()?,
+                (cross_request::CTX, context) => {
+                    request.context =
+                        once(&mut seen, cross_request::CTX).and(Context::read(context.bytes()?))?
+                }
+                (cross_request::TICKET, ticket) => request.ticket = ticket.number()?,
                 _ => return None,
             }
         }
@@ -60,9 +67,9 @@ impl<'a> CommitRequest<'a> {
         let mut whole = Vec::new();
         for (name, txn) in &self.tables {
             let mut table = Vec::new();
-            put_bytes(&mut table, 1, name.as_bytes());
-            put_bytes(&mut table, 2, txn);
-            put_bytes(&mut whole, 1, &table);
+            put_bytes(&mut table, cross_table::NAME, name.as_bytes());
+            put_bytes(&mut table, cross_table::TXN, txn);
+            put_bytes(&mut whole, cross_request::TABLES, &table);
         }
         blake2b(b"cross-shard", [&whole[..]])
     }
@@ -74,7 +81,10 @@ impl<'a> CommitRequest<'a> {
             let table = tables.get(*name)?;
             for (field, item) in Fields(txn).flatten() {
                 let item = item.bytes()?;
-                let key = bytes_in(if field == 1 { item } else { Fields(item).next()??.1.bytes()? }, 1);
+                let key = bytes_in(
+                    if field == txn::COMPARES { item } else { Fields(item).next()??.1.bytes()? },
+                    txn_item::KEY,
+                );
                 let route = table.route(key)?;
                 let place =
                     parts.iter().position(|part| Arc::ptr_eq(&part.route, route)).unwrap_or(parts.len());
@@ -89,9 +99,9 @@ impl<'a> CommitRequest<'a> {
                 put_bytes(&mut parts[place].txn, field, item);
             }
             let mut layout = Vec::new();
-            put_bytes(&mut layout, 1, table.writable_id.as_ref()?.as_bytes());
-            put_number(&mut layout, 2, parts.last()?.route.shard_count);
-            put_bytes(&mut layouts, 3, &layout);
+            put_bytes(&mut layout, cross_layout::TABLE_ID, table.writable_id.as_ref()?.as_bytes());
+            put_number(&mut layout, cross_layout::SHARD_COUNT, parts.last()?.route.shard_count);
+            put_bytes(&mut layouts, cross_response::TABLES, &layout);
         }
         Some((parts, layouts))
     }

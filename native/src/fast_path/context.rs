@@ -3,11 +3,7 @@
 //! Invariant: a context that `flotta_cluster/request_checks.py` refuses is `None`, and Python reports the error.
 
 use crate::proto::{once, Fields};
-
-const REQUEST_ID_BYTES_MAX: usize = 256;
-const NAME_BYTES_MAX: usize = 256;
-/// Python shortens a longer trace state.
-const STATE_BYTES_MAX: usize = 512;
+use crate::schema::{request_context, NAME_BYTES_MAX, REQUEST_ID_BYTES_MAX, STATE_CHARS_MAX};
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Context<'a> {
@@ -37,11 +33,11 @@ impl<'a> Context<'a> {
             let (number, value) = field?;
             once(&mut seen, number)?;
             let (found, bytes_max) = match number {
-                1 => (&mut context.request_id, REQUEST_ID_BYTES_MAX),
-                2 => (&mut context.caller.tenant, NAME_BYTES_MAX),
-                3 => (&mut context.caller.principal, NAME_BYTES_MAX),
-                4 => (&mut context.trace.parent, usize::MAX),
-                100 => (&mut context.trace.state, usize::MAX),
+                request_context::REQUEST_ID => (&mut context.request_id, REQUEST_ID_BYTES_MAX),
+                request_context::TENANT_ID => (&mut context.caller.tenant, NAME_BYTES_MAX),
+                request_context::PRINCIPAL => (&mut context.caller.principal, NAME_BYTES_MAX),
+                request_context::TRACEPARENT => (&mut context.trace.parent, usize::MAX),
+                request_context::TRACESTATE => (&mut context.trace.state, usize::MAX),
                 _ => return None,
             };
             // Protobuf refuses text that is not UTF-8.
@@ -50,7 +46,8 @@ impl<'a> Context<'a> {
         if !is_sampled(context.trace.parent) {
             context.trace = Trace::default(); // no span is made for it
         }
-        (context.trace.state.len() <= STATE_BYTES_MAX).then_some(context)
+        // Python shortens a longer trace state.
+        (context.trace.state.len() <= STATE_CHARS_MAX).then_some(context)
     }
 }
 

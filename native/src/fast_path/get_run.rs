@@ -2,16 +2,15 @@
 //!
 //! `reads/turn_reads.py` does the same for STRONG reads, in more steps and with more copies of a value.
 
+use super::gets::{put_barrier, shard_of};
 use crate::kv::stored::{data_key, Head, ROW_HEAD};
-use crate::proto::{number_bytes, put_bytes, put_head, put_number, Fields, Value};
+use crate::proto::{put_bytes, put_head, put_number, Fields, Value};
+use crate::schema::{code, guarantee, operation, operation_frame, read_barrier, reply, reply_frame};
 
 /// Limit for one part, whose rows are in memory together.
 const GETS_MAX: usize = 32;
 /// A frame takes another reply only if its bytes and the next value are no more than this together.
 const FRAME_BYTES: usize = 1 << 20;
-const OK: u64 = 1;
-const NOT_FOUND: u64 = 3;
-const LINEARIZABLE: u64 = 1;
 
 struct Get {
     call: u64,
@@ -53,8 +52,10 @@ impl GetRun {
         let mut run = GetRun::default();
         for field in Fields(frame) {
             match field? {
-                (1, Value::Bytes(operation)) => run.add(operation)?,
-                (2, Value::Bytes(barrier)) => run.barriers.push(read_barrier(barrier)?),
+                (operation_frame::OPERATIONS, Value::Bytes(operation)) => run.add(operation)?,
+                (operation_frame::BARRIERS, Value::Bytes(barrier)) => {
+                    run.barriers.push(read_barrier(barrier)?)
+                }
                 _ => return None,
             }
         }
@@ -62,16 +63,16 @@ impl GetRun {
     }
 
     fn add(&mut self, operation: &[u8]) -> Option<()> {
-        let shard_id = std::str::from_utf8(super::gets::shard_of(operation)?).ok()?;
+        let shard_id = std::str::from_utf8(shard_of(operation)?).ok()?;
         let (mut get, mut epoch, mut key) = (Get { call: 0, head_only: false }, 0, &b""[..]);
         for field in Fields(operation) {
             match field? {
-                (1, Value::Number(call)) => get.call = call,
-                (4, Value::Number(number)) => epoch = number,
-                (5, Value::Bytes(found)) => key = found,
-                (13, Value::Number(flag)) => get.head_only = flag != 0,
-                (30, _) => {
-                    put_bytes(&mut self.scans, 1, operation);
+                (operation::CALL, Value::Number(call)) => get.call = call,
+                (operation::EPOCH, Value::Number(number)) => epoch = number,
+                (operation::KEY, Value::Bytes(found)) => key = found,
+                (operation::HEAD_ONLY, Value::Number(flag)) => get.head_only = flag != 0,
+                (operation::SCAN, _) => {
+                    put_bytes(&mut self.scans, operation_frame::OPERATIONS, operation);
                     return Some(());
                 }
                 _ => {}
@@ -92,7 +93,7 @@ impl GetRun {
         let part = &mut self.parts[place];
         part.gets.push(get);
         part.keys.push(data_key(key));
-        put_head(&mut part.operations, 1, operation.len());
+        put_head(&mut part.operations, operation_frame::OPERATIONS, operation.len());
         part.operations.extend_from_slice(operation);
         Some(())
     }
@@ -103,9 +104,7 @@ impl GetRun {
         let mut frame: Vec<u8> =
             parts.flat_map(|part| &part.operations).chain(&self.scans).copied().collect();
         for (group, index) in self.barriers.iter().filter(|_| !self.scans.is_empty()) {
-            put_head(&mut frame, 2, number_bytes(1, *group) + number_bytes(2, *index));
-            put_number(&mut frame, 1, *group);
-            put_number(&mut frame, 2, *index);
+            put_barrier(&mut frame, *group, *index);
         }
         frame
     }
@@ -115,8 +114,8 @@ fn read_barrier(message: &[u8]) -> Option<(u64, u64)> {
     let mut barrier = (0, 0);
     for field in Fields(message) {
         match field? {
-            (1, Value::Number(group)) => barrier.0 = group,
-            (2, Value::Number(index)) => barrier.1 = index,
+            (read_barrier::GROUP_ID, Value::Number(group)) => barrier.0 = group,
+            (read_barrier::INDEX, Value::Number(index)) => barrier.1 = index,
             _ => return None,
         }
     }
@@ -140,10 +139,9 @@ impl Part {
                 Some(row) => Some((Head::of(row)?, &row[ROW_HEAD..])),
                 None => None,
             };
-            let ends = |head: &Head, now_ms: u64| (1..=now_ms).contains(&head.expire_ms);
-            let found = found.filter(|(head, _)| !ends(head, group_ms));
+            let found = found.filter(|(head, _)| !head.is_expired(group_ms));
             if found.is_some_and(|(head, _)| {
-                head.expire_ms != 0 && wall_ms.is_none_or(|now_ms| ends(&head, now_ms))
+                head.expire_ms != 0 && wall_ms.is_none_or(|now_ms| head.is_expired(now_ms))
             }) {
                 return None;
             }
@@ -163,27 +161,29 @@ impl Part {
 impl<'a> Replies<'a> {
     fn add(&mut self, get: &Get, shard_id: &[u8], found: Option<(Head, &'a [u8])>, revision: u64) {
         let (mut before, mut after, mut value) = (Vec::with_capacity(24), Vec::with_capacity(90), &b""[..]);
-        put_number(&mut before, 1, get.call);
+        put_number(&mut before, reply::CALL, get.call);
         match found {
             Some((head, stored)) => {
-                put_number(&mut before, 2, OK);
+                put_number(&mut before, reply::CODE, code::OK);
                 if !get.head_only && !stored.is_empty() {
                     value = stored;
-                    put_head(&mut before, 4, value.len());
+                    put_head(&mut before, reply::VALUE, value.len());
                 }
                 let times = [head.version, head.create_ms, head.update_ms, head.expire_ms];
-                (5..).zip(times).for_each(|(field, number)| put_number(&mut after, field, number));
+                (reply::VERSION..=reply::EXPIRE_TIME_MS)
+                    .zip(times)
+                    .for_each(|(field, number)| put_number(&mut after, field, number));
             }
             None => {
                 self.absent += 1;
-                put_number(&mut before, 2, NOT_FOUND);
-                put_bytes(&mut before, 3, b"key does not exist");
+                put_number(&mut before, reply::CODE, code::NOT_FOUND);
+                put_bytes(&mut before, reply::MESSAGE, b"key does not exist");
             }
         }
-        put_bytes(&mut after, 10, shard_id);
-        put_number(&mut after, 13, revision);
-        put_number(&mut after, 15, LINEARIZABLE);
-        put_head(&mut self.around, 1, before.len() + value.len() + after.len());
+        put_bytes(&mut after, reply::SHARD_ID, shard_id);
+        put_number(&mut after, reply::REVISION, revision);
+        put_number(&mut after, reply::GUARANTEE, guarantee::LINEARIZABLE);
+        put_head(&mut self.around, reply_frame::REPLIES, before.len() + value.len() + after.len());
         self.around.extend_from_slice(&before);
         if !value.is_empty() {
             self.values.push((self.around.len(), value));

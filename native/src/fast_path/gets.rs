@@ -7,11 +7,8 @@
 
 use super::answers::Answer;
 use super::ticket::Ticket;
-use crate::proto::{put_head, put_number, Fields, Value};
-
-const GET: u64 = 1;
-const SCAN: u64 = 4;
-const STRONG: u64 = 1;
+use crate::proto::{put_message, Fields, Value};
+use crate::schema::{consistency, kind, operation, operation_frame, read_barrier};
 
 /// The gets of one frame for one shard.
 #[derive(Default)]
@@ -35,26 +32,31 @@ impl FastPathGets {
 
     /// Give the gets to the application with a barrier: a state that has applied the entry at `index` can answer them.
     pub fn behind(mut self, index: u64) -> Answer {
-        let mut barrier = Vec::with_capacity(22);
-        put_number(&mut barrier, 1, self.group);
-        put_number(&mut barrier, 2, index);
-        put_head(&mut self.operations, 2, barrier.len());
-        self.operations.extend_from_slice(&barrier);
+        put_barrier(&mut self.operations, self.group, index);
         Answer { has_barrier: true, ..self.unasked() }
     }
 }
 
+pub fn put_barrier(frame: &mut Vec<u8>, group: u64, index: u64) {
+    let fields =
+        [(read_barrier::GROUP_ID, Value::Number(group)), (read_barrier::INDEX, Value::Number(index))];
+    put_message(frame, operation_frame::BARRIERS, fields);
+}
+
 /// The shard of an operation, if that is a plain get or a STRONG scan.
 pub fn shard_of(operation: &[u8]) -> Option<&[u8]> {
-    let (mut kind, mut shard_id, mut expected) = (0, None, GET);
+    let (mut kind, mut shard_id, mut expected) = (0, None, kind::GET);
     for field in Fields(operation) {
         match field? {
-            (2, Value::Number(number)) => kind = number,
-            (3, Value::Bytes(found)) => shard_id = Some(found),
-            (10, Value::Number(consistency)) if consistency <= STRONG => {}
-            (30, Value::Bytes(_)) => expected = SCAN,
-            // The call, the epoch, the key, the deadline, whether the value is wanted, and the trace.
-            (1 | 4 | 7 | 13, Value::Number(_)) | (5 | 8 | 9, Value::Bytes(_)) => {}
+            (operation::KIND, Value::Number(number)) => kind = number,
+            (operation::SHARD_ID, Value::Bytes(found)) => shard_id = Some(found),
+            (operation::CONSISTENCY, Value::Number(consistency)) if consistency <= consistency::STRONG => {}
+            (operation::SCAN, Value::Bytes(_)) => expected = kind::SCAN,
+            (
+                operation::CALL | operation::EPOCH | operation::DEADLINE_MS | operation::HEAD_ONLY,
+                Value::Number(_),
+            )
+            | (operation::KEY | operation::TRACEPARENT | operation::TRACESTATE, Value::Bytes(_)) => {}
             _ => return None,
         }
     }
@@ -64,7 +66,7 @@ pub fn shard_of(operation: &[u8]) -> Option<&[u8]> {
 #[cfg(test)]
 pub mod tests {
     use super::*;
-    use crate::proto::put_bytes;
+    use crate::proto::{put_bytes, put_number};
 
     pub fn gets(link: u64) -> FastPathGets {
         FastPathGets { operations: b"\x0a\x01x".to_vec(), ..FastPathGets::new(4, link) }
@@ -83,14 +85,17 @@ pub mod tests {
             let mut operation = Vec::new();
             put_bytes(&mut operation, 3, b"s");
             put_bytes(&mut operation, 5, b"key");
-            for (field, number) in [(2, GET)].iter().chain(more) {
+            for (field, number) in [(2, kind::GET)].iter().chain(more) {
                 put_number(&mut operation, *field, *number);
             }
             operation
         };
-        assert_eq!(shard_of(&get(&[(1, 7), (4, 2), (7, 900), (10, STRONG), (13, 1)])), Some(&b"s"[..]));
-        assert_eq!(shard_of(&[get(&[(2, SCAN)]), b"\xf2\x01\x00".to_vec()].concat()), Some(&b"s"[..]));
-        for other in [(2, 2), (2, SCAN), (10, 2), (11, 1), (12, 5), (14, 9), (99, 1)] {
+        assert_eq!(
+            shard_of(&get(&[(1, 7), (4, 2), (7, 900), (10, consistency::STRONG), (13, 1)])),
+            Some(&b"s"[..])
+        );
+        assert_eq!(shard_of(&[get(&[(2, kind::SCAN)]), b"\xf2\x01\x00".to_vec()].concat()), Some(&b"s"[..]));
+        for other in [(2, 2), (2, kind::SCAN), (10, 2), (11, 1), (12, 5), (14, 9), (99, 1)] {
             assert_eq!(shard_of(&get(&[other])), None, "{other:?}");
         }
         assert_eq!(shard_of(b"\x10\x01"), None, "no shard");

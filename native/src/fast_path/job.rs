@@ -5,8 +5,8 @@ use super::reply::Reply;
 use super::request::Kind;
 use super::router::Commit;
 use super::routes::Route;
-use crate::proto::PREFIX_BYTES;
-use crate::proto::{put_head, varint_bytes};
+use crate::proto::{put_head, varint_bytes, PREFIX_BYTES};
+use crate::schema::batch_response;
 use bytes::Bytes;
 use std::sync::Arc;
 
@@ -129,7 +129,7 @@ impl<T> Job<T> {
                 item.clear();
                 reply.put_into(&mut item, part.kind, &part.key, part.route.shard_count);
                 let head_bytes = varint_bytes((part.kind as u64) << 3) + varint_bytes(item.len() as u64);
-                put_head(&mut out, 1, head_bytes + item.len());
+                put_head(&mut out, batch_response::RESULTS, head_bytes + item.len());
                 put_head(&mut out, part.kind as u64, item.len());
                 out.extend_from_slice(&item);
             } else {

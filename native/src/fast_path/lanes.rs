@@ -16,6 +16,7 @@ use super::puts::Put;
 use super::ticket::{InWork, Ticket};
 use crate::proto::{Fields, Value};
 use crate::raft::error::Fatal;
+use crate::schema::{operation, operation_frame};
 use bytes::Bytes;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -113,7 +114,7 @@ impl Lanes {
             let raw = &before[..before.len() - fields.0.len()];
             let operation = match field {
                 None => break,
-                Some(Some((1, Value::Bytes(operation)))) => operation,
+                Some(Some((operation_frame::OPERATIONS, Value::Bytes(operation)))) => operation,
                 // Python reports the error.
                 Some(_) => return Sorted::nothing(body),
             };
@@ -191,7 +192,7 @@ impl Lanes {
 }
 
 fn is_traced(operation: &[u8]) -> bool {
-    Fields(operation).flatten().any(|(field, _)| field == 8)
+    Fields(operation).flatten().any(|(field, _)| field == operation::TRACEPARENT)
 }
 
 pub struct Sorted {

@@ -130,7 +130,7 @@ impl LogTail {
 mod tests {
     use super::*;
     use crate::kv::entry::tests::{encode, named, put};
-    use crate::kv::ids::SKEW_MS;
+    use crate::schema::SKEW_MS;
     use std::sync::Arc;
 
     const NOW_MS: u64 = 1 << 40;

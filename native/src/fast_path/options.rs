@@ -3,14 +3,8 @@
 //! Invariant: options that `flotta_cluster/request_checks.py` refuses are `None`, and Python reports the error.
 //! Only a missing request id is left to `request.rs`.
 
-use crate::kv::entry::TTL_MS_MAX;
 use crate::proto::{once, Fields};
-
-const STRONG: u64 = 1;
-const EVENTUAL: u64 = 2;
-const READ_YOUR_WRITES: u64 = 1;
-const LOW_LATENCY: u64 = 2;
-const DURABILITY_MAX: u64 = 3;
+use crate::schema::{consistency, durability, operation, read_mode, read_options, write_options, TTL_MS_MAX};
 
 /// The states that a read may see. The default is STRONG: a state with all acknowledged writes.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -31,16 +25,16 @@ impl ReadOptions {
             let (number, value) = field?;
             once(&mut seen, number)?;
             let (found, most) = match number {
-                1 => (&mut options.consistency, EVENTUAL),
-                2 => (&mut options.mode, LOW_LATENCY),
-                3 => (&mut options.staleness_ms_max, u64::from(u32::MAX)),
-                100 => (&mut options.revision, u64::MAX),
-                101 => (&mut options.shard_count, u64::from(u32::MAX)),
+                read_options::CONSISTENCY => (&mut options.consistency, consistency::EVENTUAL),
+                read_options::READ_MODE => (&mut options.mode, read_mode::LOW_LATENCY),
+                read_options::MAX_STALENESS_MS => (&mut options.staleness_ms_max, u64::from(u32::MAX)),
+                read_options::SESSION_REVISION => (&mut options.revision, u64::MAX),
+                read_options::SESSION_SHARD_COUNT => (&mut options.shard_count, u64::from(u32::MAX)),
                 _ => return None,
             };
             *found = value.number().filter(|number| *number <= most)?;
         }
-        if options.revision != 0 && options.mode != READ_YOUR_WRITES {
+        if options.revision != 0 && options.mode != read_mode::READ_YOUR_WRITES {
             return None;
         }
         Some(if options.is_strong() { ReadOptions::default() } else { options })
@@ -49,9 +43,9 @@ impl ReadOptions {
     /// Whether the read is a STRONG one, as `demand` in `reads/guarantees.py` decides.
     fn is_strong(&self) -> bool {
         match (self.consistency, self.mode) {
-            (STRONG, _) => true,
-            (_, READ_YOUR_WRITES) => self.revision == 0,
-            (consistency, _) => consistency != EVENTUAL,
+            (consistency::STRONG, _) => true,
+            (_, read_mode::READ_YOUR_WRITES) => self.revision == 0,
+            (consistency, _) => consistency != consistency::EVENTUAL,
         }
     }
 
@@ -66,16 +60,21 @@ impl ReadOptions {
 
     /// Whether a follower may serve the read.
     pub fn any_replica(&self) -> bool {
-        self.consistency == EVENTUAL
+        self.consistency == consistency::EVENTUAL
     }
 
     pub fn wants_the_quickest(&self) -> bool {
-        self.mode == LOW_LATENCY
+        self.mode == read_mode::LOW_LATENCY
     }
 
     /// The fields for a `flotta.storage.v1.Operation`.
     pub fn fields(&self) -> [(u64, u64); 4] {
-        [(10, self.consistency), (11, self.mode), (12, self.staleness_ms_max), (14, self.revision)]
+        [
+            (operation::CONSISTENCY, self.consistency),
+            (operation::READ_MODE, self.mode),
+            (operation::MAX_STALENESS_MS, self.staleness_ms_max),
+            (operation::SESSION_REVISION, self.revision),
+        ]
     }
 }
 
@@ -97,11 +96,11 @@ impl WriteOptions {
             once(&mut seen, number)?;
             let value = value.number()?;
             match number {
-                1 if value <= DURABILITY_MAX => {}
-                2 => options.has_id = value != 0,
-                3 if value <= TTL_MS_MAX => options.ttl_ms = value,
-                4 => options.if_version_equals = value,
-                5 => options.if_not_exists = value != 0,
+                write_options::DURABILITY if value <= durability::WAL_ASYNC => {}
+                write_options::REQUIRE_IDEMPOTENCY => options.has_id = value != 0,
+                write_options::TTL_MS if value <= TTL_MS_MAX => options.ttl_ms = value,
+                write_options::IF_VERSION_EQUALS => options.if_version_equals = value,
+                write_options::IF_NOT_EXISTS => options.if_not_exists = value != 0,
                 _ => return None,
             }
         }
@@ -115,7 +114,11 @@ impl WriteOptions {
 
     /// The fields for a `flotta.storage.v1.Operation`.
     pub fn fields(&self) -> [(u64, u64); 3] {
-        [(20, self.ttl_ms), (21, self.if_version_equals), (22, u64::from(self.if_not_exists))]
+        [
+            (operation::TTL_MS, self.ttl_ms),
+            (operation::IF_VERSION_EQUALS, self.if_version_equals),
+            (operation::IF_NOT_EXISTS, u64::from(self.if_not_exists)),
+        ]
     }
 }
 

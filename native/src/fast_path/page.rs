@@ -8,16 +8,16 @@
 use super::context::{Caller, Context};
 use super::options::ReadOptions;
 use super::reply::Reply;
-use super::request::{Kind, Request, KEY_BYTES_MAX};
+use super::request::{Kind, Request};
 use super::routes::Table;
 use super::ticket::{InWork, Ticket};
 use crate::hash::{self, tag};
-use crate::proto::{bytes_bytes, number_bytes, once, put_bytes, put_head, put_number, Fields};
+use crate::proto::{once, put_bytes, put_head, put_message, put_number, Fields, Value};
+use crate::schema::{
+    code, read_options, scan_part, scan_range, scan_request, scan_response, shard_read, status, COUNT_ROWS,
+    KEY_BYTES_MAX, PAGE_BYTES_DEFAULT, ROWS_DEFAULT,
+};
 use std::sync::Arc;
-
-const ROWS_DEFAULT: u64 = 1_000;
-const PAGE_BYTES_DEFAULT: u64 = 1 << 20;
-const COUNT_ROWS: u64 = 1 << 16;
 
 /// The limits of pages, and the memory that is reserved for them here and in Python.
 #[derive(Debug, Default)]
@@ -69,17 +69,26 @@ impl Page {
             let (number, value) = field?;
             once(&mut seen, number)?;
             match number {
-                1 => {
+                scan_request::CTX => {
                     let context = Context::read(value.bytes()?)?;
                     (request.caller, request.trace) = (context.caller, context.trace);
                 }
-                2..=4 => {
-                    keys[number as usize - 2] = value.bytes().filter(|key| key.len() <= KEY_BYTES_MAX)?
+                scan_request::PREFIX..=scan_request::END => {
+                    keys[(number - scan_request::PREFIX) as usize] =
+                        value.bytes().filter(|key| key.len() <= KEY_BYTES_MAX)?
                 }
-                5..=9 => numbers[number as usize - 5] = value.number()?,
-                10 => token = value.bytes().filter(|token| token.len() <= 2 * KEY_BYTES_MAX)?,
-                // A scan has no session, whose fields begin at 100.
-                11 if Fields(value.bytes()?).flatten().all(|(number, _)| number < 100) => {
+                scan_request::REVERSE..=scan_request::LIMIT_BYTES => {
+                    numbers[(number - scan_request::REVERSE) as usize] = value.number()?
+                }
+                scan_request::PAGE_TOKEN => {
+                    token = value.bytes().filter(|token| token.len() <= 2 * KEY_BYTES_MAX)?
+                }
+                // A scan has no session, whose fields come last.
+                scan_request::OPTIONS
+                    if Fields(value.bytes()?)
+                        .flatten()
+                        .all(|(number, _)| number < read_options::SESSION_REVISION) =>
+                {
                     request.read = ReadOptions::read(value.bytes()?)?;
                 }
                 _ => return None,
@@ -116,10 +125,12 @@ impl Page {
             return None;
         }
         let mut range = Vec::with_capacity(start.len() + end.len() + 24);
-        put_bytes(&mut range, 1, &start);
-        put_bytes(&mut range, 2, &end);
+        put_bytes(&mut range, scan_range::START, &start);
+        put_bytes(&mut range, scan_range::END, &end);
         let numbers = [reverse, keys_only, count_only, rows, bytes];
-        (3..).zip(numbers).for_each(|(field, number)| put_number(&mut range, field, number));
+        (scan_range::REVERSE..=scan_range::BYTES_MAX)
+            .zip(numbers)
+            .for_each(|(field, number)| put_number(&mut range, field, number));
         let page = Page {
             is_within_one_tag: is_within_one_tag(&start, &end),
             start,
@@ -152,25 +163,29 @@ impl Page {
     /// Write the `flotta.kv.v1.ScanResponse` for a reply that has a `flotta.storage.v1.ScanPart`.
     pub fn put_response(&self, out: &mut Vec<u8>, reply: &Reply<'_>) -> Option<()> {
         reply.is_done().then_some(())?;
-        put_bytes(out, 1, b"\x08\x01"); // the status OK
-        let (mut rest, mut shard_id, mut numbers) = (&b""[..], &b""[..], [0; 11]);
+        put_message(out, scan_response::STATUS, [(status::CODE, Value::Number(code::OK))]);
+        let (mut rest, mut shard_id) = (&b""[..], &b""[..]);
+        let [mut count, mut shard_index, mut shard_count, mut revision, mut guarantee] = [0; 5];
         let (mut rows, mut bytes) = (0, 0);
         for field in Fields(reply.value) {
             match field? {
-                (2, _) => {} // each entry has its key, too
-                (3, entry) => {
+                (scan_part::KEYS, _) => {} // each entry has its key, too
+                (scan_part::ENTRIES, entry) => {
                     let entry = entry.bytes()?;
-                    put_head(out, 2, entry.len());
+                    put_head(out, scan_response::ENTRIES, entry.len());
                     out.extend_from_slice(entry);
                     (rows, bytes) = (rows + 1, bytes + entry.len() as u64);
                 }
-                (5, value) => rest = value.bytes()?,
-                (8, value) => shard_id = value.bytes()?,
-                (number @ (4 | 6 | 7 | 9 | 10), value) => numbers[number as usize] = value.number()?,
+                (scan_part::REST, value) => rest = value.bytes()?,
+                (scan_part::SHARD_ID, value) => shard_id = value.bytes()?,
+                (scan_part::COUNT, value) => count = value.number()?,
+                (scan_part::SHARD_INDEX, value) => shard_index = value.number()?,
+                (scan_part::SHARD_COUNT, value) => shard_count = value.number()?,
+                (scan_part::REVISION, value) => revision = value.number()?,
+                (scan_part::GUARANTEE, value) => guarantee = value.number()?,
                 _ => return None,
             }
         }
-        let [_, _, _, _, count, _, shard_index, shard_count, _, revision, guarantee] = numbers;
         let table = table_of(shard_id);
         let has_all_keys = shard_count == 1
             || (self.is_within_one_tag
@@ -182,16 +197,14 @@ impl Page {
         if !has_all_keys || is_stuck || !fits || self.token_table.as_ref().is_some_and(|id| id != table) {
             return None;
         }
-        put_number(out, 3, count);
-        put_bytes(out, 4, &token_of(&self.identity, table, rest)?);
-        put_head(
-            out,
-            5,
-            bytes_bytes(1, shard_id.len()) + number_bytes(2, revision) + number_bytes(3, guarantee),
-        );
-        put_bytes(out, 1, shard_id);
-        put_number(out, 2, revision);
-        put_number(out, 3, guarantee);
+        put_number(out, scan_response::COUNT, count);
+        put_bytes(out, scan_response::NEXT_PAGE_TOKEN, &token_of(&self.identity, table, rest)?);
+        let shard = [
+            (shard_read::SHARD_ID, Value::Bytes(shard_id)),
+            (shard_read::REVISION, Value::Number(revision)),
+            (shard_read::GUARANTEE, Value::Number(guarantee)),
+        ];
+        put_message(out, scan_response::SHARDS, shard);
         Some(())
     }
 }

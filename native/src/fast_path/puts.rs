@@ -5,25 +5,17 @@
 
 use super::lanes::Lane;
 use crate::kv::commit_messages::{read_finish, Decide, Part};
-use crate::kv::entry::{Write, FORMAT, KEY_BYTES_MAX, TTL_MS_MAX};
+use crate::kv::entry::{Write, FORMAT};
 use crate::kv::ids::attempt_ms;
 use crate::kv::txn::{txn_entry, SimpleTxn};
-use crate::proto::{put_bytes, put_number, Fields, Value};
+use crate::proto::{bytes_of, put_bytes, put_number, Fields, Value};
+use crate::schema::{kind, operation, operation_frame, KEY_BYTES_MAX, TTL_MS_MAX};
 
 /// Python checks longer request ids.
-const REQUEST_ID_BYTES_MAX: usize = 64;
-const PUT: u64 = 2;
-const DELETE: u64 = 3;
-const TXN: u64 = 5;
-const PREPARE: u64 = 19;
-const DECIDE: u64 = 20;
-const FINISH: u64 = 21;
+const SHORT_ID_BYTES_MAX: usize = 64;
 
 fn writes_in(frame: &[u8]) -> impl Iterator<Item = Put<'_>> {
-    Fields(frame)
-        .flatten()
-        .filter(|(field, _)| *field == 1)
-        .filter_map(|(_, value)| Put::read(value.bytes()?))
+    bytes_of(frame, operation_frame::OPERATIONS).filter_map(Put::read)
 }
 
 /// How many writes of an `OperationFrame` a lane could take.
@@ -37,12 +29,16 @@ pub fn without_values(frame: &[u8]) -> Vec<u8> {
     for put in writes_in(frame) {
         let mut operation =
             Vec::with_capacity(20 + put.shard_id.len() + put.key.len() + put.request_id.len());
-        put_number(&mut operation, 1, put.call);
-        put_number(&mut operation, 2, put.kind);
-        for (field, text) in [(3, put.shard_id), (5, put.key), (23, put.request_id)] {
+        put_number(&mut operation, operation::CALL, put.call);
+        put_number(&mut operation, operation::KIND, put.kind);
+        for (field, text) in [
+            (operation::SHARD_ID, put.shard_id),
+            (operation::KEY, put.key),
+            (operation::REQUEST_ID, put.request_id),
+        ] {
             put_bytes(&mut operation, field, text);
         }
-        put_bytes(&mut out, 1, &operation);
+        put_bytes(&mut out, operation_frame::OPERATIONS, &operation);
     }
     out
 }
@@ -67,38 +63,39 @@ impl<'a> Put<'a> {
         let mut put = Put::default();
         for field in Fields(operation) {
             match field? {
-                (1, Value::Number(call)) => put.call = call,
-                (2, Value::Number(kind)) => put.kind = kind,
-                (3, Value::Bytes(shard_id)) => put.shard_id = shard_id,
-                (4, Value::Number(epoch)) => put.epoch = epoch,
-                (5, Value::Bytes(key)) => put.key = key,
-                (6, Value::Bytes(value)) => put.value = value,
+                (operation::CALL, Value::Number(call)) => put.call = call,
+                (operation::KIND, Value::Number(kind)) => put.kind = kind,
+                (operation::SHARD_ID, Value::Bytes(shard_id)) => put.shard_id = shard_id,
+                (operation::EPOCH, Value::Number(epoch)) => put.epoch = epoch,
+                (operation::KEY, Value::Bytes(key)) => put.key = key,
+                (operation::VALUE, Value::Bytes(value)) => put.value = value,
                 // The gateway watches the deadline, and a trace changes nothing.
-                (7, Value::Number(_)) | (8 | 9, Value::Bytes(_)) => {}
-                (20, Value::Number(ttl_ms)) if ttl_ms <= TTL_MS_MAX => put.ttl_ms = ttl_ms,
-                (21, Value::Number(version)) => put.if_version_equals = version,
-                (22, Value::Number(flag)) => put.if_not_exists = flag != 0,
-                (23, Value::Bytes(request_id)) => put.request_id = request_id,
+                (operation::DEADLINE_MS, Value::Number(_))
+                | (operation::TRACEPARENT | operation::TRACESTATE, Value::Bytes(_)) => {}
+                (operation::TTL_MS, Value::Number(ttl_ms)) if ttl_ms <= TTL_MS_MAX => put.ttl_ms = ttl_ms,
+                (operation::IF_VERSION_EQUALS, Value::Number(version)) => put.if_version_equals = version,
+                (operation::IF_NOT_EXISTS, Value::Number(flag)) => put.if_not_exists = flag != 0,
+                (operation::REQUEST_ID, Value::Bytes(request_id)) => put.request_id = request_id,
                 // A ticket has no reservation to end, because a shard with reservations has no open lane.
-                (40, Value::Number(_)) => {}
+                (operation::TICKET, Value::Number(_)) => {}
                 _ => return None,
             }
         }
         let is_valid = match put.kind {
-            PUT => !put.if_not_exists || put.if_version_equals == 0,
-            DELETE => !put.if_not_exists && put.ttl_ms == 0 && put.value.is_empty(),
-            kind => matches!(kind, TXN | PREPARE | DECIDE | FINISH),
+            kind::PUT => !put.if_not_exists || put.if_version_equals == 0,
+            kind::DELETE => !put.if_not_exists && put.ttl_ms == 0 && put.value.is_empty(),
+            kind => matches!(kind, kind::TXN | kind::PREPARE | kind::DECIDE | kind::FINISH),
         };
         let is_routed =
-            put.epoch != 0 && (put.kind == FINISH || (1..=KEY_BYTES_MAX).contains(&put.key.len()));
+            put.epoch != 0 && (put.kind == kind::FINISH || (1..=KEY_BYTES_MAX).contains(&put.key.len()));
         let id_fits =
-            put.request_id.len() <= REQUEST_ID_BYTES_MAX && std::str::from_utf8(put.request_id).is_ok();
+            put.request_id.len() <= SHORT_ID_BYTES_MAX && std::str::from_utf8(put.request_id).is_ok();
         (is_valid && is_routed && id_fits).then_some(put)
     }
 
     /// Whether the result does not depend on the stored row.
     pub fn is_plain(&self) -> bool {
-        self.kind == PUT && !self.if_not_exists && self.if_version_equals == 0
+        self.kind == kind::PUT && !self.if_not_exists && self.if_version_equals == 0
     }
 
     /// Whether the lane takes writes of this kind, shape and size.
@@ -106,10 +103,10 @@ impl<'a> Put<'a> {
         let txn_fits = |txn: SimpleTxn<'_>| lane.takes_txns && txn.longest_value() <= lane.value_bytes_max;
         let part_fits = |part: Part<'_>| lane.takes_parts && part.group == lane.group && txn_fits(part.txn);
         match self.kind {
-            TXN => SimpleTxn::read(self.value).is_some_and(txn_fits),
-            PREPARE => Part::of_prepare(self.value).is_some_and(part_fits),
-            DECIDE => Decide::read(self.value).is_some_and(|decide| part_fits(decide.part)),
-            FINISH => lane.takes_parts && read_finish(self.value).is_some(),
+            kind::TXN => SimpleTxn::read(self.value).is_some_and(txn_fits),
+            kind::PREPARE => Part::of_prepare(self.value).is_some_and(part_fits),
+            kind::DECIDE => Decide::read(self.value).is_some_and(|decide| part_fits(decide.part)),
+            kind::FINISH => lane.takes_parts && read_finish(self.value).is_some(),
             _ => self.value.len() <= lane.value_bytes_max,
         }
     }
@@ -128,13 +125,13 @@ impl<'a> Put<'a> {
         let step =
             |name: &[u8]| [&[FORMAT][..], &stamp_ms.to_be_bytes(), &[name.len() as u8], name, value].concat();
         match self.kind {
-            TXN => return txn_entry(stamp_ms, epoch, key, request_id, value),
-            PREPARE => return step(b"kv.prepare@2"),
-            DECIDE => return step(b"kv.decide@2"),
-            FINISH => return step(b"kv.finish@1"),
+            kind::TXN => return txn_entry(stamp_ms, epoch, key, request_id, value),
+            kind::PREPARE => return step(b"kv.prepare@2"),
+            kind::DECIDE => return step(b"kv.decide@2"),
+            kind::FINISH => return step(b"kv.finish@1"),
             _ => {}
         }
-        let (delete, fingerprint) = (self.kind == DELETE, &[][..]);
+        let (delete, fingerprint) = (self.kind == kind::DELETE, &[][..]);
         Write {
             stamp_ms,
             epoch,

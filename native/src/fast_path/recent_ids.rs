@@ -7,7 +7,7 @@
 //! Invariant: an id counts as new only if that is certain. If two ids have the same hash, the shard's rows are looked
 //! up.
 
-use crate::kv::ids::SKEW_MS;
+use crate::schema::SKEW_MS;
 use std::collections::hash_map::DefaultHasher;
 use std::collections::{HashSet, VecDeque};
 use std::hash::{Hash, Hasher};

@@ -2,10 +2,10 @@
 //! handles refusals and unusual replies.
 
 use super::request::Kind;
-use crate::proto::{bytes_bytes, number_bytes, put_bytes, put_head, put_number, Fields};
-
-const OK: u64 = 1;
-const NOT_FOUND: u64 = 3;
+use crate::kv::scan::put_key_value;
+use crate::kv::stored::Head;
+use crate::proto::{put_message, put_number, Fields, Value};
+use crate::schema::{code, commit_response, get_response, key_response, reply, status, write_response};
 
 /// A `flotta.storage.v1.Reply` to a request that was done, or found no such key.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -29,25 +29,26 @@ impl<'a> Reply<'a> {
         for field in Fields(message) {
             let (number, value) = field?;
             match number {
-                2 => reply.code = value.number()?,
-                3 => reply.message = value.bytes()?,
-                4 => reply.value = value.bytes()?,
-                5 => reply.version = value.number()?,
-                6..=8 => reply.times_ms[number as usize - 6] = value.number()?,
-                10 => reply.shard_id = value.bytes()?,
-                13 => reply.revision = value.number()?,
-                15 => reply.guarantee = value.number()?,
-                103 => reply.time_ms = value.number()?,
-                // The call, and whether an earlier attempt was done.
-                1 | 14 => {}
+                reply::CODE => reply.code = value.number()?,
+                reply::MESSAGE => reply.message = value.bytes()?,
+                reply::VALUE => reply.value = value.bytes()?,
+                reply::VERSION => reply.version = value.number()?,
+                reply::CREATE_TIME_MS => reply.times_ms[0] = value.number()?,
+                reply::UPDATE_TIME_MS => reply.times_ms[1] = value.number()?,
+                reply::EXPIRE_TIME_MS => reply.times_ms[2] = value.number()?,
+                reply::SHARD_ID => reply.shard_id = value.bytes()?,
+                reply::REVISION => reply.revision = value.number()?,
+                reply::GUARANTEE => reply.guarantee = value.number()?,
+                reply::TIME_MS => reply.time_ms = value.number()?,
+                reply::CALL | reply::DUPLICATE => {}
                 _ => return None,
             }
         }
-        matches!(reply.code, OK | NOT_FOUND).then_some(reply)
+        matches!(reply.code, code::OK | code::NOT_FOUND).then_some(reply)
     }
 
     pub fn is_done(&self) -> bool {
-        self.code == OK
+        self.code == code::OK
     }
 
     pub fn response_bytes_max(&self, key: &[u8]) -> usize {
@@ -57,45 +58,35 @@ impl<'a> Reply<'a> {
     /// Write the response to a request of this kind. `shard_count`: the number of shards of the table.
     pub fn put_into(&self, out: &mut Vec<u8>, kind: Kind, key: &[u8], shard_count: u64) {
         let message = if self.is_done() { &b""[..] } else { self.message };
-        put_head(
-            out,
-            1,
-            number_bytes(1, self.code) + bytes_bytes(2, message.len()) + bytes_bytes(4, self.shard_id.len()),
-        );
-        put_number(out, 1, self.code);
-        put_bytes(out, 2, message);
-        put_bytes(out, 4, self.shard_id);
+        let status = [
+            (status::CODE, Value::Number(self.code)),
+            (status::MESSAGE, Value::Bytes(message)),
+            (status::SHARD_ID, Value::Bytes(self.shard_id)),
+        ];
+        put_message(out, key_response::STATUS, status);
         if kind == Kind::Txn {
-            put_number(out, 5, shard_count);
-            put_number(out, 6, self.time_ms);
+            put_number(out, commit_response::SHARD_COUNT, shard_count);
+            put_number(out, commit_response::TIME_MS, self.time_ms);
             out.extend_from_slice(self.value); // the other fields of the `CommitResponse`
             return;
         }
         if !self.is_done() {
-            put_number(out, 100, self.revision);
-            put_number(out, 102, shard_count);
+            put_number(out, key_response::REVISION, self.revision);
+            put_number(out, key_response::SHARD_COUNT, shard_count);
             return;
         }
-        put_number(out, 102, shard_count);
+        put_number(out, key_response::SHARD_COUNT, shard_count);
         if kind == Kind::Get {
-            self.put_row(out, key);
-            put_number(out, 100, self.revision);
-            put_number(out, 101, self.guarantee);
+            let [create_ms, update_ms, expire_ms] = self.times_ms;
+            let head = Head { version: self.version, create_ms, update_ms, expire_ms };
+            put_key_value(out, get_response::KV, key, self.value, &head, None);
+            put_number(out, key_response::REVISION, self.revision);
+            put_number(out, get_response::GUARANTEE, self.guarantee);
         } else {
-            put_number(out, 2, self.version);
-            put_number(out, 100, self.revision);
-            put_number(out, 103, self.time_ms);
+            put_number(out, write_response::VERSION, self.version);
+            put_number(out, key_response::REVISION, self.revision);
+            put_number(out, write_response::TIME_MS, self.time_ms);
         }
-    }
-
-    fn put_row(&self, out: &mut Vec<u8>, key: &[u8]) {
-        let [create_ms, update_ms, expire_ms] = self.times_ms;
-        let numbers = [(3, self.version), (4, create_ms), (5, update_ms), (6, expire_ms)];
-        let of_numbers: usize = numbers.iter().map(|(field, number)| number_bytes(*field, *number)).sum();
-        put_head(out, 2, bytes_bytes(1, key.len()) + bytes_bytes(2, self.value.len()) + of_numbers);
-        put_bytes(out, 1, key);
-        put_bytes(out, 2, self.value);
-        numbers.iter().for_each(|(field, number)| put_number(out, *field, *number));
     }
 }
 

@@ -7,25 +7,28 @@ use super::options::{ReadOptions, WriteOptions};
 use super::page::{Page, Pages};
 use crate::kv::txn::SimpleTxn;
 use crate::proto::{bytes_bytes, number_bytes, once, put_bytes, put_head, put_number, Fields};
+use crate::schema::{
+    batch_item, batch_request, delete_request, get_request, key_request, kind, operation, operation_frame,
+    put_request, table_batch, table_scan, txn_request, KEY_BYTES_MAX,
+};
 use std::collections::HashSet;
-
-pub const KEY_BYTES_MAX: usize = 1024;
 
 /// The numbers are those of `flotta.storage.v1.OperationKind`, and of the fields in a batch item.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+#[repr(u64)]
 pub enum Kind {
     #[default]
-    Get = 1,
-    Put = 2,
-    Delete = 3,
+    Get = batch_item::GET,
+    Put = batch_item::PUT,
+    Delete = batch_item::DELETE,
     /// Never in a batch.
-    Scan = 4,
+    Scan = kind::SCAN,
     /// A simple transaction. Never in a batch.
-    Txn = 5,
+    Txn = kind::TXN,
     /// The steps of a transaction across shards.
-    Prepare = 19,
-    Decide = 20,
-    Finish = 21,
+    Prepare = kind::PREPARE,
+    Decide = kind::DECIDE,
+    Finish = kind::FINISH,
 }
 
 impl Kind {
@@ -123,11 +126,12 @@ pub fn read(method: Method, message: &[u8], limits: Limits) -> Option<TableReque
     }
     let mut table = None;
     let mut requests = Vec::with_capacity(1);
-    let first = if method.names_table { 2 } else { 1 };
+    // A single request for a table has the field numbers of a batch.
+    let first = if method.names_table { table_batch::ITEMS } else { batch_request::ITEMS };
     if method.names_table || method.is_batch() {
         for field in Fields(message) {
             match field? {
-                (1, name) if method.names_table && table.is_none() => {
+                (table_batch::TABLE, name) if method.names_table && table.is_none() => {
                     table = Some(std::str::from_utf8(name.bytes()?).ok()?);
                 }
                 (number, item) if number == first && requests.len() < limits.items_max => {
@@ -154,7 +158,9 @@ pub fn read_scan<'a>(
     let (mut table, mut scan) = (None, message);
     if method.names_table {
         let mut fields = Fields(message);
-        let ((1, name), (2, inner), None) = (fields.next()??, fields.next()??, fields.next()) else {
+        let ((table_scan::TABLE, name), (table_scan::SCAN, inner), None) =
+            (fields.next()??, fields.next()??, fields.next())
+        else {
             return None;
         };
         (table, scan) = (Some(std::str::from_utf8(name.bytes()?).ok()?), inner.bytes()?);
@@ -171,10 +177,10 @@ fn read_commit(message: &[u8], limits: Limits) -> Option<TableRequests<'_>> {
         let (number, content) = field?;
         once(&mut seen, number)?;
         match number {
-            1 => table = Some(std::str::from_utf8(content.bytes()?).ok()?),
-            2 => context = Context::read(content.bytes()?)?,
-            3 => value = content.bytes()?,
-            40 => ticket = content.number()?,
+            txn_request::TABLE => table = Some(std::str::from_utf8(content.bytes()?).ok()?),
+            txn_request::CTX => context = Context::read(content.bytes()?)?,
+            txn_request::TXN => value = content.bytes()?,
+            txn_request::TICKET => ticket = content.number()?,
             _ => return None,
         }
     }
@@ -213,17 +219,21 @@ impl<'a> Request<'a> {
             let (number, value) = field?;
             once(&mut seen, number)?;
             match (kind, number) {
-                (_, 1) => {
+                (_, key_request::CTX) => {
                     let context = Context::read(value.bytes()?)?;
                     (request.request_id, request.caller) = (context.request_id, context.caller);
                     request.trace = context.trace;
                 }
-                (_, 2) => request.key = value.bytes()?,
-                (Kind::Put, 3) => request.value = value.bytes()?,
-                (Kind::Get, 3) => request.read = ReadOptions::read(value.bytes()?)?,
-                (Kind::Get, 4) => request.head_only = value.number()? != 0,
-                (Kind::Put, 4) => request.write = WriteOptions::read(value.bytes()?, false)?,
-                (Kind::Delete, 3) => request.write = WriteOptions::read(value.bytes()?, true)?,
+                (_, key_request::KEY) => request.key = value.bytes()?,
+                (Kind::Put, put_request::VALUE) => request.value = value.bytes()?,
+                (Kind::Get, get_request::OPTIONS) => request.read = ReadOptions::read(value.bytes()?)?,
+                (Kind::Get, get_request::HEAD_ONLY) => request.head_only = value.number()? != 0,
+                (Kind::Put, put_request::OPTIONS) => {
+                    request.write = WriteOptions::read(value.bytes()?, false)?
+                }
+                (Kind::Delete, delete_request::OPTIONS) => {
+                    request.write = WriteOptions::read(value.bytes()?, true)?
+                }
                 _ => return None,
             }
         }
@@ -252,11 +262,11 @@ impl<'a> Request<'a> {
     pub fn put_into(&self, frame: &mut Vec<u8>, head: &[u8], call: u64, deadline_ms: u64) {
         let [consistency, mode, staleness, revision] = self.read.fields();
         let [ttl, version, absence] = self.write.fields();
-        let head_only = (13, u64::from(self.head_only));
+        let head_only = (operation::HEAD_ONLY, u64::from(self.head_only));
         let numbers = [
-            (1, call),
-            (2, self.kind as u64),
-            (7, deadline_ms),
+            (operation::CALL, call),
+            (operation::KIND, self.kind as u64),
+            (operation::DEADLINE_MS, deadline_ms),
             head_only,
             consistency,
             mode,
@@ -265,19 +275,19 @@ impl<'a> Request<'a> {
             ttl,
             version,
             absence,
-            (40, self.ticket),
+            (operation::TICKET, self.ticket),
         ];
         let is_scan = self.kind == Kind::Scan;
         let texts = [
-            (5, if is_scan { &[][..] } else { self.key }),
-            (if is_scan { 30 } else { 6 }, self.value),
-            (8, self.trace.parent.as_bytes()),
-            (9, self.trace.state.as_bytes()),
-            (23, self.request_id.as_bytes()),
+            (operation::KEY, if is_scan { &[][..] } else { self.key }),
+            (if is_scan { operation::SCAN } else { operation::VALUE }, self.value),
+            (operation::TRACEPARENT, self.trace.parent.as_bytes()),
+            (operation::TRACESTATE, self.trace.state.as_bytes()),
+            (operation::REQUEST_ID, self.request_id.as_bytes()),
         ];
         let of_numbers: usize = numbers.iter().map(|(field, number)| number_bytes(*field, *number)).sum();
         let of_texts: usize = texts.iter().map(|(field, text)| bytes_bytes(*field, text.len())).sum();
-        put_head(frame, 1, head.len() + of_numbers + of_texts);
+        put_head(frame, operation_frame::OPERATIONS, head.len() + of_numbers + of_texts);
         frame.extend_from_slice(head);
         numbers.iter().for_each(|(field, number)| put_number(frame, *field, *number));
         texts.iter().for_each(|(field, text)| put_bytes(frame, *field, text));

@@ -21,6 +21,7 @@ use super::reply::Reply;
 use super::request::{read, read_scan, Kind, Limits, Method, Request};
 use super::routes::Table;
 use crate::proto::{Fields, Value};
+use crate::schema::{reply, reply_frame};
 use bytes::Bytes;
 pub use commits::Commit;
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -234,7 +235,7 @@ impl<T> Router<T> {
             match fields.next() {
                 None => break,
                 Some(None) => return body, // Python reports the error
-                Some(Some((1, Value::Bytes(reply)))) if number_of(reply) % 2 == 1 => {
+                Some(Some((reply_frame::REPLIES, Value::Bytes(reply)))) if number_of(reply) % 2 == 1 => {
                     ours.push((number_of(reply), body.slice_ref(reply)));
                 }
                 Some(Some(_)) => rest.extend_from_slice(&before[..before.len() - fields.0.len()]),
@@ -432,7 +433,7 @@ fn are_admitted(rates: &mut Rates, asked: &[Request<'_>], now_us: u64) -> bool {
 
 fn number_of(reply: &[u8]) -> u64 {
     let found = Fields(reply).find_map(|field| match field {
-        Some((1, Value::Number(number))) => Some(number),
+        Some((reply::CALL, Value::Number(number))) => Some(number),
         _ => None,
     });
     found.unwrap_or(0)

@@ -2,6 +2,7 @@
 
 use crate::hash::shard_index;
 use crate::proto::{bytes_in, number_in};
+use crate::schema::operation;
 use std::sync::Arc;
 
 #[derive(Debug, Default)]
@@ -19,11 +20,11 @@ pub struct Route {
 
 impl Route {
     pub fn shard_id(&self) -> &[u8] {
-        bytes_in(&self.head, 3)
+        bytes_in(&self.head, operation::SHARD_ID)
     }
 
     pub fn epoch(&self) -> u64 {
-        number_in(&self.head, 4)
+        number_in(&self.head, operation::EPOCH)
     }
 }
 

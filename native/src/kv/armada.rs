@@ -1,6 +1,7 @@
 //! Turns the rows that other clients get into those of Armada's clients (`faces/regatta/chunks.py`).
 
 use crate::proto::{bytes_bytes, put_bytes, put_head, varint_bytes, Fields, Value};
+use crate::schema::{armada_key_value, armada_range, key_value};
 
 /// The size of an unfinished response, and its limits. `limit` 0: any number of rows.
 #[derive(Clone, Copy)]
@@ -16,8 +17,8 @@ fn parts(entry: &[u8]) -> Option<(&[u8], &[u8])> {
     let (mut key, mut value) = (&[][..], &[][..]);
     for field in Fields(entry) {
         match field? {
-            (1, Value::Bytes(bytes)) => key = bytes,
-            (2, Value::Bytes(bytes)) => value = bytes,
+            (key_value::KEY, Value::Bytes(bytes)) => key = bytes,
+            (key_value::VALUE, Value::Bytes(bytes)) => value = bytes,
             (_, Value::Number(_)) => break, // only numbers follow
             _ => return None,
         }
@@ -42,10 +43,11 @@ pub fn pack<'a>(
         if is_full || chunk.rows != 0 && more >= chunk.bytes_max {
             break;
         }
-        let size = bytes_bytes(1, key.len()) + bytes_bytes(4, value.len());
-        put_head(&mut out, 3, size);
-        put_bytes(&mut out, 1, key);
-        put_bytes(&mut out, 4, value);
+        let size =
+            bytes_bytes(armada_key_value::KEY, key.len()) + bytes_bytes(armada_key_value::VALUE, value.len());
+        put_head(&mut out, armada_range::KVS, size);
+        put_bytes(&mut out, armada_key_value::KEY, key);
+        put_bytes(&mut out, armada_key_value::VALUE, value);
         chunk.rows += 1;
         chunk.bytes += 1 + varint_bytes(size as u64) + size;
         taken += 1;

@@ -83,7 +83,7 @@ impl CallRows {
         if self.heads.len() != self.keys.len() || values.len() != self.put.len() {
             return None;
         }
-        let lives = |head: &Head| head.expire_ms == 0 || head.expire_ms > now_ms;
+        let lives = |head: &Head| !head.is_expired(now_ms);
         let version = |place: usize| self.heads[place].filter(lives).map_or(0, |head| head.version);
         let as_read = self.read.iter().all(|(place, seen)| version(*place) == *seen)
             && self.read_after.iter().all(|place| version(*place) == before && before != 0);

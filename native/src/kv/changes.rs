@@ -3,6 +3,7 @@
 
 use super::entry::Write;
 use crate::proto::{bytes_bytes, put_bytes, put_head, put_number};
+use crate::schema::{change, change_row, shard_changes};
 
 /// A run of writes as a shard's history keeps it. `created_ms`: the creation time of the row that each write put.
 /// `refused`: the positions of the writes that changed nothing, in order. `before_ms`: the group time before the run.
@@ -57,25 +58,29 @@ pub fn tell(record: &Record<'_>, mut wanted: Wanted) -> Option<Told> {
         wanted.bytes = wanted.bytes.saturating_sub(size);
         wanted.is_empty = false;
         row.clear();
-        put_bytes(&mut row, 1, write.key);
-        put_bytes(&mut row, 2, value);
+        put_bytes(&mut row, change_row::KEY, write.key);
+        put_bytes(&mut row, change_row::VALUE, value);
         if write.delete {
-            put_number(&mut row, 3, 1);
+            put_number(&mut row, change_row::DELETED, 1);
         } else {
             let expire_ms = if write.ttl_ms == 0 { 0 } else { now_ms.checked_add(write.ttl_ms)? };
-            put_number(&mut row, 4, revision);
-            put_number(&mut row, 5, *created_ms);
-            put_number(&mut row, 6, now_ms);
-            put_number(&mut row, 7, expire_ms);
+            put_number(&mut row, change_row::VERSION, revision);
+            put_number(&mut row, change_row::CREATE_TIME_MS, *created_ms);
+            put_number(&mut row, change_row::UPDATE_TIME_MS, now_ms);
+            put_number(&mut row, change_row::EXPIRE_TIME_MS, expire_ms);
         }
         change.clear();
-        put_number(&mut change, 1, wanted.shard_index.into());
-        put_number(&mut change, 2, wanted.shard_count.into());
-        put_number(&mut change, 3, revision);
-        put_number(&mut change, 4, now_ms);
-        put_head(&mut told.messages, 1, change.len() + bytes_bytes(5, row.len()));
+        put_number(&mut change, change::SHARD_INDEX, wanted.shard_index.into());
+        put_number(&mut change, change::SHARD_COUNT, wanted.shard_count.into());
+        put_number(&mut change, change::REVISION, revision);
+        put_number(&mut change, change::TIME_MS, now_ms);
+        put_head(
+            &mut told.messages,
+            shard_changes::CHANGES,
+            change.len() + bytes_bytes(change::ROWS, row.len()),
+        );
         told.messages.extend_from_slice(&change);
-        put_bytes(&mut told.messages, 5, &row);
+        put_bytes(&mut told.messages, change::ROWS, &row);
         told.count += 1;
         told.bytes += size;
         told.last = revision;

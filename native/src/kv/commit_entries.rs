@@ -4,14 +4,17 @@
 //! Invariant: rows and results are those of `part_commands.py` and `home_commands.py`; a test compares both. `None`
 //! leaves the entry to them.
 
-use super::commit_messages::{read_finish, Decide, Part, ATTEMPT_ID_BYTES, COMMITTED, PREPARED};
+use super::commit_messages::{read_finish, Decide, Part};
 use super::entry::number;
 use super::ids::{attempt_ms, untimely};
 use super::stored::{data_key, expiry_key, id_key, id_tail, timed_id_key, Head};
-use super::timed_ids::PROMPT_MS;
-use super::txn::{Done, Written, PARTS_MAX as KEYS_MAX};
+use super::txn::{Done, Written, ITEMS_MAX};
 use crate::hash::shard_index;
 use crate::proto::{bytes_in, bytes_of, number_in, put_bytes, put_head, put_number};
+use crate::schema::{
+    commit_response, decision, part, verdict, verdict_kind, vote, ATTEMPT_ID_BYTES, PARTS_BYTES_MAX,
+    PARTS_MAX, PROMPT_MS,
+};
 use std::ops::Deref;
 
 // As in `core/keys.py`.
@@ -27,8 +30,6 @@ const OPEN_AT: usize = 24;
 // An open part: vote, attempt id, size, and whether it has ranges.
 const SIZE_AT: usize = 8 + ATTEMPT_ID_BYTES;
 const OPEN_BYTES: usize = SIZE_AT + 5;
-const OPEN_MAX: usize = 1_000;
-const OPEN_SIZE_MAX: u64 = 64 << 20;
 
 /// A shard that takes no part in a merge, has a ledger, and stores request ids by their time.
 pub struct Shard {
@@ -64,7 +65,7 @@ impl<'a, R: Deref<Target = [u8]>, F: FnMut(&[Vec<u8>]) -> Option<Vec<Option<R>>>
     pub fn prepare(&mut self, message: &[u8]) -> Option<Applied> {
         let part = Part::of_prepare(message)?;
         let open_size: u64 = self.open()?.map(|open| number(open, SIZE_AT - 4) & 0xffff_ffff).sum();
-        let has_room = self.open()?.len() < OPEN_MAX && open_size < OPEN_SIZE_MAX;
+        let has_room = self.open()?.len() < PARTS_MAX && open_size < PARTS_BYTES_MAX;
         (has_room && self.place_of(part.attempt_id).is_none()).then_some(())?;
         let (done, stored) = self.run(&part, Vec::new())?;
         let (mut applied, holder) = (Applied::default(), self.revision.to_be_bytes());
@@ -77,19 +78,19 @@ impl<'a, R: Deref<Target = [u8]>, F: FnMut(&[Vec<u8>]) -> Option<Vec<Option<R>>>
         }
         let (vote, mut locked, mut row) = (self.vote(&part, &done), part.txn.keys.clone(), Vec::new());
         locked.sort_unstable();
-        put_bytes(&mut row, 1, part.attempt);
-        put_bytes(&mut row, 2, &vote);
-        locked.iter().for_each(|key| put_bytes(&mut row, 3, key));
-        done.rows.iter().for_each(|(key, _)| put_bytes(&mut row, 4, &key[1..]));
+        put_bytes(&mut row, part::ATTEMPT, part.attempt);
+        put_bytes(&mut row, part::VOTE, &vote);
+        locked.iter().for_each(|key| put_bytes(&mut row, part::LOCKED, key));
+        done.rows.iter().for_each(|(key, _)| put_bytes(&mut row, part::KEYS, &key[1..]));
         for new in done.rows.iter().map(|(_, new)| new.as_deref().unwrap_or_default()) {
-            put_head(&mut row, 5, new.len());
+            put_head(&mut row, part::ROWS, new.len());
             row.extend_from_slice(new);
         }
         let size = u32::try_from(row.len()).ok()?.to_be_bytes();
         applied.others.push(([PARTS, &holder].concat(), Some(row)));
         applied.others.push(self.new_ledger(&[self.ledger, &holder, part.attempt_id, &size, &[0]]));
-        put_number(&mut applied.verdict, 1, PREPARED);
-        put_bytes(&mut applied.verdict, 2, &vote);
+        put_number(&mut applied.verdict, verdict::KIND, verdict_kind::PREPARED);
+        put_bytes(&mut applied.verdict, verdict::VOTE, &vote);
         Some(applied)
     }
 
@@ -97,7 +98,7 @@ impl<'a, R: Deref<Target = [u8]>, F: FnMut(&[Vec<u8>]) -> Option<Vec<Option<R>>>
         let Decide { part, fence, key, request_id, fingerprint, votes } = Decide::read(message)?;
         let first_ms = attempt_ms(request_id)?;
         let is_prompt = !untimely(request_id, self.now_ms) && self.now_ms <= first_ms + PROMPT_MS;
-        let needs_decision = votes.iter().any(|vote| number_in(vote, 6) != 0);
+        let needs_decision = votes.iter().any(|vote| number_in(vote, vote::HAS_ROWS) != 0);
         (is_prompt && needs_decision && self.ledger.starts_with(&fence.to_be_bytes())).then_some(())?;
         let indexed_id = id_key(self.shard.table.as_bytes(), key, request_id)?;
         let timed_id = timed_id_key(first_ms, id_tail(&indexed_id)?);
@@ -105,20 +106,20 @@ impl<'a, R: Deref<Target = [u8]>, F: FnMut(&[Vec<u8>]) -> Option<Vec<Option<R>>>
         let (done, _) = self.run(&part, vec![indexed_id, timed_id.clone(), decision_key.clone()])?;
 
         let (mut decision, mut verdict) = (Vec::new(), Vec::new());
-        put_bytes(&mut decision, 1, part.attempt);
-        put_bytes(&mut decision, 2, &self.vote(&part, &done));
-        votes.iter().for_each(|vote| put_bytes(&mut decision, 3, vote));
-        put_number(&mut decision, 4, self.now_ms);
+        put_bytes(&mut decision, decision::ATTEMPT, part.attempt);
+        put_bytes(&mut decision, decision::HOME, &self.vote(&part, &done));
+        votes.iter().for_each(|vote| put_bytes(&mut decision, decision::VOTES, vote));
+        put_number(&mut decision, decision::TIME_MS, self.now_ms);
         let version = if done.rows.is_empty() { 0 } else { self.revision };
-        put_number(&mut verdict, 1, COMMITTED);
-        put_bytes(&mut verdict, 3, &decision);
-        put_number(&mut verdict, 4, version);
-        put_number(&mut verdict, 5, fence);
+        put_number(&mut verdict, verdict::KIND, verdict_kind::COMMITTED);
+        put_bytes(&mut verdict, verdict::DECISION, &decision);
+        put_number(&mut verdict, verdict::VERSION, version);
+        put_number(&mut verdict, verdict::FENCE, fence);
         // The outcome is `TxnKind.DONE`, with a `CommitResponse` that has succeeded.
         let mut record =
             [&self.now_ms.to_be_bytes(), fingerprint, &[1], &self.revision.to_be_bytes()].concat();
-        put_number(&mut record, 2, 1);
-        put_number(&mut record, 4, version);
+        put_number(&mut record, commit_response::SUCCEEDED, 1);
+        put_number(&mut record, commit_response::VERSION, version);
         let decisions = number(self.ledger, DECISIONS_AT).checked_add(1)?.to_be_bytes();
         let ledger =
             self.new_ledger(&[&self.ledger[..DECISIONS_AT], &decisions, &self.ledger[LAST_REVISION_AT..]]);
@@ -133,16 +134,17 @@ impl<'a, R: Deref<Target = [u8]>, F: FnMut(&[Vec<u8>]) -> Option<Vec<Option<R>>>
         let (holder, later) = (&from_here[..8], &from_here[OPEN_BYTES..]);
         let part_key = [PARTS, holder].concat();
         let part = (self.read)(std::slice::from_ref(&part_key))?.pop()??;
-        let is_committed = bytes_of(decision, 3).any(|vote| vote == bytes_in(&part, 2));
-        (is_committed && bytes_of(&part, 3).count() <= KEYS_MAX).then_some(())?;
-        let locks: Vec<_> = bytes_of(&part, 3).map(|key| [LOCKS, key].concat()).collect();
-        let wanted: Vec<_> = locks.iter().cloned().chain(bytes_of(&part, 4).map(data_key)).collect();
+        let is_committed =
+            bytes_of(decision, decision::VOTES).any(|vote| vote == bytes_in(&part, part::VOTE));
+        (is_committed && bytes_of(&part, part::LOCKED).count() <= ITEMS_MAX).then_some(())?;
+        let locks: Vec<_> = bytes_of(&part, part::LOCKED).map(|key| [LOCKS, key].concat()).collect();
+        let wanted: Vec<_> = locks.iter().cloned().chain(bytes_of(&part, part::KEYS).map(data_key)).collect();
         let stored = (self.read)(&wanted)?;
         let (held, replaced) = stored.split_at_checked(locks.len())?;
         held.iter().flatten().all(|lock| lock.get(1..) == Some(holder)).then_some(())?;
 
         let mut applied = Applied { decision: decision.to_vec(), ..Applied::default() };
-        for ((key, new), old) in bytes_of(&part, 4).zip(bytes_of(&part, 5)).zip(replaced) {
+        for ((key, new), old) in bytes_of(&part, part::KEYS).zip(bytes_of(&part, part::ROWS)).zip(replaced) {
             let new = Some(new).filter(|new| !new.is_empty());
             for (row, index_row) in [(old.as_deref(), None), (new, Some(Vec::new()))] {
                 let expire_ms = if let Some(row) = row { Head::of(row)?.expire_ms } else { 0 };
@@ -186,10 +188,12 @@ impl<'a, R: Deref<Target = [u8]>, F: FnMut(&[Vec<u8>]) -> Option<Vec<Option<R>>>
 
     fn vote(&self, part: &Part<'_>, done: &Done) -> Vec<u8> {
         let (shard, mut vote) = (self.shard, Vec::new());
-        put_bytes(&mut vote, 1, shard.shard_id.as_bytes());
+        put_bytes(&mut vote, vote::SHARD_ID, shard.shard_id.as_bytes());
         let has_rows = u64::from(!done.rows.is_empty());
         let numbers = [part.group, shard.index.into(), shard.count.into(), self.revision, has_rows];
-        (2..).zip(numbers).for_each(|(field, value)| put_number(&mut vote, field, value));
+        (vote::GROUP..=vote::HAS_ROWS)
+            .zip(numbers)
+            .for_each(|(field, value)| put_number(&mut vote, field, value));
         vote
     }
 

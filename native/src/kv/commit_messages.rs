@@ -3,18 +3,13 @@
 //! Invariant: a message is accepted only if protobuf would serialise it to the same bytes. So its parts can be copied
 //! into rows and compared as bytes, with the result that Python gets by parsing them.
 
-use super::entry::{FINGERPRINT_BYTES, KEY_BYTES_MAX};
 use super::ids::attempt_ms;
-use super::stored::REQUEST_ID_BYTES_MAX;
 use super::txn::SimpleTxn;
-use crate::proto::{bytes_in, bytes_of, number_in, put_bytes, put_number, Fields, Value};
-
-// The numbers of `Verdict.Kind`.
-pub const PREPARED: u64 = 1;
-pub const COMMITTED: u64 = 2;
-pub const CONFLICT: u64 = 3;
-
-pub const ATTEMPT_ID_BYTES: usize = 16;
+use crate::proto::{bytes_in, bytes_of, number_in, put_value, Fields, Value};
+use crate::schema::{
+    attempt, decide, finish, part_request, prepare, ATTEMPT_ID_BYTES, FINGERPRINT_BYTES, KEY_BYTES_MAX,
+    REQUEST_ID_BYTES_MAX,
+};
 
 /// The type of a field. A message lists them in the order of their numbers, from 1 on.
 enum Type {
@@ -46,10 +41,7 @@ fn is_canonical(message: &[u8], types: &[Type]) -> bool {
             return false;
         }
         last = number;
-        match value {
-            Value::Number(value) => put_number(&mut copy, number, value),
-            Value::Bytes(bytes) => put_bytes(&mut copy, number, bytes),
-        }
+        put_value(&mut copy, number, value);
     }
     copy == message
 }
@@ -67,13 +59,16 @@ pub struct Part<'a> {
 impl<'a> Part<'a> {
     pub fn of_prepare(message: &'a [u8]) -> Option<Self> {
         is_canonical(message, &[One(ATTEMPT), Bits(64), Bits(64), Bytes]).then_some(())?;
-        Part::read(message, number_in(message, 2))
+        Part::read(message, number_in(message, prepare::GROUP))
     }
 
     fn read(message: &'a [u8], group: u64) -> Option<Self> {
-        let (attempt, txn) = (bytes_in(message, 1), SimpleTxn::read(bytes_in(message, 4))?);
-        let attempt_id = Some(bytes_in(attempt, 1)).filter(|id| id.len() == ATTEMPT_ID_BYTES)?;
-        Some(Part { attempt, attempt_id, group, epoch: number_in(message, 3), txn })
+        let (attempt, txn) = (
+            bytes_in(message, part_request::ATTEMPT),
+            SimpleTxn::read(bytes_in(message, part_request::TXN))?,
+        );
+        let attempt_id = Some(bytes_in(attempt, attempt::ID)).filter(|id| id.len() == ATTEMPT_ID_BYTES)?;
+        Some(Part { attempt, attempt_id, group, epoch: number_in(message, part_request::EPOCH), txn })
     }
 }
 
@@ -89,20 +84,23 @@ pub struct Decide<'a> {
 
 impl<'a> Decide<'a> {
     pub fn read(message: &'a [u8]) -> Option<Self> {
-        let [attempt, key, request_id, fingerprint] = [1, 2, 5, 6].map(|field| bytes_in(message, field));
+        let [attempt, key, request_id, fingerprint] =
+            [decide::ATTEMPT, decide::KEY, decide::REQUEST_ID, decide::FINGERPRINT]
+                .map(|field| bytes_in(message, field));
         let is_valid =
             is_canonical(message, &[One(ATTEMPT), Bytes, Bits(64), Bytes, Bytes, Bytes, Many(VOTE)])
                 && key.len() <= KEY_BYTES_MAX
                 && request_id.len() <= REQUEST_ID_BYTES_MAX
                 && attempt_ms(request_id).is_some()
                 && fingerprint.len() == FINGERPRINT_BYTES;
-        let part = Part::read(message, number_in(attempt, 2)).filter(|_| is_valid)?;
-        let votes = bytes_of(message, 7).collect();
-        Some(Decide { part, fence: number_in(attempt, 3), key, request_id, fingerprint, votes })
+        let part = Part::read(message, number_in(attempt, attempt::HOME_GROUP)).filter(|_| is_valid)?;
+        let votes = bytes_of(message, decide::VOTES).collect();
+        Some(Decide { part, fence: number_in(attempt, attempt::FENCE), key, request_id, fingerprint, votes })
     }
 }
 
 /// The attempt id and the decision of a `Finish`.
 pub fn read_finish(message: &[u8]) -> Option<(&[u8], &[u8])> {
-    is_canonical(message, &[Bytes, One(DECISION)]).then(|| (bytes_in(message, 1), bytes_in(message, 2)))
+    is_canonical(message, &[Bytes, One(DECISION)])
+        .then(|| (bytes_in(message, finish::ATTEMPT_ID), bytes_in(message, finish::DECISION)))
 }

@@ -2,21 +2,14 @@
 
 use super::entry::{Write, FORMAT, NAME_AT};
 use crate::proto::{bytes_in, bytes_of, Fields, Value};
+use crate::schema::{call_done, call_round, compare, decide, prepare, txn, txn_item};
 
 /// Entries that change nothing of their shard but rows, record no request ids, and lock no keys.
 const PLAIN: [&[u8]; 5] = [b"kv.expire@1", b"kv.expire@2", b"kv.clear@1", b"kv.finish@1", b"kv.fence@1"];
 
-/// Fields of `flotta.crossshard.v1.Decide` and `Prepare`.
-const DECIDE_KEY: u64 = 2;
-const DECIDE_REQUEST_ID: u64 = 5;
-const PREPARE_TXN: u64 = 4;
-
 /// The arguments of `kv.txn@1`: flags, epoch, length of the key, length of the request id, key, request id.
 const TXN_KEY_BYTES_AT: usize = 9;
 const TXN_KEY_AT: usize = 13;
-
-/// The field of a `flotta.storage.v1.CallRound` with the calls that have request ids.
-const CALLS_DONE: u64 = 8;
 
 /// Whether an entry certainly changes nothing of its shard but rows, locks and request ids. An unknown entry may
 /// change more, such as the epoch. Calls `note` with each key and request id that the entry may record.
@@ -32,7 +25,7 @@ pub fn leaves_shard(entry: &[u8], mut note: impl FnMut(&[u8], &[u8])) -> bool {
         Some((b"kv.calls@1", args)) => note_calls(args, note),
         Some((b"kv.prepare@1" | b"kv.prepare@2", _)) => Some(()),
         Some((b"kv.decide@1" | b"kv.decide@2", args)) => {
-            note(bytes_in(args, DECIDE_KEY), bytes_in(args, DECIDE_REQUEST_ID));
+            note(bytes_in(args, decide::KEY), bytes_in(args, decide::REQUEST_ID));
             Some(())
         }
         Some((name, _)) => PLAIN.contains(&name).then_some(()),
@@ -44,18 +37,18 @@ pub fn leaves_shard(entry: &[u8], mut note: impl FnMut(&[u8], &[u8])) -> bool {
 /// Calls `note` with each key that the entry may lock, and with `None` for each range. The application or a lane has
 /// checked the entry, so it is well formed.
 pub fn note_locks(entry: &[u8], mut note: impl FnMut(Option<&[u8]>)) {
-    const COMPARES: u64 = 1;
-    const STEPS: u64 = 2;
-    const KEY: u64 = 1;
-    const RANGE_END: u64 = 2;
     let Some((b"kv.prepare@1" | b"kv.prepare@2", args)) = name_and_args(entry) else { return };
-    for txn in bytes_of(args, PREPARE_TXN) {
-        for compare in bytes_of(txn, COMPARES) {
-            note(bytes_of(compare, KEY).last().filter(|_| bytes_of(compare, RANGE_END).next().is_none()));
+    for txn in bytes_of(args, prepare::TXN) {
+        for compare in bytes_of(txn, txn::COMPARES) {
+            note(
+                bytes_of(compare, txn_item::KEY)
+                    .last()
+                    .filter(|_| bytes_of(compare, compare::RANGE_END).next().is_none()),
+            );
         }
-        for step in bytes_of(txn, STEPS) {
+        for step in bytes_of(txn, txn::SUCCESS) {
             let write = Fields(step).flatten().find_map(|(_, value)| value.bytes());
-            note(write.and_then(|write| bytes_of(write, KEY).last()));
+            note(write.and_then(|write| bytes_of(write, txn_item::KEY).last()));
         }
     }
 }
@@ -80,12 +73,12 @@ fn txn_id(args: &[u8]) -> Option<(&[u8], &[u8])> {
 
 fn note_calls(args: &[u8], mut note: impl FnMut(&[u8], &[u8])) -> Option<()> {
     for field in Fields(args) {
-        if let (CALLS_DONE, Value::Bytes(done)) = field? {
+        if let (call_round::DONE, Value::Bytes(done)) = field? {
             let (mut key, mut request_id) = (&b""[..], &b""[..]);
             for field in Fields(done) {
                 match field? {
-                    (1, Value::Bytes(found)) => key = found,
-                    (2, Value::Bytes(found)) => request_id = found,
+                    (call_done::KEY, Value::Bytes(found)) => key = found,
+                    (call_done::REQUEST_ID, Value::Bytes(found)) => request_id = found,
                     _ => {}
                 }
             }
@@ -136,7 +129,7 @@ mod tests {
                 put_bytes(&mut done, field, text);
             }
             put_bytes(&mut calls, 2, b"a key that was read");
-            put_bytes(&mut calls, CALLS_DONE, &done);
+            put_bytes(&mut calls, call_round::DONE, &done);
         }
         assert_eq!(ids(&calls), Some(vec![id("a", "1"), id("c", "3")]));
         calls.push(0);

@@ -3,6 +3,8 @@
 //! `Write::of` returns `None` for another command, another format or an unknown flag, and for an entry that ends before
 //! its value.
 
+use crate::schema::FINGERPRINT_BYTES;
+
 /// The first byte of an entry. An entry has: format, stamp, length of the name, name. The arguments follow:
 /// flags, epoch, ttl, version, length of the key, length of the request id, key, request id, fingerprint
 /// (only with a request id), value.
@@ -25,10 +27,6 @@ pub fn stamp_ms(entry: &[u8]) -> u64 {
     }
     number(entry, 1)
 }
-
-pub const FINGERPRINT_BYTES: usize = 16;
-pub const KEY_BYTES_MAX: usize = 1024;
-pub const TTL_MS_MAX: u64 = 1 << 42;
 
 /// Read the eight bytes from `at` as a number. The caller has checked the length.
 pub fn number(bytes: &[u8], at: usize) -> u64 {

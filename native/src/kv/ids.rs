@@ -8,13 +8,10 @@ use super::entry::Write;
 use super::stored::{
     id_by_time_key, id_of_tail, id_tail, split_id_by_time_key, Answer, Changes, Kind, Outcome,
 };
+use crate::schema::{SKEW_MS, SWEPT_PER_RECORD, WINDOW_MS};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, HashMap};
 
-const WINDOW_MS: u64 = 600_000;
-/// The time in a request id may be this much ahead of group time.
-pub const SKEW_MS: u64 = 60_000;
-const SWEPT_PER_RECORD: usize = 2;
 const TIMED_PREFIX: &[u8] = b"flotta:";
 const DIGITS_MAX: usize = 16;
 

@@ -2,7 +2,8 @@
 //! (`scans/scan_cursor.py`).
 
 use super::stored::{Head, ROW_HEAD};
-use crate::proto::{bytes_bytes, number_bytes, put_bytes, put_head, put_number};
+use crate::proto::{bytes_bytes, number_bytes, put_bytes, put_head, put_number, put_optional};
+use crate::schema::{key_value, scan_part};
 
 /// Counted for each row besides its key and value.
 const ROW_BYTES: usize = 48;
@@ -48,7 +49,7 @@ pub fn take<'a>(
     }
     for (place, (row_key, row)) in rows.enumerate() {
         let head = Head::of(row)?;
-        let expired = |now_ms: u64| head.expire_ms != 0 && head.expire_ms <= now_ms;
+        let expired = |now_ms: u64| head.is_expired(now_ms);
         if !owned.is_empty() && !*owned.get(place)? || expired(wanted.group_ms) {
             taken.end = place + 1;
             continue;
@@ -71,7 +72,10 @@ pub fn take<'a>(
                 None => {}
             }
             taken.bytes += size;
-            put_row(&mut taken.block, key, value, &head, wanted.keys_only.then(|| row.len() - ROW_HEAD));
+            put_head(&mut taken.block, scan_part::KEYS, key.len());
+            taken.block.extend_from_slice(key);
+            let omitted = wanted.keys_only.then(|| row.len() - ROW_HEAD);
+            put_key_value(&mut taken.block, scan_part::ENTRIES, key, value, &head, omitted);
         }
         room.rows -= 1;
         room.is_empty = false;
@@ -81,25 +85,34 @@ pub fn take<'a>(
     Some(taken)
 }
 
-/// Write a key and its `kvdb.gateway.KeyValue`. `value_bytes`: the size of a value that is left out.
-fn put_row(out: &mut Vec<u8>, key: &[u8], value: &[u8], head: &Head, value_bytes: Option<usize>) {
-    let numbers = [(3, head.version), (4, head.create_ms), (5, head.update_ms), (6, head.expire_ms)];
-    let mut length = bytes_bytes(1, key.len()) + bytes_bytes(2, value.len());
-    length += value_bytes.map_or(0, |size| number_bytes(100, size.max(1) as u64));
+/// Write a `kvdb.gateway.KeyValue`. `omitted`: the size of a value that is left out.
+pub fn put_key_value(
+    out: &mut Vec<u8>,
+    field: u64,
+    key: &[u8],
+    value: &[u8],
+    head: &Head,
+    omitted: Option<usize>,
+) {
+    let numbers = [
+        (key_value::VERSION, head.version),
+        (key_value::CREATE_TIME_MS, head.create_ms),
+        (key_value::UPDATE_TIME_MS, head.update_ms),
+        (key_value::EXPIRE_TIME_MS, head.expire_ms),
+    ];
+    let mut length = bytes_bytes(key_value::KEY, key.len()) + bytes_bytes(key_value::VALUE, value.len());
+    length += omitted.map_or(0, |size| number_bytes(key_value::VALUE_BYTES, size.max(1) as u64));
     for (field, number) in numbers {
         length += number_bytes(field, number);
     }
-    put_head(out, 2, key.len());
-    out.extend_from_slice(key);
-    put_head(out, 3, length);
-    put_bytes(out, 1, key);
-    put_bytes(out, 2, value);
+    put_head(out, field, length);
+    put_bytes(out, key_value::KEY, key);
+    put_bytes(out, key_value::VALUE, value);
     for (field, number) in numbers {
         put_number(out, field, number);
     }
-    match value_bytes {
-        Some(0) => out.extend_from_slice(b"\xa0\x06\x00"), // the field is optional, so 0 is written too
-        size => put_number(out, 100, size.unwrap_or(0) as u64),
+    if let Some(size) = omitted {
+        put_optional(out, key_value::VALUE_BYTES, size as u64);
     }
 }
 

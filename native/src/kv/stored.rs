@@ -4,7 +4,8 @@
 //!
 //! A row of a format that is unknown here is `None`. Python knows more, such as that of answers to transactions.
 
-use super::entry::{number, FINGERPRINT_BYTES};
+use super::entry::number;
+use crate::schema::{FINGERPRINT_BYTES, REQUEST_ID_BYTES_MAX};
 
 const DATA: &[u8] = b"d";
 const EXPIRY: &[u8] = b"t";
@@ -15,7 +16,6 @@ const TAIL_AT: usize = IDS_BY_TIME.len() + 8;
 
 const ROW_FORMAT: u8 = 1;
 pub const ROW_HEAD: usize = 33;
-pub const REQUEST_ID_BYTES_MAX: usize = 256;
 
 /// The bytes in front of the value in a user's row. `expire_ms` 0: the row never expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +34,10 @@ impl Head {
             update_ms: number(row, 17),
             expire_ms: number(row, 25),
         })
+    }
+
+    pub fn is_expired(&self, now_ms: u64) -> bool {
+        self.expire_ms != 0 && self.expire_ms <= now_ms
     }
 
     pub fn row(&self, value: &[u8]) -> Vec<u8> {

@@ -4,9 +4,7 @@
 use super::entry::Write;
 use super::ids::{attempt_ms, repeated, Refused};
 use super::stored::{Answer, Changes};
-
-/// An answer is stored here if it is recorded at most this long after the time in its id.
-pub const PROMPT_MS: u64 = 10_000;
+use crate::schema::PROMPT_MS;
 
 struct Timed<'a> {
     key: &'a [u8],

@@ -4,19 +4,18 @@
 //! Invariant: a transaction that `txn_checks.py` refuses is not simple, except for the size of its values. Nor is one
 //! that protobuf would serialise differently, so that its fingerprint is the same on every path to the log.
 
-use super::entry::{blake2b, head, KEY_BYTES_MAX, TTL_MS_MAX};
+use super::entry::{blake2b, head};
 use super::stored::{data_key, expiry_key, Head, ROW_HEAD};
-use crate::proto::{put_bytes, put_head, put_number, Fields};
+use crate::proto::{put_bytes, put_message, put_number, Fields, Value};
+use crate::schema::{
+    commit_response, compare, put_step, relation, step, step_result, target, txn, txn_item, KEY_BYTES_MAX,
+    TTL_MS_MAX,
+};
 
-pub const PARTS_MAX: usize = 16;
+pub const ITEMS_MAX: usize = 16;
 const BYTES_MAX: usize = 64 << 10;
 /// Far below `READ_BYTES_MAX`, so that only Python has to count towards that limit.
 const ROW_BYTES_MAX: usize = 1 << 20;
-const EXISTS: u64 = 0;
-const VALUE: u64 = 1;
-const VERSION: u64 = 2;
-const PUT: u64 = 2;
-const DELETE: u64 = 3;
 
 #[derive(Default)]
 struct Compare<'a> {
@@ -60,9 +59,9 @@ impl<'a> SimpleTxn<'a> {
     pub fn read(message: &'a [u8]) -> Option<Self> {
         let mut txn = SimpleTxn::default();
         for field in Fields(Some(message).filter(|_| message.len() <= BYTES_MAX)?) {
-            match field.filter(|_| txn.compares.len() + txn.steps.len() < PARTS_MAX)? {
-                (1, compare) => txn.compares.push(Compare::read(compare.bytes()?)?),
-                (2, step) => {
+            match field.filter(|_| txn.compares.len() + txn.steps.len() < ITEMS_MAX)? {
+                (txn::COMPARES, compare) => txn.compares.push(Compare::read(compare.bytes()?)?),
+                (txn::SUCCESS, step) => {
                     let step = Step::read(step.bytes()?)?;
                     txn.steps.iter().all(|other| other.key != step.key).then_some(())?;
                     txn.steps.push(step);
@@ -91,21 +90,21 @@ impl<'a> SimpleTxn<'a> {
         let (mut out, mut part) = (Vec::new(), Vec::new());
         for compare in &self.compares {
             part.clear();
-            put_bytes(&mut part, 1, compare.key);
-            put_number(&mut part, 3, compare.target);
-            put_number(&mut part, 4, compare.relation);
-            put_bytes(&mut part, 5, compare.value);
-            put_number(&mut part, 6, compare.version);
-            put_bytes(&mut out, 1, &part);
+            put_bytes(&mut part, compare::KEY, compare.key);
+            put_number(&mut part, compare::TARGET, compare.target);
+            put_number(&mut part, compare::RELATION, compare.relation);
+            put_bytes(&mut part, compare::VALUE, compare.value);
+            put_number(&mut part, compare::VERSION, compare.version);
+            put_bytes(&mut out, txn::COMPARES, &part);
         }
         for step in &self.steps {
             part.clear();
-            put_bytes(&mut part, 1, step.key);
-            put_bytes(&mut part, 2, step.value);
-            put_number(&mut part, 3, step.ttl_ms);
+            put_bytes(&mut part, txn_item::KEY, step.key);
+            put_bytes(&mut part, put_step::VALUE, step.value);
+            put_number(&mut part, put_step::TTL_MS, step.ttl_ms);
             let mut whole = Vec::with_capacity(part.len() + 4);
             put_bytes(&mut whole, step.kind, &part);
-            put_bytes(&mut out, 2, &whole);
+            put_bytes(&mut out, txn::SUCCESS, &whole);
         }
         out
     }
@@ -118,18 +117,17 @@ impl<'a> SimpleTxn<'a> {
             let row = rows[self.keys.iter().position(|known| *known == key)?]?;
             Some((Head::of(row)?, &row[ROW_HEAD..]))
         };
-        let living = |key| stored(key).filter(|(head, _)| head.expire_ms == 0 || head.expire_ms > now_ms);
+        let living = |key| stored(key).filter(|(head, _)| !head.is_expired(now_ms));
         let mut done = Done::default();
         if !self.compares.iter().all(|compare| compare.holds(living(compare.key))) {
             return Some(done);
         }
-        put_number(&mut done.response, 2, 1);
+        put_number(&mut done.response, commit_response::SUCCEEDED, 1);
         for Step { kind, key, value, ttl_ms } in &self.steps {
             let before = living(key);
-            let result: &[u8] = if *kind == DELETE && before.is_some() { b"\x10\x01" } else { b"" }; // `count`
-            put_head(&mut done.response, 3, result.len());
-            done.response.extend_from_slice(result);
-            if *kind == DELETE && before.is_none() {
+            let deleted = Value::Number(u64::from(*kind == step::DELETE && before.is_some()));
+            put_message(&mut done.response, commit_response::RESULTS, [(step_result::COUNT, deleted)]);
+            if *kind == step::DELETE && before.is_none() {
                 continue;
             }
             if let Some((head, _)) = stored(key).filter(|(head, _)| head.expire_ms != 0) {
@@ -141,9 +139,13 @@ impl<'a> SimpleTxn<'a> {
             }
             let create_ms = before.map_or(now_ms, |(head, _)| head.create_ms);
             let head = Head { version: revision, create_ms, update_ms: now_ms, expire_ms };
-            done.rows.push((data_key(key), (*kind == PUT).then(|| head.row(value))));
+            done.rows.push((data_key(key), (*kind == step::PUT).then(|| head.row(value))));
         }
-        put_number(&mut done.response, 4, if done.rows.is_empty() { 0 } else { revision });
+        put_number(
+            &mut done.response,
+            commit_response::VERSION,
+            if done.rows.is_empty() { 0 } else { revision },
+        );
         Some(done)
     }
 }
@@ -153,22 +155,26 @@ impl<'a> Compare<'a> {
         let mut compare = Compare::default();
         for field in Fields(message) {
             match field? {
-                (1, key) => compare.key = key.bytes()?,
-                (3, target) => compare.target = target.number()?,
-                (4, relation) => compare.relation = relation.number()?,
-                (5, value) => compare.value = value.bytes()?,
-                (6, version) => compare.version = version.number()?,
+                (compare::KEY, key) => compare.key = key.bytes()?,
+                (compare::TARGET, target) => compare.target = target.number()?,
+                (compare::RELATION, relation) => compare.relation = relation.number()?,
+                (compare::VALUE, value) => compare.value = value.bytes()?,
+                (compare::VERSION, version) => compare.version = version.number()?,
                 _ => return None,
             }
         }
-        matches!((compare.target, compare.relation), (EXISTS, 0..=1) | (VALUE | VERSION, 0..=3))
-            .then_some(compare)
+        matches!(
+            (compare.target, compare.relation),
+            (target::EXISTS, relation::EQUAL | relation::NOT_EQUAL)
+                | (target::VALUE | target::VERSION, relation::EQUAL..=relation::LESS)
+        )
+        .then_some(compare)
     }
 
     fn holds(&self, row: Option<(Head, &[u8])>) -> bool {
         let order = match (self.target, row) {
-            (EXISTS, _) => row.is_some().cmp(&true),
-            (VERSION, _) => row.map_or(0, |(head, _)| head.version).cmp(&self.version),
+            (target::EXISTS, _) => row.is_some().cmp(&true),
+            (target::VERSION, _) => row.map_or(0, |(head, _)| head.version).cmp(&self.version),
             (_, Some((_, value))) => value.cmp(self.value),
             (_, None) => return false,
         };
@@ -178,13 +184,16 @@ impl<'a> Compare<'a> {
 
 impl<'a> Step<'a> {
     fn read(message: &'a [u8]) -> Option<Self> {
-        let (kind, inner) = Fields(message).next()?.filter(|(kind, _)| matches!(*kind, PUT | DELETE))?;
+        let (kind, inner) =
+            Fields(message).next()?.filter(|(kind, _)| matches!(*kind, step::PUT | step::DELETE))?;
         let mut step = Step { kind, ..Step::default() };
         for field in Fields(inner.bytes()?) {
             match (kind, field?) {
-                (_, (1, key)) => step.key = key.bytes()?,
-                (PUT, (2, value)) => step.value = value.bytes()?,
-                (PUT, (3, ttl_ms)) => step.ttl_ms = ttl_ms.number().filter(|ms| *ms <= TTL_MS_MAX)?,
+                (_, (txn_item::KEY, key)) => step.key = key.bytes()?,
+                (step::PUT, (put_step::VALUE, value)) => step.value = value.bytes()?,
+                (step::PUT, (put_step::TTL_MS, ttl_ms)) => {
+                    step.ttl_ms = ttl_ms.number().filter(|ms| *ms <= TTL_MS_MAX)?
+                }
                 _ => return None,
             }
         }

@@ -17,6 +17,7 @@ use crate::proto::put_number;
 use crate::raft::error::Fatal;
 use crate::raft::mailbox::Links;
 use crate::raft::wire::{self, Outbound};
+use crate::schema::operation_frame;
 use bytes::Bytes;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, Weak};
@@ -91,7 +92,7 @@ fn joined(answers: Vec<Answer>) -> (Frames, Frames) {
     let requests = requests.into_iter().map(|((link, has_barrier), mut frame)| {
         if !has_barrier {
             let counted = puts_in(&frame);
-            put_number(&mut frame, 3, counted as u64);
+            put_number(&mut frame, operation_frame::COUNTED, counted as u64);
         }
         (link, frame)
     });

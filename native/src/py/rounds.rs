@@ -2,25 +2,21 @@
 //! Python packs the rounds that clear ranges.
 
 use crate::proto::varint_bytes;
+use crate::schema::database_round;
 use bytes::BufMut;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
 
-const AFTER: u8 = 1;
-const NAME: u8 = 2;
-const DELETED: u8 = 5;
-const PUT: u8 = 6;
-const VALUES: u8 = 7;
-/// Field 8 with the value true.
-const KEPT: [u8; 2] = [8 << 3, 1];
+/// The field `kept` with the value true.
+const KEPT: [u8; 2] = [(database_round::KEPT as u8) << 3, 1];
 
 /// The encoded size of a field with so many bytes.
 fn field_bytes(length: usize) -> usize {
     1 + varint_bytes(length as u64) + length
 }
 
-fn put_field(out: &mut &mut [u8], number: u8, bytes: &[u8]) {
-    out.put_u8(number << 3 | 2);
+fn put_field(out: &mut &mut [u8], number: u64, bytes: &[u8]) {
+    out.put_u8((number as u8) << 3 | 2);
     let mut length = bytes.len();
     while length > 0x7f {
         out.put_u8(length as u8 | 0x80);
@@ -48,7 +44,7 @@ pub fn pack_round<'py>(
             puts.push((key, value.cast_into::<PyBytes>()?));
         }
     }
-    let named: [(u8, &[u8]); 2] = [(AFTER, after), (NAME, name)];
+    let named: [(u64, &[u8]); 2] = [(database_round::AFTER, after), (database_round::NAME, name)];
     let named = named.iter().filter(|(_, bytes)| !bytes.is_empty());
     let rows = deletes.iter().chain(puts.iter().flat_map(|(key, value)| [key, value]));
     let size = head.len()
@@ -58,9 +54,9 @@ pub fn pack_round<'py>(
     PyBytes::new_with(py, size, |mut out| {
         out.put_slice(head);
         named.for_each(|(number, bytes)| put_field(&mut out, *number, bytes));
-        deletes.iter().for_each(|key| put_field(&mut out, DELETED, key.as_bytes()));
-        puts.iter().for_each(|(key, _)| put_field(&mut out, PUT, key.as_bytes()));
-        puts.iter().for_each(|(_, value)| put_field(&mut out, VALUES, value.as_bytes()));
+        deletes.iter().for_each(|key| put_field(&mut out, database_round::DELETED, key.as_bytes()));
+        puts.iter().for_each(|(key, _)| put_field(&mut out, database_round::PUT, key.as_bytes()));
+        puts.iter().for_each(|(_, value)| put_field(&mut out, database_round::VALUES, value.as_bytes()));
         if kept {
             out.put_slice(&KEPT);
         }

@@ -16,6 +16,7 @@ use super::headers::{bytes_of, parse_pair, Metadata};
 use super::status::{Status, INVALID_ARGUMENT, UNAVAILABLE};
 use super::writer::Outcome;
 use crate::proto::{bytes_bytes, put_bytes, put_head, put_number, Fields};
+use crate::schema::{piped_header, piped_replies, piped_reply, piped_request, piped_requests};
 use bytes::Bytes;
 use http::HeaderMap;
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -62,11 +63,11 @@ pub fn read_frame(frame: &[u8]) -> Result<RequestFrame<'_>, Status> {
     let mut content = RequestFrame::default();
     for field in Fields(frame) {
         match field {
-            Some((1, request)) => {
+            Some((piped_requests::REQUESTS, request)) => {
                 content.requests.push(read_request(request.bytes().ok_or_else(malformed)?)?)
             }
             // The field is a number, or several packed ones.
-            Some((2, number)) => match (number.number(), number.bytes()) {
+            Some((piped_requests::CANCELLED, number)) => match (number.number(), number.bytes()) {
                 (Some(number), _) => content.cancelled.push(number),
                 (None, packed) => read_numbers(packed.unwrap_or_default(), &mut content.cancelled)?,
             },
@@ -99,12 +100,16 @@ fn read_request(message: &[u8]) -> Result<PipelineRequest<'_>, Status> {
     for field in Fields(message) {
         let (field, value) = field.ok_or_else(malformed)?;
         match (field, value.number(), value.bytes()) {
-            (1, Some(number), _) => request.number = number,
-            (2, _, Some(method)) => request.method = std::str::from_utf8(method).map_err(|_| malformed())?,
-            (3, Some(ms), _) => request.timeout = (ms > 0).then(|| Duration::from_millis(ms)),
-            (4, _, Some(message)) => request.message = message,
-            (5, _, Some(header)) => request.headers.push(header),
-            (1..=5, ..) => return Err(malformed()),
+            (piped_request::NUMBER, Some(number), _) => request.number = number,
+            (piped_request::METHOD, _, Some(method)) => {
+                request.method = std::str::from_utf8(method).map_err(|_| malformed())?
+            }
+            (piped_request::TIMEOUT_MS, Some(ms), _) => {
+                request.timeout = (ms > 0).then(|| Duration::from_millis(ms))
+            }
+            (piped_request::MESSAGE, _, Some(message)) => request.message = message,
+            (piped_request::METADATA, _, Some(header)) => request.headers.push(header),
+            (piped_request::NUMBER..=piped_request::METADATA, ..) => return Err(malformed()),
             _ => (),
         }
     }
@@ -115,8 +120,8 @@ fn read_header(message: &[u8]) -> Result<Option<(http::HeaderName, super::header
     let (mut name, mut value) = (&b""[..], &b""[..]);
     for field in Fields(message) {
         match field {
-            Some((1, text)) => name = text.bytes().ok_or_else(malformed)?,
-            Some((2, text)) => value = text.bytes().ok_or_else(malformed)?,
+            Some((piped_header::NAME, text)) => name = text.bytes().ok_or_else(malformed)?,
+            Some((piped_header::VALUE, text)) => value = text.bytes().ok_or_else(malformed)?,
             Some(_) => (),
             None => return Err(malformed()),
         }
@@ -225,8 +230,12 @@ impl Pipeline {
             return None;
         }
         let mut frame = vec![0; PREFIX_BYTES];
-        put_number(&mut frame, 2, u64::from(self.greeting.take().unwrap_or_default()));
-        put_number(&mut frame, 3, u64::from(take(&mut self.is_leaving_untold)));
+        put_number(
+            &mut frame,
+            piped_replies::REQUESTS_MAX,
+            u64::from(self.greeting.take().unwrap_or_default()),
+        );
+        put_number(&mut frame, piped_replies::LEAVING, u64::from(take(&mut self.is_leaving_untold)));
         while frame.len() < FRAME_BYTES {
             let Some(mut reply) = self.replies.pop_front() else { break };
             match &mut reply.message {
@@ -249,23 +258,23 @@ impl Pipeline {
 
 fn put_reply(frame: &mut Vec<u8>, number: u64, message: &[u8], more: bool, outcome: &Outcome) {
     let mut rest = Vec::new();
-    put_number(&mut rest, 1, number);
-    put_number(&mut rest, 2, u64::from(outcome.code));
-    put_bytes(&mut rest, 3, outcome.message.as_bytes());
+    put_number(&mut rest, piped_reply::NUMBER, number);
+    put_number(&mut rest, piped_reply::CODE, u64::from(outcome.code));
+    put_bytes(&mut rest, piped_reply::DETAILS, outcome.message.as_bytes());
     outcome.trailers.iter().for_each(|trailers| put_headers(&mut rest, trailers));
-    put_number(&mut rest, 6, u64::from(more));
-    let message_bytes = bytes_bytes(4, message.len());
-    put_head(frame, 1, rest.len() + message_bytes);
+    put_number(&mut rest, piped_reply::MORE, u64::from(more));
+    let message_bytes = bytes_bytes(piped_reply::MESSAGE, message.len());
+    put_head(frame, piped_replies::REPLIES, rest.len() + message_bytes);
     frame.extend_from_slice(&rest);
-    put_bytes(frame, 4, message);
+    put_bytes(frame, piped_reply::MESSAGE, message);
 }
 
 fn put_headers(reply: &mut Vec<u8>, trailers: &HeaderMap) {
     for (name, value) in trailers {
         let mut header = Vec::new();
-        put_bytes(&mut header, 1, name.as_str().as_bytes());
-        put_bytes(&mut header, 2, &bytes_of(name, value));
-        put_head(reply, 5, header.len());
+        put_bytes(&mut header, piped_header::NAME, name.as_str().as_bytes());
+        put_bytes(&mut header, piped_header::VALUE, &bytes_of(name, value));
+        put_head(reply, piped_reply::TRAILERS, header.len());
         reply.extend_from_slice(&header);
     }
 }

@@ -145,7 +145,7 @@ impl RouterDriver {
         if let Some(server) = self.server.get().and_then(Weak::upgrade) {
             server.command(commands.collect());
             if needs_turn {
-                server.wake();
+                server.wake_pump();
             }
         }
     }

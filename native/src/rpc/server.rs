@@ -165,11 +165,6 @@ impl Server {
         self.ready.pump.notify_one();
     }
 
-    /// Have the pump run a turn.
-    pub fn wake(&self) {
-        self.ready.pump.notify_one();
-    }
-
     /// Queue framed messages on streams, except for ended ones. Returns the streams above their high-water mark.
     pub fn send(&self, messages: Vec<(u64, Bytes)>) -> Vec<u64> {
         let mut above = Vec::new();

@@ -13,8 +13,8 @@ import pytest
 from flotta_cluster import trace_context
 from flotta_cluster.shard_map import ShardMap
 from flotta_cluster.trace_context import STATE_CHARS_MAX
-from flotta_gateway.dispatch.native_handlers import NativeHandlers
 from flotta_gateway.dispatch.fast_path_requests import PlainRequests
+from flotta_gateway.dispatch.native_handlers import NativeHandlers
 from flotta_gateway.faces.flotta.kv_handlers import KvHandlers, TableKvHandlers
 from flotta_gateway.faces.flotta.txns import TransactionHandlers
 from flotta_gateway.faces.kvdb.handlers import KvdbHandlers

@@ -1,10 +1,12 @@
-"""The stub promises what the module does: mypy's stubtest compares the two."""
+"""Rust and Python agree: the stub matches the module, and the crate's schema matches the protos and limits."""
 
 import subprocess
 import sys
 from pathlib import Path
 
 import flotta_native
+
+from scripts import gen_native_schema
 
 # The wheel is a package that re-exports its extension module; only the package is the interface.
 ALLOWED = r"flotta_native\.flotta_native"
@@ -35,3 +37,13 @@ def test_failpoints_are_named_as_documented() -> None:
     assert len(set(flotta_native.FAILPOINTS)) == 13
     for name in flotta_native.FAILPOINTS:
         assert name in stub.split("FAILPOINTS: Final", 1)[1]
+
+
+def test_schema_is_up_to_date() -> None:
+    assert gen_native_schema.SCHEMA.read_text("utf-8") == gen_native_schema.text(), "run scripts/gen_native_schema.py"
+
+
+def test_schema_omits_numbers_on_which_messages_disagree() -> None:
+    gen_native_schema.load_protos()
+    # `options` is field 3 of one, and field 4 of the other.
+    assert gen_native_schema.shared_numbers("kvdb.gateway.GetRequest kvdb.gateway.PutRequest") == {"CTX": 1, "KEY": 2}

@@ -37,9 +37,9 @@ from flotta_gateway.core import routing
 from flotta_gateway.core.partition import PartitionDetector
 from flotta_gateway.dispatch.attempt_failures import OVERLOAD_RETRY_AFTER_MS, SOURCE, late, no_node, no_reply
 from flotta_gateway.dispatch.call import AttemptLink, CallObserver, GatewayCall, Maps, RateLimiter, StorageLinks, Traces
+from flotta_gateway.dispatch.fast_path_requests import PlainRequests
 from flotta_gateway.dispatch.intake import TOO_MANY, Intake
 from flotta_gateway.dispatch.open_calls import OpenCalls
-from flotta_gateway.dispatch.fast_path_requests import PlainRequests
 from flotta_gateway.mirrors import forwarding
 from flotta_gateway.permissions import Permissions
 from flotta_gateway.settings import GatewaySettings

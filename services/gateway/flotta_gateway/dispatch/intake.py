@@ -22,8 +22,8 @@ from flotta_runtime.security.credentials import PRESENTED
 from flotta_gateway.core import routing
 from flotta_gateway.dispatch.attempt_failures import NO_SHARDS, OVERLOAD_RETRY_AFTER_MS
 from flotta_gateway.dispatch.call import FROM_CONTEXT, GatewayCall, RateLimiter, Traces
-from flotta_gateway.dispatch.open_calls import OpenCalls
 from flotta_gateway.dispatch.fast_path_requests import PlainRequests
+from flotta_gateway.dispatch.open_calls import OpenCalls
 from flotta_gateway.permissions import Permissions
 
 TOO_MANY: Final = "too many requests are open on this gateway"
