@@ -1,4 +1,4 @@
-"""The native half of Flotta: the Raft host, the gRPC server, links between processes, and fast paths for plain
+"""The native half of Flotta: the Raft host, the gRPC server, links between processes, and the fast path for simple
 requests.
 
 Most calls take and return many items at once, and release the GIL. Ids are unsigned 64-bit integers. A replica id is
@@ -12,8 +12,8 @@ __all__ = [
     "APPLY_ANSWERED",
     "APPLY_CONF",
     "APPLY_EMPTY",
+    "APPLY_FAST_PATH",
     "APPLY_NORMAL",
-    "APPLY_PLAIN_PUT",
     "APPLY_RUN",
     "APPLY_SNAPSHOT",
     "DROP_CONF_PENDING",
@@ -44,6 +44,8 @@ __all__ = [
     "CallRows",
     "ClientTls",
     "FailpointReached",
+    "FastPathLanes",
+    "FastPathRouter",
     "FollowerStatus",
     "GetRun",
     "GroupStatus",
@@ -53,8 +55,6 @@ __all__ = [
     "LogCorruption",
     "LogStats",
     "Membership",
-    "PlainPuts",
-    "PlainRouter",
     "Polled",
     "RaftHost",
     "RpcPeer",
@@ -82,7 +82,7 @@ APPLY_NORMAL: Final[int]  # payload: the proposed bytes
 APPLY_EMPTY: Final[int]  # payload: b""; a new leader's first entry
 APPLY_CONF: Final[int]  # payload: Membership after the change
 APPLY_ANSWERED: Final[int]  # as APPLY_NORMAL; the host has answered the client, by a plan of `propose_many`
-APPLY_PLAIN_PUT: Final[int]  # as APPLY_NORMAL, for a put of `PlainPuts`; `request_id` is the revision in the answer
+APPLY_FAST_PATH: Final[int]  # as APPLY_NORMAL, for a put of `FastPathLanes`; `request_id` is the revision in the answer
 APPLY_RUN: Final[int]  # payload: list with the bytes of each of several entries; see `in_runs` of `RaftHost`
 APPLY_SNAPSHOT: Final[int]  # payload: (Membership, manifest bytes); replaces all earlier state
 
@@ -368,7 +368,7 @@ class Polled:
     # (node_num, frame): messages for other hosts. Frames to one node must keep their order, and may be lost.
     messages: list[tuple[int, bytes]]
     # (link, frame, is_request): answers that no hub has taken. With `is_request` it is an `OperationFrame` of the link
-    # that `PlainPuts` had taken, and that the application must handle.
+    # that `FastPathLanes` had taken, and that the application must handle.
     answers: list[tuple[int, bytes, bool]]
     # (node_num, group, to_replica, from_replica, index, term, manifest, message): the application sends the snapshot of
     # the manifest. The receiver makes it durable, and only then passes `message` to `step`.
@@ -376,7 +376,7 @@ class Polled:
     # (group, index, term, request_id, kind, payload): committed entries. `request_id` is 0 if this host did not propose
     # it since its start.
     applies: list[tuple[int, int, int, int, int, bytes | list[bytes] | Membership | tuple[Membership, bytes]]]
-    # (group, link, indexes, frame): entries in `applies` that `PlainPuts` took from a link and that the application
+    # (group, link, indexes, frame): entries in `applies` that `FastPathLanes` took from a link and that the application
     # must answer. The `OperationFrame` has their operations, without values and conditions.
     undecided: list[tuple[int, int, list[int], bytes]]
     # (group, role, term, leader_replica)
@@ -450,7 +450,7 @@ _Attempt = tuple[int, str, int, bytes | None, str, bool]
 # The age of the call in milliseconds, and the attempts that have ended. For the others the call comes again, with an
 # empty message.
 _Tried = tuple[float, tuple[_Attempt, ...]]
-# (call, method, message, metadata or None, milliseconds until the deadline or None, peer). A call that `plain` could
+# (call, method, message, metadata or None, milliseconds until the deadline or None, peer). A call that `fast_path` could
 # not finish also has the attempts so far.
 _Unary = (
     tuple[int, int, bytes, _Received | None, float | None, RpcPeer]
@@ -496,7 +496,7 @@ class RpcStats:
     packed_messages_out: int
 
 @final
-class PlainRouter:
+class FastPathRouter:
     """Answers plain gets, puts, deletes and batches of a gateway without Python. It sends them to the leaders of their
     shards by the links of a hub. Calls that it cannot finish come from `RpcServer.poll`, with the attempts so far.
 
@@ -520,7 +520,7 @@ class PlainRouter:
         has_spans: bool = False,
         tenant_rate: int = 0,
         principal_rate: int = 0,
-    ) -> PlainRouter:
+    ) -> FastPathRouter:
         """`attempt_ms`: a repeatable request without a reply goes back to Python after this time. `default_ms`: the
         time limit of a call without a deadline. `longest_ms`: the longest one with a deadline. `time_bounds_s`: the
         upper bounds of the slots in which `take_counts` counts durations. `has_spans`: Python handles traced requests.
@@ -627,13 +627,15 @@ class PlainRouter:
         follow."""
 
 @final
-class PlainPuts:
+class FastPathLanes:
     """Proposes puts, deletes and simple transactions of gateways to a storage node's Raft host without Python, for
     shards with an open *lane*. The host answers a put whose result is certain after its commit, and delivers it as
-    APPLY_PLAIN_PUT. Other committed writes come in `Polled.undecided`. Python gets those that the host does not admit,
+    APPLY_FAST_PATH. Other committed writes come in `Polled.undecided`. Python gets those that the host does not admit,
     as a frame of their link."""
 
-    def __new__(cls, *, requests_max: int = 20_000, bytes_max: int = 256 << 20, has_spans: bool = False) -> PlainPuts:
+    def __new__(
+        cls, *, requests_max: int = 20_000, bytes_max: int = 256 << 20, has_spans: bool = False
+    ) -> FastPathLanes:
         """Python gets all requests above these limits. `has_spans`: it also gets all traced requests."""
     def serve(self, hub: LinkHub, host: RaftHost) -> None:
         """Get the hub's frames before Python. ValueError if there is already a hub."""
@@ -715,11 +717,11 @@ class RpcServer:
         value_bytes_max: int = 0,
         tls: ServerTls | None = None,
         links: LinkHub | None = None,
-        plain: PlainRouter | None = None,
+        fast_path: FastPathRouter | None = None,
     ) -> RpcServer:
         """`methods`: (path, whether a side streams). The number of a method is its position. Other paths are answered
         with UNIMPLEMENTED. With `tls` all connections need TLS. With `links`, links can connect to the same port.
-        `plain` gets each unary call first. The error for a message that is too long names `value_bytes_max`, unless
+        `fast_path` gets each unary call first. The error for a message that is too long names `value_bytes_max`, unless
         that is 0. ValueError names an invalid option."""
     def start(self, listen: str, *, shared: bool = False) -> int:
         """Listen on all addresses of `host:port`, or on `unix:/path`. Can be called several times. Returns the port, or
@@ -919,7 +921,7 @@ class RaftHost:
         - `unapplied_bytes_max`: a follower drops appends while it installs a snapshot and its log is larger than this.
           It drops appends of committed entries while more than this waits for `poll`.
         - `poll_bytes_max`: one `poll` returns at most so many bytes of entries, or one larger entry.
-        - `in_runs`: `Polled.applies` has consecutive entries as one APPLY_RUN if all of them are APPLY_PLAIN_PUT, or if
+        - `in_runs`: `Polled.applies` has consecutive entries as one APPLY_RUN if all of them are APPLY_FAST_PATH, or if
           none was proposed here. The request id of the run is the revision in the answer to its first put, and each
           further put has the next revision. 0: none was proposed here.
         - `in_step`: all leaders of this host send heartbeats at the same ticks. The default is True in threaded mode.

@@ -49,7 +49,7 @@ class Groups(ABC):
         self._lifecycle: set[asyncio.Future[None]] = set()
         self._closed_because: str | None = None
         self._apply_delay_ms = apply_delay_ms
-        self._puts: flotta_native.PlainPuts | None = None
+        self._puts: flotta_native.FastPathLanes | None = None
         # Methods of the driver that need no event loop:
         self.transfer_leader = driver.transfer_leader
         self.campaign = driver.campaign
@@ -64,7 +64,7 @@ class Groups(ABC):
         self.known_commit_index = driver.known_commit_index
         self.snapshot_steps = driver.snapshot_steps
         self.starved_followers = driver.starved_followers
-        self.on_plain = driver.on_plain
+        self.on_fast_path = driver.on_fast_path
         self.on_undecided = driver.on_undecided
 
     # -- for subclasses -------------------------------------------------------------------------------------------
@@ -210,9 +210,9 @@ class Groups(ABC):
         """See `flotta_native.RaftHost.sync_times`. Answers while the disk hangs."""
         return self._host.sync_times()
 
-    def take_puts(self, puts: flotta_native.PlainPuts, hub: flotta_native.LinkHub) -> None:
+    def serve_fast_path(self, puts: flotta_native.FastPathLanes, hub: flotta_native.LinkHub) -> None:
         """Let writes go from gateways to the host without Python, for shards whose *lane* is open: see
-        `flotta_native.PlainPuts`."""
+        `flotta_native.FastPathLanes`."""
 
         def answer(link: int, frame: bytes, is_request: bool) -> None:
             if not is_request:

@@ -98,7 +98,7 @@ impl Lanes {
         }
     }
 
-    /// Take the plain requests out of an `OperationFrame`.
+    /// Take the simple requests out of an `OperationFrame`.
     pub fn sort(&mut self, link: u64, body: Bytes, now_us: u64) -> Sorted {
         let is_closed = self.by_shard.is_empty() && self.led.is_empty();
         if is_closed || !self.links.contains(&link) {
@@ -186,7 +186,7 @@ impl Lanes {
             payload: payload.into(),
             asked: ClientCall { plan: plan.clone(), call: put.call },
             operation: raw(),
-            is_certain: put.is_plain() && put.may_be_new(lane.ids_until_ms),
+            is_certain: put.is_unconditional_put() && put.may_be_new(lane.ids_until_ms),
         })
     }
 }

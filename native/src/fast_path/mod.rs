@@ -1,20 +1,20 @@
-//! Plain requests: gets, puts, deletes and one-shard scans of the usual kind, which need little or no Python.
+//! The fast path: simple gets, writes, scans and transactions, served with little or no Python. Python defines their
+//! behaviour, and handles every unusual case. The I/O is in `rpc::router_driver` and `link::lanes`.
 //!
-//! At a gateway, `router` takes a call from its arrival to its answer, without Python:
-//! - The request: `message` reads and writes protobuf, `request` reads calls with `context` (who asks) and `options`.
-//! - Who may ask: `rights` and `rates`.
-//! - The nodes: `routes` is the map of shards, `links` collects the requests for each node.
-//! - The answer: `job` has a call with its requests, and `reply` turns the reply of a node into a response.
-//! - Scans: `page` reads their requests and makes their responses.
-//! - Transactions across shards: `router/commits.rs` sends the steps of their first attempt.
-//! - `router_driver` connects the router with the gRPC server and the links. `counts` and `callers` are for metrics.
+//! At a gateway, `router` handles a call from its arrival to its response:
+//! - `request` parses it, with `context` and `options`. `page` does that for scans.
+//! - `permissions` and `rates` admit it. `counts` and `callers` record its metrics.
+//! - `routes` finds its shards, and `links` batches the requests for each node.
+//! - `job` tracks those requests, and `reply` turns their replies into the response.
+//! - For a transaction across shards, `commit_request` splits it by shard, and `commit_attempt` runs two-phase commit.
 //!
-//! At a storage node, `lanes` takes plain requests out of the frames of gateways. `puts` go into the log of their
-//! shard without Python. `gets` get their read barriers without Python. Then Python reads the rows, and `get_run`
-//! makes the replies.
+//! At a storage node, `lanes` takes `puts` and `gets` out of the gateways' frames, and `host` passes them to Raft:
+//! - `log_tail` decides, with `recent_ids` and `recent_locks`, whether a put's result is certain. If so, `answers`
+//!   prepares the reply.
+//! - Gets wait for their read barriers. Then Python reads the rows, and `get_run` encodes the replies.
 //!
-//! Invariant: the router answers a call only if each of its requests was done or found no such key. Any other call goes
-//! to Python with the attempts so far. Python alone decides about a second attempt.
+//! Invariant: the router answers a call only if each of its requests succeeded or found no such key. Any other call
+//! goes to Python with the attempts so far. Only Python decides to retry.
 
 pub mod answers;
 pub mod callers;

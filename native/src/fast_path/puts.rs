@@ -94,7 +94,7 @@ impl<'a> Put<'a> {
     }
 
     /// Whether the result does not depend on the stored row.
-    pub fn is_plain(&self) -> bool {
+    pub fn is_unconditional_put(&self) -> bool {
         self.kind == kind::PUT && !self.if_not_exists && self.if_version_equals == 0
     }
 

@@ -41,7 +41,7 @@ impl Kind {
     }
 }
 
-/// A method whose calls may be plain requests.
+/// A method whose calls may be simple requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Method {
     /// `None` for a batch.
@@ -372,12 +372,13 @@ pub mod tests {
             let fields: Vec<(u64, &[u8])> = items.iter().map(|item| (1, &item[..])).collect();
             message(&fields)
         };
-        let is_plain = |items: &[Vec<u8>]| read(Method::of(BATCH).unwrap(), &batch(items), LIMITS).is_some();
-        assert!(is_plain(&[put(b"a"), put(b"b")]) && is_plain(&[get(b"a"), get(b"b")]));
-        assert!(!is_plain(&[]) && !is_plain(&[put(b"a"), put(b"a")]), "in the order of their keys");
-        assert!(!is_plain(&[put(b"a"), get(b"b")]), "one may be repeated, and the other may not");
-        assert!(!is_plain(&[get(b"a"), get(b"b"), get(b"c"), get(b"d")]), "too many");
-        assert!(!is_plain(&[message(&[(4, b"")])]) && !is_plain(&[vec![]]));
+        let is_accepted =
+            |items: &[Vec<u8>]| read(Method::of(BATCH).unwrap(), &batch(items), LIMITS).is_some();
+        assert!(is_accepted(&[put(b"a"), put(b"b")]) && is_accepted(&[get(b"a"), get(b"b")]));
+        assert!(!is_accepted(&[]) && !is_accepted(&[put(b"a"), put(b"a")]), "in the order of their keys");
+        assert!(!is_accepted(&[put(b"a"), get(b"b")]), "one may be repeated, and the other may not");
+        assert!(!is_accepted(&[get(b"a"), get(b"b"), get(b"c"), get(b"d")]), "too many");
+        assert!(!is_accepted(&[message(&[(4, b"")])]) && !is_accepted(&[vec![]]));
     }
 
     #[test]

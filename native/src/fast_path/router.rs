@@ -1,4 +1,4 @@
-//! The way of a plain call through a gateway, in the order of the functions: `offer`, `take_frames`, `replied`,
+//! The way of a simple call through a gateway, in the order of the functions: `offer`, `take_frames`, `replied`,
 //! `take_done`. The router uses no clock, no socket and no thread.
 //!
 //! A call has one request, or several of different keys in a batch. The router answers a call when each request was
@@ -256,7 +256,7 @@ impl<T> Router<T> {
         let Some((call, place)) = self.attempts.remove(&number) else { return };
         let Some(job) = self.jobs.get_mut(&call) else { return };
         let part = &mut job.parts[place];
-        let is_plain = matches!(&fate, Fate::Replied(reply) if Reply::read(reply).is_some());
+        let is_accepted = matches!(&fate, Fate::Replied(reply) if Reply::read(reply).is_some());
         let is_news = job.commit.is_some() && (is_unknown(&fate) || success(&fate).is_some());
         let health = is_news.then(|| (part.route.group, is_unknown(&fate)));
         part.fate = Some(fate);
@@ -277,7 +277,7 @@ impl<T> Router<T> {
         let (is_here, was_back) = (job.held.is_some(), job.is_back);
         // The call goes to Python at once: the other requests may take long, and Python may be able to repeat this
         // one.
-        job.is_back |= !is_plain;
+        job.is_back |= !is_accepted;
         let is_answered = job.left == 0 && !job.is_back;
         if job.is_back && (!was_back || (!is_here && job.news.len() == 1)) {
             self.changed.push(call);

@@ -1,4 +1,4 @@
-//! Counts the plain requests that a storage node works on without Python, so that they count like all others.
+//! Counts the simple requests that a storage node works on without Python, so that they count like all others.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;

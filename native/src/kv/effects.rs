@@ -5,7 +5,7 @@ use crate::proto::{bytes_in, bytes_of, Fields, Value};
 use crate::schema::{call_done, call_round, compare, decide, prepare, txn, txn_item};
 
 /// Entries that change nothing of their shard but rows, record no request ids, and lock no keys.
-const PLAIN: [&[u8]; 5] = [b"kv.expire@1", b"kv.expire@2", b"kv.clear@1", b"kv.finish@1", b"kv.fence@1"];
+const ROWS_ONLY: [&[u8]; 5] = [b"kv.expire@1", b"kv.expire@2", b"kv.clear@1", b"kv.finish@1", b"kv.fence@1"];
 
 /// The arguments of `kv.txn@1`: flags, epoch, length of the key, length of the request id, key, request id.
 const TXN_KEY_BYTES_AT: usize = 9;
@@ -28,7 +28,7 @@ pub fn leaves_shard(entry: &[u8], mut note: impl FnMut(&[u8], &[u8])) -> bool {
             note(bytes_in(args, decide::KEY), bytes_in(args, decide::REQUEST_ID));
             Some(())
         }
-        Some((name, _)) => PLAIN.contains(&name).then_some(()),
+        Some((name, _)) => ROWS_ONLY.contains(&name).then_some(()),
         None => None,
     };
     left.is_some()
@@ -106,7 +106,7 @@ mod tests {
     #[test]
     fn an_entry_may_change_the_shard_unless_it_is_known_not_to() {
         assert_eq!(ids(&encode(&put(5, b"key", b"value"))), Some(vec![]));
-        assert!(PLAIN.iter().all(|name| ids(&named(name)) == Some(vec![])));
+        assert!(ROWS_ONLY.iter().all(|name| ids(&named(name)) == Some(vec![])));
         let others = [&b"kv.split@1"[..], b"kv.write@2", b"kv.write@1", b"kv.txn@1", b"kv.txn@2", b""];
         assert!(others.iter().all(|name| ids(&named(name)).is_none()));
         assert!(ids(b"").is_none() && ids(b"\x01").is_none() && ids(&named(b"kv.expire@1")[..15]).is_none());

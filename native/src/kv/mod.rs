@@ -4,6 +4,7 @@
 //!   `timed_ids` answer repeated requests, and `stored` has the formats of the stored rows.
 //! - Other entries: `effects` computes what an entry may change, `calls` has the rows of calls, and `txn` runs simple
 //!   transactions.
+//! - Two-phase commit: `commit_messages` parses its steps, and `commit_entries` applies them.
 //! - Scans: `scan` makes the messages of clients, and `armada` those of Armada's clients.
 //! - Watches: `changes` makes the messages that report changes to clients.
 

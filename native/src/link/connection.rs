@@ -111,7 +111,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
             deadline: Some(deadline),
             timer: Box::pin(sleep_until(deadline)),
             events: Vec::new(),
-            role: Role::Plain,
+            role: Role::Data,
             steps: Vec::new(),
             sender_wall_ms: 0,
         };
@@ -599,7 +599,7 @@ mod tests {
             deadline: None,
             timer: Box::pin(sleep_until(now)),
             events: Vec::new(),
-            role: Role::Plain,
+            role: Role::Data,
             steps: Vec::new(),
             sender_wall_ms: 0,
         }

@@ -80,7 +80,7 @@ async fn dial(hub: Arc<Hub>, link: Arc<Link>, address: &str, tls: Option<Arc<Cli
     };
     match made {
         Err(reason) => end(&hub, &link, reason),
-        Ok(Reached::Plain(socket)) => {
+        Ok(Reached::Plaintext(socket)) => {
             link.lock().socket = twin(&socket);
             Connection::run(hub, link, socket, false, deadline).await
         }
@@ -113,7 +113,7 @@ async fn closed(link: &Link) -> String {
 }
 
 enum Reached {
-    Plain(Socket),
+    Plaintext(Socket),
     Secure(Box<TlsStream<Socket>>),
 }
 
@@ -123,7 +123,7 @@ async fn in_time<T>(time: Duration, making: impl Future<Output = io::Result<T>>)
 
 async fn reach(address: &str, tls: Option<&ClientTls>, deadline: Instant) -> io::Result<Reached> {
     let socket = open(address, deadline).await?;
-    let Some(tls) = tls else { return Ok(Reached::Plain(socket)) };
+    let Some(tls) = tls else { return Ok(Reached::Plaintext(socket)) };
     let left = deadline.saturating_duration_since(Instant::now());
     let stream = in_time(left, tls.connect(host_of(address), socket)).await?;
     Ok(Reached::Secure(Box::new(stream)))

@@ -31,7 +31,7 @@ pub enum Phase {
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     #[default]
-    Plain,
+    Data,
     /// An outgoing link for the Raft frames of this process to a node.
     RaftTo(u32),
     /// An incoming link for the Raft frames of a node to this process.
@@ -41,7 +41,7 @@ pub enum Role {
 impl Role {
     fn begins_in(self) -> Phase {
         match self {
-            Role::Plain => Phase::New,
+            Role::Data => Phase::New,
             Role::RaftTo(_) => Phase::Up,
             Role::RaftFrom(_) => Phase::HelloReceived,
         }
@@ -107,7 +107,7 @@ impl Link {
     /// False: the link has another role, or is in the wrong phase.
     pub fn take_role(&self, role: Role) -> bool {
         let mut state = self.lock();
-        if state.phase != role.begins_in() || (state.role != Role::Plain && state.role != role) {
+        if state.phase != role.begins_in() || (state.role != Role::Data && state.role != role) {
             return false;
         }
         state.role = role;

@@ -193,7 +193,7 @@ impl RaftLinks {
     pub fn forget(&self, link: &Arc<Link>, role: Role) {
         let mut attached = lock(&self.attached);
         match role {
-            Role::Plain => {}
+            Role::Data => {}
             Role::RaftFrom(_) => {
                 attached.from_node.remove(&link.number);
             }

@@ -1,4 +1,4 @@
-//! `PlainPuts`: gives the Raft host most writes and plain gets of shards that Python has opened (`fast_path/lanes.rs`).
+//! `FastPathLanes`: gives the Raft host most writes and plain gets of shards that Python has opened (`fast_path/lanes.rs`).
 //!
 //! The host answers the puts whose result is certain. Python answers the other writes, and the gets after the host has
 //! done their read barriers. `flotta_native.pyi` documents the arguments and results.
@@ -16,16 +16,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 #[pyclass(frozen, module = "flotta_native")]
-pub struct PlainPuts {
+pub struct FastPathLanes {
     puts: Arc<HostLanes>,
 }
 
 #[pymethods]
-impl PlainPuts {
+impl FastPathLanes {
     #[new]
     #[pyo3(signature = (*, requests_max=20_000, bytes_max=256 << 20, has_spans=false))]
     fn new(requests_max: u64, bytes_max: u64, has_spans: bool) -> Self {
-        PlainPuts { puts: Arc::new(HostLanes::new(Lanes::new(requests_max, bytes_max, has_spans))) }
+        FastPathLanes { puts: Arc::new(HostLanes::new(Lanes::new(requests_max, bytes_max, has_spans))) }
     }
 
     fn serve(&self, hub: &Bound<'_, LinkHub>, host: &Bound<'_, RaftHost>) -> PyResult<()> {

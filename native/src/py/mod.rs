@@ -40,7 +40,7 @@ const APPLY_EMPTY: u8 = 1;
 const APPLY_CONF: u8 = 2;
 const APPLY_SNAPSHOT: u8 = 3;
 const APPLY_ANSWERED: u8 = 4;
-const APPLY_PLAIN_PUT: u8 = 5;
+const APPLY_FAST_PATH: u8 = 5;
 const APPLY_RUN: u8 = 6;
 
 fn open_error(error: OpenError) -> PyErr {
@@ -71,7 +71,7 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
         ("APPLY_CONF", APPLY_CONF),
         ("APPLY_SNAPSHOT", APPLY_SNAPSHOT),
         ("APPLY_ANSWERED", APPLY_ANSWERED),
-        ("APPLY_PLAIN_PUT", APPLY_PLAIN_PUT),
+        ("APPLY_FAST_PATH", APPLY_FAST_PATH),
         ("APPLY_RUN", APPLY_RUN),
         ("DROP_NOT_LEADER", Reason::NotLeader as u8),
         ("DROP_OVERLOADED", Reason::Overloaded as u8),
@@ -132,8 +132,8 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<rpc::RpcServer>()?;
     module.add_class::<link::LinkStats>()?;
     module.add_class::<link::LinkHub>()?;
-    module.add_class::<router::PlainRouter>()?;
-    module.add_class::<lanes::PlainPuts>()?;
+    module.add_class::<router::FastPathRouter>()?;
+    module.add_class::<lanes::FastPathLanes>()?;
     module.add_class::<get_run::GetRun>()?;
     module.add_class::<host::RaftHost>()
 }

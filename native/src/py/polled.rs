@@ -2,7 +2,7 @@
 //! apply, and more (`flotta_native.pyi`).
 
 use super::{
-    APPLY_ANSWERED, APPLY_CONF, APPLY_EMPTY, APPLY_NORMAL, APPLY_PLAIN_PUT, APPLY_RUN, APPLY_SNAPSHOT,
+    APPLY_ANSWERED, APPLY_CONF, APPLY_EMPTY, APPLY_FAST_PATH, APPLY_NORMAL, APPLY_RUN, APPLY_SNAPSHOT,
 };
 use crate::fast_path::host::Out;
 use crate::raft::host::Membership;
@@ -129,7 +129,7 @@ pub fn apply_tuple<'py>(py: Python<'py>, applied: &Applied) -> PyResult<Bound<'p
             (APPLY_NORMAL, PyBytes::new(py, bytes).into_any())
         }
         Payload::Answered(bytes) => (APPLY_ANSWERED, PyBytes::new(py, bytes).into_any()),
-        Payload::Direct(bytes) => (APPLY_PLAIN_PUT, PyBytes::new(py, bytes).into_any()),
+        Payload::Direct(bytes) => (APPLY_FAST_PATH, PyBytes::new(py, bytes).into_any()),
         Payload::Empty => (APPLY_EMPTY, PyBytes::new(py, b"").into_any()),
         Payload::Conf(conf) => (APPLY_CONF, Bound::new(py, Membership::from(conf.clone()))?.into_any()),
         Payload::Snapshot(conf, manifest) => {

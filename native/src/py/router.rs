@@ -1,4 +1,4 @@
-//! `PlainRouter`: answers most plain requests in a gateway without Python. `flotta_native.pyi` documents its methods.
+//! `FastPathRouter`: answers most simple requests in a gateway without Python. `flotta_native.pyi` documents its methods.
 
 use super::link::LinkHub;
 use crate::fast_path::callers::Counted;
@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 #[pyclass(frozen, module = "flotta_native")]
-pub struct PlainRouter {
+pub struct FastPathRouter {
     pub driver: Arc<RouterDriver>,
 }
 
@@ -28,7 +28,7 @@ type PyRoute<'py> = (Bound<'py, PyBytes>, String, Vec<String>, u64, u64);
 /// For tests: the call, and either its response or the attempts so far. In a gateway, responses go to the clients
 /// without Python, which gets only the calls that the router cannot finish.
 type PyDone<'py> = (u64, Option<Bound<'py, PyBytes>>, Option<Bound<'py, PyTuple>>);
-/// See `PlainRouter.take_counts` in `flotta_native.pyi`.
+/// See `FastPathRouter.take_counts` in `flotta_native.pyi`.
 type PyTimes = (String, Vec<u64>, f64, u64);
 type PyCounts = (Vec<(u8, u64, u64)>, Vec<(String, u64)>, BTreeMap<usize, u64>, Vec<PyTimes>, Counted);
 
@@ -46,7 +46,7 @@ pub fn tried_tuple<'py>(py: Python<'py>, tried: &CallAttempts) -> PyResult<Bound
 }
 
 #[pymethods]
-impl PlainRouter {
+impl FastPathRouter {
     #[new]
     #[pyo3(signature = (
         *, calls_max=20_000, bytes_max=256 << 20, link_calls_max=10_000, link_bytes_max=64 << 20,
@@ -83,7 +83,7 @@ impl PlainRouter {
             tenant_rate,
             principal_rate,
         });
-        PlainRouter { driver: Arc::new(driver) }
+        FastPathRouter { driver: Arc::new(driver) }
     }
 
     fn send_by(&self, hub: &Bound<'_, LinkHub>) -> PyResult<()> {

@@ -1,7 +1,7 @@
 //! `RpcServer`: the gRPC server. `flotta_native.pyi` documents its methods and events.
 
 use super::link::LinkHub;
-use super::router::{tried_tuple, PlainRouter};
+use super::router::{tried_tuple, FastPathRouter};
 use super::rpc_values::{headers_of, metadata_tuple, peer_of, RpcStats};
 use super::tls::ServerTls;
 use crate::rpc::codec::frame;
@@ -103,7 +103,7 @@ impl RpcServer {
         request_bytes_max=256 << 20, reply_bytes_max=256 << 20, connections_max=10_000,
         streams_per_connection_max=1_000, resets_per_second_max=5_000, idle_frames_per_second_max=20_000,
         keepalive_ms=30_000, keepalive_timeout_ms=10_000, stall_ms=20_000, stream_window_bytes=1 << 20,
-        receive_window_bytes=0, value_bytes_max=0, tls=None, links=None, plain=None,
+        receive_window_bytes=0, value_bytes_max=0, tls=None, links=None, fast_path=None,
     ))]
     #[allow(clippy::too_many_arguments)] // the keyword options of the contract
     fn new(
@@ -125,7 +125,7 @@ impl RpcServer {
         value_bytes_max: usize,
         tls: Option<&Bound<'_, ServerTls>>,
         links: Option<&Bound<'_, LinkHub>>,
-        plain: Option<&Bound<'_, PlainRouter>>,
+        fast_path: Option<&Bound<'_, FastPathRouter>>,
     ) -> PyResult<Self> {
         let options = Options {
             message_bytes_max,
@@ -147,11 +147,11 @@ impl RpcServer {
         options.check().map_err(PyValueError::new_err)?;
         let links = links.map(|links| links.get().hub.clone());
         let tls = tls.map(|tls| tls.get().tls.clone());
-        let driver = plain.map(|plain| plain.get().driver.clone());
+        let driver = fast_path.map(|fast_path| fast_path.get().driver.clone());
         let server =
             Server::new(methods, options, tls, links, driver.clone()).map_err(PyValueError::new_err)?;
         if driver.is_some_and(|driver| !driver.answer_to(Arc::downgrade(&server), server.paths())) {
-            return Err(PyValueError::new_err("plain: another server has it"));
+            return Err(PyValueError::new_err("fast_path: another server has it"));
         }
         Ok(RpcServer { server, started: AtomicBool::new(false) })
     }

@@ -147,7 +147,7 @@ impl Call {
 
     /// A refused call. Its outcome is in the writer already.
     pub fn refused(conn: &Arc<Conn>, reader: Reader, writer: Writer) -> Call {
-        let head = Head { timeout: None, encodings: Encodings::PLAIN, metadata: None, metadata_bytes: 0 };
+        let head = Head { timeout: None, encodings: Encodings::IDENTITY, metadata: None, metadata_bytes: 0 };
         let call = Call::open(conn, 0, MethodKind::Unary, head, reader, writer);
         Call { holds: Holds::Drain, phase: Phase::Answering, ..call }
     }
@@ -194,7 +194,7 @@ impl Call {
         self.writer.fail(Outcome::of(status));
     }
 
-    /// Take the answer of Python or of the router of plain requests, unless the call has an outcome already.
+    /// Take the answer of Python or of the fast path's router, unless the call has an outcome already.
     pub fn answer(&mut self, server: &Server, payload: Option<Bytes>, outcome: Outcome) {
         if self.phase != Phase::Open {
             return;

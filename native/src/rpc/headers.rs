@@ -44,7 +44,7 @@ pub struct Encodings {
 }
 
 impl Encodings {
-    pub const PLAIN: Encodings = Encodings { request: Encoding::Identity, reply: Encoding::Identity };
+    pub const IDENTITY: Encodings = Encodings { request: Encoding::Identity, reply: Encoding::Identity };
 
     fn of(request: Encoding, headers: &HeaderMap) -> Encodings {
         let names = |value: &HeaderValue| {
@@ -100,7 +100,7 @@ fn is_reserved(name: &str) -> bool {
 }
 
 pub fn parse_head(headers: &HeaderMap, metadata_bytes_max: usize) -> Result<Head, Status> {
-    let mut head = Head { timeout: None, encodings: Encodings::PLAIN, metadata: None, metadata_bytes: 0 };
+    let mut head = Head { timeout: None, encodings: Encodings::IDENTITY, metadata: None, metadata_bytes: 0 };
     for (name, value) in headers {
         head.metadata_bytes += name.as_str().len() + value.len() + 32;
         match name.as_str() {
@@ -210,7 +210,7 @@ pub fn response_head(encodings: Encodings) -> HeaderMap {
 
 /// The headers of an answer without a message, which include its outcome.
 pub fn status_head(code: u32, message: &str) -> HeaderMap {
-    let mut headers = response_head(Encodings::PLAIN);
+    let mut headers = response_head(Encodings::IDENTITY);
     if code == UNIMPLEMENTED {
         headers.insert(GRPC_ACCEPT_ENCODING, HeaderValue::from_static(ACCEPT_ENCODING));
     }
@@ -290,7 +290,7 @@ mod tests {
             assert_eq!(reply(other), Encoding::Identity, "{other:?}");
         }
         let plain = headers(&[("grpc-accept-encoding", "gzip")]);
-        assert_eq!(parse_head(&plain, 10_000).unwrap().encodings, Encodings::PLAIN);
+        assert_eq!(parse_head(&plain, 10_000).unwrap().encodings, Encodings::IDENTITY);
     }
 
     #[test]

@@ -5,7 +5,7 @@
 //!
 //! Python takes as many calls at once as it can serve in a short turn. The others wait here, in a lane for each
 //! connection. The calls of a flood over one connection therefore wait for each other, and the call of a quiet client
-//! waits for at most one turn of each other connection, and for calls that come back from the router of plain requests.
+//! waits for at most one turn of each other connection, and for calls that come back from the fast path's router.
 
 use super::connection::Conn;
 use super::fair::FairQueue;
@@ -32,7 +32,7 @@ pub struct Unary {
     pub metadata: Option<Metadata>,
     pub deadline: Option<Instant>,
     pub conn: Arc<Conn>,
-    /// The attempts of the router of plain requests. If `message` is empty, Python has the call already, and these are
+    /// The attempts of the fast path's router. If `message` is empty, Python has the call already, and these are
     /// further attempts.
     pub tried: Option<CallAttempts>,
 }
@@ -69,7 +69,7 @@ pub struct Arrived {
 #[derive(Default)]
 pub struct Held {
     waiting: FairQueue<Unary>,
-    /// Calls that the router of plain requests could not answer, and further attempts for them. They go first.
+    /// Calls that the fast path's router could not answer, and further attempts for them. They go first.
     again: FairQueue<Unary>,
     pub streams: Vec<StreamEvent>,
     /// Unary calls that ended without an answer.
@@ -86,7 +86,7 @@ impl Held {
         self.waiting.push(lane, unary, bytes);
     }
 
-    /// Add a call that the router of plain requests could not answer.
+    /// Add a call that the fast path's router could not answer.
     pub fn push_again(&mut self, unary: Unary) {
         let (lane, bytes) = (unary.conn.number, unary.message.len());
         self.again.push(lane, unary, bytes);

@@ -1,4 +1,4 @@
-//! Connects the router of plain requests with the gRPC server and the links of a gateway.
+//! Connects the fast path's router with the gRPC server and the links of a gateway.
 //!
 //! Locks: the server may hold the lock of its calls when it calls a function here. So no function here waits for that
 //! lock. What the server has to do is queued as commands, which it carries out in its next turn. Commands are queued

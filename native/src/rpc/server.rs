@@ -1,6 +1,6 @@
 //! The server: the state that its connections and calls share, and the pump that drives the calls.
 //!
-//! Python and the router of plain requests queue commands. The pump carries them out on the I/O thread, many in each
+//! Python and the fast path's router queue commands. The pump carries them out on the I/O thread, many in each
 //! wake-up. The pump runs after all other tasks that are ready, so that a turn wakes Python only once.
 
 use super::body::Chunk;
@@ -47,7 +47,7 @@ pub enum Command {
     Credit(u64, usize),
     /// Other calls of the connection no longer wait for this one.
     Park(u64),
-    /// Give Python a call that the router of plain requests could not answer.
+    /// Give Python a call that the fast path's router could not answer.
     Back(u64, Box<Unary>),
     /// Notify Python of further attempts that the router has made for such a call.
     More(u64, Box<CallAttempts>),
@@ -79,7 +79,7 @@ pub struct Server {
     pub plaintext_hosts: PlaintextHosts,
     /// The links, whose connections come to the same ports.
     pub links: Option<Arc<Hub>>,
-    /// The router of plain requests, which answers many unary calls without Python.
+    /// The fast path's router, which answers many unary calls without Python.
     pub plain: Option<Arc<RouterDriver>>,
     routes: HashMap<Box<str>, Route>,
     /// The path of each method, and the times of its calls.
@@ -103,7 +103,7 @@ impl Server {
         options: Options,
         tls: Option<Arc<ServerTls>>,
         links: Option<Arc<Hub>>,
-        plain: Option<Arc<RouterDriver>>,
+        fast_path: Option<Arc<RouterDriver>>,
     ) -> io::Result<Arc<Server>> {
         let ready = Arc::new(Ready::default());
         let route = |(number, (path, streaming)): (usize, (String, bool))| {
@@ -127,7 +127,7 @@ impl Server {
             tls,
             plaintext_hosts: PlaintextHosts::default(),
             links,
-            plain,
+            fast_path,
             timed: methods.iter().map(|(path, _)| (path.as_str().into(), Times::default())).collect(),
             routes: methods.into_iter().enumerate().map(route).collect(),
             calls: Mutex::new(Calls::new(ready.clone())),
@@ -304,7 +304,7 @@ impl Server {
         conn.note_call(self.now_ms());
         let (parts, body) = request.into_parts();
         let admitted = self.admit(conn, &parts);
-        let encodings = admitted.as_ref().map_or(Encodings::PLAIN, |(_, head)| head.encodings);
+        let encodings = admitted.as_ref().map_or(Encodings::IDENTITY, |(_, head)| head.encodings);
         let mut reader = Reader::new(body, encodings.request, self.options.message_bytes_max);
         let mut writer = Writer::new(respond, encodings);
         let charged = admitted.and_then(|(route, head)| {
@@ -375,8 +375,8 @@ impl Server {
                 () = &mut sleep => (),
             }
             let of_calls = self.turn();
-            let of_plain = self.plain.as_ref().and_then(|plain| plain.turn());
-            let due = of_calls.into_iter().chain(of_plain).min();
+            let of_router = self.fast_path.as_ref().and_then(|fast_path| fast_path.turn());
+            let due = of_calls.into_iter().chain(of_router).min();
             let now = Instant::now();
             if now >= next_check {
                 self.check_stalls(now);

@@ -1,6 +1,6 @@
 //! The share of one connection in the server: its unary calls at work, and the unwritten bytes of all its replies.
 //!
-//! A connection may give Python or the router of plain requests its next unary call only while its unwritten replies,
+//! A connection may give Python or the fast path's router its next unary call only while its unwritten replies,
 //! and the expected replies to its calls at work, are so small that others do not wait behind them. So the unary calls
 //! of a client that does not read, or asks for too much, wait in the inbox, where they cost little.
 
@@ -14,7 +14,7 @@ const FIRST_CALLS: u64 = 32;
 #[derive(Debug, Default)]
 pub struct Share {
     unwritten_bytes: AtomicU64,
-    /// Open unary calls: those that wait, and those at work in Python or in the router of plain requests.
+    /// Open unary calls: those that wait, and those at work in Python or in the fast path's router.
     calls: AtomicU64,
     replies: AtomicU64,
     /// The mean length of the latest replies.
@@ -51,7 +51,7 @@ impl Share {
         self.reply_bytes.store(mean - mean / 8 + reply_bytes as u64 / 8, Relaxed);
     }
 
-    /// Whether the next call may go to Python or to the router of plain requests. `waiting_calls` includes this call.
+    /// Whether the next call may go to Python or to the fast path's router. `waiting_calls` includes this call.
     /// Callers ask again after each call that ends.
     pub fn has_turn(&self, waiting_calls: usize) -> bool {
         let at_work = self.calls.load(Relaxed).saturating_sub(waiting_calls as u64);

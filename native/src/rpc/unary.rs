@@ -1,4 +1,4 @@
-//! A unary request from its complete message to its outcome. The router of plain requests or Python answers it, unless
+//! A unary request from its complete message to its outcome. The fast path's router or Python answers it, unless
 //! it ends earlier, such as at its deadline.
 //!
 //! Invariant: Python answers each request that it was given, or is notified that the request has ended.
@@ -19,8 +19,8 @@ pub struct UnaryRequest {
     opened: Instant,
     /// The request is in the inbox, or Python has taken it out.
     is_shown: bool,
-    /// The router of plain requests has it.
-    is_plain: bool,
+    /// The fast path's router has it.
+    is_on_fast_path: bool,
     /// The request counts as one of its connection's requests at work.
     is_at_work: bool,
 }
@@ -28,10 +28,10 @@ pub struct UnaryRequest {
 impl UnaryRequest {
     pub fn new(method: u32, conn: &Arc<Conn>, opened: Instant) -> UnaryRequest {
         let conn = conn.clone();
-        UnaryRequest { method, conn, opened, is_shown: false, is_plain: false, is_at_work: false }
+        UnaryRequest { method, conn, opened, is_shown: false, is_on_fast_path: false, is_at_work: false }
     }
 
-    /// Give the request to the router of plain requests, or else to Python.
+    /// Give the request to the fast path's router, or else to Python.
     pub fn show(
         &mut self,
         server: &Server,
@@ -44,12 +44,12 @@ impl UnaryRequest {
         let unary = Unary { call, method: self.method, message, metadata, deadline, conn, tried: None };
         self.is_at_work = true;
         self.conn.share.begin_call();
-        let left = match &server.plain {
-            Some(plain) if self.conn.share.has_turn(1) => plain.offer(unary),
+        let left = match &server.fast_path {
+            Some(fast_path) if self.conn.share.has_turn(1) => fast_path.offer(unary),
             _ => Some(unary),
         };
         match left {
-            None => self.is_plain = true,
+            None => self.is_on_fast_path = true,
             Some(unary) => {
                 self.is_shown = true;
                 server.inbox.lock().push(unary);
@@ -57,9 +57,9 @@ impl UnaryRequest {
         }
     }
 
-    /// Give Python a request that the router of plain requests could not answer.
+    /// Give Python a request that the fast path's router could not answer.
     pub fn show_back(&mut self, server: &Server, unary: Unary) {
-        if take(&mut self.is_plain) {
+        if take(&mut self.is_on_fast_path) {
             self.is_shown = true;
             server.inbox.lock().push_again(unary);
         }
@@ -76,7 +76,7 @@ impl UnaryRequest {
     }
 
     pub fn answered(&mut self, server: &Server, reply_bytes: usize) {
-        if take(&mut self.is_shown) || take(&mut self.is_plain) {
+        if take(&mut self.is_shown) || take(&mut self.is_on_fast_path) {
             server.note_time(self.method, self.opened.elapsed());
             self.park();
             self.conn.share.note_reply(reply_bytes);
@@ -84,16 +84,16 @@ impl UnaryRequest {
     }
 
     pub fn end(&mut self, server: &Server, call: u64) {
-        let (was_plain, was_shown) = (take(&mut self.is_plain), take(&mut self.is_shown));
-        if !was_plain && !was_shown {
+        let (was_on_fast_path, was_shown) = (take(&mut self.is_on_fast_path), take(&mut self.is_shown));
+        if !was_on_fast_path && !was_shown {
             return;
         }
         // The time of an unanswered request is noted, too, whether its client or its deadline has ended it. Otherwise
         // the slowest requests would be missing.
         server.note_time(self.method, self.opened.elapsed());
         self.park();
-        if let Some(plain) = &server.plain {
-            plain.forget(call); // Python may wait for further attempts
+        if let Some(fast_path) = &server.fast_path {
+            fast_path.forget(call); // Python may wait for further attempts
         }
         if was_shown {
             server.inbox.lock().ended.push(call);

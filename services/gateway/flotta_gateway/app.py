@@ -113,14 +113,14 @@ class Gateway:
             dialer(None, self._source_tls),  # the internal token is for this cluster alone
             zone_of_host,
         )
-        core.plain.router.send_by(self._native.hub)
+        core.fast_path.router.send_by(self._native.hub)
         self._figures = StatsRecorder()
         self._server = self._server_of(
             core.faces,
             settings.listen,
             transport=settings.transport,
             value_bytes_max=settings.value_bytes_max,
-            plain=core.plain.router,
+            fast_path=core.fast_path.router,
             has_pipeline=True,
             also=[service_of(self._figures)],
         )

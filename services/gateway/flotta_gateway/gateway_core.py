@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from flotta_cluster.shard_map import ShardMap
-from flotta_native import PlainRouter
+from flotta_native import FastPathRouter
 from flotta_proto.kvdb.coordinator_pb2 import ShardMapDelta
 from flotta_runtime.clock import Clock
 from flotta_runtime.links import LinkMaker
@@ -25,7 +25,7 @@ from flotta_gateway.core.partition import CHECK_MS
 from flotta_gateway.dispatch.attempt_failures import NO_SHARDS
 from flotta_gateway.dispatch.call import CallObserver, RateLimiter, Traces
 from flotta_gateway.dispatch.dispatcher import Dispatcher
-from flotta_gateway.dispatch.fast_path_requests import PlainRequests, open_router
+from flotta_gateway.dispatch.fast_path_requests import FastPathRequests, open_router
 from flotta_gateway.face_context import FaceContext, no_metrics
 from flotta_gateway.faces import open_faces
 from flotta_gateway.link_pool import LinkPool
@@ -69,7 +69,7 @@ class GatewayCore:
         traces: Traces | None = None,
         metrics: Callable[[], Awaitable[bytes]] = no_metrics,
         credentials: Credentials | None = None,
-        router: PlainRouter | None = None,
+        router: FastPathRouter | None = None,
         dial_source: Dial | None = None,
         infer_zone: InferZone = lambda nodes: "",
     ) -> None:
@@ -86,9 +86,9 @@ class GatewayCore:
             jitter=jitter,
         )
         permissions = Permissions(self.credentials)
-        self.plain = PlainRequests(router or open_router(settings), permissions)
-        self.credentials.on_change = self.plain.permissions_changed
-        self.links = LinkPool(supervisor, _link_options(settings), links, hello, jitter, self.plain.router)
+        self.fast_path = FastPathRequests(router or open_router(settings), permissions)
+        self.credentials.on_change = self.fast_path.permissions_changed
+        self.links = LinkPool(supervisor, _link_options(settings), links, hello, jitter, self.fast_path.router)
         self.dispatcher = Dispatcher(
             self.maps,
             self.links,
@@ -99,11 +99,11 @@ class GatewayCore:
             admission,
             traces,
             permissions,
-            self.plain,
+            self.fast_path,
         )
         self.links.events = self.dispatcher
-        self.plain.router.limit_pages(settings.scan_rows_max, settings.scan_page_bytes_max, settings.scan_bytes_max)
-        self.scanner = Scanner(self.dispatcher, self.maps, clock, self.plain.router, admission)
+        self.fast_path.router.limit_pages(settings.scan_rows_max, settings.scan_page_bytes_max, settings.scan_bytes_max)
+        self.scanner = Scanner(self.dispatcher, self.maps, clock, self.fast_path.router, admission)
         self.watches = Watches(
             *(self.dispatcher, self.scanner, clock, settings.watches_max),
             lambda work: supervisor.spawn("watch positions", work, critical=False),
@@ -175,6 +175,6 @@ class GatewayCore:
             self._cluster_id = shard_map.cluster_id
             self.links.belong_to(shard_map.cluster_id)
         self.dispatcher.local_nodes = self._zone.addresses(shard_map.nodes)
-        self.plain.map_changed(shard_map, self.dispatcher.local_nodes)
+        self.fast_path.map_changed(shard_map, self.dispatcher.local_nodes)
         self.links.keep(shard_map.addresses())
         self.dispatcher.map_changed()

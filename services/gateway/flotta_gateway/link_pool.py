@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Callable, Iterable
 from functools import reduce
 
-from flotta_native import PlainRouter
+from flotta_native import FastPathRouter
 from flotta_runtime.links import LinkMaker
 from flotta_runtime.process.tasks import Supervisor
 
@@ -26,7 +26,7 @@ class LinkPool:
         links: LinkMaker,
         hello: Callable[[str], bytes],
         jitter: Callable[[], float],
-        router: PlainRouter,
+        router: FastPathRouter,
     ) -> None:
         self._supervisor = supervisor
         self._options = options

@@ -26,7 +26,7 @@ from flotta_cluster.permissions import ALL_TABLES
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_cluster.retry import pause_ms
 from flotta_cluster.shard_map import Route, ShardMap
-from flotta_native import PlainRouter
+from flotta_native import FastPathRouter
 from flotta_proto.flotta.storage_pb2 import Operation, Reply, ScanPart, ScanRange
 from flotta_runtime.clock import Clock
 from flotta_runtime.security.credentials import PRESENTED
@@ -135,7 +135,7 @@ class Scanner:
         dispatcher: Dispatcher,
         maps: Maps,
         clock: Clock,
-        router: PlainRouter,
+        router: FastPathRouter,
         admission: RateLimiter | None = None,
     ) -> None:
         self._dispatcher = dispatcher

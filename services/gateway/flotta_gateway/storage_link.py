@@ -26,7 +26,7 @@ from typing import Generic, Protocol, TypeVar
 
 from flotta_cluster.backoff import backoff
 from flotta_cluster.wire import varint
-from flotta_native import PlainRouter
+from flotta_native import FastPathRouter
 from flotta_proto.flotta.storage_pb2 import Reply, ReplyFrame
 from flotta_runtime.links import LinkMaker
 from flotta_runtime.logging import get_logger
@@ -105,7 +105,7 @@ class StorageLink(Generic[OwnerT]):
         links: LinkMaker,
         hello: bytes,
         jitter: Callable[[], float],
-        router: PlainRouter | None = None,
+        router: FastPathRouter | None = None,
     ) -> None:
         self.address = address
         self._events = events
@@ -113,7 +113,7 @@ class StorageLink(Generic[OwnerT]):
         self._links = links
         self._hello = hello
         self._jitter = jitter
-        self._router = router or PlainRouter()  # it uses the same connections
+        self._router = router or FastPathRouter()  # it uses the same connections
         self._routed: int | None = None  # the connection, while the native router may use it
         self._look: asyncio.TimerHandle | None = None  # looks again whether all requests are answered
         self._state = _LinkState.CONNECTING

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
-from flotta_native import PlainRouter
+from flotta_native import FastPathRouter
 from flotta_proto.flotta.storage_pb2 import OperationKind
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.busiest import BusiestCounter
@@ -24,7 +24,7 @@ class Telemetry:
 
     def __init__(self, metrics: Metrics) -> None:
         self._metrics = metrics
-        self._router: PlainRouter | None = None
+        self._router: FastPathRouter | None = None
         self._calls: CallMetrics | None = None
         self._callers: TenantRates | None = None
         metrics.registry.register(BeforeScrape(self._fetch))  # before the metrics below
@@ -50,7 +50,7 @@ class Telemetry:
     ) -> None:
         """Add the metrics that are read when Prometheus scrapes. `calls` counts the methods of the gRPC server, and
         `tenant_rates` the requests by tenant and principal."""
-        router = self._router = core.plain.router
+        router = self._router = core.fast_path.router
         self._calls, self._callers = calls, tenant_rates
         dispatcher, scanner, maps, pool = core.dispatcher, core.scanner, core.maps, core.links
         watches = core.watches

@@ -22,7 +22,7 @@ from flotta_runtime.metrics import Metrics
 from flotta_gateway.dispatch.call import NOBODY, Caller
 
 Rates = Callable[[str, str], tuple[int, int]]
-"""`PlainRouter.admit`: counts a request of (tenant, principal). Returns the milliseconds to wait for the
+"""`FastPathRouter.admit`: counts a request of (tenant, principal). Returns the milliseconds to wait for the
 tenant's rate, or else for the principal's; (0, 0) admits the request."""
 
 

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 
 from flotta_consensus.identity import Identity
-from flotta_native import PlainPuts
+from flotta_native import FastPathLanes
 from flotta_replica.function_threads import FunctionThreads
 from flotta_runtime.links import Links
 from flotta_runtime.logging import get_logger
@@ -37,7 +37,7 @@ from flotta_storage.metrics.node_metrics import NodeMetrics
 from flotta_storage.mirrors.mirror_requests import MirrorSteps
 from flotta_storage.mirrors.request_id_requests import RequestIdTransfers
 from flotta_storage.mirrors.term_requests import TermRequests
-from flotta_storage.reads.fast_path_gets import PlainGets
+from flotta_storage.reads.fast_path_gets import FastPathGets
 from flotta_storage.reads.turn_reads import TurnReads
 from flotta_storage.replicas.full_disk import refusal
 from flotta_storage.replicas.replica_table import Levels, ReplicaTable
@@ -105,12 +105,12 @@ class RequestPath:
         self._connections = Connections(budget, self.telemetry)
         self._shards_service = ShardsService(self.handler, self._unchecked, replicas, self._connections, stamps.of)
         self._backups = BackupsService(replicas, hints, stamps.of)
-        self._puts = PlainPuts(
+        self._puts = FastPathLanes(
             requests_max=settings.operations_max,
             bytes_max=settings.operation_bytes_max,
             has_spans=tracer is not None,
         )
-        self._gets = PlainGets(replicas, stamps.of, budget, self.telemetry)
+        self._gets = FastPathGets(replicas, stamps.of, budget, self.telemetry)
         serve_links(links, self.handler, self._unchecked, self._connections, access, report, self._puts, self._gets)
         self.telemetry.watch(budget, replicas, stamps, self._puts)
         replicas.on_removal = self.handler.close_lanes
@@ -146,9 +146,9 @@ class RequestPath:
         if not self._history.is_enabled:
             backend.notices.add_advice("history-files-off", self._watches.advice)
         host.on_role(self._watches.role_changed)
-        host.on_plain(self.handler.plain_applied)
+        host.on_fast_path(self.handler.fast_path_applied)
         host.on_undecided(self.handler.undecided_applied)
-        host.take_puts(self._puts, self._links.hub)
+        host.serve_fast_path(self._puts, self._links.hub)
         self._gets.attach(host)
         self.handler.open_lanes(self._puts)
         self.handler.attach(reads, scans, request_parts(shards, calls, self._views, self._locks, self._watches))

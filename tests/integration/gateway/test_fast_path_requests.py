@@ -81,7 +81,7 @@ async def test_every_acknowledged_put_is_there_after_nodes_have_gone(replicated:
         assert len(acknowledged) > 50
         for key, value in acknowledged.items():
             assert (await stub.Get(GetRequest(key=key), timeout=10)).kv.value == value, key
-    assert cluster.gateway.core.plain.router.calls_open() == 0
+    assert cluster.gateway.core.fast_path.router.calls_open() == 0
 
 
 async def anew(acknowledged: dict[bytes, bytes], before: int) -> bool:
@@ -160,7 +160,7 @@ async def test_a_revoked_token_ends_at_once(cluster: WholeCluster) -> None:
             return await code() == Status.OK
 
         await until(is_allowed)
-        router = cluster.gateway.core.plain.router
+        router = cluster.gateway.core.fast_path.router
         before = cluster.gateway.core.dispatcher._number
         for _ in range(20):
             assert await is_allowed()

@@ -63,4 +63,4 @@ async def test_pages_bypass_python_for_a_reader_until_its_token_is_revoked(tmp_p
             await access.Drop(pb.DropRequest(name="app", by="ann"), metadata=internal)
             await until(lambda: has_code(grpc.StatusCode.UNAUTHENTICATED))
             assert all([await has_code(grpc.StatusCode.UNAUTHENTICATED) for _ in range(5)])
-        assert (core.plain.router.calls_open(), core.scanner.bytes_open) == (0, 0)
+        assert (core.fast_path.router.calls_open(), core.scanner.bytes_open) == (0, 0)

@@ -351,7 +351,7 @@ async def test_a_stopping_gateway_answers_what_it_has_taken(cluster: FakeCluster
     cluster.leader_of(SHARD).delay_s = 0.15
     writing = stub.Put(put())
     core = gateway.core
-    await wait_until(lambda: core.dispatcher.calls_open + core.plain.router.calls_open() == 1)
+    await wait_until(lambda: core.dispatcher.calls_open + core.fast_path.router.calls_open() == 1)
     await gateway.stop()
     assert (await writing).status.code == Status.OK
     with pytest.raises(grpc.aio.AioRpcError):

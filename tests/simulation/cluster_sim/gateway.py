@@ -105,7 +105,7 @@ class GatewayProcess(ClusterNode):
             for add, servicer, _ in face.services:
                 add(servicer, self.server)
         if way is not None:
-            core.plain.now_us = way.now_us
+            core.fast_path.now_us = way.now_us
             turn_services = [turns for face in core.faces for turns in face.native_handlers]
             way.serve(self.server, turn_services, {name: one for face in core.faces for _, one, name in face.services})
         self.maps = core.maps

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from flotta_embedded.testing.wires import REFUSED, End, Endpoint, Wires
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_runtime.links import LinkOwner
-from flotta_storage.reads.fast_path_gets import PlainGets
+from flotta_storage.reads.fast_path_gets import FastPathGets
 from flotta_storage.requests.connection import Connections
 from flotta_storage.requests.request_handler import RequestHandler
 
@@ -29,7 +29,7 @@ class GatewayLink:
         connections: Connections,
         number: int,
         sort: Callable[[int, bytes], bytes],
-        gets: PlainGets,
+        gets: FastPathGets,
     ) -> None:
         """`sort`: takes a frame first, and returns what of it is for the others."""
         self._end = end

@@ -24,7 +24,7 @@ from flotta_embedded.testing.node import SimNode
 from flotta_embedded.testing.observed import ObservedMachine
 from flotta_embedded.testing.peer_links import PeerTransport
 from flotta_embedded.testing.wires import End
-from flotta_native import PlainPuts
+from flotta_native import FastPathLanes
 from flotta_proto.flotta.raft_pb2_grpc import add_RaftTransportServicer_to_server
 from flotta_proto.flotta.storage_pb2 import TXN, OperationFrame, Reply
 from flotta_proto.flotta.storage_pb2_grpc import add_BackupsServicer_to_server, add_ShardsServicer_to_server
@@ -48,7 +48,7 @@ from flotta_storage.history.files import FileLimits, HistoryFiles
 from flotta_storage.history.upkeep import record_to_files
 from flotta_storage.locks.lock_requests import Locks
 from flotta_storage.node_parts import NodeParts
-from flotta_storage.reads.fast_path_gets import PlainGets
+from flotta_storage.reads.fast_path_gets import FastPathGets
 from flotta_storage.reads.turn_reads import TurnReads
 from flotta_storage.replicas.membership import MembershipAsker
 from flotta_storage.replicas.records import NodeRecords
@@ -101,7 +101,7 @@ class _Uncounted:
 
 
 class _LanesByHand:
-    """The lanes of `flotta_native.PlainPuts`, with the clock of the node."""
+    """The lanes of `flotta_native.FastPathLanes`, with the clock of the node."""
 
     def __init__(self, node: StorageProcess) -> None:
         self._node = node
@@ -138,10 +138,10 @@ class StorageProcess(ClusterNode):
         self.stamps = self._stamps()
         self.handler: RequestHandler | None = None
         self.connections: Connections | None = None
-        self.gets: PlainGets
+        self.gets: FastPathGets
         self.links: dict[int, tuple[End, GatewayLink]] = {}  # of gateways
         self.history_files: tuple[Files, FileLimits] | None = None  # used from the next start on
-        self.puts = PlainPuts()
+        self.puts = FastPathLanes()
 
     # -- what the simulation asks ---------------------------------------------------------------------------------
 
@@ -184,7 +184,7 @@ class StorageProcess(ClusterNode):
         self.model = MapModel()
         self.table = ReplicaTable()
         self.links = {}
-        self.puts = PlainPuts()
+        self.puts = FastPathLanes()
 
     def judged(self, error: BaseException) -> BaseException:
         """A node that was taken off the map is told so, and ends. All others must be let in."""
@@ -269,7 +269,7 @@ class StorageProcess(ClusterNode):
         )
         self.handler = handler = RequestHandler(work, uncounted)
         self.connections = Connections(budget, uncounted)
-        self.gets = PlainGets(replicas, stamps.of, budget, uncounted)
+        self.gets = FastPathGets(replicas, stamps.of, budget, uncounted)
         shards = ShardsService(handler, handler, replicas, self.connections, self.stamps.of)
         add_ShardsServicer_to_server(shards, self.server)
         backups = BackupsService(replicas, hints, stamps.of)
@@ -304,7 +304,7 @@ class StorageProcess(ClusterNode):
         locks = Locks(work, loop.call_later)
         watches = ShardWatches(work, turns.soon, loop.call_later)
         backend.host.on_role(watches.role_changed)
-        backend.host.on_plain(handler.plain_applied)
+        backend.host.on_fast_path(handler.fast_path_applied)
         backend.host.on_undecided(self._counted(handler.undecided_applied))
         self.gets.attach(backend.host)
         handler.open_lanes(_LanesByHand(self))

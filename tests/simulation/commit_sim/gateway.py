@@ -13,7 +13,7 @@ from flotta_cluster.shard_map import ShardMap
 from flotta_gateway.core.deadlines import DeadlineLimits
 from flotta_gateway.dispatch.call import GatewayCall
 from flotta_gateway.dispatch.dispatcher import Dispatcher
-from flotta_gateway.dispatch.fast_path_requests import PlainRequests, open_router
+from flotta_gateway.dispatch.fast_path_requests import FastPathRequests, open_router
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.flotta.cross_shard import CrossShardService
 from flotta_gateway.faces.flotta.kv_handlers import TableKvHandlers
@@ -42,11 +42,13 @@ class CommitGateway:
         self.world, self.current = world, current
         self.is_dead = False  # then it sends nothing, and its clients get no answer
         self._links = {address: _MessageLink(self, address) for address in world.nodes}
-        self._plain = plain = PlainRequests(open_router(settings), Permissions())
-        plain.map_changed(current)
-        self._router = CommitRouter(self, plain.router)
-        self.dispatcher = Dispatcher(self, self, world.uncounted, world, world.rng.random, settings, plain=plain)
-        scanner = Scanner(self.dispatcher, self, world, plain.router)
+        self._fast_path = fast_path = FastPathRequests(open_router(settings), Permissions())
+        fast_path.map_changed(current)
+        self._router = CommitRouter(self, fast_path.router)
+        self.dispatcher = Dispatcher(
+            self, self, world.uncounted, world, world.rng.random, settings, fast_path=fast_path
+        )
+        scanner = Scanner(self.dispatcher, self, world, fast_path.router)
         limits = DeadlineLimits(settings.deadline_default_ms, settings.deadline_max_ms)
         context = FaceContext(self.dispatcher, None, scanner, world, None, limits, settings, jitter=world.rng.random)
         self._services = {
@@ -66,7 +68,7 @@ class CommitGateway:
     def take_map(self, following: ShardMap) -> None:
         if following.version > self.current.version:
             self.current = following
-            self._plain.map_changed(following)
+            self._fast_path.map_changed(following)
             self.dispatcher.map_changed()
 
     def link_to(self, address: str) -> _MessageLink:

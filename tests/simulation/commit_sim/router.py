@@ -7,7 +7,7 @@ from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
-from flotta_native import PlainRouter
+from flotta_native import FastPathRouter
 from flotta_proto.flotta.storage_pb2 import DECIDE, Operation, OperationFrame, OperationKind, Reply, ReplyFrame
 from flotta_proto.flotta.txn_pb2 import CrossShardRequest, CrossShardResponse
 
@@ -18,7 +18,7 @@ UNTRIED = (0, ())
 
 
 class CommitRouter:
-    def __init__(self, gateway: CommitGateway, router: PlainRouter) -> None:
+    def __init__(self, gateway: CommitGateway, router: FastPathRouter) -> None:
         self._gateway, self._world, self._router = gateway, gateway.world, router
         self._nodes = list(self._world.nodes.values())  # by link
         self._numbers = count(1)

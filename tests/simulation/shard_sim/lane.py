@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 
-from flotta_native import PlainPuts
+from flotta_native import FastPathLanes
 from flotta_proto.flotta.storage_pb2 import DELETE, PUT, Operation, OperationFrame, ReplyFrame
 from flotta_replica.machine import Machine
 from flotta_storage.core.shard_state import read_state
@@ -26,14 +26,14 @@ class Lane:
 
     def __init__(self, process: SimProcess) -> None:
         self._process = process
-        self._puts = PlainPuts()
+        self._puts = FastPathLanes()
         self._puts.add_link(LINK)
         self._brought_ids = MergedIds()
         self._bases: dict[int, int] = {}  # by group: what revisions are more than indices
         self._waiting: dict[int, tuple[int, Told, Callable[[], None]]] = {}
         self._calls = 0
         process.driver.on_answer = self._answered
-        process.driver.on_plain(_check)
+        process.driver.on_fast_path(_check)
         process.driver.on_undecided(self._applied)
 
     def take(self, group: int, write: Write, told: Told, otherwise: Callable[[], None]) -> bool:

@@ -205,7 +205,7 @@ def test_replayed_entries_are_skipped_and_gaps_are_fatal() -> None:
 
 def test_entries_that_are_alike_come_and_are_applied_as_one() -> None:
     bench, events = Bench(DriverLimits(apply_entries_max=2)), list[tuple[list[int], list[object]]]()
-    bench.driver.on_plain(lambda revisions, results: events.append((list(revisions), list(results))))
+    bench.driver.on_fast_path(lambda revisions, results: events.append((list(revisions), list(results))))
 
     def come(*runs: tuple[int, int, list[bytes]]) -> None:
         items = [(bench.group, index, 1, revision, CODES.APPLY_RUN, payloads) for index, revision, payloads in runs]

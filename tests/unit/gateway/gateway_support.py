@@ -18,7 +18,7 @@ from flotta_gateway.scanner import Scanner
 from flotta_gateway.settings import GatewaySettings
 from flotta_gateway.storage_link import Attempt
 from flotta_gateway.watches.watch_service import Watches
-from flotta_native import PlainRouter
+from flotta_native import FastPathRouter
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
@@ -97,7 +97,7 @@ class Cluster:
 
     def door(self, **settings: Any) -> FaceContext:
         """What a face is given."""
-        scanner = Scanner(self.dispatcher, self, self.clock, PlainRouter())
+        scanner = Scanner(self.dispatcher, self, self.clock, FastPathRouter())
         chosen = GatewaySettings(internal_token="t", **settings)
         coordinators = CoordinatorChannels((), dialer(None, None), self.clock, lambda: 0.5)
         watches = Watches(self.dispatcher, scanner, self.clock, chosen.watches_max, asyncio.create_task)

@@ -14,14 +14,14 @@ from flotta_gateway.coordinators import CoordinatorChannels
 from flotta_gateway.core.deadlines import DeadlineLimits
 from flotta_gateway.dispatch.call import GatewayCall, RateLimiter, StorageLinks
 from flotta_gateway.dispatch.dispatcher import Dispatcher
-from flotta_gateway.dispatch.fast_path_requests import PlainRequests
+from flotta_gateway.dispatch.fast_path_requests import FastPathRequests
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.flotta.scans import page
 from flotta_gateway.scanner import Scanner
 from flotta_gateway.settings import GatewaySettings
 from flotta_gateway.storage_link import Attempt
 from flotta_gateway.watches.watch_service import Watches
-from flotta_native import PlainRouter
+from flotta_native import FastPathRouter
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
 from flotta_proto.flotta.storage_pb2 import LINEARIZABLE, Operation, Reply
 from flotta_proto.kvdb import coordinator_pb2 as pb
@@ -94,9 +94,9 @@ class ScanWorld:
         shards: int = 3,
         admission: RateLimiter | None = None,
         memory_bytes_max: int = 256 << 20,
-        plain: PlainRequests | None = None,
+        fast_path: FastPathRequests | None = None,
         table: str = DEFAULT_TABLE,
-        router: PlainRouter | None = None,
+        router: FastPathRouter | None = None,
     ) -> None:
         self.table = table
         self.rows = rows
@@ -113,9 +113,9 @@ class ScanWorld:
         settings = GatewaySettings(internal_token="t", requests_max=2_000)
         links = cast("StorageLinks", self)
         self.dispatcher = Dispatcher(
-            self, links, Observer(), SYSTEM_CLOCK, lambda: 0.5, settings, admission, plain=plain
+            self, links, Observer(), SYSTEM_CLOCK, lambda: 0.5, settings, admission, fast_path=fast_path
         )
-        self.router = router or PlainRouter()
+        self.router = router or FastPathRouter()
         self.router.limit_pages(settings.scan_rows_max, settings.scan_page_bytes_max, memory_bytes_max)
         self.scanner = Scanner(self.dispatcher, self, SYSTEM_CLOCK, self.router, admission)
         coordinators = CoordinatorChannels((), dialer(None, None), SYSTEM_CLOCK, lambda: 0.5)

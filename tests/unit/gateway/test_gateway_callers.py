@@ -7,7 +7,7 @@ from flotta_cluster.errors import RateLimited
 from flotta_gateway.dispatch.call import NOBODY, Caller
 from flotta_gateway.dispatch.kv_call import KvCall
 from flotta_gateway.tenant_rates import TenantRates
-from flotta_native import PlainRouter
+from flotta_native import FastPathRouter
 from flotta_proto.flotta.storage_pb2 import GET, PUT
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_runtime.busiest import SHOWN_MAX
@@ -26,7 +26,7 @@ class Rated:
 
     def __init__(self, tenant_rate: int = 0, principal_rate: int = 0) -> None:
         self.now_ms, self.metrics = 0, Metrics("test")
-        self._router = PlainRouter(tenant_rate=tenant_rate, principal_rate=principal_rate)
+        self._router = FastPathRouter(tenant_rate=tenant_rate, principal_rate=principal_rate)
         self.callers = TenantRates(self.metrics, self._wait_ms)
 
     def _wait_ms(self, tenant: str, principal: str) -> tuple[int, int]:

@@ -13,13 +13,13 @@ import pytest
 from flotta_cluster import trace_context
 from flotta_cluster.shard_map import ShardMap
 from flotta_cluster.trace_context import STATE_CHARS_MAX
-from flotta_gateway.dispatch.fast_path_requests import PlainRequests
+from flotta_gateway.dispatch.fast_path_requests import FastPathRequests
 from flotta_gateway.dispatch.native_handlers import NativeHandlers
 from flotta_gateway.faces.flotta.kv_handlers import KvHandlers, TableKvHandlers
 from flotta_gateway.faces.flotta.txns import TransactionHandlers
 from flotta_gateway.faces.kvdb.handlers import KvdbHandlers
 from flotta_gateway.permissions import Permissions
-from flotta_native import PlainRouter
+from flotta_native import FastPathRouter
 from flotta_proto.flotta import kv_pb2 as kv
 from flotta_proto.flotta import kv_tables_pb2, txn_pb2
 from flotta_proto.flotta import storage_pb2 as sp
@@ -46,9 +46,9 @@ class Routed:
     """A router that knows the map of `Cluster`, and whose links are numbered as the nodes are."""
 
     def __init__(self, shard_map: ShardMap, **options: Any) -> None:
-        self.router = PlainRouter(value_bytes_max=1_000, **options)
+        self.router = FastPathRouter(value_bytes_max=1_000, **options)
         self.router.serve(METHODS)
-        PlainRequests(self.router, Permissions()).map_changed(shard_map)
+        FastPathRequests(self.router, Permissions()).map_changed(shard_map)
         for link, address in enumerate(NODES, 1):
             self.router.add_link(link, address)
 

@@ -7,10 +7,10 @@ import pytest
 from flotta_cluster.errors import RateLimited
 from flotta_cluster.hashing import key_hash
 from flotta_cluster.permissions import Right
-from flotta_gateway.dispatch.fast_path_requests import PlainRequests
+from flotta_gateway.dispatch.fast_path_requests import FastPathRequests
 from flotta_gateway.faces.flotta.scans import token_of
 from flotta_gateway.permissions import Permissions
-from flotta_native import PlainRouter
+from flotta_native import FastPathRouter
 from flotta_proto.flotta import kv_tables_pb2
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
 from flotta_proto.flotta.storage_pb2 import OperationFrame, Reply, ReplyFrame
@@ -28,9 +28,9 @@ PAGE_BYTES = 1 << 20
 
 class RoutedWorld(ScanWorld):
     def __init__(self, shards=1, table="default", memory_bytes_max=256 << 20, **options):
-        self.plain = PlainRequests(PlainRouter(**options), Permissions())
-        super().__init__(ROWS, shards, None, memory_bytes_max, self.plain, table, self.plain.router)
-        self.plain.map_changed(self.current)
+        self.fast_path = FastPathRequests(FastPathRouter(**options), Permissions())
+        super().__init__(ROWS, shards, None, memory_bytes_max, self.fast_path, table, self.fast_path.router)
+        self.fast_path.map_changed(self.current)
         self.router.serve(["/flotta.kv.v1.Kv/Scan", "/flotta.kv.v2.Kv/Scan"])
         for link, address in enumerate(NODES):
             self.router.add_link(link, address)
@@ -123,7 +123,7 @@ async def test_a_shard_that_has_split_hides_no_rows(shards, table):
     world, left = RoutedWorld(shards, table), 0
     for shard_id in list(world.classes):
         world.split(shard_id, 3)
-    world.plain.map_changed(world.current)
+    world.fast_path.map_changed(world.current)
     for tag in TAGS:
         assert (await world.page(prefix=tag)).count == 5
         assert world.offer(prefix=tag)
@@ -213,7 +213,7 @@ async def test_the_router_caches_no_permission_of_a_restricted_credential(option
     world.dispatcher.permissions.credentials = SimpleNamespace(
         is_enforced=True, holder=lambda _: holder, anonymous=holder
     )
-    world.plain.now_us = lambda: 0
+    world.fast_path.now_us = lambda: 0
     world.router.allow_everybody(False)
     PRESENTED.set("Bearer app")
     assert (await world.page()).count == len(ROWS)

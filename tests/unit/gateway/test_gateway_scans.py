@@ -229,8 +229,8 @@ async def test_a_shard_that_fails_fails_the_page_and_nothing_is_left_behind() ->
 
 async def test_open_calls_of_the_native_router_leave_less_room_for_scans() -> None:
     router = SimpleNamespace(calls_open=lambda: 1_998, bytes_open=lambda: 0)
-    plain: Any = SimpleNamespace(router=router)
-    world = ScanWorld(MANY, shards=3, plain=plain)
+    fast_path: Any = SimpleNamespace(router=router)
+    world = ScanWorld(MANY, shards=3, fast_path=fast_path)
     assert (await world.page()).status.code == Status.RATE_LIMITED and not world.asked
     router.calls_open = lambda: 1_997
     assert (await world.page()).status.code == Status.OK

@@ -51,7 +51,7 @@ class Node:
 
     def __init__(self, root: Path) -> None:
         self.pair = Pair()
-        self.puts = native.PlainPuts()
+        self.puts = native.FastPathLanes()
         self.host = native.RaftHost(1, str(root / "host"), applied={}, tick_ms=10, apply_delay_ms=20)
         self.host.create_group(GROUP, replica(1), [replica(1)])
         self.hub = self.pair.server.hub
@@ -121,7 +121,7 @@ def test_puts_are_committed_and_answered_before_the_application_has_them(node: N
     assert node.answered() == expected
     applies = node.applied(3)[1:]
     assert [(request, kind) for _, _, _, request, kind, _ in applies] == [
-        (revision, native.APPLY_PLAIN_PUT) for revision in revisions
+        (revision, native.APPLY_FAST_PATH) for revision in revisions
     ]
     _, _, _, _, _, payload = applies[0]
     assert isinstance(payload, bytes)

@@ -22,9 +22,9 @@ class Gateway:
     """The server and its node, which is this test."""
 
     def __init__(self) -> None:
-        self.pair, self.router = Pair(), native.PlainRouter()
+        self.pair, self.router = Pair(), native.FastPathRouter()
         self.router.send_by(self.pair.client.hub)
-        self.server = native.RpcServer([(BATCH, False), (OTHER, False)], plain=self.router)
+        self.server = native.RpcServer([(BATCH, False), (OTHER, False)], fast_path=self.router)
         self.channel = grpc.insecure_channel(f"127.0.0.1:{self.server.start('127.0.0.1:0')}")
         self.router.allow_everybody(True)
         self.router.set_table("default", False, [(b"\x1a\x01s", "node:1", ["node:1"], 1, 1)], [0])

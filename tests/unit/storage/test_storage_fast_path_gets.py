@@ -14,7 +14,7 @@ from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import STRONG, Status
 from flotta_storage.core.shard_state import Stage
 from flotta_storage.core.writes import write_payload
-from flotta_storage.reads.fast_path_gets import PlainGets
+from flotta_storage.reads.fast_path_gets import FastPathGets
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests.connection import FRAME_BYTES, Connection
 from flotta_storage.scans.scan_cursor import STEP_ROWS
@@ -28,7 +28,7 @@ class Gets:
 
     def __init__(self, setup: Setup) -> None:
         self.setup = setup
-        self.gets = PlainGets(setup.replicas, setup.stamps.of, setup.budget, setup.observer)
+        self.gets = FastPathGets(setup.replicas, setup.stamps.of, setup.budget, setup.observer)
         self.gets.attach(setup.groups)
         self.connection = Connection(setup.budget, Silent(), lambda: None)
 

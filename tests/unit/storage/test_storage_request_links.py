@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 from fake_cluster import wait_until
 from fake_hub import FakeHub
-from flotta_native import PlainPuts
+from flotta_native import FastPathLanes
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_runtime.links import Links, hello_of
 from flotta_runtime.rpc.turns import Turns
 from flotta_runtime.security.method_access import BAD_TOKEN_TEXT, Access, token_metadata
-from flotta_storage.reads.fast_path_gets import PlainGets
+from flotta_storage.reads.fast_path_gets import FastPathGets
 from flotta_storage.replicas.replica_table import ReplicaTable
 from flotta_storage.requests.budget import Budget
 from flotta_storage.requests.connection import STOPPING, Answer, Connections
@@ -54,9 +54,18 @@ class Setup:
         self.connections = Connections(self.budget, Silent())
         self.reports: list[str] = []
         handler: Any = self.handler
-        gets = PlainGets(ReplicaTable(), lambda _: 0, self.budget, Silent())
+        gets = FastPathGets(ReplicaTable(), lambda _: 0, self.budget, Silent())
         serve_links(
-            *(self.links, handler, handler, self.connections, Access("secret"), self.reports.append, PlainPuts(), gets)
+            *(
+                self.links,
+                handler,
+                handler,
+                self.connections,
+                Access("secret"),
+                self.reports.append,
+                FastPathLanes(),
+                gets,
+            )
         )
         self.task = asyncio.create_task(self.links.run())
 

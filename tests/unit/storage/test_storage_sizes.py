@@ -24,7 +24,7 @@ from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.keys import data_key
 from flotta_storage.core.rows import encode_row
 from flotta_storage.core.writes import Write
-from flotta_storage.reads.fast_path_gets import PlainGets
+from flotta_storage.reads.fast_path_gets import FastPathGets
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
 from flotta_storage.requests.connection import Connection
 from flotta_storage.sizes import row_counts
@@ -274,7 +274,7 @@ def test_reads_are_counted_once_on_each_path():
     scan = storage_pb2.Operation(kind=storage_pb2.SCAN, scan=storage_pb2.ScanRange(rows_max=1, bytes_max=100))
     setup.run(put(), get(), get(b"absent"), scan)
     assert replica.reads == 3
-    plain = PlainGets(setup.replicas, setup.stamps.of, setup.budget, setup.observer)
+    plain = FastPathGets(setup.replicas, setup.stamps.of, setup.budget, setup.observer)
     plain.attach(setup.groups)
     barrier = storage_pb2.ReadBarrier(group_id=100, index=replica.machine.applied_index())
     gets = [get(call=call, shard_id="shard-0", epoch=epoch) for call, epoch in enumerate((1, 1, 7))]

@@ -35,7 +35,7 @@ from flotta_consensus.api import (
     Unknown,
 )
 from flotta_consensus.core.effects import Effects, HostEvent, SendSnapshot
-from flotta_consensus.core.group import Group, GroupError, GroupPhase, HostApply, PlainApplied, UndecidedApplied
+from flotta_consensus.core.group import FastPathApplied, Group, GroupError, GroupPhase, HostApply, UndecidedApplied
 from flotta_consensus.core.host import HostCodes, HostPlan, MembershipChange
 from flotta_consensus.core.log_compaction import compact_log
 from flotta_consensus.core.open_proposals import ProposeManyDone
@@ -322,9 +322,9 @@ class Driver(GroupSnapshots):
     def waiting(self) -> int:
         return len(self._waiters) + self._barriers.waiting
 
-    def on_plain(self, applied: PlainApplied) -> None:
+    def on_fast_path(self, applied: FastPathApplied) -> None:
         """`applied` is called for puts that the host answered by itself, so that their answers can be checked."""
-        self._applier.on_plain = applied
+        self._applier.on_fast_path = applied
 
     def on_undecided(self, applied: UndecidedApplied) -> None:
         self._on_undecided = applied

@@ -35,7 +35,7 @@ _NORMAL = EntryKind.NORMAL
 HostApply = tuple[int, int, int, int, int, Any]
 """(group, index, term, request id, kind, payload), as `RaftHost.poll` returns it. The kinds are in `HostCodes`. Plain
 puts have the revision that their client received in place of the request id."""
-PlainApplied = Callable[[Sequence[int], Sequence[Any]], None]
+FastPathApplied = Callable[[Sequence[int], Sequence[Any]], None]
 """(revisions, results): the revisions that the host returned to clients, and the state machine's results for their
 entries."""
 
@@ -149,7 +149,7 @@ class Applier:
         self._waiters = waiters
         self._failpoints = failpoints
         self._entries_max = entries_max
-        self.on_plain: PlainApplied = lambda revisions, results: None
+        self.on_fast_path: FastPathApplied = lambda revisions, results: None
 
     def apply(self, group: Group, items: Sequence[HostApply]) -> None:
         """Apply entries in order. At a snapshot its install begins, and all later items wait in `deferred`."""
@@ -174,7 +174,7 @@ class Applier:
         next_index = group.machine.applied_index() + 1
         size = 0
         codes = self._codes
-        normal, told, plain = codes.apply_normal, codes.apply_told, codes.apply_plain
+        normal, told, fast_path = codes.apply_normal, codes.apply_told, codes.apply_fast_path
         answered: dict[int, int] = {}  # plain puts: the revision that the client received, by index
         for position, (_, index, term, request_id, kind, payload) in enumerate(items):
             if index < next_index:
@@ -188,12 +188,12 @@ class Applier:
                 return
             if index != next_index:
                 raise GroupError(f"group {group.number}: entry {index} delivered, {next_index} expected")
-            if kind in (normal, told, plain):
+            if kind in (normal, told, fast_path):
                 entries.append(LogEntry(index, term, _NORMAL, payload))
                 size += len(payload)
                 if kind == told:
                     request_id = -request_id  # signals to `Waiters.committed` that the client has its answer
-                elif kind == plain:
+                elif kind == fast_path:
                     answered[index], request_id = request_id, 0
             elif kind == codes.apply_conf:
                 entries.append(LogEntry(index, term, EntryKind.CONF, b"", members_of(payload)))
@@ -226,7 +226,7 @@ class Applier:
                 yield item
                 continue
             group, index, term, revision, _, payloads = item
-            kind = codes.apply_plain if revision else codes.apply_normal
+            kind = codes.apply_fast_path if revision else codes.apply_normal
             for place, payload in enumerate(payloads):
                 yield group, index + place, term, revision and revision + place, kind, payload
 
@@ -236,7 +236,7 @@ class Applier:
             batch = entries[start : start + self._entries_max]
             results = self._apply_batch(group, batch)
             if revision:
-                self.on_plain(range(revision + start, revision + start + len(batch)), results)
+                self.on_fast_path(range(revision + start, revision + start + len(batch)), results)
         group.bytes_unchecked += sum(map(len, entries.payloads))
         group.entries_unchecked += len(entries)
 
@@ -248,7 +248,9 @@ class Applier:
             self._waiters.committed(requests[start : start + len(batch)], batch, results)
             places = [place for place, entry in enumerate(batch) if entry.index in answered] if answered else []
             if places:
-                self.on_plain([answered[batch[place].index] for place in places], [results[place] for place in places])
+                self.on_fast_path(
+                    [answered[batch[place].index] for place in places], [results[place] for place in places]
+                )
         group.entries_unchecked += len(entries)
 
     def _apply_batch(self, group: Group, batch: Sequence[LogEntry]) -> Sequence[Any]:

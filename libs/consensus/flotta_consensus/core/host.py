@@ -28,7 +28,7 @@ class HostCodes:
 
     apply_normal: int
     apply_told: int  # APPLY_ANSWERED
-    apply_plain: int  # APPLY_PLAIN_PUT
+    apply_fast_path: int  # APPLY_FAST_PATH
     apply_run: int
     apply_conf: int
     apply_snapshot: int
@@ -41,7 +41,7 @@ class HostCodes:
         return cls(
             apply_normal=module.APPLY_NORMAL,
             apply_told=module.APPLY_ANSWERED,
-            apply_plain=module.APPLY_PLAIN_PUT,
+            apply_fast_path=module.APPLY_FAST_PATH,
             apply_run=module.APPLY_RUN,
             apply_conf=module.APPLY_CONF,
             apply_snapshot=module.APPLY_SNAPSHOT,

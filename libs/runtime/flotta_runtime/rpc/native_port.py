@@ -1,6 +1,6 @@
 """A gRPC port on the native server, with the same handlers as on grpcio.
 
-Every turn of the event loop takes what has arrived, up to a limit, except for the plain requests that the native half
+Every turn of the event loop takes what has arrived, up to a limit, except for the simple requests that the native half
 answers. Calls of turn services go to these in one piece. Every other call gets a task and a context
 (`native_calls.py`). The first step of the task waits for the next pass of the loop: handlers need a current task
 (`asyncio.timeout` does), and Python 3.11 cannot start one at once.
@@ -64,7 +64,7 @@ class NativePort:
         tls: Tls | None,
         turn_services: Sequence[TurnService],
         links: flotta_native.LinkHub | None,
-        plain: flotta_native.PlainRouter | None,
+        fast_path: flotta_native.FastPathRouter | None,
         has_pipeline: bool,
         turns: Turns | None,
         metrics: Metrics | None,
@@ -75,7 +75,7 @@ class NativePort:
         self._has_pipeline = has_pipeline
         self._tls = tls
         self._links = links
-        self._plain = plain
+        self._fast_path = fast_path
         self._metrics = metrics
         self._on_fatal = on_fatal
         self._turns = turns if turns is not None else Turns()
@@ -110,7 +110,7 @@ class NativePort:
             connections_max=descriptors.connections_max(CONNECTIONS_MAX),
             tls=server_tls(self._tls),
             links=self._links,
-            plain=self._plain,
+            fast_path=self._fast_path,
         )
         self._answers = Answers(server, self._turns, self._turn_services.sent)
         self._turn_services.attach(self._answers)

@@ -45,7 +45,7 @@ from flotta_runtime.security.requested_by import author_metadata
 from flotta_runtime.tls.process_tls import Tls
 
 if TYPE_CHECKING:
-    from flotta_native import LinkHub, PlainRouter
+    from flotta_native import FastPathRouter, LinkHub
 
     from flotta_runtime.rpc.native_port import NativePort
 
@@ -403,7 +403,7 @@ def build_server(
     request_bytes_max: int = REQUEST_BYTES_MAX,
     turn_services: Sequence[TurnService] = (),
     links: LinkHub | None = None,
-    plain: PlainRouter | None = None,
+    fast_path: FastPathRouter | None = None,
     has_pipeline: bool = False,
     turns: Turns | None = None,
     calls: CallMetrics | None = None,
@@ -421,7 +421,7 @@ def build_server(
     - `request_bytes_max`: above this sum of open requests the server answers RESOURCE_EXHAUSTED.
     - `turn_services` serve their methods instead of the servicer that also has them.
     - `links` gets the native links that arrive on the same port.
-    - `plain` answers plain requests without Python, as far as it can.
+    - `fast_path` answers simple requests without Python, as far as it can.
     - `has_pipeline` lets clients send many requests on one stream.
     - `turns` is shared with the service's other parts, so that they all work in the same turn.
     - `value_bytes_max` is named in the error for a message that is too long, unless it is 0.
@@ -451,7 +451,7 @@ def build_server(
             tls=tls,
             turn_services=turn_services,
             links=links,
-            plain=plain,
+            fast_path=fast_path,
             has_pipeline=has_pipeline,
             turns=turns,
             metrics=metrics,

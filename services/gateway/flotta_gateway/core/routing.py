@@ -1,4 +1,4 @@
-"""Which node an attempt goes to, for the requests that Python handles. The native router sends plain requests by the
+"""Which node an attempt goes to, for the requests that Python handles. The native router sends simple requests by the
 same rule. If this gateway has a `mirror_source`, writes to mirrors go there instead (`mirrors/forwarding.py`).
 
 If the map of this gateway is old, the attempt goes to a node that no longer has the shard, or no longer leads it. If

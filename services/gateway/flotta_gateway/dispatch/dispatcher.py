@@ -1,6 +1,6 @@
 """The way of a request through Python: from a face to a storage node, perhaps to further ones, and back with an answer.
 A write or transaction on a mirror may go to the mirror's source instead (`mirrors/forwarding.py`).
-The native router does most plain requests without this (`fast_path_requests.py`), and hands over those that it cannot end.
+The native router does most simple requests without this (`fast_path_requests.py`), and hands over those that it cannot end.
 
 `submit` takes the requests of a turn and finds their shards in one pass over the map. `Intake` checks each once.
 `_advance` takes each step of one request; its docstring says what happens when the map is old. `_send` hands each node
@@ -37,7 +37,7 @@ from flotta_gateway.core import routing
 from flotta_gateway.core.partition import PartitionDetector
 from flotta_gateway.dispatch.attempt_failures import OVERLOAD_RETRY_AFTER_MS, SOURCE, late, no_node, no_reply
 from flotta_gateway.dispatch.call import AttemptLink, CallObserver, GatewayCall, Maps, RateLimiter, StorageLinks, Traces
-from flotta_gateway.dispatch.fast_path_requests import PlainRequests
+from flotta_gateway.dispatch.fast_path_requests import FastPathRequests
 from flotta_gateway.dispatch.intake import TOO_MANY, Intake
 from flotta_gateway.dispatch.open_calls import OpenCalls
 from flotta_gateway.mirrors import forwarding
@@ -46,7 +46,7 @@ from flotta_gateway.settings import GatewaySettings
 from flotta_gateway.storage_link import Attempt, Reason, Unanswered
 
 OK = int(KvCode.OK)  # an int, because each reply is compared with it
-PLAIN = (GET, PUT, DELETE, SCAN, TXN, PREPARE, DECIDE)
+FAST_PATH_KINDS = (GET, PUT, DELETE, SCAN, TXN, PREPARE, DECIDE)
 _SENT_BY_ROUTER = retry.AttemptHistory(
     in_doubt=True
 )  # the history of a call while the native router waits for its reply
@@ -72,7 +72,7 @@ class Dispatcher:
         admission: RateLimiter | None = None,
         traces: Traces | None = None,
         permissions: Permissions | None = None,
-        plain: PlainRequests | None = None,
+        fast_path: FastPathRequests | None = None,
     ) -> None:
         self._maps = maps
         self._links = links
@@ -82,13 +82,13 @@ class Dispatcher:
         self._limits = RequestLimits(value_bytes_max=settings.value_bytes_max)
         self._attempt_ms = settings.attempt_ms
         self.permissions = permissions or Permissions()
-        self._plain = plain
+        self._fast_path = fast_path
         self.local_nodes: frozenset[str] = frozenset()  # addresses that reads prefer (`own_zone.py`)
         self.source: forwarding.SourceLink | None = None  # None: this gateway has no `mirror_source`
         self.partition = PartitionDetector()
         self._open = OpenCalls(clock, self._due, self._resume)
         room = settings.requests_max, settings.request_bytes_max
-        self._intake = Intake(self._open, self._limits, *room, admission, traces, self.permissions, plain)
+        self._intake = Intake(self._open, self._limits, *room, admission, traces, self.permissions, fast_path)
         self._number = 0  # the newest attempt's number
         self._spread = 0  # grows with each attempt, and deals reads out over replicas
 
@@ -275,8 +275,8 @@ class Dispatcher:
             # The map and the credentials arrive separately, and one of them is late.
             message = f"this gateway does not know for certain yet whether table {call.table} is closed"
             return Failure(Fate.NOT_SENT, KvCode.UNAVAILABLE, message, shard_id=shard_id)
-        if self._plain is not None and call.kind in PLAIN and self.permissions.is_unlimited(call):
-            self._plain.allow(call)
+        if self._fast_path is not None and call.kind in FAST_PATH_KINDS and self.permissions.is_unlimited(call):
+            self._fast_path.allow(call)
         return None
 
     def _read_replica(self, route: Route, node_request: Operation, last: Failure | None, outgoing: _Outgoing) -> str:
@@ -471,16 +471,16 @@ class Dispatcher:
 
     def share_fence(self, group: int, fence: int, nonce: bytes) -> None:
         """Let the native router begin transactions across shards that this group decides. `nonce`: 8 random bytes."""
-        if self._plain is not None:
-            self._plain.router.set_home(group, fence, int.from_bytes(nonce))
+        if self._fast_path is not None:
+            self._fast_path.router.set_home(group, fence, int.from_bytes(nonce))
 
     def set_suspect(self, group: int, is_suspect: bool) -> None:
         """Record whether a shard may be down. The native router keeps the set, because it uses and updates it too."""
-        if self._plain is not None:
-            self._plain.router.set_suspect(group, is_suspect)
+        if self._fast_path is not None:
+            self._fast_path.router.set_suspect(group, is_suspect)
 
     def is_suspect(self, group: int) -> bool:
-        return self._plain is not None and self._plain.router.is_suspect(group)
+        return self._fast_path is not None and self._fast_path.router.is_suspect(group)
 
     def take_from_router(self, calls: Sequence[RouterCall]) -> None:
         """Take over calls that the native router has begun, and leaves to Python. It may still wait for some of their

@@ -1,4 +1,4 @@
-"""Keeps the router of the native transport up to date, which answers most plain requests there without Python. Plain
+"""Keeps the router of the native transport up to date, which answers most simple requests there without Python. Plain
 requests are gets, puts and deletes of single keys, batches of these, scans of one shard, and simple transactions within
 and across shards.
 
@@ -19,7 +19,7 @@ from collections.abc import Callable
 from flotta_cluster.hashing import DEFAULT_TABLE, has_tags
 from flotta_cluster.permissions import Right
 from flotta_cluster.shard_map import Route, ShardMap, TableRoutes
-from flotta_native import PlainRouter
+from flotta_native import FastPathRouter
 from flotta_proto.flotta.storage_pb2 import GET, SCAN
 from flotta_proto.kvdb.coordinator_pb2 import DEAD, SUSPECT
 from flotta_runtime.metrics import LATENCY_BUCKETS_S
@@ -30,8 +30,8 @@ from flotta_gateway.permissions import Permissions
 from flotta_gateway.settings import GatewaySettings
 
 
-def open_router(settings: GatewaySettings) -> PlainRouter:
-    return PlainRouter(
+def open_router(settings: GatewaySettings) -> FastPathRouter:
+    return FastPathRouter(
         calls_max=settings.requests_max,
         bytes_max=settings.request_bytes_max,
         link_calls_max=settings.node_operations_max,
@@ -49,8 +49,8 @@ def open_router(settings: GatewaySettings) -> PlainRouter:
     )
 
 
-class PlainRequests:
-    def __init__(self, router: PlainRouter, permissions: Permissions) -> None:
+class FastPathRequests:
+    def __init__(self, router: FastPathRouter, permissions: Permissions) -> None:
         self.router = router
         self._permissions = permissions
         # What the router has, by table.

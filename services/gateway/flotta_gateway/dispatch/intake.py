@@ -1,6 +1,6 @@
 """The checks that a call passes once, before its first attempt: limits, rates, and room on this gateway.
 
-The native router makes these checks itself for the plain requests that it sends (`fast_path_requests.py`). Such calls never
+The native router makes these checks itself for the simple requests that it sends (`fast_path_requests.py`). Such calls never
 come here. So a new check belongs in the router too.
 
 The dispatcher checks the caller's rights, before each attempt, because they may change while a call waits.
@@ -22,7 +22,7 @@ from flotta_runtime.security.credentials import PRESENTED
 from flotta_gateway.core import routing
 from flotta_gateway.dispatch.attempt_failures import NO_SHARDS, OVERLOAD_RETRY_AFTER_MS
 from flotta_gateway.dispatch.call import FROM_CONTEXT, GatewayCall, RateLimiter, Traces
-from flotta_gateway.dispatch.fast_path_requests import PlainRequests
+from flotta_gateway.dispatch.fast_path_requests import FastPathRequests
 from flotta_gateway.dispatch.open_calls import OpenCalls
 from flotta_gateway.permissions import Permissions
 
@@ -38,12 +38,12 @@ class Intake:
     admission: RateLimiter | None
     traces: Traces | None
     permissions: Permissions
-    plain: PlainRequests | None
+    fast_path: FastPathRequests | None
     _routed: tuple[int, int] = (0, 0)  # calls and bytes that the native router has open, as of this turn
 
     def begin_turn(self) -> None:
-        if self.plain is not None:
-            self._routed = (self.plain.router.calls_open(), self.plain.router.bytes_open())
+        if self.fast_path is not None:
+            self._routed = (self.fast_path.router.calls_open(), self.fast_path.router.bytes_open())
 
     def has_room(self, calls: int) -> bool:
         """Whether this gateway may have so many open calls more."""

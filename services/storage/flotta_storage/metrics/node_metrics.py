@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 
-from flotta_native import PlainPuts
+from flotta_native import FastPathLanes
 from flotta_proto.flotta.storage_pb2 import Reply
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.metrics import SIZE_BUCKETS, BeforeScrape, Metrics
@@ -28,7 +28,7 @@ class NodeMetrics:
 
     def __init__(self, metrics: Metrics) -> None:
         self._metrics = metrics
-        self._puts: PlainPuts | None = None
+        self._puts: FastPathLanes | None = None
         self._counted = 0  # requests of the next frame that an earlier frame has counted
         metrics.registry.register(BeforeScrape(self._fetch))  # before the metrics that it changes
         self._frame_size = metrics.loop_histogram(
@@ -73,7 +73,7 @@ class NodeMetrics:
         self._answered[Status.UNAVAILABLE].value += lost
         self._answered[Status.TIMEOUT].value += unknown
 
-    def watch(self, budget: Budget, replicas: ReplicaTable, stamps: Stamps, puts: PlainPuts) -> None:
+    def watch(self, budget: Budget, replicas: ReplicaTable, stamps: Stamps, puts: FastPathLanes) -> None:
         self._puts = puts
         gauge = self._metrics.gauge
         gauge("flotta_storage_operations_in_work", "Requests admitted and not yet answered.").set_function(

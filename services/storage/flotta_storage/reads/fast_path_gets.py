@@ -23,7 +23,7 @@ from flotta_storage.requests.connection import Connection, FrameObserver
 from flotta_storage.scans.fast_path_scans import FRAME_SCANS_MAX, one_step_reply
 
 
-class PlainGets:
+class FastPathGets:
     """Leaves all gets to the request handler before `attach` and after `detach`."""
 
     def __init__(self, replicas: ReplicaTable, stamp_ms: StampSource, budget: Budget, observer: FrameObserver) -> None:

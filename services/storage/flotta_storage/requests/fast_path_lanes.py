@@ -15,7 +15,7 @@ from functools import partial
 
 from flotta_cluster.requests.request_kinds import TXN_ENTRIES, WAITING_ENTRIES
 from flotta_consensus.api import StateDamaged
-from flotta_native import PlainPuts
+from flotta_native import FastPathLanes
 from flotta_replica.dedup import EXPIRY, EXPIRY_END, recorded_ms
 from flotta_replica.machine import Machine
 
@@ -45,8 +45,8 @@ class MergedIds:
         return known[1]
 
 
-class Lanes:
-    def __init__(self, lanes: PlainPuts, shards: ShardAccess) -> None:
+class FastPathControl:
+    def __init__(self, lanes: FastPathLanes, shards: ShardAccess) -> None:
         self._shards = shards
         self._lanes = lanes
         self._merged_ids = MergedIds()

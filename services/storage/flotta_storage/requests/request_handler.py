@@ -21,7 +21,7 @@ from typing import Final, Protocol
 
 from flotta_cluster.requests.request_kinds import KEYS, KINDS
 from flotta_consensus.api import AnsweredByHost, Committed, Outcome, Unknown
-from flotta_native import PlainPuts, simple_txn_keys
+from flotta_native import FastPathLanes, simple_txn_keys
 from flotta_proto.flotta.cross_shard_pb2 import Verdict
 from flotta_proto.flotta.storage_pb2 import (
     DECIDE,
@@ -48,7 +48,7 @@ from flotta_storage.requests.admission import Admission, Proposal
 from flotta_storage.requests.budget import OVERHEAD_BYTES
 from flotta_storage.requests.connection import Answer, FrameObserver
 from flotta_storage.requests.early_answers import check_early_answer, plan_of
-from flotta_storage.requests.fast_path_lanes import Lanes
+from flotta_storage.requests.fast_path_lanes import FastPathControl
 from flotta_storage.requests.replies import NOT_SERVING
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.requests.tracing import RequestTracer
@@ -77,7 +77,7 @@ class RequestHandler:
         self._tracer = tracer
         self._admission = Admission(shards)
         self._serving: tuple[TurnReads, ShardScanner] | None = None
-        self._lanes: Lanes | None = None
+        self._lanes: FastPathControl | None = None
         self.parts: Mapping[str, RequestPart] = {}
         self._reservations = Reservations(shards)
         self._pauses = WritePauses(shards)
@@ -167,7 +167,7 @@ class RequestHandler:
         for no_puts, run in groupby(requests, lambda request: self._admission.no_puts_for(request.shard_id)):
             part.take(list(run), answer, no_puts)
 
-    def _open_for_txns(self, lanes: Lanes, requests: Sequence[Operation], stamps: FrameStamps) -> None:
+    def _open_for_txns(self, lanes: FastPathControl, requests: Sequence[Operation], stamps: FrameStamps) -> None:
         """Open the lanes of shards that admit a simple transaction, or a part of one across shards, now."""
         for request in {one.shard_id: one for one in requests if one.kind in (TXN, PREPARE, DECIDE)}.values():
             may_fit = request.kind != TXN or simple_txn_keys(request.value) is not None
@@ -225,7 +225,7 @@ class RequestHandler:
         if found:
             answer(found, proposal.size - answered_size - parked_size)
 
-    def plain_applied(self, revisions: Sequence[int], results: Sequence[WriteResult]) -> None:
+    def fast_path_applied(self, revisions: Sequence[int], results: Sequence[WriteResult]) -> None:
         """Compare puts that the Raft host took and answered by itself with what they came to. RuntimeError if one
         differs. `revisions`: those that the clients received."""
         if not (isinstance(results, WriteResults) and results.revisions_if_done() == revisions):
@@ -245,10 +245,10 @@ class RequestHandler:
             self._admission.no_puts = reason
             self.close_lanes()
 
-    def open_lanes(self, lanes: PlainPuts) -> None:
+    def open_lanes(self, lanes: FastPathLanes) -> None:
         """From now on, a write or a plain get opens the lane of its shard (`fast_path_lanes.py`). While the lane is open,
         few others come here."""
-        self._lanes = Lanes(lanes, self._shards)
+        self._lanes = FastPathControl(lanes, self._shards)
         self._reservations.close_lane = self._pauses.close_lane = self._lanes.close_to_writes
 
     def close_lanes(self) -> None:

@@ -1,7 +1,7 @@
 """Native links of gateways: frames of requests in, frames of replies out, without a task in between.
 
-Frames go to the request handler as they are polled, and all replies of a turn leave in one call. `PlainPuts` and
-`PlainGets` answer plain puts and gets before it, if they can. The handler gets the rest, which may include plain puts
+Frames go to the request handler as they are polled, and all replies of a turn leave in one call. `FastPathLanes` and
+`FastPathGets` answer plain puts and gets before it, if they can. The handler gets the rest, which may include plain puts
 and gets. Invariants:
 - A link is accepted only with the internal token. A gateway sends no request before that, so a refused link leaves none
   in doubt.
@@ -16,12 +16,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from flotta_native import PlainPuts
+from flotta_native import FastPathLanes
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_runtime.links import LinkOwner, Links, metadata_of
 from flotta_runtime.security.method_access import BAD_TOKEN_TEXT, Access
 
-from flotta_storage.reads.fast_path_gets import PlainGets
+from flotta_storage.reads.fast_path_gets import FastPathGets
 from flotta_storage.requests.closed_tables import Handler, checks_credentials
 from flotta_storage.requests.connection import STOPPING, Connections
 
@@ -50,8 +50,8 @@ def serve_links(
     connections: Connections,
     access: Access,
     report: Callable[[str], None],
-    puts: PlainPuts,
-    gets: PlainGets,
+    puts: FastPathLanes,
+    gets: FastPathGets,
 ) -> None:
     """Accept gateways' links from now on. `unchecked` takes the requests of gateways that check no credentials. `puts`
     and `gets` see the frames of all other gateways before `handler`. `report` gets a line for each refusal, unless the
@@ -80,8 +80,8 @@ class _RequestLink(LinkOwner):
         links: Links,
         handler: Handler,
         connections: Connections,
-        puts: PlainPuts,
-        gets: PlainGets | None,
+        puts: FastPathLanes,
+        gets: FastPathGets | None,
     ) -> None:
         self._link = link
         self._puts = puts
