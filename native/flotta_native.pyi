@@ -65,7 +65,8 @@ __all__ = [
     "SimpleParts",
     "WriteRun",
     "armada_rows",
-    "chain_objection",
+    "chain_problem",
+    "encode_changes",
     "key_hashes",
     "pack_round",
     "read_rows",
@@ -74,7 +75,6 @@ __all__ = [
     "snappy_pack",
     "snappy_unpack",
     "take_rows",
-    "tell_writes",
 ]
 
 # Kinds of `Polled.applies`.
@@ -108,10 +108,10 @@ def key_hashes(keys: Sequence[bytes]) -> list[int]:
     """The hash of each key: signed 32 bits, as Java's `Arrays.hashCode(byte[])`; 0 for an empty key."""
 
 def snappy_pack(data: bytes) -> bytes:
-    """Compress in Snappy's framing format, with a chunk for every 64 KiB. No data gives no bytes."""
+    """Compress in Snappy's framing format, with a chunk forevery 64 KiB. No data gives no bytes."""
 
 def snappy_unpack(packed: bytes, bytes_max: int) -> bytes:
-    """The inverse of `snappy_pack`. ValueError if a chunk is damaged or incomplete, or the result exceeds
+    """The inverse of `snappy_pack`. ValueError if a chunk is corrupt or incomplete, or the result exceeds
     `bytes_max`."""
 
 def pack_round(head: bytes, after: bytes, name: bytes, writes: Mapping[bytes, bytes | None], kept: bool) -> bytes:
@@ -155,7 +155,7 @@ def take_rows(
     the next pair, and whether the scan stopped at a row that has expired by `wall_ms`, but not by `group_ms`.
     ValueError if a row has an unknown format."""
 
-def tell_writes(
+def encode_changes(
     entries: Sequence[bytes],
     created_ms: bytes,
     refused: Sequence[int],
@@ -295,7 +295,7 @@ class SimpleParts:
         None: Python has to run the command."""
 
 class LogCorruption(Exception):
-    """The log is damaged before its end. The text names file and offset. A torn last frame is no damage."""
+    """The log is corrupt before its end. The text names file and offset. A torn last frame is not corruption."""
 
 class HostFailed(Exception):
     """The host has ended, after `stop`, a failed write, a panic or a broken invariant. The process may continue without
@@ -408,7 +408,7 @@ class RpcPeer:
 
     address: str  # "ipv4:127.0.0.1:1234", "ipv6:[::1]:1234" or "unix:"
 
-def chain_objection(cert_pem: bytes, ca_pem: bytes) -> str:
+def chain_problem(cert_pem: bytes, ca_pem: bytes) -> str:
     """Why links that trust `ca_pem` refuse the signatures of a certificate chain, as the end of a sentence. Empty: no
     reason was found. Dates, purpose and signer are no reasons. An expired certificate, a wrong purpose or an unknown
     signer hides a wrong signature. ValueError if the text is no certificate."""
@@ -450,8 +450,8 @@ _Attempt = tuple[int, str, int, bytes | None, str, bool]
 # The age of the call in milliseconds, and the attempts that have ended. For the others the call comes again, with an
 # empty message.
 _Tried = tuple[float, tuple[_Attempt, ...]]
-# (call, method, message, metadata or None, milliseconds until the deadline or None, peer). A call that `fast_path` could
-# not finish also has the attempts so far.
+# (call, method, message, metadata or None, milliseconds until the deadline or None, peer). A call that `fast_path`
+# could not finish also has the attempts so far.
 _Unary = (
     tuple[int, int, bytes, _Received | None, float | None, RpcPeer]
     | tuple[int, int, bytes, _Received | None, float | None, RpcPeer, _Tried]
@@ -521,7 +521,7 @@ class FastPathRouter:
         tenant_rate: int = 0,
         principal_rate: int = 0,
     ) -> FastPathRouter:
-        """`attempt_ms`: a repeatable request without a reply goes back to Python after this time. `default_ms`: the
+        """`attempt_ms`: a retryable request without a reply goes back to Python after this time. `default_ms`: the
         time limit of a call without a deadline. `longest_ms`: the longest one with a deadline. `time_bounds_s`: the
         upper bounds of the slots in which `take_counts` counts durations. `has_spans`: Python handles traced requests.
         Rates are in requests per second, for each tenant and each principal; 0: unlimited."""
@@ -561,9 +561,9 @@ class FastPathRouter:
         """Like `leave_link`, and end the attempts on it that may be retried. `add_link` undoes the former."""
     def remove_link(self, link: int) -> bool:
         """Forget a link that is down. Returns whether the node has answered a request of the router on it."""
-    def allow_everybody(self, everybody: bool) -> None:
-        """Forget all rights. True: every client may do everything."""
-    def allow(self, shown: str | None, table: str, *, writes: bool, now_us: int | None = None) -> None:
+    def allow_all(self, allows_all: bool) -> None:
+        """Forget all permissions. True: every client may do everything."""
+    def allow(self, authorization: str | None, table: str, *, writes: bool, now_us: int | None = None) -> None:
         """For one second, clients with this `authorization` may write the table, or only read it."""
     def admit(self, tenant: str, principal: str, *, now_us: int | None = None) -> tuple[int, int]:
         """Count a request that Python handles. (0, 0) if both rates allow it. Otherwise the milliseconds until the
@@ -607,7 +607,7 @@ class FastPathRouter:
         method: int,
         message: bytes,
         *,
-        shown: str | None = None,
+        authorization: str | None = None,
         remaining_ms: float | None = None,
         now_us: int,
     ) -> bool:
@@ -878,7 +878,7 @@ class LinkHub:
         RuntimeError without a host."""
     def peer_clocks(self) -> list[tuple[int, int, int]]:
         """(node_num, the peer's clock in ms in its newest frame, the monotonic time in ms at which that came)."""
-    def tell_clock(self, ahead_of_monotonic_ms: int) -> None:
+    def set_clock_offset(self, ahead_of_monotonic_ms: int) -> None:
         """From now on send peers a clock that is so much ahead of the monotonic one; 0: the wall clock, as at first."""
     def stats(self) -> LinkStats: ...
 
@@ -978,7 +978,7 @@ class RaftHost:
     def transfer_leader(self, group: int, to_replica: int) -> None: ...
     def campaign(self, group: int) -> None: ...
     def request_snapshot(self, group: int) -> None:
-        """Ask the leader for a snapshot, since the state is damaged. Until it is here the replica votes, but takes no
+        """Ask the leader for a snapshot, since the state is corrupt. Until it is here the replica votes, but takes no
         entries. At a leader, or without a known one, nothing happens: call again."""
     def change_membership(
         self, group: int, request_id: int, changes: Sequence[tuple[Literal["voter", "learner", "remove"], int]]

@@ -215,7 +215,7 @@ pub fn raft_record(input: &[u8]) {
 /// A whole log directory: segments of frames with right checksums, whose bodies are the input's.
 ///
 /// The input is a list of `flags u8 | length u16 | body`: flag 1 begins a segment, 2 puts a checkpoint before the
-/// body, 4 damages the frame, 8 leaves its checksum out altogether.
+/// body, 4 corrupts the frame, 8 leaves its checksum out altogether.
 pub fn raft_log(input: &[u8]) {
     let disk = SimDisk::new(1);
     let mut rest = input;
@@ -313,8 +313,8 @@ pub fn cross_shard(input: &[u8]) {
     assert_eq!(divided, request.tables.iter().map(|(_, txn)| txn.len()).sum::<usize>());
 }
 
-/// What a client of the RPC server sends passes `Frames`, in two pieces cut where the first two bytes say. However it is
-/// cut the same comes out, in the same length, and no more counts as idle than came.
+/// What a client of the RPC server sends passes `Frames`, in two pieces cut where the first two bytes say. However it
+/// is cut the same comes out, in the same length, and no more counts as idle than came.
 pub fn rpc_frames(input: &[u8]) {
     let Some((at, stream)) = input.split_first_chunk::<2>() else { return };
     let at = usize::from(u16::from_be_bytes(*at)).min(stream.len());
@@ -340,8 +340,8 @@ fn passed_frames(pieces: &[&[u8]]) -> Vec<u8> {
 const MESSAGE_BYTES_MAX: usize = 1 << 12;
 const UNPACKED_BYTES_MAX: usize = 1 << 16;
 
-/// A request body: the first byte says how it is packed, the second where it is cut. However it is cut, the same messages
-/// come out, and none is larger than allowed.
+/// A request body: the first byte says how it is packed, the second where it is cut. However it is cut, the same
+/// messages come out, and none is larger than allowed.
 pub fn rpc_messages(input: &[u8]) {
     let Some(([packing, at], body)) = input.split_first_chunk::<2>() else { return };
     let names: [&[u8]; 5] = [b"identity", b"gzip", b"deflate", b"zstd", b"snappy"];

@@ -15,7 +15,7 @@ const SIGNATURE: &str = "has a wrong signature, or one by an RSA key of less tha
 /// is not valid yet is checked as of its first valid moment. Dates, purpose and signer are no reasons: they may change,
 /// or be right for other processes. An expired certificate, a wrong purpose or an unknown signer hides a wrong
 /// signature. Err: `cert` or `ca` cannot be read.
-pub fn objection(cert: &[u8], ca: &[u8]) -> Result<String, String> {
+pub fn problem(cert: &[u8], ca: &[u8]) -> Result<String, String> {
     let (chain, roots) = (certificates("cert_pem", cert)?, authorities("ca_pem", ca)?);
     let own = ParsedCertificate::try_from(&chain[0])
         .map_err(|error| format!("cert_pem cannot be used: {error}"))?;

@@ -26,7 +26,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_of_one_tag_go_together() {
+    fn tag_is_the_text_between_braces() {
         assert_eq!(tag(b"{ann}:name"), b"ann");
         for whole in [&b"ann"[..], b"{}x", b"{ann", b"}{", b"", b"a}b{c"] {
             assert_eq!(tag(whole), whole);

@@ -41,7 +41,7 @@ pub fn handle() -> &'static Handle {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn work_runs_on_the_one_thread() {
+    fn tasks_run_on_the_io_thread() {
         let (sender, receiver) = std::sync::mpsc::channel();
         for _ in 0..2 {
             let sender = sender.clone();

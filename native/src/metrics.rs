@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_duration_counts_in_the_slot_whose_bound_it_does_not_pass() {
+    fn bucket_bounds_are_inclusive() {
         let times = Times::default();
         for took_us in [0, 100, 101, 5_000_000, 5_000_001] {
             times.add(Duration::from_micros(took_us));

@@ -102,7 +102,7 @@ fn varint(out: &mut Vec<u8>, mut number: u64) {
 }
 
 /// The length of a number that `varint` writes.
-pub fn varint_bytes(number: u64) -> usize {
+pub fn varint_len(number: u64) -> usize {
     (64 - (number | 1).leading_zeros() as usize).div_ceil(7)
 }
 
@@ -114,11 +114,11 @@ pub fn once(seen: &mut u64, field: u64) -> Option<()> {
 }
 
 /// The length of a field that `put_number` writes.
-pub fn number_bytes(field: u64, number: u64) -> usize {
+pub fn number_field_len(field: u64, number: u64) -> usize {
     if number == 0 {
         return 0;
     }
-    varint_bytes(field << 3) + varint_bytes(number)
+    varint_len(field << 3) + varint_len(number)
 }
 
 /// Write a field unless it is 0, as protobuf does.
@@ -135,11 +135,11 @@ pub fn put_optional(out: &mut Vec<u8>, field: u64, number: u64) {
 }
 
 /// The length of a field that `put_bytes` writes.
-pub fn bytes_bytes(field: u64, length: usize) -> usize {
+pub fn bytes_field_len(field: u64, length: usize) -> usize {
     if length == 0 {
         return 0;
     }
-    varint_bytes(field << 3) + varint_bytes(length as u64) + length
+    varint_len(field << 3) + varint_len(length as u64) + length
 }
 
 /// Write a field unless it is empty, as protobuf does.
@@ -160,8 +160,8 @@ pub fn put_head(out: &mut Vec<u8>, field: u64, length: usize) {
 #[inline]
 pub fn put_message<const N: usize>(out: &mut Vec<u8>, field: u64, fields: [(u64, Value<'_>); N]) {
     let lengths = fields.iter().map(|(field, value)| match value {
-        Value::Number(number) => number_bytes(*field, *number),
-        Value::Bytes(bytes) => bytes_bytes(*field, bytes.len()),
+        Value::Number(number) => number_field_len(*field, *number),
+        Value::Bytes(bytes) => bytes_field_len(*field, bytes.len()),
     });
     put_head(out, field, lengths.sum());
     fields.iter().for_each(|(field, value)| put_value(out, *field, *value));
@@ -179,24 +179,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_and_measured() {
+    fn fields_round_trip_with_the_predicted_length() {
         for number in [1, 127, 128, 16_383, 16_384, u64::from(u32::MAX), 1 << 62, u64::MAX] {
             let mut out = Vec::new();
             put_number(&mut out, 103, number);
-            assert_eq!(out.len(), number_bytes(103, number), "{number}");
+            assert_eq!(out.len(), number_field_len(103, number), "{number}");
             put_bytes(&mut out, 2, b"text");
-            assert_eq!(out.len(), number_bytes(103, number) + bytes_bytes(2, 4));
+            assert_eq!(out.len(), number_field_len(103, number) + bytes_field_len(2, 4));
             let read: Vec<_> = Fields(&out).collect();
             assert_eq!(read, [Some((103, Value::Number(number))), Some((2, Value::Bytes(b"text")))]);
         }
         let mut nothing = Vec::new();
         put_number(&mut nothing, 1, 0);
         put_bytes(&mut nothing, 2, b"");
-        assert_eq!((nothing.len(), number_bytes(1, 0), bytes_bytes(2, 0)), (0, 0, 0));
+        assert_eq!((nothing.len(), number_field_len(1, 0), bytes_field_len(2, 0)), (0, 0, 0));
     }
 
     #[test]
-    fn what_is_malformed_ends_the_message() {
+    fn malformed_field_ends_the_message() {
         let bad: [&[u8]; 6] =
             [b"\x08", b"\x0a\x05abcd", b"\x0d\0\0\0\0", b"\x09\0\0\0\0\0\0\0\0", b"\x00\x01", &[0xff; 12]];
         for message in bad {

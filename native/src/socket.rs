@@ -10,7 +10,7 @@ use tokio_util::either::Either;
 pub type Socket = Either<TcpStream, UnixStream>;
 
 /// A second descriptor of the same socket. None: the process has too many open files.
-pub fn twin(socket: &Socket) -> Option<socket2::Socket> {
+pub fn duplicate(socket: &Socket) -> Option<socket2::Socket> {
     match socket {
         Either::Left(tcp) => SockRef::from(tcp).try_clone().ok(),
         Either::Right(unix) => SockRef::from(unix).try_clone().ok(),

@@ -105,7 +105,7 @@ class FakeHub:
         self.accepted[link] = greeting
         self.raft.append(("accept", (link, node_num)))
 
-    def tell_clock(self, ahead_of_monotonic_ms: int) -> None:
+    def set_clock_offset(self, ahead_of_monotonic_ms: int) -> None:
         self.told_ahead_ms = ahead_of_monotonic_ms
 
     def peer_clocks(self) -> list[tuple[int, int, int]]:

@@ -227,7 +227,7 @@ class LinkTransport:
 
     def _publish_clock(self) -> None:
         """Set the clock that the hub sends with each frame."""
-        self._links.hub.tell_clock(max(0, self._wall_ms() - SYSTEM_CLOCK.monotonic_ms()))
+        self._links.hub.set_clock_offset(max(0, self._wall_ms() - SYSTEM_CLOCK.monotonic_ms()))
 
     def _take_clocks(self) -> None:
         apart_ms = self._monotonic_ms() - SYSTEM_CLOCK.monotonic_ms()

@@ -6,7 +6,7 @@ use flotta_native::fast_path::get_run::GetRun;
 use flotta_native::fast_path::host::FastPathWrite;
 use flotta_native::fast_path::lanes::{Lane, Lanes};
 use flotta_native::fast_path::puts::{puts_in, without_values};
-use flotta_native::kv::effects::{is_commit_step, leaves_shard};
+use flotta_native::kv::effects::{is_commit_step, keeps_shard_state};
 use flotta_native::kv::entry::{stamp_ms, Write};
 use flotta_native::kv::stored::data_key;
 use flotta_native::proto::{bytes_in, bytes_of, number_in};
@@ -71,7 +71,7 @@ fn check_write(put: &FastPathWrite) {
         let may_be_refused = write.delete || write.if_not_exists || write.if_version_equals != 0;
         assert!(!(put.is_certain && may_be_refused));
     }
-    assert!(leaves_shard(&put.payload, |_, _| ()));
+    assert!(keeps_shard_state(&put.payload, |_, _| ()));
     assert_eq!(is_commit_step(&put.payload), (19..=21).contains(&number_in(operation, 2)));
     assert_eq!(puts_in(&put.operation), 1);
     let stripped = without_values(&put.operation);

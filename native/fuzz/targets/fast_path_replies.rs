@@ -56,7 +56,9 @@ pub fn check(input: &[u8]) {
 /// The outcomes, and the replies that are left for Python. `None`: the router does not take the call.
 fn route(path: &str, request: &[u8], frames: &[&[u8]]) -> Option<(Vec<Done<()>>, Vec<u8>)> {
     let (mut router, message) = (router(path), &Bytes::copy_from_slice(request));
-    router.offer(&Arrival { call: 1, method: 0, message, shown: None, remaining_us: None }, (), 0).ok()?;
+    router
+        .offer(&Arrival { call: 1, method: 0, message, authorization: None, remaining_us: None }, (), 0)
+        .ok()?;
     let rest =
         frames.iter().flat_map(|frame| router.replied(LINK, Bytes::copy_from_slice(frame), 1)).collect();
     // A two-phase commit that times out still sends its finishes, which time out in turn.
@@ -89,7 +91,7 @@ fn router(path: &str) -> Router<()> {
         principal_rate: 0,
     });
     router.serve([path].into_iter());
-    router.rights.everybody = true;
+    router.permissions.allows_all = true;
     (router.pages.rows_max, router.pages.page_bytes_max) = (100, 1 << 10);
     router.links.add(LINK, "node");
     let mut table =

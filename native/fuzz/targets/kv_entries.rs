@@ -3,16 +3,16 @@
 //! The Raft host answers puts early, by what `effects` finds in the entries before them. So `effects` must miss no
 //! request id and no lock that applying an entry would record.
 
-use flotta_native::kv::changes::{tell, Record, Wanted};
+use flotta_native::kv::changes::{encode, Record, Wanted};
 use flotta_native::kv::commit_messages::{Decide, Part};
-use flotta_native::kv::effects::{is_commit_step, leaves_shard, note_locks};
+use flotta_native::kv::effects::{is_commit_step, keeps_shard_state, note_locks};
 use flotta_native::kv::entry::{number, stamp_ms, Write, FORMAT, NAME_AT};
 use flotta_native::kv::txn::txn_entry;
 use flotta_native::proto::{bytes_in, bytes_of, number_in};
 
 pub fn check(entry: &[u8]) {
     let (mut ids, mut locks) = (Vec::new(), Vec::new());
-    let is_known = leaves_shard(entry, |key, request_id| ids.push((key.to_vec(), request_id.to_vec())));
+    let is_known = keeps_shard_state(entry, |key, request_id| ids.push((key.to_vec(), request_id.to_vec())));
     note_locks(entry, |key| locks.push(key.map(<[u8]>::to_vec)));
     let (stamp_ms, is_step) = (stamp_ms(entry), is_commit_step(entry));
     let is_noted = |key: &[u8], id: &[u8]| id.is_empty() || ids.contains(&(key.to_vec(), id.to_vec()));
@@ -47,7 +47,7 @@ fn check_change(entry: &[u8], write: &Write<'_>) {
     let wanted = Wanted { after: 0, shard_index: 0, shard_count: 1, bytes: 0, is_empty: true };
     let expire_ms =
         if write.delete || write.ttl_ms == 0 { Some(0) } else { write.stamp_ms.checked_add(write.ttl_ms) };
-    let Some(changes) = tell(&record, wanted) else { return assert_eq!(expire_ms, None) };
+    let Some(changes) = encode(&record, wanted) else { return assert_eq!(expire_ms, None) };
     let row = bytes_in(bytes_in(&changes.messages, 1), 5);
     assert_eq!((bytes_in(row, 1), number_in(row, 3) == 1), (write.key, write.delete));
     assert_eq!(bytes_in(row, 2), if write.delete { b"" } else { write.value });

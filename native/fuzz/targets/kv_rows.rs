@@ -3,7 +3,7 @@
 use flotta_native::fast_path::get_run::GetRun;
 use flotta_native::kv::armada::{self, Chunk};
 use flotta_native::kv::calls::{CallRows, Touched};
-use flotta_native::kv::scan::{self, Room, Wanted};
+use flotta_native::kv::scan::{self, Capacity, Wanted};
 use flotta_native::kv::stored::{id_by_time_key, split_id_by_time_key, Answer, Head, ROW_HEAD};
 use flotta_native::kv::txn::SimpleTxn;
 use flotta_native::proto::{bytes_in, bytes_of, number_in};
@@ -48,7 +48,7 @@ fn read_by_get(row: &[u8]) -> Option<Option<Vec<u8>>> {
 /// Like `read_by_get`.
 fn read_by_scan(row: &[u8]) -> Option<Option<Vec<u8>>> {
     let wanted = Wanted { group_ms: NOW_MS, wall_ms: None, keys_only: false, count_only: false };
-    let room = Room { rows: 1, bytes: None, is_empty: true };
+    let room = Capacity { rows: 1, bytes: None, is_empty: true };
     let taken = scan::take([(&b"dk"[..], row)].into_iter(), 1, &[], wanted, room)?;
     let Some(entry) = bytes_of(&taken.block, 3).next() else { return Some(None) };
     assert_eq!(armada_value(entry).as_deref(), Some(&row[ROW_HEAD..]));

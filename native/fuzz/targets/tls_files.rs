@@ -2,7 +2,7 @@
 
 use super::input::items;
 use base64::prelude::{Engine, BASE64_STANDARD};
-use flotta_native::chain::objection;
+use flotta_native::chain::problem;
 use flotta_native::tls::{certificates, ClientTls, ServerTls};
 
 pub fn check(input: &[u8]) {
@@ -18,7 +18,7 @@ pub fn check(input: &[u8]) {
 fn check_files(cert: &[u8], key: &[u8], ca: &[u8]) {
     let server_error = ServerTls::new(cert, key, Some(ca), false).err();
     let client_error = ClientTls::new(ca, Some((cert, key)), None).err();
-    let chain_error = objection(cert, ca).err();
+    let chain_error = problem(cert, ca).err();
     assert_eq!(server_error.is_some(), client_error.is_some());
     assert!(chain_error.is_none() || server_error.is_some());
     for error in [server_error, client_error, chain_error].into_iter().flatten() {

@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_put_that_is_not_committed_is_refused_under_its_number() {
+    fn uncommitted_put_is_refused_with_its_call_number() {
         let (link, applied, group_ms, revision_base, time_ms) = (3, 7, 50, 1000, 200);
         let plan = Plan {
             link,

@@ -21,7 +21,7 @@ pub type Counted = (Vec<(String, String, u64)>, u64);
 impl Callers {
     /// Count a request, unless its caller has no name.
     pub fn add(&mut self, caller: Caller<'_>) {
-        if caller.is_nobody() {
+        if caller.is_anonymous() {
             return;
         }
         let principals = self.requests.get_mut(caller.tenant);
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn callers_are_counted_apart_as_long_as_there_is_room() {
+    fn callers_are_counted_separately_up_to_the_limit() {
         let mut callers = Callers::default();
         let of = |tenant: &'static str, principal: &'static str| Caller { tenant, principal };
         for caller in [of("a", "x"), of("", "x"), of("a", "y"), of("a", "x"), of("", "")] {

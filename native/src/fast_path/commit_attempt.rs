@@ -7,7 +7,7 @@
 
 use super::commit_request::{CommitRequest, ShardPart};
 use super::context::Caller;
-use super::job::Fate;
+use super::job::Delivery;
 use super::request::Kind;
 use crate::kv::ids::attempt_ms;
 use crate::proto::{bytes_in, number_in, put_bytes, put_message, put_number, Value};
@@ -133,37 +133,44 @@ impl Attempt {
 
     /// Take the fate of each of `requests`, and go to the next stage. Returns the outcome once. Queries and finishes
     /// that have failed remain in `requests`. `may_decide`: the client still waits, and there is time left.
-    pub fn advance(&mut self, fates: &[Fate], may_decide: bool) -> Option<Outcome> {
-        let mut each = fates.iter();
+    pub fn advance(&mut self, deliveries: &[Delivery], may_decide: bool) -> Option<Outcome> {
+        let mut each = deliveries.iter();
         match std::mem::replace(&mut self.stage, Kind::Finish) {
             Kind::Prepare => {
-                self.in_doubt = fates.iter().any(is_unknown);
+                self.in_doubt = deliveries.iter().any(is_unknown);
                 self.others.retain(|_| {
-                    each.next()
-                        .is_some_and(|fate| kind_of(fate) == verdict_kind::PREPARED || is_unknown(fate))
+                    each.next().is_some_and(|delivery| {
+                        kind_of(delivery) == verdict_kind::PREPARED || is_unknown(delivery)
+                    })
                 });
                 if !may_decide
-                    || !fates
-                        .iter()
-                        .all(|fate| matches!(kind_of(fate), verdict_kind::PREPARED | verdict_kind::CONFLICT))
+                    || !deliveries.iter().all(|delivery| {
+                        matches!(kind_of(delivery), verdict_kind::PREPARED | verdict_kind::CONFLICT)
+                    })
                 {
                     return Some(Outcome::NotCommitted);
                 }
-                fates.iter().for_each(|fate| {
-                    put_bytes(&mut self.votes, decide::VOTES, bytes_in(verdict_of(fate), verdict::VOTE))
+                deliveries.iter().for_each(|delivery| {
+                    put_bytes(&mut self.votes, decide::VOTES, bytes_in(verdict_of(delivery), verdict::VOTE))
                 });
-                put_number(&mut self.votes, decide::HAS_CONFLICT, u64::from(self.others.len() < fates.len()));
+                put_number(
+                    &mut self.votes,
+                    decide::HAS_CONFLICT,
+                    u64::from(self.others.len() < deliveries.len()),
+                );
                 self.stage = Kind::Decide;
                 None
             }
             Kind::Decide if self.in_doubt => {
-                match each.next().filter(|fate| kind_of(fate) != 0) {
-                    Some(fate) => self.decision = bytes_in(verdict_of(fate), verdict::DECISION).into(),
+                match each.next().filter(|delivery| kind_of(delivery) != 0) {
+                    Some(delivery) => {
+                        self.decision = bytes_in(verdict_of(delivery), verdict::DECISION).into()
+                    }
                     None => self.stage = Kind::Decide,
                 }
                 None
             }
-            Kind::Decide => each.next().map(|fate| self.decided(fate)),
+            Kind::Decide => each.next().map(|delivery| self.decided(delivery)),
             _ => {
                 self.others.retain(|_| each.next().and_then(success).is_none());
                 None
@@ -171,25 +178,26 @@ impl Attempt {
         }
     }
 
-    fn decided(&mut self, fate: &Fate) -> Outcome {
+    fn decided(&mut self, delivery: &Delivery) -> Outcome {
         let mut message = Vec::new();
-        if is_unknown(fate) {
+        if is_unknown(delivery) {
             (self.stage, self.in_doubt) = (Kind::Decide, true);
             put_number(&mut message, reply::CODE, code::TIMEOUT);
             put_bytes(&mut message, reply::VALUE, &self.attempt);
             put_bytes(&mut message, reply::SHARD_ID, self.home.route.shard_id());
             return Outcome::Unknown(message);
         }
-        let (Some(reply), verdict_kind::COMMITTED | verdict_kind::CONFLICT) = (success(fate), kind_of(fate))
+        let (Some(reply), verdict_kind::COMMITTED | verdict_kind::CONFLICT) =
+            (success(delivery), kind_of(delivery))
         else {
             return Outcome::NotCommitted;
         };
-        self.decision = bytes_in(verdict_of(fate), verdict::DECISION).into();
+        self.decision = bytes_in(verdict_of(delivery), verdict::DECISION).into();
         put_message(&mut message, cross_response::STATUS, [(status::CODE, Value::Number(code::OK))]);
         put_number(
             &mut message,
             cross_response::SUCCEEDED,
-            u64::from(kind_of(fate) == verdict_kind::COMMITTED),
+            u64::from(kind_of(delivery) == verdict_kind::COMMITTED),
         );
         message.extend_from_slice(&self.layouts);
         put_number(&mut message, cross_response::TIME_MS, number_in(reply, reply::TIME_MS));
@@ -198,26 +206,28 @@ impl Attempt {
 }
 
 /// The reply, if its code is OK.
-pub fn success(fate: &Fate) -> Option<&[u8]> {
-    match fate {
-        Fate::Replied(reply) if number_in(reply, reply::CODE) == code::OK => Some(reply),
+pub fn success(delivery: &Delivery) -> Option<&[u8]> {
+    match delivery {
+        Delivery::Replied(reply) if number_in(reply, reply::CODE) == code::OK => Some(reply),
         _ => None,
     }
 }
 
-pub fn is_unknown(fate: &Fate) -> bool {
-    match fate {
-        Fate::Replied(reply) => matches!(number_in(reply, reply::CODE), 0 | code::TIMEOUT | code::INTERNAL),
-        Fate::Lost(_) => true,
-        Fate::NotSent(_) => false,
+pub fn is_unknown(delivery: &Delivery) -> bool {
+    match delivery {
+        Delivery::Replied(reply) => {
+            matches!(number_in(reply, reply::CODE), 0 | code::TIMEOUT | code::INTERNAL)
+        }
+        Delivery::Lost(_) => true,
+        Delivery::NotSent(_) => false,
     }
 }
 
 /// Empty after a failure.
-fn verdict_of(fate: &Fate) -> &[u8] {
-    bytes_in(success(fate).unwrap_or_default(), reply::VALUE)
+fn verdict_of(delivery: &Delivery) -> &[u8] {
+    bytes_in(success(delivery).unwrap_or_default(), reply::VALUE)
 }
 
-fn kind_of(fate: &Fate) -> u64 {
-    number_in(verdict_of(fate), verdict::KIND)
+fn kind_of(delivery: &Delivery) -> u64 {
+    number_in(verdict_of(delivery), verdict::KIND)
 }

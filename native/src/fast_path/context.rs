@@ -1,4 +1,4 @@
-//! The context of a request: who asks, the request id, and the trace (`kvdb.gateway.RequestContext`).
+//! The context of a request: the caller, the request id, and the trace (`kvdb.gateway.RequestContext`).
 //!
 //! Invariant: a context that `flotta_cluster/request_checks.py` refuses is `None`, and Python reports the error.
 
@@ -52,7 +52,7 @@ impl<'a> Context<'a> {
 }
 
 impl Caller<'_> {
-    pub fn is_nobody(&self) -> bool {
+    pub fn is_anonymous(&self) -> bool {
         self.tenant.is_empty() && self.principal.is_empty()
     }
 }
@@ -81,22 +81,22 @@ mod tests {
     const SAMPLED: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
     #[test]
-    fn a_context_says_who_asks_and_whether_that_is_traced() {
-        let said =
+    fn context_carries_caller_and_trace() {
+        let encoded =
             message(&[(1, b"id"), (2, b"t"), (3, "ö".as_bytes()), (4, SAMPLED.as_bytes()), (100, b"a=b")]);
         let expected = Context {
             request_id: "id",
             caller: Caller { tenant: "t", principal: "ö" },
             trace: Trace { parent: SAMPLED, state: "a=b" },
         };
-        assert_eq!(Context::read(&said), Some(expected));
-        assert!(!expected.caller.is_nobody() && Caller::default().is_nobody());
+        assert_eq!(Context::read(&encoded), Some(expected));
+        assert!(!expected.caller.is_anonymous() && Caller::default().is_anonymous());
         let untraced = message(&[(4, b"nonsense"), (100, &[b'x'; 600])]);
         assert_eq!(Context::read(&untraced), Some(Context::default()));
     }
 
     #[test]
-    fn what_is_too_long_or_no_text_is_left_to_python() {
+    fn oversized_or_invalid_text_falls_back_to_python() {
         let long = [b'x'; 257];
         let traced = (4, SAMPLED.as_bytes());
         let others: [&[(u64, &[u8])]; 7] = [

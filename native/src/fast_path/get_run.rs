@@ -1,4 +1,4 @@
-//! Makes the replies to the plain gets of a frame with read barriers, from the rows that Python has read.
+//! Encodes the replies to the plain gets of a frame with read barriers, from the rows that Python has read.
 //!
 //! `reads/turn_reads.py` does the same for STRONG reads, in more steps and with more copies of a value.
 

@@ -26,14 +26,14 @@ impl FastPathGets {
     }
 
     /// Give the gets to the application, which asks for a ReadIndex itself.
-    pub fn unasked(self) -> Answer {
+    pub fn without_barrier(self) -> Answer {
         Answer::request(self.link, self.operations)
     }
 
     /// Give the gets to the application with a barrier: a state that has applied the entry at `index` can answer them.
-    pub fn behind(mut self, index: u64) -> Answer {
+    pub fn with_barrier(mut self, index: u64) -> Answer {
         put_barrier(&mut self.operations, self.group, index);
-        Answer { has_barrier: true, ..self.unasked() }
+        Answer { has_barrier: true, ..self.without_barrier() }
     }
 }
 
@@ -73,14 +73,17 @@ pub mod tests {
     }
 
     #[test]
-    fn python_is_told_up_to_where_nothing_is_missing() {
-        assert_eq!(gets(3).behind(300).frame, b"\x0a\x01x\x12\x05\x08\x04\x10\xac\x02");
-        let unasked = gets(3).unasked();
-        assert_eq!((unasked.link, &unasked.frame[..], unasked.is_request), (3, &b"\x0a\x01x"[..], true));
+    fn ready_gets_carry_their_read_barrier() {
+        assert_eq!(gets(3).with_barrier(300).frame, b"\x0a\x01x\x12\x05\x08\x04\x10\xac\x02");
+        let without_barrier = gets(3).without_barrier();
+        assert_eq!(
+            (without_barrier.link, &without_barrier.frame[..], without_barrier.is_request),
+            (3, &b"\x0a\x01x"[..], true)
+        );
     }
 
     #[test]
-    fn whatever_asks_for_more_is_no_plain_get() {
+    fn gets_with_other_options_fall_back_to_python() {
         let get = |more: &[(u64, u64)]| {
             let mut operation = Vec::new();
             put_bytes(&mut operation, 3, b"s");

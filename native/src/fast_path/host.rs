@@ -77,8 +77,8 @@ impl Responder for FastPath {
             Outcome::WriteRefused(write) => Answer::request(write.asked.plan.link, write.operation.to_vec()),
             Outcome::WriteLost(answer) => answer.lost(),
             Outcome::WriteUnknown(answer) => answer.unknown(),
-            Outcome::ReadRefused(gets) => gets.unasked(),
-            Outcome::ReadReady(gets, index) => gets.behind(index),
+            Outcome::ReadRefused(gets) => gets.without_barrier(),
+            Outcome::ReadReady(gets, index) => gets.with_barrier(index),
         }
     }
 }

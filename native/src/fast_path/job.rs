@@ -5,7 +5,7 @@ use super::reply::Reply;
 use super::request::Kind;
 use super::router::Commit;
 use super::routes::Route;
-use crate::proto::{put_head, varint_bytes, PREFIX_BYTES};
+use crate::proto::{put_head, varint_len, PREFIX_BYTES};
 use crate::schema::batch_response;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Fate {
+pub enum Delivery {
     Replied(Bytes),
     /// The node may have received the request. The text says why there is no reply.
     Lost(Arc<str>),
@@ -28,7 +28,7 @@ pub struct Attempt {
     pub place: usize,
     pub address: Arc<str>,
     pub shard_count: u64,
-    pub fate: Fate,
+    pub delivery: Delivery,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub struct Part {
     pub route: Arc<Route>,
     /// The number of the attempt.
     pub number: u64,
-    pub fate: Option<Fate>,
+    pub delivery: Option<Delivery>,
 }
 
 pub struct Job<T> {
@@ -57,7 +57,7 @@ pub struct Job<T> {
     pub method: usize,
     pub is_batch: bool,
     /// Its requests may be sent again.
-    pub is_repeatable: bool,
+    pub is_retryable: bool,
     /// Set for a scan, which has one part.
     pub page: Option<Box<Page>>,
     /// Set for a transaction across shards. `parts` are the requests of its present stage.
@@ -82,7 +82,7 @@ impl<T> Job<T> {
             held: None,
             method,
             is_batch: false,
-            is_repeatable: true,
+            is_retryable: true,
             page: None,
             commit: None,
             began_us: now_us,
@@ -98,9 +98,9 @@ impl<T> Job<T> {
     /// The attempts that have ended since `tried` was called before.
     pub fn tried(&mut self) -> CallAttempts {
         let attempts = std::mem::take(&mut self.news).into_iter().filter_map(|place| {
-            let (part, fate) = (&self.parts[place], self.parts[place].fate.clone()?);
+            let (part, delivery) = (&self.parts[place], self.parts[place].delivery.clone()?);
             let (address, shard_count) = (part.address.clone(), part.route.shard_count);
-            Some(Attempt { place, address, shard_count, fate })
+            Some(Attempt { place, address, shard_count, delivery })
         });
         CallAttempts { age_us: self.settled_us.saturating_sub(self.began_us), attempts: attempts.collect() }
     }
@@ -111,7 +111,7 @@ impl<T> Job<T> {
         let mut replies = Vec::with_capacity(self.parts.len());
         let mut bytes_max = PREFIX_BYTES;
         for part in &self.parts {
-            let Some(Fate::Replied(reply)) = &part.fate else { return None };
+            let Some(Delivery::Replied(reply)) = &part.delivery else { return None };
             let reply = Reply::read(reply)?;
             bytes_max += reply.response_bytes_max(&part.key);
             replies.push(reply);
@@ -128,7 +128,7 @@ impl<T> Job<T> {
             } else if self.is_batch {
                 item.clear();
                 reply.put_into(&mut item, part.kind, &part.key, part.route.shard_count);
-                let head_bytes = varint_bytes((part.kind as u64) << 3) + varint_bytes(item.len() as u64);
+                let head_bytes = varint_len((part.kind as u64) << 3) + varint_len(item.len() as u64);
                 put_head(&mut out, batch_response::RESULTS, head_bytes + item.len());
                 put_head(&mut out, part.kind as u64, item.len());
                 out.extend_from_slice(&item);

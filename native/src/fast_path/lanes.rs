@@ -13,7 +13,7 @@ use super::gets::{shard_of, FastPathGets};
 use super::host::Command;
 use super::host::FastPathWrite;
 use super::puts::Put;
-use super::ticket::{InWork, Ticket};
+use super::ticket::{InFlight, Ticket};
 use crate::proto::{Fields, Value};
 use crate::raft::error::Fatal;
 use crate::schema::{operation, operation_frame};
@@ -58,7 +58,7 @@ pub struct Lanes {
     pub links: HashSet<u64>,
     /// The number of frames, by how many writes were taken from them.
     pub frames: BTreeMap<usize, u64>,
-    pub in_work: Arc<InWork>,
+    pub in_work: Arc<InFlight>,
     /// Python takes all requests above these limits.
     requests_max: u64,
     bytes_max: u64,
@@ -118,7 +118,7 @@ impl Lanes {
                 // Python reports the error.
                 Some(_) => return Sorted::nothing(body),
             };
-            if !self.has_room(operation.len()) || (self.has_spans && is_traced(operation)) {
+            if !self.has_capacity(operation.len()) || (self.has_spans && is_traced(operation)) {
                 rest.extend_from_slice(raw);
             } else if let Some(put) = self.write(operation, || body.slice_ref(raw), link, now_us, &mut plans)
             {
@@ -140,15 +140,15 @@ impl Lanes {
         Sorted { rest: rest.into(), puts, gets: gets.into_values().collect() }
     }
 
-    fn has_room(&self, operation_bytes: usize) -> bool {
+    fn has_capacity(&self, operation_bytes: usize) -> bool {
         let (requests, bytes) = self.in_work.now();
         requests < self.requests_max && (bytes == 0 || bytes + operation_bytes as u64 <= self.bytes_max)
     }
 
     /// The group of a plain get that the host may take.
     fn led_group(&self, operation: &[u8], now_us: u64) -> Option<u64> {
-        let (group, said_us) = self.led.get(shard_of(operation)?)?;
-        (now_us.saturating_sub(*said_us) < OPEN_US).then_some(*group)
+        let (group, opened_us) = self.led.get(shard_of(operation)?)?;
+        (now_us.saturating_sub(*opened_us) < OPEN_US).then_some(*group)
     }
 
     /// A write that the host may take. `raw`: the operation as a frame of its own.
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_puts_become_entries_and_the_rest_passes() {
+    fn puts_become_entries_and_other_requests_pass_through() {
         let other = [operation(2, b"s", &[(21, 5), (22, 1)]), operation(3, b"t", &[])].concat();
         let frame = [operation(1, b"s", &[(7, 900)]), other.clone()].concat();
         let mut lanes = lanes();
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_id_goes_along_if_it_may_be_new() {
+    fn request_id_decides_whether_the_result_is_certain() {
         let with = |request_id: &[u8]| {
             let mut more = Vec::new();
             put_bytes(&mut more, 23, request_id);
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_work_is_bounded_until_it_is_answered() {
+    fn requests_in_flight_are_bounded() {
         let frame =
             Bytes::from([operation(1, b"s", &[]), operation(2, b"s", &[]), operation(3, b"s", &[])].concat());
         let mut lanes = lanes();
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_life_span_becomes_part_of_the_entry() {
+    fn ttl_becomes_part_of_the_entry() {
         let Sorted { puts, .. } = lanes().sort(3, operation(1, b"s", &[(20, 900)]).into(), 3_000);
         assert_eq!(Write::of(&puts[0].payload).unwrap().ttl_ms, 900);
         let too_long = operation(1, b"s", &[(20, 1 << 43)]);
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_that_are_traced_pass_where_python_makes_spans() {
+    fn traced_requests_pass_through_when_tracing_is_on() {
         let (plain, trace) = (operation(1, b"s", &[]), b"\x42\x01t\x4a\x01s");
         let traced = Bytes::from([&b"\x0a"[..], &[plain[1] + 6], &plain[2..], trace].concat());
         assert_eq!(lanes().sort(3, traced.clone(), 3_000).puts.len(), 1);
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn gets_of_shards_that_are_led_here_wait_for_their_index_in_the_host() {
+    fn leader_gets_wait_for_their_read_index() {
         let get = |call: u64, shard_id: &[u8]| {
             let mut operation = Vec::new();
             put_number(&mut operation, 1, call);
@@ -391,7 +391,11 @@ mod tests {
         let [gets] = &sorted.gets[..] else { panic!("one shard") };
         assert_eq!((gets.group, gets.link), (4, 3));
         assert_eq!(gets.operations, [get(1, b"s"), get(4, b"s")].concat());
-        assert_eq!(lanes.sort(3, frame.clone(), 2_000).gets[0].operations, get(1, b"s"), "three are in work");
+        assert_eq!(
+            lanes.sort(3, frame.clone(), 2_000).gets[0].operations,
+            get(1, b"s"),
+            "three are in flight"
+        );
         drop(sorted.gets);
         assert_eq!(lanes.in_work.now(), (0, 0));
         assert!(lanes.sort(3, frame.clone(), 1_001_000).gets.is_empty(), "that was a second ago");

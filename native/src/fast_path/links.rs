@@ -82,7 +82,7 @@ impl Links {
             .iter()
             .chain(&replicas[..first])
             .filter_map(|address| self.by_address.get(address).copied());
-        if request.read.wants_the_quickest() {
+        if request.read.prefers_low_latency() {
             reached.min_by_key(|number| self.get(*number).map(|link| link.calls))
         } else {
             reached.next()

@@ -7,7 +7,7 @@
 use super::answers::{answer, Answer, ClientCall, Plan};
 use super::recent_ids::RecentIds;
 use super::recent_locks::RecentLocks;
-use crate::kv::effects::{is_commit_step, leaves_shard, note_locks};
+use crate::kv::effects::{is_commit_step, keeps_shard_state, note_locks};
 use crate::kv::entry::{stamp_ms, Write};
 use crate::kv::ids::{attempt_ms, untimely};
 
@@ -68,7 +68,7 @@ impl LogTail {
         note_locks(payload, |key| self.locks.note(self.last + 1, key));
         self.see(plan);
         self.now_ms = self.now_ms.max(stamp_ms(payload));
-        leaves_shard(payload, |key, request_id| {
+        keeps_shard_state(payload, |key, request_id| {
             self.ids.note(self.last, self.now_ms, key, request_id);
         })
     }
@@ -91,7 +91,7 @@ impl LogTail {
         self.last += 1;
         let now_ms = self.now_ms.max(stamp_ms(payload));
         let (mut has_id, mut is_new) = (false, true);
-        let is_left = leaves_shard(payload, |key, request_id| {
+        let is_left = keeps_shard_state(payload, |key, request_id| {
             has_id = true;
             is_new &= self.ids.note(before, now_ms, key, request_id);
         });
@@ -167,13 +167,13 @@ mod tests {
         let found = tail.append(&plain, Some(&asked(7))).unwrap();
         let expected = b"\x0a\x0e\x08\xac\x02\x10\x01\x28\xf0\x07\x52\x01s\x68\xf0\x07";
         assert_eq!((found.link, &found.frame[..]), (3, &expected[..]));
-        assert!(tail.append(&plain, None).is_none(), "nobody asked");
+        assert!(tail.append(&plain, None).is_none(), "it was not requested");
         let found = tail.append(&once("id", 5), Some(&asked(7))).unwrap();
         assert_eq!(found.frame[found.frame.len() - 4..], *b"\xb8\x06\xc8\x01", "and with the time");
     }
 
     #[test]
-    fn nothing_is_certain_behind_an_entry_that_the_proposer_has_not_seen() {
+    fn unseen_entry_makes_later_results_uncertain() {
         let write = encode(&put(5, b"key", b"value"));
         let mut tail = tail();
         assert!(tail.append(&write, Some(&asked(6))).is_none(), "who led before may have changed it");
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeat_is_left_to_whoever_knows_the_first_answer() {
+    fn retry_is_left_to_the_application() {
         let mut tail = tail();
         assert!(tail.append(&once("a", 5), None).is_none());
         assert!(tail.append(&once("b", 5), Some(&asked(7))).is_none(), "it may be the one before");
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn puts_that_were_admitted_are_answered_whoever_applied_what() {
+    fn admitted_puts_are_answered_despite_apply_lag() {
         let mut tail = tail();
         let write = encode(&put(5, b"key", b"value"));
         assert!(!tail.admit(&write, &asked(6).plan));
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_that_nobody_looked_for_is_admitted_if_nobody_can_have_seen_it() {
+    fn unchecked_id_is_admitted_only_if_certainly_new() {
         let (mut tail, plan) = (tail(), asked(7).plan);
         let id = |first_ms: u64, name: &str| once(&format!("flotta:{first_ms}:{name}"), 5);
         let (early, later) = (NOW_MS + SKEW_MS, NOW_MS + SKEW_MS + 1);
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn the_request_id_of_an_undecided_write_is_no_longer_new() {
+    fn undecided_write_records_its_request_id() {
         let (mut tail, plan) = (tail(), asked(7).plan);
         let id = |name: &str| once(&format!("flotta:{}:{name}", NOW_MS + SKEW_MS + 1), NOW_MS + 1);
         assert!(!tail.admit_undecided(&id("a"), &asked(6).plan), "the shard may have changed");
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_put_to_a_key_that_may_be_locked_is_left_to_the_application() {
+    fn put_to_possibly_locked_key_falls_back() {
         let (locked, free) = (encode(&put(5, b"a", b"")), encode(&put(5, b"b", b"")));
         let plan = |applied, unlocked| Plan { unlocked, ..Arc::into_inner(asked(applied).plan).unwrap() };
         let mut tail = tail();
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prepare_from_a_lane_locks_its_keys_from_its_admission_to_its_index() {
+    fn prepare_locks_its_keys_from_admission() {
         let (locked, free) = (encode(&put(5, b"a", b"")), encode(&put(5, b"b", b"")));
         let prepare = [&named(b"kv.prepare@1")[..], b"\x22\x05\x0a\x03\x0a\x01a"].concat();
         let (mut tail, call) = (tail(), asked(7));
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_cannot_keep_up_answers_by_itself() {
+    fn lagging_application_answers_its_own_proposals() {
         let mut tail = tail();
         let write = encode(&put(5, b"key", b"value"));
         let answered = (0..2 * BEHIND_MAX).filter(|_| tail.append(&write, Some(&asked(7))).is_some()).count();
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_id_of_another_time_is_refused_later() {
+    fn expired_request_id_gets_no_early_answer() {
         let mut tail = tail();
         let id = format!("flotta:{NOW_MS}:x");
         assert!(tail.append(&once(&id, 5), Some(&asked(7))).is_some());

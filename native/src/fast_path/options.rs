@@ -63,7 +63,7 @@ impl ReadOptions {
         self.consistency == consistency::EVENTUAL
     }
 
-    pub fn wants_the_quickest(&self) -> bool {
+    pub fn prefers_low_latency(&self) -> bool {
         self.mode == read_mode::LOW_LATENCY
     }
 
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn most_reads_come_to_strong_ones() {
+    fn most_read_options_mean_strong() {
         let strong: [&[(u64, u64)]; 6] = [
             &[],
             &[(1, 1)],
@@ -160,18 +160,18 @@ mod tests {
     fn a_session_and_a_bound_are_passed_on() {
         let session = read(&[(1, 2), (2, 1), (100, 700), (101, 8)]).unwrap();
         assert_eq!(session.fields(), [(10, 2), (11, 1), (12, 0), (14, 700)]);
-        assert!(session.any_replica() && !session.wants_the_quickest());
+        assert!(session.any_replica() && !session.prefers_low_latency());
         assert_eq!(session.for_shards(8), session);
         assert_eq!(session.for_shards(16), ReadOptions::default());
         let of_the_leader = read(&[(2, 1), (100, 700)]).unwrap();
         assert!(!of_the_leader.any_replica() && of_the_leader.for_shards(16) == of_the_leader);
         let stale = read(&[(1, 2), (2, 2), (3, 50)]).unwrap();
         assert_eq!(stale.fields(), [(10, 2), (11, 2), (12, 50), (14, 0)]);
-        assert!(stale.wants_the_quickest());
+        assert!(stale.prefers_low_latency());
     }
 
     #[test]
-    fn conditions_and_life_spans_are_passed_on() {
+    fn conditions_and_ttls_are_forwarded() {
         assert_eq!(write(&[(1, 3), (2, 1)], false).map(|options| options.has_id), Some(true));
         let fields = |options: Option<WriteOptions>| options.unwrap().fields();
         assert_eq!(fields(write(&[(3, 900), (4, 7)], false)), [(20, 900), (21, 7), (22, 0)]);
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn what_python_refuses_is_left_to_it() {
+    fn invalid_input_falls_back_to_python() {
         for fields in [&[(1, 3)][..], &[(2, 3)], &[(3, 1 << 32)], &[(100, 5)], &[(9, 1)], &[(1, 1), (1, 2)]] {
             assert_eq!(read(fields), None, "{fields:?}");
         }

@@ -10,7 +10,7 @@ use super::options::ReadOptions;
 use super::reply::Reply;
 use super::request::{Kind, Request};
 use super::routes::Table;
-use super::ticket::{InWork, Ticket};
+use super::ticket::{InFlight, Ticket};
 use crate::hash::{self, tag};
 use crate::proto::{once, put_bytes, put_head, put_message, put_number, Fields, Value};
 use crate::schema::{
@@ -27,7 +27,7 @@ pub struct Pages {
     pub page_bytes_max: u64,
     pub bytes_max: u64,
     pub python_bytes: u64,
-    routed: Arc<InWork>,
+    routed: Arc<InFlight>,
 }
 
 impl Pages {
@@ -36,7 +36,7 @@ impl Pages {
     }
 
     /// A lone page may be larger than the limit.
-    pub fn has_room(&self, bytes: u64) -> bool {
+    pub fn has_capacity(&self, bytes: u64) -> bool {
         self.bytes() == 0 || self.bytes() + bytes <= self.bytes_max
     }
 }
@@ -121,7 +121,7 @@ impl Page {
                 if bytes == 0 { PAGE_BYTES_DEFAULT.min(pages.page_bytes_max) } else { bytes },
             ),
         };
-        if (!end.is_empty() && start >= end) || !pages.has_room(bytes) {
+        if (!end.is_empty() && start >= end) || !pages.has_capacity(bytes) {
             return None;
         }
         let mut range = Vec::with_capacity(start.len() + end.len() + 24);

@@ -1,9 +1,9 @@
-//! The rights of clients, as Python has decided. A right is valid for a moment, and then Python decides again.
+//! A short-lived cache of the permissions that Python has granted.
 
 use super::request::Kind;
 use std::collections::HashMap;
 
-/// Python reports a revocation as soon as the gateway hears of it. This limit is for tokens that expire.
+/// Python reports a revocation as soon as the gateway learns of it. This limit is for tokens that expire.
 const KNOWN_US: u64 = 1_000_000;
 const HOLDERS_MAX: usize = 10_000;
 
@@ -13,25 +13,25 @@ struct Until {
     write_us: u64,
 }
 
-/// When the rights of a holder end, by table.
+/// When a holder's permissions expire, by table.
 type Tables = HashMap<Box<str>, Until>;
 
 #[derive(Debug, Default)]
-pub struct Rights {
-    /// Everybody may do everything.
-    pub everybody: bool,
+pub struct Permissions {
+    /// Every client may do everything.
+    pub allows_all: bool,
     anonymous: Tables,
     /// The tables of each `authorization`.
     holders: HashMap<Box<str>, Tables>,
 }
 
-impl Rights {
+impl Permissions {
     pub fn forget(&mut self) {
         self.anonymous.clear();
         self.holders.clear();
     }
 
-    /// Allow reads for a moment if `kind` is one, and otherwise all writes. `authorization`: what the client sends.
+    /// Cache the permission to read or, if `kind` is not a read, to write. `authorization`: what the client sends.
     pub fn allow(&mut self, authorization: Option<&str>, table: &str, kind: Kind, now_us: u64) {
         let tables = match authorization {
             None => &mut self.anonymous,
@@ -48,7 +48,7 @@ impl Rights {
     }
 
     pub fn has(&self, authorization: Option<&str>, table: &str, kind: Kind, now_us: u64) -> bool {
-        if self.everybody {
+        if self.allows_all {
             return true;
         }
         let tables = match authorization {
@@ -65,18 +65,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_right_is_for_one_holder_one_table_one_kind_and_a_moment() {
-        let mut rights = Rights::default();
-        assert!(!rights.has(None, "t", Kind::Get, 5));
-        rights.allow(Some("Bearer a"), "t", Kind::Put, 5);
-        assert!(rights.has(Some("Bearer a"), "t", Kind::Delete, 1_000_004));
-        assert!(!rights.has(Some("Bearer a"), "t", Kind::Put, 1_000_005));
-        assert!(!rights.has(Some("Bearer a"), "t", Kind::Get, 6));
-        assert!(!rights.has(Some("Bearer a"), "u", Kind::Put, 6));
-        assert!(!rights.has(Some("Bearer b"), "t", Kind::Put, 6) && !rights.has(None, "t", Kind::Put, 6));
-        rights.forget();
-        assert!(!rights.has(Some("Bearer a"), "t", Kind::Put, 6));
-        rights.everybody = true;
-        assert!(rights.has(None, "t", Kind::Put, 6));
+    fn permission_is_scoped_by_holder_table_kind_and_time() {
+        let mut permissions = Permissions::default();
+        assert!(!permissions.has(None, "t", Kind::Get, 5));
+        permissions.allow(Some("Bearer a"), "t", Kind::Put, 5);
+        assert!(permissions.has(Some("Bearer a"), "t", Kind::Delete, 1_000_004));
+        assert!(!permissions.has(Some("Bearer a"), "t", Kind::Put, 1_000_005));
+        assert!(!permissions.has(Some("Bearer a"), "t", Kind::Get, 6));
+        assert!(!permissions.has(Some("Bearer a"), "u", Kind::Put, 6));
+        assert!(
+            !permissions.has(Some("Bearer b"), "t", Kind::Put, 6)
+                && !permissions.has(None, "t", Kind::Put, 6)
+        );
+        permissions.forget();
+        assert!(!permissions.has(Some("Bearer a"), "t", Kind::Put, 6));
+        permissions.allows_all = true;
+        assert!(permissions.has(None, "t", Kind::Put, 6));
     }
 }

@@ -29,13 +29,13 @@ impl Buckets {
 
     fn key(&mut self, name: String, now_ns: u64) -> Option<String> {
         let name = Some(name);
-        if self.full_ns.contains_key(&name) || self.has_room(now_ns) {
+        if self.full_ns.contains_key(&name) || self.has_capacity(now_ns) {
             return name;
         }
         None
     }
 
-    fn has_room(&mut self, now_ns: u64) -> bool {
+    fn has_capacity(&mut self, now_ns: u64) -> bool {
         let pause_ns = self.ahead_ns + self.interval_ns;
         if self.full_ns.len() >= NAMES_MAX
             && self.swept_ns.is_none_or(|swept_ns| now_ns.saturating_sub(swept_ns) >= pause_ns)
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_may_come_at_once_and_then_the_rate() {
+    fn burst_of_one_second_is_allowed() {
         let mut rates = Rates::new(10, 0);
         let (a, b) = (caller("a", "x"), caller("b", ""));
         assert_eq!(let_in(&mut rates, a, SECOND_US, 20), 10);
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn several_are_let_in_together_or_not_at_all() {
+    fn batch_is_admitted_whole_or_not_at_all() {
         let mut rates = Rates::new(5, 4);
         let a = caller("a", "x");
         assert!(!rates.admit_all(a, 5, 0) && rates.admit_all(a, 3, 0));
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn invented_names_share_one_bucket_once_the_room_is_used() {
+    fn excess_names_share_one_bucket() {
         let mut rates = Rates::new(2, 0);
         let names: Vec<String> = (0..5_000).map(|number| number.to_string()).collect();
         let found: usize = names.iter().map(|name| let_in(&mut rates, caller(name, ""), 0, 1)).sum();

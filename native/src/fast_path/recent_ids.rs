@@ -86,7 +86,7 @@ mod tests {
     #[test]
     fn an_id_is_new_once() {
         let mut memory = RecentIds::default();
-        assert!(!note(&mut memory, 5, T0, "a") && memory.since().is_none(), "nobody knows");
+        assert!(!note(&mut memory, 5, T0, "a") && memory.since().is_none(), "the memory has not begun");
         memory.begin(5, T0);
         memory.begin(6, T0 + 1);
         assert_eq!((memory.since(), memory.certain_after_ms()), (Some(5), Some(T0 + SKEW_MS)));
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn it_reaches_back_far_enough_for_ids_of_now_and_no_further() {
+    fn window_covers_current_ids_and_no_more() {
         let mut memory = RecentIds::default();
         memory.begin(0, T0);
         let (steps, step_ms) = (1_000, 500);
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_makes_it_shorter_and_not_larger() {
+    fn burst_shortens_the_window_within_bounded_memory() {
         let mut memory = RecentIds::default();
         memory.begin(0, T0);
         let most = (PARTS * IDS_MAX) as u64;

@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_free_once_the_last_entry_that_names_it_holds_no_lock() {
+    fn key_is_free_once_its_last_lock_is_released() {
         let mut locks = RecentLocks::default();
         assert!(locks.is_free(None, 0));
         locks.note(5, Some(b"a"));

@@ -101,14 +101,14 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_was_done_has_its_revision() {
+    fn successful_write_returns_its_revision() {
         let reply = b"\x08\x05\x10\x01\x28\x07\x52\x01s\x68\x07\xb8\x06\x09";
         let expected = b"\x0a\x05\x08\x01\x22\x01s\xb0\x06\x08\x10\x07\xa0\x06\x07\xb8\x06\x09";
         assert_eq!(response(reply, Kind::Put), expected);
     }
 
     #[test]
-    fn a_row_comes_whole() {
+    fn get_returns_the_whole_row() {
         let reply = b"\x10\x01\x22\x05value\x28\x07\x30\x01\x38\x02\x52\x01s\x68\x09\x78\x01";
         let expected =
             b"\x0a\x05\x08\x01\x22\x01s\xb0\x06\x08\x12\x12\x0a\x03key\x12\x05value\x18\x07\x20\x01\x28\x02\xa0\x06\x09\xa8\x06\x01";
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_is_not_there_is_an_answer_and_everything_else_is_for_python() {
+    fn errors_other_than_not_found_fall_back() {
         let reply = b"\x10\x03\x1a\x02no\x52\x01s\x68\x09";
         assert_eq!(
             response(reply, Kind::Get),

@@ -6,7 +6,7 @@ use super::context::{Caller, Context, Trace};
 use super::options::{ReadOptions, WriteOptions};
 use super::page::{Page, Pages};
 use crate::kv::txn::SimpleTxn;
-use crate::proto::{bytes_bytes, number_bytes, once, put_bytes, put_head, put_number, Fields};
+use crate::proto::{bytes_field_len, number_field_len, once, put_bytes, put_head, put_number, Fields};
 use crate::schema::{
     batch_item, batch_request, delete_request, get_request, key_request, kind, operation, operation_frame,
     put_request, table_batch, table_scan, txn_request, KEY_BYTES_MAX,
@@ -202,13 +202,13 @@ fn read_item<'a>(method: Method, item: &'a [u8], limits: Limits) -> Option<Reque
 }
 
 /// Whether the requests of a batch can be sent together. No two may have the same key, because requests of
-/// one key go one after the other. All of them must be repeatable, or none, because the two kinds have
+/// one key go one after the other. All of them must be retryable, or none, because the two kinds have
 /// different time limits.
 fn are_apart(requests: &[Request<'_>]) -> bool {
     let [first, others @ ..] = requests else { return true };
     let mut keys = HashSet::with_capacity(if others.is_empty() { 0 } else { requests.len() });
     others.is_empty()
-        || (others.iter().all(|one| one.is_repeatable() == first.is_repeatable())
+        || (others.iter().all(|one| one.is_retryable() == first.is_retryable())
             && requests.iter().all(|one| keys.insert(one.key)))
 }
 
@@ -249,7 +249,7 @@ impl<'a> Request<'a> {
     }
 
     /// Whether the request may be sent again if nothing is known of the first attempt.
-    pub fn is_repeatable(&self) -> bool {
+    pub fn is_retryable(&self) -> bool {
         self.kind.is_read() || !self.request_id.is_empty()
     }
 
@@ -285,8 +285,8 @@ impl<'a> Request<'a> {
             (operation::TRACESTATE, self.trace.state.as_bytes()),
             (operation::REQUEST_ID, self.request_id.as_bytes()),
         ];
-        let of_numbers: usize = numbers.iter().map(|(field, number)| number_bytes(*field, *number)).sum();
-        let of_texts: usize = texts.iter().map(|(field, text)| bytes_bytes(*field, text.len())).sum();
+        let of_numbers: usize = numbers.iter().map(|(field, number)| number_field_len(*field, *number)).sum();
+        let of_texts: usize = texts.iter().map(|(field, text)| bytes_field_len(*field, text.len())).sum();
         put_head(frame, operation_frame::OPERATIONS, head.len() + of_numbers + of_texts);
         frame.extend_from_slice(head);
         numbers.iter().for_each(|(field, number)| put_number(frame, *field, *number));
@@ -321,19 +321,19 @@ pub mod tests {
     const BATCH: &str = "/flotta.kv.v1.Kv/Batch";
 
     #[test]
-    fn a_put_has_a_key_a_value_and_perhaps_a_request_id() {
+    fn put_has_key_value_and_optional_request_id() {
         let found = one(PUT, &message(&[(2, b"key"), (3, b"value")])).unwrap();
         assert_eq!((found.kind, found.key, found.value), (Kind::Put, &b"key"[..], &b"value"[..]));
-        assert!(!found.is_repeatable());
+        assert!(!found.is_retryable());
         let id = message(&[(1, b"id")]);
         let guarded = one(PUT, &message(&[(1, &id), (2, b"key"), (4, b"\x08\x02\x10\x01")])).unwrap();
-        assert_eq!((guarded.request_id, guarded.is_repeatable()), ("id", true));
+        assert_eq!((guarded.request_id, guarded.is_retryable()), ("id", true));
         let unguarded = one(PUT, &message(&[(1, &id), (2, b"key")])).unwrap();
         assert_eq!(unguarded.request_id, "");
     }
 
     #[test]
-    fn what_python_refuses_is_left_to_it() {
+    fn invalid_input_falls_back_to_python() {
         let key = (2, &b"key"[..]);
         let new = message(&[(5, b"new")]);
         let others: [&[(u64, &[u8])]; 9] = [
@@ -354,7 +354,7 @@ pub mod tests {
     }
 
     #[test]
-    fn requests_that_are_traced_are_pythons_if_it_makes_spans() {
+    fn traced_requests_fall_back_when_tracing_is_on() {
         let parent = b"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
         let traced = message(&[(1, &message(&[(4, parent)])), (2, b"key")]);
         let method = Method::of(GET).unwrap();
@@ -365,7 +365,7 @@ pub mod tests {
     }
 
     #[test]
-    fn a_batch_is_plain_if_all_of_it_is() {
+    fn batch_is_accepted_only_if_every_item_is() {
         let put = |key: &'static [u8]| message(&[(2, &message(&[(2, key), (3, b"v")]))]);
         let get = |key: &'static [u8]| message(&[(1, &message(&[(2, key)]))]);
         let batch = |items: &[Vec<u8>]| {
@@ -400,7 +400,7 @@ pub mod tests {
     }
 
     #[test]
-    fn a_node_is_asked_what_the_client_asked() {
+    fn operation_matches_the_client_request() {
         let request = Request { key: b"key", head_only: true, ..Request::default() };
         let mut frame = Vec::new();
         request.put_into(&mut frame, b"\x1a\x01s\x20\x07", 300, 5);

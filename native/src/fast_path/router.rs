@@ -1,4 +1,4 @@
-//! The way of a simple call through a gateway, in the order of the functions: `offer`, `take_frames`, `replied`,
+//! The path of a call through a gateway, in the order of the functions: `offer`, `take_frames`, `replied`,
 //! `take_done`. The router uses no clock, no socket and no thread.
 //!
 //! A call has one request, or several of different keys in a batch. The router answers a call when each request was
@@ -11,11 +11,11 @@
 
 use super::commit_attempt::{is_unknown, success, Home};
 use super::counts::{Counts, Times};
-use super::job::{CallAttempts, Fate, Job, Part};
+use super::job::{CallAttempts, Delivery, Job, Part};
 pub use super::links::Frame;
 use super::links::{Link, Links};
 use super::page::Pages;
-use super::permissions::Rights;
+use super::permissions::Permissions;
 use super::rates::Rates;
 use super::reply::Reply;
 use super::request::{read, read_scan, Kind, Limits, Method, Request};
@@ -53,7 +53,7 @@ pub struct Bounds {
 }
 
 impl Bounds {
-    fn link_has_room(&self, link: &Link, requests: usize, bytes: usize) -> bool {
+    fn link_has_capacity(&self, link: &Link, requests: usize, bytes: usize) -> bool {
         link.calls + requests <= self.link_calls_max
             && (link.bytes == 0 || link.bytes + bytes <= self.link_bytes_max)
     }
@@ -65,7 +65,7 @@ pub struct Arrival<'a> {
     pub method: usize,
     pub message: &'a Bytes,
     /// The `authorization` of the client.
-    pub shown: Option<&'a str>,
+    pub authorization: Option<&'a str>,
     pub remaining_us: Option<u64>,
 }
 
@@ -84,7 +84,7 @@ pub struct Router<T> {
     bounds: Bounds,
     methods: Vec<(Box<str>, Option<Method>)>,
     times: Vec<Times>,
-    pub rights: Rights,
+    pub permissions: Permissions,
     pub rates: Rates,
     pub pages: Pages,
     tables: HashMap<Box<str>, Table>,
@@ -156,8 +156,8 @@ impl<T> Router<T> {
             let number = self.links.choose(request, &route)?;
             let link = self.links.get(number)?;
             bytes += request.bytes();
-            let has_room = self.bounds.link_has_room(link, parts.len() + 1, bytes);
-            if !has_room || !self.rights.has(arrival.shown, name, request.kind, now_us) {
+            let has_capacity = self.bounds.link_has_capacity(link, parts.len() + 1, bytes);
+            if !has_capacity || !self.permissions.has(arrival.authorization, name, request.kind, now_us) {
                 return None;
             }
             parts.push(Part {
@@ -171,12 +171,12 @@ impl<T> Router<T> {
                 address: link.address.clone(),
                 route,
                 number: 0,
-                fate: None,
+                delivery: None,
             });
         }
         let transfer_us = (bytes as u64 >> 16) * 64_000; // as in Python: about 1 s for each MiB
-        let is_repeatable = requests.first()?.is_repeatable();
-        let attempt_us = if is_repeatable { self.bounds.attempt_us + transfer_us } else { u64::MAX };
+        let is_retryable = requests.first()?.is_retryable();
+        let attempt_us = if is_retryable { self.bounds.attempt_us + transfer_us } else { u64::MAX };
         if !are_admitted(&mut self.rates, &requests, now_us) {
             return None;
         }
@@ -194,7 +194,7 @@ impl<T> Router<T> {
         self.bytes += bytes;
         Some(Job {
             is_batch: method.is_batch(),
-            is_repeatable,
+            is_retryable,
             page,
             until_us: now_us + time_us,
             left: parts.len(),
@@ -246,20 +246,20 @@ impl<T> Router<T> {
         }
         known.has_answered = true;
         for (number, reply) in ours {
-            self.settle(number, Fate::Replied(reply), now_us);
+            self.settle(number, Delivery::Replied(reply), now_us);
         }
         rest.into()
     }
 
     /// Record the end of an attempt. An attempt of a forgotten call is unknown.
-    fn settle(&mut self, number: u64, fate: Fate, now_us: u64) {
+    fn settle(&mut self, number: u64, delivery: Delivery, now_us: u64) {
         let Some((call, place)) = self.attempts.remove(&number) else { return };
         let Some(job) = self.jobs.get_mut(&call) else { return };
         let part = &mut job.parts[place];
-        let is_accepted = matches!(&fate, Fate::Replied(reply) if Reply::read(reply).is_some());
-        let is_news = job.commit.is_some() && (is_unknown(&fate) || success(&fate).is_some());
-        let health = is_news.then(|| (part.route.group, is_unknown(&fate)));
-        part.fate = Some(fate);
+        let is_accepted = matches!(&delivery, Delivery::Replied(reply) if Reply::read(reply).is_some());
+        let is_news = job.commit.is_some() && (is_unknown(&delivery) || success(&delivery).is_some());
+        let health = is_news.then(|| (part.route.group, is_unknown(&delivery)));
+        part.delivery = Some(delivery);
         let (link, bytes) = (part.link, part.bytes);
         job.left -= 1;
         self.links.settle(link, bytes);
@@ -320,7 +320,7 @@ impl<T> Router<T> {
             if held.is_some() && !is_over {
                 // From here on Python counts the call.
                 self.given += 1;
-                let open = job.parts.iter().filter(|part| part.fate.is_none());
+                let open = job.parts.iter().filter(|part| part.delivery.is_none());
                 self.bytes -= open.map(|part| part.bytes).sum::<usize>();
             } else if held.is_none() && is_over {
                 self.given -= 1;
@@ -342,7 +342,7 @@ impl<T> Router<T> {
         let why: Arc<str> =
             format!("the connection to storage node {address} accepts no more requests").into();
         for number in &frame.numbers {
-            self.settle(*number, Fate::NotSent(why.clone()), now_us);
+            self.settle(*number, Delivery::NotSent(why.clone()), now_us);
         }
     }
 
@@ -354,16 +354,17 @@ impl<T> Router<T> {
         let why: Arc<str> = format!("storage node {}: {reason}", lost.address).into();
         for (number, _) in self.open_parts(|_, part| part.link == link) {
             let why = why.clone();
-            let fate = if unsent.contains(&number) { Fate::NotSent(why) } else { Fate::Lost(why) };
-            self.settle(number, fate, now_us);
+            let delivery =
+                if unsent.contains(&number) { Delivery::NotSent(why) } else { Delivery::Lost(why) };
+            self.settle(number, delivery, now_us);
         }
     }
 
     /// Stop using a silent link, and end the attempts on it that may be retried. The others can only wait.
     pub fn suspect_link(&mut self, link: u64, now_us: u64) {
         self.links.leave(link);
-        for (number, address) in self.open_parts(|job, part| job.is_repeatable && part.link == link) {
-            self.settle(number, Fate::Lost(format!("storage node {address} is silent").into()), now_us);
+        for (number, address) in self.open_parts(|job, part| job.is_retryable && part.link == link) {
+            self.settle(number, Delivery::Lost(format!("storage node {address} is silent").into()), now_us);
         }
     }
 
@@ -374,7 +375,7 @@ impl<T> Router<T> {
         }
         for (number, address) in self.open_parts(|job, _| job.until_us <= now_us) {
             let why = format!("storage node {address} did not answer in time").into();
-            self.settle(number, Fate::Lost(why), now_us);
+            self.settle(number, Delivery::Lost(why), now_us);
         }
         let rested = self.jobs.iter().filter(|(_, job)| job.commit.is_some() && job.until_us <= now_us);
         for call in rested.map(|(call, _)| *call).collect::<BTreeSet<_>>() {
@@ -400,7 +401,7 @@ impl<T> Router<T> {
             return;
         }
         self.given -= usize::from(job.held.is_none());
-        for part in job.parts.iter().filter(|part| part.fate.is_none()) {
+        for part in job.parts.iter().filter(|part| part.delivery.is_none()) {
             self.attempts.remove(&part.number);
             self.links.settle(part.link, part.bytes);
             self.bytes -= if job.held.is_some() { part.bytes } else { 0 };
@@ -410,7 +411,7 @@ impl<T> Router<T> {
     /// The open attempts with the addresses of their nodes, oldest first.
     fn open_parts(&self, is_wanted: impl Fn(&Job<T>, &Part) -> bool) -> Vec<(u64, Arc<str>)> {
         let parts = self.jobs.values().flat_map(|job| job.parts.iter().map(move |part| (job, part)));
-        let open = parts.filter(|(job, part)| part.fate.is_none() && is_wanted(job, part));
+        let open = parts.filter(|(job, part)| part.delivery.is_none() && is_wanted(job, part));
         let mut found: Vec<_> = open.map(|(_, part)| (part.number, part.address.clone())).collect();
         found.sort_unstable();
         found

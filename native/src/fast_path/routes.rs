@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_route_is_found_by_the_remainder_of_the_hash_which_may_be_negative() {
+    fn routing_handles_negative_hashes() {
         let route = |count| Arc::new(Route { shard_count: count, ..Route::default() });
         let mut table =
             Table { routes: vec![route(10), route(11)], places: vec![0, 1, 9], ..Table::default() };

@@ -1,18 +1,18 @@
-//! Counts the simple requests that a storage node works on without Python, so that they count like all others.
+//! Counts the simple requests that a storage node works on without Python, for its limits and metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;
 
 /// Unanswered puts, gets that Python does not have yet, and failed puts.
 #[derive(Debug, Default)]
-pub struct InWork {
+pub struct InFlight {
     requests: AtomicU64,
     bytes: AtomicU64,
     lost: AtomicU64,
     unknown: AtomicU64,
 }
 
-impl InWork {
+impl InFlight {
     /// The number of requests, and their bytes.
     pub fn now(&self) -> (u64, u64) {
         (self.requests.load(Relaxed), self.bytes.load(Relaxed))
@@ -27,12 +27,12 @@ impl InWork {
 /// A request counts while its ticket lives.
 #[derive(Debug)]
 pub struct Ticket {
-    in_work: Arc<InWork>,
+    in_work: Arc<InFlight>,
     bytes: u64,
 }
 
 impl Ticket {
-    pub fn new(in_work: &Arc<InWork>, bytes: usize) -> Ticket {
+    pub fn new(in_work: &Arc<InFlight>, bytes: usize) -> Ticket {
         in_work.requests.fetch_add(1, Relaxed);
         in_work.bytes.fetch_add(bytes as u64, Relaxed);
         Ticket { in_work: in_work.clone(), bytes: bytes as u64 }

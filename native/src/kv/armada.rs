@@ -1,6 +1,6 @@
-//! Turns the rows that other clients get into those of Armada's clients (`faces/regatta/chunks.py`).
+//! Converts scanned rows for Armada's clients (`faces/regatta/chunks.py`).
 
-use crate::proto::{bytes_bytes, put_bytes, put_head, varint_bytes, Fields, Value};
+use crate::proto::{bytes_field_len, put_bytes, put_head, varint_len, Fields, Value};
 use crate::schema::{armada_key_value, armada_range, key_value};
 
 /// The size of an unfinished response, and its limits. `limit` 0: any number of rows.
@@ -27,7 +27,7 @@ fn parts(entry: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 /// Write the entries that fit as the field `kvs` of a `RangeResponse`. The first row of a response always fits. Returns
-/// how many entries these are, the bytes, and the new size of the response. `None`: an entry is no `KeyValue`.
+/// how many entries these are, the bytes, and the new size of the response. `None`: an entry is not a `KeyValue`.
 pub fn pack<'a>(
     entries: impl Iterator<Item = &'a [u8]>,
     keys_only: bool,
@@ -39,17 +39,17 @@ pub fn pack<'a>(
         let value = if keys_only { &[][..] } else { value };
         let is_full = chunk.limit != 0 && chunk.rows == chunk.limit;
         // Armada counts like this: the response with its field `count`, then key and value without their heads.
-        let more = chunk.bytes + 1 + varint_bytes(chunk.rows as u64) + key.len() + value.len();
+        let more = chunk.bytes + 1 + varint_len(chunk.rows as u64) + key.len() + value.len();
         if is_full || chunk.rows != 0 && more >= chunk.bytes_max {
             break;
         }
-        let size =
-            bytes_bytes(armada_key_value::KEY, key.len()) + bytes_bytes(armada_key_value::VALUE, value.len());
+        let size = bytes_field_len(armada_key_value::KEY, key.len())
+            + bytes_field_len(armada_key_value::VALUE, value.len());
         put_head(&mut out, armada_range::KVS, size);
         put_bytes(&mut out, armada_key_value::KEY, key);
         put_bytes(&mut out, armada_key_value::VALUE, value);
         chunk.rows += 1;
-        chunk.bytes += 1 + varint_bytes(size as u64) + size;
+        chunk.bytes += 1 + varint_len(size as u64) + size;
         taken += 1;
     }
     Some((taken, out, chunk))
@@ -72,13 +72,13 @@ mod tests {
     }
 
     #[test]
-    fn empty_fields_are_left_out_and_damage_is_noticed() {
+    fn empty_fields_are_omitted_and_corruption_is_detected() {
         assert_eq!(pack([&b""[..]].into_iter(), false, CHUNK).unwrap().1, b"\x1a\x00");
         assert_eq!(pack([&b"\x12\x01v"[..]].into_iter(), false, CHUNK).unwrap().1, b"\x1a\x03\x22\x01v");
-        for damaged in
+        for corrupt in
             [&b"\x0a\x05key"[..], b"\x0a", b"\x0a\xff\xff\xff\xff\xff\xff\x01", b"\x0a\x01k\x12\x01v\x0a"]
         {
-            assert!(pack([damaged].into_iter(), false, CHUNK).is_none());
+            assert!(pack([corrupt].into_iter(), false, CHUNK).is_none());
         }
     }
 }

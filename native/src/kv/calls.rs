@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn all_that_was_read_must_be_as_it_was() {
+    fn read_set_must_be_unchanged() {
         let (living, dead) = (stored(3, 51), stored(3, 50));
         let keys: &[&[u8]] = &[b"a"];
         for (row, version) in [(Some(&living[..]), 3), (Some(&dead[..]), 0), (None, 0)] {
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_keep_when_they_were_made_unless_they_are_new() {
+    fn updates_keep_the_creation_time() {
         let (living, dead) = (stored(3, 60), stored(3, 50));
         let touched = Touched {
             read: &[b"a"],
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_that_are_missing_or_strange_change_nothing() {
+    fn missing_or_unknown_rows_change_nothing() {
         let touched = Touched { read: NONE, versions: &[], read_after: NONE, put: &[b"a"], deleted: NONE };
         let mut rows = CallRows::new(&touched);
         assert!(rows.after(&[b"1"], 9, 50, 0).is_none());

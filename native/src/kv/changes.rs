@@ -1,8 +1,8 @@
-//! Turns a run of writes into messages for clients that watch, `flotta.watch.v1.Change`
+//! Turns a run of writes into messages for watchers, `flotta.watch.v1.Change`
 //! (`watches/change_messages.py`).
 
 use super::entry::Write;
-use crate::proto::{bytes_bytes, put_bytes, put_head, put_number};
+use crate::proto::{bytes_field_len, put_bytes, put_head, put_number};
 use crate::schema::{change, change_row, shard_changes};
 
 /// A run of writes as a shard's history keeps it. `created_ms`: the creation time of the row that each write put.
@@ -26,9 +26,9 @@ pub struct Wanted {
 }
 
 /// The changes, each as a field 1 of a `ShardChanges`. `last`: the revision of the last one; 0: there is none.
-/// `is_full`: there was no room for the next one.
+/// `is_full`: there was no space for the next one.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Told {
+pub struct Encoded {
     pub messages: Vec<u8>,
     pub count: usize,
     pub bytes: usize,
@@ -36,9 +36,9 @@ pub struct Told {
     pub last: u64,
 }
 
-/// `None`: an entry is no write, or its time to live is too long.
-pub fn tell(record: &Record<'_>, mut wanted: Wanted) -> Option<Told> {
-    let mut told = Told::default();
+/// `None`: an entry is not a write, or its TTL is too long.
+pub fn encode(record: &Record<'_>, mut wanted: Wanted) -> Option<Encoded> {
+    let mut encoded = Encoded::default();
     let mut refused = record.refused.iter().peekable();
     let mut now_ms = record.before_ms;
     let (mut row, mut change) = (Vec::new(), Vec::new());
@@ -52,8 +52,8 @@ pub fn tell(record: &Record<'_>, mut wanted: Wanted) -> Option<Told> {
         let value = if write.delete { &[][..] } else { write.value };
         let size = write.key.len() + value.len();
         if size > wanted.bytes && !wanted.is_empty {
-            told.is_full = true;
-            return Some(told);
+            encoded.is_full = true;
+            return Some(encoded);
         }
         wanted.bytes = wanted.bytes.saturating_sub(size);
         wanted.is_empty = false;
@@ -75,17 +75,17 @@ pub fn tell(record: &Record<'_>, mut wanted: Wanted) -> Option<Told> {
         put_number(&mut change, change::REVISION, revision);
         put_number(&mut change, change::TIME_MS, now_ms);
         put_head(
-            &mut told.messages,
+            &mut encoded.messages,
             shard_changes::CHANGES,
-            change.len() + bytes_bytes(change::ROWS, row.len()),
+            change.len() + bytes_field_len(change::ROWS, row.len()),
         );
-        told.messages.extend_from_slice(&change);
-        put_bytes(&mut told.messages, change::ROWS, &row);
-        told.count += 1;
-        told.bytes += size;
-        told.last = revision;
+        encoded.messages.extend_from_slice(&change);
+        put_bytes(&mut encoded.messages, change::ROWS, &row);
+        encoded.count += 1;
+        encoded.bytes += size;
+        encoded.last = revision;
     }
-    Some(told)
+    Some(encoded)
 }
 
 #[cfg(test)]
@@ -93,13 +93,13 @@ mod tests {
     use super::super::entry::tests::{encode, put};
     use super::*;
 
-    fn told(writes: &[Write<'_>], refused: &[usize], wanted: Wanted) -> Option<Told> {
+    fn encoded(writes: &[Write<'_>], refused: &[usize], wanted: Wanted) -> Option<Encoded> {
         let entries: Vec<Vec<u8>> = writes.iter().map(encode).collect();
         let entries: Vec<&[u8]> = entries.iter().map(Vec::as_slice).collect();
         let created_ms = vec![3; entries.len()];
         let record =
             Record { entries: &entries, created_ms: &created_ms, refused, first_revision: 7, before_ms: 5 };
-        tell(&record, wanted)
+        encode(&record, wanted)
     }
 
     fn wanted(after: u64, bytes: usize) -> Wanted {
@@ -113,7 +113,7 @@ mod tests {
             put(9, b"refused", b""),
             Write { delete: true, ..put(4, b"k", b"") },
         ];
-        let found = told(&writes, &[1], wanted(6, 100)).unwrap();
+        let found = encoded(&writes, &[1], wanted(6, 100)).unwrap();
         assert_eq!((found.count, found.bytes, found.is_full, found.last), (2, 3, false, 9));
         let put =
             b"\x0a\x16\x10\x02\x18\x07\x20\x09\x2a\x0e\x0a\x01k\x12\x01v\x20\x07\x28\x03\x30\x09\x38\x0b";
@@ -122,22 +122,22 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_gets_what_it_lacks_as_far_as_there_is_room() {
+    fn reader_gets_missing_changes_up_to_its_limit() {
         let writes = [put(9, b"a", b"1"), put(9, b"b", b"2"), put(9, b"c", b"3")];
         for (after, bytes, expected) in
             [(6, 4, (2, true, 8)), (7, 4, (2, false, 9)), (6, 0, (1, true, 7)), (9, 4, (0, false, 0))]
         {
-            let found = told(&writes, &[], wanted(after, bytes)).unwrap();
+            let found = encoded(&writes, &[], wanted(after, bytes)).unwrap();
             assert_eq!((found.count, found.is_full, found.last), expected);
         }
         let full = Wanted { is_empty: false, ..wanted(6, 1) };
-        assert_eq!(told(&writes, &[], full), Some(Told { is_full: true, ..Told::default() }));
+        assert_eq!(encoded(&writes, &[], full), Some(Encoded { is_full: true, ..Encoded::default() }));
     }
 
     #[test]
-    fn other_entries_are_not_told() {
+    fn other_entries_are_rejected() {
         let record =
             Record { entries: &[b"x"], created_ms: &[0], refused: &[], first_revision: 1, before_ms: 0 };
-        assert_eq!(tell(&record, wanted(0, 9)), None);
+        assert_eq!(encode(&record, wanted(0, 9)), None);
     }
 }

@@ -65,8 +65,8 @@ impl<'a, R: Deref<Target = [u8]>, F: FnMut(&[Vec<u8>]) -> Option<Vec<Option<R>>>
     pub fn prepare(&mut self, message: &[u8]) -> Option<Applied> {
         let part = Part::of_prepare(message)?;
         let open_size: u64 = self.open()?.map(|open| number(open, SIZE_AT - 4) & 0xffff_ffff).sum();
-        let has_room = self.open()?.len() < PARTS_MAX && open_size < PARTS_BYTES_MAX;
-        (has_room && self.place_of(part.attempt_id).is_none()).then_some(())?;
+        let has_capacity = self.open()?.len() < PARTS_MAX && open_size < PARTS_BYTES_MAX;
+        (has_capacity && self.place_of(part.attempt_id).is_none()).then_some(())?;
         let (done, stored) = self.run(&part, Vec::new())?;
         let (mut applied, holder) = (Applied::default(), self.revision.to_be_bytes());
         for (key, row) in part.txn.keys.iter().zip(&stored) {

@@ -13,7 +13,7 @@ const TXN_KEY_AT: usize = 13;
 
 /// Whether an entry certainly changes nothing of its shard but rows, locks and request ids. An unknown entry may
 /// change more, such as the epoch. Calls `note` with each key and request id that the entry may record.
-pub fn leaves_shard(entry: &[u8], mut note: impl FnMut(&[u8], &[u8])) -> bool {
+pub fn keeps_shard_state(entry: &[u8], mut note: impl FnMut(&[u8], &[u8])) -> bool {
     let mut note = |key: &[u8], request_id: &[u8]| {
         if !request_id.is_empty() {
             note(key, request_id);
@@ -96,7 +96,7 @@ mod tests {
 
     fn ids(entry: &[u8]) -> Option<Vec<(String, String)>> {
         let (mut ids, text) = (Vec::new(), |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned());
-        leaves_shard(entry, |key, id| ids.push((text(key), text(id)))).then_some(ids)
+        keeps_shard_state(entry, |key, id| ids.push((text(key), text(id)))).then_some(ids)
     }
 
     fn id(key: &str, request_id: &str) -> (String, String) {
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_may_change_the_shard_unless_it_is_known_not_to() {
+    fn unknown_entries_may_change_the_shard() {
         assert_eq!(ids(&encode(&put(5, b"key", b"value"))), Some(vec![]));
         assert!(ROWS_ONLY.iter().all(|name| ids(&named(name)) == Some(vec![])));
         let others = [&b"kv.split@1"[..], b"kv.write@2", b"kv.write@1", b"kv.txn@1", b"kv.txn@2", b""];

@@ -155,7 +155,7 @@ pub mod tests {
     }
 
     #[test]
-    fn a_plain_put_is_the_entry_that_python_makes() {
+    fn put_entry_matches_python() {
         assert_eq!(put(5, b"key", b"value").entry(), encode(&put(5, b"key", b"value")));
         let mortal = Write { ttl_ms: 900, ..put(5, b"key", b"value") };
         assert_eq!(mortal.entry(), encode(&mortal));
@@ -186,7 +186,7 @@ pub mod tests {
     }
 
     #[test]
-    fn a_write_is_found_as_it_was_made() {
+    fn write_round_trips() {
         let plain = put(5, b"key", b"value");
         let full = Write {
             delete: true,

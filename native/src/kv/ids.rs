@@ -1,4 +1,4 @@
-//! The request ids of one run of writes: which writes are repeated, and which old answers are removed.
+//! The request ids of one run of writes: deduplicates retries, and sweeps old answers.
 //!
 //! `DedupRun` in Python does the same with the window of `core/dedup.py`. An answer is valid for `WINDOW_MS` of group
 //! time. Unless a split is open, each new answer first removes up to `SWEPT_PER_RECORD` expired ones: the oldest first,
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_that_say_their_time_are_refused_when_the_window_cannot_vouch_for_them() {
+    fn timed_ids_outside_the_window_are_refused() {
         let timely = |first_ms: u64| !untimely(format!("flotta:{first_ms}:x").as_bytes(), T0);
         assert!(timely(T0 + SKEW_MS) && !timely(T0 + SKEW_MS + 1));
         assert!(timely(T0 - WINDOW_MS + SKEW_MS + 1) && !timely(T0 - WINDOW_MS + SKEW_MS));
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn each_answer_removes_two_old_ones_and_never_one_that_was_recorded_anew() {
+    fn each_answer_sweeps_two_old_ones_unless_rerecorded() {
         let keys = [key_of(b"4"), key_of(b"5")];
         let expired: Vec<Vec<u8>> = [b"1", b"2", b"3", b"4"].iter().map(|id| by_time(T0, *id)).collect();
         let old = answer(T0).row();
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_of_the_run_itself_grow_old_in_it() {
+    fn answers_can_expire_within_their_own_run() {
         let keys = [key_of(b"1"), key_of(b"2")];
         for (expired, left) in [(Some(&[][..]), 2), (None, 4)] {
             let last_ms = T0 + WINDOW_MS;
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_rows_and_keys_are_left_to_others() {
+    fn corrupt_rows_and_keys_fall_back_to_python() {
         let (key, row) = (key_of(b"1"), answer(T0).row());
         assert_eq!(Answer::of(&row), Some(answer(T0)));
         for end in 0..row.len() {

@@ -1,7 +1,7 @@
-//! The loops over all keys of a large batch, without Python.
+//! The formats of log entries and rows, and the per-key loops of large batches.
 //!
 //! - Writes: `writes` applies a run of them. `entry` reads their log entries, `rows` changes users' rows, `ids` and
-//!   `timed_ids` answer repeated requests, and `stored` has the formats of the stored rows.
+//!   `timed_ids` answer retries, and `stored` has the formats of the stored rows.
 //! - Other entries: `effects` computes what an entry may change, `calls` has the rows of calls, and `txn` runs simple
 //!   transactions.
 //! - Two-phase commit: `commit_messages` parses its steps, and `commit_entries` applies them.

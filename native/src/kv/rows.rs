@@ -1,6 +1,6 @@
-//! The users' rows of one run of writes: conditions, time to live, and the index of rows that expire.
+//! The users' rows of one run of writes: conditions, TTL, and the expiry index.
 //!
-//! `_change_row` in Python does the same. An expired row counts as absent for every condition.
+//! `_change_row` in Python does the same. An expired row counts as absent forevery condition.
 
 use super::entry::Write;
 use super::stored::{expiry_key, user_key, Changes, Head, Kind, Outcome};
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_look_at_rows_that_live() {
+    fn conditions_ignore_expired_rows() {
         let (living, dead) = (stored(51), stored(50));
         let (living, dead) = (Some(&living[..]), Some(&dead[..]));
         let delete = Write { delete: true, ..put(50, b"k", b"") };
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn the_index_of_rows_that_expire_follows_them() {
+    fn expiry_index_follows_the_rows() {
         let before = stored(60);
         let (_, changes) = changed(Some(&before), &Write { ttl_ms: 5, ..put(50, b"k", b"new") });
         let row = Head { version: 9, create_ms: 10, update_ms: 50, expire_ms: 55 }.row(b"new");
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_is_left_to_others() {
+    fn unknown_formats_fall_back_to_python() {
         let whole = stored(0);
         for row in [&[2][..], &whole[..32], b""] {
             assert!(Rows::new(&[Some(row)]).is_none());

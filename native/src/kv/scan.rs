@@ -1,25 +1,25 @@
-//! Turns the rows of a scan into the messages of clients, until a piece of the scan is full
+//! Turns the rows of a scan into the messages of clients, until a chunk of the scan is full
 //! (`scans/scan_cursor.py`).
 
 use super::stored::{Head, ROW_HEAD};
-use crate::proto::{bytes_bytes, number_bytes, put_bytes, put_head, put_number, put_optional};
+use crate::proto::{bytes_field_len, number_field_len, put_bytes, put_head, put_number, put_optional};
 use crate::schema::{key_value, scan_part};
 
 /// Counted for each row besides its key and value.
 const ROW_BYTES: usize = 48;
 
-/// The room that is left in a piece. A row longer than `bytes` does not fit, even as the first. `bytes` `None`: for one
-/// row of any length. With `count_only` the bytes do not matter.
-pub struct Room {
+/// The space that is left in a chunk. A row longer than `bytes` does not fit, even as the first. `bytes` `None`: for
+/// one row of any length. With `count_only` the bytes do not matter.
+pub struct Capacity {
     pub rows: usize,
     pub bytes: Option<usize>,
-    pub is_empty: bool, // the piece has no row yet
+    pub is_empty: bool, // the chunk has no row yet
 }
 
 #[derive(Clone, Copy)]
 pub struct Wanted {
     pub group_ms: u64,
-    pub wall_ms: Option<u64>, // the clock's time: a row that has expired by it, but not by group time, ends the piece
+    pub wall_ms: Option<u64>, // the clock's time: a row that has expired by it, but not by group time, ends the chunk
     pub keys_only: bool,
     pub count_only: bool,
 }
@@ -30,7 +30,7 @@ pub struct Taken {
     pub block: Vec<u8>,
     pub count: usize,
     pub bytes: usize,
-    pub end: usize, // the position of the first row that is left for the next piece
+    pub end: usize, // the position of the first row that is left for the next chunk
     pub overdue: bool,
 }
 
@@ -41,7 +41,7 @@ pub fn take<'a>(
     key_at: usize,
     owned: &[bool],
     wanted: Wanted,
-    mut room: Room,
+    mut room: Capacity,
 ) -> Option<Taken> {
     let mut taken = Taken::default();
     if !wanted.count_only && !wanted.keys_only {
@@ -100,10 +100,11 @@ pub fn put_key_value(
         (key_value::UPDATE_TIME_MS, head.update_ms),
         (key_value::EXPIRE_TIME_MS, head.expire_ms),
     ];
-    let mut length = bytes_bytes(key_value::KEY, key.len()) + bytes_bytes(key_value::VALUE, value.len());
-    length += omitted.map_or(0, |size| number_bytes(key_value::VALUE_BYTES, size.max(1) as u64));
+    let mut length =
+        bytes_field_len(key_value::KEY, key.len()) + bytes_field_len(key_value::VALUE, value.len());
+    length += omitted.map_or(0, |size| number_field_len(key_value::VALUE_BYTES, size.max(1) as u64));
     for (field, number) in numbers {
-        length += number_bytes(field, number);
+        length += number_field_len(field, number);
     }
     put_head(out, field, length);
     put_bytes(out, key_value::KEY, key);
@@ -126,17 +127,17 @@ mod tests {
 
     const WANTED: Wanted = Wanted { group_ms: 50, wall_ms: None, keys_only: false, count_only: false };
 
-    fn taken(wanted: Wanted, owned: &[bool], room: Room) -> Taken {
+    fn taken(wanted: Wanted, owned: &[bool], room: Capacity) -> Taken {
         let rows = [row(0, b"a"), row(50, b"b"), row(60, b"c"), row(0, &[b'd'; 100])];
         take(rows.iter().map(|row| (&b"dkey"[..], &row[..])), 1, owned, wanted, room).unwrap()
     }
 
-    fn room(rows: usize, bytes: Option<usize>) -> Room {
-        Room { rows, bytes, is_empty: true }
+    fn room(rows: usize, bytes: Option<usize>) -> Capacity {
+        Capacity { rows, bytes, is_empty: true }
     }
 
     #[test]
-    fn rows_that_live_are_taken_until_there_is_no_room() {
+    fn live_rows_are_taken_up_to_the_limit() {
         let all = taken(WANTED, &[], room(9, Some(1000)));
         assert_eq!((all.end, all.count), (4, 3));
         assert!(all
@@ -150,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_that_only_the_clock_calls_expired_ends_the_piece() {
+    fn row_expired_only_by_wall_clock_ends_the_chunk() {
         let late = taken(Wanted { wall_ms: Some(60), ..WANTED }, &[], room(9, Some(1000)));
         assert!(late.overdue);
         assert_eq!(late.count, 1);

@@ -1,4 +1,4 @@
-//! The formats of some of a shard's stored rows: users' rows, the index of rows that expire, the answers to request
+//! The formats of some of a shard's stored rows: users' rows, the expiry index, the answers to request
 //! ids, and their index by time. `core/rows.py`, `core/keys.py`, `core/dedup.py` and `flotta_replica/dedup.py` have the
 //! same formats.
 //!

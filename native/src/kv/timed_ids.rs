@@ -1,5 +1,6 @@
 //! The answers of one run of writes that are stored by the time in their request ids, without an index.
-//! `ShardIds` in `core/dedup.py` does the same.
+//! An answer is stored here if it is recorded within `PROMPT_MS` of that time. `ShardIds` in `core/dedup.py` does the
+//! same.
 
 use super::entry::Write;
 use super::ids::{attempt_ms, repeated, Refused};

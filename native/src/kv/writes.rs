@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_write_of_a_key_decides_and_time_never_goes_back() {
+    fn last_write_wins_and_time_never_goes_back() {
         let writes = [put(20, b"a", b"1"), put(10, b"b", b"2"), put(30, b"a", b"3")];
         let old = Head { version: 1, create_ms: 2, update_ms: 3, expire_ms: 0 }.row(b"old");
         let folded = fold(&writes, 15, |key| (key == b"db").then(|| old.clone())).unwrap();
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_id_is_answered_and_changes_nothing() {
+    fn retry_is_answered_and_changes_nothing() {
         let guarded = |value, fingerprint| Write { request_id: b"1", fingerprint, ..put(20, b"a", value) };
         let writes = [guarded(b"1", &[1; 16]), guarded(b"1", &[1; 16]), guarded(b"2", &[2; 16])];
         let folded = fold(&writes, 0, |_| None).unwrap();
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn one_entry_that_is_not_known_makes_the_whole_run_somebody_elses() {
+    fn unknown_entry_sends_the_whole_run_to_python() {
         let long = vec![b'1'; 257];
         let others = [
             Write { epoch: 8, ..put(20, b"b", b"1") },

@@ -45,18 +45,18 @@ enum Stage {
 pub struct Ended {
     reason: String,
     /// The peer is notified with a BYE, if it can take one at once.
-    tell: bool,
+    sends_reason: bool,
 }
 
 impl Ended {
     /// This side has ended the link.
     fn here(reason: impl Into<String>) -> Ended {
-        Ended { reason: reason.into(), tell: true }
+        Ended { reason: reason.into(), sends_reason: true }
     }
 
     /// The peer or the network has ended the link.
     fn there(reason: impl Into<String>) -> Ended {
-        Ended { reason: reason.into(), tell: false }
+        Ended { reason: reason.into(), sends_reason: false }
     }
 }
 
@@ -70,7 +70,7 @@ pub struct Connection<IO> {
     incoming: bool,
     stage: Stage,
     closing: bool,
-    heard_at: Instant,
+    last_seen: Instant,
     /// When a PING was sent, if the peer has sent nothing since.
     asked_at: Option<Instant>,
     is_silent: bool,
@@ -101,7 +101,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
             link,
             pipe: Pipe::new(io),
             closing: false,
-            heard_at: now,
+            last_seen: now,
             asked_at: None,
             is_silent: false,
             busy_since: None,
@@ -137,7 +137,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
         self.hub.publish(&mut self.events);
         match ended {
             Err(ended) => {
-                if ended.tell {
+                if ended.sends_reason {
                     self.say_bye(cx, &ended.reason);
                 }
                 Poll::Ready(ended)
@@ -256,7 +256,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
         if !state.queue.has_waiting() {
             return false;
         }
-        state.queue.take(&mut self.pipe.outgoing, WRITE_BYTES, self.hub.told_ms());
+        state.queue.take(&mut self.pipe.outgoing, WRITE_BYTES, self.hub.wall_ms());
         self.wrote_at = Instant::now();
         true
     }
@@ -280,7 +280,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
     fn read(&mut self, cx: &mut Context<'_>) -> Result<bool, Ended> {
         let now_paused = self.must_pause();
         if self.paused && !now_paused {
-            self.heard_at = Instant::now();
+            self.last_seen = Instant::now();
         }
         // A link that is being closed reads on, because it waits for the end of the peer.
         self.paused = now_paused && !self.closing;
@@ -293,10 +293,10 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
             Poll::Ready(Ok(bytes)) => bytes,
         };
         self.hub.counters.bytes_in.add(bytes as u64);
-        self.heard_at = Instant::now();
+        self.last_seen = Instant::now();
         self.asked_at = None;
         if std::mem::take(&mut self.is_silent) {
-            self.tell(EventKind::Silent(false));
+            self.emit(EventKind::Silent(false));
         }
         self.take_frames()?;
         Ok(true)
@@ -339,9 +339,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
         match (self.stage, frame) {
             (Stage::Hello, Frame::Hello { purpose, hello }) => {
                 self.stage = Stage::Greeting;
-                self.deadline = Some(self.heard_at + self.hub.options.hello_timeout);
+                self.deadline = Some(self.last_seen + self.hub.options.hello_timeout);
                 if self.link.enter(Phase::HelloReceived) {
-                    self.tell(EventKind::Hello { purpose, hello });
+                    self.emit(EventKind::Hello { purpose, hello });
                 }
             }
             (Stage::Greeting, Frame::Accept(greeting)) if !self.incoming => {
@@ -350,11 +350,11 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
                 }
                 self.stage = Stage::Up;
                 self.deadline = None;
-                self.tell(EventKind::Up(greeting));
+                self.emit(EventKind::Up(greeting));
             }
             (Stage::Greeting, Frame::Refuse(reason)) if !self.incoming => {
                 let ended = Ended::there(format!("refused: {reason}"));
-                self.tell(EventKind::Refused(reason));
+                self.emit(EventKind::Refused(reason));
                 return Err(ended);
             }
             (Stage::Up, Frame::Data(body)) => {
@@ -365,7 +365,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
                 };
                 if self.hub.taker.get().is_none() || !body.is_empty() {
                     self.link.note_unread(body.len());
-                    self.tell(EventKind::Frame(body));
+                    self.emit(EventKind::Frame(body));
                 }
             }
             (Stage::Up, Frame::Raft { sender_wall_ms, frame }) if matches!(self.role, Role::RaftFrom(_)) => {
@@ -411,13 +411,13 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
         let since = *self.busy_since.get_or_insert(now);
         if !self.paused && self.pipe.inbox.is_empty() {
             self.busy_since = None;
-        } else if (if self.paused { now } else { self.heard_at }) >= since + BUSY_PONG_EVERY {
+        } else if (if self.paused { now } else { self.last_seen }) >= since + BUSY_PONG_EVERY {
             self.busy_since = Some(now);
             self.pong();
         }
     }
 
-    fn tell(&mut self, what: EventKind) {
+    fn emit(&mut self, what: EventKind) {
         self.events.push(Event { link: self.link.clone(), what });
     }
 
@@ -465,8 +465,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
             return Ok(next.min(self.busy_since.unwrap_or(now) + BUSY_PONG_EVERY));
         }
         if self.asked_at.is_none() {
-            if now < self.heard_at + ping_after {
-                return Ok(next.min(self.heard_at + ping_after));
+            if now < self.last_seen + ping_after {
+                return Ok(next.min(self.last_seen + ping_after));
             }
             self.link.lock().queue.put_control(Kind::Ping, b"");
         }
@@ -480,7 +480,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
             Some(silent_at) if now < silent_at => next = next.min(silent_at),
             Some(_) if !self.is_silent => {
                 self.is_silent = true;
-                self.tell(EventKind::Silent(true));
+                self.emit(EventKind::Silent(true));
             }
             _ => {}
         }
@@ -589,7 +589,7 @@ mod tests {
             incoming: false,
             stage,
             closing: false,
-            heard_at: now,
+            last_seen: now,
             asked_at: None,
             is_silent: false,
             busy_since: None,
@@ -612,7 +612,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_that_is_closed_while_the_peer_accepts_it_ends() {
+    fn link_closed_during_accept_goes_down() {
         let (hub, link) = hub_and_link();
         let _entered = crate::io::handle().enter();
         let mut connection =
@@ -623,7 +623,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_reads_again_as_soon_as_the_peer_has_taken_enough() {
+    fn reading_resumes_when_the_peer_catches_up() {
         let (hub, link) = hub_and_link();
         link.lock().phase = Phase::Up;
         assert!(link.send(b"answer", 100) && !link.send(&[0; 100], 100));
@@ -645,7 +645,7 @@ mod tests {
     }
 
     #[test]
-    fn no_other_thread_writes_beside_the_last_words_of_a_link() {
+    fn no_other_thread_writes_during_goodbye() {
         let (hub, link) = hub_and_link();
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         theirs.set_nonblocking(true).unwrap();

@@ -1,4 +1,4 @@
-//! Makes connections: outgoing ones to an address, and incoming ones that the RPC server has accepted.
+//! Sets up connections: outgoing ones to an address, and incoming ones that the RPC server has accepted.
 //!
 //! An address is `host:port`, `[::1]:port` or `unix:/path`. The addresses of a name are tried one after the other, each
 //! for its share of the time. The time limit includes the handshake of the link.
@@ -8,7 +8,7 @@ use super::endpoint::{Link, Phase};
 use super::hub::Hub;
 use super::wire::{self, Kind};
 use crate::peer::Peer;
-use crate::socket::{twin, Socket};
+use crate::socket::{duplicate, Socket};
 use crate::tls::ClientTls;
 use bytes::BytesMut;
 use std::future::Future;
@@ -81,7 +81,7 @@ async fn dial(hub: Arc<Hub>, link: Arc<Link>, address: &str, tls: Option<Arc<Cli
     match made {
         Err(reason) => end(&hub, &link, reason),
         Ok(Reached::Plaintext(socket)) => {
-            link.lock().socket = twin(&socket);
+            link.lock().socket = duplicate(&socket);
             Connection::run(hub, link, socket, false, deadline).await
         }
         Ok(Reached::Secure(stream)) => Connection::run(hub, link, stream, false, deadline).await,
@@ -163,7 +163,7 @@ mod tests {
     use super::host_of;
 
     #[test]
-    fn the_host_of_an_address_is_what_its_certificate_is_for() {
+    fn certificate_name_is_the_host_of_the_address() {
         assert_eq!(host_of("node-1.local:7000"), "node-1.local");
         assert_eq!(host_of("10.0.0.7:7000"), "10.0.0.7");
         assert_eq!(host_of("[::1]:7000"), "::1");

@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn all_that_waits_is_written_in_order() {
+    fn queued_frames_are_written_in_order() {
         let (link, mut theirs) = pair();
         assert!(link.send(b"one", MAX) && link.send(b"two", MAX));
         assert_eq!(link.write_now(0), Ok(2 * (5 + 3)));
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_full_socket_does_not_take_stays_for_the_task_and_nothing_overtakes_it() {
+    fn full_socket_leaves_the_remainder_queued_in_order() {
         let (link, mut theirs) = pair();
         let body = |number: usize| vec![number as u8; 20_000];
         let mut sent = 0;
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_broken_socket_does_not_take_is_left_to_the_task() {
+    fn broken_socket_is_left_to_the_task() {
         let (link, theirs) = pair();
         drop(theirs);
         assert!(link.send(b"one", MAX));
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn the_task_writes_what_is_big_and_what_only_it_can() {
+    fn large_and_tls_frames_are_left_to_the_task() {
         let (link, _theirs) = pair();
         assert!(link.send(&vec![0; BYTES_MAX], MAX));
         assert_eq!(link.write_now(0), Err(0));

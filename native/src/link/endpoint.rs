@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reader_that_lags_pauses_the_task_until_half_is_read() {
+    fn slow_reader_pauses_the_task_until_half_is_read() {
         let link = Link::new(1, Peer::default());
         for _ in 0..3 {
             link.note_unread(1000);
@@ -241,10 +241,10 @@ mod tests {
     }
 
     #[test]
-    fn frames_are_taken_only_while_it_is_up_and_the_first_end_counts() {
+    fn only_open_links_take_frames_and_first_close_wins() {
         let link = Link::new(1, Peer::default());
         assert!(!link.send(b"x", 100));
-        assert!(!link.accept(b""), "nobody asked");
+        assert!(!link.accept(b""), "it was not requested");
         link.lock().phase = Phase::HelloReceived;
         assert!(link.accept(b"") && !link.refuse("late"));
         assert!(link.send(b"x", 100));

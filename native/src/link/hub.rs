@@ -55,7 +55,7 @@ pub trait FrameTaker: Send + Sync {
 struct Outbox {
     events: Vec<Event>,
     /// The application was woken for these events.
-    told: bool,
+    is_notified: bool,
 }
 
 #[derive(Default)]
@@ -88,7 +88,7 @@ pub struct Hub {
     pub raft: RaftLinks,
     pub taker: OnceLock<Arc<dyn FrameTaker>>,
     /// Peers are sent the monotonic clock plus this. 0: they are sent the wall clock.
-    told_ahead_ms: AtomicU64,
+    clock_offset_ms: AtomicU64,
     links: Mutex<Links>,
     outbox: Mutex<Outbox>,
     pub event: Wakeup,
@@ -104,7 +104,7 @@ impl Hub {
             counters: Counters::default(),
             raft: RaftLinks::default(),
             taker: OnceLock::new(),
-            told_ahead_ms: AtomicU64::new(0),
+            clock_offset_ms: AtomicU64::new(0),
             links: Mutex::default(),
             outbox: Mutex::default(),
             event: Wakeup::new()?,
@@ -117,13 +117,13 @@ impl Hub {
     }
 
     /// Send peers a clock that is this much ahead of the monotonic one.
-    pub fn tell_clock(&self, ahead_ms: u64) {
-        self.told_ahead_ms.store(ahead_ms, Ordering::Relaxed);
+    pub fn set_clock_offset(&self, ahead_ms: u64) {
+        self.clock_offset_ms.store(ahead_ms, Ordering::Relaxed);
     }
 
     /// The time that is sent with a Raft frame.
-    pub fn told_ms(&self) -> u64 {
-        match self.told_ahead_ms.load(Ordering::Relaxed) {
+    pub fn wall_ms(&self) -> u64 {
+        match self.clock_offset_ms.load(Ordering::Relaxed) {
             0 => wall_ms(),
             ahead_ms => monotonic_ms() + ahead_ms,
         }
@@ -218,7 +218,7 @@ impl Hub {
     pub fn write(&self, mut links: Vec<Arc<Link>>) {
         if links.len() <= WRITTEN_HERE_MAX && crate::io::is_asleep() {
             links.retain(|link| {
-                let written = link.write_now(self.told_ms());
+                let written = link.write_now(self.wall_ms());
                 self.counters.bytes_out.add(written.unwrap_or_else(|bytes| bytes) as u64);
                 written.is_err()
             });
@@ -248,7 +248,7 @@ impl Hub {
             return events.clear();
         }
         outbox.events.append(events);
-        if !outbox.told {
+        if !outbox.is_notified {
             drop(outbox);
             self.attention.notify_one();
         }
@@ -259,7 +259,7 @@ impl Hub {
         self.event.clear();
         let events = {
             let mut outbox = lock(&self.outbox);
-            outbox.told = false;
+            outbox.is_notified = false;
             std::mem::take(&mut outbox.events)
         };
         let max = self.options.unread_bytes_max;
@@ -309,10 +309,10 @@ impl Hub {
         self.closed.load(Ordering::SeqCst)
     }
 
-    fn tell(&self) {
+    fn notify(&self) {
         let mut outbox = lock(&self.outbox);
-        if !outbox.events.is_empty() && !outbox.told {
-            outbox.told = true;
+        if !outbox.events.is_empty() && !outbox.is_notified {
+            outbox.is_notified = true;
             self.event.notify();
             self.counters.wakes.add(1);
         }
@@ -327,7 +327,7 @@ async fn tend(hub: Arc<Hub>) {
         for link in kicked {
             link.wake();
         }
-        hub.tell();
+        hub.notify();
     }
 }
 

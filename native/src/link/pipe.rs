@@ -1,4 +1,4 @@
-//! The two buffers between a link and its socket. The content does not matter here.
+//! The two buffers between a link and its socket. Their content is opaque.
 
 use bytes::{Buf, Bytes, BytesMut};
 use std::collections::VecDeque;
@@ -20,7 +20,7 @@ pub struct Pipe<IO> {
     pub inbox: BytesMut,
     /// The inbox has grown for a large frame.
     grown: bool,
-    /// The room that a nearly full inbox gets. It grows with the traffic, so links without much need little memory.
+    /// The space that a nearly full inbox gets. It grows with the traffic, so links without much need little memory.
     read_bytes: usize,
     pub outgoing: VecDeque<Bytes>,
     unflushed: bool,

@@ -62,7 +62,7 @@ impl Queue {
         wire::put_hello(&mut self.control, purpose, hello);
     }
 
-    /// Add a data frame. False if there is no room. An empty queue accepts any frame, or a long one could never be
+    /// Add a data frame. False if there is no space. An empty queue accepts any frame, or a long one could never be
     /// sent.
     pub fn put_data(&mut self, body: &[u8], unsent_bytes_max: usize) -> bool {
         let unsent = self.unsent_bytes();
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn data_that_does_not_fit_is_refused_whole_but_one_frame_always_fits() {
+    fn full_queue_refuses_data_but_one_frame_always_fits() {
         let mut queue = Queue::default();
         assert!(queue.put_data(&[1; 500], 100), "an empty queue takes anything");
         assert!(!queue.put_data(b"", 100));
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn raft_frames_push_out_the_oldest_and_never_more_than_the_bound_waits() {
+    fn full_queue_drops_the_oldest_raft_frames() {
         let mut queue = Queue::default();
         let mut pushed_out = 0;
         for number in 0..100u8 {
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_being_written_counts_until_it_is_and_the_rest_of_a_frame_goes_first() {
+    fn partial_write_counts_as_unsent_and_resumes_first() {
         let mut queue = Queue::default();
         for _ in 0..100 {
             assert!(queue.put_data(&[1; OWN_CHUNK_BYTES + 1], 8 * MAX));

@@ -78,7 +78,8 @@ impl Links<Answer> for HubLinks {
 type Frames = Vec<(u64, Vec<u8>)>;
 
 /// Join answers by link. Returns the frames for the application, then those for the peers. Requests with barriers have
-/// a frame of their own. `fast_path::lanes` has counted the puts already, and the frame signals this to the application.
+/// a frame of their own. `fast_path::lanes` has counted the puts already, and the frame signals this to the
+/// application.
 fn joined(answers: Vec<Answer>) -> (Frames, Frames) {
     let mut replies: BTreeMap<u64, Vec<u8>> = BTreeMap::new();
     let mut requests: BTreeMap<(u64, bool), Vec<u8>> = BTreeMap::new();
@@ -174,11 +175,11 @@ impl RaftLinks {
             }
             touched.push(link.clone());
         }
-        unreachable.retain(|node| attached.may_tell_unreachable(*node));
+        unreachable.retain(|node| attached.may_report_unreachable(*node));
         let host = attached.host.clone();
         drop(attached);
         hub.write(touched);
-        tell_unreachable(host, &unreachable);
+        report_unreachable(host, &unreachable);
     }
 
     /// True: frames were lost.
@@ -202,7 +203,7 @@ impl RaftLinks {
                     attached.to_node.remove(&node);
                     let host = attached.host.clone();
                     drop(attached);
-                    tell_unreachable(host, &[node]);
+                    report_unreachable(host, &[node]);
                 }
             }
         }
@@ -223,15 +224,15 @@ impl RaftLinks {
 
     /// The number of each node, its clock in the newest frame, and the monotonic time at which that came, in ms.
     pub fn clocks(&self) -> Vec<(u32, u64, u64)> {
-        lock(&self.clocks).iter().map(|(node, (wall_ms, heard_ms))| (*node, *wall_ms, *heard_ms)).collect()
+        lock(&self.clocks).iter().map(|(node, (wall_ms, seen_ms))| (*node, *wall_ms, *seen_ms)).collect()
     }
 }
 
 impl Attached {
-    fn may_tell_unreachable(&mut self, node: u32) -> bool {
+    fn may_report_unreachable(&mut self, node: u32) -> bool {
         let now = Instant::now();
-        let told = self.unreachable_at.get(&node);
-        if told.is_some_and(|at| now.duration_since(*at) < UNREACHABLE_EVERY) {
+        let reported = self.unreachable_at.get(&node);
+        if reported.is_some_and(|at| now.duration_since(*at) < UNREACHABLE_EVERY) {
             return false;
         }
         self.unreachable_at.insert(node, now);
@@ -239,7 +240,7 @@ impl Attached {
     }
 }
 
-fn tell_unreachable(host: Option<Arc<Mailbox>>, nodes: &[u32]) {
+fn report_unreachable(host: Option<Arc<Mailbox>>, nodes: &[u32]) {
     if let Some(host) = host {
         for node in nodes {
             // A host that has ended does not need to know.
@@ -254,12 +255,17 @@ mod tests {
     use crate::fast_path::gets::tests::gets;
 
     #[test]
-    fn requests_get_no_barrier_of_others() {
-        let answers = vec![gets(3).behind(5), gets(3).unasked(), gets(4).unasked(), gets(3).behind(6)];
+    fn barriers_are_not_shared_with_other_requests() {
+        let answers = vec![
+            gets(3).with_barrier(5),
+            gets(3).without_barrier(),
+            gets(4).without_barrier(),
+            gets(3).with_barrier(6),
+        ];
         let (requests, replies) = joined(answers);
         let links: Vec<u64> = requests.iter().map(|(link, _)| *link).collect();
         assert_eq!((links, replies.len()), (vec![3, 3, 4], 0));
-        assert_eq!(requests[0].1, gets(3).unasked().frame);
-        assert_eq!(requests[1].1, [gets(3).behind(5).frame, gets(3).behind(6).frame].concat());
+        assert_eq!(requests[0].1, gets(3).without_barrier().frame);
+        assert_eq!(requests[1].1, [gets(3).with_barrier(5).frame, gets(3).with_barrier(6).frame].concat());
     }
 }

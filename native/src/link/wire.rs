@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn every_frame_comes_out_as_it_went_in_however_it_is_cut() {
+    fn frames_survive_any_chunking() {
         let mut all = BytesMut::new();
         for (frame, bytes) in samples() {
             for cut in 0..bytes.len() {
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_byte_gives_an_error_another_frame_or_a_wait_and_never_more_than_came() {
+    fn corrupt_input_never_yields_more_than_was_received() {
         for (_, bytes) in samples() {
             for at in 0..bytes.len() {
                 for bit in 0..8 {
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_right_is_refused_by_its_header_alone() {
+    fn invalid_frames_are_rejected_by_their_header() {
         let refused = |kind: u8, length: u32| {
             let mut head = BytesMut::from(&length.to_le_bytes()[..]);
             head.extend_from_slice(&[kind]);
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn the_preface_comes_first_and_in_pieces_if_it_must() {
+    fn preface_comes_first_and_may_be_split() {
         for cut in 0..PREFACE.len() {
             let mut buffer = BytesMut::from(&PREFACE[..cut]);
             assert_eq!(take_preface(&mut buffer), Ok(false));

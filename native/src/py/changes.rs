@@ -1,16 +1,16 @@
-//! `tell_writes`: the messages for clients that watch a shard.
+//! `encode_changes`: the messages for a shard's watchers.
 //! `flotta_native.pyi` documents the arguments and results.
 
-use crate::kv::changes::{tell, Record, Wanted};
+use crate::kv::changes::{encode, Record, Wanted};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
-type Told<'py> = (Bound<'py, PyBytes>, usize, usize, bool, u64);
+type Encoded<'py> = (Bound<'py, PyBytes>, usize, usize, bool, u64);
 
 #[pyfunction]
 #[allow(clippy::too_many_arguments)]
-pub fn tell_writes<'py>(
+pub fn encode_changes<'py>(
     py: Python<'py>,
     entries: Vec<Bound<'py, PyBytes>>,
     created_ms: &[u8],
@@ -21,7 +21,7 @@ pub fn tell_writes<'py>(
     shard: (u32, u32),
     bytes: usize,
     is_empty: bool,
-) -> PyResult<Told<'py>> {
+) -> PyResult<Encoded<'py>> {
     let entries: Vec<&[u8]> = entries.iter().map(|entry| entry.as_bytes()).collect();
     let times = created_ms.chunks_exact(8);
     let created_ms: Vec<u64> =
@@ -32,6 +32,6 @@ pub fn tell_writes<'py>(
     let record =
         Record { entries: &entries, created_ms: &created_ms, refused: &refused, first_revision, before_ms };
     let wanted = Wanted { after, shard_index: shard.0, shard_count: shard.1, bytes, is_empty };
-    let told = tell(&record, wanted).ok_or_else(|| PyValueError::new_err("an entry is no write"))?;
-    Ok((PyBytes::new(py, &told.messages), told.count, told.bytes, told.is_full, told.last))
+    let encoded = encode(&record, wanted).ok_or_else(|| PyValueError::new_err("an entry is not a write"))?;
+    Ok((PyBytes::new(py, &encoded.messages), encoded.count, encoded.bytes, encoded.is_full, encoded.last))
 }

@@ -45,7 +45,7 @@ impl RaftHost {
         py.detach(|| self.runner.send(Command::Task(Box::new(run)))).map_err(fatal_error)
     }
 
-    fn tell(&self, py: Python<'_>, run: impl FnOnce(&mut Host) + Send + 'static) -> PyResult<()> {
+    fn submit(&self, py: Python<'_>, run: impl FnOnce(&mut Host) + Send + 'static) -> PyResult<()> {
         self.task(py, move |host| {
             run(host);
             Ok(())
@@ -158,7 +158,7 @@ impl RaftHost {
         });
         let host = host.map_err(open_error)?;
         let sync_times = host.sync_times();
-        let clock = if manual { Clock::by_hand() } else { Clock::System };
+        let clock = if manual { Clock::manual() } else { Clock::System };
         Ok(RaftHost { runner: Runner::new(host, clock)?, manual, in_runs, entry_bytes_max, sync_times })
     }
 
@@ -242,7 +242,7 @@ impl RaftHost {
     }
 
     fn read_index_many(&self, py: Python<'_>, reads: Vec<(u64, u64)>) -> PyResult<()> {
-        self.tell(py, move |host| host.read_index(reads))
+        self.submit(py, move |host| host.read_index(reads))
     }
 
     fn step(&self, py: Python<'_>, frame: &Bound<'_, PyBytes>) -> PyResult<()> {
@@ -251,15 +251,15 @@ impl RaftHost {
     }
 
     fn transfer_leader(&self, py: Python<'_>, group: u64, to_replica: u64) -> PyResult<()> {
-        self.tell(py, move |host| host.transfer_leader(group, to_replica))
+        self.submit(py, move |host| host.transfer_leader(group, to_replica))
     }
 
     fn campaign(&self, py: Python<'_>, group: u64) -> PyResult<()> {
-        self.tell(py, move |host| host.campaign(group))
+        self.submit(py, move |host| host.campaign(group))
     }
 
     fn request_snapshot(&self, py: Python<'_>, group: u64) -> PyResult<()> {
-        self.tell(py, move |host| host.request_snapshot(group))
+        self.submit(py, move |host| host.request_snapshot(group))
     }
 
     fn change_membership(
@@ -293,7 +293,7 @@ impl RaftHost {
                 }
             });
         }
-        self.tell(py, move |host| host.change_membership(group, request_id, &parsed))
+        self.submit(py, move |host| host.change_membership(group, request_id, &parsed))
     }
 
     fn snapshot_ready(
@@ -304,23 +304,23 @@ impl RaftHost {
         manifest: &Bound<'_, PyBytes>,
     ) -> PyResult<()> {
         let manifest = Bytes::copy_from_slice(manifest.as_bytes());
-        self.tell(py, move |host| host.snapshot_ready(group, index, manifest))
+        self.submit(py, move |host| host.snapshot_ready(group, index, manifest))
     }
 
     fn report_snapshot(&self, py: Python<'_>, group: u64, to_replica: u64, ok: bool) -> PyResult<()> {
-        self.tell(py, move |host| host.report_snapshot(group, to_replica, ok))
+        self.submit(py, move |host| host.report_snapshot(group, to_replica, ok))
     }
 
     fn snapshot_progress(&self, py: Python<'_>, group: u64, to_replica: u64) -> PyResult<()> {
-        self.tell(py, move |host| host.snapshot_progress(group, to_replica))
+        self.submit(py, move |host| host.snapshot_progress(group, to_replica))
     }
 
     fn report_unreachable(&self, py: Python<'_>, node_num: u32) -> PyResult<()> {
-        self.tell(py, move |host| host.report_unreachable(node_num))
+        self.submit(py, move |host| host.report_unreachable(node_num))
     }
 
     fn snapshot_installed(&self, py: Python<'_>, group: u64, index: u64) -> PyResult<()> {
-        self.tell(py, move |host| host.snapshot_installed(group, index))
+        self.submit(py, move |host| host.snapshot_installed(group, index))
     }
 
     #[pyo3(signature = (group, index, spill_after=None))]
@@ -372,7 +372,7 @@ impl RaftHost {
     #[pyo3(signature = (ticks=1))]
     fn tick(&self, py: Python<'_>, ticks: u64) -> PyResult<()> {
         self.manual_only("tick")?;
-        self.tell(py, move |host| (0..ticks).for_each(|_| host.tick()))
+        self.submit(py, move |host| (0..ticks).for_each(|_| host.tick()))
     }
 
     #[pyo3(signature = (now_us=0))]

@@ -1,4 +1,5 @@
-//! `FastPathLanes`: gives the Raft host most writes and plain gets of shards that Python has opened (`fast_path/lanes.rs`).
+//! `FastPathLanes`: gives the Raft host most writes and plain gets of shards that Python has opened
+//! (`fast_path/lanes.rs`).
 //!
 //! The host answers the puts whose result is certain. Python answers the other writes, and the gets after the host has
 //! done their read barriers. `flotta_native.pyi` documents the arguments and results.

@@ -189,8 +189,8 @@ impl LinkHub {
         self.hub.raft.clocks()
     }
 
-    fn tell_clock(&self, ahead_of_monotonic_ms: u64) {
-        self.hub.tell_clock(ahead_of_monotonic_ms);
+    fn set_clock_offset(&self, ahead_of_monotonic_ms: u64) {
+        self.hub.set_clock_offset(ahead_of_monotonic_ms);
     }
 
     fn stats(&self) -> LinkStats {

@@ -31,7 +31,7 @@ use pyo3::exceptions::{PyException, PyOSError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 
-pyo3::create_exception!(flotta_native, LogCorruption, PyException, "The log is damaged before its end.");
+pyo3::create_exception!(flotta_native, LogCorruption, PyException, "The log is corrupt before its end.");
 pyo3::create_exception!(flotta_native, HostFailed, PyException, "The host has ended.");
 pyo3::create_exception!(flotta_native, FailpointReached, PyException, "The simulated process died here.");
 
@@ -112,8 +112,8 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(scan::take_rows, module)?)?;
     module.add_function(wrap_pyfunction!(scan::read_rows, module)?)?;
     module.add_function(wrap_pyfunction!(scan::armada_rows, module)?)?;
-    module.add_function(wrap_pyfunction!(changes::tell_writes, module)?)?;
-    module.add_function(wrap_pyfunction!(tls::chain_objection, module)?)?;
+    module.add_function(wrap_pyfunction!(changes::encode_changes, module)?)?;
+    module.add_function(wrap_pyfunction!(tls::chain_problem, module)?)?;
     module.add_class::<Membership>()?;
     module.add_class::<FollowerStatus>()?;
     module.add_class::<GroupStatus>()?;

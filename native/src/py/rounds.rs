@@ -1,7 +1,7 @@
 //! `pack_round`: a log entry of the embedded database, which is the head of a command and a `flotta.database.v1.Round`.
 //! Python packs the rounds that clear ranges.
 
-use crate::proto::varint_bytes;
+use crate::proto::varint_len;
 use crate::schema::database_round;
 use bytes::BufMut;
 use pyo3::prelude::*;
@@ -12,7 +12,7 @@ const KEPT: [u8; 2] = [(database_round::KEPT as u8) << 3, 1];
 
 /// The encoded size of a field with so many bytes.
 fn field_bytes(length: usize) -> usize {
-    1 + varint_bytes(length as u64) + length
+    1 + varint_len(length as u64) + length
 }
 
 fn put_field(out: &mut &mut [u8], number: u64, bytes: &[u8]) {

@@ -1,10 +1,11 @@
-//! `FastPathRouter`: answers most simple requests in a gateway without Python. `flotta_native.pyi` documents its methods.
+//! `FastPathRouter`: answers most simple requests in a gateway without Python. `flotta_native.pyi` documents its
+//! methods.
 
 use super::link::LinkHub;
 use crate::fast_path::callers::Counted;
 use crate::fast_path::commit_attempt::Home;
 use crate::fast_path::context::Caller;
-use crate::fast_path::job::{CallAttempts, Fate};
+use crate::fast_path::job::{CallAttempts, Delivery};
 use crate::fast_path::request::{Kind, Limits};
 use crate::fast_path::router::{Arrival, Bounds, Done};
 use crate::fast_path::routes::{Route, Table};
@@ -34,10 +35,10 @@ type PyCounts = (Vec<(u8, u64, u64)>, Vec<(String, u64)>, BTreeMap<usize, u64>, 
 
 pub fn tried_tuple<'py>(py: Python<'py>, tried: &CallAttempts) -> PyResult<Bound<'py, PyTuple>> {
     let attempts = tried.attempts.iter().map(|attempt| {
-        let (reply, why, sent) = match &attempt.fate {
-            Fate::Replied(reply) => (Some(PyBytes::new(py, reply)), "", true),
-            Fate::Lost(why) => (None, &**why, true),
-            Fate::NotSent(why) => (None, &**why, false),
+        let (reply, why, sent) = match &attempt.delivery {
+            Delivery::Replied(reply) => (Some(PyBytes::new(py, reply)), "", true),
+            Delivery::Lost(why) => (None, &**why, true),
+            Delivery::NotSent(why) => (None, &**why, false),
         };
         (attempt.place, &*attempt.address, attempt.shard_count, reply, why, sent).into_pyobject(py)
     });
@@ -157,16 +158,21 @@ impl FastPathRouter {
         self.driver.remove_link(link)
     }
 
-    fn allow_everybody(&self, everybody: bool) {
+    fn allow_all(&self, allows_all: bool) {
         let mut router = self.driver.lock();
-        router.rights.forget();
-        router.rights.everybody = everybody;
+        router.permissions.forget();
+        router.permissions.allows_all = allows_all;
     }
 
-    #[pyo3(signature = (shown, table, *, writes, now_us=None))]
-    fn allow(&self, shown: Option<&str>, table: &str, writes: bool, now_us: Option<u64>) {
+    #[pyo3(signature = (authorization, table, *, writes, now_us=None))]
+    fn allow(&self, authorization: Option<&str>, table: &str, writes: bool, now_us: Option<u64>) {
         let kind = if writes { Kind::Put } else { Kind::Get };
-        self.driver.lock().rights.allow(shown, table, kind, now_us.unwrap_or_else(|| self.driver.now_us()));
+        self.driver.lock().permissions.allow(
+            authorization,
+            table,
+            kind,
+            now_us.unwrap_or_else(|| self.driver.now_us()),
+        );
     }
 
     #[pyo3(signature = (tenant, principal, *, now_us=None))]
@@ -182,9 +188,9 @@ impl FastPathRouter {
 
     fn reserve_page(&self, bytes: u64) -> bool {
         let pages = &mut self.driver.lock().pages;
-        let has_room = pages.has_room(bytes);
-        pages.python_bytes += if has_room { bytes } else { 0 };
-        has_room
+        let has_capacity = pages.has_capacity(bytes);
+        pages.python_bytes += if has_capacity { bytes } else { 0 };
+        has_capacity
     }
 
     fn release_page(&self, bytes: u64) {
@@ -228,19 +234,19 @@ impl FastPathRouter {
         self.driver.lock().serve(paths.iter().map(String::as_str));
     }
 
-    #[pyo3(signature = (call, method, message, *, shown=None, remaining_ms=None, now_us))]
+    #[pyo3(signature = (call, method, message, *, authorization=None, remaining_ms=None, now_us))]
     fn offer(
         &self,
         call: u64,
         method: usize,
         message: &Bound<'_, PyBytes>,
-        shown: Option<&str>,
+        authorization: Option<&str>,
         remaining_ms: Option<f64>,
         now_us: u64,
     ) -> bool {
         let message = Bytes::copy_from_slice(message.as_bytes());
         let remaining_us = remaining_ms.map(|remaining_ms| (remaining_ms * 1_000.0) as u64);
-        let arrival = Arrival { call, method, message: &message, shown, remaining_us };
+        let arrival = Arrival { call, method, message: &message, authorization, remaining_us };
         self.driver.lock().offer(&arrival, None, now_us).is_ok()
     }
 
@@ -270,12 +276,12 @@ impl FastPathRouter {
 
     fn take_done<'py>(&self, py: Python<'py>) -> PyResult<Vec<PyDone<'py>>> {
         let done = self.driver.lock().take_done();
-        let shown = done.iter().map(|done| match done {
+        let tuples = done.iter().map(|done| match done {
             Done::Answer(call, framed) => Ok((*call, Some(PyBytes::new(py, &framed[PREFIX_BYTES..])), None)),
             Done::Back(call, _, tried) | Done::More(call, tried) => {
                 Ok((*call, None, Some(tried_tuple(py, tried)?)))
             }
         });
-        shown.collect()
+        tuples.collect()
     }
 }

@@ -263,8 +263,8 @@ impl RpcServer {
     }
 
     fn notices(&self) -> Vec<(&'static str, String, u64)> {
-        let told = self.server.notices.take();
-        told.into_iter().map(|notice| (notice.kind, notice.address, notice.count)).collect()
+        let taken = self.server.notices.take();
+        taken.into_iter().map(|notice| (notice.kind, notice.address, notice.count)).collect()
     }
 }
 

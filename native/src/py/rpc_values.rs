@@ -98,16 +98,16 @@ impl RpcStats {
     pub fn of(server: &Server) -> RpcStats {
         let counters = &server.counters;
         RpcStats {
-            connections: server.connections_room.used(),
-            calls: server.calls_room.used(),
+            connections: server.connection_capacity.used(),
+            calls: server.call_capacity.used(),
             waiting_calls: server.inbox.waiting_calls() as u64,
             timers: server.timers() as u64,
             request_bytes: server.request_bytes.used(),
             reply_bytes: server.reply_bytes.used(),
             connections_total: counters.accepted_connections.get(),
             calls_total: counters.calls.get(),
-            refused_connections: server.connections_room.refused(),
-            refused_calls: server.calls_room.refused(),
+            refused_connections: server.connection_capacity.refused(),
+            refused_calls: server.call_capacity.refused(),
             refused_request_bytes: server.request_bytes.refused(),
             refused_reply_bytes: server.reply_bytes.refused(),
             failed_handshakes: counters.failed_handshakes.get(),

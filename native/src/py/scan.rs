@@ -1,8 +1,8 @@
-//! `take_rows`: the rows that fit into a piece of a scan. `armada_rows`: the rows that fit into a response to Armada's
+//! `take_rows`: the rows that fit into a chunk of a scan. `armada_rows`: the rows that fit into a response to Armada's
 //! clients. `read_rows`: the inner loop of an ascending scan.
 
 use crate::kv::armada::{pack, Chunk};
-use crate::kv::scan::{take, Room, Wanted};
+use crate::kv::scan::{take, Capacity, Wanted};
 use pyo3::exceptions::PyValueError;
 use pyo3::intern;
 use pyo3::prelude::*;
@@ -27,7 +27,7 @@ pub fn take_rows<'py>(
     count_only: bool,
 ) -> PyResult<Taken<'py>> {
     let wanted = Wanted { group_ms, wall_ms, keys_only, count_only };
-    let room = Room { rows: rows_left, bytes: bytes_left, is_empty };
+    let room = Capacity { rows: rows_left, bytes: bytes_left, is_empty };
     let slices = rows.iter().map(|(key, row)| (key.as_bytes(), row.as_bytes()));
     let taken = take(slices, key_at, &owned, wanted, room)
         .ok_or_else(|| PyValueError::new_err("a stored row has another format"))?;

@@ -1,5 +1,5 @@
 //! `ServerTls` and `ClientTls`: certificates in PEM form. Python replaces them when their files have valid new ones.
-//! `flotta_native.pyi` documents them, and what `chain_objection` finds.
+//! `flotta_native.pyi` documents them, and what `chain_problem` finds.
 
 use crate::chain;
 use crate::tls;
@@ -62,6 +62,6 @@ impl ClientTls {
 }
 
 #[pyfunction]
-pub fn chain_objection(cert_pem: &[u8], ca_pem: &[u8]) -> PyResult<String> {
-    chain::objection(cert_pem, ca_pem).map_err(PyValueError::new_err)
+pub fn chain_problem(cert_pem: &[u8], ca_pem: &[u8]) -> PyResult<String> {
+    chain::problem(cert_pem, ca_pem).map_err(PyValueError::new_err)
 }

@@ -6,18 +6,18 @@ use std::time::{Duration, Instant};
 
 pub enum Clock {
     System,
-    ByHand { origin: Instant, passed_us: AtomicU64 },
+    Manual { origin: Instant, passed_us: AtomicU64 },
 }
 
 impl Clock {
-    pub fn by_hand() -> Clock {
-        Clock::ByHand { origin: Instant::now(), passed_us: AtomicU64::new(0) }
+    pub fn manual() -> Clock {
+        Clock::Manual { origin: Instant::now(), passed_us: AtomicU64::new(0) }
     }
 
     pub fn now(&self) -> Instant {
         match self {
             Clock::System => Instant::now(),
-            Clock::ByHand { origin, passed_us } => {
+            Clock::Manual { origin, passed_us } => {
                 *origin + Duration::from_micros(passed_us.load(Ordering::Relaxed))
             }
         }
@@ -25,7 +25,7 @@ impl Clock {
 
     /// Set the time since the clock was made. The system's clock ignores this.
     pub fn set_us(&self, us: u64) {
-        if let Clock::ByHand { passed_us, .. } = self {
+        if let Clock::Manual { passed_us, .. } = self {
             passed_us.fetch_max(us, Ordering::Relaxed);
         }
     }
@@ -34,7 +34,7 @@ impl Clock {
     pub fn us_at(&self, at: Instant) -> Option<u64> {
         match self {
             Clock::System => None,
-            Clock::ByHand { origin, .. } => u64::try_from(at.duration_since(*origin).as_micros()).ok(),
+            Clock::Manual { origin, .. } => u64::try_from(at.duration_since(*origin).as_micros()).ok(),
         }
     }
 }
@@ -44,8 +44,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn by_hand_it_stands_until_it_is_set_and_never_goes_back() {
-        let clock = Clock::by_hand();
+    fn manual_clock_advances_only_when_set() {
+        let clock = Clock::manual();
         let began = clock.now();
         assert_eq!(clock.now(), began);
         clock.set_us(1_500);
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn the_systems_runs_whatever_is_set() {
+    fn system_clock_cannot_be_set() {
         let before = Instant::now();
         Clock::System.set_us(3_600_000_000);
         assert!(Clock::System.now() >= before && Clock::System.now() <= Instant::now());

@@ -135,7 +135,7 @@ impl<R: Responder> Host<R> {
         }
     }
 
-    /// Ask the leader for a snapshot, since the application's state is damaged. The core repeats the request and takes
+    /// Ask the leader for a snapshot, since the application's state is corrupt. The core repeats the request and takes
     /// no entries, until the snapshot is here or this replica campaigns. If the core cannot ask now, as without a
     /// leader, nothing happens: call again, as after a campaign.
     pub fn request_snapshot(&mut self, id: u64) {
@@ -226,7 +226,7 @@ impl<R: Responder> Host<R> {
             return Err(format!("group {id} exists, with replica {}", group.replica));
         }
         if self.tombstones.get(&id).is_some_and(|gone| gone.contains(&replica)) {
-            return Err(format!("replica {replica} of group {id} was removed for good"));
+            return Err(format!("replica {replica} of group {id} was permanently removed"));
         }
         if !voters.is_empty() && !voters.contains(&replica) {
             return Err(format!("voters lacks the replica {replica} itself"));
@@ -302,7 +302,7 @@ impl<R: Responder> Host<R> {
         *snapshot.mut_metadata().mut_conf_state() = store.conf().1.clone();
         snapshot.data = manifest;
         store.outgoing = Some(snapshot);
-        if let Some((_, to, _)) = group.wished.take() {
+        if let Some((_, to, _)) = group.snapshot_requested.take() {
             if group.is_leader() && group.node.raft.prs().get(to).is_some() {
                 group.node.raft.send_append(to);
             }
@@ -312,8 +312,8 @@ impl<R: Responder> Host<R> {
 
     pub fn report_snapshot(&mut self, id: u64, to: u64, ok: bool) {
         if let Some(group) = self.groups.get_mut(&id) {
-            let fate = if ok { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
-            group.node.report_snapshot(to, fate);
+            let delivery = if ok { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
+            group.node.report_snapshot(to, delivery);
             self.touch(id);
         }
     }

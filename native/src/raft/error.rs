@@ -5,7 +5,7 @@ use std::io;
 
 #[derive(Debug)]
 pub enum OpenError {
-    /// The log is damaged before its end; the text names file and offset.
+    /// The log is corrupt before its end; the text names file and offset.
     Corruption(String),
     Io(io::Error),
     /// An invalid option, or applied indexes that contradict the log.

@@ -144,10 +144,10 @@ mod tests {
 
     #[test]
     fn sleeps_at_the_nth_pass_only_or_at_each() {
-        let (began, patience) = (Instant::now(), Duration::from_secs(20));
+        let (began, timeout) = (Instant::now(), Duration::from_secs(20));
         let points = Failpoints::from_text("raft.before_sync=sleep:20000@2").unwrap();
         points.pass(BEFORE_SYNC).unwrap();
-        assert!(began.elapsed() < patience);
+        assert!(began.elapsed() < timeout);
 
         let points = Failpoints::from_text("raft.before_sync=sleep:1@2,raft.after_sync=sleep:1").unwrap();
         for name in [BEFORE_SYNC, BEFORE_SYNC, AFTER_SYNC, AFTER_SYNC] {
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_the_environment_form_and_names_what_it_cannot_read() {
+    fn parses_the_environment_variable_and_reports_errors() {
         assert!(Failpoints::from_text("raft.before_sync=abort@3,storage.other=sleep:9").is_ok());
         for bad in
             ["raft.nowhere=abort", "raft.before_sync", "raft.before_sync=jump", "raft.before_sync=abort@x"]

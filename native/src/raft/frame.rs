@@ -40,7 +40,7 @@ pub enum Parsed<'a> {
     },
     /// Nothing but zeros from here on.
     End,
-    /// Not a frame: a torn tail, or damage.
+    /// Not a frame: a torn tail, or corruption.
     Bad,
 }
 
@@ -68,7 +68,7 @@ pub fn sequence_at(content: &[u8], offset: usize, salt: u64) -> Option<u64> {
 }
 
 /// Look for a valid frame after a bad one. The log writes a frame only after the previous one is synced. So such a
-/// frame proves that the bad one was durable and is damaged now. `after`: the sequence number that the bad one should
+/// frame proves that the bad one was durable and is corrupt now. `after`: the sequence number that the bad one should
 /// have.
 pub fn find_later(content: &[u8], from: usize, after: u64, salt: u64) -> Option<usize> {
     let room = (content.len().saturating_sub(from) / HEADER_BYTES) as u64;
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_reads_back_and_any_damaged_byte_is_noticed() {
+    fn frame_round_trips_and_corruption_is_detected() {
         let good = frame(b"hello, log", 7, 99);
         assert_eq!(good.len() % 8, 0);
         assert_eq!(parse(&good, 0, 7, 99), Parsed::Frame { body: b"hello, log", next: good.len() });

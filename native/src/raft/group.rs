@@ -48,7 +48,7 @@ pub struct Group<R: Responder> {
     /// Ticks since the last progress of a snapshot, by receiver.
     snapshot_ages: BTreeMap<u64, u64>,
     /// The last request for a snapshot to the application: (index, replica, tick).
-    pub wished: Option<(u64, u64, u64)>,
+    pub snapshot_requested: Option<(u64, u64, u64)>,
     /// The index of a snapshot that the application has not reported as installed.
     pub installing: Option<u64>,
     /// As a leader: the last response of each follower in this term.
@@ -127,7 +127,7 @@ impl<R: Responder> Group<R> {
             rolls: 0,
             rolled_for: (u64::MAX, 0),
             snapshot_ages: BTreeMap::new(),
-            wished: None,
+            snapshot_requested: None,
             installing,
             responses: BTreeMap::new(),
         };
@@ -154,8 +154,8 @@ impl<R: Responder> Group<R> {
     /// election timeout of more than two heartbeats.
     pub fn tick(&mut self, tick: u64, options: &Options) -> bool {
         let beat = options.heartbeat_ticks as u64;
-        let patient = options.in_step && options.election_ticks > 2 * options.heartbeat_ticks;
-        if patient && self.is_leader() && self.in_step != self.node.raft.term {
+        let can_align = options.in_step && options.election_ticks > 2 * options.heartbeat_ticks;
+        if can_align && self.is_leader() && self.in_step != self.node.raft.term {
             if tick % beat != 0 {
                 return false;
             }
@@ -216,8 +216,8 @@ impl<R: Responder> Group<R> {
         out.answers.extend(answer);
         if index > self.applied_at_open {
             // Entries whose clients have their answers may be delayed.
-            let is_told = matches!(payload, Payload::Answered(_) | Payload::Direct(_));
-            if (self.is_leader() && !is_told) || index <= self.read_index {
+            let is_answered = matches!(payload, Payload::Answered(_) | Payload::Direct(_));
+            if (self.is_leader() && !is_answered) || index <= self.read_index {
                 out.want(group);
             }
             out.apply(super::out::Applied { group, index, term, request, payload });
@@ -245,19 +245,19 @@ impl<R: Responder> Group<R> {
 
     /// Ask the application for the snapshot that a follower needs. The same request is repeated after an election
     /// timeout.
-    pub fn note_wish(&mut self, tick: u64, options: &Options, out: &mut Out<R::Answer>) {
+    pub fn note_snapshot_request(&mut self, tick: u64, options: &Options, out: &mut Out<R::Answer>) {
         let Some((index, to)) = self.node.store().wanted.take() else { return };
         let again = options.election_ticks as u64;
-        if let Some((at, replica, since)) = self.wished {
+        if let Some((at, replica, since)) = self.snapshot_requested {
             if (at, replica) == (index, to) && tick < since + again {
                 return;
             }
         }
-        self.wished = Some((index, to, tick));
+        self.snapshot_requested = Some((index, to, tick));
         out.snapshots_wanted.push((self.id, index, to));
     }
 
-    /// At each tick: give up snapshots without progress, since the core would wait for them for ever. True if there
+    /// At each tick: give up snapshots without progress, since the core would wait for them forever. True if there
     /// was one.
     pub fn age_snapshots(&mut self, timeout_ticks: u64) -> bool {
         if !self.is_leader() {

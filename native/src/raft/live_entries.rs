@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_is_compacted_in_part_pins_nothing_once_its_rest_is_elsewhere() {
+    fn partly_compacted_run_pins_nothing_after_a_rewrite() {
         let rewritten = Change::Rewritten { group: 1, first: 7, last: 10 };
         let replaced = Change::Appended { group: 1, first: 7, last: 8 };
         for moved in [rewritten, replaced] {

@@ -5,12 +5,12 @@
 //! `flotta_consensus/core/log_compaction.py`.
 //!
 //! Invariants:
-//! - A frame is written only when the one before it is durable. So at most one frame is unsynced, and recovery can tell
-//!   a torn last frame from damage to earlier ones. Records that need no sync, such as a commit index, wait for the
-//!   next frame.
+//! - A frame is written only when the one before it is durable. So at most one frame is unsynced, and recovery can
+//!   distinguish a torn last frame from corruption of earlier ones. Records that need no sync, such as a commit index,
+//!   wait for the next frame.
 //! - The first frame of a segment begins with a checkpoint: the states of all groups, and all tombstones. So older
 //!   segments are needed only for their entries. They are deleted only after the checkpoint is durable.
-//! - Groups without writes do not keep old segments for ever: while the log is long and less than half of it is needed,
+//! - Groups without writes do not keep old segments forever: while the log is long and less than half of it is needed,
 //!   each new segment begins with some of the oldest entries, written again.
 //! - After a failed write or sync the host ends. Nothing is retried.
 

@@ -63,7 +63,7 @@ struct Inbox<R: Responder> {
 struct Held<R: Responder> {
     outbox: Outbox<R::Answer>,
     /// The `Wakeup` was notified since the last poll.
-    told: bool,
+    is_notified: bool,
     /// A thread waits in `take_lone_entry`, and needs no `Wakeup`.
     awaited: bool,
 }
@@ -79,8 +79,8 @@ pub struct Mailbox<R: Responder> {
     wake: Condvar,
     outbox: Mutex<Held<R>>,
     /// Wakes `take_lone_entry`: the outbox has something.
-    said: Condvar,
-    is_said: AtomicBool,
+    output_ready: Condvar,
+    has_output: AtomicBool,
     /// There are several cores, so that a thread can spin while the others work.
     has_cores: bool,
     reason: Mutex<Option<Fatal>>,
@@ -105,11 +105,11 @@ impl<R: Responder> Mailbox<R> {
                     options.poll_bytes_max,
                     options.message_bytes_max as usize,
                 ),
-                told: false,
+                is_notified: false,
                 awaited: false,
             }),
-            said: Condvar::new(),
-            is_said: AtomicBool::new(false),
+            output_ready: Condvar::new(),
+            has_output: AtomicBool::new(false),
             has_cores: std::thread::available_parallelism().is_ok_and(|cores| cores.get() > 1),
             reason: Mutex::default(),
             links: Mutex::default(),
@@ -148,10 +148,10 @@ impl<R: Responder> Mailbox<R> {
             if held.outbox.put(out, &self.clock) {
                 if std::mem::take(&mut held.awaited) {
                     drop(held);
-                    self.is_said.store(true, Ordering::Release);
-                    self.said.notify_one();
+                    self.has_output.store(true, Ordering::Release);
+                    self.output_ready.notify_one();
                 } else {
-                    self.tell(&mut held);
+                    self.notify(&mut held);
                 }
             }
         }
@@ -172,22 +172,22 @@ impl<R: Responder> Mailbox<R> {
         lock(&self.outbox).outbox.want_next(group)
     }
 
-    fn tell(&self, held: &mut Held<R>) {
-        if !held.told {
-            held.told = true;
+    fn notify(&self, held: &mut Held<R>) {
+        if !held.is_notified {
+            held.is_notified = true;
             self.event.notify();
             self.wakes.add(1);
         }
     }
 
     /// Wake Python if delayed entries are due. Otherwise returns when they will be.
-    fn tell_if_due(&self) -> Option<Instant> {
+    fn notify_if_due(&self) -> Option<Instant> {
         let mut held = lock(&self.outbox);
         let at = held.outbox.due_at()?;
         if self.clock.now() < at {
             return Some(at);
         }
-        self.tell(&mut held);
+        self.notify(&mut held);
         None
     }
 
@@ -227,9 +227,9 @@ impl<R: Responder> Mailbox<R> {
         let mut held = lock(&self.outbox);
         let crowded = held.outbox.bytes() > OUTBOX_BYTES_MAX / 2;
         let out = held.outbox.take(reason.is_some(), &self.clock);
-        held.told = false;
+        held.is_notified = false;
         if out.more {
-            self.tell(&mut held);
+            self.notify(&mut held);
         }
         drop(held);
         match reason {
@@ -251,23 +251,25 @@ impl<R: Responder> Mailbox<R> {
         let mut held = lock(&self.outbox);
         if held.outbox.is_empty() {
             held.awaited = true;
-            self.is_said.store(false, Ordering::Relaxed);
+            self.has_output.store(false, Ordering::Relaxed);
             drop(held);
-            while self.has_cores && !self.is_said.load(Ordering::Acquire) && began.elapsed() < SPIN.min(time)
+            while self.has_cores
+                && !self.has_output.load(Ordering::Acquire)
+                && began.elapsed() < SPIN.min(time)
             {
                 std::thread::yield_now();
             }
             held = lock(&self.outbox);
             if held.awaited {
                 let left = time.saturating_sub(began.elapsed());
-                let waited = self.said.wait_timeout_while(held, left, |held| held.awaited);
+                let waited = self.output_ready.wait_timeout_while(held, left, |held| held.awaited);
                 held = waited.unwrap_or_else(PoisonError::into_inner).0;
                 held.awaited = false;
             }
         }
         let taken = held.outbox.take_lone_entry();
         if taken.is_none() && !held.outbox.is_empty() {
-            self.tell(&mut held);
+            self.notify(&mut held);
         }
         taken
     }
@@ -337,7 +339,7 @@ impl<R: Responder> Mailbox<R> {
         let is_done = driven.inspect_err(|reason| self.fail(reason.clone()))?;
         self.publish(host.out());
         host.delay_commits(|| self.clock.now());
-        let due_at = host.commits_due_at().into_iter().chain(self.tell_if_due()).min();
+        let due_at = host.commits_due_at().into_iter().chain(self.notify_if_due()).min();
         drop(held);
         let mut inbox = lock(&self.inbox);
         if !is_done || due_at.is_some_and(|due_at| inbox.wakes_at.is_none_or(|at| due_at < at)) {
@@ -375,7 +377,7 @@ impl<R: Responder> Mailbox<R> {
 
     /// The next commands. The list is empty at `until`, or if rounds may continue. None: the host must stop.
     pub fn wait(&self, until: Instant) -> Option<Vec<Command<R>>> {
-        let mut tell_at = self.tell_if_due();
+        let mut notify_at = self.notify_if_due();
         let mut inbox = lock(&self.inbox);
         loop {
             if inbox.stop {
@@ -386,13 +388,13 @@ impl<R: Responder> Mailbox<R> {
                 inbox.bytes = 0;
                 return Some(std::mem::take(&mut inbox.commands));
             }
-            if tell_at.is_some_and(|at| now >= at) {
+            if notify_at.is_some_and(|at| now >= at) {
                 drop(inbox);
-                tell_at = self.tell_if_due();
+                notify_at = self.notify_if_due();
                 inbox = lock(&self.inbox);
                 continue;
             }
-            let wakes_at = tell_at.map_or(until, |at| at.min(until));
+            let wakes_at = notify_at.map_or(until, |at| at.min(until));
             inbox.wakes_at = Some(wakes_at);
             inbox = self.wake.wait_timeout(inbox, wakes_at - now).unwrap_or_else(PoisonError::into_inner).0;
             inbox.wakes_at = None;

@@ -38,7 +38,8 @@ pub struct Applied {
     pub group: u64,
     pub index: u64,
     pub term: u64,
-    /// The id of the proposal, if the application made it here. With `Payload::Direct` the responder sets it. Otherwise 0.
+    /// The id of the proposal, if the application made it here. With `Payload::Direct` the responder sets it. Otherwise
+    /// 0.
     pub request: u64,
     pub payload: Payload,
 }
@@ -119,7 +120,7 @@ pub struct Out<A> {
     wanted: BTreeSet<u64>,
     applied_bytes: u64,
     /// What `event_once` has reported since the outbox last took events.
-    told: BTreeSet<(u64, &'static str, u64)>,
+    reported: BTreeSet<(u64, &'static str, u64)>,
 }
 
 impl<A: Default> Out<A> {
@@ -255,7 +256,7 @@ impl<A: Default> Out<A> {
     }
 
     pub fn event_once(&mut self, group: u64, name: &'static str, number: u64, text: impl FnOnce() -> String) {
-        if self.told.len() < 1024 && self.told.insert((group, name, number)) {
+        if self.reported.len() < 1024 && self.reported.insert((group, name, number)) {
             self.event(group, name, number, text());
         }
     }
@@ -299,6 +300,6 @@ impl<A: Default> Out<A> {
         self.events.append(&mut later.events);
         self.applied_bytes += std::mem::take(&mut later.applied_bytes);
         self.wanted.append(&mut later.wanted);
-        later.told.clear();
+        later.reported.clear();
     }
 }

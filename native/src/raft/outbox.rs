@@ -139,7 +139,7 @@ impl<A: Default> Outbox<A> {
         self.push(&mut portion);
     }
 
-    /// Add to the last portion if it has room, or as a new one.
+    /// Add to the last portion if it has space, or as a new one.
     fn push(&mut self, out: &mut Out<A>) {
         if out.is_empty() {
             return;
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_leave_in_portions_and_in_order_and_messages_at_once() {
+    fn entries_leave_in_ordered_portions_and_messages_immediately() {
         let (mut outbox, clock) = (outbox(), Clock::System);
         let mut out = Out::<()>::default();
         (2..10).for_each(|index| out.apply(entry(1, index)));
@@ -196,7 +196,7 @@ mod tests {
         assert!(first.more);
         let second = outbox.take(false, &clock);
         assert_eq!((indexes(&second), second.roles.len(), second.events.len()), (vec![5, 6, 7], 0, 0));
-        // There is no room for two more beside 8 and 9.
+        // There is no space for two more beside 8 and 9.
         let third = outbox.take(false, &clock);
         assert_eq!((indexes(&third), third.roles.len(), third.events[0].name), (vec![8, 9], 1, "removed"));
         let last = outbox.take(false, &clock);
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_larger_than_a_portion_is_one() {
+    fn oversized_entry_gets_its_own_portion() {
         let (mut outbox, clock) = (Outbox::new(Duration::ZERO, 1, 1 << 20), Clock::System);
         let mut out = Out::<()>::default();
         (2..5).for_each(|index| out.apply(entry(1, index)));

@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 /// A proposal: group, request id, payload, and the client's call if the host may answer it.
 pub type Proposal<C> = (u64, u64, Bytes, Option<C>);
 
-/// If the outbox has more than this, the application cannot keep up. It then gets the writes, so that their clients wait
-/// for it.
+/// If the outbox has more than this, the application cannot keep up. It then gets the writes, so that their clients
+/// wait for it.
 const BEHIND_BYTES: u64 = 8 << 20;
 /// The same in entries. Reads wait for all of them, and each can cost a disk read if a table exceeds the memory.
 const BEHIND_ENTRIES: usize = 1_000;

@@ -78,8 +78,8 @@ impl<D: Default> Reads<D> {
         ready
     }
 
-    /// Drop all reads and direct reads, since the leader has changed or the replica goes. This includes the direct reads that are in no
-    /// request yet, and those that are held.
+    /// Drop all reads and direct reads, since the leader has changed or the replica goes. This includes the direct
+    /// reads that are in no request yet, and those that are held.
     pub fn drop_all(&mut self) -> ReadRequest<D> {
         let mut dropped = ReadRequest { direct: std::mem::take(&mut self.direct), ..ReadRequest::default() };
         dropped.direct.extend(std::mem::take(&mut self.held).into_iter().map(|(_, direct)| direct));
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn forgotten_reads_are_dropped_aloud() {
+    fn dropped_reads_are_reported() {
         let mut reads = Reads::<u64>::default();
         reads.ask(7, 1, 5, vec![1]);
         reads.ask(7, 1, 9, vec![2]);
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn gets_that_come_while_others_are_on_their_way_go_together_after_these() {
+    fn direct_reads_are_batched_behind_the_open_request() {
         let mut reads = Reads::<u64>::default();
         assert!(reads.ask_for_direct(7, 1, 0).is_none());
         reads.add_direct(1);

@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_nothing_can_follow_are_refused() {
+    fn numbers_that_would_overflow_are_rejected() {
         let last = u64::MAX;
         let base = Base { index: last, ..Default::default() };
         type Write<'a> = &'a dyn Fn(&mut Writer<'_>);
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_body_is_refused_or_a_shorter_list_but_never_a_crash() {
+    fn truncated_body_never_panics() {
         let whole = body();
         for length in 0..whole.len() {
             if let Some(records) = decode(&whole[..length]) {

@@ -119,24 +119,26 @@ fn first_sequence(
 ) -> Result<Option<u64>, OpenError> {
     let header = Header::decode(content).filter(|header| header.number == number);
     let Some(header) = header else {
-        return Err(corrupt(files, name, 0, "the segment's header is damaged"));
+        return Err(corrupt(files, name, 0, "the segment's header is corrupt"));
     };
     if let Some(sequence) = frame::sequence_at(content, segment::HEADER_BYTES, header.salt) {
         return Ok(Some(sequence));
     }
-    let damaged = |what: &str| Err(corrupt(files, name, segment::HEADER_BYTES, what));
+    let bad_first_frame = |what: &str| Err(corrupt(files, name, segment::HEADER_BYTES, what));
     if first && number > 1 {
-        return damaged("older segments are gone, so the frame here was durable, and it is damaged");
+        return bad_first_frame("older segments are gone, so the frame here was durable, and it is corrupt");
     }
     match frame::find_later(content, segment::HEADER_BYTES, expected, header.salt) {
-        Some(later) => damaged(&format!("the first frame is damaged, a valid one follows at offset {later}")),
+        Some(later) => {
+            bad_first_frame(&format!("the first frame is corrupt, a valid one follows at offset {later}"))
+        }
         None => Ok(None),
     }
 }
 
 fn scan(files: &dyn Files, name: &str, content: &[u8], log: &mut Recovered) -> Result<Scanned, OpenError> {
     let Some(header) = Header::decode(content) else {
-        return Err(corrupt(files, name, 0, "the segment's header is damaged"));
+        return Err(corrupt(files, name, 0, "the segment's header is corrupt"));
     };
     let mut offset = segment::HEADER_BYTES;
     let mut last = offset;
@@ -159,7 +161,7 @@ fn scan(files: &dyn Files, name: &str, content: &[u8], log: &mut Recovered) -> R
             }
             end @ (Parsed::End | Parsed::Bad) => {
                 if let Some(later) = frame::find_later(content, offset, log.next_sequence, header.salt) {
-                    let what = format!("the frame here is damaged, a valid one follows at offset {later}");
+                    let what = format!("the frame here is corrupt, a valid one follows at offset {later}");
                     return Err(corrupt(files, name, offset, &what));
                 }
                 let clean = end == Parsed::End;

@@ -84,7 +84,7 @@ impl<R: Responder> Host<R> {
         let group = self.groups.get_mut(&id).filter(|group| group.dirty)?;
         group.dirty = false;
         group.note_role(&mut self.out);
-        group.note_wish(self.ticks, &self.options, &mut self.out);
+        group.note_snapshot_request(self.ticks, &self.options, &mut self.out);
         if let Some(context) = group.reads.ask_for_direct(group.replica, self.incarnation, self.ticks) {
             group.node.read_index(context);
         }

@@ -133,13 +133,13 @@ impl State {
 
     /// Keep or lose each sector of a write. The file may also end anywhere inside the write.
     fn crash_write(&mut self, content: &mut Vec<u8>, offset: usize, bytes: &[u8], report: &mut CrashReport) {
-        let fate = self.draw() % 4;
+        let delivery = self.draw() % 4;
         let end = offset + bytes.len();
         let (mut kept, mut lost) = (0, 0);
         let mut at = offset;
         while at < end {
             let next = ((at / SECTOR + 1) * SECTOR).min(end);
-            let keep = match fate {
+            let keep = match delivery {
                 0 => false,
                 1 => true,
                 _ => self.draw() % 2 == 0,

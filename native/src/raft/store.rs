@@ -221,7 +221,7 @@ impl Storage for Store {
     }
 
     /// The snapshot to send. One that is too old would leave a gap before the log. One without the receiver among its
-    /// members would be ignored, and the leader would wait for ever. Instead of such a snapshot, a new one is
+    /// members would be ignored, and the leader would wait forever. Instead of such a snapshot, a new one is
     /// requested.
     fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
         let lowest = request_index.max(self.floor()).max(self.conf().0).max(1);
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_that_does_not_name_its_receiver_is_not_handed_out() {
+    fn snapshot_must_name_its_receiver() {
         let mut store = store();
         let mut snapshot = Snapshot::default();
         snapshot.mut_metadata().index = 3;

@@ -49,7 +49,7 @@ mod tests {
     use std::thread::sleep;
 
     #[test]
-    fn a_sync_is_seen_while_it_is_under_way_and_counted_once_it_has_ended() {
+    fn sync_is_visible_while_running_and_counted_afterwards() {
         let times = SyncTimes::default();
         let counted = || times.ended.seen().0.iter().sum::<u64>();
         assert_eq!((times.under_way_ns(), counted()), (0, 0));

@@ -78,7 +78,7 @@ impl<R: Responder> Host<R> {
             return Err(format!("replica {replica} is not a new one of node {own}"));
         }
         if self.tombstones.get(&id).is_some_and(|gone| gone.contains(&replica)) {
-            return Err(format!("replica {replica} of group {id} was removed for good"));
+            return Err(format!("replica {replica} of group {id} was permanently removed"));
         }
         if group.store().is_blank() {
             return Err(format!("replica {from} of group {id} is empty: it never got a snapshot"));

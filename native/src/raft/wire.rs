@@ -1,6 +1,6 @@
 //! Frames between hosts: `magic | from node | to node | crc32c`, then messages `group u64 | length u32 | protobuf`.
 //!
-//! Messages to all replicas of a node share frames. A damaged frame is dropped as a whole. The message of a snapshot
+//! Messages to all replicas of a node share frames. A corrupt frame is dropped as a whole. The message of a snapshot
 //! has a frame of its own.
 
 use super::node_of;
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_to_some_nodes_can_be_taken_and_the_others_stay() {
+    fn frames_can_be_taken_by_node() {
         let mut out = Outbound::default();
         for node in [2, 3, 4] {
             out.push(1, 10, &message(node << 32 | 1, node), 1 << 20);
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn every_damaged_byte_and_a_wrong_address_are_noticed() {
+    fn corruption_and_wrong_addresses_are_detected() {
         let frame = Outbound::single(1, 10, &message(2 << 32 | 1, 5));
         assert!(decode(&frame.clone().into(), 3).is_err());
         for at in 0..frame.len() {

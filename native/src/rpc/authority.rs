@@ -1,4 +1,4 @@
-//! Changes an `:authority` with characters that no host has into one that h2 accepts, while the header block passes.
+//! Rewrites invalid characters of an `:authority` in place, so that h2 accepts it.
 //!
 //! The clients of grpc that connect to several addresses, or to a path, send their target as `:authority`
 //! (`10.0.0.1:1,10.0.0.2:1`). h2 resets every call of such a client, and grpc's own servers do not. The server does
@@ -183,8 +183,8 @@ mod tests {
     }
 
     #[test]
-    fn what_no_host_may_hold_becomes_dots_however_the_bytes_fall() {
-        for (given, mended) in [
+    fn invalid_host_characters_become_dots_in_any_chunking() {
+        for (given, rewritten) in [
             ("10.0.0.1:1,10.0.0.2:1", "10.0.0.1:1.10.0.0.2.1"),
             ("[::1]:1,[::1]:2", "[::1]:1....1..2"),
             ("/run/flotta.sock", ".run.flotta.sock"),
@@ -199,23 +199,26 @@ mod tests {
                 |value| literal(0x40, ":authority", value),
             ];
             for form in forms {
-                let (sent, expected) = (block(&form(given)), block(&form(mended)));
+                let (sent, expected) = (block(&form(given)), block(&form(rewritten)));
                 for size in 1..=sent.len() {
                     let mut passed = [&b"skipped"[..], &sent].concat();
-                    let mut mender = AuthorityRewriter::default();
-                    mender.begin(7);
-                    passed.chunks_mut(size).for_each(|piece| mender.pass(piece));
+                    let mut rewriter = AuthorityRewriter::default();
+                    rewriter.begin(7);
+                    passed.chunks_mut(size).for_each(|piece| rewriter.pass(piece));
                     assert!(passed[7..] == expected, "{given} in pieces of {size}");
                 }
-                assert!(mended.is_empty() || http::uri::Authority::try_from(mended).is_ok(), "{mended}");
+                assert!(
+                    rewritten.is_empty() || http::uri::Authority::try_from(rewritten).is_ok(),
+                    "{rewritten}"
+                );
             }
         }
     }
 
     #[test]
-    fn nothing_that_a_client_sends_is_too_much() {
+    fn arbitrary_input_does_not_panic() {
         let mut random = 1_u64;
-        let mut mender = AuthorityRewriter::default();
+        let mut rewriter = AuthorityRewriter::default();
         for round in 0..20_000 {
             let mut bytes = [0; 24];
             for byte in &mut bytes {
@@ -224,11 +227,11 @@ mod tests {
                 *byte = (random >> 56) as u8;
             }
             if round % 3 == 0 {
-                mender.begin(round % 7);
+                rewriter.begin(round % 7);
             }
-            mender.pass(&mut bytes);
+            rewriter.pass(&mut bytes);
         }
-        mender.begin(0);
-        mender.pass(&mut [0xff; 1_000]);
+        rewriter.begin(0);
+        rewriter.pass(&mut [0xff; 1_000]);
     }
 }

@@ -1,4 +1,4 @@
-//! One call: a state machine that its stream, its timer and commands (`server::Command`) move on.
+//! One call: a state machine driven by its stream, its timer and `server::Command`.
 //!
 //! - `Open`: the call has no outcome yet. Python may know of the call.
 //! - `Answering`: the call has an outcome, which is being written.
@@ -63,8 +63,8 @@ pub enum Next {
     Over,
 }
 
-/// A stream may stay unread this many times as long as a single reply, unless other clients need the room.
-const STREAM_PATIENCE: u32 = 30;
+/// A stream may stay unread this many times as long as a single reply, unless other clients need the space.
+const STREAM_STALL_FACTOR: u32 = 30;
 
 /// The limit that a call counts for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -168,7 +168,7 @@ impl Call {
         server.inbox.lock().streams.push(StreamEvent { call: self.id, method: self.request.method, what });
     }
 
-    pub fn show_stream(&mut self, server: &Server) {
+    pub fn dispatch_stream(&mut self, server: &Server) {
         let (metadata, deadline, conn) = (self.metadata.take(), self.timer, self.request.conn.clone());
         self.event(server, StreamEventKind::Open(Box::new(Opening { metadata, deadline, conn })));
     }
@@ -244,14 +244,14 @@ impl Call {
     /// End a call whose client leaves a reply unread or a message unfinished for too long. A stream without messages
     /// may stay open.
     pub fn check_stall(&mut self, server: &Server, now: Instant) -> Option<Next> {
-        let stalled = |since: Option<Instant>, patience: Duration| {
-            since.is_some_and(|since| now.saturating_duration_since(since) >= patience)
+        let stalled = |since: Option<Instant>, timeout: Duration| {
+            since.is_some_and(|since| now.saturating_duration_since(since) >= timeout)
         };
         let stall = server.options.stall;
-        // A client may work on each message of a stream for a while, unless others need the room.
+        // A client may work on each message of a stream for a while, unless others need the space.
         let has_time = !matches!(self.kind, Kind::Unary)
             && server.reply_bytes.used() < server.options.reply_bytes_max / 2;
-        if stalled(self.writer.blocked_since, if has_time { stall * STREAM_PATIENCE } else { stall }) {
+        if stalled(self.writer.blocked_since, if has_time { stall * STREAM_STALL_FACTOR } else { stall }) {
             server.counters.stalled_replies.add(1);
             server.notices.note("unread_reply", &self.request.conn.peer.address);
             self.writer.reset(Reason::CANCEL);
@@ -288,8 +288,8 @@ impl Call {
             server.remove_meter(self.id);
         }
         match self.holds {
-            Holds::Call => server.calls_room.give_back(1),
-            Holds::Drain => server.drains_room.give_back(1),
+            Holds::Call => server.call_capacity.give_back(1),
+            Holds::Drain => server.drain_capacity.give_back(1),
         }
     }
 
@@ -395,7 +395,7 @@ impl Call {
             Kind::Unary => match self.message.take() {
                 Some(message) => {
                     let (metadata, deadline) = (self.metadata.take(), self.timer);
-                    self.request.show(server, self.id, message, metadata, deadline);
+                    self.request.dispatch(server, self.id, message, metadata, deadline);
                 }
                 None => {
                     let text = "a unary call has one message, not none";

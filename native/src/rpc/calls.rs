@@ -100,7 +100,7 @@ impl Calls {
         call.id = u64::from(self.generation) << 32 | u64::from(slot);
         if let Kind::Stream(meter) = &call.kind {
             server.add_meter(call.id, meter.clone());
-            call.show_stream(server);
+            call.dispatch_stream(server);
         }
         entry.insert(Slot { call, timer: None });
         if self.wakers.len() <= slot as usize {
@@ -213,12 +213,12 @@ impl Calls {
         self.with_request(id, UnaryRequest::park);
     }
 
-    pub fn show_back(&mut self, id: u64, server: &Server, unary: Unary) {
-        self.with_request(id, |request| request.show_back(server, unary));
+    pub fn fall_back(&mut self, id: u64, server: &Server, unary: Unary) {
+        self.with_request(id, |request| request.fall_back(server, unary));
     }
 
-    pub fn show_more(&mut self, id: u64, server: &Server, tried: CallAttempts) {
-        self.with_request(id, |request| request.show_more(server, id, tried));
+    pub fn report_attempts(&mut self, id: u64, server: &Server, tried: CallAttempts) {
+        self.with_request(id, |request| request.report_attempts(server, id, tried));
     }
 
     pub fn answer(&mut self, id: u64, server: &Server, framed: Option<Bytes>, outcome: Outcome) {

@@ -136,7 +136,7 @@ mod tests {
     const PACKING: [Encoding; 4] = [Encoding::Gzip, Encoding::Deflate, Encoding::Zstd, Encoding::Snappy];
 
     #[test]
-    fn what_is_packed_unpacks_to_itself_in_every_encoding() {
+    fn every_encoding_round_trips() {
         for encoding in PACKING {
             assert_eq!(Encoding::parse(encoding.name().as_bytes()), Some(encoding));
             for size in [64, 4_096, 200_000, 3 << 20] {
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_get_smaller_stays_as_it_is() {
+    fn incompressible_data_stays_uncompressed() {
         let framed = frame(b"a\x07\xf3k");
         for encoding in PACKING {
             assert_eq!(packed_frame(encoding, framed.clone()), framed);
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bomb_costs_its_bound() {
+    fn decompression_bomb_stops_at_the_limit() {
         for encoding in PACKING {
             let bomb = packed_frame(encoding, frame(&vec![0; 64 << 20]));
             assert!(bomb.len() < 4 << 20, "{encoding:?}: {}", bomb.len());

@@ -327,14 +327,14 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Driver<T> {
 struct Keepalive {
     pings: Option<PingPong>,
     every: Duration,
-    patience: Duration,
+    timeout: Duration,
     sleep: Pin<Box<Sleep>>,
     pinged: bool,
 }
 
 impl Keepalive {
-    fn new(pings: Option<PingPong>, every: Duration, patience: Duration) -> Keepalive {
-        Keepalive { pings, every, patience, sleep: Box::pin(sleep(every)), pinged: false }
+    fn new(pings: Option<PingPong>, every: Duration, timeout: Duration) -> Keepalive {
+        Keepalive { pings, every, timeout, sleep: Box::pin(sleep(every)), pinged: false }
     }
 
     /// Ready when the peer is gone.
@@ -359,7 +359,7 @@ impl Keepalive {
                 return Poll::Ready(());
             }
             self.pinged = true;
-            self.sleep.as_mut().reset(Instant::now() + self.patience);
+            self.sleep.as_mut().reset(Instant::now() + self.timeout);
             // The ping is written when the connection is polled again.
             cx.waker().wake_by_ref();
         }

@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_come_out_whole_however_they_are_cut() {
+    fn messages_survive_any_chunking() {
         let messages: Vec<Vec<u8>> =
             [0usize, 1, 4, 300, 0, 5_000].iter().map(|n| vec![*n as u8; *n]).collect();
         let wire: Vec<u8> = messages.iter().flat_map(|message| frame(message).to_vec()).collect();
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_message_is_not_copied_and_a_rest_does_not_pin_its_chunk() {
+    fn whole_messages_are_not_copied_and_remainders_pin_nothing() {
         let wire = Bytes::from([&frame(b"hello")[..], &frame(b"later")[..6]].concat());
         let mut deframer = Deframer::new(100);
         deframer.feed(wire.clone());
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn the_memory_of_a_big_message_goes_with_it() {
+    fn large_message_releases_its_memory() {
         let mut deframer = Deframer::new(1 << 20);
         let mut messages = 0;
         for chunk in frame(&BytesMut::zeroed(1 << 20)).chunks(64 << 10) {
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_flag_and_a_length_over_the_bound_are_refused_at_the_prefix() {
+    fn prefix_rejects_bad_flags_and_excess_length() {
         for (wire, code) in [(&b"\x02\0\0\0\x01"[..], INTERNAL), (&b"\0\0\0\0\x65"[..], RESOURCE_EXHAUSTED)] {
             let mut deframer = Deframer::new(100);
             deframer.feed(Bytes::from_static(wire));

@@ -1,4 +1,4 @@
-//! A queue with lanes that take turns.
+//! A fair queue: its lanes are served round-robin.
 //!
 //! The first item of a lane waits for at most one turn of each other lane, unless the caller holds up the lane. The
 //! items of a lane keep their order.
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_lane_keeps_nobody_waiting_and_each_keeps_its_order() {
+    fn long_lane_delays_no_other_and_keeps_its_order() {
         let mut fair = filled(&[(1, 10_000), (2, 1), (3, 20)]);
         let taken = all(&mut fair, 64);
         assert_eq!(taken.len(), 64);
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lane_that_is_held_up_stays_as_it_is() {
+    fn blocked_lane_is_left_unchanged() {
         let mut fair = filled(&[(1, 5), (2, 30)]);
         // No more of lane 2 than leave twenty waiting; nothing of lane 1.
         let may = |item: &(u64, usize), waiting: usize| item.0 == 2 && waiting > 20;
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_of_no_interest_any_more_goes_from_all_lanes() {
+    fn cancelled_items_leave_all_lanes() {
         let mut fair = filled(&[(1, 5), (2, 1), (3, 2)]);
         fair.retain(|item| item.1 > 0);
         assert_eq!(fair.len(), 5);

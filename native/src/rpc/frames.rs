@@ -1,7 +1,7 @@
 //! Reads the frames of a client before h2 does: counts them, changes authorities (`authority`), and hides some from
 //! h2.
 //!
-//! A drained connection tells its client to open no more streams. h2 ignores streams that the client opens before it
+//! A drained connection asks its client to open no more streams. h2 ignores streams that the client opens before it
 //! knows, except for their window updates: h2 takes these for an error, and ends the connection with all its calls.
 //! (Seen with h2 0.4.20 and grpc's clients, in one drain of thirty.) So the window updates of ignored streams get an
 //! unknown kind, which h2 skips.
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn only_updates_of_streams_that_came_too_late_are_changed_however_the_bytes_fall() {
+    fn only_window_updates_of_late_streams_are_rewritten() {
         let (sent, expected) = conversation();
         for piece_bytes in 1..=sent.len() {
             assert_eq!(pass(&sent, piece_bytes), expected, "in pieces of {piece_bytes}");
@@ -208,21 +208,21 @@ mod tests {
     }
 
     #[test]
-    fn frames_are_counted_and_authorities_mended_in_header_blocks_alone() {
-        let said = b"\x41\x03a,b";
-        let padded = [&[0][..], said].concat();
-        let prioritised = [&[0, 0, 0, 3, 0x20][..], said].concat();
+    fn frames_are_counted_and_only_header_blocks_rewritten() {
+        let encoded = b"\x41\x03a,b";
+        let padded = [&[0][..], encoded].concat();
+        let prioritised = [&[0, 0, 0, 3, 0x20][..], encoded].concat();
         let sent = [
             b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
             frame(4, 0, 0, &[]),
-            frame(HEADERS, 4, 1, said),
-            frame(DATA, 0, 1, said),
+            frame(HEADERS, 4, 1, encoded),
+            frame(DATA, 0, 1, encoded),
             frame(DATA, 1, 1, &[]),
             frame(HEADERS, 4 | PRIORITY, 3, &prioritised),
             frame(HEADERS, 4 | PADDED, 5, &padded),
-            frame(HEADERS, 0, 7, &said[..3]),
+            frame(HEADERS, 0, 7, &encoded[..3]),
             frame(CONTINUATION, 0, 7, &[]),
-            frame(CONTINUATION, 4, 7, &said[3..]),
+            frame(CONTINUATION, 4, 7, &encoded[3..]),
             frame(WINDOW_UPDATE, 0, 0, &[0, 0, 0, 1]),
         ]
         .concat();

@@ -1,4 +1,4 @@
-//! Decides when the replies on a pipeline leave: at once, or a moment later together with others.
+//! Reply coalescing: decides whether a pipeline's replies are sent now, or briefly wait for others.
 //!
 //! A client that gets many replies in one frame sends its next requests in one frame too, and each process on the way
 //! then wakes up once for all of them. So replies that do not fill a frame wait up to `WAIT` while more requests are
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replies_wait_until_half_of_the_requests_are_answered_or_for_a_moment() {
+    fn replies_wait_for_half_the_requests_or_a_timeout() {
         let (mut gathering, now) = (Gathering::default(), Instant::now());
         assert_eq!(gathering.wait(1, 0, now), None, "a lone request");
         assert_eq!(gathering.wait(5, 45, now), Some(now + WAIT));
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_that_wait_for_long_delay_hardly_any_other() {
+    fn slow_requests_barely_delay_others() {
         let (mut gathering, mut now) = (Gathering::default(), Instant::now());
         let mut delayed = 0;
         for _ in 0..10_000 {

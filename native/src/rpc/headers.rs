@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_is_packed_only_with_what_the_client_listed() {
+    fn replies_use_only_encodings_the_client_accepts() {
         let reply = |accepted: &[&str]| {
             let mut pairs = vec![("grpc-encoding", "gzip")];
             pairs.extend(accepted.iter().map(|value| ("grpc-accept-encoding", *value)));
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn binary_metadata_comes_padded_or_not_and_joined_or_not() {
+    fn binary_metadata_may_be_padded_or_joined() {
         let map = headers(&[("k", "a,b"), ("x-bin", "AQI="), ("x-bin", "AQI,AQID ,,/w==")]);
         let metadata = parse_head(&map, 10_000).unwrap().metadata.unwrap();
         let values: Vec<_> = metadata.into_iter().map(|(name, value)| (name.to_string(), value)).collect();
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn grpc_is_told_by_its_content_type() {
+    fn grpc_is_detected_by_content_type() {
         for (value, expected) in [
             ("application/grpc", true),
             ("application/grpc+proto", true),

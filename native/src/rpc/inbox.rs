@@ -1,4 +1,4 @@
-//! The events that Python polls: new calls, news of streams, and calls that ended without an answer.
+//! The events that Python polls: new calls, stream events, and calls that ended without an answer.
 //!
 //! The I/O thread adds events, and wakes Python once at the end of its turn, but not again before Python has
 //! polled. Python never hears of a unary call that has ended before its turn to be polled.
@@ -124,7 +124,7 @@ impl Held {
         self.ended.retain(|call| !unseen.contains(call));
     }
 
-    fn tell_of_backlog(&self) {
+    fn report_backlog(&self) {
         if self.waiting.len() > BACKLOG_CALLS {
             if let Some(unary) = self.waiting.longest() {
                 unary.conn.server.notices.note("calls_wait", &unary.conn.peer.address);
@@ -178,7 +178,7 @@ impl Inbox {
         let streams_capacity = held.streams.len();
         let streams = std::mem::replace(&mut held.streams, Vec::with_capacity(streams_capacity));
         let ended = std::mem::take(&mut held.ended);
-        held.tell_of_backlog();
+        held.report_backlog();
         let more = held.has_news();
         drop(held);
         if more {

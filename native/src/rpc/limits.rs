@@ -76,15 +76,15 @@ impl Options {
 
 /// A limited resource: how much is used, and how often the limit refused a request.
 #[derive(Debug)]
-pub struct Room {
+pub struct Capacity {
     used: AtomicU64,
     max: u64,
     refused: AtomicU64,
 }
 
-impl Room {
-    pub fn new(max: u64) -> Room {
-        Room { used: AtomicU64::new(0), max, refused: AtomicU64::new(0) }
+impl Capacity {
+    pub fn new(max: u64) -> Capacity {
+        Capacity { used: AtomicU64::new(0), max, refused: AtomicU64::new(0) }
     }
 
     pub fn try_take(&self, amount: u64) -> bool {
@@ -173,8 +173,8 @@ mod tests {
     }
 
     #[test]
-    fn room_is_refused_beyond_its_cap_and_comes_back() {
-        let room = Room::new(10);
+    fn capacity_is_bounded_and_reusable() {
+        let room = Capacity::new(10);
         assert!(room.try_take(7));
         assert!(!room.try_take(4));
         assert!(room.try_take(3));
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_begins_anew_each_second() {
+    fn rate_resets_every_second() {
         let mut rate = Rate::default();
         assert_eq!([5_000, 5_500, 5_999].map(|ms| rate.count(ms)), [1, 2, 3]);
         assert_eq!([6_000, 6_001].map(|ms| rate.count(ms)), [1, 2]);

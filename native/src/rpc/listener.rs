@@ -5,7 +5,7 @@ use super::server::Server;
 use crate::io::handle;
 use crate::link;
 use crate::peer::Peer;
-use crate::socket::{first_byte, twin, Socket};
+use crate::socket::{duplicate, first_byte, Socket};
 use crate::tls::{ServerTls, ALPN_LINK};
 use socket2::{Domain, Type};
 use std::io;
@@ -52,8 +52,8 @@ enum Bound {
 }
 
 /// Listen on those addresses of `host:port` that this machine has, or on `unix:/path`. Returns the bound port, or 0 for
-/// a path. `shared`: other processes of this user may listen on the port too (`SO_REUSEPORT`), and the kernel gives each
-/// new connection to one of them.
+/// a path. `shared`: other processes of this user may listen on the port too (`SO_REUSEPORT`), and the kernel gives
+/// each new connection to one of them.
 pub fn listen(server: &Arc<Server>, address: &str, shared: bool) -> io::Result<u16> {
     let (bound, port) = match address.strip_prefix("unix:") {
         Some(path) => (vec![bind_unix(Path::new(path))?], 0),
@@ -198,14 +198,14 @@ async fn accept_all(server: Arc<Server>, listener: Listener) {
 
 /// Serve a connection within the limit for connections.
 fn take_in(server: &Arc<Server>, socket: Socket, peer: Peer) {
-    if !server.connections_room.try_take(1) {
+    if !server.connection_capacity.try_take(1) {
         server.notices.note("too_many_connections", &peer.address);
         return;
     }
     let server = server.clone();
     handle().spawn(async move {
         serve(&server, socket, peer).await;
-        server.connections_room.give_back(1);
+        server.connection_capacity.give_back(1);
     });
 }
 
@@ -237,8 +237,8 @@ async fn serve(server: &Arc<Server>, socket: Socket, peer: Peer) {
 
 async fn serve_plaintext(server: &Arc<Server>, socket: Socket, peer: Peer, first: u8) {
     if first == LINK_FIRST_BYTE && server.links.is_some() {
-        let twin = twin(&socket);
-        serve_link(server, socket, twin, peer).await;
+        let duplicate = duplicate(&socket);
+        serve_link(server, socket, duplicate, peer).await;
     } else {
         serve_grpc(server, socket, peer).await;
     }

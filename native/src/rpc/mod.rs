@@ -4,12 +4,12 @@
 //!   h2.
 //! - A call: `calls` has all of them, `call` is one, `reader` and `writer` are its two directions.
 //! - Many requests on one stream: `pipeline`, `piped` and `gathering`.
-//! - The way to Python: `unary`, `inbox`, `fair`.
+//! - Dispatch to Python: `unary`, `inbox`, `fair`.
 //! - Limits: `limits`, `share`.
 //!
 //! Invariants: Python answers each call that it was given, or is notified that the call has ended. `limits` bounds the
 //! memory that clients can occupy. A call ends after `stall_ms` if its client leaves a message unfinished or a reply
-//! unread. An unread stream ends so early only if other clients need the room.
+//! unread. An unread stream ends so early only if other clients need the space.
 
 pub mod authority;
 pub mod body;

@@ -52,7 +52,7 @@ pub struct PipedRequests {
 }
 
 impl PipedRequests {
-    /// Add a request, and return its id. Err: the server has no room for the request.
+    /// Add a request, and return its id. Err: the server has no space for the request.
     pub fn open(
         &mut self,
         server: &Server,
@@ -63,13 +63,13 @@ impl PipedRequests {
         server.counters.calls.add(1);
         conn.note_call(server.now_ms());
         let charged_bytes = (question.message.len() + question.metadata_bytes) as u64 + OVERHEAD_BYTES;
-        if !server.calls_room.try_take(1) {
+        if !server.call_capacity.try_take(1) {
             server.notices.note("too_many_calls", &conn.peer.address);
             return Err(Status::new(RESOURCE_EXHAUSTED, "too many calls are in flight"));
         }
         if !server.request_bytes.try_take(charged_bytes) {
-            server.calls_room.give_back(1);
-            return Err(Status::new(RESOURCE_EXHAUSTED, "too many bytes of requests are in work"));
+            server.call_capacity.give_back(1);
+            return Err(Status::new(RESOURCE_EXHAUSTED, "too many bytes of requests are in flight"));
         }
         self.generation = (self.generation + 1) & 0x7fff_ffff;
         let entry = self.slots.vacant_entry();
@@ -77,7 +77,7 @@ impl PipedRequests {
         let id = PIPED | u64::from(self.generation) << 32 | u64::from(slot);
         let NewRequest { method, message, metadata, deadline, .. } = question;
         let mut request = UnaryRequest::new(method, conn, Instant::now());
-        request.show(server, id, message, metadata, deadline);
+        request.dispatch(server, id, message, metadata, deadline);
         entry.insert(PipedRequest { id, request, from, due: deadline, charged_bytes });
         self.timers.extend(deadline.map(|due| (due, slot)));
         Ok(id)
@@ -109,7 +109,7 @@ impl PipedRequests {
             None => piped.request.end(server, id),
         }
         server.request_bytes.give_back(piped.charged_bytes);
-        server.calls_room.give_back(1);
+        server.call_capacity.give_back(1);
         Some((piped.from, piped.request.conn))
     }
 

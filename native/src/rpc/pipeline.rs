@@ -2,7 +2,7 @@
 //! replies.
 //!
 //! `Pipeline` has the open requests and the replies of one stream, and `piped` has the requests themselves. A reply
-//! that is longer than a frame is sent in pieces with other replies in between, so that small values do not wait for
+//! that is longer than a frame is sent in chunks with other replies in between, so that small values do not wait for
 //! the whole of a large one.
 //!
 //! Invariant: a stream that ends because the server stops, or because the client has ended it, has answered all its
@@ -15,7 +15,7 @@ use super::gathering::Gathering;
 use super::headers::{bytes_of, parse_pair, Metadata};
 use super::status::{Status, INVALID_ARGUMENT, UNAVAILABLE};
 use super::writer::Outcome;
-use crate::proto::{bytes_bytes, put_bytes, put_head, put_number, Fields};
+use crate::proto::{bytes_field_len, put_bytes, put_head, put_number, Fields};
 use crate::schema::{piped_header, piped_replies, piped_reply, piped_request, piped_requests};
 use bytes::Bytes;
 use http::HeaderMap;
@@ -153,7 +153,7 @@ pub struct Pipeline {
     greeting: Option<u32>,
     is_leaving: bool,
     /// The client does not know yet that the server stops.
-    is_leaving_untold: bool,
+    must_announce_leaving: bool,
     /// The client has sent its last frame.
     pub has_all: bool,
 }
@@ -170,21 +170,21 @@ impl Pipeline {
             metadata_bytes,
             greeting: Some(requests_max),
             is_leaving,
-            is_leaving_untold: is_leaving,
+            must_announce_leaving: is_leaving,
             ..Pipeline::default()
         }
     }
 
     /// The server stops: the stream ends with its last reply.
     pub fn leave(&mut self) {
-        self.is_leaving_untold |= !self.is_leaving;
+        self.must_announce_leaving |= !self.is_leaving;
         self.is_leaving = true;
     }
 
     /// The next frame of the client, or none while the client has too many unread replies.
     pub fn next_arrived(&mut self, requests_max: u32) -> Option<Bytes> {
-        let has_room = self.replies.len() <= requests_max as usize;
-        has_room.then(|| self.arrived.pop_front()).flatten()
+        let has_capacity = self.replies.len() <= requests_max as usize;
+        has_capacity.then(|| self.arrived.pop_front()).flatten()
     }
 
     /// Drop the replies to these requests, also half-sent ones. Returns the ids of those that were open.
@@ -226,7 +226,7 @@ impl Pipeline {
     /// The next frame for the client, with the prefix of gRPC.
     pub fn next_frame(&mut self) -> Option<Bytes> {
         let has_replies = !self.is_gathering && !self.replies.is_empty();
-        if self.greeting.is_none() && !self.is_leaving_untold && !has_replies {
+        if self.greeting.is_none() && !self.must_announce_leaving && !has_replies {
             return None;
         }
         let mut frame = vec![0; PREFIX_BYTES];
@@ -235,13 +235,13 @@ impl Pipeline {
             piped_replies::REQUESTS_MAX,
             u64::from(self.greeting.take().unwrap_or_default()),
         );
-        put_number(&mut frame, piped_replies::LEAVING, u64::from(take(&mut self.is_leaving_untold)));
+        put_number(&mut frame, piped_replies::LEAVING, u64::from(take(&mut self.must_announce_leaving)));
         while frame.len() < FRAME_BYTES {
             let Some(mut reply) = self.replies.pop_front() else { break };
             match &mut reply.message {
                 Some(message) if message.len() > FRAME_BYTES => {
-                    let piece = message.split_to(FRAME_BYTES - frame.len());
-                    put_reply(&mut frame, reply.number, &piece.take_bytes(), true, &Outcome::OK);
+                    let chunk = message.split_to(FRAME_BYTES - frame.len());
+                    put_reply(&mut frame, reply.number, &chunk.take_bytes(), true, &Outcome::OK);
                     self.replies.push_back(reply);
                 }
                 message => {
@@ -263,7 +263,7 @@ fn put_reply(frame: &mut Vec<u8>, number: u64, message: &[u8], more: bool, outco
     put_bytes(&mut rest, piped_reply::DETAILS, outcome.message.as_bytes());
     outcome.trailers.iter().for_each(|trailers| put_headers(&mut rest, trailers));
     put_number(&mut rest, piped_reply::MORE, u64::from(more));
-    let message_bytes = bytes_bytes(piped_reply::MESSAGE, message.len());
+    let message_bytes = bytes_field_len(piped_reply::MESSAGE, message.len());
     put_head(frame, piped_replies::REPLIES, rest.len() + message_bytes);
     frame.extend_from_slice(&rest);
     put_bytes(frame, piped_reply::MESSAGE, message);

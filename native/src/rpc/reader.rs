@@ -84,7 +84,7 @@ impl Reader {
     /// Count further bytes for the call.
     pub fn charge(&mut self, server: &Server, bytes: usize) -> Result<(), Status> {
         if !server.request_bytes.try_take(bytes as u64) {
-            return Err(Status::new(RESOURCE_EXHAUSTED, "too many bytes of requests are in work"));
+            return Err(Status::new(RESOURCE_EXHAUSTED, "too many bytes of requests are in flight"));
         }
         self.charged_bytes += bytes as u64;
         Ok(())

@@ -55,22 +55,28 @@ impl RouterDriver {
 
     /// Take a complete call. One that Python has to answer from the start is returned.
     pub fn offer(&self, unary: Unary) -> Option<Unary> {
-        let shown = unary.metadata.as_ref().and_then(|metadata| {
+        let authorization = unary.metadata.as_ref().and_then(|metadata| {
             let found = metadata.iter().find(|(name, _)| name.as_str() == "authorization");
             found.map(|(_, value)| match value {
                 Value::Text(text) => text.to_str().ok(),
                 Value::Binary(_) => None,
             })
         });
-        if shown == Some(None) {
+        if authorization == Some(None) {
             return Some(unary); // no valid token is binary
         }
         let now = Instant::now();
         let remaining_us =
             unary.deadline.map(|deadline| deadline.saturating_duration_since(now).as_micros() as u64);
         let (call, method, message) = (unary.call, unary.method as usize, unary.message.clone());
-        let shown = shown.flatten().map(str::to_owned);
-        let arrival = Arrival { call, method, message: &message, shown: shown.as_deref(), remaining_us };
+        let authorization = authorization.flatten().map(str::to_owned);
+        let arrival = Arrival {
+            call,
+            method,
+            message: &message,
+            authorization: authorization.as_deref(),
+            remaining_us,
+        };
         let now_us = now.saturating_duration_since(self.began).as_micros() as u64;
         self.lock().offer(&arrival, Some(unary), now_us).err().flatten()
     }
@@ -81,7 +87,7 @@ impl RouterDriver {
         let mut router = self.lock();
         let has_answered = router.remove_link(link, now_us);
         if self.server.get().is_some() {
-            self.tell(&mut router);
+            self.queue_commands(&mut router);
         }
         has_answered
     }
@@ -90,7 +96,7 @@ impl RouterDriver {
         let mut router = self.lock();
         router.suspect_link(link, now_us);
         if self.server.get().is_some() {
-            self.tell(&mut router);
+            self.queue_commands(&mut router);
         }
     }
 
@@ -104,7 +110,7 @@ impl RouterDriver {
         let (frames, due_us) = {
             let mut router = self.lock();
             router.expire(now_us);
-            self.tell(&mut router);
+            self.queue_commands(&mut router);
             (router.take_frames(), router.due_us())
         };
         self.send(&frames);
@@ -127,10 +133,10 @@ impl RouterDriver {
         let now_us = self.now_us();
         let mut router = self.lock();
         not_taken.into_iter().for_each(|place| router.not_taken(&frames[place], now_us));
-        self.tell(&mut router);
+        self.queue_commands(&mut router);
     }
 
-    fn tell(&self, router: &mut Router<Option<Unary>>) {
+    fn queue_commands(&self, router: &mut Router<Option<Unary>>) {
         let (done, needs_turn) = (router.take_done(), std::mem::take(&mut router.needs_turn));
         if done.is_empty() && !needs_turn {
             return;
@@ -156,7 +162,7 @@ impl FrameTaker for RouterDriver {
         let now_us = self.now_us();
         let mut router = self.lock();
         let rest = router.replied(link, body, now_us);
-        self.tell(&mut router);
+        self.queue_commands(&mut router);
         rest
     }
 
@@ -164,6 +170,6 @@ impl FrameTaker for RouterDriver {
         let now_us = self.now_us();
         let mut router = self.lock();
         router.lose_link(link, reason, now_us);
-        self.tell(&mut router);
+        self.queue_commands(&mut router);
     }
 }

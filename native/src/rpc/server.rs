@@ -9,7 +9,7 @@ use super::calls::{Calls, Ready};
 use super::connection::{Conn, End};
 use super::headers::{is_grpc, parse_head, Encodings, Head};
 use super::inbox::{Inbox, Unary};
-use super::limits::{Options, Room};
+use super::limits::{Capacity, Options};
 use super::listener::Listening;
 use super::pipeline;
 use super::plaintext::PlaintextHosts;
@@ -68,11 +68,11 @@ pub struct Server {
     pub counters: Counters,
     pub notices: Notices,
     pub inbox: Inbox,
-    pub calls_room: Room,
-    pub drains_room: Room,
-    pub connections_room: Room,
-    pub request_bytes: Room,
-    pub reply_bytes: Room,
+    pub call_capacity: Capacity,
+    pub drain_capacity: Capacity,
+    pub connection_capacity: Capacity,
+    pub request_bytes: Capacity,
+    pub reply_bytes: Capacity,
     pub listening: Listening,
     /// None: no port uses TLS.
     pub tls: Option<Arc<ServerTls>>,
@@ -118,11 +118,11 @@ impl Server {
             counters: Counters::default(),
             notices: Notices::default(),
             inbox: Inbox::new()?,
-            calls_room: Room::new(options.calls_max),
-            drains_room: Room::new(DRAINS_MAX),
-            connections_room: Room::new(options.connections_max),
-            request_bytes: Room::new(options.request_bytes_max),
-            reply_bytes: Room::new(options.reply_bytes_max),
+            call_capacity: Capacity::new(options.calls_max),
+            drain_capacity: Capacity::new(DRAINS_MAX),
+            connection_capacity: Capacity::new(options.connections_max),
+            request_bytes: Capacity::new(options.request_bytes_max),
+            reply_bytes: Capacity::new(options.reply_bytes_max),
             listening: Listening::default(),
             tls,
             plaintext_hosts: PlaintextHosts::default(),
@@ -312,7 +312,7 @@ impl Server {
             match charged {
                 Ok(()) => Ok((route, head)),
                 Err(status) => {
-                    self.calls_room.give_back(1);
+                    self.call_capacity.give_back(1);
                     Err(Refusal::Status(status))
                 }
             }
@@ -328,7 +328,7 @@ impl Server {
                 Call::refused(conn, reader, writer)
             }
         };
-        if call.holds == Holds::Drain && !self.drains_room.try_take(1) {
+        if call.holds == Holds::Drain && !self.drain_capacity.try_take(1) {
             call.dismiss();
             return;
         }
@@ -356,7 +356,7 @@ impl Server {
             self.notices.note("unread_replies", &conn.peer.address);
             return refuse(RESOURCE_EXHAUSTED, "too many replies are not read".to_owned());
         }
-        if !self.calls_room.try_take(1) {
+        if !self.call_capacity.try_take(1) {
             self.notices.note("too_many_calls", &conn.peer.address);
             return refuse(RESOURCE_EXHAUSTED, "too many calls are in flight".to_owned());
         }
@@ -419,8 +419,8 @@ impl Server {
             Command::Head(id, headers) => calls.with(id, self, |call| call.send_head(headers)),
             Command::Credit(id, bytes) => calls.with(id, self, |call| call.reader.credit(self, bytes)),
             Command::Park(id) => calls.park(id),
-            Command::Back(id, unary) => calls.show_back(id, self, *unary),
-            Command::More(id, tried) => calls.show_more(id, self, *tried),
+            Command::Back(id, unary) => calls.fall_back(id, self, *unary),
+            Command::More(id, tried) => calls.report_attempts(id, self, *tried),
         }
     }
 

@@ -1,20 +1,20 @@
-//! The share of one connection in the server: its unary calls at work, and the unwritten bytes of all its replies.
+//! The share of one connection in the server: its unary calls in progress, and the unwritten bytes of all its replies.
 //!
 //! A connection may give Python or the fast path's router its next unary call only while its unwritten replies,
-//! and the expected replies to its calls at work, are so small that others do not wait behind them. So the unary calls
-//! of a client that does not read, or asks for too much, wait in the inbox, where they cost little.
+//! and the expected replies to its calls in progress, are so small that others do not wait behind them. So the unary
+//! calls of a client that does not read, or asks for too much, wait in the inbox, where they cost little.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// Limit for the unwritten and expected bytes of replies.
 const AHEAD_BYTES: u64 = 8 << 20;
-/// Calls that may be at work before the first reply. Each reply allows two more.
+/// Calls that may be in progress before the first reply. Each reply allows two more.
 const FIRST_CALLS: u64 = 32;
 
 #[derive(Debug, Default)]
 pub struct Share {
     unwritten_bytes: AtomicU64,
-    /// Open unary calls: those that wait, and those at work in Python or in the fast path's router.
+    /// Open unary calls: those that wait, and those in progress in Python or in the fast path's router.
     calls: AtomicU64,
     replies: AtomicU64,
     /// The mean length of the latest replies.
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn small_replies_bound_nothing_once_there_are_some() {
+    fn small_replies_lift_the_call_limit() {
         let share = Share::default();
         assert_eq!(begun(&share), FIRST_CALLS);
         (0..FIRST_CALLS).for_each(|_| end_with(&share, 100));
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn big_replies_bound_the_calls_at_work_and_one_always_goes() {
+    fn large_replies_limit_active_calls_but_allow_one() {
         let share = Share::default();
         (0..1_000).for_each(|_| {
             share.begin_call();
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_read_has_no_turn_until_it_does() {
+    fn slow_reader_gets_backpressure() {
         let share = Share::default();
         share.add_unwritten(12 << 20);
         assert_eq!(begun(&share), 0);

@@ -70,9 +70,9 @@ mod tests {
             notices.note("resets", "ipv4:10.0.0.1:5");
         }
         notices.note("calls", "ipv4:10.0.0.2:5");
-        let told = notices.take();
-        assert_eq!(told.len(), 2);
-        assert_eq!(told[1], Notice { kind: "resets", address: "ipv4:10.0.0.1:5".to_owned(), count: 1_000 });
+        let taken = notices.take();
+        assert_eq!(taken.len(), 2);
+        assert_eq!(taken[1], Notice { kind: "resets", address: "ipv4:10.0.0.1:5".to_owned(), count: 1_000 });
         assert_eq!(notices.take(), vec![]);
     }
 }

@@ -18,21 +18,21 @@ pub struct UnaryRequest {
     pub conn: Arc<Conn>,
     opened: Instant,
     /// The request is in the inbox, or Python has taken it out.
-    is_shown: bool,
+    is_with_python: bool,
     /// The fast path's router has it.
     is_on_fast_path: bool,
-    /// The request counts as one of its connection's requests at work.
-    is_at_work: bool,
+    /// The request counts as one of its connection's requests in progress.
+    is_active: bool,
 }
 
 impl UnaryRequest {
     pub fn new(method: u32, conn: &Arc<Conn>, opened: Instant) -> UnaryRequest {
         let conn = conn.clone();
-        UnaryRequest { method, conn, opened, is_shown: false, is_on_fast_path: false, is_at_work: false }
+        UnaryRequest { method, conn, opened, is_with_python: false, is_on_fast_path: false, is_active: false }
     }
 
     /// Give the request to the fast path's router, or else to Python.
-    pub fn show(
+    pub fn dispatch(
         &mut self,
         server: &Server,
         call: u64,
@@ -42,7 +42,7 @@ impl UnaryRequest {
     ) {
         let conn = self.conn.clone();
         let unary = Unary { call, method: self.method, message, metadata, deadline, conn, tried: None };
-        self.is_at_work = true;
+        self.is_active = true;
         self.conn.share.begin_call();
         let left = match &server.fast_path {
             Some(fast_path) if self.conn.share.has_turn(1) => fast_path.offer(unary),
@@ -51,24 +51,24 @@ impl UnaryRequest {
         match left {
             None => self.is_on_fast_path = true,
             Some(unary) => {
-                self.is_shown = true;
+                self.is_with_python = true;
                 server.inbox.lock().push(unary);
             }
         }
     }
 
     /// Give Python a request that the fast path's router could not answer.
-    pub fn show_back(&mut self, server: &Server, unary: Unary) {
+    pub fn fall_back(&mut self, server: &Server, unary: Unary) {
         if take(&mut self.is_on_fast_path) {
-            self.is_shown = true;
+            self.is_with_python = true;
             server.inbox.lock().push_again(unary);
         }
     }
 
     /// Report to Python how further attempts of the router at storage nodes have ended. Python has the request already,
     /// and gets them as the same request without a message.
-    pub fn show_more(&self, server: &Server, call: u64, tried: CallAttempts) {
-        if self.is_shown {
+    pub fn report_attempts(&self, server: &Server, call: u64, tried: CallAttempts) {
+        if self.is_with_python {
             let (method, conn) = (self.method, self.conn.clone());
             let (message, metadata, deadline, tried) = (Bytes::new(), None, None, Some(tried));
             server.inbox.lock().push_again(Unary { call, method, message, metadata, deadline, conn, tried });
@@ -76,7 +76,7 @@ impl UnaryRequest {
     }
 
     pub fn answered(&mut self, server: &Server, reply_bytes: usize) {
-        if take(&mut self.is_shown) || take(&mut self.is_on_fast_path) {
+        if take(&mut self.is_with_python) || take(&mut self.is_on_fast_path) {
             server.note_time(self.method, self.opened.elapsed());
             self.park();
             self.conn.share.note_reply(reply_bytes);
@@ -84,8 +84,9 @@ impl UnaryRequest {
     }
 
     pub fn end(&mut self, server: &Server, call: u64) {
-        let (was_on_fast_path, was_shown) = (take(&mut self.is_on_fast_path), take(&mut self.is_shown));
-        if !was_on_fast_path && !was_shown {
+        let (was_on_fast_path, was_with_python) =
+            (take(&mut self.is_on_fast_path), take(&mut self.is_with_python));
+        if !was_on_fast_path && !was_with_python {
             return;
         }
         // The time of an unanswered request is noted, too, whether its client or its deadline has ended it. Otherwise
@@ -95,14 +96,14 @@ impl UnaryRequest {
         if let Some(fast_path) = &server.fast_path {
             fast_path.forget(call); // Python may wait for further attempts
         }
-        if was_shown {
+        if was_with_python {
             server.inbox.lock().ended.push(call);
         }
     }
 
-    /// The request is no longer at work, and no other request of its connection waits for it.
+    /// The request is no longer in progress, and no other request of its connection waits for it.
     pub fn park(&mut self) {
-        if take(&mut self.is_at_work) {
+        if take(&mut self.is_active) {
             self.conn.share.end_call();
         }
     }

@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_layer_in_between_holds_is_flushed_until_it_is_gone() {
+    fn intermediate_buffers_are_flushed_completely() {
         let server = Server::new(Vec::new(), Options::default(), None, None, None).unwrap();
         let conn = Arc::new(Conn::new(1, Peer::unix(), server));
         // Gathered, and big enough to pass at once.

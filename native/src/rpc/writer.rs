@@ -1,6 +1,6 @@
-//! The answer side of a call: the headers, the messages as fast as the client reads them, and the outcome.
+//! The response side of a call: the headers, the messages as fast as the client reads them, and the outcome.
 //!
-//! h2 gets only as much of a message as the client's window has room for. The rest waits here.
+//! h2 gets only as much of a message as the client's window has space for. The rest waits here.
 //!
 //! Messages are compressed only if the client compresses its request, and accepts answers in the same encoding.
 

@@ -76,7 +76,7 @@ fn only_a_few_messages_from_the_spill_are_in_flight() {
 }
 
 #[test]
-fn a_full_disk_costs_the_spill_and_not_the_host() {
+fn full_disk_drops_the_spill_but_host_continues() {
     let (mut cluster, leader, away) = with_spill(|node| node.disk.fill_up_after(1000));
     assert!(cluster.node(leader).events.iter().any(|event| event.name == "spill_failed"));
     assert_eq!(cluster.status(leader).spill_bytes, 0);
@@ -97,7 +97,7 @@ fn a_restart_drops_the_spill() {
 }
 
 #[test]
-fn entries_wait_at_the_leader_while_a_learner_installs_its_snapshot() {
+fn leader_holds_entries_while_a_learner_installs_its_snapshot() {
     let mut cluster = Cluster::new(2, &[1], small);
     let leader = cluster.elect();
     cluster.host(2).create_group(GROUP, replica(2), &[]).unwrap().unwrap();

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 /// One node writes, compacts and begins segments. A power cut ends it at pass n of each failpoint.
 #[test]
-fn a_power_cut_at_every_point_of_rotation_and_collection_loses_no_synced_entry() {
+fn power_cuts_during_rotation_and_collection_lose_nothing_synced() {
     for &name in failpoints::ALL {
         let mut deaths = 0;
         for hits in 1..=12 {

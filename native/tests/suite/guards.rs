@@ -57,7 +57,7 @@ fn a_stale_rejection_cannot_move_next_below_matched() {
 }
 
 #[test]
-fn a_proposal_is_lost_only_when_another_entry_is_committed_at_its_index() {
+fn proposal_is_lost_only_when_its_index_is_taken() {
     let (mut cluster, leader) = trio();
     let [second, third] = others(leader);
     cluster.cut = vec![(leader, second), (second, leader), (leader, third), (third, leader)];
@@ -78,7 +78,7 @@ fn a_proposal_is_lost_only_when_another_entry_is_committed_at_its_index() {
 }
 
 #[test]
-fn a_proposal_whose_leader_stepped_down_may_still_commit_and_is_answered_then() {
+fn proposal_may_commit_after_its_leader_steps_down() {
     let (mut cluster, leader) = trio();
     let [second, third] = others(leader);
     cluster.host(leader).propose(vec![(GROUP, 1, "on two of three".into(), None)]);
@@ -101,7 +101,7 @@ fn a_proposal_whose_leader_stepped_down_may_still_commit_and_is_answered_then() 
 }
 
 #[test]
-fn too_many_uncommitted_bytes_are_refused_and_the_rest_goes_through() {
+fn only_proposals_over_the_uncommitted_limit_are_refused() {
     let mut cluster = Cluster::new(3, &[1, 2, 3], |options| {
         options.uncommitted_bytes_max = 10_000;
         options.message_bytes_max = 5_000;
@@ -130,7 +130,7 @@ fn tombstones_outlive_restarts_and_a_removed_replica_never_comes_back() {
     cluster.start(gone).unwrap();
     assert_eq!(cluster.host(gone).tombstones()[&GROUP], vec![replica(gone)]);
     let refused = cluster.host(gone).create_group(GROUP, replica(gone), &[]).unwrap().unwrap_err();
-    assert!(refused.contains("removed for good"), "{refused}");
+    assert!(refused.contains("permanently removed"), "{refused}");
     let fresh = u64::from(gone) << 32 | 2;
     cluster.host(gone).create_group(GROUP, fresh, &[]).unwrap().unwrap();
     cluster.node(gone).applied.clear();
@@ -151,7 +151,7 @@ fn a_joint_change_is_over_without_waiting_for_a_heartbeat() {
 }
 
 #[test]
-fn a_joint_change_leaves_by_itself_even_across_a_change_of_leader() {
+fn joint_change_completes_across_a_leader_change() {
     let mut cluster = Cluster::new(5, &[1, 2, 3], |_| ());
     let leader = cluster.elect();
     for node in [4, 5] {
@@ -220,7 +220,7 @@ fn frames_from_a_broken_or_foreign_peer_change_nothing() {
 }
 
 #[test]
-fn a_group_may_be_removed_and_created_again_before_the_next_round() {
+fn group_can_be_recreated_within_one_round() {
     let disk = SimDisk::new(1);
     let mut host = lone(&disk, &[]);
     put(&mut host, GROUP, 1, b"old life").unwrap();

@@ -118,7 +118,7 @@ fn the_hosts_thread_is_woken_to_sync_a_new_term() {
 }
 
 #[test]
-fn an_entry_that_is_committed_inline_wakes_the_application_after_the_delay() {
+fn inline_commit_wakes_the_application_after_the_delay() {
     let follower = Follower::asleep();
     follower.runner.mailbox.poll().unwrap();
     let wakes = follower.runner.mailbox.wakes.get();

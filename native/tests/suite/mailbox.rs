@@ -30,7 +30,7 @@ fn proposed(request: u64) -> Out {
 }
 
 #[test]
-fn whoever_waits_for_its_entry_gets_it_and_nobody_is_woken() {
+fn waiter_gets_its_entry_without_a_wakeup() {
     let mailbox = Arc::new(mailbox(0));
     for request in 1..200 {
         let other = mailbox.clone();
@@ -40,12 +40,12 @@ fn whoever_waits_for_its_entry_gets_it_and_nobody_is_woken() {
         host.join().unwrap();
         assert!(mailbox.poll().unwrap().is_empty());
     }
-    // An entry that came before somebody waited has woken the application.
+    // An entry that came before the wait began has woken the application.
     assert!(mailbox.wakes.get() < 199, "woken {} times", mailbox.wakes.get());
 }
 
 #[test]
-fn an_entry_that_comes_late_or_with_other_news_is_left_for_the_next_poll() {
+fn late_or_accompanied_entry_is_left_for_poll() {
     let mailbox = mailbox(0);
     assert_eq!(mailbox.take_lone_entry(Duration::from_millis(1)), None);
     mailbox.publish(&mut proposed(1));
@@ -66,7 +66,7 @@ fn an_entry_that_comes_late_or_with_other_news_is_left_for_the_next_poll() {
 }
 
 #[test]
-fn news_that_come_while_somebody_waits_for_an_entry_wake_the_application_after_all() {
+fn other_output_wakes_the_application_during_a_wait() {
     let mailbox = Arc::new(mailbox(0));
     let other = mailbox.clone();
     let host = std::thread::spawn(move || {
@@ -118,7 +118,7 @@ fn propose(cluster: &mut Cluster, leader: u32, request: u64) {
 }
 
 #[test]
-fn what_a_follower_applies_waits_and_what_the_leader_applies_does_not() {
+fn only_follower_applies_are_delayed() {
     let (mut cluster, leader) = trio();
     let follower = others(leader)[0];
     for (node, wakes) in [(leader, 1), (follower, 0)] {
@@ -136,7 +136,7 @@ fn what_a_follower_applies_waits_and_what_the_leader_applies_does_not() {
 }
 
 #[test]
-fn who_waits_for_the_next_entry_gets_it_at_once_and_later_ones_are_delayed() {
+fn awaited_entry_skips_the_delay_once() {
     let (mut cluster, leader) = trio();
     let follower = others(leader)[0];
     let mailbox = mailbox(NEVER_MS);
@@ -164,7 +164,7 @@ fn write(cluster: &mut Cluster, leader: u32, request: u64, applied: u64) {
 }
 
 #[test]
-fn who_writes_is_answered_by_the_host_before_the_leader_applies_it() {
+fn host_answers_a_write_before_it_is_applied() {
     let (mut cluster, leader) = trio();
     let mailbox = mailbox(NEVER_MS);
     let links = Arc::new(Taking::default());
@@ -174,8 +174,8 @@ fn who_writes_is_answered_by_the_host_before_the_leader_applies_it() {
     settle_through(&mut cluster, leader, &mailbox);
     let answers = std::mem::take(&mut *links.answers.lock().unwrap());
     assert_eq!(answers.iter().map(|answer| answer.link).collect::<Vec<_>>(), vec![5]);
-    assert_eq!(mailbox.wakes.get(), 0, "nobody waits for the leader to apply it");
-    // Somebody is about to read there.
+    assert_eq!(mailbox.wakes.get(), 0, "no caller waits for the leader to apply it");
+    // A read is about to start.
     assert!(mailbox.release(GROUP));
     let applied = mailbox.poll().unwrap().applies;
     assert!(!mailbox.release(GROUP));
@@ -188,14 +188,14 @@ fn who_writes_is_answered_by_the_host_before_the_leader_applies_it() {
     assert!(links.answers.lock().unwrap().is_empty());
     let applied = mailbox.poll().unwrap().applies;
     assert!(applied.len() == 2 && applied.iter().all(|one| matches!(one.payload, Payload::Normal(_))));
-    // It goes on once the proposer has, and a change of leaders ends it again.
+    // It continues once the proposer has, and a change of leaders ends it again.
     write(&mut cluster, leader, 10, last + 2);
     settle_through(&mut cluster, leader, &mailbox);
     assert_eq!(std::mem::take(&mut *links.answers.lock().unwrap()).len(), 1);
 }
 
 #[test]
-fn gets_are_for_the_application_once_a_quorum_has_said_who_leads() {
+fn gets_are_released_once_a_quorum_confirms_the_leader() {
     let (mut cluster, leader) = trio();
     let mailbox = mailbox(NEVER_MS);
     let links = Arc::new(Taking::default());
@@ -203,17 +203,17 @@ fn gets_are_for_the_application_once_a_quorum_has_said_who_leads() {
     let read = |cluster: &mut Cluster, node: u32, link: u64| {
         cluster.host(node).read_direct(vec![FastPathGets::new(GROUP, link)]);
     };
-    let told = || std::mem::take(&mut *links.answers.lock().unwrap());
+    let take_answers = || std::mem::take(&mut *links.answers.lock().unwrap());
     let last = cluster.host(leader).status(None)[0].last_index;
     read(&mut cluster, leader, 5);
     settle_but(&mut cluster, leader, &mailbox, |kind| kind == MessageType::MsgHeartbeatResponse);
-    assert!(told().is_empty(), "another one may lead by now");
+    assert!(take_answers().is_empty(), "another one may lead by now");
     read(&mut cluster, leader, 6);
     for _ in 0..3 {
         cluster.host(leader).tick();
         settle_through(&mut cluster, leader, &mailbox);
     }
-    let answers = told();
+    let answers = take_answers();
     assert_eq!(answers.iter().map(|answer| answer.link).collect::<Vec<_>>(), vec![5, 6]);
     assert!(answers.iter().all(|answer| answer.frame.ends_with(&[0x10, last as u8])), "the index");
     // The host cannot answer these gets, so the application gets them.
@@ -221,19 +221,19 @@ fn gets_are_for_the_application_once_a_quorum_has_said_who_leads() {
     settle_but(&mut cluster, leader, &mailbox, |kind| kind == MessageType::MsgHeartbeatResponse);
     (0..100).for_each(|_| cluster.host(leader).tick());
     settle_but(&mut cluster, leader, &mailbox, |_| true);
-    let answers = told();
+    let answers = take_answers();
     assert_eq!((answers.len(), answers[0].link, answers[0].frame.len()), (1, 7, 0));
     let follower = others(leader)[0];
     read(&mut cluster, follower, 8);
     settle_through(&mut cluster, follower, &mailbox);
     assert_eq!(
-        told().iter().map(|answer| (answer.link, answer.frame.len())).collect::<Vec<_>>(),
+        take_answers().iter().map(|answer| (answer.link, answer.frame.len())).collect::<Vec<_>>(),
         vec![(8, 0)]
     );
 }
 
 #[test]
-fn a_followers_applies_that_a_read_waits_for_are_told_and_so_is_what_waited_before_them() {
+fn follower_read_releases_delayed_entries() {
     let (mut cluster, leader) = trio();
     let follower = others(leader)[0];
     let mailbox = mailbox(NEVER_MS);
@@ -249,7 +249,7 @@ fn a_followers_applies_that_a_read_waits_for_are_told_and_so_is_what_waited_befo
     assert_eq!((mailbox.wakes.get(), answered.applies.len(), answered.reads.len()), (1, 1, 1));
     let (_, _, index) = answered.reads[0];
     assert_eq!(index, answered.applies[0].index + 1);
-    // Now it arrives: somebody waits for it.
+    // Now it arrives: a read waits for it.
     for _ in 0..3 {
         cluster.host(leader).tick();
         settle_through(&mut cluster, follower, &mailbox);
@@ -258,11 +258,11 @@ fn a_followers_applies_that_a_read_waits_for_are_told_and_so_is_what_waited_befo
     assert_eq!((mailbox.wakes.get(), applied.len(), applied[0].index), (2, 1, index));
     propose(&mut cluster, leader, 9);
     settle_through(&mut cluster, follower, &mailbox);
-    assert_eq!(mailbox.wakes.get(), 2, "nobody waits for the next one");
+    assert_eq!(mailbox.wakes.get(), 2, "no caller waits for the next one");
 }
 
 #[test]
-fn applies_that_wait_are_told_when_they_are_many_and_when_it_is_time() {
+fn delayed_entries_are_released_by_count_or_time() {
     let (mut cluster, leader) = trio();
     let follower = others(leader)[0];
     let many = mailbox(NEVER_MS);
@@ -297,7 +297,7 @@ fn polled(mailbox: &Mailbox) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn what_is_waited_for_takes_along_what_waits_of_its_own_group_in_order_and_nothing_of_others() {
+fn awaited_entry_releases_only_its_own_group_in_order() {
     let mailbox = mailbox(NEVER_MS);
     publish(&mailbox, |out| {
         for (group, index) in [(1, 5), (2, 8), (1, 6)] {
@@ -317,14 +317,14 @@ fn what_is_waited_for_takes_along_what_waits_of_its_own_group_in_order_and_nothi
     assert_eq!(
         (mailbox.wakes.get(), polled(&mailbox)),
         (2, vec![]),
-        "what is said of no group takes nothing along"
+        "an event without a group releases nothing"
     );
     publish(&mailbox, |out| out.reads.push((2, 99, 9)));
     assert_eq!((mailbox.wakes.get(), polled(&mailbox)), (3, vec![(2, 8), (2, 9), (2, 10)]));
 }
 
 #[test]
-fn everything_said_of_a_group_takes_along_what_waits_of_it() {
+fn any_output_of_a_group_releases_its_delayed_entries() {
     let say: [fn(&mut Out); 5] = [
         |out| out.event(4, "anything", 0, ""),
         |out| out.drop_one(4, 9, Reason::Lost, 0),
@@ -341,7 +341,7 @@ fn everything_said_of_a_group_takes_along_what_waits_of_it() {
 }
 
 #[test]
-fn what_waits_counts_as_backlog_and_leaves_with_the_last_words() {
+fn delayed_entries_count_as_backlog_and_flush_on_stop() {
     let mailbox = mailbox(NEVER_MS);
     publish(&mailbox, |out| out.apply(entry(1, 5, 0)));
     assert_eq!(mailbox.backlog_bytes(), entry(1, 5, 0).bytes());
@@ -351,15 +351,15 @@ fn what_waits_counts_as_backlog_and_leaves_with_the_last_words() {
 }
 
 /// The kinds of messages that `node` sends until there are none. All are delivered.
-fn kinds_said(cluster: &mut Cluster, node: u32) -> Vec<MessageType> {
-    let mut said = Vec::new();
+fn sent_kinds(cluster: &mut Cluster, node: u32) -> Vec<MessageType> {
+    let mut sent = Vec::new();
     loop {
         let mut frames = Vec::new();
         for each in 1..=3 {
             cluster.host(each).drive(&mut |_| ()).unwrap();
             for (to, frame) in std::mem::take(cluster.host(each).out()).messages.take() {
                 if each == node {
-                    said.extend(
+                    sent.extend(
                         decode(&frame.clone().into(), to)
                             .unwrap()
                             .messages
@@ -371,7 +371,7 @@ fn kinds_said(cluster: &mut Cluster, node: u32) -> Vec<MessageType> {
             }
         }
         if frames.is_empty() {
-            return said;
+            return sent;
         }
         for (to, frame) in frames {
             cluster.host(to).step(&frame.into());
@@ -380,15 +380,15 @@ fn kinds_said(cluster: &mut Cluster, node: u32) -> Vec<MessageType> {
 }
 
 #[test]
-fn the_news_of_a_commit_rides_with_the_next_entries_or_is_told_in_time() {
+fn commit_index_is_piggybacked_or_sent_on_time() {
     let (mut cluster, leader) = trio_with(|options| options.apply_delay_ms = 5);
     let committed = |cluster: &mut Cluster, node: u32| cluster.host(node).status(None)[0].committed;
-    kinds_said(&mut cluster, leader);
+    sent_kinds(&mut cluster, leader);
     let before = committed(&mut cluster, leader);
     for request in 1..=3 {
         propose(&mut cluster, leader, request);
         assert_eq!(
-            kinds_said(&mut cluster, leader),
+            sent_kinds(&mut cluster, leader),
             vec![MessageType::MsgAppend; 2],
             "entries, and nothing after"
         );
@@ -408,21 +408,21 @@ fn the_news_of_a_commit_rides_with_the_next_entries_or_is_told_in_time() {
     assert_eq!(cluster.host(leader).commits_due_at(), Some(due), "the first news sets the time");
     cluster.host(leader).send_commits_if_due(due - Duration::from_micros(1));
     cluster.host(leader).tick();
-    assert_eq!(kinds_said(&mut cluster, leader), vec![], "it is not time");
+    assert_eq!(sent_kinds(&mut cluster, leader), vec![], "it is not time");
     cluster.host(leader).send_commits_if_due(due);
-    assert_eq!(kinds_said(&mut cluster, leader), vec![MessageType::MsgAppend; 2]);
+    assert_eq!(sent_kinds(&mut cluster, leader), vec![MessageType::MsgAppend; 2]);
     for follower in others(leader) {
         assert_eq!(committed(&mut cluster, follower), before + 3);
     }
     cluster.host(leader).delay_commits(|| due);
     assert_eq!(cluster.host(leader).commits_due_at(), None);
     cluster.host(leader).send_commits_if_due(due);
-    assert_eq!(kinds_said(&mut cluster, leader), vec![], "once is enough");
+    assert_eq!(sent_kinds(&mut cluster, leader), vec![], "once is enough");
 }
 
 #[test]
-fn by_a_clock_that_is_set_by_hand_what_waits_leaves_when_it_is_set_to_its_time() {
-    let clock = Clock::by_hand();
+fn manual_clock_releases_delayed_entries() {
+    let clock = Clock::manual();
     clock.set_us(1_000);
     let mailbox = Mailbox::new(&Options { apply_delay_ms: 5, ..options(1) }, clock).unwrap();
     publish(&mailbox, |out| out.apply(entry(1, 5, 0)));
@@ -456,7 +456,7 @@ impl Links<Answer> for Taking {
 }
 
 #[test]
-fn messages_that_are_carried_wake_nobody_and_the_others_do() {
+fn only_messages_without_a_link_wake_the_application() {
     let mut host = Cluster::new(3, &[1, 2, 3], |_| ());
     let (mailbox, links) = (mailbox(0), Arc::new(Taking::default()));
     mailbox.set_links(Some(links.clone()));
@@ -469,7 +469,7 @@ fn messages_that_are_carried_wake_nobody_and_the_others_do() {
     let carried = std::mem::take(&mut *links.frames.lock().unwrap());
     assert_eq!(carried.iter().map(|(node, _)| *node).collect::<Vec<_>>(), vec![2]);
     assert_eq!(decode(&carried[0].1.clone().into(), 2).unwrap().messages.len(), 1);
-    assert_eq!(mailbox.wakes.get(), 1, "nobody carries what is for the third");
+    assert_eq!(mailbox.wakes.get(), 1, "the third node has no link");
     assert_eq!(mailbox.take_messages_to(3).len(), 1);
     assert!(mailbox.poll().unwrap().is_empty());
     mailbox.publish(&mut Out::default());
@@ -488,13 +488,13 @@ fn leaders_beat_at_the_same_ticks_whenever_they_were_elected() {
         for tick in 1..=12 {
             if tick == elected_at + 1 {
                 cluster.host(1).campaign(GROUP);
-                kinds_said(&mut cluster, 1);
+                sent_kinds(&mut cluster, 1);
                 assert_eq!(cluster.leader(), Some(1));
             }
             for node in 1..=3 {
                 cluster.host(node).tick();
             }
-            if kinds_said(&mut cluster, 1).contains(&MessageType::MsgHeartbeat) {
+            if sent_kinds(&mut cluster, 1).contains(&MessageType::MsgHeartbeat) {
                 beats.push(tick);
             }
         }

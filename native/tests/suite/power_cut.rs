@@ -215,7 +215,7 @@ impl Run {
             0 => Change::Learner(target),
             _ => Change::Voter(target),
         }];
-        // A voter removed for good would need a new id; demoting it keeps the test's ids simple.
+        // A voter permanently removed would need a new id; demoting it keeps the test's ids simple.
         if other != target && self.rng.one_in(2) {
             changes.push(Change::Learner(other));
         }
@@ -341,7 +341,7 @@ fn nothing_acknowledged_is_lost_whatever_happens() {
 }
 
 #[test]
-fn the_same_seed_says_the_same_things_in_the_same_order() {
+fn same_seed_gives_the_same_output() {
     let hash = |seed: u64| {
         let mut run = Run::new(seed);
         let mut sum = 0u64;

@@ -1,4 +1,4 @@
-//! Reading a log that was cut off, damaged, or left by a crash.
+//! Reading a log that was cut off, corrupt, or left by a crash.
 
 use crate::common::*;
 use flotta_native::raft::error::{Fatal, OpenError};
@@ -33,7 +33,7 @@ fn last_after(frames: &[(usize, usize)], cut: usize) -> u64 {
 }
 
 #[test]
-fn a_frame_is_written_up_to_the_end_of_its_page_and_no_further() {
+fn frame_is_padded_to_the_end_of_its_page() {
     let disk = SimDisk::new(1);
     let mut host = lone(&disk, &[]);
     assert!(disk.flip_bit(SEGMENT, 4095) && disk.flip_bit(SEGMENT, 4096));
@@ -43,7 +43,7 @@ fn a_frame_is_written_up_to_the_end_of_its_page_and_no_further() {
 }
 
 #[test]
-fn a_tail_torn_at_any_byte_is_cut_off_and_the_log_goes_on() {
+fn torn_tail_is_truncated_at_any_byte() {
     let (content, frames) = small_log();
     let end = frames.last().unwrap().1;
     for cut in frames[1].0..=end {
@@ -69,7 +69,7 @@ fn a_tail_torn_at_any_byte_is_cut_off_and_the_log_goes_on() {
 }
 
 #[test]
-fn a_damaged_byte_before_the_last_frame_stops_the_start_and_names_the_place() {
+fn corruption_before_the_last_frame_fails_with_its_offset() {
     let (content, frames) = small_log();
     for at in frames[0].0..frames[2].1 {
         let mut bad = content.clone();
@@ -87,7 +87,7 @@ fn a_damaged_byte_before_the_last_frame_stops_the_start_and_names_the_place() {
 }
 
 #[test]
-fn damage_to_the_last_frame_cannot_be_told_from_a_torn_write() {
+fn corrupt_last_frame_is_treated_as_torn() {
     let (mut content, frames) = small_log();
     content[frames[3].0 + 20] ^= 1;
     let (_, host) = reopen(content).unwrap();
@@ -95,7 +95,7 @@ fn damage_to_the_last_frame_cannot_be_told_from_a_torn_write() {
 }
 
 #[test]
-fn a_log_of_zeros_of_any_length_after_its_frames_is_an_end() {
+fn trailing_zeros_end_the_log() {
     let (content, frames) = small_log();
     let end = frames.last().unwrap().1;
     for zeros in (0..200).chain([511, 512, 513, 4096]) {
@@ -133,7 +133,7 @@ fn a_missing_or_headless_segment_is_corruption() {
         match open(&left, options(1), &[]) {
             Err(OpenError::Corruption(text)) => assert!(text.contains("raft/"), "{text}"),
             Ok(host) if at + 1 == names.len() => {
-                // Without its last segment the log is a shorter one: only `applied` can tell.
+                // Without its last segment the log is a shorter one: only `applied` reveals that.
                 drop(host);
                 assert!(matches!(open(&left, options(1), &[(GROUP, 62)]), Err(OpenError::Invalid(_))));
             }
@@ -147,7 +147,7 @@ fn a_missing_or_headless_segment_is_corruption() {
 }
 
 #[test]
-fn damage_at_the_end_of_a_full_segment_is_corruption_too() {
+fn corruption_at_the_end_of_a_full_segment_is_detected() {
     let (disk, _) = many_segments();
     let first = disk.content(SEGMENT).unwrap();
     let end = first.iter().rposition(|byte| *byte != 0).unwrap();
@@ -177,7 +177,7 @@ fn a_prepared_but_unused_segment_is_no_hole() {
 }
 
 #[test]
-fn a_failed_sync_or_a_full_disk_ends_the_host_and_loses_nothing_acknowledged() {
+fn disk_errors_stop_the_host_and_lose_nothing_acknowledged() {
     for full in [false, true] {
         let disk = SimDisk::new(5);
         let mut host = lone(&disk, &[]);
@@ -253,7 +253,7 @@ fn nothing_is_ever_written_without_being_synced() {
     assert_eq!(host.log_stats().syncs, before, "a commit index alone needs no sync");
     host.close().unwrap();
     drop(host);
-    // An orderly end saves the commit index as well: it needs nobody else to be known again.
+    // An orderly end saves the commit index as well: recovering it needs no peer.
     let host = open(&disk, options(1), &[(GROUP, 50)]).unwrap();
     assert_eq!(only(&host).committed, 52);
 }
@@ -269,7 +269,7 @@ fn killed_before_its_sync(payload_bytes: usize) -> SimDisk {
 }
 
 #[test]
-fn what_a_killed_process_left_in_the_page_cache_is_durable_once_it_was_read() {
+fn recovery_syncs_what_it_read_from_the_page_cache() {
     // Also where the segment is so full that the next life begins in a new one.
     let mut rotated = 0;
     for payload_bytes in [20].into_iter().chain((15_900..16_300).step_by(8)) {

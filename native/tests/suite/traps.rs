@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 #[test]
-fn trap_1_and_2_a_panic_ends_the_host_with_its_reason_and_nobody_hangs() {
+fn trap_1_and_2_panic_stops_the_host_without_hanging_callers() {
     let disk = SimDisk::new(1);
     let host = lone(&disk, &[]);
     let runner = Runner::new(host, Clock::System).unwrap();
@@ -27,7 +27,7 @@ fn trap_1_and_2_a_panic_ends_the_host_with_its_reason_and_nobody_hangs() {
 }
 
 #[test]
-fn trap_1_a_log_without_acknowledged_entries_ends_the_host_with_a_sentence() {
+fn trap_1_missing_acknowledged_entries_stop_the_host() {
     let (mut cluster, leader) = trio();
     let follower = others(leader)[0];
     let mut heartbeat = message(MessageType::MsgHeartbeat, replica(leader), replica(follower), 2);
@@ -81,7 +81,7 @@ fn trap_5_proposals_are_not_forwarded_and_forwarded_ones_are_refused() {
 }
 
 #[test]
-fn trap_6_a_second_pending_membership_change_is_refused_aloud() {
+fn trap_6_second_pending_membership_change_is_refused() {
     let (mut cluster, leader) = trio();
     cluster.host(leader).change_membership(GROUP, 1, &[Change::Learner(replica(4))]);
     cluster.host(leader).change_membership(GROUP, 2, &[Change::Learner(replica(5))]);
@@ -151,7 +151,7 @@ fn trap_9_a_leader_cannot_remove_or_demote_itself() {
 }
 
 #[test]
-fn trap_10_a_read_before_the_terms_first_commit_or_without_a_leader_is_dropped_aloud() {
+fn trap_10_premature_reads_are_reported_as_dropped() {
     let (mut cluster, leader) = trio();
     cluster.put(leader, 1, b"x");
     let index = cluster.status(leader).committed;
@@ -159,7 +159,7 @@ fn trap_10_a_read_before_the_terms_first_commit_or_without_a_leader_is_dropped_a
     cluster.host(follower).read_index(vec![(GROUP, 50), (GROUP, 51)]);
     cluster.settle();
     assert_eq!(cluster.node(follower).reads, vec![(GROUP, 50, index), (GROUP, 51, index)]);
-    // A new leader whose first entry nobody has acknowledged.
+    // A new leader whose first entry no follower has acknowledged.
     cluster.cut = vec![(leader, follower), (follower, leader), (leader, third), (third, leader)];
     cluster.host(leader).read_index(vec![(GROUP, 60)]);
     cluster.tick(40);
@@ -232,7 +232,7 @@ fn trap_11_the_commit_index_after_a_restart_is_at_least_what_was_applied() {
 }
 
 #[test]
-fn trap_12_the_term_of_the_truncated_index_answers_and_a_first_write_is_index_3() {
+fn trap_12_truncated_index_keeps_its_term() {
     let disk = SimDisk::new(1);
     let mut host = lone(&disk, &[]);
     put(&mut host, GROUP, 1, b"first").unwrap();
@@ -245,7 +245,7 @@ fn trap_12_the_term_of_the_truncated_index_answers_and_a_first_write_is_index_3(
 }
 
 #[test]
-fn trap_13_nothing_of_a_follower_leaves_before_it_is_durable() {
+fn trap_13_follower_sends_only_after_sync() {
     let (mut cluster, leader) = trio();
     let follower = others(leader)[0];
     cluster.host(leader).propose(vec![(GROUP, 1, "x".into(), None)]);
@@ -260,7 +260,7 @@ fn trap_13_nothing_of_a_follower_leaves_before_it_is_durable() {
 }
 
 #[test]
-fn trap_13_a_leaders_appends_leave_before_its_own_sync_but_its_commit_waits_for_a_quorum() {
+fn trap_13_leader_sends_before_sync_but_commits_on_quorum() {
     let (mut cluster, leader) = trio();
     cluster.host(leader).propose(vec![(GROUP, 1, "x".into(), None)]);
     cluster.node(leader).disk.fail_sync_after(0);
@@ -270,7 +270,7 @@ fn trap_13_a_leaders_appends_leave_before_its_own_sync_but_its_commit_waits_for_
 }
 
 #[test]
-fn trap_14_and_15_compaction_rides_along_and_segments_go_only_after_it_is_durable() {
+fn trap_14_and_15_segments_outlive_unsynced_compaction() {
     let disk = SimDisk::new(1);
     let mut host = lone(&disk, &[]);
     for request in 1..=200 {
@@ -286,7 +286,7 @@ fn trap_14_and_15_compaction_rides_along_and_segments_go_only_after_it_is_durabl
 }
 
 #[test]
-fn trap_16_is_held_by_the_recovery_tests_and_a_segment_of_zeros_is_fresh() {
+fn trap_16_zeroed_segment_is_fresh() {
     let disk = SimDisk::new(1);
     let mut content = disk.content("nothing").unwrap_or_default();
     let header = flotta_native::raft::segment::Header { number: 1, salt: 3, capacity: 16 << 10 };

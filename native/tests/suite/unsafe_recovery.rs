@@ -1,5 +1,5 @@
-//! Unsafe recovery: the last replica of a group without a quorum goes on alone under a new id, and the old members can
-//! no longer reach it.
+//! Unsafe recovery: the last replica of a group without a quorum continues alone under a new id, and the old members
+//! can no longer reach it.
 
 use crate::common::*;
 use flotta_native::raft::failpoints;
@@ -57,7 +57,7 @@ fn the_survivor_commits_its_whole_log_and_then_the_payloads() {
 }
 
 #[test]
-fn the_old_voters_come_back_and_stay_among_themselves() {
+fn returning_old_voters_stay_isolated() {
     let mut cluster = bereaved();
     recover(&mut cluster, 0);
     cluster.elect();
@@ -78,7 +78,7 @@ fn the_old_voters_come_back_and_stay_among_themselves() {
 }
 
 #[test]
-fn it_takes_new_members() {
+fn survivor_accepts_new_members() {
     let mut cluster = bereaved();
     recover(&mut cluster, 0);
     cluster.elect();
@@ -95,7 +95,7 @@ fn it_takes_new_members() {
 }
 
 #[test]
-fn a_membership_change_that_it_had_not_applied_is_void() {
+fn unapplied_membership_change_is_void() {
     let mut cluster = bereaved();
     // Node 1 comes back for a moment and gets a change no further than into the log of node 3.
     cluster.start(1).unwrap();
@@ -117,7 +117,7 @@ fn a_membership_change_that_it_had_not_applied_is_void() {
 }
 
 #[test]
-fn a_power_cut_at_any_point_leaves_the_old_replica_or_the_new_one() {
+fn recovery_is_atomic_across_power_cuts() {
     let (mut olds, mut news) = (0, 0);
     for &name in failpoints::ALL {
         for hits in 1..=3 {
@@ -132,7 +132,7 @@ fn a_power_cut_at_any_point_leaves_the_old_replica_or_the_new_one() {
             cluster.start(3).unwrap_or_else(|error| panic!("{name}@{hits}: {error}"));
             let status = cluster.status(3);
             if status.replica == replica(3) {
-                assert!(died, "{name}@{hits}: the new replica was told, and is gone");
+                assert!(died, "{name}@{hits}: the new replica was reported, and is gone");
                 assert_eq!(status.last_index, last);
                 olds += 1;
                 cluster.host(3).recover_group(GROUP, replica(3), SURVIVOR, 0, Vec::new()).unwrap().unwrap();
@@ -149,7 +149,7 @@ fn a_power_cut_at_any_point_leaves_the_old_replica_or_the_new_one() {
 }
 
 #[test]
-fn what_cannot_be_recovered_is_refused_and_stays_as_it_was() {
+fn refused_recovery_changes_nothing() {
     let mut cluster = bereaved();
     let before = cluster.status(3);
     let host = cluster.host(3);
@@ -174,11 +174,11 @@ fn what_cannot_be_recovered_is_refused_and_stays_as_it_was() {
     recover(&mut cluster, 0);
     let again =
         cluster.host(3).recover_group(GROUP, SURVIVOR, replica(3), 0, Vec::new()).unwrap().unwrap_err();
-    assert!(again.contains("removed for good"), "{again}");
+    assert!(again.contains("permanently removed"), "{again}");
 }
 
 #[test]
-fn a_lone_voter_whose_log_rotated_can_be_recovered_and_found_again() {
+fn lone_voter_recovers_after_log_rotation() {
     let disk = SimDisk::new(5);
     let mut host = lone(&disk, &[]);
     for request in 1..=200u64 {
@@ -197,7 +197,7 @@ fn a_lone_voter_whose_log_rotated_can_be_recovered_and_found_again() {
 }
 
 #[test]
-fn a_snapshot_that_the_state_machine_may_lack_is_not_forgotten() {
+fn pending_snapshot_is_not_forgotten() {
     let mut cluster = bereaved();
     cluster.start(1).unwrap();
     let leader = cluster.elect();

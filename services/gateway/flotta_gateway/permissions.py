@@ -1,8 +1,8 @@
 """Checks the rights of a request, and the limits of its credential.
 
 The dispatcher checks the calls that it sends: the rights before each attempt, since they may change while a request
-waits, and the limits once. The native router answers simple requests by itself where rights are known and limits are not
-set (`fast_path_requests.py`). Faces and watches check all other requests.
+waits, and the limits once. The native router answers simple requests by itself where rights are known and limits are
+not set (`fast_path_requests.py`). Faces and watches check all other requests.
 
 Each gateway counts for itself. A request that exceeds a limit is let in. Later ones that use the same limit are refused
 until that is made up for.

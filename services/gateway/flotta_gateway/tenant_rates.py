@@ -4,8 +4,8 @@ Clients name their tenant and principal themselves, and nothing checks these nam
 honest clients, but are no defence against malicious ones.
 
 The native router counts the requests that it sends to storage nodes. It may leave some of them to Python later. Python
-does not count these again. The router keeps the rates as well (`native/src/fast_path/rates.rs`), so that each caller has
-one rate for both. Watches, and requests that open a snapshot, count for no rate.
+does not count these again. The router keeps the rates as well (`native/src/fast_path/rates.rs`), so that each caller
+has one rate for both. Watches, and requests that open a snapshot, count for no rate.
 
 Invariants: a bounded number of names has counts and rates of its own, and all others share theirs; all requests without
 names share the rate of one tenant without a name, so that leaving names out gains nothing.

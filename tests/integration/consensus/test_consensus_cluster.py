@@ -160,7 +160,7 @@ async def test_snapshots_learners_joint_changes_and_tombstones(cluster: Cluster)
     await leaving.stop()
     await leaving.start()
     machine = leaving.new_machine(first_voters=[replica(leaving.node_num)])
-    with pytest.raises(ValueError, match="was removed for good"):
+    with pytest.raises(ValueError, match="was permanently removed"):
         await leaving.host.create_group(GROUP, replica(leaving.node_num), [replica(leaving.node_num)], machine)
     machine.destroy()
     # The same node may come back as another replica.

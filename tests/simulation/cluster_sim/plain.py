@@ -119,7 +119,9 @@ class PlainWay:
         future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         self._calls[call.call] = (service, call, future)
         shown = authorization_of(metadata)
-        if self.router.offer(call.call, number, message, shown=shown, remaining_ms=remaining_ms, now_us=self.now_us()):
+        if self.router.offer(
+            call.call, number, message, authorization=shown, remaining_ms=remaining_ms, now_us=self.now_us()
+        ):
             self.soon()
         else:
             service.take([call], self)

@@ -244,11 +244,11 @@ async def test_the_same_commits_come_to_the_same_both_ways(cluster: Cluster) -> 
 def test_a_commit_needs_the_permission_to_write(cluster: Cluster) -> None:
     routed = Routed(cluster.current)
     message = txn_pb2.CommitRequest(txn=txn_pb2.Txn(success=[txn_pb2.Step(put=txn_pb2.PutStep(key=b"k"))]))
-    routed.router.allow_everybody(False)
+    routed.router.allow_all(False)
     routed.router.allow("token", "default", writes=False, now_us=0)
-    assert not routed.offer(1, COMMIT, message, shown="token")
+    assert not routed.offer(1, COMMIT, message, authorization="token")
     routed.router.allow("token", "default", writes=True, now_us=0)
-    assert routed.offer(2, COMMIT, message, shown="token")
+    assert routed.offer(2, COMMIT, message, authorization="token")
 
 
 async def given_back(cluster: Cluster, message: Message, attempt: NativeAttempt, method: int = PUT) -> Replies:
@@ -354,15 +354,15 @@ def test_only_tables_that_clients_may_name_are_known(cluster: Cluster) -> None:
 def test_rights_are_learnt_and_forgotten(cluster: Cluster) -> None:
     routed = Routed(cluster.current)
     router, message = routed.router, gw.PutRequest(key=b"k")
-    router.allow_everybody(False)
+    router.allow_all(False)
     assert not routed.offer(1, PUT, message)
     router.allow("Bearer a", "default", writes=True, now_us=0)
-    assert not routed.offer(2, PUT, message) and not routed.offer(2, PUT, message, shown="Bearer b")
-    assert routed.offer(3, PUT, message, shown="Bearer a")
-    assert not routed.offer(4, GET, gw.GetRequest(key=b"k"), shown="Bearer a")
-    assert not routed.offer(5, PUT, message, shown="Bearer a", now_us=SECOND_US)
-    router.allow_everybody(False)
-    assert not routed.offer(6, PUT, message, shown="Bearer a")
+    assert not routed.offer(2, PUT, message) and not routed.offer(2, PUT, message, authorization="Bearer b")
+    assert routed.offer(3, PUT, message, authorization="Bearer a")
+    assert not routed.offer(4, GET, gw.GetRequest(key=b"k"), authorization="Bearer a")
+    assert not routed.offer(5, PUT, message, authorization="Bearer a", now_us=SECOND_US)
+    router.allow_all(False)
+    assert not routed.offer(6, PUT, message, authorization="Bearer a")
 
 
 def test_a_tenant_has_one_rate_whichever_way_its_requests_go(cluster: Cluster) -> None:

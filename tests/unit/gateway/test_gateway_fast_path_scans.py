@@ -35,11 +35,13 @@ class RoutedWorld(ScanWorld):
         for link, address in enumerate(NODES):
             self.router.add_link(link, address)
 
-    def offer(self, call=1, shown=None, remaining_ms=None, **fields):
+    def offer(self, call=1, authorization=None, remaining_ms=None, **fields):
         request, is_named = ScanRequest(**fields), self.table != "default"
         message = kv_tables_pb2.ScanRequest(table=self.table, scan=request) if is_named else request
         data = message.SerializeToString()
-        return self.router.offer(call, int(is_named), data, shown=shown, remaining_ms=remaining_ms, now_us=0)
+        return self.router.offer(
+            call, int(is_named), data, authorization=authorization, remaining_ms=remaining_ms, now_us=0
+        )
 
     def responses(self):
         """Let the shards reply. None for each call that goes to Python."""
@@ -189,12 +191,12 @@ def test_a_silent_node_leaves_python_half_of_the_time():
 
 def test_a_scan_needs_the_permission_to_read_its_table():
     world = RoutedWorld()
-    world.router.allow_everybody(False)
+    world.router.allow_all(False)
     world.router.allow("Bearer writer", "default", writes=True, now_us=0)
     world.router.allow("Bearer other", "orders", writes=False, now_us=0)
     world.router.allow("Bearer reader", "default", writes=False, now_us=0)
-    shown = [None, "Bearer writer", "Bearer other", "Bearer reader"]
-    assert [world.offer(shown=one) for one in shown] == [False, False, False, True]
+    authorization = [None, "Bearer writer", "Bearer other", "Bearer reader"]
+    assert [world.offer(authorization=one) for one in authorization] == [False, False, False, True]
 
 
 def test_python_makes_the_spans_of_traced_scans():
@@ -214,7 +216,7 @@ async def test_the_router_caches_no_permission_of_a_restricted_credential(option
         is_enforced=True, holder=lambda _: holder, anonymous=holder
     )
     world.fast_path.now_us = lambda: 0
-    world.router.allow_everybody(False)
+    world.router.allow_all(False)
     PRESENTED.set("Bearer app")
     assert (await world.page()).count == len(ROWS)
-    assert world.offer(shown="Bearer app") == is_cached
+    assert world.offer(authorization="Bearer app") == is_cached

@@ -26,7 +26,7 @@ class Gateway:
         self.router.send_by(self.pair.client.hub)
         self.server = native.RpcServer([(BATCH, False), (OTHER, False)], fast_path=self.router)
         self.channel = grpc.insecure_channel(f"127.0.0.1:{self.server.start('127.0.0.1:0')}")
-        self.router.allow_everybody(True)
+        self.router.allow_all(True)
         self.router.set_table("default", False, [(b"\x1a\x01s", "node:1", ["node:1"], 1, 1)], [0])
         self.router.add_link(self.pair.link, "node:1")
         self.begun: list[grpc.Future] = []  # one that nobody has is cancelled

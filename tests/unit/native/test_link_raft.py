@@ -110,7 +110,7 @@ def test_clocks_are_told_with_frames(trio: Members) -> None:
 def test_peers_are_told_another_clock_than_the_systems(trio: Members) -> None:
     leader = trio.settle()
     told = next(member for member in trio.up.values() if member is not leader)
-    told.hub.tell_clock(5_000_000)
+    told.hub.set_clock_offset(5_000_000)
 
     def heard_ahead_ms() -> int:
         clocks = {node: (clock_ms, heard_ms) for node, clock_ms, heard_ms in leader.hub.peer_clocks()}

@@ -173,7 +173,7 @@ def test_a_removed_replica_leaves_a_tombstone() -> None:
     cluster.start(gone)
     host = cluster.host(gone)
     assert (host.groups(), host.tombstones()) == ([], {GROUP: [replica(gone)]})
-    with pytest.raises(ValueError, match="removed for good"):
+    with pytest.raises(ValueError, match="permanently removed"):
         host.create_group(GROUP, replica(gone), [])
 
 

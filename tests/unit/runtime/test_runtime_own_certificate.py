@@ -78,7 +78,7 @@ def test_what_is_not_valid_yet_is_checked_as_of_its_first_day(digest: hashes.Has
     signer, own = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
     ca = signed("ca", signer, signer, hashes.SHA256(), AUTHORITY)
     cert = signed("own", own, signer, digest, HOST, begins=3)
-    assert flotta_native.chain_objection(cert, ca).partition(";")[0] == reason
+    assert flotta_native.chain_problem(cert, ca).partition(";")[0] == reason
 
 
 def test_dates_and_authorities_of_others_are_no_reason(tmp_path: Path) -> None:

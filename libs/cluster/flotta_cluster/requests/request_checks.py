@@ -1,6 +1,6 @@
 """Checks the sizes and options of requests before storage nodes get them. An error names the field, and the limit if
-there is one. Most simple requests do not pass here: `node_requests.py` and `native/src/fast_path/request.rs` check them.
-Pure."""
+there is one. Most simple requests do not pass here: `node_requests.py` and `native/src/fast_path/request.rs` check
+them. Pure."""
 
 from __future__ import annotations
 

@@ -174,7 +174,7 @@ class PeerLinks:
                 self._process.send_packet(found.end, frame)
         return ()
 
-    def tell_clock(self, ahead_ms: int) -> None:
+    def set_clock_offset(self, ahead_ms: int) -> None:
         """Nothing to do: each simulated frame carries its sender's clock."""
 
     def peer_clocks(self) -> Sequence[tuple[int, int, int]]:

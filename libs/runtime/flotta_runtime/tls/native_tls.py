@@ -52,7 +52,7 @@ def linked_tls(tls: Tls | None) -> flotta_native.ClientTls | None:
     def check(content: TlsContent) -> None:
         reason = _link_objection(content.cert, clients_are_asked=bool(content.client_ca))
         if not reason and content.ca:
-            reason = flotta_native.chain_objection(content.cert, content.ca)
+            reason = flotta_native.chain_problem(content.cert, content.ca)
             if reason and not _is_signed_by_one_of(content.cert, content.ca):
                 reason = ""  # its peers may trust another CA
         if reason:

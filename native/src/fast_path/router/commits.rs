@@ -5,7 +5,7 @@
 use super::{Arrival, Done, Router};
 use crate::fast_path::commit_attempt::{success, Attempt, Outcome};
 use crate::fast_path::commit_request::CommitRequest;
-use crate::fast_path::job::{self, CallAttempts, Fate, Job, Part};
+use crate::fast_path::job::{self, CallAttempts, Delivery, Job, Part};
 use crate::fast_path::request::{Kind, Request};
 use bytes::Bytes;
 
@@ -25,15 +25,17 @@ impl<T> Router<T> {
     pub(super) fn begin_commit(&mut self, arrival: &Arrival<'_>, now_us: u64) -> Option<Job<T>> {
         let request = CommitRequest::read(arrival.message, self.bounds.requests)?;
         let (divided, bytes) = (request.divide(&self.tables)?, arrival.message.len());
-        let is_allowed =
-            request.tables.iter().all(|(name, _)| self.rights.has(arrival.shown, name, Kind::Txn, now_us));
-        let has_room = divided.0.iter().all(|part| {
+        let is_allowed = request
+            .tables
+            .iter()
+            .all(|(name, _)| self.permissions.has(arrival.authorization, name, Kind::Txn, now_us));
+        let has_capacity = divided.0.iter().all(|part| {
             let link =
                 self.links.choose(&Request::default(), &part.route).and_then(|link| self.links.get(link));
-            link.is_some_and(|link| self.bounds.link_has_room(link, divided.0.len(), bytes))
+            link.is_some_and(|link| self.bounds.link_has_capacity(link, divided.0.len(), bytes))
         });
         divided.0.iter().all(|part| !self.is_suspect(part.route.group)).then_some(())?;
-        let deadline_us = now_us + self.allowed_us(arrival, bytes).filter(|_| is_allowed && has_room)?;
+        let deadline_us = now_us + self.allowed_us(arrival, bytes).filter(|_| is_allowed && has_capacity)?;
         let home = self.homes.get_mut(&divided.0.first()?.route.group)?;
         let attempt = Attempt::new(&request, divided, home, self.map_version)?;
         self.rates.admit_all(attempt.caller(), 1, now_us).then_some(())?;
@@ -48,11 +50,11 @@ impl<T> Router<T> {
         let Some(mut job) = self.jobs.remove(&call) else { return };
         let Some(mut commit) = job.commit.take() else { return };
         while job.left == 0 {
-            let fates: Vec<Fate> = job.parts.drain(..).filter_map(|part| part.fate).collect();
+            let deliveries: Vec<Delivery> = job.parts.drain(..).filter_map(|part| part.delivery).collect();
             let (stage, may_decide) =
                 (commit.attempt.stage, job.held.is_some() && now_us < commit.deadline_us);
-            self.counts.answered[stage as usize][0] += fates.iter().filter_map(success).count() as u64;
-            let outcome = commit.attempt.advance(&fates, may_decide);
+            self.counts.answered[stage as usize][0] += deliveries.iter().filter_map(success).count() as u64;
+            let outcome = commit.attempt.advance(&deliveries, may_decide);
             let is_retry = outcome.is_none() && stage == commit.attempt.stage;
             if let Some(outcome) = outcome {
                 commit.deadline_us = now_us + FINISH_US;
@@ -62,7 +64,7 @@ impl<T> Router<T> {
                 self.bytes -= commit.bytes;
                 return;
             }
-            if is_retry && !fates.is_empty() {
+            if is_retry && !deliveries.is_empty() {
                 job.until_us = now_us + BACKOFF_US;
                 break;
             }
@@ -92,9 +94,10 @@ impl<T> Router<T> {
                 self.links.put(link, &request, &route, number, time_us.div_ceil(1_000));
                 job.left += 1;
             }
-            let fate = link.is_none().then(|| Fate::NotSent("no link leads to the shard's leader".into()));
+            let delivery =
+                link.is_none().then(|| Delivery::NotSent("no link leads to the shard's leader".into()));
             let (link, bytes, address) = (link.unwrap_or(0), request.bytes(), route.leader.clone());
-            job.parts.push(Part { kind, key: Bytes::new(), bytes, link, address, route, number, fate });
+            job.parts.push(Part { kind, key: Bytes::new(), bytes, link, address, route, number, delivery });
         }
     }
 
@@ -114,7 +117,7 @@ impl<T> Router<T> {
                     place: 0,
                     address: "".into(),
                     shard_count: 0,
-                    fate: Fate::Replied(reply.into()),
+                    delivery: Delivery::Replied(reply.into()),
                 }]
             }
         };

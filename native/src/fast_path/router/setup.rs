@@ -8,7 +8,7 @@ use super::super::request::Method;
 use super::super::routes::Table;
 use super::{Bounds, Router};
 use crate::fast_path::commit_attempt::Home;
-use crate::fast_path::permissions::Rights;
+use crate::fast_path::permissions::Permissions;
 use std::collections::{HashMap, HashSet};
 
 const HOMES_MAX: usize = 10_000;
@@ -21,7 +21,7 @@ impl<T> Router<T> {
             bounds,
             methods: Vec::new(),
             times: Vec::new(),
-            rights: Rights::default(),
+            permissions: Permissions::default(),
             pages: Pages::default(),
             tables: HashMap::new(),
             map_version: 0,

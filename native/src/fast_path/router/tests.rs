@@ -25,7 +25,7 @@ fn router() -> Router<&'static str> {
     });
     let paths = ["/kvdb.gateway.KvGateway/Get", "/kvdb.gateway.KvGateway/Put", "/flotta.kv.v1.Kv/Batch"];
     router.serve(paths.into_iter());
-    router.rights.everybody = true;
+    router.permissions.allows_all = true;
     let route = |leader: &str| {
         let replicas = vec!["b:1".into(), "a:1".into()];
         Arc::new(Route {
@@ -49,7 +49,7 @@ fn put(key: &[u8]) -> Bytes {
 }
 
 fn offer(router: &mut Router<&'static str>, call: u64, method: usize, message: &Bytes, now_us: u64) -> bool {
-    let arrival = Arrival { call, method, message, shown: None, remaining_us: None };
+    let arrival = Arrival { call, method, message, authorization: None, remaining_us: None };
     router.offer(&arrival, "held", now_us).is_ok()
 }
 
@@ -86,7 +86,7 @@ fn requests_go_to_their_leaders_and_are_answered() {
 }
 
 #[test]
-fn writes_of_a_mirror_are_pythons_and_its_reads_are_not() {
+fn mirror_writes_fall_back_but_reads_do_not() {
     let mut router = router();
     let item = |kind: u64, key: &[u8]| message(&[(kind, &message(&[(2, key)]))]);
     let batch = |items: &[Vec<u8>]| -> Bytes {
@@ -116,7 +116,7 @@ fn replies_to_python_pass() {
     let mixed = [reply(2, 1), reply(1, 1), b"\x10\x01".to_vec()].concat();
     assert_eq!(router.replied(7, mixed.into(), 0), [reply(2, 1), b"\x10\x01".to_vec()].concat());
     assert_eq!(router.take_done().len(), 1);
-    assert_eq!(router.replied(7, reply(1, 1).into(), 0), Bytes::new(), "nobody waits for it any more");
+    assert_eq!(router.replied(7, reply(1, 1).into(), 0), Bytes::new(), "no caller waits for it any more");
     for other in [reply(2, 1), b"\x0a\x05".to_vec()] {
         assert_eq!(router.replied(7, other.clone().into(), 0), other);
     }
@@ -124,7 +124,7 @@ fn replies_to_python_pass() {
 }
 
 #[test]
-fn every_other_outcome_goes_back_with_what_was_tried() {
+fn other_outcomes_fall_back_with_their_attempts() {
     let mut router = router();
     let item = |key: &[u8]| message(&[(2, &put(key))]);
     let batch: Bytes = message(&[(1, &item(b"a")), (1, &item(b"b")), (1, &item(b"c"))]).into();
@@ -137,8 +137,8 @@ fn every_other_outcome_goes_back_with_what_was_tried() {
     assert_eq!(tried.age_us, 200);
     let [first, second] = &tried.attempts[..] else { panic!("{tried:?}") };
     assert_eq!((first.place, second.place), (0, 1));
-    assert!(matches!(&first.fate, Fate::Replied(_)));
-    assert_eq!(second.fate, Fate::Lost("storage node b:1: it is gone".into()));
+    assert!(matches!(&first.delivery, Delivery::Replied(_)));
+    assert_eq!(second.delivery, Delivery::Lost("storage node b:1: it is gone".into()));
     assert_eq!((&*second.address, second.shard_count), ("b:1", 2));
     router.replied(7, reply(5, 1).into(), 300);
     let [Done::More(1, tried)] = &router.take_done()[..] else { panic!("nothing more") };
@@ -149,7 +149,7 @@ fn every_other_outcome_goes_back_with_what_was_tried() {
 }
 
 #[test]
-fn what_comes_at_once_is_told_at_once_and_then_counts_as_pythons() {
+fn simultaneous_outcomes_are_handed_to_python_together() {
     let mut router = router();
     let item = |key: &[u8]| message(&[(2, &put(key))]);
     let keys = [&b"a"[..], b"b", b"c"];
@@ -171,15 +171,15 @@ fn what_comes_at_once_is_told_at_once_and_then_counts_as_pythons() {
 }
 
 #[test]
-fn a_call_that_python_has_may_be_forgotten_too() {
+fn call_can_be_cancelled_after_fallback() {
     let mut router = router();
     let item = |key: &[u8]| message(&[(2, &put(key))]);
     let batch: Bytes = message(&[(1, &item(b"a")), (1, &item(b"b"))]).into();
-    for told in [true, false] {
+    for reported in [true, false] {
         router.links.add(7, "a:1");
         assert!(offer(&mut router, 1, BATCH, &batch, 0));
         router.lose_link(7, "gone", 0);
-        assert_eq!(told, told && router.take_done().len() == 1);
+        assert_eq!(reported, reported && router.take_done().len() == 1);
         router.forget(1, 0);
         assert_eq!((router.calls(), router.jobs.len(), router.bytes, open_on(&router, 8)), (0, 0, 0, (0, 0)));
         assert!(router.take_done().is_empty());
@@ -187,7 +187,7 @@ fn a_call_that_python_has_may_be_forgotten_too() {
 }
 
 #[test]
-fn what_was_not_sent_says_so() {
+fn unsent_requests_are_reported_as_unsent() {
     let mut router = router();
     assert!(offer(&mut router, 1, PUT, &put(b"a"), 0));
     let frames = router.take_frames();
@@ -198,12 +198,12 @@ fn what_was_not_sent_says_so() {
     assert_eq!(done.len(), 2);
     for one in done {
         let Done::Back(_, _, tried) = one else { panic!("answered") };
-        assert!(matches!(tried.attempts[0].fate, Fate::NotSent(_)));
+        assert!(matches!(tried.attempts[0].delivery, Delivery::NotSent(_)));
     }
 }
 
 #[test]
-fn calls_end_at_their_deadline_or_when_they_may_be_repeated() {
+fn calls_time_out_at_their_deadline_or_retry_time() {
     let mut router = router();
     assert!(offer(&mut router, 1, GET, &message(&[(2, b"a")]).into(), 1_000));
     assert!(offer(&mut router, 2, PUT, &put(b"a"), 1_000));
@@ -219,7 +219,7 @@ fn calls_end_at_their_deadline_or_when_they_may_be_repeated() {
 }
 
 #[test]
-fn a_client_that_has_gone_leaves_nothing() {
+fn cancelled_call_leaves_no_state() {
     let mut router = router();
     assert!(offer(&mut router, 1, PUT, &put(b"a"), 0));
     router.forget(1, 0);
@@ -230,19 +230,19 @@ fn a_client_that_has_gone_leaves_nothing() {
 }
 
 #[test]
-fn more_than_the_bounds_allow_is_for_python_to_refuse() {
+fn calls_over_the_limits_fall_back_to_python() {
     let mut router = router();
     assert!((1..=3).all(|call| offer(&mut router, call, PUT, &put(b"a"), 0)));
     assert!(!offer(&mut router, 4, PUT, &put(b"a"), 0), "of a link");
     assert!(offer(&mut router, 5, PUT, &put(b"b"), 0));
     assert!(!offer(&mut router, 6, PUT, &put(b"b"), 0), "of all");
     router.forget(5, 0);
-    router.rights.everybody = false;
-    assert!(!offer(&mut router, 7, PUT, &put(b"b"), 0), "nobody has said who may");
+    router.permissions.allows_all = false;
+    assert!(!offer(&mut router, 7, PUT, &put(b"b"), 0), "no permission is cached");
 }
 
 #[test]
-fn a_read_that_any_replica_may_serve_goes_where_there_is_a_way() {
+fn eventual_read_goes_to_a_reachable_replica() {
     let mut router = router();
     let read = |mode: &[u8]| -> Bytes { message(&[(2, b"a"), (3, &[b"\x08\x02", mode].concat())]).into() };
     let links = |router: &mut Router<&'static str>, read: &Bytes| -> Vec<u64> {
@@ -264,7 +264,7 @@ fn a_read_that_any_replica_may_serve_goes_where_there_is_a_way() {
 }
 
 #[test]
-fn python_sees_to_what_is_over_a_rate_and_to_nothing_else() {
+fn only_calls_over_the_rate_limit_fall_back() {
     let mut router = router();
     router.rates = Rates::new(2, 0);
     let of = |tenant: &[u8]| -> Bytes { message(&[(1, &message(&[(2, tenant)])), (2, b"a")]).into() };

@@ -216,7 +216,7 @@ impl Cluster {
         }
     }
 
-    /// Tick until somebody leads.
+    /// Tick until there is a leader.
     pub fn elect(&mut self) -> u32 {
         for _ in 0..200 {
             if let Some(leader) = self.leader() {
@@ -224,7 +224,7 @@ impl Cluster {
             }
             self.tick(1);
         }
-        panic!("nobody was elected");
+        panic!("no leader was elected");
     }
 
     pub fn put(&mut self, node: u32, request: u64, payload: &[u8]) {

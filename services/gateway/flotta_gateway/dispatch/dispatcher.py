@@ -1,6 +1,7 @@
 """The way of a request through Python: from a face to a storage node, perhaps to further ones, and back with an answer.
 A write or transaction on a mirror may go to the mirror's source instead (`mirrors/forwarding.py`).
-The native router does most simple requests without this (`fast_path_requests.py`), and hands over those that it cannot end.
+The native router does most simple requests without this (`fast_path_requests.py`), and hands over those that it cannot
+end.
 
 `submit` takes the requests of a turn and finds their shards in one pass over the map. `Intake` checks each once.
 `_advance` takes each step of one request; its docstring says what happens when the map is old. `_send` hands each node

@@ -1,4 +1,4 @@
-"""Keeps the router of the native transport up to date, which answers most simple requests there without Python. Plain
+"""Keeps the router of the native transport up to date, which answers most simple requests there without Python. Simple
 requests are gets, puts and deletes of single keys, batches of these, scans of one shard, and simple transactions within
 and across shards.
 
@@ -75,7 +75,7 @@ class FastPathRequests:
 
     def permissions_changed(self) -> None:
         """Clear the router's cached permissions, and set whether access is unrestricted."""
-        self.router.allow_everybody(self._permissions.is_open)
+        self.router.allow_all(self._permissions.is_open)
 
     def allow(self, call: GatewayCall) -> None:
         """Record in the router that this call was allowed."""

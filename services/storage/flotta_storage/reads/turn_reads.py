@@ -1,5 +1,5 @@
-"""Reads of single keys, except most plain gets (`fast_path_gets.py`). Those of a shard in one turn that need a read barrier
-share one.
+"""Reads of single keys, except most plain gets (`fast_path_gets.py`). Those of a shard in one turn that need a read
+barrier share one.
 
 Invariants:
 - A STRONG read is answered from a state that was read after a barrier, which began after the request had arrived.

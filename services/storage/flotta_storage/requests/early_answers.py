@@ -1,4 +1,5 @@
-"""Which writes that Python proposes the Raft host may answer itself, once committed (`native/src/fast_path/answers.rs`).
+"""Which writes that Python proposes the Raft host may answer itself, once committed
+(`native/src/fast_path/answers.rs`).
 
 These are puts without a condition that were routed by an epoch and came by a gateway's link untraced, since their
 outcome does not depend on the row that they replace. A put with a request id must also be new to the shard. The host

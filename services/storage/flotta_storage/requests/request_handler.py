@@ -6,8 +6,8 @@ Requests of another kind go to the part of the node that `request_kinds.py` name
 are refused.
 
 Many writes and plain gets never come here. While the lane of their shard is open (`fast_path_lanes.py`), the Raft host
-takes most puts, deletes and simple transactions by itself, and `reads/fast_path_gets.py` answers most of the gets. A check
-or a count that is only here or in `txns/txn_requests.py` misses them.
+takes most puts, deletes and simple transactions by itself, and `reads/fast_path_gets.py` answers most of the gets. A
+check or a count that is only here or in `txns/txn_requests.py` misses them.
 
 Invariant: each request gets exactly one reply.
 """
@@ -246,8 +246,8 @@ class RequestHandler:
             self.close_lanes()
 
     def open_lanes(self, lanes: FastPathLanes) -> None:
-        """From now on, a write or a plain get opens the lane of its shard (`fast_path_lanes.py`). While the lane is open,
-        few others come here."""
+        """From now on, a write or a plain get opens the lane of its shard (`fast_path_lanes.py`). While the lane is
+        open, few others come here."""
         self._lanes = FastPathControl(lanes, self._shards)
         self._reservations.close_lane = self._pauses.close_lane = self._lanes.close_to_writes
 

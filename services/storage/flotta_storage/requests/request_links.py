@@ -1,8 +1,8 @@
 """Native links of gateways: frames of requests in, frames of replies out, without a task in between.
 
 Frames go to the request handler as they are polled, and all replies of a turn leave in one call. `FastPathLanes` and
-`FastPathGets` answer plain puts and gets before it, if they can. The handler gets the rest, which may include plain puts
-and gets. Invariants:
+`FastPathGets` answer plain puts and gets before it, if they can. The handler gets the rest, which may include plain
+puts and gets. Invariants:
 - A link is accepted only with the internal token. A gateway sends no request before that, so a refused link leaves none
   in doubt.
 - Replies that the native side has not sent yet count in the node's budget if more than `UNCOUNTED_BYTES` of a link

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from flotta_native import tell_writes
+from flotta_native import encode_changes
 from flotta_proto.flotta.storage_pb2 import ChangesWanted, ShardChanges
 from flotta_proto.flotta.watch_pb2 import Change, Range, Row
 
@@ -29,7 +29,7 @@ def changes_after(records: Sequence[Record], after: int, state: ShardState, want
     for record in records:
         if not isinstance(record, NoteRecord):
             _, _, first, now_ms, payloads, created_ms, refused = record
-            told, count, size, is_full, revision = tell_writes(
+            told, count, size, is_full, revision = encode_changes(
                 payloads, created_ms, refused, first, now_ms, after, shard, left, not found
             )
             if count:

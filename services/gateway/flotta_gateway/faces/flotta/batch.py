@@ -1,7 +1,7 @@
 """`Kv/Batch`: many requests that a client sends as one.
 
-Batches that the native router answers by itself (`fast_path_requests.py`) do not come here. Each item becomes a call of its
-own, and only the answers are put together here. The dispatcher sends the items for one node together, and the node
+Batches that the native router answers by itself (`fast_path_requests.py`) do not come here. Each item becomes a call of
+its own, and only the answers are put together here. The dispatcher sends the items for one node together, and the node
 proposes those writes for one shard together that arrive together.
 
 Items with the same key are done one after the other. Each waits for the answer to the one before it, and is refused
