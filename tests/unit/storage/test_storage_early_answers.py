@@ -63,7 +63,7 @@ def test_a_read_without_a_barrier_sees_what_the_host_has_answered() -> None:
 
 
 def test_gets_that_had_their_barrier_on_the_way_need_no_other() -> None:
-    setup, lanes, found = Setup(), FastPathControl(), list[pb.Reply]()
+    setup, lanes, found = Setup(), Lanes(), list[pb.Reply]()
     setup.handler.open_lanes(lanes)
     request = get(call=1, shard_id="shard-0", epoch=1)
 
@@ -98,7 +98,7 @@ def test_a_damaged_disk_is_left_to_the_applying(monkeypatch: pytest.MonkeyPatch)
     assert (setup.groups.plans, [reply.code for reply in found]) == ([], [Status.OK])
 
 
-class FastPathControl:
+class Lanes:
     """The lanes of `flotta_native.FastPathLanes`."""
 
     def __init__(self) -> None:
@@ -120,7 +120,7 @@ class FastPathControl:
 
 
 def test_a_lane_is_open_for_shards_with_writes_until_something_may_be_otherwise() -> None:
-    setup, lanes = Setup(), FastPathControl()
+    setup, lanes = Setup(), Lanes()
     setup.handler.open_lanes(lanes)
 
     def send(*requests: pb.Operation, link: int = 3) -> None:
@@ -157,7 +157,7 @@ def test_a_lane_is_open_for_shards_with_writes_until_something_may_be_otherwise(
 
 
 def test_a_simple_transaction_opens_the_lane_if_its_shard_admits_it() -> None:
-    setup, lanes = Setup(), FastPathControl()
+    setup, lanes = Setup(), Lanes()
     setup.handler.open_lanes(lanes)
     simple = Step(put=PutStep(key=b"k", value=b"v"))
 
@@ -197,7 +197,7 @@ def test_undecided_writes_are_answered_by_their_results() -> None:
 def test_a_lane_leaves_out_request_ids_that_a_merge_may_have_brought() -> None:
     """Those of a source that was ahead are recorded at times that the shard has yet to come to. Once it has, the memory
     of the host may still be from before."""
-    setup, lanes = Setup(shard_count=2), FastPathControl()
+    setup, lanes = Setup(shard_count=2), Lanes()
     setup.handler.open_lanes(lanes)
     machine, now_ms = setup.groups.machine, setup.stamps.now_ms()
 
@@ -235,7 +235,7 @@ def test_a_node_does_not_go_on_after_its_host_has_answered_something_else_than_i
 
 
 def test_full_voters_stop_transactions_and_keep_the_lane_closed(monkeypatch) -> None:
-    setup, lanes, found = Setup(), FastPathControl(), list[pb.Reply]()
+    setup, lanes, found = Setup(), Lanes(), list[pb.Reply]()
     setup.handler.open_lanes(lanes)
     joint = Members((1 << 32 | 1,), outgoing=(1 << 32 | 1, 2 << 32 | 1))
     monkeypatch.setattr(type(setup.replicas.of_shard("shard-0").machine), "members", lambda _: joint)

@@ -370,7 +370,7 @@ def test_no_lane_takes_writes_from_before_the_promotion() -> None:
     node, opened = Node(), list[int]()
     _, new = old_and_new(node)
 
-    class FastPathControl:
+    class Lanes:
         def in_work(self) -> tuple[int, int]:
             return 0, 0
 
@@ -379,7 +379,7 @@ def test_no_lane_takes_writes_from_before_the_promotion() -> None:
         def open_lane(self, shard_id: str, group: int, *, ids_until_ms: int, promoted_ms: int, **state: int) -> None:
             opened.extend((ids_until_ms, promoted_ms))
 
-    lanes: Any = FastPathControl()
+    lanes: Any = Lanes()
     node.handler.open_lanes(lanes)
     request = put(call=1, shard_id="shard-0", epoch=1)
     node.handler.handle([request], node.into([]), link=3)
