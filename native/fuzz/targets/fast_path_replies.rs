@@ -7,9 +7,9 @@ use flotta_native::fast_path::commit_attempt::Home;
 use flotta_native::fast_path::request::Limits;
 use flotta_native::fast_path::router::{Arrival, Bounds, Done, Router, DEFAULT_TABLE};
 use flotta_native::fast_path::routes::{Route, Table};
-use flotta_native::kv::commit_messages::COMMITTED;
 use flotta_native::proto::{bytes_in, bytes_of, number_in};
 use flotta_native::rpc::codec::{frame, PREFIX_BYTES};
+use flotta_native::schema::verdict_kind::COMMITTED;
 use std::sync::Arc;
 
 const GET: &str = "/kvdb.gateway.KvGateway/Get";

@@ -24,7 +24,7 @@ pub fn check(input: &[u8]) {
 
 /// Only its own context answers a read. With any other, the read could be stale.
 fn check_read_context(input: &[u8]) {
-    let mut reads = Reads::default();
+    let mut reads = Reads::<()>::default();
     let context = reads.ask(FOLLOWER, 3, 0, vec![7]);
     assert_eq!(reads.answered(FOLLOWER, 3, input).reads == [7], input == context);
     assert_eq!(reads.answered(FOLLOWER, 3, &context).reads == [7], input != context);

@@ -99,7 +99,7 @@ mod tests {
         let created_ms = vec![3; entries.len()];
         let record =
             Record { entries: &entries, created_ms: &created_ms, refused, first_revision: 7, before_ms: 5 };
-        encode(&record, wanted)
+        super::encode(&record, wanted)
     }
 
     fn wanted(after: u64, bytes: usize) -> Wanted {
@@ -138,6 +138,6 @@ mod tests {
     fn other_entries_are_rejected() {
         let record =
             Record { entries: &[b"x"], created_ms: &[0], refused: &[], first_revision: 1, before_ms: 0 };
-        assert_eq!(encode(&record, wanted(0, 9)), None);
+        assert_eq!(super::encode(&record, wanted(0, 9)), None);
     }
 }

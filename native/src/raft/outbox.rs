@@ -167,7 +167,7 @@ mod tests {
         Applied { group, index, term: 1, request: 0, payload: Payload::Normal(Bytes::from(vec![0; 36])) }
     }
 
-    fn outbox() -> Outbox {
+    fn outbox() -> Outbox<()> {
         Outbox::new(Duration::ZERO, 300, 1 << 20) // three entries of a hundred bytes
     }
 

@@ -80,7 +80,7 @@ pub struct Server {
     /// The links, whose connections come to the same ports.
     pub links: Option<Arc<Hub>>,
     /// The fast path's router, which answers many unary calls without Python.
-    pub plain: Option<Arc<RouterDriver>>,
+    pub fast_path: Option<Arc<RouterDriver>>,
     routes: HashMap<Box<str>, Route>,
     /// The path of each method, and the times of its calls.
     timed: Vec<(Box<str>, Times)>,

@@ -21,7 +21,7 @@ fn small_log() -> (Vec<u8>, Vec<(usize, usize)>) {
     (content, frames)
 }
 
-fn reopen(content: Vec<u8>) -> Result<(SimDisk, flotta_native::raft::host::Host), OpenError> {
+fn reopen(content: Vec<u8>) -> Result<(SimDisk, flotta_native::fast_path::host::Host), OpenError> {
     let disk = SimDisk::new(2);
     disk.put_file(SEGMENT, content);
     open(&disk, options(1), &[]).map(|host| (disk, host))
