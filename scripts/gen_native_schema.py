@@ -118,10 +118,9 @@ def load_protos() -> None:
 
 def numbers_of(full_name: str) -> dict[str, int]:
     try:
-        members = POOL.FindMessageTypeByName(full_name).fields
+        return {field.name.upper(): field.number for field in POOL.FindMessageTypeByName(full_name).fields}
     except KeyError:
-        members = POOL.FindEnumTypeByName(full_name).values
-    return {member.name.upper(): member.number for member in members}
+        return {value.name: value.number for value in POOL.FindEnumTypeByName(full_name).values}
 
 
 def shared_numbers(full_names: str) -> dict[str, int]:

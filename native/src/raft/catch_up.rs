@@ -1,7 +1,7 @@
 //! Flow control for replicas that are catching up, and what a leader knows about its followers.
 //!
 //! - A leader sends only a few messages at a time from its spill, since each is read from the disk in the host's
-//! thread.
+//!   thread.
 //! - A follower drops appends that it cannot apply soon, so that they wait on the leader's disk and not in the
 //!   follower's memory. To Raft they are lost messages. Heartbeats still pass, and make the leader retry.
 //! - A follower that installs a snapshot says so in its responses. It uses the field `priority`, which the core reads

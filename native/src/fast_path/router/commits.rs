@@ -1,4 +1,4 @@
-//! Sends the requests of two-phase commits (`cross_shard::attempt`), one stage after the other.
+//! Sends the requests of two-phase commits (`commit_attempt`), one stage after the other.
 //!
 //! The job of a commit outlives its call, until its parts are finished or their shards ask the home by themselves.
 
