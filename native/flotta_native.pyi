@@ -1,4 +1,4 @@
-"""The native half of Flotta: the Raft host, the gRPC server, links between processes, and fast paths for plain
+"""The native half of Flotta: the Raft host, the gRPC server, links between processes, and the fast path for simple
 requests.
 
 Most calls take and return many items at once, and release the GIL. Ids are unsigned 64-bit integers. A replica id is
@@ -12,8 +12,8 @@ __all__ = [
     "APPLY_ANSWERED",
     "APPLY_CONF",
     "APPLY_EMPTY",
+    "APPLY_FAST_PATH",
     "APPLY_NORMAL",
-    "APPLY_PLAIN_PUT",
     "APPLY_RUN",
     "APPLY_SNAPSHOT",
     "DROP_CONF_PENDING",
@@ -44,6 +44,8 @@ __all__ = [
     "CallRows",
     "ClientTls",
     "FailpointReached",
+    "FastPathLanes",
+    "FastPathRouter",
     "FollowerStatus",
     "GetRun",
     "GroupStatus",
@@ -53,8 +55,6 @@ __all__ = [
     "LogCorruption",
     "LogStats",
     "Membership",
-    "PlainPuts",
-    "PlainRouter",
     "Polled",
     "RaftHost",
     "RpcPeer",
@@ -65,7 +65,8 @@ __all__ = [
     "SimpleParts",
     "WriteRun",
     "armada_rows",
-    "chain_objection",
+    "chain_problem",
+    "encode_changes",
     "key_hashes",
     "pack_round",
     "read_rows",
@@ -74,7 +75,6 @@ __all__ = [
     "snappy_pack",
     "snappy_unpack",
     "take_rows",
-    "tell_writes",
 ]
 
 # Kinds of `Polled.applies`.
@@ -82,7 +82,7 @@ APPLY_NORMAL: Final[int]  # payload: the proposed bytes
 APPLY_EMPTY: Final[int]  # payload: b""; a new leader's first entry
 APPLY_CONF: Final[int]  # payload: Membership after the change
 APPLY_ANSWERED: Final[int]  # as APPLY_NORMAL; the host has answered the client, by a plan of `propose_many`
-APPLY_PLAIN_PUT: Final[int]  # as APPLY_NORMAL, for a put of `PlainPuts`; `request_id` is the revision in the answer
+APPLY_FAST_PATH: Final[int]  # as APPLY_NORMAL, for a put of `FastPathLanes`; `request_id` is the revision in the answer
 APPLY_RUN: Final[int]  # payload: list with the bytes of each of several entries; see `in_runs` of `RaftHost`
 APPLY_SNAPSHOT: Final[int]  # payload: (Membership, manifest bytes); replaces all earlier state
 
@@ -108,10 +108,10 @@ def key_hashes(keys: Sequence[bytes]) -> list[int]:
     """The hash of each key: signed 32 bits, as Java's `Arrays.hashCode(byte[])`; 0 for an empty key."""
 
 def snappy_pack(data: bytes) -> bytes:
-    """Compress in Snappy's framing format, with a chunk for every 64 KiB. No data gives no bytes."""
+    """Compress in Snappy's framing format, with a chunk forevery 64 KiB. No data gives no bytes."""
 
 def snappy_unpack(packed: bytes, bytes_max: int) -> bytes:
-    """The inverse of `snappy_pack`. ValueError if a chunk is damaged or incomplete, or the result exceeds
+    """The inverse of `snappy_pack`. ValueError if a chunk is corrupt or incomplete, or the result exceeds
     `bytes_max`."""
 
 def pack_round(head: bytes, after: bytes, name: bytes, writes: Mapping[bytes, bytes | None], kept: bool) -> bytes:
@@ -155,7 +155,7 @@ def take_rows(
     the next pair, and whether the scan stopped at a row that has expired by `wall_ms`, but not by `group_ms`.
     ValueError if a row has an unknown format."""
 
-def tell_writes(
+def encode_changes(
     entries: Sequence[bytes],
     created_ms: bytes,
     refused: Sequence[int],
@@ -295,7 +295,7 @@ class SimpleParts:
         None: Python has to run the command."""
 
 class LogCorruption(Exception):
-    """The log is damaged before its end. The text names file and offset. A torn last frame is no damage."""
+    """The log is corrupt before its end. The text names file and offset. A torn last frame is not corruption."""
 
 class HostFailed(Exception):
     """The host has ended, after `stop`, a failed write, a panic or a broken invariant. The process may continue without
@@ -359,7 +359,7 @@ class LogStats:
     rotations: int  # how often a new segment was begun
     removed: int  # deleted segments
     rewritten_entries: int
-    wakes: int  # how often the eventfd of the host was written
+    wakes: int  # how often the host woke Python
 
 @final
 class Polled:
@@ -368,7 +368,7 @@ class Polled:
     # (node_num, frame): messages for other hosts. Frames to one node must keep their order, and may be lost.
     messages: list[tuple[int, bytes]]
     # (link, frame, is_request): answers that no hub has taken. With `is_request` it is an `OperationFrame` of the link
-    # that `PlainPuts` had taken, and that the application must handle.
+    # that `FastPathLanes` had taken, and that the application must handle.
     answers: list[tuple[int, bytes, bool]]
     # (node_num, group, to_replica, from_replica, index, term, manifest, message): the application sends the snapshot of
     # the manifest. The receiver makes it durable, and only then passes `message` to `step`.
@@ -376,7 +376,7 @@ class Polled:
     # (group, index, term, request_id, kind, payload): committed entries. `request_id` is 0 if this host did not propose
     # it since its start.
     applies: list[tuple[int, int, int, int, int, bytes | list[bytes] | Membership | tuple[Membership, bytes]]]
-    # (group, link, indexes, frame): entries in `applies` that `PlainPuts` took from a link and that the application
+    # (group, link, indexes, frame): entries in `applies` that `FastPathLanes` took from a link and that the application
     # must answer. The `OperationFrame` has their operations, without values and conditions.
     undecided: list[tuple[int, int, list[int], bytes]]
     # (group, role, term, leader_replica)
@@ -408,7 +408,7 @@ class RpcPeer:
 
     address: str  # "ipv4:127.0.0.1:1234", "ipv6:[::1]:1234" or "unix:"
 
-def chain_objection(cert_pem: bytes, ca_pem: bytes) -> str:
+def chain_problem(cert_pem: bytes, ca_pem: bytes) -> str:
     """Why links that trust `ca_pem` refuse the signatures of a certificate chain, as the end of a sentence. Empty: no
     reason was found. Dates, purpose and signer are no reasons. An expired certificate, a wrong purpose or an unknown
     signer hides a wrong signature. ValueError if the text is no certificate."""
@@ -450,8 +450,8 @@ _Attempt = tuple[int, str, int, bytes | None, str, bool]
 # The age of the call in milliseconds, and the attempts that have ended. For the others the call comes again, with an
 # empty message.
 _Tried = tuple[float, tuple[_Attempt, ...]]
-# (call, method, message, metadata or None, milliseconds until the deadline or None, peer). A call that `plain` could
-# not finish also has the attempts so far.
+# (call, method, message, metadata or None, milliseconds until the deadline or None, peer). A call that `fast_path`
+# could not finish also has the attempts so far.
 _Unary = (
     tuple[int, int, bytes, _Received | None, float | None, RpcPeer]
     | tuple[int, int, bytes, _Received | None, float | None, RpcPeer, _Tried]
@@ -496,7 +496,7 @@ class RpcStats:
     packed_messages_out: int
 
 @final
-class PlainRouter:
+class FastPathRouter:
     """Answers plain gets, puts, deletes and batches of a gateway without Python. It sends them to the leaders of their
     shards by the links of a hub. Calls that it cannot finish come from `RpcServer.poll`, with the attempts so far.
 
@@ -520,8 +520,8 @@ class PlainRouter:
         has_spans: bool = False,
         tenant_rate: int = 0,
         principal_rate: int = 0,
-    ) -> PlainRouter:
-        """`attempt_ms`: a repeatable request without a reply goes back to Python after this time. `default_ms`: the
+    ) -> FastPathRouter:
+        """`attempt_ms`: a retryable request without a reply goes back to Python after this time. `default_ms`: the
         time limit of a call without a deadline. `longest_ms`: the longest one with a deadline. `time_bounds_s`: the
         upper bounds of the slots in which `take_counts` counts durations. `has_spans`: Python handles traced requests.
         Rates are in requests per second, for each tenant and each principal; 0: unlimited."""
@@ -561,9 +561,9 @@ class PlainRouter:
         """Like `leave_link`, and end the attempts on it that may be retried. `add_link` undoes the former."""
     def remove_link(self, link: int) -> bool:
         """Forget a link that is down. Returns whether the node has answered a request of the router on it."""
-    def allow_everybody(self, everybody: bool) -> None:
-        """Forget all rights. True: every client may do everything."""
-    def allow(self, shown: str | None, table: str, *, writes: bool, now_us: int | None = None) -> None:
+    def allow_all(self, allows_all: bool) -> None:
+        """Forget all permissions. True: every client may do everything."""
+    def allow(self, authorization: str | None, table: str, *, writes: bool, now_us: int | None = None) -> None:
         """For one second, clients with this `authorization` may write the table, or only read it."""
     def admit(self, tenant: str, principal: str, *, now_us: int | None = None) -> tuple[int, int]:
         """Count a request that Python handles. (0, 0) if both rates allow it. Otherwise the milliseconds until the
@@ -607,7 +607,7 @@ class PlainRouter:
         method: int,
         message: bytes,
         *,
-        shown: str | None = None,
+        authorization: str | None = None,
         remaining_ms: float | None = None,
         now_us: int,
     ) -> bool:
@@ -627,13 +627,15 @@ class PlainRouter:
         follow."""
 
 @final
-class PlainPuts:
+class FastPathLanes:
     """Proposes puts, deletes and simple transactions of gateways to a storage node's Raft host without Python, for
     shards with an open *lane*. The host answers a put whose result is certain after its commit, and delivers it as
-    APPLY_PLAIN_PUT. Other committed writes come in `Polled.undecided`. Python gets those that the host does not admit,
+    APPLY_FAST_PATH. Other committed writes come in `Polled.undecided`. Python gets those that the host does not admit,
     as a frame of their link."""
 
-    def __new__(cls, *, requests_max: int = 20_000, bytes_max: int = 256 << 20, has_spans: bool = False) -> PlainPuts:
+    def __new__(
+        cls, *, requests_max: int = 20_000, bytes_max: int = 256 << 20, has_spans: bool = False
+    ) -> FastPathLanes:
         """Python gets all requests above these limits. `has_spans`: it also gets all traced requests."""
     def serve(self, hub: LinkHub, host: RaftHost) -> None:
         """Get the hub's frames before Python. ValueError if there is already a hub."""
@@ -715,17 +717,17 @@ class RpcServer:
         value_bytes_max: int = 0,
         tls: ServerTls | None = None,
         links: LinkHub | None = None,
-        plain: PlainRouter | None = None,
+        fast_path: FastPathRouter | None = None,
     ) -> RpcServer:
         """`methods`: (path, whether a side streams). The number of a method is its position. Other paths are answered
         with UNIMPLEMENTED. With `tls` all connections need TLS. With `links`, links can connect to the same port.
-        `plain` gets each unary call first. The error for a message that is too long names `value_bytes_max`, unless
+        `fast_path` gets each unary call first. The error for a message that is too long names `value_bytes_max`, unless
         that is 0. ValueError names an invalid option."""
     def start(self, listen: str, *, shared: bool = False) -> int:
         """Listen on all addresses of `host:port`, or on `unix:/path`. Can be called several times. Returns the port, or
         0 for a path. `shared`: other servers of this user that set it may listen on the same port."""
     def notify_fd(self) -> int:
-        """An eventfd that is readable while `poll` has something."""
+        """A descriptor that is readable while `poll` has something."""
     def poll(
         self,
     ) -> tuple[
@@ -811,7 +813,7 @@ class LinkStats:
     raft_frames_out: int
     raft_frames_lost: int  # dropped from a full queue for newer ones, or given to an ending link
     turned_away: int  # connections above the limit, or without a valid HELLO in time
-    wakes: int  # how often the eventfd was written
+    wakes: int  # how often Python was woken
 
 @final
 class LinkHub:
@@ -838,7 +840,7 @@ class LinkHub:
     ) -> LinkHub:
         """ValueError names an invalid option."""
     def notify_fd(self) -> int:
-        """An eventfd that is readable while `poll` has something."""
+        """A descriptor that is readable while `poll` has something."""
     def poll(self) -> list[tuple[int, int, tuple[str, bytes, RpcPeer] | bytes | str]]:
         """The events since the last call, in order: (kind, link, data)."""
     def connect(
@@ -876,7 +878,7 @@ class LinkHub:
         RuntimeError without a host."""
     def peer_clocks(self) -> list[tuple[int, int, int]]:
         """(node_num, the peer's clock in ms in its newest frame, the monotonic time in ms at which that came)."""
-    def tell_clock(self, ahead_of_monotonic_ms: int) -> None:
+    def set_clock_offset(self, ahead_of_monotonic_ms: int) -> None:
         """From now on send peers a clock that is so much ahead of the monotonic one; 0: the wall clock, as at first."""
     def stats(self) -> LinkStats: ...
 
@@ -919,13 +921,13 @@ class RaftHost:
         - `unapplied_bytes_max`: a follower drops appends while it installs a snapshot and its log is larger than this.
           It drops appends of committed entries while more than this waits for `poll`.
         - `poll_bytes_max`: one `poll` returns at most so many bytes of entries, or one larger entry.
-        - `in_runs`: `Polled.applies` has consecutive entries as one APPLY_RUN if all of them are APPLY_PLAIN_PUT, or if
+        - `in_runs`: `Polled.applies` has consecutive entries as one APPLY_RUN if all of them are APPLY_FAST_PATH, or if
           none was proposed here. The request id of the run is the revision in the answer to its first put, and each
           further put has the next revision. 0: none was proposed here.
         - `in_step`: all leaders of this host send heartbeats at the same ticks. The default is True in threaded mode.
         """
     def notify_fd(self) -> int:
-        """An eventfd that is readable while `poll` has something. Threaded mode only."""
+        """A descriptor that is readable while `poll` has something. Threaded mode only."""
     def start(self) -> None: ...
     def stop(self, timeout_ms: int = 10_000) -> None:
         """End the thread after its current round."""
@@ -976,7 +978,7 @@ class RaftHost:
     def transfer_leader(self, group: int, to_replica: int) -> None: ...
     def campaign(self, group: int) -> None: ...
     def request_snapshot(self, group: int) -> None:
-        """Ask the leader for a snapshot, since the state is damaged. Until it is here the replica votes, but takes no
+        """Ask the leader for a snapshot, since the state is corrupt. Until it is here the replica votes, but takes no
         entries. At a leader, or without a known one, nothing happens: call again."""
     def change_membership(
         self, group: int, request_id: int, changes: Sequence[tuple[Literal["voter", "learner", "remove"], int]]

@@ -1,10 +1,10 @@
 //! The input is the data of an entry in a Raft message, which `wire::decode` leaves opaque: the context of a
 //! ReadIndex request, or a membership change.
 
+use flotta_native::fast_path::host::{Host, Out};
 use flotta_native::raft::failpoints::Failpoints;
-use flotta_native::raft::host::Host;
 use flotta_native::raft::options::Options;
-use flotta_native::raft::out::{Out, Payload};
+use flotta_native::raft::out::Payload;
 use flotta_native::raft::reads::Reads;
 use flotta_native::raft::simdisk::SimDisk;
 use flotta_native::raft::wire::Outbound;
@@ -24,7 +24,7 @@ pub fn check(input: &[u8]) {
 
 /// Only its own context answers a read. With any other, the read could be stale.
 fn check_read_context(input: &[u8]) {
-    let mut reads = Reads::default();
+    let mut reads = Reads::<()>::default();
     let context = reads.ask(FOLLOWER, 3, 0, vec![7]);
     assert_eq!(reads.answered(FOLLOWER, 3, input).reads == [7], input == context);
     assert_eq!(reads.answered(FOLLOWER, 3, &context).reads == [7], input != context);

@@ -1,15 +1,18 @@
-//! The loops over all keys of a large batch, without Python.
+//! The formats of log entries and rows, and the per-key loops of large batches.
 //!
 //! - Writes: `writes` applies a run of them. `entry` reads their log entries, `rows` changes users' rows, `ids` and
-//!   `timed_ids` answer repeated requests, and `stored` has the formats of the stored rows.
+//!   `timed_ids` answer retries, and `stored` has the formats of the stored rows.
 //! - Other entries: `effects` computes what an entry may change, `calls` has the rows of calls, and `txn` runs simple
 //!   transactions.
+//! - Two-phase commit: `commit_messages` parses its steps, and `commit_entries` applies them.
 //! - Scans: `scan` makes the messages of clients, and `armada` those of Armada's clients.
 //! - Watches: `changes` makes the messages that report changes to clients.
 
 pub mod armada;
 pub mod calls;
 pub mod changes;
+pub mod commit_entries;
+pub mod commit_messages;
 pub mod effects;
 pub mod entry;
 pub mod ids;

@@ -1,12 +1,11 @@
 //! The answers of one run of writes that are stored by the time in their request ids, without an index.
-//! `ShardIds` in `core/dedup.py` does the same.
+//! An answer is stored here if it is recorded within `PROMPT_MS` of that time. `ShardIds` in `core/dedup.py` does the
+//! same.
 
 use super::entry::Write;
 use super::ids::{attempt_ms, repeated, Refused};
 use super::stored::{Answer, Changes};
-
-/// An answer is stored here if it is recorded at most this long after the time in its id.
-pub const PROMPT_MS: u64 = 10_000;
+use crate::schema::PROMPT_MS;
 
 struct Timed<'a> {
     key: &'a [u8],

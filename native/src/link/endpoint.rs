@@ -31,7 +31,7 @@ pub enum Phase {
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     #[default]
-    Plain,
+    Data,
     /// An outgoing link for the Raft frames of this process to a node.
     RaftTo(u32),
     /// An incoming link for the Raft frames of a node to this process.
@@ -41,7 +41,7 @@ pub enum Role {
 impl Role {
     fn begins_in(self) -> Phase {
         match self {
-            Role::Plain => Phase::New,
+            Role::Data => Phase::New,
             Role::RaftTo(_) => Phase::Up,
             Role::RaftFrom(_) => Phase::HelloReceived,
         }
@@ -107,7 +107,7 @@ impl Link {
     /// False: the link has another role, or is in the wrong phase.
     pub fn take_role(&self, role: Role) -> bool {
         let mut state = self.lock();
-        if state.phase != role.begins_in() || (state.role != Role::Plain && state.role != role) {
+        if state.phase != role.begins_in() || (state.role != Role::Data && state.role != role) {
             return false;
         }
         state.role = role;
@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reader_that_lags_pauses_the_task_until_half_is_read() {
+    fn slow_reader_pauses_the_task_until_half_is_read() {
         let link = Link::new(1, Peer::default());
         for _ in 0..3 {
             link.note_unread(1000);
@@ -241,10 +241,10 @@ mod tests {
     }
 
     #[test]
-    fn frames_are_taken_only_while_it_is_up_and_the_first_end_counts() {
+    fn only_open_links_take_frames_and_first_close_wins() {
         let link = Link::new(1, Peer::default());
         assert!(!link.send(b"x", 100));
-        assert!(!link.accept(b""), "nobody asked");
+        assert!(!link.accept(b""), "it was not requested");
         link.lock().phase = Phase::HelloReceived;
         assert!(link.accept(b"") && !link.refuse("late"));
         assert!(link.send(b"x", 100));

@@ -1,17 +1,17 @@
 //! All links of a service: their numbers, their events, and the wake-ups between threads.
 //!
 //! Other threads change a link and add it to `kicked`. One wake-up of the I/O thread serves all links of such a call.
-//! Events go the other way: a task writes the eventfd after all other tasks that were ready in this turn of the I/O
+//! Events go the other way: a task wakes Python after all other tasks that were ready in this turn of the I/O
 //! thread, and only once until the application polls. So a wake-up brings more events under load, and a lone event
 //! does not wait.
 
 use super::endpoint::Link;
 use super::options::Options;
-use super::raft::{monotonic_ms, RaftLinks};
-use crate::eventfd::EventFd;
+use super::raft::RaftLinks;
 use crate::locks::lock;
+use crate::metrics::Count;
+use crate::os::{monotonic_ms, Wakeup};
 use crate::peer::Peer;
-use crate::rpc::stats::Count;
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::io;
@@ -55,7 +55,7 @@ pub trait FrameTaker: Send + Sync {
 struct Outbox {
     events: Vec<Event>,
     /// The application was woken for these events.
-    told: bool,
+    is_notified: bool,
 }
 
 #[derive(Default)]
@@ -88,10 +88,10 @@ pub struct Hub {
     pub raft: RaftLinks,
     pub taker: OnceLock<Arc<dyn FrameTaker>>,
     /// Peers are sent the monotonic clock plus this. 0: they are sent the wall clock.
-    told_ahead_ms: AtomicU64,
+    clock_offset_ms: AtomicU64,
     links: Mutex<Links>,
     outbox: Mutex<Outbox>,
-    pub event: EventFd,
+    pub event: Wakeup,
     kicked: Mutex<Vec<Arc<Link>>>,
     attention: Notify,
     closed: AtomicBool,
@@ -104,10 +104,10 @@ impl Hub {
             counters: Counters::default(),
             raft: RaftLinks::default(),
             taker: OnceLock::new(),
-            told_ahead_ms: AtomicU64::new(0),
+            clock_offset_ms: AtomicU64::new(0),
             links: Mutex::default(),
             outbox: Mutex::default(),
-            event: EventFd::new()?,
+            event: Wakeup::new()?,
             kicked: Mutex::default(),
             attention: Notify::new(),
             closed: AtomicBool::new(false),
@@ -117,13 +117,13 @@ impl Hub {
     }
 
     /// Send peers a clock that is this much ahead of the monotonic one.
-    pub fn tell_clock(&self, ahead_ms: u64) {
-        self.told_ahead_ms.store(ahead_ms, Ordering::Relaxed);
+    pub fn set_clock_offset(&self, ahead_ms: u64) {
+        self.clock_offset_ms.store(ahead_ms, Ordering::Relaxed);
     }
 
     /// The time that is sent with a Raft frame.
-    pub fn told_ms(&self) -> u64 {
-        match self.told_ahead_ms.load(Ordering::Relaxed) {
+    pub fn wall_ms(&self) -> u64 {
+        match self.clock_offset_ms.load(Ordering::Relaxed) {
             0 => wall_ms(),
             ahead_ms => monotonic_ms() + ahead_ms,
         }
@@ -218,7 +218,7 @@ impl Hub {
     pub fn write(&self, mut links: Vec<Arc<Link>>) {
         if links.len() <= WRITTEN_HERE_MAX && crate::io::is_asleep() {
             links.retain(|link| {
-                let written = link.write_now(self.told_ms());
+                let written = link.write_now(self.wall_ms());
                 self.counters.bytes_out.add(written.unwrap_or_else(|bytes| bytes) as u64);
                 written.is_err()
             });
@@ -248,7 +248,7 @@ impl Hub {
             return events.clear();
         }
         outbox.events.append(events);
-        if !outbox.told {
+        if !outbox.is_notified {
             drop(outbox);
             self.attention.notify_one();
         }
@@ -259,7 +259,7 @@ impl Hub {
         self.event.clear();
         let events = {
             let mut outbox = lock(&self.outbox);
-            outbox.told = false;
+            outbox.is_notified = false;
             std::mem::take(&mut outbox.events)
         };
         let max = self.options.unread_bytes_max;
@@ -309,10 +309,10 @@ impl Hub {
         self.closed.load(Ordering::SeqCst)
     }
 
-    fn tell(&self) {
+    fn notify(&self) {
         let mut outbox = lock(&self.outbox);
-        if !outbox.events.is_empty() && !outbox.told {
-            outbox.told = true;
+        if !outbox.events.is_empty() && !outbox.is_notified {
+            outbox.is_notified = true;
             self.event.notify();
             self.counters.wakes.add(1);
         }
@@ -327,7 +327,7 @@ async fn tend(hub: Arc<Hub>) {
         for link in kicked {
             link.wake();
         }
-        hub.tell();
+        hub.notify();
     }
 }
 

@@ -5,13 +5,13 @@ mod disk;
 mod get_run;
 mod hash;
 mod host;
+mod lanes;
 mod link;
 mod parts;
-mod plain;
 mod polled;
 mod proposals;
-mod puts;
 mod rounds;
+mod router;
 mod rpc;
 mod rpc_values;
 mod scan;
@@ -31,7 +31,7 @@ use pyo3::exceptions::{PyException, PyOSError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 
-pyo3::create_exception!(flotta_native, LogCorruption, PyException, "The log is damaged before its end.");
+pyo3::create_exception!(flotta_native, LogCorruption, PyException, "The log is corrupt before its end.");
 pyo3::create_exception!(flotta_native, HostFailed, PyException, "The host has ended.");
 pyo3::create_exception!(flotta_native, FailpointReached, PyException, "The simulated process died here.");
 
@@ -40,7 +40,7 @@ const APPLY_EMPTY: u8 = 1;
 const APPLY_CONF: u8 = 2;
 const APPLY_SNAPSHOT: u8 = 3;
 const APPLY_ANSWERED: u8 = 4;
-const APPLY_PLAIN_PUT: u8 = 5;
+const APPLY_FAST_PATH: u8 = 5;
 const APPLY_RUN: u8 = 6;
 
 fn open_error(error: OpenError) -> PyErr {
@@ -71,7 +71,7 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
         ("APPLY_CONF", APPLY_CONF),
         ("APPLY_SNAPSHOT", APPLY_SNAPSHOT),
         ("APPLY_ANSWERED", APPLY_ANSWERED),
-        ("APPLY_PLAIN_PUT", APPLY_PLAIN_PUT),
+        ("APPLY_FAST_PATH", APPLY_FAST_PATH),
         ("APPLY_RUN", APPLY_RUN),
         ("DROP_NOT_LEADER", Reason::NotLeader as u8),
         ("DROP_OVERLOADED", Reason::Overloaded as u8),
@@ -100,7 +100,7 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
         module.add(name, number)?;
     }
     module.add("LINK_NOT_SPOKEN", crate::link::connection::NOT_SPOKEN)?;
-    module.add("TIME_BOUNDS_US", PyTuple::new(py, crate::times::BOUNDS_US)?)?;
+    module.add("TIME_BOUNDS_US", PyTuple::new(py, crate::metrics::BOUNDS_US)?)?;
     module.add("FAILPOINTS", PyTuple::new(py, failpoints::ALL)?)?;
     module.add("LogCorruption", py.get_type::<LogCorruption>())?;
     module.add("HostFailed", py.get_type::<HostFailed>())?;
@@ -112,8 +112,8 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(scan::take_rows, module)?)?;
     module.add_function(wrap_pyfunction!(scan::read_rows, module)?)?;
     module.add_function(wrap_pyfunction!(scan::armada_rows, module)?)?;
-    module.add_function(wrap_pyfunction!(changes::tell_writes, module)?)?;
-    module.add_function(wrap_pyfunction!(tls::chain_objection, module)?)?;
+    module.add_function(wrap_pyfunction!(changes::encode_changes, module)?)?;
+    module.add_function(wrap_pyfunction!(tls::chain_problem, module)?)?;
     module.add_class::<Membership>()?;
     module.add_class::<FollowerStatus>()?;
     module.add_class::<GroupStatus>()?;
@@ -132,8 +132,8 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<rpc::RpcServer>()?;
     module.add_class::<link::LinkStats>()?;
     module.add_class::<link::LinkHub>()?;
-    module.add_class::<plain::PlainRouter>()?;
-    module.add_class::<puts::PlainPuts>()?;
+    module.add_class::<router::FastPathRouter>()?;
+    module.add_class::<lanes::FastPathLanes>()?;
     module.add_class::<get_run::GetRun>()?;
     module.add_class::<host::RaftHost>()
 }

@@ -1,6 +1,7 @@
 //! Flow control for replicas that are catching up, and what a leader knows about its followers.
 //!
-//! - A leader sends only a few messages at a time from its spill, since each is read from the disk in the host's thread.
+//! - A leader sends only a few messages at a time from its spill, since each is read from the disk in the host's
+//!   thread.
 //! - A follower drops appends that it cannot apply soon, so that they wait on the leader's disk and not in the
 //!   follower's memory. To Raft they are lost messages. Heartbeats still pass, and make the leader retry.
 //! - A follower that installs a snapshot says so in its responses. It uses the field `priority`, which the core reads
@@ -8,6 +9,7 @@
 
 use super::group::Group;
 use super::options::Options;
+use super::responder::Responder;
 use raft::eraftpb::{Message, MessageType};
 use raft::ProgressState;
 use std::collections::BTreeMap;
@@ -35,7 +37,7 @@ fn is_response(message: &Message) -> bool {
     matches!(message.get_msg_type(), MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse)
 }
 
-impl Group {
+impl<R: Responder> Group<R> {
     /// Whether a message has entries that must wait at the leader. `outbox_bytes`: what the application has yet to
     /// poll. Because of that, only committed entries are dropped, so no commit is delayed.
     pub fn drops_append(&self, message: &Message, outbox_bytes: u64, options: &Options) -> bool {

@@ -11,16 +11,16 @@ use super::live_entries;
 use super::node_of;
 use super::out::Reason;
 use super::record::{Base, Hard};
+use super::responder::{Outcome, Responder};
 use super::store::Store;
 use super::wire;
-use crate::plain::gets::PlainGets;
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType, Snapshot};
 use raft::{ProgressState, SnapshotStatus, Storage as _};
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::resume_unwind;
 
-impl Host {
+impl<R: Responder> Host<R> {
     pub fn tick(&mut self) {
         self.ticks += 1;
         let oldest = self.ticks.saturating_sub(2 * self.options.election_ticks as u64);
@@ -29,21 +29,21 @@ impl Host {
             // Most ticks only change a count, and then the round can skip the group.
             let mut changed = group.tick(self.ticks, &self.options);
             changed |= group.age_snapshots(self.options.snapshot_timeout_ticks);
-            self.out.drop_reads(id, group.reads.drop_older(oldest), Reason::NoLeader, group.leader());
+            self.out.drop_reads::<R>(id, group.reads.drop_older(oldest), Reason::NoLeader, group.leader());
             if changed {
                 self.touch(id);
             }
         }
     }
 
-    /// Take plain gets, which the application gets back once their states can be read.
-    pub fn read_plain(&mut self, gets: Vec<PlainGets>) {
-        for some in gets {
-            let id = some.group;
-            let leads = |group: &&mut Group| group.is_leader() && group.node.raft.commit_to_current_term();
+    /// Take direct reads, which the application gets back once their states can be read.
+    pub fn read_direct(&mut self, reads: Vec<R::Read>) {
+        for read in reads {
+            let (id, _) = R::describe_read(&read);
+            let leads = |group: &&mut Group<R>| group.is_leader() && group.node.raft.commit_to_current_term();
             match self.groups.get_mut(&id).filter(leads) {
-                Some(group) => group.reads.add_gets(some),
-                None => self.out.answers.push(some.unasked()),
+                Some(group) => group.reads.add_direct(read),
+                None => self.out.answers.push(R::answer(Outcome::ReadRefused(read))),
             }
             self.touch(id);
         }
@@ -135,7 +135,7 @@ impl Host {
         }
     }
 
-    /// Ask the leader for a snapshot, since the application's state is damaged. The core repeats the request and takes
+    /// Ask the leader for a snapshot, since the application's state is corrupt. The core repeats the request and takes
     /// no entries, until the snapshot is here or this replica campaigns. If the core cannot ask now, as without a
     /// leader, nothing happens: call again, as after a campaign.
     pub fn request_snapshot(&mut self, id: u64) {
@@ -226,7 +226,7 @@ impl Host {
             return Err(format!("group {id} exists, with replica {}", group.replica));
         }
         if self.tombstones.get(&id).is_some_and(|gone| gone.contains(&replica)) {
-            return Err(format!("replica {replica} of group {id} was removed for good"));
+            return Err(format!("replica {replica} of group {id} was permanently removed"));
         }
         if !voters.is_empty() && !voters.contains(&replica) {
             return Err(format!("voters lacks the replica {replica} itself"));
@@ -250,9 +250,9 @@ impl Host {
         }
         self.failpoints.pass(points::BEFORE_REMOVE_RECORD)?;
         if let Some(mut group) = self.groups.remove(&id) {
-            self.out.drop_reads(id, group.reads.drop_all(), Reason::UnknownGroup, 0);
+            self.out.drop_reads::<R>(id, group.reads.drop_all(), Reason::UnknownGroup, 0);
             for (request, answer) in group.pending.jumped_over(u64::MAX) {
-                self.out.unknown(id, request, answer, "the group was removed here");
+                self.out.unknown::<R>(id, request, answer, "the group was removed here");
             }
         }
         self.tombstones.entry(id).or_default().insert(replica);
@@ -302,7 +302,7 @@ impl Host {
         *snapshot.mut_metadata().mut_conf_state() = store.conf().1.clone();
         snapshot.data = manifest;
         store.outgoing = Some(snapshot);
-        if let Some((_, to, _)) = group.wished.take() {
+        if let Some((_, to, _)) = group.snapshot_requested.take() {
             if group.is_leader() && group.node.raft.prs().get(to).is_some() {
                 group.node.raft.send_append(to);
             }
@@ -312,8 +312,8 @@ impl Host {
 
     pub fn report_snapshot(&mut self, id: u64, to: u64, ok: bool) {
         if let Some(group) = self.groups.get_mut(&id) {
-            let fate = if ok { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
-            group.node.report_snapshot(to, fate);
+            let delivery = if ok { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
+            group.node.report_snapshot(to, delivery);
             self.touch(id);
         }
     }

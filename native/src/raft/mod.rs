@@ -2,11 +2,11 @@
 //!
 //! - A request: `mailbox` → `runner` → `commands`, `proposals` or `reads` → `round` → `out`.
 //! - What the I/O thread runs itself: `inline`.
+//! - Answers that need no application: `responder`.
 //! - The log: `log`, `segment`, `frame`, `record`, and `recover` at the start.
 //! - How a follower learns of a commit: `commit_notices`.
 //! - How a replica that is far behind gets its entries: `spill` and `catch_up`.
 
-pub mod answers;
 pub mod catch_up;
 pub mod clock;
 pub mod commands;
@@ -22,7 +22,6 @@ pub mod host;
 pub mod inline;
 pub mod live_entries;
 pub mod log;
-pub mod log_tail;
 pub mod mailbox;
 pub mod options;
 pub mod out;
@@ -30,10 +29,9 @@ pub mod outbox;
 pub mod pending;
 pub mod proposals;
 pub mod reads;
-pub mod recent_ids;
-pub mod recent_locks;
 pub mod record;
 pub mod recover;
+pub mod responder;
 pub mod round;
 pub mod runner;
 pub mod segment;

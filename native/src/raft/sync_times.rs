@@ -1,7 +1,7 @@
 //! Durations of the syncs of the log's frames. Only the log's thread writes them. Any thread can read them, even while
 //! a sync hangs.
 
-use crate::times::Times;
+use crate::metrics::Times;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
@@ -49,7 +49,7 @@ mod tests {
     use std::thread::sleep;
 
     #[test]
-    fn a_sync_is_seen_while_it_is_under_way_and_counted_once_it_has_ended() {
+    fn sync_is_visible_while_running_and_counted_afterwards() {
         let times = SyncTimes::default();
         let counted = || times.ended.seen().0.iter().sum::<u64>();
         assert_eq!((times.under_way_ns(), counted()), (0, 0));

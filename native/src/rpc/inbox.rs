@@ -1,18 +1,18 @@
-//! The events that Python polls: new calls, news of streams, and calls that ended without an answer.
+//! The events that Python polls: new calls, stream events, and calls that ended without an answer.
 //!
-//! The I/O thread adds events, and writes the eventfd once at the end of its turn, but not again before Python has
+//! The I/O thread adds events, and wakes Python once at the end of its turn, but not again before Python has
 //! polled. Python never hears of a unary call that has ended before its turn to be polled.
 //!
 //! Python takes as many calls at once as it can serve in a short turn. The others wait here, in a lane for each
 //! connection. The calls of a flood over one connection therefore wait for each other, and the call of a quiet client
-//! waits for at most one turn of each other connection, and for calls that come back from the router of plain requests.
+//! waits for at most one turn of each other connection, and for calls that come back from the fast path's router.
 
 use super::connection::Conn;
 use super::fair::FairQueue;
 use super::headers::Metadata;
-use crate::eventfd::EventFd;
+use crate::fast_path::job::CallAttempts;
 use crate::locks::lock;
-use crate::plain::job::CallAttempts;
+use crate::os::Wakeup;
 use bytes::Bytes;
 use std::collections::HashSet;
 use std::io;
@@ -32,7 +32,7 @@ pub struct Unary {
     pub metadata: Option<Metadata>,
     pub deadline: Option<Instant>,
     pub conn: Arc<Conn>,
-    /// The attempts of the router of plain requests. If `message` is empty, Python has the call already, and these are
+    /// The attempts of the fast path's router. If `message` is empty, Python has the call already, and these are
     /// further attempts.
     pub tried: Option<CallAttempts>,
 }
@@ -69,7 +69,7 @@ pub struct Arrived {
 #[derive(Default)]
 pub struct Held {
     waiting: FairQueue<Unary>,
-    /// Calls that the router of plain requests could not answer, and further attempts for them. They go first.
+    /// Calls that the fast path's router could not answer, and further attempts for them. They go first.
     again: FairQueue<Unary>,
     pub streams: Vec<StreamEvent>,
     /// Unary calls that ended without an answer.
@@ -86,7 +86,7 @@ impl Held {
         self.waiting.push(lane, unary, bytes);
     }
 
-    /// Add a call that the router of plain requests could not answer.
+    /// Add a call that the fast path's router could not answer.
     pub fn push_again(&mut self, unary: Unary) {
         let (lane, bytes) = (unary.conn.number, unary.message.len());
         self.again.push(lane, unary, bytes);
@@ -124,7 +124,7 @@ impl Held {
         self.ended.retain(|call| !unseen.contains(call));
     }
 
-    fn tell_of_backlog(&self) {
+    fn report_backlog(&self) {
         if self.waiting.len() > BACKLOG_CALLS {
             if let Some(unary) = self.waiting.longest() {
                 unary.conn.server.notices.note("calls_wait", &unary.conn.peer.address);
@@ -136,12 +136,12 @@ impl Held {
 pub struct Inbox {
     held: Mutex<Held>,
     signalled: AtomicBool,
-    pub event: EventFd,
+    pub event: Wakeup,
 }
 
 impl Inbox {
     pub fn new() -> io::Result<Inbox> {
-        Ok(Inbox { held: Mutex::default(), signalled: AtomicBool::new(false), event: EventFd::new()? })
+        Ok(Inbox { held: Mutex::default(), signalled: AtomicBool::new(false), event: Wakeup::new()? })
     }
 
     pub fn lock(&self) -> MutexGuard<'_, Held> {
@@ -178,7 +178,7 @@ impl Inbox {
         let streams_capacity = held.streams.len();
         let streams = std::mem::replace(&mut held.streams, Vec::with_capacity(streams_capacity));
         let ended = std::mem::take(&mut held.ended);
-        held.tell_of_backlog();
+        held.report_backlog();
         let more = held.has_news();
         drop(held);
         if more {

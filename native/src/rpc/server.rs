@@ -1,6 +1,6 @@
 //! The server: the state that its connections and calls share, and the pump that drives the calls.
 //!
-//! Python and the router of plain requests queue commands. The pump carries them out on the I/O thread, many in each
+//! Python and the fast path's router queue commands. The pump carries them out on the I/O thread, many in each
 //! wake-up. The pump runs after all other tasks that are ready, so that a turn wakes Python only once.
 
 use super::body::Chunk;
@@ -9,20 +9,20 @@ use super::calls::{Calls, Ready};
 use super::connection::{Conn, End};
 use super::headers::{is_grpc, parse_head, Encodings, Head};
 use super::inbox::{Inbox, Unary};
-use super::limits::{Options, Room};
+use super::limits::{Capacity, Options};
 use super::listener::Listening;
 use super::pipeline;
 use super::plaintext::PlaintextHosts;
 use super::reader::Reader;
+use super::router_driver::RouterDriver;
 use super::stats::{Counters, Notices};
 use super::status::{Status, RESOURCE_EXHAUSTED, UNIMPLEMENTED};
 use super::writer::{Outcome, Writer};
+use crate::fast_path::job::CallAttempts;
 use crate::link::hub::Hub;
 use crate::locks::lock;
+use crate::metrics::Times;
 use crate::peer::Peer;
-use crate::plain::job::CallAttempts;
-use crate::plain::router_driver::RouterDriver;
-use crate::times::Times;
 use crate::tls::ServerTls;
 use bytes::Bytes;
 use h2::server::SendResponse;
@@ -47,7 +47,7 @@ pub enum Command {
     Credit(u64, usize),
     /// Other calls of the connection no longer wait for this one.
     Park(u64),
-    /// Give Python a call that the router of plain requests could not answer.
+    /// Give Python a call that the fast path's router could not answer.
     Back(u64, Box<Unary>),
     /// Notify Python of further attempts that the router has made for such a call.
     More(u64, Box<CallAttempts>),
@@ -68,19 +68,19 @@ pub struct Server {
     pub counters: Counters,
     pub notices: Notices,
     pub inbox: Inbox,
-    pub calls_room: Room,
-    pub drains_room: Room,
-    pub connections_room: Room,
-    pub request_bytes: Room,
-    pub reply_bytes: Room,
+    pub call_capacity: Capacity,
+    pub drain_capacity: Capacity,
+    pub connection_capacity: Capacity,
+    pub request_bytes: Capacity,
+    pub reply_bytes: Capacity,
     pub listening: Listening,
     /// None: no port uses TLS.
     pub tls: Option<Arc<ServerTls>>,
     pub plaintext_hosts: PlaintextHosts,
     /// The links, whose connections come to the same ports.
     pub links: Option<Arc<Hub>>,
-    /// The router of plain requests, which answers many unary calls without Python.
-    pub plain: Option<Arc<RouterDriver>>,
+    /// The fast path's router, which answers many unary calls without Python.
+    pub fast_path: Option<Arc<RouterDriver>>,
     routes: HashMap<Box<str>, Route>,
     /// The path of each method, and the times of its calls.
     timed: Vec<(Box<str>, Times)>,
@@ -103,7 +103,7 @@ impl Server {
         options: Options,
         tls: Option<Arc<ServerTls>>,
         links: Option<Arc<Hub>>,
-        plain: Option<Arc<RouterDriver>>,
+        fast_path: Option<Arc<RouterDriver>>,
     ) -> io::Result<Arc<Server>> {
         let ready = Arc::new(Ready::default());
         let route = |(number, (path, streaming)): (usize, (String, bool))| {
@@ -118,16 +118,16 @@ impl Server {
             counters: Counters::default(),
             notices: Notices::default(),
             inbox: Inbox::new()?,
-            calls_room: Room::new(options.calls_max),
-            drains_room: Room::new(DRAINS_MAX),
-            connections_room: Room::new(options.connections_max),
-            request_bytes: Room::new(options.request_bytes_max),
-            reply_bytes: Room::new(options.reply_bytes_max),
+            call_capacity: Capacity::new(options.calls_max),
+            drain_capacity: Capacity::new(DRAINS_MAX),
+            connection_capacity: Capacity::new(options.connections_max),
+            request_bytes: Capacity::new(options.request_bytes_max),
+            reply_bytes: Capacity::new(options.reply_bytes_max),
             listening: Listening::default(),
             tls,
             plaintext_hosts: PlaintextHosts::default(),
             links,
-            plain,
+            fast_path,
             timed: methods.iter().map(|(path, _)| (path.as_str().into(), Times::default())).collect(),
             routes: methods.into_iter().enumerate().map(route).collect(),
             calls: Mutex::new(Calls::new(ready.clone())),
@@ -162,11 +162,6 @@ impl Server {
             commands.append(&mut given);
         }
         drop(commands);
-        self.ready.pump.notify_one();
-    }
-
-    /// Have the pump run a turn.
-    pub fn wake(&self) {
         self.ready.pump.notify_one();
     }
 
@@ -279,7 +274,7 @@ impl Server {
         self.timed[method as usize].1.add(took);
     }
 
-    /// The path of each called method, its calls by duration (`times.rs`), and the sum of their durations in
+    /// The path of each called method, its calls by duration (`metrics.rs`), and the sum of their durations in
     /// nanoseconds.
     pub fn call_times(&self) -> Vec<(String, Vec<u64>, u64)> {
         let seen = self.timed.iter().map(|(path, times)| (path.to_string(), times.seen()));
@@ -309,7 +304,7 @@ impl Server {
         conn.note_call(self.now_ms());
         let (parts, body) = request.into_parts();
         let admitted = self.admit(conn, &parts);
-        let encodings = admitted.as_ref().map_or(Encodings::PLAIN, |(_, head)| head.encodings);
+        let encodings = admitted.as_ref().map_or(Encodings::IDENTITY, |(_, head)| head.encodings);
         let mut reader = Reader::new(body, encodings.request, self.options.message_bytes_max);
         let mut writer = Writer::new(respond, encodings);
         let charged = admitted.and_then(|(route, head)| {
@@ -317,7 +312,7 @@ impl Server {
             match charged {
                 Ok(()) => Ok((route, head)),
                 Err(status) => {
-                    self.calls_room.give_back(1);
+                    self.call_capacity.give_back(1);
                     Err(Refusal::Status(status))
                 }
             }
@@ -333,7 +328,7 @@ impl Server {
                 Call::refused(conn, reader, writer)
             }
         };
-        if call.holds == Holds::Drain && !self.drains_room.try_take(1) {
+        if call.holds == Holds::Drain && !self.drain_capacity.try_take(1) {
             call.dismiss();
             return;
         }
@@ -361,7 +356,7 @@ impl Server {
             self.notices.note("unread_replies", &conn.peer.address);
             return refuse(RESOURCE_EXHAUSTED, "too many replies are not read".to_owned());
         }
-        if !self.calls_room.try_take(1) {
+        if !self.call_capacity.try_take(1) {
             self.notices.note("too_many_calls", &conn.peer.address);
             return refuse(RESOURCE_EXHAUSTED, "too many calls are in flight".to_owned());
         }
@@ -380,8 +375,8 @@ impl Server {
                 () = &mut sleep => (),
             }
             let of_calls = self.turn();
-            let of_plain = self.plain.as_ref().and_then(|plain| plain.turn());
-            let due = of_calls.into_iter().chain(of_plain).min();
+            let of_router = self.fast_path.as_ref().and_then(|fast_path| fast_path.turn());
+            let due = of_calls.into_iter().chain(of_router).min();
             let now = Instant::now();
             if now >= next_check {
                 self.check_stalls(now);
@@ -424,8 +419,8 @@ impl Server {
             Command::Head(id, headers) => calls.with(id, self, |call| call.send_head(headers)),
             Command::Credit(id, bytes) => calls.with(id, self, |call| call.reader.credit(self, bytes)),
             Command::Park(id) => calls.park(id),
-            Command::Back(id, unary) => calls.show_back(id, self, *unary),
-            Command::More(id, tried) => calls.show_more(id, self, *tried),
+            Command::Back(id, unary) => calls.fall_back(id, self, *unary),
+            Command::More(id, tried) => calls.report_attempts(id, self, *tried),
         }
     }
 

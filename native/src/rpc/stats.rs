@@ -1,22 +1,9 @@
 //! The counters of a server, and its notices for the log: at most one for each kind of attack or fault.
 
 use crate::locks::lock;
+use crate::metrics::Count;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::Mutex;
-
-#[derive(Debug, Default)]
-pub struct Count(AtomicU64);
-
-impl Count {
-    pub fn add(&self, amount: u64) {
-        self.0.fetch_add(amount, Relaxed);
-    }
-
-    pub fn get(&self) -> u64 {
-        self.0.load(Relaxed)
-    }
-}
 
 /// Counters since the start of the server.
 #[derive(Debug, Default)]
@@ -83,9 +70,9 @@ mod tests {
             notices.note("resets", "ipv4:10.0.0.1:5");
         }
         notices.note("calls", "ipv4:10.0.0.2:5");
-        let told = notices.take();
-        assert_eq!(told.len(), 2);
-        assert_eq!(told[1], Notice { kind: "resets", address: "ipv4:10.0.0.1:5".to_owned(), count: 1_000 });
+        let taken = notices.take();
+        assert_eq!(taken.len(), 2);
+        assert_eq!(taken[1], Notice { kind: "resets", address: "ipv4:10.0.0.1:5".to_owned(), count: 1_000 });
         assert_eq!(notices.take(), vec![]);
     }
 }

@@ -1,4 +1,4 @@
-//! A unary request from its complete message to its outcome. The router of plain requests or Python answers it, unless
+//! A unary request from its complete message to its outcome. The fast path's router or Python answers it, unless
 //! it ends earlier, such as at its deadline.
 //!
 //! Invariant: Python answers each request that it was given, or is notified that the request has ended.
@@ -7,7 +7,7 @@ use super::connection::Conn;
 use super::headers::Metadata;
 use super::inbox::Unary;
 use super::server::Server;
-use crate::plain::job::CallAttempts;
+use crate::fast_path::job::CallAttempts;
 use bytes::Bytes;
 use std::mem::take;
 use std::sync::Arc;
@@ -18,21 +18,21 @@ pub struct UnaryRequest {
     pub conn: Arc<Conn>,
     opened: Instant,
     /// The request is in the inbox, or Python has taken it out.
-    is_shown: bool,
-    /// The router of plain requests has it.
-    is_plain: bool,
-    /// The request counts as one of its connection's requests at work.
-    is_at_work: bool,
+    is_with_python: bool,
+    /// The fast path's router has it.
+    is_on_fast_path: bool,
+    /// The request counts as one of its connection's requests in progress.
+    is_active: bool,
 }
 
 impl UnaryRequest {
     pub fn new(method: u32, conn: &Arc<Conn>, opened: Instant) -> UnaryRequest {
         let conn = conn.clone();
-        UnaryRequest { method, conn, opened, is_shown: false, is_plain: false, is_at_work: false }
+        UnaryRequest { method, conn, opened, is_with_python: false, is_on_fast_path: false, is_active: false }
     }
 
-    /// Give the request to the router of plain requests, or else to Python.
-    pub fn show(
+    /// Give the request to the fast path's router, or else to Python.
+    pub fn dispatch(
         &mut self,
         server: &Server,
         call: u64,
@@ -42,33 +42,33 @@ impl UnaryRequest {
     ) {
         let conn = self.conn.clone();
         let unary = Unary { call, method: self.method, message, metadata, deadline, conn, tried: None };
-        self.is_at_work = true;
+        self.is_active = true;
         self.conn.share.begin_call();
-        let left = match &server.plain {
-            Some(plain) if self.conn.share.has_turn(1) => plain.offer(unary),
+        let left = match &server.fast_path {
+            Some(fast_path) if self.conn.share.has_turn(1) => fast_path.offer(unary),
             _ => Some(unary),
         };
         match left {
-            None => self.is_plain = true,
+            None => self.is_on_fast_path = true,
             Some(unary) => {
-                self.is_shown = true;
+                self.is_with_python = true;
                 server.inbox.lock().push(unary);
             }
         }
     }
 
-    /// Give Python a request that the router of plain requests could not answer.
-    pub fn show_back(&mut self, server: &Server, unary: Unary) {
-        if take(&mut self.is_plain) {
-            self.is_shown = true;
+    /// Give Python a request that the fast path's router could not answer.
+    pub fn fall_back(&mut self, server: &Server, unary: Unary) {
+        if take(&mut self.is_on_fast_path) {
+            self.is_with_python = true;
             server.inbox.lock().push_again(unary);
         }
     }
 
     /// Report to Python how further attempts of the router at storage nodes have ended. Python has the request already,
     /// and gets them as the same request without a message.
-    pub fn show_more(&self, server: &Server, call: u64, tried: CallAttempts) {
-        if self.is_shown {
+    pub fn report_attempts(&self, server: &Server, call: u64, tried: CallAttempts) {
+        if self.is_with_python {
             let (method, conn) = (self.method, self.conn.clone());
             let (message, metadata, deadline, tried) = (Bytes::new(), None, None, Some(tried));
             server.inbox.lock().push_again(Unary { call, method, message, metadata, deadline, conn, tried });
@@ -76,7 +76,7 @@ impl UnaryRequest {
     }
 
     pub fn answered(&mut self, server: &Server, reply_bytes: usize) {
-        if take(&mut self.is_shown) || take(&mut self.is_plain) {
+        if take(&mut self.is_with_python) || take(&mut self.is_on_fast_path) {
             server.note_time(self.method, self.opened.elapsed());
             self.park();
             self.conn.share.note_reply(reply_bytes);
@@ -84,25 +84,26 @@ impl UnaryRequest {
     }
 
     pub fn end(&mut self, server: &Server, call: u64) {
-        let (was_plain, was_shown) = (take(&mut self.is_plain), take(&mut self.is_shown));
-        if !was_plain && !was_shown {
+        let (was_on_fast_path, was_with_python) =
+            (take(&mut self.is_on_fast_path), take(&mut self.is_with_python));
+        if !was_on_fast_path && !was_with_python {
             return;
         }
         // The time of an unanswered request is noted, too, whether its client or its deadline has ended it. Otherwise
         // the slowest requests would be missing.
         server.note_time(self.method, self.opened.elapsed());
         self.park();
-        if let Some(plain) = &server.plain {
-            plain.forget(call); // Python may wait for further attempts
+        if let Some(fast_path) = &server.fast_path {
+            fast_path.forget(call); // Python may wait for further attempts
         }
-        if was_shown {
+        if was_with_python {
             server.inbox.lock().ended.push(call);
         }
     }
 
-    /// The request is no longer at work, and no other request of its connection waits for it.
+    /// The request is no longer in progress, and no other request of its connection waits for it.
     pub fn park(&mut self) {
-        if take(&mut self.is_at_work) {
+        if take(&mut self.is_active) {
             self.conn.share.end_call();
         }
     }

@@ -1,12 +1,12 @@
 //! Work that the I/O thread does on a host whose own thread sleeps.
 
 use crate::common::*;
-use flotta_native::raft::answers::Answer;
+use flotta_native::fast_path::answers::Answer;
+use flotta_native::fast_path::host::{Command, Runner};
 use flotta_native::raft::clock::Clock;
 use flotta_native::raft::error::Fatal;
 use flotta_native::raft::guard::Change;
-use flotta_native::raft::mailbox::{Command, Links};
-use flotta_native::raft::runner::Runner;
+use flotta_native::raft::mailbox::Links;
 use flotta_native::raft::wire::Outbound;
 use raft::eraftpb::{Message, MessageType};
 use std::sync::{mpsc, Arc};
@@ -58,7 +58,7 @@ fn elections_and_membership_changes_never_sync_inline() {
 /// Reports the name of the thread that sends messages.
 struct Senders(mpsc::Sender<Option<String>>);
 
-impl Links for Senders {
+impl Links<Answer> for Senders {
     fn carry(&self, messages: &mut Outbound) {
         if !messages.take().is_empty() {
             self.0.send(std::thread::current().name().map(str::to_owned)).unwrap();
@@ -118,7 +118,7 @@ fn the_hosts_thread_is_woken_to_sync_a_new_term() {
 }
 
 #[test]
-fn an_entry_that_is_committed_inline_wakes_the_application_after_the_delay() {
+fn inline_commit_wakes_the_application_after_the_delay() {
     let follower = Follower::asleep();
     follower.runner.mailbox.poll().unwrap();
     let wakes = follower.runner.mailbox.wakes.get();

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from flotta_cluster.shard_map import ShardMap
-from flotta_native import PlainRouter
+from flotta_native import FastPathRouter
 from flotta_proto.kvdb.coordinator_pb2 import ShardMapDelta
 from flotta_runtime.clock import Clock
 from flotta_runtime.links import LinkMaker
@@ -25,7 +25,7 @@ from flotta_gateway.core.partition import CHECK_MS
 from flotta_gateway.dispatch.attempt_failures import NO_SHARDS
 from flotta_gateway.dispatch.call import CallObserver, GatewayCall
 from flotta_gateway.dispatch.dispatcher import Dispatcher
-from flotta_gateway.dispatch.plain_requests import PlainRequests, open_router
+from flotta_gateway.dispatch.fast_path_requests import FastPathRequests, open_router
 from flotta_gateway.face_context import FaceContext, no_metrics
 from flotta_gateway.faces import open_faces
 from flotta_gateway.link_pool import LinkPool
@@ -70,7 +70,7 @@ class GatewayCore:
         traces: CallTracer | None = None,
         metrics: Callable[[], Awaitable[bytes]] = no_metrics,
         credentials: Credentials | None = None,
-        router: PlainRouter | None = None,
+        router: FastPathRouter | None = None,
         dial_source: Dial | None = None,
         infer_zone: InferZone = lambda nodes: "",
     ) -> None:
@@ -86,12 +86,12 @@ class GatewayCore:
             jitter=jitter,
         )
         permissions = Permissions(self.credentials)
-        self.plain = PlainRequests(router or open_router(settings), permissions)
-        self.credentials.on_change = self.plain.permissions_changed
+        self.fast_path = FastPathRequests(router or open_router(settings), permissions)
+        self.credentials.on_change = self.fast_path.permissions_changed
 
         def make_link(address: str) -> StorageLink[GatewayCall]:
             options, greeting = _link_options(settings), hello(self.maps.current.cluster_id)
-            return StorageLink(address, self.dispatcher, options, links, greeting, jitter, self.plain.router)
+            return StorageLink(address, self.dispatcher, options, links, greeting, jitter, self.fast_path.router)
 
         self.links = LinkPool(supervisor, make_link)
         self.dispatcher: Dispatcher = Dispatcher(
@@ -104,10 +104,10 @@ class GatewayCore:
             admission,
             traces,
             permissions,
-            self.plain,
+            self.fast_path,
         )
-        self.plain.router.limit_pages(settings.scan_rows_max, settings.scan_page_bytes_max, settings.scan_bytes_max)
-        self.scanner = Scanner(self.dispatcher, self.maps, clock, self.plain.router, admission)
+        self.fast_path.router.limit_pages(settings.scan_rows_max, settings.scan_page_bytes_max, settings.scan_bytes_max)
+        self.scanner = Scanner(self.dispatcher, self.maps, clock, self.fast_path.router, admission)
         spawn = partial(supervisor.spawn, "watch positions", critical=False)
         self.watches = Watches(self.scanner, settings.watches_max, spawn)
         self.coordinators = CoordinatorChannels(settings.coordinators, dial, clock, jitter, permissions.client)
@@ -174,6 +174,6 @@ class GatewayCore:
 
     def _map_changed(self, shard_map: ShardMap, _: ShardMapDelta | None) -> None:
         self.dispatcher.local_nodes = self._zone.addresses(shard_map.nodes)
-        self.plain.map_changed(shard_map, self.dispatcher.local_nodes)
+        self.fast_path.map_changed(shard_map, self.dispatcher.local_nodes)
         self.links.keep(shard_map.addresses())
         self.dispatcher.map_changed()

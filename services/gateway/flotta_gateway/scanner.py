@@ -4,8 +4,8 @@ All shards are asked at once, through the dispatcher. A range within one tag nee
 names the keys that its shard had. While shards split or merge, the answers may overlap or leave a gap: then missing
 shards are asked, or the page is made again.
 
-The native router makes most pages of `Kv/Scan` that need one shard (`native/src/plain/page.rs`), and must agree with
-this module.
+The native router makes most pages of `Kv/Scan` that need one shard (`native/src/fast_path/page.rs`), and must agree
+with this module.
 
 Invariants: memory for the rows of a page is reserved before its shards are asked, except those that a split adds
 meanwhile, and is released with the page; no page takes longer than its deadline; a page that failed shows nothing.
@@ -25,7 +25,7 @@ from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, is_within_one_tag, k
 from flotta_cluster.permissions import ALL_TABLES
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_cluster.retry import pause_ms
-from flotta_native import PlainRouter
+from flotta_native import FastPathRouter
 from flotta_proto.flotta.storage_pb2 import Operation, ScanPart, ScanRange
 from flotta_runtime.clock import Clock
 from flotta_runtime.security.credentials import PRESENTED
@@ -107,7 +107,7 @@ class Scanner:
         dispatcher: Dispatcher,
         maps: Maps,
         clock: Clock,
-        router: PlainRouter,
+        router: FastPathRouter,
         admission: TenantRates | None = None,
     ) -> None:
         self.dispatcher = dispatcher

@@ -20,7 +20,7 @@ from flotta_gateway.storage_link import Attempt
 from flotta_gateway.tenant_rates import TenantRates
 from flotta_gateway.tracing import CallTracer
 from flotta_gateway.watches.watch_service import Watches
-from flotta_native import PlainRouter
+from flotta_native import FastPathRouter
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
@@ -106,7 +106,7 @@ class Cluster:
 
     def door(self, **settings: Any) -> FaceContext:
         """What a face is given."""
-        scanner = Scanner(self.dispatcher, self, self.clock, PlainRouter())
+        scanner = Scanner(self.dispatcher, self, self.clock, FastPathRouter())
         return face_context(self.dispatcher, scanner, self.clock, GatewaySettings(internal_token="t", **settings))
 
     def refresh_soon(self) -> None: ...

@@ -12,13 +12,13 @@ from flotta_cluster.hashing import DEFAULT_TABLE, shard_name, table_key_hash
 from flotta_cluster.shard_map import ShardMap
 from flotta_gateway.dispatch.call import GatewayCall, StorageLinks
 from flotta_gateway.dispatch.dispatcher import Dispatcher
-from flotta_gateway.dispatch.plain_requests import PlainRequests
+from flotta_gateway.dispatch.fast_path_requests import FastPathRequests
 from flotta_gateway.faces.flotta.scans import page
 from flotta_gateway.scanner import Scanner
 from flotta_gateway.settings import GatewaySettings
 from flotta_gateway.storage_link import Attempt
 from flotta_gateway.tenant_rates import TenantRates
-from flotta_native import PlainRouter
+from flotta_native import FastPathRouter
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
 from flotta_proto.flotta.storage_pb2 import LINEARIZABLE, Operation, Reply
 from flotta_proto.kvdb import coordinator_pb2 as pb
@@ -89,9 +89,9 @@ class ScanWorld:
         shards: int = 3,
         admission: TenantRates | None = None,
         memory_bytes_max: int = 256 << 20,
-        plain: PlainRequests | None = None,
+        fast_path: FastPathRequests | None = None,
         table: str = DEFAULT_TABLE,
-        router: PlainRouter | None = None,
+        router: FastPathRouter | None = None,
     ) -> None:
         self.table = table
         self.rows = rows
@@ -108,9 +108,9 @@ class ScanWorld:
         settings = GatewaySettings(internal_token="t", requests_max=2_000)
         links = cast("StorageLinks", self)
         self.dispatcher = Dispatcher(
-            self, links, Observer(), SYSTEM_CLOCK, lambda: 0.5, settings, admission, plain=plain
+            self, links, Observer(), SYSTEM_CLOCK, lambda: 0.5, settings, admission, fast_path=fast_path
         )
-        self.router = router or PlainRouter()
+        self.router = router or FastPathRouter()
         self.router.limit_pages(settings.scan_rows_max, settings.scan_page_bytes_max, memory_bytes_max)
         self.scanner = Scanner(self.dispatcher, self, SYSTEM_CLOCK, self.router, admission)
         self.gateway = face_context(self.dispatcher, self.scanner, SYSTEM_CLOCK, settings)

@@ -99,7 +99,7 @@ def test_a_damaged_disk_is_left_to_the_applying(monkeypatch: pytest.MonkeyPatch)
 
 
 class Lanes:
-    """The lanes of `flotta_native.PlainPuts`."""
+    """The lanes of `flotta_native.FastPathLanes`."""
 
     def __init__(self) -> None:
         self.open: dict[str, dict[str, int]] = {}
@@ -227,11 +227,11 @@ def test_a_lane_leaves_out_request_ids_that_a_merge_may_have_brought() -> None:
 def test_a_node_does_not_go_on_after_its_host_has_answered_something_else_than_it_did() -> None:
     setup = Setup()
     ok = WriteResult(WriteKind.OK, 7, 7)
-    setup.handler.plain_applied([7, 7], [ok, ok])
+    setup.handler.fast_path_applied([7, 7], [ok, ok])
     assert setup.observer.told == 2
     for revision, result in ((8, ok), (7, WriteResult(WriteKind.SHARD_MOVED, 7))):
         with pytest.raises(RuntimeError, match=rf"a put was answered with revision {revision}, but its result is"):
-            setup.handler.plain_applied([revision], [result])
+            setup.handler.fast_path_applied([revision], [result])
 
 
 def test_full_voters_stop_transactions_and_keep_the_lane_closed(monkeypatch) -> None:

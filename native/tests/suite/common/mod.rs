@@ -1,9 +1,10 @@
 //! A cluster of hosts in manual mode, on simulated disks and a simulated network.
 
+use flotta_native::fast_path::host::Host;
 use flotta_native::raft::error::{Fatal, OpenError};
 use flotta_native::raft::failpoints::Failpoints;
 use flotta_native::raft::guard::Change;
-use flotta_native::raft::host::{GroupStatus, Host};
+use flotta_native::raft::host::GroupStatus;
 use flotta_native::raft::mix;
 use flotta_native::raft::options::Options;
 use flotta_native::raft::out::{Applied, Dropped, Event, Payload, SnapshotMessage};
@@ -215,7 +216,7 @@ impl Cluster {
         }
     }
 
-    /// Tick until somebody leads.
+    /// Tick until there is a leader.
     pub fn elect(&mut self) -> u32 {
         for _ in 0..200 {
             if let Some(leader) = self.leader() {
@@ -223,7 +224,7 @@ impl Cluster {
             }
             self.tick(1);
         }
-        panic!("nobody was elected");
+        panic!("no leader was elected");
     }
 
     pub fn put(&mut self, node: u32, request: u64, payload: &[u8]) {

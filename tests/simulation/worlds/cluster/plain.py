@@ -12,7 +12,7 @@ from typing import Any
 
 import grpc
 from flotta_cluster.errors import ServiceError
-from flotta_gateway.dispatch.plain_requests import open_router
+from flotta_gateway.dispatch.fast_path_requests import open_router
 from flotta_gateway.settings import GatewaySettings
 from flotta_proto.flotta import kv_pb2, kv_tables_pb2, txn_pb2
 from flotta_runtime.clock import Clock
@@ -119,7 +119,9 @@ class PlainWay:
         future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         self._calls[call.call] = (service, call, future)
         shown = authorization_of(metadata)
-        if self.router.offer(call.call, number, message, shown=shown, remaining_ms=remaining_ms, now_us=self.now_us()):
+        if self.router.offer(
+            call.call, number, message, authorization=shown, remaining_ms=remaining_ms, now_us=self.now_us()
+        ):
             self.soon()
         else:
             service.take([call], self)

@@ -1,0 +1,136 @@
+//! The links of a gateway to storage nodes: the router's open requests on each, and its next frame.
+
+use super::request::Request;
+use super::routes::Route;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// A frame of this size gets no more requests.
+const FRAME_BYTES: usize = 512 << 10;
+
+/// A frame to send: a `flotta.storage.v1.OperationFrame`, and the numbers of its attempts.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Frame {
+    pub link: u64,
+    pub body: Vec<u8>,
+    pub numbers: Vec<u64>,
+}
+
+#[derive(Default)]
+pub struct Link {
+    pub address: Arc<str>,
+    pub has_answered: bool,
+    frame: Vec<u8>,
+    numbers: Vec<u64>,
+    /// Requests whose replies are awaited, and their bytes.
+    pub calls: usize,
+    pub bytes: usize,
+    /// How many frames and requests `take_frames` has given out.
+    pub sent: (u64, u64),
+}
+
+#[derive(Default)]
+pub struct Links {
+    by_number: HashMap<u64, Link>,
+    by_address: HashMap<Arc<str>, u64>,
+    /// Links with a frame that is not sent yet.
+    begun: Vec<u64>,
+    /// Full frames that are not sent yet.
+    closed: Vec<Frame>,
+    /// Spreads reads over the replicas of their shards.
+    turn: usize,
+}
+
+impl Links {
+    /// Also undoes `leave`.
+    pub fn add(&mut self, number: u64, address: &str) {
+        let address: Arc<str> = address.into();
+        self.by_address.insert(address.clone(), number);
+        self.by_number.entry(number).or_insert(Link { address, ..Link::default() });
+    }
+
+    /// Choose this link for no further request. It keeps its next frame.
+    pub fn leave(&mut self, number: u64) {
+        let Some(left) = self.by_number.get(&number) else { return };
+        if self.by_address.get(&left.address) == Some(&number) {
+            self.by_address.remove(&left.address);
+        }
+    }
+
+    /// Forget a link. Call `leave` first, or `choose` still returns its number.
+    pub fn remove(&mut self, number: u64) -> Option<Link> {
+        self.by_number.remove(&number)
+    }
+
+    pub fn get(&self, number: u64) -> Option<&Link> {
+        self.by_number.get(&number)
+    }
+
+    pub fn get_mut(&mut self, number: u64) -> Option<&mut Link> {
+        self.by_number.get_mut(&number)
+    }
+
+    /// The link for a request: to the leader, or for some reads to any replica. None: no link leads there.
+    pub fn choose(&mut self, request: &Request<'_>, route: &Route) -> Option<u64> {
+        if !request.read.any_replica() {
+            return self.by_address.get(&route.leader).copied();
+        }
+        self.turn = self.turn.wrapping_add(1);
+        let replicas = &route.replicas;
+        let first = self.turn % replicas.len().max(1);
+        let mut reached = replicas[first..]
+            .iter()
+            .chain(&replicas[..first])
+            .filter_map(|address| self.by_address.get(address).copied());
+        if request.read.prefers_low_latency() {
+            reached.min_by_key(|number| self.get(*number).map(|link| link.calls))
+        } else {
+            reached.next()
+        }
+    }
+
+    /// Add a request to the next frame of a link. `number`: the number of the attempt. `deadline_ms`: the time left.
+    pub fn put(&mut self, link: u64, request: &Request<'_>, route: &Route, number: u64, deadline_ms: u64) {
+        let Some(chosen) = self.by_number.get_mut(&link) else { return };
+        chosen.calls += 1;
+        chosen.bytes += request.bytes();
+        if chosen.frame.is_empty() {
+            self.begun.push(link);
+        }
+        request.put_into(&mut chosen.frame, &route.head, number, deadline_ms);
+        chosen.numbers.push(number);
+        if chosen.frame.len() >= FRAME_BYTES {
+            self.closed.extend(chosen.take_frame(link));
+        }
+    }
+
+    pub fn settle(&mut self, link: u64, bytes: usize) {
+        if let Some(link) = self.by_number.get_mut(&link) {
+            link.calls -= 1;
+            link.bytes -= bytes;
+        }
+    }
+
+    pub fn take_frames(&mut self) -> Vec<Frame> {
+        for number in std::mem::take(&mut self.begun) {
+            let frame = self.by_number.get_mut(&number).and_then(|link| link.take_frame(number));
+            self.closed.extend(frame);
+        }
+        std::mem::take(&mut self.closed)
+    }
+}
+
+impl Link {
+    fn take_frame(&mut self, number: u64) -> Option<Frame> {
+        let (body, numbers) = (std::mem::take(&mut self.frame), std::mem::take(&mut self.numbers));
+        self.sent.0 += u64::from(!body.is_empty());
+        self.sent.1 += numbers.len() as u64;
+        (!body.is_empty()).then_some(Frame { link: number, body, numbers })
+    }
+
+    /// Drop the next frame, and return the numbers of its attempts.
+    pub fn drop_frame(&mut self) -> Vec<u64> {
+        self.frame.clear();
+        std::mem::take(&mut self.numbers)
+    }
+}

@@ -1,0 +1,43 @@
+//! The fast path: simple gets, writes, scans and transactions, served with little or no Python. Python defines their
+//! behaviour, and handles every unusual case. The I/O is in `rpc::router_driver` and `link::lanes`.
+//!
+//! At a gateway, `router` handles a call from its arrival to its response:
+//! - `request` parses it, with `context` and `options`. `page` does that for scans.
+//! - `permissions` and `rates` admit it. `counts` and `callers` record its metrics.
+//! - `routes` finds its shards, and `links` batches the requests for each node.
+//! - `job` tracks those requests, and `reply` turns their replies into the response.
+//! - For a transaction across shards, `commit_request` splits it by shard, and `commit_attempt` runs two-phase commit.
+//!
+//! At a storage node, `lanes` takes `puts` and `gets` out of the gateways' frames, and `host` passes them to Raft:
+//! - `log_tail` decides, with `recent_ids` and `recent_locks`, whether a put's result is certain. If so, `answers`
+//!   prepares the reply.
+//! - Gets wait for their read barriers. Then Python reads the rows, and `get_run` encodes the replies.
+//!
+//! Invariant: the router answers a call only if each of its requests succeeded or found no such key. Any other call
+//! goes to Python with the attempts so far. Only Python decides to retry.
+
+pub mod answers;
+pub mod callers;
+pub mod commit_attempt;
+pub mod commit_request;
+pub mod context;
+pub mod counts;
+pub mod get_run;
+pub mod gets;
+pub mod host;
+pub mod job;
+pub mod lanes;
+pub mod links;
+pub mod log_tail;
+pub mod options;
+pub mod page;
+pub mod permissions;
+pub mod puts;
+pub mod rates;
+pub mod recent_ids;
+pub mod recent_locks;
+pub mod reply;
+pub mod request;
+pub mod router;
+pub mod routes;
+pub mod ticket;

@@ -1,0 +1,337 @@
+"""Plain puts go from a link into the log, and their answers back, while the application only applies them."""
+
+from __future__ import annotations
+
+import select
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+
+import flotta_native as native
+import pytest
+from flotta_proto.flotta.cross_shard_pb2 import Decide, Finish, Prepare
+from flotta_proto.flotta.storage_pb2 import (
+    DECIDE,
+    DELETE,
+    FINISH,
+    GET,
+    PREPARE,
+    PUT,
+    READ_TXN,
+    TXN,
+    Operation,
+    OperationFrame,
+    ReadBarrier,
+    Reply,
+    ReplyFrame,
+)
+from flotta_proto.flotta.txn_pb2 import Compare, DeleteStep, PutStep, Step, Txn
+from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_runtime.metrics import Metrics
+from flotta_storage.core.writes import write_payload
+from flotta_storage.cross_shard.home_commands import decide_payloads
+from flotta_storage.cross_shard.part_commands import finish_payload, prepare_payloads
+from flotta_storage.metrics.node_metrics import NodeMetrics
+from flotta_storage.replicas.replica_table import ReplicaTable
+from flotta_storage.requests.budget import Budget
+from flotta_storage.requests.connection import Connections
+from flotta_storage.requests.request_links import _RequestLink
+from flotta_storage.txns.txn_command import txn_payload
+from native_cluster import GROUP, replica
+from native_links import PATIENCE_S, Pair
+
+GROUP_MS = 5_000
+Applied = tuple[int, int, int, int, int, object]
+
+
+class Node:
+    """A leader with a gateway's link, and what its application polls."""
+
+    def __init__(self, root: Path) -> None:
+        self.pair = Pair()
+        self.puts = native.FastPathLanes()
+        self.host = native.RaftHost(1, str(root / "host"), applied={}, tick_ms=10, apply_delay_ms=20)
+        self.host.create_group(GROUP, replica(1), [replica(1)])
+        self.hub = self.pair.server.hub
+        self.hub.attach_raft(self.host)
+        self.puts.serve(self.hub, self.host)
+        self.puts.add_link(self.pair.served)
+        self.host.start()
+        self.host.campaign(GROUP)
+        self.applies: list[Applied] = []
+        self.undecided: dict[int, Operation] = {}  # by index
+        self.applied(1)  # the leader's own entry
+
+    def applied(self, count: int) -> list[Applied]:
+        deadline = time.monotonic() + PATIENCE_S
+        while len(self.applies) < count:
+            assert time.monotonic() < deadline, self.applies
+            select.select([self.host.notify_fd()], [], [], 0.1)
+            polled = self.host.poll()
+            self.applies.extend(polled.applies)
+            for group, link, indexes, frame in polled.undecided:
+                assert (group, link) == (GROUP, self.pair.served)
+                self.undecided.update(zip(indexes, OperationFrame.FromString(frame).operations, strict=True))
+        return self.applies[:count]
+
+    def open_lane(self, ids_until_ms: int = 0, *, promoted_ms: int = 0, takes_txns: bool = True, **more: Any) -> None:
+        last = self.host.status()[0].last_index
+        times = {"group_ms": GROUP_MS, "time_ms": GROUP_MS + 3, "stamp_ms": GROUP_MS + 5, "ids_until_ms": ids_until_ms}
+        state: Any = {"epoch": 1, "applied": last, "revision_base": 100, "promoted_ms": promoted_ms, **times}
+        self.puts.open_lane("s", GROUP, unlocked=last, takes_txns=takes_txns, value_bytes_max=64, **state, **more)
+
+    def send(self, *operations: Operation) -> None:
+        frame = OperationFrame(operations=operations).SerializeToString()
+        assert self.pair.client.hub.send_many([(self.pair.link, frame)]) == []
+
+    def answered(self) -> list[Reply]:
+        (frame,) = self.pair.client.frames(self.pair.link, 1)
+        return list(ReplyFrame.FromString(frame).replies)
+
+    def handed_on(self) -> list[Operation]:
+        """What came to Python."""
+        (frame,) = self.pair.server.frames(self.pair.served, 1)
+        return list(OperationFrame.FromString(frame).operations)
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[Node]:
+    node = Node(tmp_path)
+    yield node
+    node.host.stop()
+
+
+def put(call: int, **fields: Any) -> Operation:
+    return Operation(call=call, kind=PUT, shard_id="s", epoch=1, key=b"k", value=b"v", **fields)
+
+
+def test_puts_are_committed_and_answered_before_the_application_has_them(node: Node) -> None:
+    node.send(put(7))
+    assert node.handed_on() == [put(7)], "nobody has said yet what becomes of them"
+    node.open_lane()
+    get = Operation(call=9, kind=GET, shard_id="s", key=b"k")
+    node.send(put(7), get, put(8))
+    assert node.handed_on() == [get]
+    ok = {"code": Status.OK, "shard_id": "s"}
+    first = node.applied(1)[0][1]
+    revisions = [100 + first + 1 + n for n in range(2)]
+    expected = [Reply(call=7 + n, version=revisions[n], revision=revisions[n], **ok) for n in range(2)]  # type: ignore[arg-type]
+    assert node.answered() == expected
+    applies = node.applied(3)[1:]
+    assert [(request, kind) for _, _, _, request, kind, _ in applies] == [
+        (revision, native.APPLY_FAST_PATH) for revision in revisions
+    ]
+    _, _, _, _, _, payload = applies[0]
+    assert isinstance(payload, bytes)
+    stamp_ms = int.from_bytes(payload[1:9], "big")
+    assert payload == write_payload(stamp_ms, b"k", b"v", False, 1, 0, 0, False, "") and stamp_ms >= GROUP_MS + 5
+    frames, lost, unknown = node.puts.take_counts()
+    assert (sum(count * times for count, times in frames.items()), lost, unknown) == (2, 0, 0)
+    assert node.puts.in_work() == (0, 0)
+
+
+def test_a_put_with_a_request_id_goes_the_same_way_if_the_shard_cannot_have_seen_it(node: Node) -> None:
+    """The leader has seen its own log only, and a shard takes ids that are up to a minute ahead of its time."""
+    node.open_lane()
+    ids = [f"flotta:{GROUP_MS + ahead_ms}:{name}" for ahead_ms, name in ((60_000, "a"), (60_004, "b"), (60_005, "c"))]
+    early, known, later = (put(call, request_id=name) for call, name in enumerate(ids, 1))
+    node.send(known)
+    (reply,) = node.answered()
+    assert (reply.call, reply.code) == (2, Status.OK) and reply.time_ms >= GROUP_MS + 3
+    ((_, _, _, _, _, payload),) = node.applied(2)[1:]
+    assert isinstance(payload, bytes)
+    stamp_ms = int.from_bytes(payload[1:9], "big")
+    assert payload == write_payload(stamp_ms, b"k", b"v", False, 1, 0, 0, False, known.request_id)
+    node.send(early, known, early, later)
+    assert [reply.call for reply in node.answered()] == [3]
+    node.applied(6)
+    assert [one.call for one in node.undecided.values()] == [1, 2, 1], "they may have been done"
+    node.open_lane(ids_until_ms=GROUP_MS + 60_010)
+    brought, new = (put(call, request_id=f"flotta:{GROUP_MS + 60_000 + call}:d") for call in (10, 11))
+    node.send(brought, new)
+    assert [reply.call for reply in node.answered()] == [11]
+    node.applied(8)
+    assert [one.call for one in node.undecided.values()][3:] == [10], "a merge brought ids"
+
+
+def write(kind: Any, call: int, **fields: Any) -> Operation:
+    return Operation(**{"call": call, "kind": kind, "shard_id": "s", "epoch": 1, "key": b"k", **fields})
+
+
+def simple_txn(value: bytes = b"v") -> bytes:
+    compare = Compare(key=b"k", target=Compare.VERSION, version=300)
+    steps = [Step(put=PutStep(key=b"k", value=value, ttl_ms=9)), Step(delete=DeleteStep(key=b"other"))]
+    return Txn(compares=[compare], success=steps).SerializeToString()
+
+
+def test_undecided_writes_get_the_entries_that_python_makes_and_are_left_to_it_to_answer(node: Node) -> None:
+    node.open_lane()
+    writes = [
+        put(1, if_not_exists=True, ttl_ms=5),
+        put(2, if_version_equals=300, request_id="a"),
+        put(3, request_id="of no time"),
+        write(DELETE, 4),
+        write(DELETE, 5, if_version_equals=7, request_id="b"),
+        write(TXN, 6, value=simple_txn()),
+        write(TXN, 7, value=simple_txn(), request_id="c"),
+    ]
+    node.send(*writes)
+    for one, (_, index, _, request, kind, payload) in zip(writes, node.applied(8)[1:], strict=True):
+        assert isinstance(payload, bytes) and (request, kind) == (0, native.APPLY_NORMAL)
+        stamp_ms, conditions = int.from_bytes(payload[1:9], "big"), (one.if_version_equals, one.if_not_exists)
+        expected = write_payload(
+            stamp_ms, b"k", one.value, one.kind == DELETE, 1, one.ttl_ms, *conditions, one.request_id
+        )
+        assert payload == (txn_payload(stamp_ms, 1, b"k", one.request_id, one.value) if one.kind == TXN else expected)
+        assert node.undecided[index] == write(one.kind, one.call, epoch=0, request_id=one.request_id)
+    node.send(put(8))
+    assert [reply.call for reply in node.answered()] == [8], "the host has answered none of them"
+    assert node.puts.in_work() == (0, 0)
+
+
+def test_a_put_behind_an_undecided_write_with_its_request_id_is_undecided_too(node: Node) -> None:
+    node.open_lane()
+    first, second = (f"flotta:{GROUP_MS + 60_004}:{name}" for name in "ab")
+    earlier = [write(DELETE, 1, request_id=first), write(TXN, 2, value=simple_txn(), request_id=second)]
+    node.send(*earlier, put(3, request_id=first), put(4, request_id=second), put(5, request_id=second + "c"))
+    assert [reply.call for reply in node.answered()] == [5]
+
+
+def test_writes_that_python_may_refuse_are_left_to_it(node: Node) -> None:
+    node.open_lane(promoted_ms=GROUP_MS)
+    writes = [
+        put(1, if_not_exists=True, if_version_equals=3),
+        write(DELETE, 2, if_not_exists=True),
+        write(DELETE, 3, ttl_ms=5),
+        write(DELETE, 4, value=b"v"),
+        write(DELETE, 5, epoch=2),
+        write(DELETE, 6, request_id=f"flotta:{GROUP_MS - 1}:before the promotion"),
+        write(TXN, 7, value=simple_txn(bytes(65))),
+        write(TXN, 8, value=simple_txn() + b"\x78\x01"),
+        write(READ_TXN, 9, value=simple_txn()),
+    ]
+    node.send(*writes)
+    assert node.handed_on() == writes
+    node.open_lane(takes_txns=False)
+    node.send(txn := write(TXN, 10, value=simple_txn()))
+    assert node.handed_on() == [txn], "a replica may not know its entry"
+
+
+ATTEMPT = {"id": b"a" * 16, "home_group": GROUP}
+
+
+def step(kind: int, call: int, **changed: Any) -> Operation:
+    part = {"attempt": ATTEMPT, "epoch": 1, "txn": {"success": [{"put": {"key": b"k"}}]}}
+    message, fields = {
+        PREPARE: (Prepare, {**part, "group": GROUP}),
+        DECIDE: (Decide, {**part, "key": b"k", "request_id": b"flotta:5:x", "fingerprint": bytes(16)}),
+        FINISH: (Finish, {"attempt_id": ATTEMPT["id"]}),
+    }[kind]
+    return write(kind, call, value=message(**fields | changed).SerializeToString())
+
+
+def test_steps_of_a_commit_are_logged_as_python_logs_them_and_lock_their_keys(node: Node) -> None:
+    node.open_lane(takes_parts=True)
+    steps = [step(PREPARE, 1), step(DECIDE, 2), step(FINISH, 3)]
+    node.send(*steps, put(4))
+    assert node.handed_on() == [put(4)]
+    encoders = prepare_payloads[2], decide_payloads[2], finish_payload
+    for (*_, payload), encode, sent in zip(node.applied(4)[1:], encoders, steps, strict=True):
+        assert payload == encode(int.from_bytes(payload[1:9]), sent.value)
+    assert [request.call for request in node.undecided.values()] == [1, 2, 3]
+
+
+def test_steps_that_python_would_refuse_or_change_are_left_to_it(node: Node) -> None:
+    node.open_lane(takes_parts=True)
+    steps = [
+        step(PREPARE, 1, group=GROUP + 1),
+        step(PREPARE, 2, attempt={"id": b"short"}),
+        step(PREPARE, 3, attempt={**ATTEMPT, "fence": 1 << 63}),
+        step(PREPARE, 4, txn={"success": [{"put": {"key": b"k", "value": bytes(65)}}]}),
+        step(DECIDE, 5, attempt={**ATTEMPT, "home_group": GROUP + 1}),
+        step(DECIDE, 6, request_id=b"no time"),
+        step(DECIDE, 7, fingerprint=b"short"),
+        step(DECIDE, 8, key=bytes(1025)),
+        step(DECIDE, 9, is_declined=True),
+        write(FINISH, 10, value=step(FINISH, 10).value + b"\x78\x01"),
+        write(FINISH, 11, value=b"\x12\x05\x1a\x03\x0a\x01\xff"),  # a shard id that is not UTF-8
+    ]
+    node.send(*steps)
+    assert node.handed_on() == steps
+    node.puts.close_to_parts("s")
+    node.send(step(PREPARE, 12))
+    assert node.handed_on() == [step(PREPARE, 12)]
+
+
+def test_gets_come_with_the_index_that_their_state_must_have(node: Node) -> None:
+    get = Operation(call=9, kind=GET, shard_id="s", key=b"k")
+    node.puts.open_gets("s", GROUP)
+    node.send(get)
+    (frame,) = node.pair.server.frames(node.pair.served, 1)
+    barrier = ReadBarrier(group_id=GROUP, index=node.host.status()[0].committed)
+    assert OperationFrame.FromString(frame) == OperationFrame(operations=[get], barriers=[barrier])
+    node.puts.open_gets("s", GROUP + 1)
+    node.send(get)
+    assert node.pair.server.frames(node.pair.served, 1) == [OperationFrame(operations=[get]).SerializeToString()]
+    assert node.puts.in_work() == (0, 0)
+
+
+def test_what_may_have_changed_sends_them_to_the_application(node: Node) -> None:
+    node.open_lane()
+    node.host.propose_many([(GROUP, 5, b"\x01" + bytes(8) + b"\x0akv.split@1")])
+    node.applied(2)
+    node.send(put(7), write(DELETE, 8))
+    assert node.handed_on() == [put(7), write(DELETE, 8)]
+    node.open_lane()
+    node.send(put(7))
+    assert [reply.call for reply in node.answered()] == [7]
+    node.puts.close_lanes()
+    node.send(put(9))
+    assert node.handed_on() == [put(9)]
+
+
+def test_puts_wait_for_an_application_that_is_a_thousand_entries_behind(node: Node) -> None:
+    """Reads wait for every acknowledged put, so they would time out behind a long backlog."""
+    node.open_lane()
+    node.send(*map(put, range(1, 1_101)))
+    answered = 0
+    while answered < 1_100:
+        answered += len(node.answered())
+    node.host.release(GROUP)  # as a read does
+    node.send(put(2_000))
+    assert node.handed_on() == [put(2_000)]
+    node.applied(1_101)
+    node.open_lane()
+    node.send(put(2_001))
+    assert [reply.call for reply in node.answered()] == [2_001]
+
+
+def test_each_request_is_counted_once_whoever_does_it(node: Node) -> None:
+    """Puts that come back from the host were counted when they came by the link."""
+    metrics, stamps = Metrics("storage"), cast(Any, SimpleNamespace(problem=""))
+    telemetry, budget = NodeMetrics(metrics), Budget(100, 1 << 20)
+    telemetry.watch(budget, ReplicaTable(), stamps, node.puts)
+    links = cast(Any, SimpleNamespace(hub=node.hub, wake=lambda link: None))
+    handler = cast(Any, SimpleNamespace(handle=lambda requests, *_: telemetry.frame(len(requests))))
+    link = _RequestLink(node.pair.served, links, handler, Connections(budget, telemetry), node.puts, None)
+    node.open_lane()
+    node.host.propose_many([(GROUP, 5, b"\x01" + bytes(8) + b"\x0akv.split@1")])
+    node.applied(2)
+    node.send(put(7), Operation(call=9, kind=GET, shard_id="s", key=b"k"), put(8))
+    for frame in node.pair.server.frames(node.pair.served, 2):
+        link.frame(frame)
+    assert metrics.registry.get_sample_value("flotta_storage_batch_operations_sum") == 3
+
+
+def test_a_link_that_has_ended_is_nobodys(node: Node) -> None:
+    node.open_lane()
+    other, served = node.pair.connect()
+    frame = OperationFrame(operations=[put(7)]).SerializeToString()
+    assert node.pair.client.hub.send_many([(other, frame)]) == []
+    assert node.pair.server.frames(served, 1) == [frame], "it was not said that its requests are checked"
+    node.send(put(8))
+    node.pair.client.hub.close(node.pair.link, "the gateway stops")
+    node.pair.server.down(node.pair.served)
+    assert len(node.applied(2)) == 2
