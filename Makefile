@@ -130,6 +130,13 @@ lint: build ## check style, types and import rules
 	$(VENV)/bin/lint-imports
 	cargo fmt --check --manifest-path native/Cargo.toml
 
+check-platforms: build ## type-check for macOS and Windows, and build with the minimum Rust (needs rustup or micromamba)
+	$(VENV)/bin/mypy --platform darwin --no-warn-unreachable --cache-dir .mypy_cache/darwin libs services clients/python
+	$(VENV)/bin/mypy --platform win32 --no-warn-unreachable --cache-dir .mypy_cache/win32 --follow-imports silent \
+		clients/python libs/runtime/flotta_runtime/{clock.py,tls}
+	scripts/check_macos.sh
+	scripts/with_rust.sh minimum aarch64-apple-darwin cargo build --locked --manifest-path native/Cargo.toml --target-dir native/target/minimum
+
 lint-workflows: ## check .github/workflows with actionlint and zizmor (needs micromamba)
 	test -d build/workflow-tools || micromamba create --yes --quiet --prefix ./build/workflow-tools --channel conda-forge actionlint zizmor
 	PATH="$$PWD/build/workflow-tools/bin:$$PATH" actionlint

@@ -81,6 +81,7 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
         Part("fuzz", fuzz, 60 + 2 * fuzz_minutes, r"^\S+: \d+ runs"),
         Part("bank-cross-shard", bank, 15 + minutes, r"\d+ requests in serial order"),
         Part("growth", f"{keep_files}-growth make growth", 35, r"[\d,]+ rows, \d+ transfers, .* restores"),
+        Part("platforms", "make check-platforms", 45, r"no issues found in \d+ source files"),
         Part("limits", "make limits", 90, r"^\d+ limits hold.*"),
         Part("network", "make network-test", 45, r"^\d+ faults, .*"),
         Part("frameworks", frameworks, 120 + seeds, r"^.+: \d+ passed(?=, \d+ failed, .* left out$)"),

@@ -29,6 +29,8 @@ want xfs_io xfsprogs
 want faketime faketime
 want openssl openssl
 want curl curl
+want lsof lsof
+want ps procps
 want etcd etcd-server
 want redis-server redis-server
 want h2load nghttp2-client
