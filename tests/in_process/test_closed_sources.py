@@ -13,7 +13,7 @@ from flotta_proto.flotta import kv_tables_pb2 as kv
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
 from flotta_proto.flotta.mirror_pb2 import CreateMirrorRequest
 from flotta_proto.kvdb.gateway_pb2 import GetRequest
-from test_rights import Users, said
+from test_permissions_in_process import Users, said
 from test_sources import Site, create
 
 

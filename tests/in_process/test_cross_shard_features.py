@@ -18,7 +18,7 @@ from flotta_storage.cross_shard.part_requests import PartRequests
 from flotta_storage.cross_shard.recovery import PartRecovery
 from flotta_storage.replicas.replica_table import Replica
 from test_cross_shard import Node, commit, new_key, puts
-from test_rights import Users
+from test_permissions_in_process import Users
 from test_watched_changes import Watch
 
 

@@ -14,7 +14,7 @@ from flotta_storage.cross_shard.incomplete import IncompleteTransactions
 from grpc.aio import AioRpcError
 from test_cross_shard import commit, puts
 from test_cross_shard_features import keep_parts_open, value_in
-from test_rights import Users
+from test_permissions_in_process import Users
 
 LOST_AFTER_MS = 2_000
 

@@ -30,7 +30,7 @@ from flotta_sim.observed import InvariantChecker
 from flotta_sim.rpc import TOKEN
 from flotta_storage.mirrors import request_ids
 from flotta_storage.requests import request_handler
-from test_rights import Users
+from test_permissions_in_process import Users
 from test_sources import Site, order
 from worlds.cluster.mirrored import difference, lasting_rows
 

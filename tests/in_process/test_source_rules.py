@@ -30,7 +30,7 @@ from flotta_proto.flotta.txn_pb2 import (
 from flotta_proto.flotta.txn_pb2_grpc import TransactionsStub
 from flotta_proto.kvdb.gateway_pb2 import KeyValue, RequestContext, Status
 from lock_programs import Program
-from test_rights import Users
+from test_permissions_in_process import Users
 from test_sources import Site, create, order
 from worlds.cluster import world as cluster_world
 

@@ -12,7 +12,7 @@ from flotta_storage.views.view_requests import Views
 from flotta_storage.views.write_pauses import WritePauses
 from test_cross_shard import Node, commit, new_key, puts, request_at
 from test_cross_shard_features import create
-from test_rights import Users
+from test_permissions_in_process import Users
 
 REFUSED = Status.PRECONDITION_FAILED
 

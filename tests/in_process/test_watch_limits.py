@@ -13,7 +13,7 @@ from flotta_proto.flotta.mirror_pb2 import AskRequest
 from flotta_proto.flotta.mirror_pb2_grpc import SourcesStub
 from flotta_proto.flotta.storage_pb2 import CHANGES, ChangesWanted, Operation, ShardChanges
 from flotta_proto.kvdb.gateway_pb2 import Status
-from test_rights import Users
+from test_permissions_in_process import Users
 from test_sources import Site, create
 from test_watched_changes import Watch, put
 

@@ -119,7 +119,7 @@ class SnapshotSink(Protocol):
     def abort(self) -> None: ...
 
 
-class StateDamaged(OSError):
+class StateCorrupt(OSError):
     """Rows of a replica cannot be read from its disk. A storage node then replaces the state by a snapshot of another
     replica, if there is one."""
 
@@ -145,7 +145,7 @@ class StateMachine(Protocol):
         """Apply entries in order, in one or several batches. Returns a result for each: None for EMPTY and CONF.
 
         A command that refuses its request returns the refusal as its result. An exception ends the service, or the
-        embedded database. Only a storage node survives StateDamaged: it can then replace the state (`restore`) or
+        embedded database. Only a storage node survives StateCorrupt: it can then replace the state (`restore`) or
         delete it (`destroy`).
         """
 

@@ -69,7 +69,7 @@ class GroupHost(Groups):
         `create_group` again. Or it was being removed: `tombstones` has its id, and the state must be destroyed.
 
         Requests that are made during a turn of `turns` go to the host together, at the end of that turn.
-        MissingMachine, LogCorruption, SnapshotDamaged and OSError stop the start.
+        MissingMachine, LogCorruption, SnapshotCorrupt and OSError stop the start.
         """
         chosen, points = options or HostOptions(), failpoints or NoFailpoints()
         opened = open_replicas(data_dir, node_num, machines, transport.send, chosen, points)

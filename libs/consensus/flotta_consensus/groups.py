@@ -54,7 +54,7 @@ class Groups(ABC):
         self.transfer_leader = driver.transfer_leader
         self.campaign = driver.campaign
         self.renew = driver.renew
-        self.is_damaged = driver.is_damaged
+        self.is_corrupt = driver.is_corrupt
         self.groups = driver.groups
         self.machine = driver.machine
         self.led = driver.led

@@ -60,7 +60,7 @@ def open_replicas(
     options: HostOptions,
     failpoints: Failpoints,
 ) -> OpenedLog:
-    """Blocks. MissingMachine, SnapshotDamaged, flotta_native.LogCorruption and OSError stop the start."""
+    """Blocks. MissingMachine, SnapshotCorrupt, flotta_native.LogCorruption and OSError stop the start."""
     make_directory(data_dir)
     make_directory(data_dir / "raft")
     host = flotta_native.RaftHost(

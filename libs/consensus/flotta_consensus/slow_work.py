@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 import flotta_native
 from flotta_runtime.threads import ThreadPool
 
-from flotta_consensus.api import Failpoints, StateDamaged
+from flotta_consensus.api import Failpoints, StateCorrupt
 from flotta_consensus.core.effects import BuildSnapshot, Effects, Flush, HostEvent, InstallSnapshot, SendSnapshot
 from flotta_consensus.core.manifest import SnapshotManifest
 from flotta_consensus.opening import OpenedLog
@@ -87,7 +87,7 @@ class SlowWork:
             manifest = await writing
         except OSError as error:
             is_full = error.errno in (errno.ENOSPC, errno.EDQUOT)
-            if not (is_full or (isinstance(error, StateDamaged) and self._driver.renews)):
+            if not (is_full or (isinstance(error, StateCorrupt) and self._driver.renews)):
                 raise  # the disk fails: trust nothing more to it
             # The disk is full, or the state is damaged and will be renewed. Nothing is lost, and the host asks again.
             self._driver.snapshot_build_failed(build.group)

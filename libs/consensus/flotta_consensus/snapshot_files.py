@@ -27,7 +27,7 @@ SIZE_VALID_S = 60
 _PART = ".part"
 
 
-class SnapshotDamaged(RuntimeError):
+class SnapshotCorrupt(RuntimeError):
     """A received snapshot that the log relies on is missing, cannot be read, or is damaged."""
 
 
@@ -42,14 +42,14 @@ class SnapshotFiles:
         self._failpoints = failpoints
 
     def prepare(self, pending: Iterable[SnapshotManifest]) -> None:
-        """At the start, delete all files but the received ones that must still be installed. SnapshotDamaged if one of
+        """At the start, delete all files but the received ones that must still be installed. SnapshotCorrupt if one of
         these is missing."""
         make_directory(self.built_dir)
         make_directory(self.incoming_dir)
         keep = {incoming_name(item.group, item.index, item.sha256): item for item in pending}
         for name, manifest in keep.items():
             if not (self.incoming_dir / name).is_file():
-                raise SnapshotDamaged(
+                raise SnapshotCorrupt(
                     f"group {manifest.group}: the log needs the snapshot at index {manifest.index}, but its file "
                     f"{self.incoming_dir / name} is missing: replace this node's replica from another node"
                 )
@@ -109,7 +109,7 @@ class SnapshotFiles:
                 entry.unlink(missing_ok=True)
 
     def feed(self, manifest: SnapshotManifest, sink: SnapshotSink) -> None:
-        """Write a received file to the sink. SnapshotDamaged if a single bit differs, OSError if the sink cannot write,
+        """Write a received file to the sink. SnapshotCorrupt if a single bit differs, OSError if the sink cannot write,
         as on a full disk. The sink is then aborted."""
         path = self.incoming_dir / incoming_name(manifest.group, manifest.index, manifest.sha256)
         digest = hashlib.sha256()
@@ -123,14 +123,14 @@ class SnapshotFiles:
                 digest.update(chunk)
                 size += len(chunk)
                 sink.write(chunk)
-        except (SnapshotDamaged, OSError):
+        except (SnapshotCorrupt, OSError):
             sink.abort()
             raise
         finally:
             self._account.release(job)
         if size != manifest.size_bytes or digest.digest() != manifest.sha256:
             sink.abort()
-            raise SnapshotDamaged(
+            raise SnapshotCorrupt(
                 f"snapshot file {path} is corrupt: it has {size} of {manifest.size_bytes} bytes, or a wrong checksum; "
                 "replace this node's replica from another node"
             )
@@ -149,7 +149,7 @@ def _slices(path: Path) -> Iterator[bytes]:
             while chunk := file.read(SLICE_BYTES):
                 yield chunk
     except OSError as error:
-        raise SnapshotDamaged(f"snapshot file {path} cannot be read: {error.strerror}") from error
+        raise SnapshotCorrupt(f"snapshot file {path} cannot be read: {error.strerror}") from error
 
 
 def append(descriptor: int, data: bytes, size_after: int) -> None:

@@ -95,7 +95,7 @@ class Writes(Protocol):
 class Engine(Protocol):
     """Stores rows in named spaces. A write is atomic within its space, and visible at once. It is safe from a power cut
     once a flush that began after it has completed. After a crash each space is at one of its flushed states. A
-    missing space raises KeyError. An unreadable row raises StateDamaged, which a restore repairs. After any other
+    missing space raises KeyError. An unreadable row raises StateCorrupt, which a restore repairs. After any other
     OSError the node must end, unless `compact` says otherwise."""
 
     def spaces(self) -> list[str]:

@@ -21,13 +21,13 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
-from flotta_consensus.api import EntryKind, EntryRun, Failpoints, LogEntry, Members, NoFailpoints, StateDamaged
+from flotta_consensus.api import EntryKind, EntryRun, Failpoints, LogEntry, Members, NoFailpoints, StateCorrupt
 
 from flotta_replica import keys
 from flotta_replica.api import Engine, FrozenView, LiveView, Recorder, Row, View, WriteFollower
 from flotta_replica.durable_index import DurableIndex
 from flotta_replica.engine.gaps import FrozenGapView, Gaps, GapView
-from flotta_replica.engine.read_errors import DamagedView, RemovedView
+from flotta_replica.engine.read_errors import CorruptView, RemovedView
 from flotta_replica.entry_execution import (
     RUN_ENTRIES,
     SLICE_ENTRIES,
@@ -80,7 +80,7 @@ class Machine:
         self._durable = DurableIndex(engine.writes(self._space), header.index)
         self._sink: MachineSink | None = None
         self._dead: str | None = None
-        self._is_damaged = False  # whether damaged rows are the reason
+        self._is_corrupt = False  # whether damaged rows are the reason
         self._prepared: PreparedEntry | None = None
         self._on_kept: Callable[[], None] | None = None
         self._row_watchers: dict[bytes, Callable[[], None]] = {}
@@ -119,7 +119,7 @@ class Machine:
 
     @classmethod
     def open(cls, engine: Engine, space: str, registry: Registry, *, failpoints: Failpoints | None = None) -> Machine:
-        """Open the machine at its last durable state, or a later one. KeyError if there is none. StateDamaged if its
+        """Open the machine at its last durable state, or a later one. KeyError if there is none. StateCorrupt if its
         own rows cannot be read; then use `open_lost`."""
         check_name(space)
         generation = current(engine, space)
@@ -142,7 +142,7 @@ class Machine:
         its files stay as they are."""
         generation, header = generations(engine, space)[-1], Header(0, 0, 0, 0, Members())
         machine = cls(engine, space, registry, generation, header, failpoints or NoFailpoints(), is_lost=True)
-        machine._dead, machine._is_damaged = "its own rows cannot be read", True
+        machine._dead, machine._is_corrupt = "its own rows cannot be read", True
         return machine
 
     @classmethod
@@ -251,7 +251,7 @@ class Machine:
             return results
         except BaseException as error:
             self._dead = f"an apply failed ({type(error).__name__}: {error})"
-            self._is_damaged = isinstance(error, StateDamaged)
+            self._is_corrupt = isinstance(error, StateCorrupt)
             raise
 
     def _check_alive(self) -> None:
@@ -275,7 +275,7 @@ class Machine:
         for handler in self._bulk_handlers:
             try:
                 made = handler(self._view, self._kept, payloads, header.revision_base + first, header.group_time_ms)
-            except StateDamaged:
+            except StateCorrupt:
                 if not self._spares_lost_rows():
                     raise
                 continue  # the commands' own handlers run without the lost rows
@@ -310,11 +310,11 @@ class Machine:
     def _execute(self, entries: Sequence[LogEntry]) -> Execution:
         try:
             return self._executor.execute(self._view, self._kept, self._header, entries)
-        except StateDamaged:
+        except StateCorrupt:
             if not self._spares_lost_rows():
                 raise
             self.follower = None
-            return self._executor.execute(DamagedView(self._view), self._kept, self._header, entries)
+            return self._executor.execute(CorruptView(self._view), self._kept, self._header, entries)
 
     def _spares_lost_rows(self) -> bool:
         """Whether commands continue without corrupt rows, because no other replica has them either."""
@@ -398,7 +398,7 @@ class Machine:
 
     def restore(self, size_bytes: int = 0) -> MachineSink:
         """Begin to replace the state. An earlier sink that is not finished is aborted."""
-        if not self._is_damaged:
+        if not self._is_corrupt:
             self._check_alive()
         if self._sink is not None:
             self._sink.abort()
@@ -419,8 +419,8 @@ class Machine:
         self.follower = None
         self._sink = None
         self._prepared = None
-        if self._is_damaged:
-            self._dead, self._is_damaged = None, False
+        if self._is_corrupt:
+            self._dead, self._is_corrupt = None, False
         self._generation = generation
         self._space = space_of(self.name, generation)
         self._gaps = Gaps()
@@ -438,7 +438,7 @@ class Machine:
 
     def destroy(self) -> None:
         """Drop all rows. May be repeated, also after a crash in the middle: `open` what is left, and destroy that."""
-        self._dead, self._is_damaged = "it was destroyed", False
+        self._dead, self._is_corrupt = "it was destroyed", False
         self.follower = None
         self._prepared = None
         if self._sink is not None:

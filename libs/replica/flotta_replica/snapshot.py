@@ -208,7 +208,7 @@ class MachineSink:
         self._applied_index = applied_index
         self._committed = committed
         self._parser = SnapshotParser()
-        self._damage: str | None = None
+        self._corruption: str | None = None
         self._open = True
         if size_bytes >= LARGE_BYTES:
             engine.create(self._space, small=False)
@@ -219,12 +219,12 @@ class MachineSink:
     def write(self, chunk: bytes) -> None:
         if not self._open:
             raise MachineError("a snapshot sink was written to after its end")
-        if self._damage is not None:
+        if self._corruption is not None:
             return
         try:
             rows = self._parser.feed(chunk)
         except ValueError as error:
-            self._damage = str(error)
+            self._corruption = str(error)
             return
         write_rows(self._engine, self._space, rows)
 
@@ -232,7 +232,7 @@ class MachineSink:
         if not self._open:
             raise MachineError("a snapshot sink was committed after its end")
         header = self._parser.header
-        damage = self._damage
+        damage = self._corruption
         if damage is None and (header is None or not self._parser.finished):
             damage = "the snapshot ends early"
         if damage is None and header is not None:

@@ -86,7 +86,7 @@ class AdminService:
                 every_ms=settings.archive_full_every,
                 keep_ms=settings.archive_keep_ms(),
             )
-            self._copier.on_damage = self._archiver.note_damage
+            self._copier.on_corruption = self._archiver.note_corruption
         backups = None if settings.backup_dir is None else BackupFolder(settings.backup_dir, SYSTEM_CLOCK)
         self._backup_times = BackupTimes(backups, self._archiver, SYSTEM_CLOCK, self.metrics)
         dial_without_token = dialer(None, self._tls, own)

@@ -53,7 +53,7 @@ class Attempt(Generic[OwnerT]):
     number: int  # unique on this gateway
     payload: bytes  # the serialised request; empty once it is in a frame
     owner: OwnerT
-    is_repeatable: bool = False
+    is_safe_to_retry: bool = False
     size: int = 0
     dropped: bool = False  # no caller waits for it any more
 
@@ -231,7 +231,7 @@ class StorageLink(Generic[OwnerT]):
             self._log.warning("storage node is silent")
             self._state, self.is_silent, self._why_down = _LinkState.SILENT, True, "it does not answer pings"
             self._router.suspect_link(self._routed)
-            self._fail([attempt for attempt in self._waiting.values() if attempt.is_repeatable])
+            self._fail([attempt for attempt in self._waiting.values() if attempt.is_safe_to_retry])
 
     def frame(self, data: bytes) -> None:
         """Take replies. Some may answer attempts that were forgotten."""

@@ -23,7 +23,7 @@ from flotta_consensus.group_host import GroupHost
 from flotta_consensus.groups import Groups
 from flotta_consensus.link_transport import LinkTransport
 from flotta_consensus.opening import HostOptions, MissingMachine
-from flotta_consensus.snapshot_files import SnapshotDamaged
+from flotta_consensus.snapshot_files import SnapshotCorrupt
 from flotta_proto.kvdb.coordinator_pb2 import ShardMapDelta
 from flotta_replica.api import Engine
 from flotta_replica.engine.rocks_engine import RocksEngine
@@ -266,7 +266,7 @@ def open_backend(parts: NodeParts, transport: LinkTransport, disk: DiskWatch) ->
             failpoints=parts.failpoints,
             turns=parts.turns,
         )
-    except (RecordsError, MissingMachine, SnapshotDamaged, flotta_native.LogCorruption) as error:
+    except (RecordsError, MissingMachine, SnapshotCorrupt, flotta_native.LogCorruption) as error:
         close_engine(engine)
         raise StartupError(str(error)) from error
     except OSError as error:

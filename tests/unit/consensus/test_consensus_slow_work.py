@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 from flotta_consensus import slow_work
-from flotta_consensus.api import NoFailpoints, StateDamaged
+from flotta_consensus.api import NoFailpoints, StateCorrupt
 from flotta_consensus.core.effects import BuildSnapshot, Effects, HostEvent
 from flotta_consensus.slow_work import SlowWork
 
@@ -72,12 +72,12 @@ async def test_a_failing_disk_ends_the_process() -> None:
 async def test_damaged_rows_end_a_process_unless_their_replica_is_made_anew(renews: bool) -> None:
     class Damaged:
         def build(self, group: int, source: Any) -> Any:
-            raise StateDamaged(errno.EIO, "a bad block")
+            raise StateCorrupt(errno.EIO, "a bad block")
 
     failed: list[int] = []
     events: list[HostEvent] = []
     (job,) = jobs_on(Damaged(), events, snapshot_build_failed=failed.append, renews=renews).start(one_build())
-    with nullcontext() if renews else pytest.raises(StateDamaged):
+    with nullcontext() if renews else pytest.raises(StateCorrupt):
         await job
     assert (failed, len(events)) == (([7], 1) if renews else ([], 0))
 

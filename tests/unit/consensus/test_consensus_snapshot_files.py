@@ -16,7 +16,7 @@ from flotta_consensus import snapshot_stream
 from flotta_consensus.api import NoFailpoints
 from flotta_consensus.core.manifest import SnapshotManifest, incoming_name
 from flotta_consensus.failpoints import ArmedFailpoints, FailpointError
-from flotta_consensus.snapshot_files import SnapshotDamaged, SnapshotFiles
+from flotta_consensus.snapshot_files import SnapshotCorrupt, SnapshotFiles
 from flotta_consensus.snapshot_space import stored_bytes
 from flotta_proto.flotta.raft_pb2 import SnapshotChunk, SnapshotReceipt
 from flotta_runtime.process.disk_account import DiskAccount
@@ -88,7 +88,7 @@ def test_a_received_file_is_fed_whole_or_not_at_all(tmp_path: Path) -> None:
     for data in (DATA[:-1], DATA + b"x", b"oNe\ntwo\n"):
         (snapshots.incoming_dir / incoming_name(7, 9, manifest.sha256)).write_bytes(data)
         sink = machine.restore()
-        with pytest.raises(SnapshotDamaged, match="is corrupt"):
+        with pytest.raises(SnapshotCorrupt, match="is corrupt"):
             snapshots.feed(manifest, sink)
         assert sink.aborted
 
@@ -120,9 +120,9 @@ def test_only_pending_files_survive_a_start_and_must_be_there(tmp_path: Path) ->
     assert len(list(snapshots.incoming_dir.iterdir())) == 1
     snapshots.delete_incoming(7, 9)
     assert list(snapshots.incoming_dir.iterdir()) == []
-    with pytest.raises(SnapshotDamaged, match=r"its file .* is missing"):
+    with pytest.raises(SnapshotCorrupt, match=r"its file .* is missing"):
         snapshots.prepare([keep])
-    with pytest.raises(SnapshotDamaged, match="cannot be read"):
+    with pytest.raises(SnapshotCorrupt, match="cannot be read"):
         snapshots.feed(keep, ListMachine().restore())
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from embedded_nodes import shop
 from embedded_programs import run
-from flotta_consensus.snapshot_files import SnapshotDamaged, SnapshotFiles
+from flotta_consensus.snapshot_files import SnapshotCorrupt, SnapshotFiles
 from flotta_embedded import AsyncDatabase, CannotStart, CommandError, CommandTxn, Database, DatabaseClosed, Registry
 
 from scripts.free_ports import free_address
@@ -247,7 +247,7 @@ def test_a_snapshot_that_is_gone_stops_the_start_with_a_sentence(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def prepare(files: SnapshotFiles, pending: object) -> None:
-        raise SnapshotDamaged("the log needs the snapshot at index 9, but its file is missing")
+        raise SnapshotCorrupt("the log needs the snapshot at index 9, but its file is missing")
 
     monkeypatch.setattr(SnapshotFiles, "prepare", prepare)
     with pytest.raises(CannotStart, match="its file is missing"), Database(tmp_path / "data"):

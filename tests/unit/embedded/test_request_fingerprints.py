@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from flotta_embedded import CommandError, CommandTxn, Registry
 from flotta_embedded.database.command_batches import OUTCOME
-from flotta_embedded.database.request_fingerprints import fingerprint_of, is_repeat, outcome_rows
+from flotta_embedded.database.request_fingerprints import fingerprint_of, is_retry, outcome_rows
 from flotta_embedded.database.request_ids import request_id_of
 from flotta_embedded.database.values import pack
 from flotta_embedded.testing import Cluster
@@ -52,14 +52,14 @@ def test_nodes_of_two_releases_recognise_the_same_repeat(given: Any) -> None:
     plain = blake2b(pack([given]), key=b"count", digest_size=8).digest()
     key, row = next(iter(stored(1_000, given).items()))
     assert row == OUTCOME.pack(1_000, plain) + b"result"
-    assert is_repeat({key: row}.get, ORDER_17, fingerprint_of(ORDER_17, "count", pack([given])), row)
+    assert is_retry({key: row}.get, ORDER_17, fingerprint_of(ORDER_17, "count", pack([given])), row)
 
 
 def test_a_row_that_is_left_from_an_earlier_call_does_not_count() -> None:
     rows = stored(1_000, B_A) | stored(900_000, 5)
     assert len(rows) == 2
     (outcome,) = stored(900_000, 5).values()
-    assert not is_repeat(rows.get, ORDER_17, fingerprint_of(ORDER_17, "count", pack([A_B])), outcome)
+    assert not is_retry(rows.get, ORDER_17, fingerprint_of(ORDER_17, "count", pack([A_B])), outcome)
 
 
 def test_arguments_that_no_command_can_unpack_have_a_fingerprint() -> None:

@@ -210,7 +210,7 @@ async def test_a_link_that_ends_for_good_says_so(setup: Setup) -> None:
 async def test_silence_gives_up_only_requests_that_can_be_retried(setup: Setup) -> None:
     link = await setup.up()
     without_id, with_id = setup.attempt("without id"), setup.attempt("with id")
-    with_id.is_repeatable = True
+    with_id.is_safe_to_retry = True
     with setup.turns:
         setup.link.submit([without_id, with_id])
     setup.link.set_silent(True)

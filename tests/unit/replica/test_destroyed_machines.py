@@ -7,7 +7,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from flotta_consensus.api import Members, StateDamaged
+from flotta_consensus.api import Members, StateCorrupt
 from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_replica.engine.small_engine import SmallEngine
 from flotta_replica.machine import Machine
@@ -25,6 +25,6 @@ def test_destroyed_machine_frees_its_files(tmp_path: Path, registry: Registry, f
         engine.reclaim()
         assert sum(file.stat().st_size for file in tmp_path.glob("*.sst")) < 50_000
         assert machine.durable_index() == 1
-        with pytest.raises(StateDamaged, match="removed"):
+        with pytest.raises(StateCorrupt, match="removed"):
             machine.view().get(b"dk")
         assert not engine.damaged

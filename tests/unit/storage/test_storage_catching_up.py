@@ -34,7 +34,7 @@ class Host:
     def known_commit_index(self, group: int) -> int:
         return self.told[group]
 
-    def is_damaged(self, group: int) -> bool:
+    def is_corrupt(self, group: int) -> bool:
         return group in self.damaged
 
     def sync_times(self) -> tuple[list[int], int, int]:

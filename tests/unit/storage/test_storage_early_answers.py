@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 from flotta_cluster.hashing import shard_index
 from flotta_cluster.requests.request_kinds import TXN_ENTRIES
-from flotta_consensus.api import AnswerPlan, Members, StateDamaged
+from flotta_consensus.api import AnswerPlan, Members, StateCorrupt
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.txn_pb2 import AddStep, PutStep, Step, Txn
 from flotta_proto.kvdb import gateway_pb2
@@ -90,7 +90,7 @@ def test_a_damaged_disk_is_left_to_the_applying(monkeypatch: pytest.MonkeyPatch)
     setup, found = Setup(), list[pb.Reply]()
 
     def damaged(keys: Sequence[bytes]) -> list[bytes | None]:
-        raise StateDamaged("a block cannot be read")
+        raise StateCorrupt("a block cannot be read")
 
     monkeypatch.setattr(setup.groups.machine, "view", lambda: SimpleNamespace(multi_get=damaged))
     request = put(epoch=1, call=1, shard_id="shard-0", request_id="id")

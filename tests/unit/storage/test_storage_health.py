@@ -25,7 +25,7 @@ class Host:
     async def statuses(self) -> list[Any]:
         return self.groups
 
-    def is_damaged(self, group: int) -> bool:
+    def is_corrupt(self, group: int) -> bool:
         return False
 
     def read_barrier_with(self, group: int, done: Callable[[ReadOutcome], None], timeout_ms: int) -> None:

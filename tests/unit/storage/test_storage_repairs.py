@@ -14,12 +14,12 @@ from flotta_storage.disk import repairs
 from flotta_storage.disk.corruption_limits import (
     DAY_MS,
     SAME_SHARD_MAX,
-    Damage,
+    Corruption,
     is_failing,
     others_suffice,
-    with_damage,
+    with_corruption,
 )
-from flotta_storage.disk.repairs import DAMAGE_FILE, ReplicaRepairs
+from flotta_storage.disk.repairs import CORRUPTION_FILE, ReplicaRepairs
 from flotta_storage.replicas.replica_spaces import group_of_space
 
 MINE, OTHER, THIRD = (replica_id(number, 1) for number in (1, 2, 3))
@@ -50,7 +50,7 @@ class Setup:
     def spaces(self) -> list[str]:
         return ["group-7@1", "group-7@2"]
 
-    def note_damage(self, reason: str) -> None:
+    def note_corruption(self, reason: str) -> None:
         self.noted.append(reason)
 
     def role(self, group: int) -> RoleChange:
@@ -60,7 +60,7 @@ class Setup:
         self.is_renewing = True
         self.renewed.append(group)
 
-    def is_damaged(self, group: int) -> bool:
+    def is_corrupt(self, group: int) -> bool:
         return self.is_renewing
 
     def transfer(self, replica: Any, to_replica: int) -> None:
@@ -75,8 +75,8 @@ class Setup:
         one = replica_id(int(address[-1]), 1)
         if one not in self.there:
             return None
-        is_damaged = one in self.damaged_there
-        return pb.SurveyResponse(replica_id=one, leader_replica=OTHER, copy=self.there[one], damaged=is_damaged)
+        is_corrupt = one in self.damaged_there
+        return pb.SurveyResponse(replica_id=one, leader_replica=OTHER, copy=self.there[one], damaged=is_corrupt)
 
     async def poll(self) -> None:
         """A moment later."""
@@ -164,7 +164,7 @@ async def test_a_replica_says_whether_it_is_to_be_copied(setup: Setup) -> None:
     assert setup.repairs.copy_of(7) == NONE
     setup.there = {}
     await setup.poll()
-    assert setup.repairs.copy_of(7) == WANTED and setup.repairs.is_damaged(7)
+    assert setup.repairs.copy_of(7) == WANTED and setup.repairs.is_corrupt(7)
     setup.is_renewing = True
     assert setup.repairs.copy_of(7) == UNDER_WAY
 
@@ -188,23 +188,23 @@ async def test_a_disk_that_damages_the_same_shard_again_and_again_gets_no_more_c
             setup.damaged = {}
             await setup.poll()
     assert "replace the disk" in setup.repairs.failing()
-    assert setup.repairs.copy_of(7) == NONE and setup.repairs.is_damaged(7)
-    assert (setup.repairs._folder / DAMAGE_FILE).exists(), "a restart forgets nothing of it"
+    assert setup.repairs.copy_of(7) == NONE and setup.repairs.is_corrupt(7)
+    assert (setup.repairs._folder / CORRUPTION_FILE).exists(), "a restart forgets nothing of it"
 
 
 def test_the_notice_about_a_failing_disk_counts_the_damage_of_a_day(setup: Setup) -> None:
     times_ms = [10**12 - DAY_MS, *range(10**12 - SAME_SHARD_MAX, 10**12 + 1)]
-    setup.repairs._known = tuple(Damage(f"group-7@{time_ms}", "shard-0", time_ms) for time_ms in times_ms)
+    setup.repairs._known = tuple(Corruption(f"group-7@{time_ms}", "shard-0", time_ms) for time_ms in times_ms)
     assert f"corrupted replicas {SAME_SHARD_MAX + 1} times within a day" in setup.repairs.failing()
 
 
 def test_damage_counts_once_for_each_copy_and_for_a_day() -> None:
-    known = with_damage((), Damage("group-7@1", "shard-0", 5))
-    assert with_damage(known, Damage("group-7@1", "shard-0", 9)) == known
-    many = tuple(Damage(f"group-7@{number}", "shard-0", number) for number in range(SAME_SHARD_MAX + 1))
+    known = with_corruption((), Corruption("group-7@1", "shard-0", 5))
+    assert with_corruption(known, Corruption("group-7@1", "shard-0", 9)) == known
+    many = tuple(Corruption(f"group-7@{number}", "shard-0", number) for number in range(SAME_SHARD_MAX + 1))
     assert is_failing(many, 10) and not is_failing(many, 10 + DAY_MS)
-    assert with_damage(many, Damage("group-8@1", "shard-1", 10 + DAY_MS)) == (
-        Damage("group-8@1", "shard-1", 10 + DAY_MS),
+    assert with_corruption(many, Corruption("group-8@1", "shard-1", 10 + DAY_MS)) == (
+        Corruption("group-8@1", "shard-1", 10 + DAY_MS),
     )
 
 

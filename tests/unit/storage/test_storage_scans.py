@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 import pytest
 from flotta_cluster.hashing import shard_index
-from flotta_consensus.api import StateDamaged
+from flotta_consensus.api import StateCorrupt
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, READ_YOUR_WRITES, KeyValue, Status
 from flotta_storage.core.commands import new_shard_rows
@@ -221,7 +221,7 @@ def test_a_strong_scan_waits_for_a_barrier_and_says_what_it_saw() -> None:
 
 
 def test_damage_and_faults_are_answered_and_other_scans_go_on(monkeypatch: pytest.MonkeyPatch) -> None:
-    setup, steps = filled(), iter([StateDamaged("a bad block"), ValueError("ours")])
+    setup, steps = filled(), iter([StateCorrupt("a bad block"), ValueError("ours")])
     step = Cursor.step
 
     def failing(cursor: Cursor) -> None:

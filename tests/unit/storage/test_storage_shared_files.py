@@ -7,13 +7,13 @@ import errno
 from types import SimpleNamespace
 
 import pytest
-from flotta_consensus.api import StateDamaged
+from flotta_consensus.api import StateCorrupt
 from flotta_storage.disk import shared_files
 from flotta_storage.disk.shared_files import SharedFiles
 
 
 class Engine:
-    has_damaged_files = False
+    has_corrupt_files = False
 
     def __init__(self, *grown: str, error: OSError | None = None) -> None:
         self.left = list(grown)
@@ -53,7 +53,7 @@ async def test_move_without_disk_space_does_not_prevent_reclaiming() -> None:
 
 async def test_a_full_disk_or_damaged_rows_put_it_off_and_a_failing_disk_ends_it() -> None:
     await SharedFiles(Engine(error=OSError(errno.ENOSPC, "no room"))).once()
-    await SharedFiles(Engine(error=StateDamaged(errno.EIO, "Corruption in 000013.sst"))).once()
+    await SharedFiles(Engine(error=StateCorrupt(errno.EIO, "Corruption in 000013.sst"))).once()
     with pytest.raises(OSError, match="bad block"):
         await SharedFiles(Engine(error=OSError(errno.EIO, "bad block"))).once()
 

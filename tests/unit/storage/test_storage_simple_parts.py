@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 from flotta_cluster.hashing import table_key_hash
 from flotta_cluster.requests.row_digest import digest_of_rows
-from flotta_consensus.api import EntryKind, LogEntry, Members, StateDamaged
+from flotta_consensus.api import EntryKind, LogEntry, Members, StateCorrupt
 from flotta_embedded.testing import SimEngine
 from flotta_native import SimpleParts
 from flotta_proto.flotta import cross_shard_pb2 as pb
@@ -129,7 +129,7 @@ def test_a_full_ledger_is_left_to_python():
 
 def test_a_failed_read_is_raised():
     def read(keys):
-        raise StateDamaged("unreadable")
+        raise StateCorrupt("unreadable")
 
-    with pytest.raises(StateDamaged):
+    with pytest.raises(StateCorrupt):
         prepare_beside([], read)

@@ -11,7 +11,7 @@ from unittest import mock
 import pytest
 from flotta_cluster.errors import UnexpectedError
 from flotta_cluster.hashing import table_key_hash
-from flotta_consensus.api import EntryKind, LogEntry, Members, StateDamaged
+from flotta_consensus.api import EntryKind, LogEntry, Members, StateCorrupt
 from flotta_coordinator.core.size_reports import SizeReports
 from flotta_embedded.testing import SimEngine
 from flotta_proto.flotta import sizes_pb2 as pb
@@ -162,7 +162,7 @@ def test_a_count_is_abandoned(change):
     node = Node()
     replica = node.add(1, numbered(3 * STEP_ROWS))
     node.count(steps=1)
-    view = mock.Mock(**{"return_value.scan.side_effect": StateDamaged(5, "corrupt block")})
+    view = mock.Mock(**{"return_value.scan.side_effect": StateCorrupt(5, "corrupt block")})
     with {
         "follows": mock.patch.object(node.counter, "_leads", return_value=False),
         "removed": mock.patch.object(node.replicas, "of_group", return_value=None),

@@ -8,7 +8,7 @@ An attempt ends in one of three ways:
   its request id (`untimely`). A read is sent again after the first two, and in a session if the replica lags behind it.
   A call of a function is also sent again if it was done, but its result found no room in the answer.
 - **In doubt.** The request was sent, and the connection broke before the answer came. Only a read, a table management
-  request, or a write with a request id is retried (`is_repeatable`). The write's shard remembers the outcome under that
+  request, or a write with a request id is retried (`is_safe_to_retry`). The write's shard remembers the outcome under that
   id, and answers with it.
 
 Shards forget request ids after ten minutes. An id that names its time (`write_ids`) is refused afterwards. With an id
@@ -42,7 +42,7 @@ _PROVE_NOTHING = (
 """Errors that say nothing about an earlier attempt: rights and options of the table may have changed since."""
 
 
-def is_repeatable(request: Request) -> bool:
+def is_safe_to_retry(request: Request) -> bool:
     """Whether the request may be sent again after an attempt in doubt."""
     return isinstance(request, pb.GetRequest) or request.options.require_idempotency
 

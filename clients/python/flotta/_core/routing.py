@@ -22,7 +22,7 @@ from flotta_proto.kvdb import gateway_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._core.messages import Request, Response
-from flotta._core.retries import is_forgotten, is_repeatable
+from flotta._core.retries import is_forgotten, is_safe_to_retry
 from flotta.transport.status import Code, RpcError
 
 _LIMITS = RequestLimits()
@@ -51,7 +51,7 @@ class Item:
         self.request = request
         self.key = request.key
         self.write = not isinstance(request, pb.GetRequest)
-        self.safe = is_repeatable(request)
+        self.safe = is_safe_to_retry(request)
         self.node_request = node_request
         self.history = retry.NO_ATTEMPTS
         self.hint = ""  # the address to try next, instead of the one in the map

@@ -24,7 +24,7 @@ from google.protobuf.message import Message
 from flotta._core.arguments import Token, auth_metadata
 from flotta._core.attempts import Attempts
 from flotta._core.messages import Request, Response, response_of
-from flotta._core.retries import check_request_age, is_repeatable, may_be_cut_off
+from flotta._core.retries import check_request_age, is_safe_to_retry, may_be_cut_off
 from flotta._core.rpc_failures import LOST, UNANSWERED, is_overload, is_refusal, raise_transport, unreachable_error
 from flotta._core.token_file import TokenFile
 from flotta._core.tracing import add_trace, trace_headers
@@ -127,7 +127,7 @@ class Gateways:
         kind = Kind.WAITING if waits else Kind.ALONE if len(data) > CALL_BYTES_MAX else Kind.SHORT
         lane, metadata = "" if table == DEFAULT_TABLE else table, metadata + trace
         check_age = partial(check_request_age, requests, attempts)
-        is_safe, failovers = safe and all(map(is_repeatable, requests)), 0
+        is_safe, failovers = safe and all(map(is_safe_to_retry, requests)), 0
         while True:
             if len(self._addresses) > 1 and self._channels.must_leave(self._address):
                 self.switch_from(self._address)

@@ -23,7 +23,7 @@ from flotta_backup.pitr import reading
 from flotta_backup.pitr.as_of import manifest_of
 from flotta_backup.pitr.coverage import LATE_MS, Coverage
 from flotta_backup.pitr.plan import NotYet, Plan, Wanted, catalog_fault, make_plan, newest_ms, tables_at
-from flotta_backup.pitr.reading import ArchiveReader, OnDamage
+from flotta_backup.pitr.reading import ArchiveReader, OnCorruption
 from flotta_backup.pitr.restore_points import RestorePoint
 from flotta_backup.pitr.timeline import NEVER
 from flotta_backup.restore_plan import RestoreSpec
@@ -58,7 +58,7 @@ def choose_backup(
     remote: Store | None = None,
     *,
     waits: bool = False,
-    on_damage: OnDamage | None = None,
+    on_corruption: OnCorruption | None = None,
 ) -> ChosenBackup:
     """`path`: a backup or an archive; with `remote`, the stand-in of the archive there. `state`: the tables of this
     cluster. `unfinished`: the names of partly restored tables, by the name of their backup's folder. A ServiceError if
@@ -79,7 +79,7 @@ def choose_backup(
             return ChosenBackup(begun, files.read_manifest(begun), is_made=True)
         if until is not None and until.ms > now_ms:
             raise InvalidArgument(f"until: {until} is in the future")
-        return _from_archive(path, ArchiveReader(store, on_damage), ordered, until, state, waits)
+        return _from_archive(path, ArchiveReader(store, on_corruption), ordered, until, state, waits)
     except OSError as error:
         raise Unavailable(f"directory: {store.place} cannot be read: {error.strerror}") from error
 

@@ -36,7 +36,7 @@ S3_READS_AT_ONCE: Final = 16
 NEAR_MS: Final = 1_200_000
 GROUPS_MS: Final = (86_400_000, 3_600_000, 60_000)
 
-OnDamage = Callable[[str, str, str], None]
+OnCorruption = Callable[[str, str, str], None]
 """(the store's place, the name of a file, what is wrong with it); called in any thread."""
 
 
@@ -54,19 +54,19 @@ class ArchiveReader:
     """Files never change, so each is read once, and of a file of changes only its summary. One thread at a time may
     call `survey`."""
 
-    def __init__(self, store: Store, on_damage: OnDamage | None = None) -> None:
+    def __init__(self, store: Store, on_corruption: OnCorruption | None = None) -> None:
         self.store = store
-        self._on_damage = on_damage
+        self._on_corruption = on_corruption
         self._merged: dict[tuple[bytes, ...], bytes] = {}  # summaries of groups of files, by those of their members
         self._known: dict[StoredFile, Manifest | ChangesFile | str] = {}  # str: why a manifest is corrupt
-        self._damaged: dict[str, str] = {}
+        self._corrupt: dict[str, str] = {}
         self.has_skipped = False
 
     def distrust(self, name: str, why: str) -> None:
         """Later surveys use only as much of this file as is undamaged. Any thread may call this."""
-        self._damaged[name] = why
-        if self._on_damage is not None:
-            self._on_damage(self.store.place, name, why)
+        self._corrupt[name] = why
+        if self._on_corruption is not None:
+            self._on_corruption(self.store.place, name, why)
 
     def survey(self, cluster_id: str = "", *, near_ms: int | None = None) -> Coverage:
         """The store's current coverage. Raises ForeignArchive for files of two clusters, or of another cluster.
@@ -95,8 +95,8 @@ class ArchiveReader:
                     damaged[name] = "it is missing"
                 elif sizes[name] != shard.file_bytes:
                     damaged[name] = f"it has {sizes[name]} bytes instead of {shard.file_bytes}"
-                elif name in self._damaged:
-                    damaged[name] = self._damaged[name]
+                elif name in self._corrupt:
+                    damaged[name] = self._corrupt[name]
         before, self._merged = self._merged, {}
         summaries = self._summaries(changes, GROUPS_MS, before)
         return Coverage(next(filter(None, owners.values()), ""), sizes, fulls, changes, damaged, summaries)
@@ -122,7 +122,7 @@ class ArchiveReader:
 
     def _read_new(self, files: list[StoredFile], near_ms: int | None) -> None:
         for file, content in list(self._known.items()):
-            if file.name in self._damaged and isinstance(content, ChangesFile) and not content.damage:
+            if file.name in self._corrupt and isinstance(content, ChangesFile) and not content.damage:
                 del self._known[file]
         new = [file for file in files if file not in self._known and not file.name.endswith(".rows")]
         names = {file: name for file in new if isinstance(name := parse(file.name), ChangesName)}
@@ -141,7 +141,7 @@ class ArchiveReader:
             with suppress(FileCorrupt):
                 if is_far and not next(blocks(self.store, name), Block()).HasField("summary"):
                     return None
-            summary, damage = summary_of(self.store, name, None if file.name in self._damaged else file.size)
+            summary, damage = summary_of(self.store, name, None if file.name in self._corrupt else file.size)
             listings = [
                 Listing(
                     *(catalog.map_version, catalog.access_version, catalog.time_ms, catalog.until_ms),
@@ -151,7 +151,7 @@ class ArchiveReader:
                 for catalog in summary.catalogs
             ]
             summary.ClearField("catalogs")
-            damage = damage or self._damaged.get(file.name, "")
+            damage = damage or self._corrupt.get(file.name, "")
             return ChangesFile(name, summary.cluster_id, summary.SerializeToString(), listings, damage)
         if not isinstance(name, FullBackupName) or file.name != name.manifest:
             return None

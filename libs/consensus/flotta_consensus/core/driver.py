@@ -46,7 +46,7 @@ from flotta_consensus.core.group import (
 from flotta_consensus.core.host import DROP_REASONS, HostPlan, MembershipChange
 from flotta_consensus.core.log_compaction import compact_log
 from flotta_consensus.core.open_proposals import ProposeManyDone
-from flotta_consensus.core.replicas import DriverLimits, refuse_damaged
+from flotta_consensus.core.replicas import DriverLimits, refuse_corrupt
 from flotta_consensus.core.snapshots import GroupSnapshots
 from flotta_consensus.core.spill import disk_budget, group_budget
 
@@ -151,8 +151,8 @@ class Driver(GroupSnapshots):
         found = self._groups.get(group)
         if found is None or found.phase is GroupPhase.REMOVING:
             return Rejected(RejectReason.UNKNOWN_GROUP)
-        if found.phase is GroupPhase.DAMAGED:
-            return refuse_damaged(found)
+        if found.phase is GroupPhase.CORRUPT:
+            return refuse_corrupt(found)
         if proposals and not self._waiters.room_for(proposals):
             return Rejected(RejectReason.OVERLOADED)
         lengths = [len(payload) for payload in payloads]

@@ -54,7 +54,7 @@ class GroupPhase(enum.Enum):
     CREATING = "creating"  # not yet durable in the log
     OPEN = "open"
     INSTALLING = "installing"
-    DAMAGED = "damaged"  # applies nothing until a snapshot comes, which covers the entries left out
+    CORRUPT = "damaged"  # applies nothing until a snapshot comes, which covers the entries left out
     REMOVING = "removing"
 
 
@@ -94,7 +94,7 @@ class Group:
     spill_bytes: int = 0  # estimated at the last check
     # By follower: how often the entries that it needed were dropped for lack of space, since it last had caught up.
     spill_drops: Counter[int] = field(default_factory=Counter)
-    is_damaged: bool = False  # until a snapshot has replaced the state
+    is_corrupt: bool = False  # until a snapshot has replaced the state
     results: dict[int, Any] | None = None  # by index; collected only in a turn that has undecided writes
 
     def ready(self) -> None:
@@ -154,7 +154,7 @@ class Applier:
         if group.phase is GroupPhase.INSTALLING:
             group.deferred.extend(items)
             return
-        if group.phase is GroupPhase.DAMAGED:
+        if group.phase is GroupPhase.CORRUPT:
             self._await_snapshot(group, items)
             return
         if len(items) == 1 and items[0][1] == group.machine.applied_index() + 1:  # nearly always

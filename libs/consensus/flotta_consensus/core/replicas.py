@@ -17,7 +17,7 @@ from flotta_consensus.api import (
     Rejected,
     RejectReason,
     RoleChange,
-    StateDamaged,
+    StateCorrupt,
     StateMachine,
     Unknown,
     UnsafeRecovery,
@@ -95,7 +95,7 @@ class Replicas:
             raise ValueError(f"group {group} is not in the log")
         opened = self._touch(self._new_group(group, machine, GroupPhase.OPEN))
         if is_lost:
-            opened.phase, opened.is_damaged = GroupPhase.DAMAGED, True
+            opened.phase, opened.is_corrupt = GroupPhase.CORRUPT, True
         pending = self._host.pending_install(group)
         if pending is not None and pending[0] > machine.applied_index():
             opened.begin_install(*pending)
@@ -126,18 +126,18 @@ class Replicas:
         its log. After the request it acknowledges no entries until the snapshot is here, so the other voters must be a
         quorum.
 
-        The request is lost while no leader is known, or while this replica leads. So call this again until `is_damaged`
+        The request is lost while no leader is known, or while this replica leads. So call this again until `is_corrupt`
         is false."""
         found = self._open(group)
         if found.phase is GroupPhase.OPEN:
             self._give_up_state(found)
-        if found.phase is GroupPhase.DAMAGED:
+        if found.phase is GroupPhase.CORRUPT:
             self._host.request_snapshot(group)
 
-    def is_damaged(self, group: int) -> bool:
+    def is_corrupt(self, group: int) -> bool:
         """Whether the state cannot be used until a snapshot has replaced it."""
         found = self._groups.get(group)
-        return found is not None and found.is_damaged
+        return found is not None and found.is_corrupt
 
     def groups(self) -> list[int]:
         return [number for number, group in self._groups.items() if group.phase is not GroupPhase.REMOVING]
@@ -188,7 +188,7 @@ class Replicas:
         self._touch(group)
         try:
             self._applier.apply(group, items)
-        except StateDamaged as damage:
+        except StateCorrupt as damage:
             if not self.renews:
                 raise
             self._give_up_state(group)
@@ -198,9 +198,9 @@ class Replicas:
 
     def _give_up_state(self, group: Group) -> None:
         """Proposals are answered as unknown: they may commit, but nothing here will apply them."""
-        group.phase, group.is_damaged = GroupPhase.DAMAGED, True
+        group.phase, group.is_corrupt = GroupPhase.CORRUPT, True
         self._waiters.fail_group(group.number, Unknown("the state is corrupt"))
-        self._barriers.fail_group(group.number, refuse_damaged(group))
+        self._barriers.fail_group(group.number, refuse_corrupt(group))
 
     def _touch(self, group: Group) -> Group:
         self._touched[group.number] = group
@@ -233,7 +233,7 @@ class Replicas:
         return found
 
 
-def refuse_damaged(group: Group) -> Rejected:
+def refuse_corrupt(group: Group) -> Rejected:
     """The answer of a replica without a usable state. It names the leader, which can serve the request."""
     leader = 0 if group.role is None or group.role.is_leader else group.role.leader
     return Rejected(RejectReason.NO_LEADER, leader)

@@ -95,7 +95,7 @@ class GroupSnapshots(Replicas):
             sink.commit(install.index, install.term, install.members)
             if installing.machine.applied_index() != install.index:
                 raise GroupError(f"group {group}: restored to {installing.machine.applied_index()}")
-            installing.phase, installing.is_damaged = GroupPhase.OPEN, False
+            installing.phase, installing.is_corrupt = GroupPhase.OPEN, False
             self._host.snapshot_installed(group, install.index)
         installing.install, installing.install_handed_out = None, False
         deferred, installing.deferred = installing.deferred, []

@@ -33,7 +33,7 @@ def fingerprint_of(request_id: bytes, name: str, arguments: bytes) -> bytes:
     return b"".join(blake2b(form, key=name.encode()[:64], digest_size=_BYTES).digest() for form in forms)
 
 
-def is_repeat(get: Callable[[bytes], bytes | None], request_id: bytes, fingerprint: bytes, outcome: bytes) -> bool:
+def is_retry(get: Callable[[bytes], bytes | None], request_id: bytes, fingerprint: bytes, outcome: bytes) -> bool:
     """Whether the call with this fingerprint is the one that had the stored outcome."""
     time_ms, stored = OUTCOME.unpack_from(outcome)
     if stored == fingerprint[:_BYTES]:

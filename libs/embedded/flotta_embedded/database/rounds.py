@@ -38,7 +38,7 @@ from flotta_embedded.database.command_batches import (
 from flotta_embedded.database.command_txn import CommandTxn
 from flotta_embedded.database.layout import HISTORY_EXTENT, DatabaseHead, HistoryExtent, outcome_key, round_name
 from flotta_embedded.database.registered_commands import RegisteredCommand, RegisteredCommands
-from flotta_embedded.database.request_fingerprints import NO_FINGERPRINT, is_repeat, outcome_rows
+from flotta_embedded.database.request_fingerprints import NO_FINGERPRINT, is_retry, outcome_rows
 from flotta_embedded.database.request_ids import PLACE, text_of
 from flotta_embedded.database.round_applier import round_head
 from flotta_embedded.database.values import PACKED_NONE, RESULT_BYTES_MAX, pack, pack_result, unpack
@@ -211,7 +211,7 @@ class Runner:
         if not call.is_new:
             row = stored_outcome(state.layer.get, call.request_id)
             if row is not None:
-                if not is_repeat(state.layer.get, call.request_id, call.fingerprint, row):
+                if not is_retry(state.layer.get, call.request_id, call.fingerprint, row):
                     text = f"request id {text_of(call.request_id)!r} was used for another call"
                     return refused("REQUEST_ID_USED", text)
                 return CommandResult(row[OUTCOME.size :])

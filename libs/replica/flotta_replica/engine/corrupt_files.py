@@ -5,7 +5,7 @@ again after each start. So the next start opens RocksDB in a mode that continues
 file is gone together with its column family.
 
 Invariant: a file that stops RocksDB is recorded before the error about it is raised, unless the disk cannot take the
-record. After a read error, only `RocksEngine.note_damage` records the file.
+record. After a read error, only `RocksEngine.note_corruption` records the file.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _FAMILY: Final = re.compile(rb"\x16\x04(.)name", re.DOTALL)
 _PROPERTIES_BYTES: Final = 64 << 10
 
 
-class DamagedFiles:
+class CorruptFiles:
     """The damaged files of one directory. `names` survives a restart."""
 
     def __init__(self, path: str) -> None:

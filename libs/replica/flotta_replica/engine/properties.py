@@ -6,7 +6,7 @@ import errno
 import math
 import re
 
-from flotta_consensus.api import StateDamaged
+from flotta_consensus.api import StateCorrupt
 from rocksdict import Rdict
 
 from flotta_replica.engine.garbage import Contents, SstFile
@@ -44,7 +44,7 @@ def contents_of(family: Family) -> Contents:
         tombstones += int_property(rows, f"rocksdb.num-deletes-{memtables}")
     counts = _COUNTS.search(rows.property_value("rocksdb.aggregated-table-properties") or "")
     if counts is None:
-        raise StateDamaged(errno.EIO, f"RocksDB cannot read the file properties of {family.name}")
+        raise StateCorrupt(errno.EIO, f"RocksDB cannot read the file properties of {family.name}")
     tombstones += int(counts[2])
     return Contents(live_table_bytes(family), entries + int(counts[1]) - tombstones, tombstones)
 

@@ -1,6 +1,6 @@
 """Translates the errors of RocksDB.
 
-Every failed read of a space, from any thread, becomes a `StateDamaged`, and the engine remembers it. So the task that
+Every failed read of a space, from any thread, becomes a `StateCorrupt`, and the engine remembers it. So the task that
 repairs replicas learns of it, although the reader itself can only refuse its request. Only storage nodes have this
 task. A coordinator or an embedded database ends at an entry that needs the damaged rows.
 """
@@ -13,7 +13,7 @@ from contextlib import AbstractContextManager, suppress
 from itertools import islice
 from typing import NoReturn
 
-from flotta_consensus.api import StateDamaged
+from flotta_consensus.api import StateCorrupt
 
 from flotta_replica.api import Row, View
 
@@ -60,19 +60,19 @@ class disk_errors:
 class ReadErrors:
     """Translates the read errors of one space, and records them."""
 
-    __slots__ = ("_damaged", "_space")
+    __slots__ = ("_corrupt", "_space")
 
     def __init__(self, space: str = "", damaged: dict[str, str] | None = None) -> None:
         """`damaged` belongs to the engine: the first error of each space that has one."""
         self._space = space
-        self._damaged = {} if damaged is None else damaged
+        self._corrupt = {} if damaged is None else damaged
 
     def translated(self, error: Exception, doing: str) -> Exception:
         if type(error) is not Exception:
             return translated(error, doing)
         text = f"RocksDB failed while {doing}: {error}"
-        self._damaged.setdefault(self._space, text)
-        return StateDamaged(errno.EIO, text)
+        self._corrupt.setdefault(self._space, text)
+        return StateCorrupt(errno.EIO, text)
 
     def reading(self, doing: str) -> AbstractContextManager[None]:
         """Applies `translated` to everything inside. Too slow to be used once per row."""
@@ -84,12 +84,12 @@ class RemovedView:
     readers already handle by sending the request to another replica."""
 
     def _refuse(self, *args: object, **kwargs: object) -> NoReturn:
-        raise StateDamaged(errno.EIO, "the replica was removed")
+        raise StateCorrupt(errno.EIO, "the replica was removed")
 
     get = multi_get = scan = due = _refuse
 
 
-class DamagedView:
+class CorruptView:
     """A `View` that leaves out unreadable rows. Only the commands that a replica applies read through it, if no other
     replica has these rows either (`Registry.spares_lost_rows`). Reads of clients still fail at such a row. The view
     reads each row by itself, which is slow, so it is made only after a read has failed."""
@@ -100,7 +100,7 @@ class DamagedView:
     def get(self, key: bytes) -> bytes | None:
         try:
             return self._view.get(key)
-        except StateDamaged:
+        except StateCorrupt:
             return None
 
     def multi_get(self, keys: Sequence[bytes]) -> list[bytes | None]:
@@ -112,5 +112,5 @@ class DamagedView:
 
     def _rows(self, low: bytes, high: bytes | None, reverse: bool) -> Iterator[Row]:
         rows = self._view.scan(low, high, reverse=reverse)
-        with suppress(StateDamaged):
+        with suppress(StateCorrupt):
             yield from rows

@@ -8,7 +8,7 @@ After a compaction has found a first damaged file, RocksDB takes no more writes 
 continues after such errors (`corrupt_files.py`).
 
 Invariants: `write` does not sync the disk. One thread writes a space; any thread may flush or compact it. Every failure
-of RocksDB itself becomes an OSError. After it the node must end, unless it is a StateDamaged, or an ENOSPC from
+of RocksDB itself becomes an OSError. After it the node must end, unless it is a StateCorrupt, or an ENOSPC from
 `compact`, `compact_step`, `contents`, `reclaim` or `move_out`.
 """
 
@@ -25,7 +25,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from flotta_consensus.api import Failpoints, NoFailpoints, StateDamaged
+from flotta_consensus.api import Failpoints, NoFailpoints, StateCorrupt
 from flotta_consensus.durable_files import make_directory
 from flotta_runtime import system
 from flotta_runtime.errors import RestartNeeded
@@ -39,7 +39,7 @@ from rocksdict import (
 
 from flotta_replica.api import Row
 from flotta_replica.engine.column_families import DEFAULT_FAMILY, ColumnFamilies
-from flotta_replica.engine.corrupt_files import DamagedFiles
+from flotta_replica.engine.corrupt_files import CorruptFiles
 from flotta_replica.engine.garbage import CHECK_MS, STEP_BYTES, Contents, Deletes, job_input_bytes, step_ranges
 from flotta_replica.engine.properties import (
     contents_of,
@@ -99,7 +99,7 @@ class RocksEngine:
         self.damaged: dict[str, str] = {}
         """The first read error of each space that has one. Any thread may add an entry."""
         make_directory(Path(path))
-        self._files = DamagedFiles(self._path)
+        self._files = CorruptFiles(self._path)
         self._options = partial(options_of, self._tuning, self._cache)
         self._counting = self._options()
         self._counting.enable_statistics()
@@ -113,7 +113,7 @@ class RocksEngine:
         }
         self._spaces: dict[str, Space] = {**own, **self._small.take_found()}
         self._sorted = sorted(self._spaces)  # replaced, never changed: callers share it
-        self._find_damaged()
+        self._find_corrupt()
 
     def _opened(self) -> ColumnFamilies:
         """Open RocksDB, in the mode that ignores failed compactions if files are known to be damaged. That mode is not
@@ -127,7 +127,7 @@ class RocksEngine:
         self._counting.set_paranoid_checks(False)
         return ColumnFamilies(self._path, self._counting, self._options)
 
-    def _find_damaged(self) -> None:
+    def _find_corrupt(self) -> None:
         if not self._files.names:
             return
         self._forget_files()
@@ -140,7 +140,7 @@ class RocksEngine:
                 else:
                     self.damaged.setdefault(space.name, f"RocksDB found corruption in {name}")
 
-    def note_damage(self, reason: str) -> None:
+    def note_corruption(self, reason: str) -> None:
         """Remember the file that a read error names, before a compaction meets it."""
         with self._lock:
             if self._files.note(reason):
@@ -148,7 +148,7 @@ class RocksEngine:
                 self._small.left_out |= {family for family in families if family and family.startswith(SHARED_FAMILY)}
 
     @property
-    def has_damaged_files(self) -> bool:
+    def has_corrupt_files(self) -> bool:
         return bool(self._files.names)
 
     def _forget_files(self) -> None:
@@ -159,7 +159,7 @@ class RocksEngine:
         """Read the whole space. Unreadable rows are recorded in `damaged`."""
         try:
             deque(space.view().scan(b"", None), maxlen=0)
-        except StateDamaged:
+        except StateCorrupt:
             return False
         return True
 
@@ -313,13 +313,13 @@ class RocksEngine:
 
     @contextmanager
     def _maintaining(self, family_name: str) -> Iterator[Family]:
-        """KeyError if the family is dropped. StateDamaged if it is corrupt, since a compaction would stop RocksDB."""
+        """KeyError if the family is dropped. StateCorrupt if it is corrupt, since a compaction would stop RocksDB."""
         family = self._families.all()[family_name]
         try:
             with self._at_compacting(f"compacting {family_name}"):
                 corrupt = [space.family for space in map(self._spaces.get, list(self.damaged)) if space]
                 if family in corrupt or family_name in self._small.left_out:
-                    raise StateDamaged(errno.EIO, f"files of {family_name} are corrupt")
+                    raise StateCorrupt(errno.EIO, f"files of {family_name} are corrupt")
                 yield family
         except OSError:
             if family.column is None:
@@ -420,11 +420,11 @@ class RocksEngine:
         raise self._no_room(to)
 
     def _check_readable(self, family: Family) -> None:
-        """Raise StateDamaged if damage ended the compaction: another try would end in the same way."""
+        """Raise StateCorrupt if damage ended the compaction: another try would end in the same way."""
         spaces = [space for space in list(self._spaces.values()) if space.family is family]
         damaged = [space.name for space in spaces if not self._is_readable(space)]
         if damaged:
-            raise StateDamaged(errno.EIO, self.damaged.get(damaged[0], f"rows of {damaged[0]} are corrupt"))
+            raise StateCorrupt(errno.EIO, self.damaged.get(damaged[0], f"rows of {damaged[0]} are corrupt"))
 
     def _free_bytes(self) -> int:
         room = os.statvfs(self._path)
@@ -497,7 +497,7 @@ class RocksEngine:
             if not (isinstance(space, SmallSpace) and space.location.is_shared):
                 try:
                     contents = contents_of(space.family)
-                except StateDamaged:
+                except StateCorrupt:
                     continue  # unknown; reads and compactions report the corruption
                 estimates[name] = int(contents.file_bytes * contents.deleted_share)
         return estimates

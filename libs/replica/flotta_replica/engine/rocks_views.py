@@ -3,7 +3,7 @@
 This module works around faults of rocksdict 0.3.29 (docs/adr/0021): iterating over its snapshots shows live rows, its
 `items()` ends silently at a damaged block, and its lower bound overwrites the upper one.
 
-Invariant: a row that RocksDB cannot read raises StateDamaged. It is never reported as absent.
+Invariant: a row that RocksDB cannot read raises StateCorrupt. It is never reported as absent.
 """
 
 from __future__ import annotations

@@ -57,7 +57,7 @@ class SmallSpaces:
     """The small spaces of an engine and their locations. Only one thread at a time may call."""
 
     def __init__(self, families: ColumnFamilies, damaged: dict[str, str]) -> None:
-        self._damaged = damaged
+        self._corrupt = damaged
         self._make = families.make
         self._drop = families.drop
         self._write = families.write
@@ -74,7 +74,7 @@ class SmallSpaces:
             self._fence([space.location for space in self._found.values()])
 
     def _read(self, rows: RocksView) -> None:
-        damaged = self._damaged
+        damaged = self._corrupt
         for key, value in rows.scan(b"", None):
             if key == _NEXT:
                 self._next = int.from_bytes(value, "big")
@@ -93,7 +93,7 @@ class SmallSpaces:
         """Durable at return, with one flush for all spaces."""
         locations = [self._location(self._shared_for(number), number) for number in self._take_numbers(len(names))]
         made = {
-            name: SmallSpace(name, location, self._damaged) for name, location in zip(names, locations, strict=True)
+            name: SmallSpace(name, location, self._corrupt) for name, location in zip(names, locations, strict=True)
         }
         self._change([(_SPACE + name.encode(), self._row(space.location)) for name, space in made.items()], ())
         # RocksDB merges only files that overlap. Without the previous space's fence, each new space would keep a tiny

@@ -24,7 +24,7 @@ from flotta_consensus.group_host import GroupHost, HostOptions, MissingMachine
 from flotta_consensus.groups import HostClosed
 from flotta_consensus.identity import DataDirectory, IdentityError
 from flotta_consensus.link_transport import LINK_KEEPALIVE_MS, LinkTransport
-from flotta_consensus.snapshot_files import SnapshotDamaged
+from flotta_consensus.snapshot_files import SnapshotCorrupt
 from flotta_consensus.tasks import wait_for_event
 from flotta_runtime.clock import Clock
 from flotta_runtime.errors import StartupError
@@ -234,7 +234,7 @@ class GroupNode:
         except ValueError as error:
             reason = f"data directory {directory.path} has the log of another state, or none: {error}"
             raise StartupError(reason) from error
-        except (IdentityError, MissingMachine, SnapshotDamaged, flotta_native.LogCorruption, OSError) as error:
+        except (IdentityError, MissingMachine, SnapshotCorrupt, flotta_native.LogCorruption, OSError) as error:
             raise StartupError(str(error)) from error
         return self.host
 

@@ -21,7 +21,7 @@ from flotta_backup.format import files
 from flotta_backup.format.manifest import PARTIAL
 from flotta_backup.pitr.choice import ChosenBackup, choose_backup, made_backups
 from flotta_backup.pitr.plan import NotYet
-from flotta_backup.pitr.reading import ArchiveReader, OnDamage
+from flotta_backup.pitr.reading import ArchiveReader, OnCorruption
 from flotta_backup.pitr.restore_points import RestorePoint
 from flotta_backup.restore_plan import RestoreSpec, Target, targets
 from flotta_backup.stores.places import in_s3, parse_s3
@@ -111,7 +111,7 @@ class Copier:
         self._clock = clock
         self._root = root
         self._s3 = s3 or S3Settings()
-        self.on_damage: OnDamage | None = None
+        self.on_corruption: OnCorruption | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._log = get_logger("admin.copies")
 
@@ -186,7 +186,9 @@ class Copier:
         for one in unfinished.tables if unfinished is not None else ():
             begun.setdefault(Path(one.directory).name, []).append(one.name)
         now_ms = self._clock.wall_ms()
-        choose = partial(choose_backup, path, ordered, until, state, begun, now_ms, store, on_damage=self.on_damage)
+        choose = partial(
+            choose_backup, path, ordered, until, state, begun, now_ms, store, on_corruption=self.on_corruption
+        )
         chosen = await _once_listed(choose)
         path, manifest = chosen.path, chosen.manifest
         request = pb.BeginCopyRequest(restore=True, directory=str(path), beside=True)

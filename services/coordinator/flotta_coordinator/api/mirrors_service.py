@@ -306,8 +306,8 @@ def _is_late(request: pb.CopyMirrorRequest, state: ClusterState) -> bool:
     if table is None or table.mirror is None:
         return False
     operation = running(state, (OperationKind.SHARD_COUNT,), table.table_id)
-    is_repeat = operation is not None and operation.target == str(request.num_shards)
-    return is_repeat or request.known_shards not in (0, table.num_shards)
+    is_retry = operation is not None and operation.target == str(request.num_shards)
+    return is_retry or request.known_shards not in (0, table.num_shards)
 
 
 def _answer(done: Reply) -> pb.MirrorResponse:

@@ -54,8 +54,8 @@ def prepare_for_log(
         reason = doubt(node_id)
         if reason:
             return CommandRejection(RejectCode.FAILED_PRECONDITION, field, f"{field}: {reason}", passing=True)
-    is_repeat = isinstance(command, InitShards) and state.default_table is not None
-    if isinstance(command, InitShards | AbandonRestore) and level >= AVOID_LEVEL and not is_repeat:
+    is_retry = isinstance(command, InitShards) and state.default_table is not None
+    if isinstance(command, InitShards | AbandonRestore) and level >= AVOID_LEVEL and not is_retry:
         avoid = _avoided(state, doubt, is_unfit)
         return replace(command, avoid=avoid) if avoid else command
     return command

@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import Final
 
 from flotta_cluster.errors import Unavailable
-from flotta_consensus.api import StateDamaged
+from flotta_consensus.api import StateCorrupt
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_replica.api import FrozenView
 from flotta_runtime.saved_rows import SavedRow, encode_row
@@ -43,7 +43,7 @@ async def dump(replica: Replica) -> AsyncIterator[pb.DumpPart]:
         async for piece in _pieces(view, head.group_time_ms, mixed, end):
             yield pb.DumpPart(rows=piece)
         yield pb.DumpPart(end=end)
-    except StateDamaged as damage:
+    except StateCorrupt as damage:
         text = f"rows of {replica.shard_id} cannot be read on this node: ask another replica"
         raise Unavailable(text, shard_id=replica.shard_id) from damage
     finally:

@@ -19,7 +19,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from flotta_consensus.api import StateDamaged
+from flotta_consensus.api import StateCorrupt
 from flotta_proto.flotta.storage_pb2 import CALL, Operation, Reply
 from flotta_proto.flotta.txn_pb2 import CallManyRequest, CallRequest, Invocation
 from flotta_runtime.logging import get_logger
@@ -115,7 +115,7 @@ class Calls:
         return len(self._waiting.get(shard_id, ())) + more > WAITING_MAX
 
     def _wait(self, shard_id: str, calls: Sequence[WaitingCall]) -> None:
-        self._queue(shard_id, [call for call in calls if not self._is_repeat(shard_id, call)])
+        self._queue(shard_id, [call for call in calls if not self._is_retry(shard_id, call)])
 
     def _unlocked(self, shard_id: str, replica: Replica, call: WaitingCall, vote: int) -> None:
         if vote:
@@ -134,7 +134,7 @@ class Calls:
         if self._timer is None and self._waiting:
             self._timer = asyncio.get_running_loop().call_later(LOOK_EVERY_S, self._check_deadlines)
 
-    def _is_repeat(self, shard_id: str, call: WaitingCall) -> bool:
+    def _is_retry(self, shard_id: str, call: WaitingCall) -> bool:
         """Whether the call repeats one that is still open, whose reply it gets."""
         if not call.request_id:
             return False
@@ -242,7 +242,7 @@ class Calls:
             return None, []
         try:
             return await self._rounds.begin(shard_id, calls, before)
-        except StateDamaged:
+        except StateCorrupt:
             text = f"rows of {shard_id} cannot be read on this node; nothing was written"
             reply = replies.unavailable
         except Exception as error:

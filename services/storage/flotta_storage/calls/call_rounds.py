@@ -199,14 +199,14 @@ class Rounds:
     def _settle(self, logged: ProposedRound, outcomes: list[Outcome]) -> None:
         again: list[WaitingCall] = []
         try:
-            again = self._calls_to_repeat(logged, outcomes[0])
+            again = self._calls_to_retry(logged, outcomes[0])
         finally:
             self._out.send()
             logged.joint.before = None  # or each round would keep all those before it
             if not logged.settled.done():
                 logged.settled.set_result(again)
 
-    def _calls_to_repeat(self, logged: ProposedRound, outcome: Outcome) -> list[WaitingCall]:
+    def _calls_to_retry(self, logged: ProposedRound, outcome: Outcome) -> list[WaitingCall]:
         if not isinstance(outcome, Committed):
             for call in logged.calls:
                 call.answer(replies.without_result(call.as_request(), outcome, self._shards.hints))
@@ -229,10 +229,10 @@ class Rounds:
         group_ms = logged.replica.machine.group_time_ms()
         for place, earlier in result.earlier:
             call = logged.guarded[place]
-            call.answer(self._reply_to_repeat(call.as_request(), earlier, logged.now_ms, group_ms))
+            call.answer(self._reply_to_retry(call.as_request(), earlier, logged.now_ms, group_ms))
         return [call for call in logged.calls if not call.is_answered]
 
-    def _reply_to_repeat(self, request: Operation, earlier: TxnOutcome, now_ms: int, group_ms: int) -> Reply:
+    def _reply_to_retry(self, request: Operation, earlier: TxnOutcome, now_ms: int, group_ms: int) -> Reply:
         """The reply to a repeated call: that of the first attempt, or why there is none."""
         if earlier.kind is TxnKind.DONE:
             told = Told.FromString(CommitResponse.FromString(earlier.encoded).answer)

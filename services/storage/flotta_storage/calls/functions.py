@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 from flotta_cluster.values import python_of, value_of
-from flotta_consensus.api import StateDamaged
+from flotta_consensus.api import StateCorrupt
 from flotta_proto.flotta.txn_pb2 import Invocation, Told, Value
 from flotta_replica.errors import CommandError, error_text, failure_text
 from flotta_replica.function_watchdog import FunctionWatchdog, TimeUp, WatchedThread
@@ -130,7 +130,7 @@ class Functions:
         except TimeUp:
             runs.end()  # the first `end` may have been interrupted
             return f"{name} took more than {self._limit_ms} ms"
-        except StateDamaged:
+        except StateCorrupt:
             raise  # not the function's error: it runs again where the rows can be read
         except CommandError as refused:
             return error_text(refused) or f"{name} refused"

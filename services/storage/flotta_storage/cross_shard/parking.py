@@ -18,7 +18,7 @@ from functools import partial
 from typing import Final
 
 from flotta_cluster.requests.txn_checks import HOLD_MS_MAX, HOLD_MS_MIN
-from flotta_consensus.api import StateDamaged
+from flotta_consensus.api import StateCorrupt
 
 from flotta_storage.core.key_locks import Footprint, blocker
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
@@ -224,7 +224,7 @@ def _result_of(
     if waiter.vote not in open_votes and (waiter.ahead is None or (stuck_vote and waiter.ahead is not ahead)):
         try:
             waiter.vote = waiter.blocker()
-        except StateDamaged:
+        except StateCorrupt:
             return -1  # the request is refused, and its sender tries another replica
     if waiter.ahead is None and not waiter.vote:
         return 0

@@ -15,7 +15,7 @@ from typing import Final
 
 from flotta_cluster.hashing import table_of
 from flotta_cluster.text_format import name_some
-from flotta_consensus.api import Committed, StateDamaged, node_of
+from flotta_consensus.api import Committed, StateCorrupt, node_of
 from flotta_consensus.groups import Groups
 from flotta_proto.flotta import cross_shard_pb2 as pb
 from flotta_replica.keys import prefix_end
@@ -93,7 +93,7 @@ class PartRecovery:
             elif role is not None and role.is_leader:
                 try:
                     self._lead(replica, watched, now_ms, tasks)
-                except StateDamaged:
+                except StateCorrupt:
                     continue  # the node reports the damage, and another replica will lead
         if not self._watched:
             self._has_work.clear()
@@ -238,7 +238,7 @@ class PartRecovery:
     def _blocked(self, replica: Replica, vote: int) -> list[str]:
         try:
             part = stored_part(replica.machine.view(), vote) if replica.ledger().part_at(vote) else None
-        except StateDamaged:
+        except StateCorrupt:
             return []  # another notice reports that
         if part is None:
             return []

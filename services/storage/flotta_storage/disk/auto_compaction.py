@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from flotta_consensus.api import StateDamaged
+from flotta_consensus.api import StateCorrupt
 from flotta_replica.engine.garbage import Contents, Schedule
 from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_runtime.clock import Clock
@@ -75,6 +75,6 @@ class AutoCompactor:
         except KeyError:
             self._log.debug("files were dropped before their compaction", family=family)
         except OSError as error:
-            if error.errno != errno.ENOSPC and not isinstance(error, StateDamaged):
+            if error.errno != errno.ENOSPC and not isinstance(error, StateCorrupt):
                 raise
             self._log.warning("deleted rows stay on disk for now", family=family, reason=str(error))

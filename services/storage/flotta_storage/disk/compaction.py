@@ -13,7 +13,7 @@ import errno
 import secrets
 from collections.abc import Callable, Collection
 
-from flotta_consensus.api import StateDamaged
+from flotta_consensus.api import StateCorrupt
 from flotta_runtime.logging import get_logger
 
 from flotta_storage.replicas.replica_table import ReplicaTable
@@ -85,7 +85,7 @@ class Compactor:
                 self.done += 1
             if self._reclaim is not None and len(self._waiting) == 1:  # while the caller still waits for a replica
                 await asyncio.to_thread(self._reclaim)
-        except StateDamaged as damage:
+        except StateCorrupt as damage:
             self._failed[group] = f"rows cannot be read: {damage.strerror}"
         except OSError as error:
             if error.errno != errno.ENOSPC:

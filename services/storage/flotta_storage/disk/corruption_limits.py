@@ -12,34 +12,34 @@ from typing import Final, NamedTuple
 
 DAY_MS: Final = 24 * 3_600_000
 SAME_SHARD_MAX: Final = 3  # cases of damage to one shard in a day; with more, the disk is failing
-DAMAGED_MAX: Final = 30  # cases of damage to all shards in a day; with more, the disk is failing
+CORRUPT_MAX: Final = 30  # cases of damage to all shards in a day; with more, the disk is failing
 KEPT_MAX: Final = 200  # cases on record
 
 
-class Damage(NamedTuple):
+class Corruption(NamedTuple):
     space: str  # the engine's space with the damaged rows; a new copy of the replica gets another one
     shard_id: str
     time_ms: int
 
 
-def recent(known: Iterable[Damage], now_ms: int) -> tuple[Damage, ...]:
+def recent(known: Iterable[Corruption], now_ms: int) -> tuple[Corruption, ...]:
     """The damage of the last day."""
     return tuple(one for one in known if one.time_ms > now_ms - DAY_MS)
 
 
-def with_damage(known: Iterable[Damage], found: Damage) -> tuple[Damage, ...]:
-    """The damage of the last day, with a new case. Damage of the same space counts once."""
+def with_corruption(known: Iterable[Corruption], found: Corruption) -> tuple[Corruption, ...]:
+    """The damage of the last day, with a new case. Corruption of the same space counts once."""
     before = recent(known, found.time_ms)
     if any(one.space == found.space for one in before):
         return before
     return (*before, found)[-KEPT_MAX:]
 
 
-def is_failing(known: Iterable[Damage], now_ms: int) -> bool:
+def is_failing(known: Iterable[Corruption], now_ms: int) -> bool:
     """Whether there is so much damage that nothing more should be copied to this disk."""
     counted = recent(known, now_ms)
     same = Counter(one.shard_id for one in counted)
-    return len(counted) > DAMAGED_MAX or max(same.values(), default=0) > SAME_SHARD_MAX
+    return len(counted) > CORRUPT_MAX or max(same.values(), default=0) > SAME_SHARD_MAX
 
 
 def others_suffice(voters: int, others: int) -> bool:

@@ -35,7 +35,7 @@ from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.logging import get_logger
 
 from flotta_storage.core.moves import next_leader
-from flotta_storage.disk.corruption_limits import Damage, is_failing, others_suffice, recent, with_damage
+from flotta_storage.disk.corruption_limits import Corruption, is_failing, others_suffice, recent, with_corruption
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.replicas.leader_duties import LeaderDuties
 from flotta_storage.replicas.replica_spaces import group_of_space
@@ -46,12 +46,12 @@ ASK_AGAIN_S: Final = 1.0
 SURVEY_MS: Final = 1_000
 NOTICE_KEPT_S: Final = 60.0  # `flotta status` shows a copied replica for this time
 SHOWN_MAX: Final = 4
-DAMAGE_FILE: Final = "damage.json"  # it is outside of RocksDB, because that is what is damaged
+CORRUPTION_FILE: Final = "damage.json"  # it is outside of RocksDB, because that is what is damaged
 _FILE: Final = re.compile(r"\S+\.sst")
 
 
 @dataclass(slots=True)
-class _DamagedReplica:
+class _CorruptReplica:
     """One damaged replica. `waits_for`: why it is not being copied yet."""
 
     shard_id: str
@@ -71,8 +71,8 @@ class ReplicaRepairs:
         self._duties = duties
         self._replicas, self._model = parts.replicas, parts.model
         self._nodes, self._folder = parts.asker.nodes, parts.directory.path
-        self._cases: dict[int, _DamagedReplica] = {}  # by group
-        self._known = _read_damage(self._folder)
+        self._cases: dict[int, _CorruptReplica] = {}  # by group
+        self._known = _read_corruption(self._folder)
         self._log = get_logger("storage.damage")
         self.found = 0
         self.renewed = 0
@@ -86,7 +86,7 @@ class ReplicaRepairs:
         """One round. It costs nothing while no replica is damaged."""
         if not self._engine.damaged and not self._cases:
             return
-        damaged = self._damaged()
+        damaged = self._corrupt()
         for group, (space, reason) in damaged.items():
             replica = self._replicas.kept(group)
             if replica is not None:
@@ -94,7 +94,7 @@ class ReplicaRepairs:
                 await self._next_step(replica, case)
         now_s = time.monotonic()
         for group, case in list(self._cases.items()):
-            if group in damaged or self._host.is_damaged(group):
+            if group in damaged or self._host.is_corrupt(group):
                 continue
             if case.ended_s is None:
                 case.ended_s = now_s
@@ -103,7 +103,7 @@ class ReplicaRepairs:
             elif now_s - case.ended_s > NOTICE_KEPT_S:
                 del self._cases[group]
 
-    def _damaged(self) -> Mapping[int, tuple[str, str]]:
+    def _corrupt(self) -> Mapping[int, tuple[str, str]]:
         """The damaged spaces and their errors, by group. A space that was replaced since is left out; an old view of it
         may still have been read."""
         spaces = set(self._engine.spaces())
@@ -116,21 +116,21 @@ class ReplicaRepairs:
                 found[group] = (space, reason)
         return found
 
-    async def _case(self, replica: Replica, space: str, reason: str) -> _DamagedReplica:
+    async def _case(self, replica: Replica, space: str, reason: str) -> _CorruptReplica:
         """The case of a damaged replica. Records are written in a thread, because a failing disk may take long."""
         case = self._cases.get(replica.group)
         if case is None or case.ended_s is not None:
-            case = self._cases[replica.group] = _DamagedReplica(replica.shard_id, reason)
+            case = self._cases[replica.group] = _CorruptReplica(replica.shard_id, reason)
             self.found += 1
-            await asyncio.to_thread(self._engine.note_damage, reason)
+            await asyncio.to_thread(self._engine.note_corruption, reason)
             self._log.error("rows of a replica cannot be read", shard=replica.shard_id, reason=reason)
-            known = with_damage(self._known, Damage(space, replica.shard_id, SYSTEM_CLOCK.wall_ms()))
+            known = with_corruption(self._known, Corruption(space, replica.shard_id, SYSTEM_CLOCK.wall_ms()))
             if known != self._known:
                 self._known = known
-                await asyncio.to_thread(_record_damage, self._folder, known)
+                await asyncio.to_thread(_record_corruption, self._folder, known)
         return case
 
-    async def _next_step(self, replica: Replica, case: _DamagedReplica) -> None:
+    async def _next_step(self, replica: Replica, case: _CorruptReplica) -> None:
         role = self._host.role(replica.group)
         if role is None:
             case.waits_for = "its shard has no leader"
@@ -161,7 +161,7 @@ class ReplicaRepairs:
             if not waits_for:
                 self._host.renew(replica.group)
 
-    def _is_time(self, case: _DamagedReplica) -> bool:
+    def _is_time(self, case: _CorruptReplica) -> bool:
         """Whether other nodes may be asked again. If so, they count as asked now."""
         now_s = time.monotonic()
         if now_s - case.asked_s < ASK_AGAIN_S:
@@ -190,15 +190,15 @@ class ReplicaRepairs:
     def copy_of(self, group: int) -> pb.SurveyResponse.Copy.ValueType:
         """Whether a replica here is to get a copy: other nodes ask this before they copy theirs. NONE also for a
         damaged replica on a failing disk."""
-        if self._host.is_damaged(group):
+        if self._host.is_corrupt(group):
             return pb.SurveyResponse.UNDER_WAY
-        is_wanted = self.is_damaged(group) and not is_failing(self._known, SYSTEM_CLOCK.wall_ms())
+        is_wanted = self.is_corrupt(group) and not is_failing(self._known, SYSTEM_CLOCK.wall_ms())
         return pb.SurveyResponse.WANTED if is_wanted else pb.SurveyResponse.NONE
 
-    def is_damaged(self, group: int) -> bool:
+    def is_corrupt(self, group: int) -> bool:
         """Whether a replica here has unreadable rows, so that it should not lead its shard."""
         case = self._cases.get(group)
-        return self._host.is_damaged(group) or (case is not None and case.ended_s is None)
+        return self._host.is_corrupt(group) or (case is not None and case.ended_s is None)
 
     def _members(self, replica: Replica) -> Mapping[int, str]:
         """The voters of its shard as the map has them, each with its node."""
@@ -260,12 +260,12 @@ def _reports_corruption(answer: pb.SurveyResponse) -> bool:
     return answer.damaged or answer.copy != pb.SurveyResponse.NONE
 
 
-def _read_damage(folder: Path) -> tuple[Damage, ...]:
+def _read_corruption(folder: Path) -> tuple[Corruption, ...]:
     """The recorded damage. An unreadable file counts as empty, because the records only serve to count damage."""
-    path = folder / DAMAGE_FILE
+    path = folder / CORRUPTION_FILE
     try:
         found = json.loads(path.read_text())
-        return tuple(Damage(str(space), str(shard_id), int(time_ms)) for space, shard_id, time_ms in found)
+        return tuple(Corruption(str(space), str(shard_id), int(time_ms)) for space, shard_id, time_ms in found)
     except FileNotFoundError:
         return ()
     except (OSError, ValueError, TypeError) as error:
@@ -275,9 +275,9 @@ def _read_damage(folder: Path) -> tuple[Damage, ...]:
         return ()
 
 
-def _record_damage(folder: Path, known: Sequence[Damage]) -> None:
+def _record_corruption(folder: Path, known: Sequence[Corruption]) -> None:
     """Record damage if the disk allows it. The process knows it in any case."""
-    path = folder / DAMAGE_FILE
+    path = folder / CORRUPTION_FILE
     part = path.with_suffix(".part")
     try:
         part.write_text(json.dumps(known))
@@ -286,13 +286,13 @@ def _record_damage(folder: Path, known: Sequence[Damage]) -> None:
         get_logger("storage.damage").warning("cannot record the corruption", file=str(path), reason=str(error))
 
 
-def _corrupt_file(case: _DamagedReplica) -> str:
+def _corrupt_file(case: _CorruptReplica) -> str:
     """The damaged file, as far as the error names it."""
     found = _FILE.search(case.reason)
     return f"corrupt file: {found[0]}" if found else case.reason
 
 
-def _names(cases: list[_DamagedReplica]) -> str:
+def _names(cases: list[_CorruptReplica]) -> str:
     names = sorted(case.shard_id for case in cases)
     more = f" and {len(names) - SHOWN_MAX} more" if len(names) > SHOWN_MAX else ""
     return ", ".join(names[:SHOWN_MAX]) + more

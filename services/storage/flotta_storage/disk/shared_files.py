@@ -12,7 +12,7 @@ import contextlib
 import errno
 from typing import Final
 
-from flotta_consensus.api import StateDamaged
+from flotta_consensus.api import StateCorrupt
 from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_runtime.clock import SYSTEM_CLOCK, Clock
 from flotta_runtime.logging import get_logger
@@ -36,12 +36,12 @@ class SharedFiles:
     async def run(self) -> None:
         while True:
             await asyncio.sleep(LOOK_S)
-            await self.once(reclaim=self._engine.has_damaged_files or self._clock.monotonic_ms() >= self._reclaim_at_ms)
+            await self.once(reclaim=self._engine.has_corrupt_files or self._clock.monotonic_ms() >= self._reclaim_at_ms)
 
     async def once(self, *, reclaim: bool = True) -> None:
         for space in await asyncio.to_thread(self._engine.grown):
             try:
-                with contextlib.suppress(KeyError, StateDamaged):  # removed meanwhile, or about to be recreated
+                with contextlib.suppress(KeyError, StateCorrupt):  # removed meanwhile, or about to be recreated
                     if await asyncio.to_thread(self._engine.move_out, space):
                         self._log.info("rows of a replica moved to other files", space=space)
             except OSError as error:
@@ -59,7 +59,7 @@ class SharedFiles:
     async def _reclaim(self) -> None:
         try:
             removed = await asyncio.to_thread(self._engine.reclaim)
-        except StateDamaged as damage:  # corrupt replicas are copied again, and the others leave their files
+        except StateCorrupt as damage:  # corrupt replicas are copied again, and the others leave their files
             self._log.warning("files are corrupt; rows of removed replicas stay for now", reason=str(damage))
         except OSError as error:
             if error.errno != errno.ENOSPC:

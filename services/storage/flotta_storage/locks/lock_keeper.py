@@ -25,7 +25,7 @@ from typing import Final
 
 from flotta_cluster import namespace_rows
 from flotta_cluster.hashing import table_of
-from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, Rejected, StateDamaged, Unknown
+from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, Rejected, StateCorrupt, Unknown
 from flotta_proto.flotta.locks_pb2 import LockAnswer, LockRequest
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_proto.flotta.txn_pb2 import CommitResponse, Compare, DeleteStep, PutStep, Step, Txn
@@ -115,7 +115,7 @@ class LockKeeper:
         try:
             rows = self._replica.machine.view().scan(low, high)
             held = [(key[len(keys.DATA_PREFIX) :], value_of(raw)) for key, raw in rows]
-        except StateDamaged:
+        except StateCorrupt:
             self._fail([caller for caller, _ in self._early or ()], ())
             return
         now_ms = self._shards.groups.now_ms()
@@ -170,7 +170,7 @@ class LockKeeper:
                     self._listen(caller, request, gateway, turn)
                 else:
                     turn.answers.append((caller, self._do(request, gateway, now_ms, time_ms)))
-        except StateDamaged:
+        except StateCorrupt:
             self._cannot_read([caller for caller, _ in requests])
             return
         self._log(turn)
@@ -197,8 +197,8 @@ class LockKeeper:
             return LockAnswer()
         lock = self._lock_of(request)
         if lock is None:
-            is_repeat = what == "release" and table.was_released(name, request.release.id)  # of a retired lock
-            return LockAnswer(code=LockAnswer.DONE if is_repeat else LockAnswer.NO_LOCK)
+            is_retry = what == "release" and table.was_released(name, request.release.id)  # of a retired lock
+            return LockAnswer(code=LockAnswer.DONE if is_retry else LockAnswer.NO_LOCK)
         if what == "acquire":
             return self._acquire(lock, request, gateway, now_ms, time_ms)
         if what == "release":
@@ -346,7 +346,7 @@ class LockKeeper:
             told = self._turns[0]
             try:
                 applied = self._applied()
-            except StateDamaged:
+            except StateCorrupt:
                 self._cannot_read()
                 return
             if applied < told.entry:
@@ -424,7 +424,7 @@ class LockKeeper:
             self._table.expire(now_ms, time_ms)
             if not self._turns and not self._table.changes:
                 self._table.trim()
-        except StateDamaged:
+        except StateCorrupt:
             self._cannot_read()
             return
         self._log(_Turn())

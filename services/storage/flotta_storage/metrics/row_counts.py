@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Final
 
 from flotta_cluster.hashing import hashed_parts
-from flotta_consensus.api import StateDamaged
+from flotta_consensus.api import StateCorrupt
 from flotta_native import key_hashes
 from flotta_proto.flotta.sizes_pb2 import RowCount
 from flotta_runtime.clock import Clock
@@ -72,7 +72,7 @@ class CountPass:
         return machine.range_changes != self._range_changes or (written > 0 and (is_old or written * 10 >= self.rows))
 
     def step(self) -> None:
-        """Count the next rows. StateDamaged if they cannot be read."""
+        """Count the next rows. StateCorrupt if they cannot be read."""
         assert self._next_key is not None
         keys, sizes, total = list[bytes](), list[int](), 0
         for key, row in self.replica.machine.view().scan(self._next_key, DATA_END, limit=STEP_ROWS):
@@ -170,7 +170,7 @@ class RowCounter:
             return
         try:
             count.step()
-        except StateDamaged as error:  # the engine has recorded it, so the replica will be repaired
+        except StateCorrupt as error:  # the engine has recorded it, so the replica will be repaired
             get_logger("storage.sizes").debug("cannot count rows", shard=count.replica.shard_id, reason=str(error))
             return
         if count.is_finished:

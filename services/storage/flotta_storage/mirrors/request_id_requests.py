@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flotta_consensus.api import StateDamaged
+from flotta_consensus.api import StateCorrupt
 from flotta_proto.flotta.mirror_pb2 import RequestIds
 from flotta_proto.flotta.storage_pb2 import EXPORT_IDS, Operation, Reply
 from google.protobuf.message import DecodeError
@@ -34,7 +34,7 @@ def _export(request: LeaderRequest, state: ShardState) -> Reply:
     applied, group_ms = machine.applied_index(), machine.group_time_ms()
     try:
         page = export_page(machine.view(), state, request.operation.value, applied, group_ms, now_ms)
-    except StateDamaged:
+    except StateCorrupt:
         return replies.unreadable(request.operation, request.replica)
     return replies.done(request.operation, page.SerializeToString())
 

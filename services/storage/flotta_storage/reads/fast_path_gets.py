@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from flotta_consensus.api import StateDamaged
+from flotta_consensus.api import StateCorrupt
 from flotta_consensus.groups import Groups
 from flotta_native import GetRun
 from flotta_proto.flotta.storage_pb2 import SCAN, OperationFrame
@@ -109,7 +109,7 @@ class FastPathGets:
                 if any(writers_of(machine.view(), user_keys, machine.group_time_ms())):
                     return None
             rows = machine.view().multi_get(keys)
-        except StateDamaged:
+        except StateCorrupt:
             return None
         revision, group_ms = replica.applied_revision(), machine.group_time_ms()
         made = run.replies(place, rows, revision, group_ms)

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, Rejected, StateDamaged, Unknown
+from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, Rejected, StateCorrupt, Unknown
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 
 from flotta_storage.core.key_locks import writers_of
@@ -142,7 +142,7 @@ class TurnReads:
             writers = None
             if replica.ledger().parts:
                 writers = writers_of(machine.view(), [key for key, _ in wanted], machine.group_time_ms())
-        except StateDamaged:
+        except StateCorrupt:
             if len(reads) > 1:  # probably only one of the rows is damaged
                 return [found for read in reads for found in self._read_slice(replica, [read], wall_ms)]
             _answer([(reads[0], replies.unreadable(reads[0].request, replica))])

@@ -43,7 +43,7 @@ class CatchUpTracker:
         left out."""
         voters = {status.group for status in statuses if status.replica in status.membership.voters and status.leader}
         self._caught_up &= voters
-        self._caught_up = {group for group in self._caught_up if not self._host.is_damaged(group)}
+        self._caught_up = {group for group in self._caught_up if not self._host.is_corrupt(group)}
         late = sorted(voters - self._caught_up)
         for group in late[:ASKED_AT_ONCE]:
             if group not in self._asked:
@@ -64,7 +64,7 @@ class CatchUpTracker:
         """Whether the replica is known to lack something. Otherwise its leader has yet to answer."""
         replica = self._replicas.of_group(group)
         return replica is not None and (
-            group in self._coming or self._host.is_damaged(group) or bool(self.lag(replica))
+            group in self._coming or self._host.is_corrupt(group) or bool(self.lag(replica))
         )
 
     def describe_lag(self, replica: Replica) -> str:
@@ -72,7 +72,7 @@ class CatchUpTracker:
         here, total = self._coming.get(replica.group, (0, 0))
         if total:
             return f"{replica.shard_id} has received {here // MB:,} of {total // MB:,} MB"
-        if self._host.is_damaged(replica.group):
+        if self._host.is_corrupt(replica.group):
             return f"{replica.shard_id} is waiting to be copied from another replica"
         lag = self.lag(replica)
         return (

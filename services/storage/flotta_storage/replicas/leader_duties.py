@@ -18,7 +18,7 @@ from itertools import count
 
 import flotta_native
 from flotta_cluster.requests.request_kinds import CLEAR_ENTRIES
-from flotta_consensus.api import Committed, Rejected, StateDamaged, node_of
+from flotta_consensus.api import Committed, Rejected, StateCorrupt, node_of
 from flotta_consensus.core.spill import SPILLED_SILENCE_MS_MAX
 from flotta_consensus.groups import Groups
 from flotta_runtime.logging import get_logger
@@ -125,7 +125,7 @@ class LeaderDuties:
             return 0
         try:
             return self._sweeps.rows_due(replica, stamp_ms, now_ms)
-        except StateDamaged:
+        except StateCorrupt:
             return 0  # the next leader sweeps
 
     def _may_switch_ids(self, replica: Replica) -> bool:
@@ -172,7 +172,7 @@ class LeaderDuties:
                 await self.merging.work(replica)
             if intent is not None:
                 await self._move(replica, intent)
-        except StateDamaged:
+        except StateCorrupt:
             self._log.info("rows cannot be read; the next leader will continue", shard=replica.shard_id)
         finally:
             self._busy.discard(replica.group)

@@ -18,7 +18,7 @@ from collections import deque
 from collections.abc import Mapping, Sequence
 from functools import partial
 
-from flotta_consensus.api import Failpoints, StateDamaged, UnsafeRecovery
+from flotta_consensus.api import Failpoints, StateCorrupt, UnsafeRecovery
 from flotta_consensus.groups import Groups
 from flotta_consensus.tasks import wait_for_event
 from flotta_replica.api import Engine
@@ -70,7 +70,7 @@ def open_machines(
         try:
             if current(engine, name) is not None:
                 machines[group] = Machine.open(spaces, name, registry, failpoints=failpoints)
-        except StateDamaged:
+        except StateCorrupt:
             machines[group] = Machine.open_lost(spaces, name, registry, failpoints=failpoints)
     return machines
 
@@ -219,7 +219,7 @@ class ReplicaManager:
             self._unsettled.update(one.group for one in records)  # the child may have replaced this voter long ago
             try:
                 machines = await self._copies.finish(parent, records)
-            except StateDamaged as damage:  # a later review makes them of the rows of the repaired parent
+            except StateCorrupt as damage:  # a later review makes them of the rows of the repaired parent
                 self._complain(
                     LogProblem(group, f"the children of {parent.shard_id} wait for its rows: {damage.strerror}")
                 )

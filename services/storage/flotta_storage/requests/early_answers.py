@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from flotta_consensus.api import AnsweredByHost, AnswerPlan, StateDamaged
+from flotta_consensus.api import AnsweredByHost, AnswerPlan, StateCorrupt
 from flotta_proto.flotta.storage_pb2 import PUT, Operation
 from flotta_replica.dedup import row_key
 
@@ -36,7 +36,7 @@ def plan_of(link: int, replica: Replica, table: str, writes: Sequence[Operation]
     if guarded:
         try:
             rows = records_of(machine.view(), [row for _, row in guarded])
-        except StateDamaged:
+        except StateCorrupt:
             return None  # applying the writes may find the damage again
         for (place, _), row in zip(guarded, rows, strict=True):
             if row is not None:

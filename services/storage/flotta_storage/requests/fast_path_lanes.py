@@ -14,7 +14,7 @@ from __future__ import annotations
 from functools import partial
 
 from flotta_cluster.requests.request_kinds import TXN_ENTRIES, WAITING_ENTRIES
-from flotta_consensus.api import StateDamaged
+from flotta_consensus.api import StateCorrupt
 from flotta_native import FastPathLanes
 from flotta_replica.dedup import EXPIRY, EXPIRY_END, recorded_ms
 from flotta_replica.machine import Machine
@@ -60,7 +60,7 @@ class FastPathControl:
         machine = replica.machine
         try:
             ids_until_ms = self._merged_ids.until_ms(replica.group, epoch, machine)
-        except StateDamaged:
+        except StateCorrupt:
             return  # writes keep coming to Python
         stamp_ms, promoted_ms = stamps.ms(replica), replica.promoted_ms()
         level = replica.level(self._shards.levels)

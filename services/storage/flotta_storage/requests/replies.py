@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from flotta_cluster.requests.request_kinds import KINDS
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, REQUEST_ID_BYTES_MAX
-from flotta_consensus.api import Rejected, RejectReason, RoleChange, StateDamaged, Unknown
+from flotta_consensus.api import Rejected, RejectReason, RoleChange, StateCorrupt, Unknown
 from flotta_proto.flotta.storage_pb2 import (
     ANY,
     BOUNDED,
@@ -199,7 +199,7 @@ def _is_recorded(replica: Replica, key: bytes, request_id: str) -> bool:
         return False
     try:
         return any(records_of(replica.machine.view(), [row_key(state.table.encode(), key, raw_id)]))
-    except StateDamaged:
+    except StateCorrupt:
         return False  # refusing the write is always safe
 
 

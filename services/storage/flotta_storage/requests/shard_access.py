@@ -10,7 +10,7 @@ from typing import Any
 from flotta_cluster.requests.request_checks import RequestLimits as RequestLimits
 from flotta_cluster.requests.request_kinds import CROSS_SHARD_ENTRIES, KINDS
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
-from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, StateDamaged
+from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, StateCorrupt
 from flotta_consensus.groups import Groups
 from flotta_proto.flotta.cross_shard_pb2 import Decide
 from flotta_proto.flotta.storage_pb2 import DECIDE, Operation, Reply
@@ -133,7 +133,7 @@ class ShardAccess:
             return replies.moved(request, self.hints)
         try:
             part = stored_part(replica.machine.view(), vote) if replica.ledger().part_at(vote) else None
-        except StateDamaged:
+        except StateCorrupt:
             return replies.unreadable(request, replica)
         return replies.locked(request, "" if part is None else self.hints.shard_of(part.attempt.home_group))
 

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import grpc.aio
 from flotta_cluster.errors import NotFound, Unavailable
-from flotta_consensus.api import Committed, ReadReady, StateDamaged
+from flotta_consensus.api import Committed, ReadReady, StateCorrupt
 from flotta_proto.flotta import cross_shard_pb2
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.storage_pb2_grpc import ShardsServicer
@@ -150,7 +150,7 @@ class ShardsService(ShardsServicer):
             host.catch_up(replica.group)  # the digest of a leader has every write that was answered
         try:
             return pb.DigestResponse(replicas=[await digest(replica) for replica in chosen])
-        except StateDamaged as damage:
+        except StateCorrupt as damage:
             raise Unavailable(f"rows cannot be read: {damage.strerror}", shard_id=request.shard_id) from damage
 
     async def Survey(self, request: pb.SurveyRequest, context: object) -> pb.SurveyResponse:
@@ -176,7 +176,7 @@ class ShardsService(ShardsServicer):
             shard_count=state.shard_count if state is not None else 0,
             map_version=map_version,
             copy=repairs.copy_of(replica.group) if repairs is not None else pb.SurveyResponse.NONE,
-            damaged=repairs is not None and repairs.is_damaged(replica.group),
+            damaged=repairs is not None and repairs.is_corrupt(replica.group),
         )
 
     async def Compact(self, request: pb.CompactRequest, context: object) -> pb.CompactResponse:
@@ -221,5 +221,5 @@ class ShardsService(ShardsServicer):
             replica.holds.begin(RESHAPING, host.now_ms())
         try:
             return page_response(replica, request, self._stamp_ms)
-        except StateDamaged:
+        except StateCorrupt:
             return pb.FollowResponse()  # the rows are damaged here; another replica will lead

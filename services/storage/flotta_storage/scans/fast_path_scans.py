@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from flotta_cluster.wire import field_head
-from flotta_consensus.api import StateDamaged
+from flotta_consensus.api import StateCorrupt
 from flotta_proto.flotta.storage_pb2 import LINEARIZABLE, Operation, Reply, ReplyFrame
 
 from flotta_storage.cluster.stamps import StampSource
@@ -34,7 +34,7 @@ def one_step_reply(request: Operation, replica: Replica, stamp_ms: StampSource) 
         locked = first_unreadable(
             machine.view(), replica.ledger(), scan.start, scan.end, machine.group_time_ms(), reverse=scan.reverse
         )
-    except StateDamaged:
+    except StateCorrupt:
         return None
     if cursor.overdue or not cursor.ended or (locked is not None and cursor.has_passed(locked)):
         return None

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, Rejected, StateDamaged, Unknown
+from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, Rejected, StateCorrupt, Unknown
 from flotta_proto.flotta.storage_pb2 import ANY, Operation, Reply
 from flotta_replica.api import FrozenView
 
@@ -139,7 +139,7 @@ class ShardScanner:
         try:
             if self._step(scan):
                 self._running.append(scan)
-        except StateDamaged:
+        except StateCorrupt:
             self._answer(scan, replies.unreadable(scan.request, scan.replica))
         except Exception as error:  # the node's own error: the sender gets a reply, and other scans continue
             self._answer(scan, replies.failed(scan.request, f"the storage node failed: {type(error).__name__}"))

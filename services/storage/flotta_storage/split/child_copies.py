@@ -18,7 +18,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Mapping, Sequence
 from typing import Final
 
-from flotta_consensus.api import StateDamaged
+from flotta_consensus.api import StateCorrupt
 from flotta_consensus.tasks import wait_for_event
 from flotta_proto.flotta.cluster_pb2 import SplitReadiness
 from flotta_replica.api import Engine
@@ -71,7 +71,7 @@ class ChildCopies:
         self._ready: set[int] = set()
         self._jobs: dict[int, str] = {}  # keys in the account
         self._late: dict[int, ChildPlan] = {}  # have split, and lacked disk space since the last review
-        self._damaged: set[int] = set()
+        self._corrupt: set[int] = set()
         # By the first child's group, which is new for each operation: the bytes that a retry needs, and until when.
         self._retry_needs: dict[int, tuple[int, int]] = {}
         self._unchecked_bytes = 0  # copied since the disk last had space
@@ -90,7 +90,7 @@ class ChildCopies:
                 continue
             if copy is not None and copy.is_valid and not copy.pending:
                 state = SplitReadiness.READY if group in self._ready else SplitReadiness.BEHIND
-            elif group in self._damaged:
+            elif group in self._corrupt:
                 state = SplitReadiness.DAMAGED
             else:
                 state = SplitReadiness.NO_ROOM if _job(replica) in self._account.waiting else SplitReadiness.COPYING
@@ -108,7 +108,7 @@ class ChildCopies:
         await self.discard([group for group in self._copies if not self._is_wanted(group)])
         if self._account.spare_bytes() < 0:
             await self._free_space()
-        self._damaged &= self._model.preparing.keys()
+        self._corrupt &= self._model.preparing.keys()
         replicas = (self._replicas.of_group(group) for group in self._model.preparing if group not in self._copies)
         due = [(one, plan) for one in replicas if one is not None and (plan := self._plan(one)) is not None]
         due = [(one, plan) for one, plan in due if not any(group in recorded for group in plan.groups.values())]
@@ -136,7 +136,7 @@ class ChildCopies:
 
     async def finish(self, parent: Replica, records: Sequence[LocalReplica]) -> list[Machine] | None:
         """The machines of the children of a shard that has split. None if a snapshot or a prune has come in between, or
-        the disk lacks space. Raises StateDamaged if rows cannot be read."""
+        the disk lacks space. Raises StateCorrupt if rows cannot be read."""
         plan = ChildPlan(records[0].table, records[0].shard_count, {one.shard_index: one.group for one in records})
         copy = self._copies.get(parent.group)
         if copy is None or copy.plan != plan or not copy.is_valid:
@@ -306,13 +306,13 @@ class ChildCopies:
                     self._step(copy)
                     if not self._may_step(copy) or self._now_ms() - step_ms >= self._burst_ms:
                         break
-            except StateDamaged:  # the next review begins again, by then perhaps from a repaired replica
+            except StateCorrupt:  # the next review begins again, by then perhaps from a repaired replica
                 copy.stop()
-                self._damaged.add(group)
+                self._corrupt.add(group)
             own_ms += self._now_ms() - step_ms
             await self._rest(int(self.step_pause_s * 1000))
         if not copy.pending:
-            self._damaged.discard(group)
+            self._corrupt.discard(group)
             self._has_finished.set()
         others_ms, replica = self._now_ms() - began_ms - own_ms, self._replicas.of_group(group)
         is_mirror = replica is not None and replica.mirror_progress() is not None and not replica.promoted_ms()

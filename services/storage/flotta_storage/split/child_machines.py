@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Sequence
 from functools import partial
 
-from flotta_consensus.api import Failpoints, Members, StateDamaged
+from flotta_consensus.api import Failpoints, Members, StateCorrupt
 from flotta_replica.api import Engine
 from flotta_replica.generations import drop, generations, sweep
 from flotta_replica.machine import Machine
@@ -76,5 +76,5 @@ def drop_unfinished(engine: Engine, recorded: Container[int]) -> None:
         if group not in recorded:
             try:
                 sweep(engine, space_name(group))
-            except StateDamaged:  # without a record, it is not a replica even if its header cannot be looked for
+            except StateCorrupt:  # without a record, it is not a replica even if its header cannot be looked for
                 drop(engine, space_name(group), generations(engine, space_name(group)))

@@ -87,7 +87,7 @@ class EarlyCopy:
             self.parent.follower = None
 
     def step(self, rows_max: int) -> None:
-        """Copy up to `rows_max` pending rows. Raises StateDamaged if rows cannot be read."""
+        """Copy up to `rows_max` pending rows. Raises StateCorrupt if rows cannot be read."""
         low, high = self.pending.first()
         kind = next(kind for kind in row_kinds() if low < kind.high)
         pages = [read_page(self.parent.view(), low, high, rows_max)]

@@ -13,7 +13,7 @@ from typing import Final
 
 from flotta_cluster.errors import InvalidArgument, PayloadTooLarge
 from flotta_cluster.requests.txn_checks import check_label, check_txn
-from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, StateDamaged
+from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, StateCorrupt
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_proto.flotta.txn_pb2 import Txn
 from flotta_replica.api import FrozenView
@@ -117,7 +117,7 @@ class Transactions:
                         continue
                     else:
                         reply = self._read_one(replica, view, request, now_ms)
-                except StateDamaged:
+                except StateCorrupt:
                     reply = replies.unreadable(request, replica)
                 except Overdue:
                     overdue.append((request, size))

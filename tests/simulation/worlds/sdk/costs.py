@@ -40,7 +40,7 @@ class Costs:
         self._world.transcript.count("calls_lost")
         for fault in self._faults:
             is_hit = process in fault.processes and failed.called_us <= fault.until_us
-            if is_hit and not failed.is_repeatable and failed.caller not in fault.charged:
+            if is_hit and not failed.is_safe_to_retry and failed.caller not in fault.charged:
                 fault.charged.add(failed.caller)
                 return
         raise LivenessViolation(f"no fault explains the failure of {failed}")

@@ -36,7 +36,7 @@ class Operation:
     caller: str
     key: bytes
     tag: bytes  # of the value of a put; empty for a get
-    is_repeatable: bool
+    is_safe_to_retry: bool
     timeout_s: float
     called_us: int
     returned_us: float = math.inf

@@ -114,7 +114,7 @@ class Archiver:
         self.chains.requested_ms = self._clock.wall_ms()
         return self.chains.requested_ms
 
-    def note_damage(self, place: str, name: str, why: str) -> None:
+    def note_corruption(self, place: str, name: str, why: str) -> None:
         """A restore has found a corrupt file. If it is of this archive, the next survey does without it."""
         if os.path.realpath(place) == os.path.realpath(self._store.place):
             self._reader.distrust(name, why)

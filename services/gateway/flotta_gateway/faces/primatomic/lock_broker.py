@@ -36,7 +36,7 @@ from flotta_gateway.faces.primatomic.lock_clients import ClientPresence, LockCli
 
 LISTEN_MS: Final = 5_000  # time limit of the gateway's own requests; the keeper answers after a second or two
 SEND_ALL_MS: Final = 10_000
-RIGHTS_LAST_MS: Final = 1_000
+PERMISSION_TTL_MS: Final = 1_000
 PAUSE_S: Final = 0.1
 MOVED_PAUSE_S: Final = 1.0
 LOOK_MS: Final = 1_000
@@ -81,7 +81,7 @@ class LockBroker:
         self._claims: dict[str, ClientClaim] = {}
         self._keeper = ""
         self._newest_grant = 0
-        self._must_tell_waiting = True  # the keeper does not know the waiting claims
+        self._must_notify_waiting = True  # the keeper does not know the waiting claims
         self._told_all_ms = 0  # when the keeper was last sent all claims
         self._checked_clients_ms = 0  # when this last looked for clients that have gone
         self._is_listening = False
@@ -136,7 +136,7 @@ class LockBroker:
                 if isinstance(result, Failure):
                     raise RequestFailed(result)
                 code = _CODES.get(result, LockAnswer.DONE)
-                if code == LockAnswer.DONE and self._clock.monotonic_ms() - began_ms >= RIGHTS_LAST_MS:
+                if code == LockAnswer.DONE and self._clock.monotonic_ms() - began_ms >= PERMISSION_TTL_MS:
                     # The credential may have lost its rights meanwhile. Then this request is refused.
                     await self.ask(self._clock.monotonic_ms() + LISTEN_MS, renew=LockRequest.Renew(others=[claim_id]))
                 keeps_place = bool(client.claim) and code == LockAnswer.TAKEN
@@ -190,7 +190,7 @@ class LockBroker:
             if claim.token or (claim.waits and claim.outcome is None):
                 del self._claims[claim_id]
             elif claim.waits:
-                self._must_tell_waiting = True  # the keeper is notified again, with the place in the queue
+                self._must_notify_waiting = True  # the keeper is notified again, with the place in the queue
 
     # --- requests
 
@@ -241,12 +241,12 @@ class LockBroker:
             return
         self._is_listening = True
         listen = LockRequest.Listen(keeper=self._keeper, heard=self._newest_grant)
-        tells_all = self._must_tell_waiting or now_ms - self._told_all_ms >= SEND_ALL_MS
+        tells_all = self._must_notify_waiting or now_ms - self._told_all_ms >= SEND_ALL_MS
         settled: set[str] = set()
         if tells_all:
             # The keeper may not know the other claims yet: their requests may arrive after this one.
             settled = {claim_id for claim_id, claim in self._claims.items() if claim.token or claim.place}
-            waiting = list(self._waiting()) if self._must_tell_waiting else []
+            waiting = list(self._waiting()) if self._must_notify_waiting else []
             listen.all = True
             listen.waiting.extend(waiting)
             listen.claims.extend(self._claims.keys() - {one.claim for one in waiting})
@@ -258,7 +258,7 @@ class LockBroker:
                 self._missed(found)
                 return
             if tells_all:
-                self._told_all_ms, self._must_tell_waiting = now_ms, False
+                self._told_all_ms, self._must_notify_waiting = now_ms, False
             self._take(LockAnswer.FromString(found.value), settled)
             self._listen()
 
@@ -284,7 +284,7 @@ class LockBroker:
 
     def _take(self, answer: LockAnswer, settled: set[str]) -> None:
         if answer.keeper != self._keeper:
-            self._must_tell_waiting = self._must_tell_waiting or bool(self._keeper)
+            self._must_notify_waiting = self._must_notify_waiting or bool(self._keeper)
             self._keeper, self._newest_grant = answer.keeper, 0
         for grant in answer.grants:
             self._newest_grant = max(self._newest_grant, grant.number)

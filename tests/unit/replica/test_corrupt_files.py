@@ -8,8 +8,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from flotta_consensus.api import StateDamaged
-from flotta_replica.engine.corrupt_files import LIST_FILE, DamagedFiles
+from flotta_consensus.api import StateCorrupt
+from flotta_replica.engine.corrupt_files import LIST_FILE, CorruptFiles
 from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_runtime.errors import RestartNeeded
 from replica_harness import rows_of
@@ -43,7 +43,7 @@ def test_every_failed_read_is_remembered_for_its_space(tmp_path: Path, small: bo
     made(tmp_path / "db", small=small)
     engine = RocksEngine(tmp_path / "db")
     assert rows_of(engine.view("e@1")) == [(b"k", b"v")] and not engine.damaged
-    with pytest.raises(StateDamaged):
+    with pytest.raises(StateCorrupt):
         rows_of(engine.freeze("a@1"))
     assert list(engine.damaged) == ["a@1"] and "Corruption" in engine.damaged["a@1"]
     engine.drop("a@1")
@@ -62,7 +62,7 @@ def test_a_compaction_that_meets_damage_needs_a_restart_and_then_everything_goes
         engine.close()
     engine = RocksEngine(tmp_path / "db")
     assert list(engine.damaged) == ["a@1"], "known before anybody has read it"
-    with pytest.raises(StateDamaged):
+    with pytest.raises(StateCorrupt):
         engine.compact("a@1")
     engine.write("e@1", [(b"l", b"v")], ())
     engine.compact("e@1")
@@ -75,15 +75,15 @@ def test_small_spaces_leave_a_damaged_file_and_it_is_dropped_uncompacted(tmp_pat
     made(tmp_path / "db", small=True)
     engine = RocksEngine(tmp_path / "db")
     assert not engine._is_readable(engine._space("a@1"))
-    engine.note_damage(engine.damaged["a@1"])
-    assert engine.has_damaged_files and set(engine.grown()) == {"a@1", "e@1"}
+    engine.note_corruption(engine.damaged["a@1"])
+    assert engine.has_corrupt_files and set(engine.grown()) == {"a@1", "e@1"}
     assert engine.move_out("e@1")
-    with pytest.raises(StateDamaged):
+    with pytest.raises(StateCorrupt):
         engine.move_out("a@1")
     assert engine.reclaim() == 0, "one is still there"
     engine.drop("a@1")
     engine.reclaim()
-    assert not engine.has_damaged_files and not engine.grown()
+    assert not engine.has_corrupt_files and not engine.grown()
     engine.create_many([f"{name}@2" for name in "abcd"], small=True)
     engine.write("a@2", ROWS, ())
     engine.compact("e@1")
@@ -108,10 +108,10 @@ def test_a_file_without_its_end_does_not_stop_a_start(tmp_path: Path) -> None:
 
 
 def test_only_what_cannot_be_read_is_taken_for_damage(tmp_path: Path) -> None:
-    files = DamagedFiles(str(tmp_path))
+    files = CorruptFiles(str(tmp_path))
     assert not files.note("IO error: While appending to file: /data/rocks/000012.sst: No space left on device")
     assert files.note("IO error: While pread offset 1 len 2: /data/rocks/000013.sst: Input/output error")
     assert files.note("Corruption: block checksum mismatch in /data/rocks/000014.sst offset 3 size 4")
-    assert DamagedFiles(str(tmp_path)).names == {"000013.sst", "000014.sst"}
+    assert CorruptFiles(str(tmp_path)).names == {"000013.sst", "000014.sst"}
     files.keep_only(["000014.sst"])
-    assert DamagedFiles(str(tmp_path)).names == {"000014.sst"}
+    assert CorruptFiles(str(tmp_path)).names == {"000014.sst"}

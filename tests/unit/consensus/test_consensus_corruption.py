@@ -9,7 +9,7 @@ from typing import Any
 import flotta_native
 import pytest
 from consensus_fakes import Bench, FakeMembership, ListMachine
-from flotta_consensus.api import LogEntry, ReadOutcome, Rejected, RejectReason, StateDamaged, Unknown
+from flotta_consensus.api import LogEntry, ReadOutcome, Rejected, RejectReason, StateCorrupt, Unknown
 from flotta_consensus.core.driver import DriverLimits
 from flotta_consensus.core.manifest import SnapshotManifest
 
@@ -20,7 +20,7 @@ def fail(bench: Bench) -> None:
     """From now on the machine cannot apply."""
 
     def apply_many(entries: Sequence[LogEntry]) -> list[Any]:
-        raise StateDamaged(errno.EIO, "a bad block")
+        raise StateCorrupt(errno.EIO, "a bad block")
 
     bench.machine.apply_many = apply_many  # type: ignore[method-assign]
 
@@ -33,7 +33,7 @@ def test_damage_met_by_an_entry_leaves_its_outcome_open_and_a_snapshot_mends_it(
     bench.commit((bench.proposed_ids()[0], b"a"))
     events = bench.driver.turn(1).events
     assert [(event.name, event.text) for event in events] == [("state_damaged", "[Errno 5] a bad block")]
-    assert bench.outcomes == [Unknown("the state is corrupt")] and bench.driver.is_damaged(bench.group)
+    assert bench.outcomes == [Unknown("the state is corrupt")] and bench.driver.is_corrupt(bench.group)
     reads: list[ReadOutcome] = []
     bench.driver.read_barrier(bench.group, reads.append, 1_000)
     bench.propose(b"b")
@@ -51,7 +51,7 @@ def test_damage_met_by_an_entry_leaves_its_outcome_open_and_a_snapshot_mends_it(
     sink.write(b"all\n")
     bench.driver.install(bench.group, sink)
     assert (install.index, bench.machine.rows, bench.machine.index) == (9, [b"all", b"after"], 10)
-    assert not bench.driver.is_damaged(bench.group)
+    assert not bench.driver.is_corrupt(bench.group)
 
 
 def test_a_snapshot_of_the_very_index_that_was_applied_counts() -> None:
@@ -67,7 +67,7 @@ def test_damage_ends_a_process_in_which_nobody_renews() -> None:
     bench = Bench()
     fail(bench)
     bench.commit((0, b"a"))
-    with pytest.raises(StateDamaged):
+    with pytest.raises(StateCorrupt):
         bench.driver.turn(1)
 
 
@@ -78,4 +78,4 @@ def test_a_replica_without_state_waits_for_one() -> None:
     bench.driver.open_group(8, machine, is_lost=True)
     bench.host.polled.applies.append((8, 5, 1, 0, flotta_native.APPLY_NORMAL, b"left out"))
     bench.driver.turn(1)
-    assert bench.driver.is_damaged(8) and not machine.batches
+    assert bench.driver.is_corrupt(8) and not machine.batches
