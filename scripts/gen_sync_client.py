@@ -30,7 +30,7 @@ SUBSTITUTIONS = tuple(
         (r"\bAwaitable\[([^\[\]]+)\]", r"\1"),
         (r"\bimport Awaitable, ", "import "),
         (r"\b_async\b", "_sync"),
-        (r"as it is written: asynchronous. `flotta._sync` is generated from here; edit this one.", "with threads."),
+        (r"The asyncio client. `flotta._sync` is generated .* make changes here.", "The blocking client."),
     )
 )
 

@@ -8,7 +8,7 @@ Invariant, where files can be locked: a new client that takes its addresses from
 directory, or an error, and never another cluster. FLOTTA_GATEWAY and FLOTTA_COORDINATORS take precedence over
 FLOTTA_DATA.
 
-A client keeps the addresses that it got when it was made. If it outlives its cluster, it may reach another one that
+A client keeps the addresses that it got when it was created. If it outlives its cluster, it may reach another one that
 uses the same ports.
 """
 

@@ -1,6 +1,6 @@
 """Parses `flotta://TOKEN@a:7000,b:7000/table?timeout_ms=500`, and `flottas://…?ca=ca.pem` for TLS.
 
-Invariant: no error message contains the token, also not if the URL is malformed.
+Invariant: no error message contains the token, even if the URL is malformed.
 """
 
 from __future__ import annotations

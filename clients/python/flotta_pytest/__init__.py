@@ -1,6 +1,6 @@
 """Fixtures for programs that use Flotta: one real server for the run, and clean data for each test.
 
-pytest loads this module in every project of the environment, so it is apart from `flotta` and imports it only on use.
+pytest loads this module in every project of the environment, so it is outside `flotta` and imports it only on use.
 """
 
 from __future__ import annotations
@@ -127,7 +127,7 @@ def _borrow_server(url: str) -> Iterator[str]:
         try:
             client = stack.enter_context(Client(url, token=client_url(url).token or "", timeout_ms=TIMEOUT_MS))
             has_data = any(table.name != "default" for table in client.tables()) or list(client.scan(limit=1))
-        except FlottaError as error:  # a traceback would show the token
+        except FlottaError as error:  # a traceback would reveal the token
             raise pytest.fail.Exception(f"--flotta-url: {error}", pytrace=False) from None
         if has_data:
             pytest.fail("--flotta-url: the server has data, which tests would delete; use an empty one", pytrace=False)

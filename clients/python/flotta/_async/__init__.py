@@ -1,1 +1,1 @@
-"""The client, as it is written: asynchronous. `flotta._sync` is generated from here; edit this one."""
+"""The asyncio client. `flotta._sync` is generated from this package, so make changes here."""

@@ -1,4 +1,4 @@
-"""Requests about keys, each sent until its outcome is known, as far as time and `flotta._core.retries` allow."""
+"""Key requests, retried until their outcome is known, as far as the deadline and `flotta._core.retries` allow."""
 
 from __future__ import annotations
 

@@ -2,13 +2,13 @@
 written by hand.
 
 Calls that tasks make in one turn of the loop are sent together. The next call of a lone task is sent at once. The
-socket is watched with `add_reader`: a transport of asyncio would stay open, and warn, when a program ends its loop
+socket is watched with `add_reader`: an asyncio transport would stay open, and warn, when a program ends its loop
 without closing its client. A loop without `add_reader` gets a `SocketWatcher`.
 
 Invariants:
 - While calls are open, a timer of the loop refers to the connection and keeps it alive. Otherwise only its client
-  does, so the connection ends when a program forgets its client.
-- An exception inside `Wire.exchange`, as from a signal handler, ends the connection.
+  does, so the connection closes when the client is garbage-collected.
+- An exception inside `Wire.exchange`, as from a signal handler, closes the connection.
 - A forked child never touches the loop's selector, which it shares with its parent.
 """
 

@@ -1,6 +1,6 @@
-"""Requests through gateways: to one at a time, and to the next one when that one is silent, cut off or stopping.
+"""Sends requests to one gateway at a time, and fails over when it is silent, cut off or stopping.
 
-`call` makes the message, and `exchange` chooses the gateway and decides whether to retry. `channels` sends each
+`call` builds the message, and `exchange` chooses the gateway and decides whether to retry. `channels` sends each
 attempt.
 """
 

@@ -1,11 +1,11 @@
-"""Live copies: rows in the memory of the program that follow a table.
+"""Live copies: in-memory copies of a table's rows that stay up to date.
 
 Invariants:
 - Each read sees all rows of one state, even during a reload. The next read may see a later state. If the table has
   several shards, a state may have a change of one shard without an earlier one of another.
-- While a copy is refused the rows, reads raise that error. While no gateway answers, or the rate is exceeded, it shows
-  its last state.
-- Only `close` and the end of the client end a copy that once had all rows.
+- While the cluster rejects the copy's watch, reads raise that error. During an outage or rate limiting, reads return
+  the last known state.
+- Once a copy has loaded all rows, it stops only when it or its client is closed.
 - In a forked child the first read restarts the copy, and waits for its rows. A child that never reads it connects to
   nothing.
 """

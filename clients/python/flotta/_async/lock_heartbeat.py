@@ -1,9 +1,9 @@
-"""Renews the leases of a client's locks, and reports those that run out.
+"""Renews the leases of a client's locks, and reports those that expire.
 
 A client has one heartbeat for each of its event loops or processes. It runs only while there are locks. A forked
-process never speaks for the locks of its parent.
+process never renews its parent's locks.
 
-Invariants: each lease has its own schedule, which other locks do not delay. Requests run beside the timer, so one that
+Invariants: each lease has its own schedule, which other locks do not delay. Requests run in the background, so one that
 hangs delays neither `on_lost` nor the heartbeats of other namespaces and newer locks. Between requests the heartbeat
 refers to its client only weakly: the locks of a client that nothing else refers to lapse.
 """

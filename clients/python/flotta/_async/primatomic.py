@@ -1,7 +1,7 @@
 """Primatomic's client: the same calls and arguments, for a Flotta cluster.
 
-Invariant: a call that may have reached the cluster is sent again only if a second execution changes nothing. So changes
-that are sent again have a request id, by which the cluster recognises them. Gateways of earlier releases ignore it.
+Invariant: a call that may have reached the cluster is retried only if it is idempotent. So retried changes carry a
+request id, by which the cluster deduplicates them. Gateways of earlier releases ignore it.
 """
 
 from __future__ import annotations
@@ -169,7 +169,7 @@ class AsyncClient(AsyncLocks):
     async def _region(self, method: str, kind: type[Message], namespace: str, key: str, **fields: Any) -> Any:
         fields |= {"namespace": namespace, "key": key}
         changes = method not in ("DescribeMemory", "ReadMemory")
-        # A repeat of AllocateMemory or FreeMemory would be refused. One of the others could undo a later change.
+        # A retry of AllocateMemory or FreeMemory would be refused. One of the others could undo a later change.
         return await self._call(method, kind, methods=_REGIONS, changes=changes, safe=not changes, **fields)
 
     async def _call(

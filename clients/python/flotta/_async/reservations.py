@@ -1,6 +1,6 @@
 """Reservations: a transaction that writes and keeps losing conflicts queues for its keys before it reads them again.
 
-They serve progress only, since every commit still validates its reads. Where the cluster refuses them (an older
+They only ensure progress, since every commit still validates its reads. Where the cluster refuses them (an older
 release, a mirror), the transaction retries with backoff.
 """
 

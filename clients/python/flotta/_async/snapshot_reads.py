@@ -1,4 +1,4 @@
-"""Lets a transaction that only reads finish beside writers: its function is rerun on a strict snapshot.
+"""Lets a read-only transaction finish despite concurrent writes: its function is rerun on a strict snapshot.
 
 Invariant: while `is_consistent`, all reads of the run show one instant within the `transact` call, so they need no
 validation. Whatever the snapshot cannot serve is read from the live table, and the run is then validated as usual.

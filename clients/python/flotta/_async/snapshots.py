@@ -1,4 +1,4 @@
-"""Snapshots: a table without the writes that came after you entered the snapshot, for reads that take long."""
+"""Snapshots for long reads: a view of a table that excludes writes made after the snapshot was opened."""
 
 from __future__ import annotations
 

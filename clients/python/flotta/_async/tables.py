@@ -1,4 +1,4 @@
-"""The calls for the keys of one table. A client has the same calls for the table `default`."""
+"""The key operations of one table. A client has the same methods for the table `default`."""
 
 from __future__ import annotations
 

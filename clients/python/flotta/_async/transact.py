@@ -1,4 +1,4 @@
-"""`transact` and `update`: optimistic concurrency control for a function of the program.
+"""`transact` and `update`: optimistic concurrency control for a user function.
 
 The function's writes are buffered, and committed together with a comparison of everything that it has read.
 

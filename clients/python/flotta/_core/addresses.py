@@ -1,7 +1,7 @@
 """Parses addresses of gateways and coordinators.
 
-Accepted are `host:port`, `host` alone, `flotta://host:port`, and several of them separated by commas. Targets of gRPC's
-own kinds, such as `dns:///host:port`, are left as they are, but end at a comma, too.
+Accepts `host:port`, `host`, `flotta://host:port`, and comma-separated lists of them. gRPC targets such as
+`dns:///host:port` are left unchanged, but also end at a comma.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""Checks the arguments that callers give, before they are sent.
-
-Messages name the argument.
-"""
+"""Validates arguments before they are sent. Error messages name the argument."""
 
 from __future__ import annotations
 

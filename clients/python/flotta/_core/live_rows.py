@@ -1,6 +1,6 @@
 """The rows of a live copy, for any number of readers and the one task that keeps them up to date.
 
-Readers see the last known rows, also while no gateway answers, until the copy is refused its rows or ends.
+Readers see the last known rows, even during an outage, until the cluster rejects the copy or it is closed.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """A client's view of one acquisition of a lock: a lease that confirmed heartbeats extend.
 
 Invariants: a lease runs from the moment when a request was sent, so it ends before the cluster's does. It does not
-refer to its client, so the heartbeat does not keep a forgotten client alive.
+refer to its client, so the heartbeat does not keep an unreferenced client alive.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Converts operations of callers into messages for gateways, and responses into results and errors."""
+"""Converts the caller's operations into gateway messages, and responses into results and errors."""
 
 from __future__ import annotations
 

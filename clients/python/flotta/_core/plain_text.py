@@ -1,4 +1,4 @@
-"""Makes text and bytes of others safe to print."""
+"""Makes untrusted text and bytes safe to print."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Request ids: the cluster does a write at most once under an id of this module, however often it is sent.
+"""Request ids: the cluster applies a write with such an id at most once, however often it is retried.
 
 An id contains the time of the first attempt, and a shard refuses ids that are too far from its own time. The clock of
 this machine may be wrong, so the client uses the cluster's time, which it learns from responses to writes. Before the

@@ -1,18 +1,18 @@
-"""When may a request be sent again? Smart clients have further rules (`flotta._core.routing`).
+"""Decides when a request may be retried. Smart clients have further rules (`flotta._core.routing`).
 
 An attempt ends in one of three ways:
 
-- **Not sent.** No gateway was reached, so nothing can have been done. Every request may be sent again.
-- **Answered.** A write is over, with three exceptions, in which nothing was done: the cluster is overloaded
-  (RATE_LIMITED), a gateway does not know the new token of a file yet, or a shard refuses a write only for the time in
-  its request id (`untimely`). A read is sent again after the first two, and in a session if the replica lags behind it.
-  A call of a function is also sent again if it was done, but its result found no room in the answer.
+- **Not sent.** No gateway was reached, so nothing can have been done. Every request may be retried.
+- **Answered.** The answer to a write is final, except in three cases in which nothing was done: the cluster is
+  overloaded (RATE_LIMITED), a gateway does not know a token file's new token yet, or a shard rejects the write only
+  for the time in its request id (`untimely`). A read is retried after the first two, and in a session if the replica
+  lags behind it. A function call is also retried if it ran, but its result did not fit into the response.
 - **In doubt.** The request was sent, and the connection broke before the answer came. Only a read, a table management
-  request, or a write with a request id is retried (`is_safe_to_retry`). The write's shard remembers the outcome under that
-  id, and answers with it.
+  request, or a write with a request id is retried (`is_safe_to_retry`). The write's shard stores the outcome under
+  that id, and returns it.
 
-Shards forget request ids after ten minutes. An id that names its time (`write_ids`) is refused afterwards. With an id
-of the caller's own the write could be done twice, so it is not sent again (`is_forgotten`).
+Shards forget request ids after ten minutes. An id with a timestamp (`request_ids`) is rejected afterwards. With a
+caller-supplied id the write could be applied twice, so it is not retried (`is_forgotten`).
 
 After an attempt in doubt, some refusals do not prove that nothing was written. Example: a put is sent, the connection
 breaks, and the second attempt finds the shard without a leader. The caller gets OutcomeUnknownError, not
@@ -39,7 +39,7 @@ _PROVE_NOTHING = (
     *(errors.UnavailableError, errors.NoTableError, errors.PermissionDeniedError),
     *(errors.PreconditionFailedError, errors.PayloadTooLargeError),
 )
-"""Errors that say nothing about an earlier attempt: rights and options of the table may have changed since."""
+"""Errors that say nothing about an earlier attempt: permissions and table options may have changed since."""
 
 
 def is_safe_to_retry(request: Request) -> bool:

@@ -1,4 +1,4 @@
-"""Decides what a smart client does after each attempt: answer, or send the request again, where and when.
+"""Decides what a smart client does after each attempt: return the result or retry, and where and when.
 
 These are pure decisions, by the rules that gateways use (`flotta_cluster.retry`).
 """

@@ -17,7 +17,7 @@ UNANSWERED = (*LOST, Code.DEADLINE_EXCEEDED)  # another server may answer
 _PERHAPS_PASSING = (Code.PERMISSION_DENIED, Code.UNAUTHENTICATED, Code.INTERNAL, Code.UNKNOWN)
 _PROVE_NOTHING = (Code.PERMISSION_DENIED, Code.UNAUTHENTICATED, Code.RESOURCE_EXHAUSTED, Code.UNIMPLEMENTED)
 """Refusals of a gateway that say nothing about an earlier attempt. With most others, the cluster has looked at the
-request, and it recognises repeats."""
+request, and it recognises retries."""
 _ARGUMENTS = {"items": "operations", "num_shards": "shards", "replication_factor": "replicas", "table": "name"}
 _FIELD = re.compile(rf"^({'|'.join(_ARGUMENTS)})\b")
 """Names of fields in the cluster's messages, which are replaced by the names of this client's arguments."""

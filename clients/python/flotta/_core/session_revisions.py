@@ -1,4 +1,4 @@
-"""The greatest revision of each shard that a session has written or read. Any replica that has reached it may answer
+"""The highest revision of each shard that a session has written or read. Any replica that has reached it may answer
 the session's next read.
 
 Invariants:

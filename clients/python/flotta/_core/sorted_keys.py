@@ -1,4 +1,4 @@
-"""A sorted set of keys, as a B-tree of two levels: an insertion moves the keys of one chunk, not all keys. Pure."""
+"""A sorted set of keys, as a two-level B-tree: an insertion moves the keys of one chunk, not all keys. Pure."""
 
 from __future__ import annotations
 

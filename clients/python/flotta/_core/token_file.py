@@ -1,6 +1,6 @@
 """A token in a file that other programs replace, as Kubernetes and Vault do.
 
-The file is read again while there are calls, once a second at most, and after a gateway has refused the token. If it
+The file is reloaded at most once a second while there are calls, and after a gateway has refused the token. If it
 cannot be used then, the last token stays in force, and the reason is logged once.
 """
 

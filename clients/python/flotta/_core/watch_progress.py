@@ -1,13 +1,13 @@
 """A watch's progress: which changes it has delivered, and where the next stream resumes.
 
 Invariants:
-- The position covers a change only once the change was given to the program.
-- A change that came in pieces is given as a whole. If the connection is lost between two chunks, it is sent again.
+- The position covers a change only once the change was delivered to the program.
+- A chunked change is delivered whole. If the connection is lost between two chunks, it is sent again.
 - The position has each key in exactly one shard. One message replaces a shard that has split with its successors.
-- Present rows are given piece by piece. If the connection is lost before all of them have arrived, they are all sent
-  again. If some were given already, a change that clears the prefix comes first.
-- An exception at any line loses and repeats nothing. A message is taken in one assignment, and a change is given by
-  counting it in `given`, which the caller sets back if the change did not reach the program.
+- Existing rows are delivered in chunks. If the connection is lost before all of them have arrived, they are all sent
+  again. If some were already delivered, a change that clears the prefix comes first.
+- An exception at any line loses and repeats nothing. A message is stored in one assignment, and a change is delivered
+  by counting it in `given`, which the caller resets if the change did not reach the program.
 """
 
 from __future__ import annotations

@@ -1,5 +1,4 @@
-"""Reads bytes from fields of JSON and CSV: text in the field itself, or any bytes in base64 in a field with `_base64`
-added to its name."""
+"""Reads bytes from JSON and CSV fields: as text, or as base64 if the field's name ends in `_base64`."""
 
 from __future__ import annotations
 

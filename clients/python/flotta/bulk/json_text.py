@@ -1,4 +1,4 @@
-"""Reads JSON as people and programs write it."""
+"""Parses JSON input, and explains common syntax errors."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Recognises cells of CSV that a spreadsheet or pandas has changed because they looked like numbers.
+"""Recognises CSV cells that a spreadsheet or pandas has changed because they looked like numbers.
 
 Example: a long number such as a bar code becomes 4.00638E+12, so several keys become one.
 

@@ -2,7 +2,7 @@
 still to be written.
 
 Invariants: a batch has one write for each key, from the row that `wanted` chooses. Until the cluster may have
-forgotten the first ids of a batch, a row that is sent again has the same id and the same content.
+forgotten the first ids of a batch, a retried row has the same id and the same content.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Requests of the command line to the admin service, over HTTP.
+"""The command line's HTTP client for the admin service.
 
-Invariants: a call sends its request at most once. Every answer but a 200 becomes an error of this package.
-Here UnavailableError does not promise that nothing was done, but the request may be retried.
+Invariants: a call sends its request at most once. Every status except 200 becomes an SDK error.
+Here UnavailableError does not guarantee that nothing was done, but the request may be retried.
 """
 
 from __future__ import annotations

@@ -1,5 +1,4 @@
-"""The application `flotta` with all its commands. Other packages add commands by the entry point group
-`flotta.commands`."""
+"""The `flotta` application and its commands. Other packages add commands through `flotta.commands` entry points."""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@
     tls_ca = "/etc/flotta/ca.pem"
 
 The file is named by `--config` or FLOTTA_CONFIG. Otherwise it is `flotta/config.toml` in the user's configuration
-directory, if that exists. Flags and the environment override it, except FLOTTA_DATA. A single one of them for TLS
+directory, if that exists. Flags and the environment override it, except FLOTTA_DATA. Any TLS flag or variable
 replaces all keys that begin with `tls_`. Paths in the file are relative to its folder.
 """
 

@@ -1,10 +1,10 @@
 """Finds the addresses of a cluster for the command line.
 
-The first of these counts: the flag; the environment (FLOTTA_GATEWAY, FLOTTA_COORDINATORS, FLOTTA_ADMIN); the
+In order of precedence: the flag; the environment (FLOTTA_GATEWAY, FLOTTA_COORDINATORS, FLOTTA_ADMIN); the
 configuration file; the file of a running `flotta dev` in its data directory (FLOTTA_DATA, or ./flotta-data); the
 default ports of a local cluster, unless FLOTTA_DATA is set.
 
-The key of the admin service is found in the same order. The key in a local cluster's data directory counts only if the
+The key of the admin service is found in the same order. The key in a local cluster's data directory is used only if the
 address of the service comes from there, or is the default. The token of a credential comes from FLOTTA_TOKEN,
 FLOTTA_TOKEN_FILE or the configuration file.
 """

@@ -1,7 +1,7 @@
 """Parses simple calls of `flotta put`, `get` and `del` without the parser of the other commands, whose import takes
 longer than a get.
 
-Options are found from the arguments of the functions in `key_commands`. Invariant: calls with unknown or missing
+Options are derived from the arguments of the functions in `key_commands`. Invariant: calls with unknown or missing
 arguments, calls for help and unusual spellings are left to the other parser before anything is done.
 """
 

@@ -1,4 +1,4 @@
-"""Standard output that ends the command cleanly when the reader has gone or the disk is full."""
+"""Standard output that exits cleanly when the pipe is closed or the disk is full."""
 
 from __future__ import annotations
 

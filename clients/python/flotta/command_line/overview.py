@@ -1,6 +1,6 @@
 """Gathers the state of a cluster from its coordinators and gateways, for `flotta status`.
 
-`process_health.py` asks the processes, and `flotta_cluster` judges their answers.
+`process_health.py` queries the processes, and `flotta_cluster` evaluates their answers.
 """
 
 from __future__ import annotations
@@ -56,25 +56,25 @@ async def gather(
     coordinators. Probe the ports of silent processes, too. `timeout_ms` limits each request, and a
     process may get several, one after the other. `has_token`: commands here send a credential's token."""
     loaded = tls_of(tls)
-    told, named, found, unasked = await _ask_processes(gateways, coordinators, timeout_ms / 1000, loaded)
-    peers = gateway_peers(told, named, found, unasked)
-    silent = sorted(told.silent - {peer.address for peer in peers})
-    state = newest_map(told.answers)
+    replies, named, found, unasked = await _ask_processes(gateways, coordinators, timeout_ms / 1000, loaded)
+    peers = gateway_peers(replies, named, found, unasked)
+    silent = sorted(replies.silent - {peer.address for peer in peers})
+    state = newest_map(replies.answers)
     shards = None if state is None else survey(state)
     probed = (*await of_silent_processes(state, silent, loaded), *own_certificate_findings(loaded))
     old = [answer.peer for answer in named if answer.health.remark is None]  # gateways of earlier releases
     is_served = any(peer.up for peer in peers)
     findings = (
-        *findings_of(told, state, named, found, ADVICE, is_served=is_served, probed=probed, shards=shards),
+        *findings_of(replies, state, named, found, ADVICE, is_served=is_served, probed=probed, shards=shards),
         *(ClusterFinding("open-to-all", "", text, False) for text in open_to_all(old, tls)),
         *([TOKEN_UNCHECKED] if has_token and not all(one.health.checks_tokens for one in named) else ()),
     )
     if state is None or shards is None or not state.map_version:
-        return Overview(peers, told.peers, findings=findings, admins=told.admins)
+        return Overview(peers, replies.peers, findings=findings, admins=replies.admins)
     records = (state.shards[shard_id] for shard_id in in_order(state.shards))
     return Overview(
         peers,
-        told.peers,
+        replies.peers,
         state.map_version,
         state.cluster_id,
         state.partitioning.num_shards,
@@ -83,7 +83,7 @@ async def gather(
         tuple(shard_row(shard, is_lost=quorum_of(state, shard).is_lost) for shard in records),
         findings,
         has_map=True,
-        admins=told.admins,
+        admins=replies.admins,
         mirrors=tuple(mirrors_on_map(state)),
     )
 
@@ -108,12 +108,12 @@ async def _ask_processes(
 
     try:
         query(gateways)
-        told = collect_answers(await asyncio.gather(*map(query_coordinator, coordinators)))
-        identified = [_with_own_address(await task, list(told.gateways)) for task in query(gateways)]
+        replies = collect_answers(await asyncio.gather(*map(query_coordinator, coordinators)))
+        identified = [_with_own_address(await task, list(replies.gateways)) for task in query(gateways)]
         named = list({answer.peer: answer for answer in identified}.values())
         reached = [answer.peer.address for answer in named]
-        others = sorted(address for address in told.gateways if not _among(address, reached))
-        return told, named, await asyncio.gather(*query(others[:others_max])), others[others_max:]
+        others = sorted(address for address in replies.gateways if not _among(address, reached))
+        return replies, named, await asyncio.gather(*query(others[:others_max])), others[others_max:]
     finally:
         for task in queries.values():
             task.cancel()

@@ -1,6 +1,6 @@
-"""A cluster for a trial: `flotta dev` in a process and a temporary folder of its own, on free ports of the loopback.
+"""A scratch cluster: `flotta dev` in its own process and temporary directory, on free loopback ports.
 
-Other users of the machine can reach these ports, so clients may use no table: the admin service alone copies rows.
+Other users of the machine can reach these ports, so clients have no table access: only the admin service copies rows.
 """
 
 from __future__ import annotations
@@ -146,7 +146,7 @@ def _ended_by_signals() -> Iterator[None]:
     handled = [number for number, handler in before.items() if handler is not signal.SIG_IGN]
 
     def end(number: int, _: object) -> NoReturn:
-        for one in handled:  # a shell repeats the SIGHUP of its terminal, which must not end the clearing up
+        for one in handled:  # a shell repeats the SIGHUP of its terminal, which must not interrupt the cleanup
             signal.signal(one, signal.SIG_IGN)
         raise SystemExit(128 + number)
 

@@ -86,9 +86,9 @@ def node_table(nodes: tuple[NodeRow, ...]) -> Table:
     has_machines = len({node.machine for node in nodes} - {""}) > 1
     made = table("node", "address", "zone", *["machine"] * has_machines, "status", "leads", "replicas", "release")
     for node in nodes:
-        figures = (str(node.shards_led), str(node.replicas))
+        counts = (str(node.shards_led), str(node.replicas))
         place = (node.address, node.zone, *[node.machine] * has_machines)
-        made.add_row(node.node_id, *place, coloured(node.status), *figures, node.release)
+        made.add_row(node.node_id, *place, coloured(node.status), *counts, node.release)
     return made
 
 

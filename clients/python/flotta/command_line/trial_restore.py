@@ -1,4 +1,4 @@
-"""`flotta check DIR --restore`: restores a sample of a backup into a cluster for the trial, and compares."""
+"""`flotta check DIR --restore`: restores a sample of a backup into a scratch cluster, and compares."""
 
 from __future__ import annotations
 

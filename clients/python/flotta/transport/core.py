@@ -1,13 +1,13 @@
-"""All decisions about one connection: how each call travels, and when the connection is given up. Pure.
+"""All decisions about one connection: how each call is sent, and when the connection is dropped. Pure.
 
 Calls and bytes from the server go in. Bytes for the server and `finished` calls come out. One caller at a time may be
-in a method, except in those that say "any thread". Deadlines are the callers' business (`abandon`).
+in a method, except in those that say "any thread". Callers enforce deadlines (`abandon`).
 
 Invariants:
 - A call fails as "not sent" only if no server can have begun it.
-- Once `ended` is set, no method needs to be called again, so a core that was interrupted can simply be left behind.
-- A ping proves the connection, but not the gateway, since a proxy answers it. Only answers to calls prove the gateway.
-- A call that was sent is given up early only if it `may_fail_over`, and has time left for that.
+- Once `ended` is set, no method needs to be called again, so a core that was interrupted can simply be discarded.
+- A ping shows only that the connection is alive, since a proxy answers it. Only replies show that the gateway is.
+- A call that was sent is abandoned early only if it `may_fail_over`, and has time left for that.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Opens a connection in the background: name resolution, TCP, a CONNECT proxy, TLS, and a health check.
 
 It does not run in the caller, so it survives a short timeout or an interrupt, and a slow resolver blocks no caller. The
-addresses of a name are tried side by side, a little apart, as in Happy Eyeballs (RFC 8305).
+addresses of a name are tried concurrently with staggered starts, as in Happy Eyeballs (RFC 8305).
 
-Invariant: a connection is delivered only after a server has answered on it, also behind a proxy. Until then no request
+Invariant: a connection is delivered only after a server has answered on it, even behind a proxy. Until then no request
 is sent, so none is in doubt.
 """
 

@@ -4,9 +4,9 @@ h2 handles headers, settings, pings and the states of streams. DATA frames and f
 needs 40 µs for the frames of one request and its reply.
 
 Invariants:
-- Never more is sent than the flow-control windows allow, and streams with large messages take turns.
+- Sent data never exceeds the flow-control windows, and streams with large messages take turns.
 - A stream that is not being read holds at most one window and one message, and delays no other stream.
-- Pings are mixed into large uploads, so that the server is heard even while a slow link is still carrying them.
+- Pings are mixed into large uploads, so that the server responds even while a slow link is still carrying them.
 - A stream's status says "not sent" only if a GOAWAY has declared that the server never began the stream.
 """
 

@@ -1,11 +1,11 @@
 """The pipeline of a connection (`flotta/pipeline.proto`): many short calls on one stream. Pure.
 
-Proxies take the stream for one request: nginx limits it to 1 MiB, and Traefik to 60 s. So it is replaced before that.
+Proxies treat the stream as one request: nginx limits it to 1 MiB, and Traefik to 60 s. So it is replaced before that.
 Its successor is opened when half of either is used up, and a replaced stream still delivers its replies. It is also
 replaced when it stalls: Traefik reports a lost gateway only once the client has finished the stream.
 
 Invariants:
-- No call is sent on a stream before the gateway has greeted, and never more are open than it accepts.
+- No call is sent on a stream before the gateway's greeting, and open calls never exceed its limit.
 - A stream carries only calls with its own token.
 - No call fails because there is no pipeline: it is then a gRPC call of its own.
 """

@@ -2,7 +2,7 @@
 
 Invariants:
 - Only `exchange` calls the core and the socket, and one caller at a time may be in it. Others leave `jobs`.
-- A forked child closes its copies of all sockets. That does not end its parent's connections, and does not keep them
+- A forked child closes its copies of all sockets. That does not close its parent's connections, and does not keep them
   open after the parent has exited.
 """
 

@@ -1,5 +1,4 @@
-"""`flotta backup`, `flotta restore` and `flotta archive`: the rows of a cluster go to a directory of its admin service,
-and back."""
+"""`flotta backup`, `flotta restore` and `flotta archive`: copy rows to and from a directory of the admin service."""
 
 from __future__ import annotations
 

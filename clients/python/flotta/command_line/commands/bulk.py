@@ -1,4 +1,4 @@
-"""`flotta load` and `flotta export`: rows from a file, and into one."""
+"""`flotta load` and `flotta export`: copy rows from and to files."""
 
 from __future__ import annotations
 

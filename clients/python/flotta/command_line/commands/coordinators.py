@@ -52,10 +52,10 @@ def replace_coordinator(service: Service, lost: str, *, meant: bool) -> None:
 def _show(found: dict[str, Any], remark: str, verdict: str) -> None:
     shown = table("coordinator", "state", "log ends at", "in term", "applied", "map", "known leader")
     for one in found["coordinators"]:
-        figures = [str(one[name]) for name in ("last_index", "last_term", "applied_index", "map_version")]
+        numbers = [str(one[name]) for name in ("last_index", "last_term", "applied_index", "map_version")]
         if one["state"] != "ANSWERS":
-            figures = [""] * len(figures)
-        shown.add_row(one["node_id"], one["state"], *figures, one["leader_id"] or "")
+            numbers = [""] * len(numbers)
+        shown.add_row(one["node_id"], one["state"], *numbers, one["leader_id"] or "")
     out = console()
     out.print(shown)
     out.print(remark)

@@ -1,10 +1,10 @@
-"""The functions that carry out `flotta put`, `flotta get` and `flotta del`.
+"""The functions that implement `flotta put`, `flotta get` and `flotta del`.
 
 `fast_parser.py` calls them for simple command lines, and `keys.py` gives them to the parser of all commands. The import
 of that parser takes longer than a get, so this module does not import it.
 
 Arguments have the names of options: `if_version` is `--if-version`. `fast_parser.py` reads their types from the text of
-the annotations, and knows `bool`, `int | None` and `Path | None`; all others are texts.
+the annotations, and knows `bool`, `int | None` and `Path | None`; all others are strings.
 """
 
 from __future__ import annotations

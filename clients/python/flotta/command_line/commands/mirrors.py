@@ -242,7 +242,7 @@ def _follow(service: Service, waiting: dict[str, Mirror], *, unsafe: bool) -> di
     already, so only new ones are printed."""
     err = PlainConsole(stderr=True)
     columns = (SpinnerColumn(), TextColumn("{task.description}", markup=False), TimeElapsedColumn())
-    told = {one["problem"] for one in waiting.values()} if unsafe else set[str]()
+    reported = {one["problem"] for one in waiting.values()} if unsafe else set[str]()
     advice = "" if unsafe else f"; {CORRECT}"
     stuck: dict[str, str] = {}
     try:
@@ -259,9 +259,9 @@ def _follow(service: Service, waiting: dict[str, Mirror], *, unsafe: bool) -> di
                 if not left:
                     break
                 progress.update(bar, description=printable("; ".join(map(_promotion, left[:3]))))
-                for text in _problems(one for one in left if one["problem"] not in told):
+                for text in _problems(one for one in left if one["problem"] not in reported):
                     progress.console.print(f"{text}{advice}", soft_wrap=True)
-                told |= {one["problem"] for one in left}
+                reported |= {one["problem"] for one in left}
     except KeyboardInterrupt:
         fail("the promotion continues", Exit.UNKNOWN, "`flotta mirror` shows the progress; rerun this to wait")
     return stuck

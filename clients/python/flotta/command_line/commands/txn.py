@@ -1,4 +1,4 @@
-"""`flotta txn`: carries out a transaction from a file."""
+"""`flotta txn`: runs a transaction from a file."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """`flotta watch`: prints changes of keys as they happen.
 
-Invariant: the token that the command prints at its end covers exactly the changes that were written completely. So a
+Invariant: the token that the command prints on exit covers exactly the changes that were written completely. So a
 signal interrupts only the waits for the cluster, never the step from a write to its token.
 """
 
