@@ -19,7 +19,7 @@ from flotta_proto.flotta import storage_pb2
 from flotta_proto.kvdb import gateway_pb2 as gw
 from grpc_health.v1 import health, health_pb2_grpc
 
-NOBODY = "127.0.0.1:1"
+UNREACHABLE = "127.0.0.1:1"
 
 
 @pytest.fixture
@@ -28,7 +28,7 @@ async def client(gateway: FakeGateway) -> AsyncIterator[AsyncClient]:
         yield client
 
 
-async def test_what_is_put_is_got(client: AsyncClient) -> None:
+async def test_get_returns_what_was_put(client: AsyncClient) -> None:
     version = await client.put("text", "wört")
     assert await client.get(b"text") == Entry(b"text", "wört".encode(), version, 1000, 1000 + version, 0)
     second = await client.put(b"\0\xff", b"", ttl_ms=10)
@@ -55,7 +55,7 @@ async def test_an_entry_says_how_it_was_read(client: AsyncClient) -> None:
     assert batched.guarantee is Guarantee.LINEARIZABLE
 
 
-async def test_options_travel(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_options_reach_the_gateway(client: AsyncClient, gateway: FakeGateway) -> None:
     await client.get("k", consistency=Consistency.EVENTUAL, max_staleness_ms=9)
     await client.put("k", "v", ttl_ms=5)
     await client.put("k", "v", if_version=1, request_id="mine")
@@ -108,7 +108,7 @@ async def test_each_status_has_its_error(
     assert len(gateway.seen) == 1
 
 
-async def test_overload_is_waited_out(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_overload_is_retried(client: AsyncClient, gateway: FakeGateway) -> None:
     busy = gw.Status(code=gw.Status.RATE_LIMITED, message="busy", retry_after_ms=30)
     gateway.script = [busy, busy]
     assert await client.put("k", "v") == 1
@@ -119,9 +119,7 @@ async def test_overload_is_waited_out(client: AsyncClient, gateway: FakeGateway)
     assert caught.value.retry_after_ms == 60_000
 
 
-async def test_a_lost_answer_to_an_idempotent_write_is_asked_for_again(
-    client: AsyncClient, gateway: FakeGateway
-) -> None:
+async def test_idempotent_write_is_retried_after_a_lost_reply(client: AsyncClient, gateway: FakeGateway) -> None:
     gateway.script = [grpc.StatusCode.UNAVAILABLE]
     assert await client.put("k", "v") == 1
     first, second = gateway.seen
@@ -129,7 +127,7 @@ async def test_a_lost_answer_to_an_idempotent_write_is_asked_for_again(
     assert gateway.version == 1
 
 
-async def test_a_lost_answer_to_a_plain_write_is_unknown(gateway: FakeGateway) -> None:
+async def test_plain_write_with_lost_reply_has_unknown_outcome(gateway: FakeGateway) -> None:
     async with AsyncClient(gateway.address, idempotent_writes=False) as client:
         gateway.script = [grpc.StatusCode.UNAVAILABLE]
         with pytest.raises(flotta.OutcomeUnknownError):
@@ -139,13 +137,13 @@ async def test_a_lost_answer_to_a_plain_write_is_unknown(gateway: FakeGateway) -
         assert not gateway.seen[0].options.require_idempotency
 
 
-async def test_doubt_is_not_forgotten(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_unknown_outcome_survives_a_failed_retry(client: AsyncClient, gateway: FakeGateway) -> None:
     gateway.script = [grpc.StatusCode.UNAVAILABLE, gw.Status(code=gw.Status.UNAVAILABLE, message="no leader")]
     with pytest.raises(flotta.OutcomeUnknownError, match="may have been carried out"):
         await client.put("k", "v")
 
 
-async def test_reads_are_repeated(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_reads_are_retried(client: AsyncClient, gateway: FakeGateway) -> None:
     await client.put("k", "v")
     gateway.script = [grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.UNAVAILABLE]
     entry = await client.get("k")
@@ -158,7 +156,7 @@ async def test_reads_are_repeated(client: AsyncClient, gateway: FakeGateway) -> 
     [lambda client: client.get("k"), lambda client: client.batch([Get("k")]), lambda client: client.count()],
     ids=["get", "batch", "count"],
 )
-async def test_a_read_leaves_no_doubt(
+async def test_lost_read_is_unavailable_and_not_in_doubt(
     client: AsyncClient, gateway: FakeGateway, read: Callable[[AsyncClient], Awaitable[object]]
 ) -> None:
     """An attempt was lost, and then there was no gateway: nothing can have been carried out."""
@@ -171,7 +169,7 @@ async def test_a_read_leaves_no_doubt(
 
 
 @pytest.mark.parametrize("safe", [True, False])
-async def test_a_refusal_of_the_gateway_is_no_lost_answer(gateway: FakeGateway, safe: bool) -> None:
+async def test_gateway_rejection_is_not_a_lost_reply(gateway: FakeGateway, safe: bool) -> None:
     gateway.script = [Unavailable("there are no shards")] * 100
     async with AsyncClient(gateway.address, idempotent_writes=safe, timeout_ms=300) as client:
         with pytest.raises(flotta.UnavailableError, match="cannot serve this now: there are no shards"):
@@ -181,14 +179,14 @@ async def test_a_refusal_of_the_gateway_is_no_lost_answer(gateway: FakeGateway, 
 
 
 @pytest.mark.parametrize("first", [grpc.StatusCode.UNAVAILABLE, Unfinished("not confirmed")])
-async def test_a_refusal_does_not_end_the_doubt_about_an_earlier_attempt(gateway: FakeGateway, first: Any) -> None:
+async def test_rejection_leaves_an_earlier_attempt_in_doubt(gateway: FakeGateway, first: Any) -> None:
     gateway.script = [first, *[Unavailable("there are no shards")] * 100]
     async with AsyncClient(gateway.address, timeout_ms=300) as client:
         with pytest.raises(flotta.OutcomeUnknownError):
             await client.put("k", "v")
 
 
-async def test_the_timeout_holds(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_timeout_is_enforced(client: AsyncClient, gateway: FakeGateway) -> None:
     await client.put("k", "v")  # connected
     gateway.script = ["hang"]
     with pytest.raises(flotta.OutcomeUnknownError, match=gateway.address):
@@ -196,13 +194,13 @@ async def test_the_timeout_holds(client: AsyncClient, gateway: FakeGateway) -> N
 
 
 async def test_the_next_gateway_is_used_when_one_is_down(gateway: FakeGateway) -> None:
-    async with AsyncClient(NOBODY, gateway.address, idempotent_writes=False) as client:
+    async with AsyncClient(UNREACHABLE, gateway.address, idempotent_writes=False) as client:
         assert await client.put("k", "v") == 1
         assert await client.put("k", "w") == 2
 
 
 @pytest.mark.parametrize("said", ["hang", grpc.StatusCode.UNAVAILABLE])
-async def test_a_gateway_that_gives_no_answer_is_left(gateway: FakeGateway, said: Said) -> None:
+async def test_client_fails_over_from_an_unresponsive_gateway(gateway: FakeGateway, said: Said) -> None:
     """Also after a write that is not sent again: it is the next call that goes to another gateway."""
     other = await FakeGateway().start()
     async with AsyncClient(gateway.address, other.address, timeout_ms=60_000, idempotent_writes=False) as client:
@@ -225,13 +223,13 @@ async def test_ping_is_answered_by_a_gateway_that_serves() -> None:
     await server.stop(None)
 
 
-async def test_nobody_there_is_unavailable_and_names_the_address() -> None:
-    async with AsyncClient(NOBODY, timeout_ms=300) as client:
-        with pytest.raises(flotta.UnavailableError, match=NOBODY):
+async def test_unreachable_gateway_raises_unavailable_with_its_address() -> None:
+    async with AsyncClient(UNREACHABLE, timeout_ms=300) as client:
+        with pytest.raises(flotta.UnavailableError, match=UNREACHABLE):
             await client.put("k", "v")
 
 
-async def test_being_turned_away_ends_no_doubt(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_rate_limited_retry_leaves_the_outcome_unknown(client: AsyncClient, gateway: FakeGateway) -> None:
     """A later refusal says nothing about an earlier attempt, which may have been carried out."""
     busy = gw.Status(code=gw.Status.RATE_LIMITED, message="busy", retry_after_ms=60_000)
     gateway.script = [grpc.StatusCode.UNAVAILABLE, busy]
@@ -243,7 +241,7 @@ async def test_being_turned_away_ends_no_doubt(client: AsyncClient, gateway: Fak
     "code",
     [grpc.StatusCode.UNAUTHENTICATED, grpc.StatusCode.PERMISSION_DENIED, grpc.StatusCode.UNIMPLEMENTED],
 )
-async def test_a_gateway_that_refuses_the_repeat_ends_no_doubt(
+async def test_rejected_retry_leaves_the_outcome_unknown(
     client: AsyncClient, gateway: FakeGateway, code: grpc.StatusCode
 ) -> None:
     """The token has expired, or the next gateway has an earlier release."""
@@ -252,7 +250,7 @@ async def test_a_gateway_that_refuses_the_repeat_ends_no_doubt(
         await client.put("k", "v")
 
 
-async def test_a_repeat_waits_for_a_gateway_that_is_full(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_retry_waits_for_an_overloaded_gateway(client: AsyncClient, gateway: FakeGateway) -> None:
     lost, full = grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.RESOURCE_EXHAUSTED
     gateway.script = [lost, full, full]
     assert await client.put("k", "v") == 1
@@ -264,7 +262,7 @@ async def test_a_repeat_waits_for_a_gateway_that_is_full(client: AsyncClient, ga
         await client.put("k", "v")
 
 
-def test_guarantees_have_the_numbers_of_the_wire_everywhere() -> None:
+def test_guarantee_enums_match_wire_values() -> None:
     for guarantee in Guarantee:
         if guarantee is Guarantee.UNKNOWN:
             continue

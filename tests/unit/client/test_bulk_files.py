@@ -1,4 +1,4 @@
-"""Files of rows, as people and spreadsheets save them, and exports of any bytes."""
+"""Parsing files from editors and spreadsheets, and exporting arbitrary bytes."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ def pairs(data: bytes, encoding: str = "utf-8") -> list[tuple[bytes, bytes]]:
 
 @pytest.mark.parametrize("text", [JSON, CSV])
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
-def test_a_file_tells_its_encoding(text: str, encoding: str) -> None:
+def test_encoding_is_detected_from_the_file(text: str, encoding: str) -> None:
     assert pairs(text.encode(encoding)) == ADA
 
 
-def test_another_encoding_is_named_and_never_guessed() -> None:
+def test_other_encodings_must_be_specified() -> None:
     assert pairs(CSV.encode("cp1252"), "cp1252") == ADA
     with pytest.raises(BadInput, match="line 2 contains the byte 0xe4, which is not UTF-8; specify the encoding"):
         rows_of(CSV.encode("cp1252"))
@@ -42,7 +42,7 @@ def test_another_encoding_is_named_and_never_guessed() -> None:
 @pytest.mark.parametrize(
     ("begin", "words"), [(b"PK\x03\x04\x14\0", "save the sheet as CSV"), (b"\x1f\x8b\x08\0", "gunzip -c FILE")]
 )
-def test_a_packed_file_is_no_matter_of_encoding(begin: bytes, words: str) -> None:
+def test_compressed_file_is_not_an_encoding_error(begin: bytes, words: str) -> None:
     with pytest.raises(BadInput, match=words):
         rows_of(begin + b"\x98\xe4")
 
@@ -65,11 +65,11 @@ def test_a_packed_file_is_no_matter_of_encoding(begin: bytes, words: str) -> Non
         '{"key": "a", "key_base64": "", "value": "1", "ttl_ms": ""}\n{"key": "", "key_base64": "Yg==", "value": ""}\n',
     ],
 )
-def test_rows_are_read_as_people_save_them(text: str) -> None:
+def test_common_file_variants_are_parsed(text: str) -> None:
     assert pairs(text.encode()) == [(b"a", b"1"), (b"b", b"")]
 
 
-def test_numbers_are_taken_however_they_are_written() -> None:
+def test_common_number_formats_are_accepted() -> None:
     for written in ("60000", "60000.0", '"60000"', '" 60000 "'):
         (row,) = rows_of(f'{{"key": "a", "value": "1", "ttl_ms": {written}}}'.encode())
         assert row.ttl_ms == 60_000
@@ -79,7 +79,7 @@ def test_numbers_are_taken_however_they_are_written() -> None:
 
 
 @pytest.mark.parametrize("written", ["60.000", "60,000", "1.79803E+12", "60000.5", "nan", "1e400"])
-def test_a_number_that_may_be_another_one_is_refused(written: str) -> None:
+def test_ambiguous_number_is_rejected(written: str) -> None:
     with pytest.raises(BadInput, match=r"line 2: ttl_ms is .*; it must be a whole number"):
         rows_of(f"key;value;ttl_ms\na;1;{written}\n".encode())
 
@@ -87,7 +87,7 @@ def test_a_number_that_may_be_another_one_is_refused(written: str) -> None:
 @pytest.mark.parametrize(
     "key", ["4.00638E+12", "4,00638E+12", "1.2345678901234568e+16", "########", "#REF!", "#N/A", "#NV", "#¡REF!"]
 )
-def test_a_key_that_a_spreadsheet_has_destroyed_is_refused(key: str) -> None:
+def test_key_mangled_by_a_spreadsheet_is_rejected(key: str) -> None:
     text = f"key;value\na;1\n{key};tea\n".encode()
     with pytest.raises(BadInput, match=r"line 3: key is .*, which looks like a key that a spreadsheet has .*--as-is"):
         rows_of(text)
@@ -97,7 +97,7 @@ def test_a_key_that_a_spreadsheet_has_destroyed_is_refused(key: str) -> None:
     assert pairs((begin + line(Entry(key.encode(), b"tea", 1, 0, 0, 0))).encode()) == [(key.encode(), b"tea")]
 
 
-def test_a_row_that_may_be_meant_as_it_is_has_a_warning() -> None:
+def test_suspicious_row_gets_a_warning() -> None:
     text = "key,value\n4006381333931.0,tea\n1.0,4.00638E+12\n1.0,5.0\n1E5,#1\n"
     assert ["".join(words for _, words in row.warnings) for row in rows_of(text.encode())] == [
         "key is '4006381333931.0'; if it was '4006381333931', read the file as text with pandas",
@@ -150,7 +150,7 @@ def test_codes_that_look_like_numbers_are_keys(key: str) -> None:
     assert rows_of(f"key,value\n{key},tea\n".encode()) == [Row(2, key.encode(), b"tea")]
 
 
-def test_spaces_belong_to_keys_and_values() -> None:
+def test_spaces_in_keys_and_values_are_preserved() -> None:
     assert pairs(b"key,value\n a , 1 \n") == [(b" a ", b" 1 ")]
 
 
@@ -197,7 +197,7 @@ def test_spaces_belong_to_keys_and_values() -> None:
         ('[{"key": "a", "value": "1"}]', "line 1 starts an array; write one object per line"),
     ],
 )
-def test_a_bad_line_is_told_with_its_number_and_field(text: str, words: str) -> None:
+def test_bad_line_is_reported_with_number_and_field(text: str, words: str) -> None:
     with pytest.raises(BadInput, match=words):
         rows_of(text.encode())
 
@@ -207,7 +207,7 @@ BYTES = st.binary(max_size=12) | st.text(max_size=12).map(lambda text: text.enco
 
 @pytest.mark.parametrize("form", list(WRITERS))
 @given(rows=st.lists(st.tuples(BYTES.filter(bool), BYTES, st.integers(0, 1 << 45)), max_size=5))
-def test_any_bytes_come_back_as_they_were(form: str, rows: list[tuple[bytes, bytes, int]]) -> None:
+def test_arbitrary_bytes_round_trip(form: str, rows: list[tuple[bytes, bytes, int]]) -> None:
     begin, line, unfinished = WRITERS[form]
     text = begin + "".join(line(Entry(key, value, 1, 0, 0, ends)) for key, value, ends in rows)
     assert [(row.key, row.value, row.expire_time_ms) for row in rows_of(text.encode())] == rows

@@ -25,7 +25,7 @@ NOW_MS = 1_800_000_000_000
 
 
 class CutClient(Client):
-    """After so many batches were carried out somebody presses Ctrl-C; no answer is seen."""
+    """The user presses Ctrl-C after this many batches were applied; no answer is seen."""
 
     batches_left = 1 << 30
 
@@ -51,7 +51,7 @@ def small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class Desk:
-    """A file, and somebody who loads it at a time of day."""
+    """A file, and a user who loads it at a given time."""
 
     def __init__(self, gateway: FakeGateway, journal: Path) -> None:
         self.gateway = gateway
@@ -100,7 +100,7 @@ def test_all_rows_are_written_in_batches(desk: Desk) -> None:
 
 
 @pytest.mark.parametrize("answered", [0, 1, 2])
-def test_after_a_break_it_goes_on_and_writes_nothing_twice(desk: Desk, answered: int) -> None:
+def test_interrupted_load_resumes_without_duplicate_writes(desk: Desk, answered: int) -> None:
     with pytest.raises(KeyboardInterrupt):
         desk.load(table(10), answered)
     assert desk.journal.exists()
@@ -111,23 +111,23 @@ def test_after_a_break_it_goes_on_and_writes_nothing_twice(desk: Desk, answered:
     assert not desk.journal.exists()
 
 
-def test_a_day_later_the_cluster_has_forgotten_the_ids_and_still_nothing_is_written_twice(desk: Desk) -> None:
+def test_nothing_is_written_twice_after_request_ids_expire(desk: Desk) -> None:
     with pytest.raises(KeyboardInterrupt):
         desk.load(table(10), answered=1)
     gateway = desk.gateway
     gateway.outcomes.clear()
     desk.now_ms += 24 * HOUR_MS
     del gateway.rows[b"k06"]  # as if it had never been written
-    with Client(gateway.address) as somebody:
-        somebody.put("k01", "newer")
-        somebody.put("k05", "newer")
-        somebody.put("k09", "older")
+    with Client(gateway.address) as other_client:
+        other_client.put("k01", "newer")
+        other_client.put("k05", "newer")
+        other_client.put("k09", "older")
     desk.load(table(10))
     assert desk.values() == expected(10) | {"k01": "newer", "k05": "newer"}
     assert gateway.version == 8 + 3 + 1 + 2
 
 
-def test_if_absent_replaces_no_value_and_the_first_live_row_of_a_key_wins(desk: Desk) -> None:
+def test_if_absent_keeps_existing_values_and_first_live_row(desk: Desk) -> None:
     with Client(desk.gateway.address) as client:
         client.put("a", "newer")
     rows = ["a,old,", f"b,expired,{NOW_MS - 1}", f"b,first,{NOW_MS + HOUR_MS}", "b,second,", "b,next batch,", "c,1,"]
@@ -151,7 +151,7 @@ def test_if_absent_holds_after_an_interruption(desk: Desk, hours: int) -> None:
     assert (desk.values(), done.skipped) == (expected(10) | {"k05": "newer"}, 1)
 
 
-def test_a_long_break_within_one_load_is_no_other(desk: Desk) -> None:
+def test_long_pause_within_a_load_writes_nothing_twice(desk: Desk) -> None:
     """A laptop that slept: the ids are as old as after a restart."""
     desk.gateway.script = [None, None, gw.Status(code=gw.Status.UNAVAILABLE, message="no leader")]
     times = iter([NOW_MS, NOW_MS])
@@ -179,7 +179,7 @@ def test_rows_in_doubt_are_written_if_shards_merge_during_the_load(desk: Desk, m
     assert desk.values() == expected(4)
 
 
-def test_before_a_bad_line_everything_is_loaded_and_after_its_correction_the_rest(desk: Desk) -> None:
+def test_load_stops_at_bad_line_and_resumes_once_fixed(desk: Desk) -> None:
     bad = table(6) + "k06\n" + "k07,v7\n"
     with pytest.raises(BadInput, match="line 8 has 1 cell,"):
         desk.load(bad)
@@ -191,7 +191,7 @@ def test_before_a_bad_line_everything_is_loaded_and_after_its_correction_the_res
     assert desk.gateway.version == 8
 
 
-def test_a_row_that_the_cluster_refuses_is_told_with_its_line(desk: Desk) -> None:
+def test_rejected_row_is_reported_with_its_line(desk: Desk) -> None:
     status = gw.Status(code=gw.Status.PAYLOAD_TOO_LARGE, message="value is 17 bytes long; the limit is 16")
     desk.gateway.script = [None, None, status]
     with pytest.raises(BadInput, match="line 3: value is 17 bytes long; the limit is 16"):
@@ -201,7 +201,7 @@ def test_a_row_that_the_cluster_refuses_is_told_with_its_line(desk: Desk) -> Non
     assert desk.gateway.version == 6
 
 
-def test_a_refused_row_tells_of_the_one_that_it_would_have_replaced(desk: Desk) -> None:
+def test_rejected_row_names_the_row_it_superseded(desk: Desk) -> None:
     status = gw.Status(code=gw.Status.PAYLOAD_TOO_LARGE, message="too long")
     desk.gateway.script = [None, None, status]
     with pytest.raises(BadInput, match=r"line 4: too long; line 3 has the same key as a rejected line"):
@@ -211,12 +211,12 @@ def test_a_refused_row_tells_of_the_one_that_it_would_have_replaced(desk: Desk) 
     assert desk.values() == {"a": "1", "b": "3"}
 
 
-def test_the_last_row_of_a_key_stays(desk: Desk) -> None:
+def test_last_row_of_a_key_wins(desk: Desk) -> None:
     desk.load("key,value\na,1\na,2\nb,1\na,3\nc,1\nb,2\n")
     assert desk.values() == {"a": "3", "b": "2", "c": "1"}
 
 
-def test_what_has_expired_is_left_out_and_the_rest_lives_as_long_as_it_should(desk: Desk) -> None:
+def test_expired_rows_are_skipped_and_others_keep_their_expiry(desk: Desk) -> None:
     rows = [
         {"key": "gone", "value": "1", "expire_time_ms": NOW_MS - 1},
         {"key": "until", "value": "1", "expire_time_ms": NOW_MS + 5_000},
@@ -228,7 +228,7 @@ def test_what_has_expired_is_left_out_and_the_rest_lives_as_long_as_it_should(de
     assert puts == {b"until": 5_000, b"for": 7_000}
 
 
-def test_a_time_to_live_runs_from_the_first_attempt(desk: Desk) -> None:
+def test_ttl_starts_at_the_first_attempt(desk: Desk) -> None:
     text = '{"key": "a", "value": "1", "ttl_ms": 900000}\n{"key": "b", "value": "1", "ttl_ms": 5}\n'
     with pytest.raises(KeyboardInterrupt):
         desk.load(text, answered=0)
@@ -239,14 +239,14 @@ def test_a_time_to_live_runs_from_the_first_attempt(desk: Desk) -> None:
     assert [(put.key, put.options.ttl_ms) for put in late] == [(b"a", 300_000)]
 
 
-def test_a_gateway_that_takes_less_at_once_gets_less(desk: Desk) -> None:
+def test_batches_shrink_to_the_gateway_limit(desk: Desk) -> None:
     desk.gateway.script = [None, grpc.StatusCode.INVALID_ARGUMENT]
     desk.load(table(4))
     assert desk.gateway.batches == [4, 2, 2]
     assert desk.gateway.version == 4
 
 
-def test_another_file_or_cluster_is_not_gone_on_with(desk: Desk) -> None:
+def test_load_cannot_resume_with_another_file_or_cluster(desk: Desk) -> None:
     with pytest.raises(KeyboardInterrupt):
         desk.load(table(10), answered=1)
     with pytest.raises(UnusableJournal, match=r"the first 4 rows are not those that were loaded; remove .*loading"):
@@ -265,7 +265,7 @@ def test_another_file_or_cluster_is_not_gone_on_with(desk: Desk) -> None:
         desk.load(table(10))
 
 
-def test_with_other_shards_than_before_rows_in_doubt_are_written(desk: Desk) -> None:
+def test_rows_in_doubt_are_written_after_resharding(desk: Desk) -> None:
     with pytest.raises(KeyboardInterrupt):
         desk.load(table(4), answered=0)
     document = json.loads(desk.journal.read_text())
@@ -276,12 +276,12 @@ def test_with_other_shards_than_before_rows_in_doubt_are_written(desk: Desk) -> 
     assert (desk.values(), desk.gateway.version) == (expected(4), 8)
 
 
-def test_it_waits_for_the_cluster_and_gives_up_in_the_end(desk: Desk) -> None:
-    nobody = gw.Status(code=gw.Status.UNAVAILABLE, message="shard-0 has no leader")
-    desk.gateway.script = [nobody, None, None, None, nobody]
+def test_load_waits_for_the_cluster_and_eventually_gives_up(desk: Desk) -> None:
+    no_leader = gw.Status(code=gw.Status.UNAVAILABLE, message="shard-0 has no leader")
+    desk.gateway.script = [no_leader, None, None, None, no_leader]
     assert desk.load(table(3)).rows == 3
     assert desk.gateway.version == 3
-    desk.gateway.script = [nobody] * 100
+    desk.gateway.script = [no_leader] * 100
     desk.timeout_ms = 300
     with pytest.raises(UnavailableError, match="shard-0 has no leader"):
         desk.load(table(3))

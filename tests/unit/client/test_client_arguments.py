@@ -1,4 +1,4 @@
-"""Arguments of calls are understood as they are meant, or refused by name before anything is sent."""
+"""Arguments are either interpreted correctly or rejected by name before anything is sent."""
 
 import datetime
 import math
@@ -107,7 +107,7 @@ class Array:
         (lambda c: c.transact("sell"), "function is of type str; it must be one that takes a transaction"),
     ],
 )
-async def test_what_makes_no_sense_is_refused_before_anything_is_sent(client, gateway, call, message):
+async def test_invalid_arguments_are_rejected_before_sending(client, gateway, call, message):
     with pytest.raises(InvalidArgumentError) as refused:
         await call(client)
     assert str(refused.value).startswith(message)
@@ -125,7 +125,7 @@ async def test_what_makes_no_sense_is_refused_before_anything_is_sent(client, ga
         (lambda c: write_in_transaction(c, "k", TOO_LONG), f"{TOO_LONG_SAID} (table default, key 'k')"),
     ],
 )
-async def test_a_value_over_the_limit_is_refused_before_anything_is_sent(client, gateway, call, message):
+async def test_oversized_value_is_rejected_before_sending(client, gateway, call, message):
     with pytest.raises(flotta.PayloadTooLargeError) as refused:
         await call(client)
     assert str(refused.value) == message
@@ -144,12 +144,12 @@ async def test_a_value_over_the_limit_is_refused_before_anything_is_sent(client,
         ({"consistency": "STRONG"}, "consistency is 'STRONG'"),
     ],
 )
-async def test_a_scan_of_nonsense_is_refused_when_it_is_made(client, arguments, message):
+async def test_invalid_scan_is_rejected_on_creation(client, arguments, message):
     with pytest.raises(InvalidArgumentError, match=message):
         client.scan(**arguments)
 
 
-async def test_bytes_of_every_kind_and_times_of_every_kind_are_taken(client, gateway):
+async def test_all_bytes_and_time_types_are_accepted(client, gateway):
     await client.put(bytearray(b"a"), memoryview(b"1"), ttl_ms=HALF_A_SECOND, timeout_ms=math.inf)
     await client.put("b", b"2", ttl_ms=1500.0, timeout_ms=datetime.timedelta(seconds=3))
     await client.put("c", "3", ttl_ms=datetime.timedelta(microseconds=1), request_id=None)
@@ -162,7 +162,7 @@ async def test_bytes_of_every_kind_and_times_of_every_kind_are_taken(client, gat
     assert [entry.value async for entry in client.scan(bytearray(b"a"), timeout_ms=math.inf)] == [b"1"]
 
 
-async def test_version_0_is_that_of_a_key_that_is_not_there(client, gateway):
+async def test_version_0_means_the_key_is_absent(client, gateway):
     """`if_version=entry.version if entry else 0` loses no update."""
     version = await client.put("k", "1", if_version=0)
     with pytest.raises(flotta.VersionMismatchError, match="if_version is 0, but the key exists"):
@@ -187,7 +187,7 @@ async def test_version_0_is_that_of_a_key_that_is_not_there(client, gateway):
     await client.put("k", "5", if_version=None)
 
 
-async def test_messages_name_what_the_caller_gave(client, gateway):
+async def test_errors_use_the_callers_argument_names(client, gateway):
     text = "options.if_not_exists and options.if_version_equals contradict each other; set one of them"
     gateway.script = [gw.Status(code=gw.Status.INVALID_ARGUMENT, message=text)]
     with pytest.raises(InvalidArgumentError, match=r"^if_absent and if_version contradict each other"):
@@ -200,13 +200,13 @@ async def test_messages_name_what_the_caller_gave(client, gateway):
         raise_transport(RpcError(Code.INVALID_ARGUMENT, text), "a:7000")
 
 
-def test_a_refusal_about_a_table_keeps_its_words():
+def test_table_error_keeps_its_message():
     text = "table ns/jobs is read-only"
     with pytest.raises(flotta.PreconditionFailedError, match=f"^{text}$"):
         raise_transport(RpcError(Code.FAILED_PRECONDITION, text), "a:7000")
 
 
-def test_a_call_that_is_not_answered_says_where_to_look():
+def test_unanswered_call_says_where_to_look():
     late = RpcError(Code.DEADLINE_EXCEEDED, "Deadline Exceeded")
     with pytest.raises(OutcomeUnknownError, match=r"a:7000: the call timed out; run `flotta status` to check"):
         raise_transport(late, "a:7000")
@@ -226,7 +226,7 @@ def test_connection_errors_are_explained(reason, words):
     assert words in str(unreachable_error("a:1", reason, "", False, None))
 
 
-def test_a_list_of_several_kinds_has_a_type():
+def test_request_type_covers_mixed_lists():
     requests: list[flotta.Request] = [Put("a", "1"), Delete("b"), Get("c")]
     assert len(requests) == 3
     assert flotta.models.Operation == flotta.Request
@@ -245,7 +245,7 @@ def test_a_list_of_several_kinds_has_a_type():
         ("dns:///db1:7000", ("dns:///db1:7000",)),
     ],
 )
-def test_addresses_are_read_as_people_write_them(text, found):
+def test_common_address_forms_are_parsed(text, found):
     assert parse(text, 7000) == found
 
 
@@ -266,12 +266,12 @@ def test_addresses_are_read_as_people_write_them(text, found):
         (None, "None is not an address"),
     ],
 )
-def test_what_is_no_address_is_refused(text, message):
+def test_invalid_address_is_rejected(text, message):
     with pytest.raises(AddressError, match=message):
         parse(text, 7000)
 
 
-def test_a_client_refuses_addresses_when_it_is_made(monkeypatch):
+def test_constructor_rejects_invalid_addresses(monkeypatch):
     for wrong in [("db1", 7000), (None,), ("a:99999",), ("",)]:
         with pytest.raises(InvalidArgumentError, match=r"is not an address|no address was given"):
             Client(*wrong)
@@ -285,7 +285,7 @@ def test_a_client_refuses_addresses_when_it_is_made(monkeypatch):
     Client("localhost:7000").close()
 
 
-async def test_a_client_without_an_address_goes_where_the_environment_says(gateway, monkeypatch):
+async def test_default_address_comes_from_the_environment(gateway, monkeypatch):
     monkeypatch.setenv("FLOTTA_GATEWAY", gateway.address)
     async with AsyncClient() as client:
         await client.put("k", "v")
@@ -306,7 +306,7 @@ def test_a_token_comes_from_the_file_that_a_variable_names(monkeypatch, tmp_path
     assert token_of(None) == "other"
 
 
-def test_a_token_file_that_is_replaced_is_read_anew(monkeypatch, tmp_path):
+def test_replaced_token_file_is_reloaded(monkeypatch, tmp_path):
     monkeypatch.delenv("FLOTTA_TOKEN", raising=False)
     monkeypatch.setenv("FLOTTA_TOKEN_FILE", str(tmp_path / "token"))
     now_s = 0.0
@@ -319,7 +319,7 @@ def test_a_token_file_that_is_replaced_is_read_anew(monkeypatch, tmp_path):
         assert auth_metadata(token) == (("authorization", f"Bearer {then}"),)
 
 
-async def test_a_call_waits_until_the_gateway_knows_the_token_of_a_replaced_file(gateway, monkeypatch, tmp_path):
+async def test_call_waits_until_the_gateway_knows_a_rotated_token(gateway, monkeypatch, tmp_path):
     monkeypatch.delenv("FLOTTA_TOKEN", raising=False)
     monkeypatch.setenv("FLOTTA_TOKEN_FILE", str(tmp_path / "token"))
     (tmp_path / "token").write_text("first")
@@ -338,7 +338,7 @@ async def test_a_call_waits_until_the_gateway_knows_the_token_of_a_replaced_file
             await client.put("k", "v")
 
 
-def test_a_token_file_that_cannot_be_read_any_more_is_told_once(monkeypatch, tmp_path, caplog):
+def test_unreadable_token_file_is_logged_once(monkeypatch, tmp_path, caplog):
     monkeypatch.delenv("FLOTTA_TOKEN", raising=False)
     monkeypatch.setattr(token_file, "CHECK_S", 0)
     monkeypatch.setenv("FLOTTA_TOKEN_FILE", "token")
@@ -365,7 +365,7 @@ def test_a_token_is_read_from_a_pipe_once(monkeypatch):
     assert auth_metadata(pickle.loads(pickle.dumps(token))) == (("authorization", "Bearer first"),)
 
 
-def test_a_token_file_without_a_token_is_refused_with_its_name(monkeypatch, tmp_path):
+def test_file_without_a_token_is_rejected_by_name(monkeypatch, tmp_path):
     monkeypatch.delenv("FLOTTA_TOKEN", raising=False)
     path = tmp_path / "token"
     monkeypatch.setenv("FLOTTA_TOKEN_FILE", str(path))

@@ -1,5 +1,5 @@
-"""A pause between two attempts can last longer than planned, as on a busy machine. If no time is left for another
-attempt then, the caller gets the result of the last one, and no needless doubt."""
+"""A backoff can last longer than planned, as on a busy machine. If that leaves no time for another attempt, the
+caller gets the result of the last one, not an unknown outcome."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from flotta_proto.flotta import storage_pb2 as sp
 from flotta_proto.kvdb import gateway_pb2 as gw
 
 BUSY = gw.Status(code=gw.Status.RATE_LIMITED, message="busy", retry_after_ms=30)
-NOBODY = "127.0.0.1:1"
+UNREACHABLE = "127.0.0.1:1"
 
 
 @pytest.fixture(autouse=True)
@@ -24,7 +24,7 @@ def oversleep(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Attempts, "next_pause_s", lambda attempts: pause_s(attempts) + 0.6)
 
 
-async def test_overload_stays_overload(gateway: FakeGateway) -> None:
+async def test_overload_is_still_reported_after_a_long_backoff(gateway: FakeGateway) -> None:
     async with AsyncClient(gateway.address, timeout_ms=500) as client:
         await client.get("k", timeout_ms=20_000)  # connected
         gateway.seen.clear()
@@ -39,12 +39,12 @@ async def test_overload_stays_overload(gateway: FakeGateway) -> None:
 
 
 async def test_a_gateway_that_was_never_reached_leaves_no_doubt() -> None:
-    async with AsyncClient(NOBODY, timeout_ms=500) as client:
+    async with AsyncClient(UNREACHABLE, timeout_ms=500) as client:
         with pytest.raises(flotta.UnavailableError, match="no gateway can be reached"):
             await client.put("k", "v")
 
 
-async def test_a_refusal_of_the_nodes_stays_one() -> None:
+async def test_node_rejection_is_still_reported_after_a_long_backoff() -> None:
     cluster = await FakeCluster().start(nodes=3, shards=4, coordinators=1)
     try:
         address = cluster.coordinators[0].address

@@ -22,7 +22,7 @@ async def client(gateway: FakeGateway) -> AsyncIterator[AsyncClient]:
         yield client
 
 
-async def test_results_are_what_the_calls_would_return(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_results_match_those_of_single_calls(client: AsyncClient, gateway: FakeGateway) -> None:
     results = await client.batch(
         [
             Put("a", "1"),
@@ -44,7 +44,7 @@ async def test_results_are_what_the_calls_would_return(client: AsyncClient, gate
     assert gateway.batches == [7]
 
 
-async def test_options_travel(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_options_reach_the_gateway(client: AsyncClient, gateway: FakeGateway) -> None:
     await client.batch(
         [
             Get("k", Consistency.EVENTUAL, max_staleness_ms=9, head_only=True),
@@ -61,7 +61,7 @@ async def test_options_travel(client: AsyncClient, gateway: FakeGateway) -> None
     assert delete.options.if_version_equals == 2
 
 
-async def test_only_what_was_refused_for_now_is_sent_again(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_only_temporarily_rejected_items_are_retried(client: AsyncClient, gateway: FakeGateway) -> None:
     gateway.script = [None, BUSY, OLD_FAILURE, BUSY]
     results = await client.batch([Put("a", "1"), Put("b", "2"), Put("c", "3"), Put("d", "4")])
     assert results[0] == 1
@@ -71,7 +71,7 @@ async def test_only_what_was_refused_for_now_is_sent_again(client: AsyncClient, 
     assert sorted(gateway.rows) == [b"a", b"b", b"d"]
 
 
-async def test_what_stays_refused_says_so(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_persistent_rejection_is_reported(client: AsyncClient, gateway: FakeGateway) -> None:
     gateway.script = [None, BUSY_FOR_LONG]
     results = await client.batch([Put("a", "1"), Put("b", "2")])
     assert results[0] == 1
@@ -80,7 +80,7 @@ async def test_what_stays_refused_says_so(client: AsyncClient, gateway: FakeGate
     assert gateway.batches == [2]
 
 
-async def test_a_lost_answer_is_asked_for_again_when_that_is_safe(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_lost_reply_is_retried_when_safe(client: AsyncClient, gateway: FakeGateway) -> None:
     gateway.script = [None, grpc.StatusCode.UNAVAILABLE]
     assert await client.batch([Put("a", "1"), Put("b", "2"), Get("a")]) == [
         *(1, 2, Entry(b"a", b"1", 1, 1000, 1001, 0)),
@@ -89,7 +89,7 @@ async def test_a_lost_answer_is_asked_for_again_when_that_is_safe(client: AsyncC
     assert gateway.version == 2
 
 
-async def test_a_lost_answer_with_plain_writes_is_unknown(gateway: FakeGateway) -> None:
+async def test_plain_writes_with_lost_reply_have_unknown_outcome(gateway: FakeGateway) -> None:
     async with AsyncClient(gateway.address, idempotent_writes=False) as client:
         gateway.script = [None, grpc.StatusCode.UNAVAILABLE]
         with pytest.raises(flotta.OutcomeUnknownError):
@@ -99,7 +99,7 @@ async def test_a_lost_answer_with_plain_writes_is_unknown(gateway: FakeGateway) 
         assert await client.batch([Get("a"), Get("c")]) == [None, None]
 
 
-async def test_doubt_is_not_forgotten(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_unknown_outcome_survives_a_failed_retry(client: AsyncClient, gateway: FakeGateway) -> None:
     gateway.script = [grpc.StatusCode.UNAVAILABLE, None, OLD_FAILURE]
     results = await client.batch([Put("a", "1"), Put("b", "2")])
     assert results[0] == 1
@@ -107,7 +107,7 @@ async def test_doubt_is_not_forgotten(client: AsyncClient, gateway: FakeGateway)
     assert "may have been carried out" in str(results[1])
 
 
-async def test_results_that_came_stay_when_a_repeat_fails(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_received_results_survive_a_failed_retry(client: AsyncClient, gateway: FakeGateway) -> None:
     await client.get("a")  # connected
     gateway.script = [None, BUSY, "hang"]
     results = await client.batch([Put("a", "1"), Put("b", "2")], timeout_ms=1_000)
@@ -115,13 +115,13 @@ async def test_results_that_came_stay_when_a_repeat_fails(client: AsyncClient, g
     assert isinstance(results[1], flotta.OutcomeUnknownError)
 
 
-async def test_a_refusal_of_the_whole_is_raised(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_rejection_of_the_whole_batch_is_raised(client: AsyncClient, gateway: FakeGateway) -> None:
     gateway.script = [grpc.StatusCode.INVALID_ARGUMENT]
     with pytest.raises(flotta.InvalidArgumentError, match="as the test wants it"):
         await client.batch([Put("a", "1")])
 
 
-async def test_too_large_a_batch_is_said_so(client: AsyncClient) -> None:
+async def test_oversized_batch_is_reported(client: AsyncClient) -> None:
     message = (
         "the request is too large: it is 188[0-9]+ bytes long; the limit is 17825792, and that of each value 16777216"
     )

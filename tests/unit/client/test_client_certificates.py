@@ -33,7 +33,7 @@ async def ended(authority: Authority) -> AsyncIterator[str]:
     await server.stop(0)
 
 
-async def test_the_clients_name_a_certificate_that_has_ended(authority: Authority, ended: str) -> None:
+async def test_clients_report_an_expired_certificate(authority: Authority, ended: str) -> None:
     files = authority.files(None)
 
     def blocking() -> None:
@@ -50,9 +50,7 @@ async def test_the_clients_name_a_certificate_that_has_ended(authority: Authorit
             await client.get("key")
 
 
-async def test_the_command_line_names_the_certificate_of_the_admin_service_and_its_own(
-    authority: Authority, tmp_path: Path
-) -> None:
+async def test_cli_reports_expired_admin_and_client_certificates(authority: Authority, tmp_path: Path) -> None:
     async def asked(port: int, files: TlsFiles) -> None:
         api = AdminApi(f"https://127.0.0.1:{port}", "key", 10_000, files)
         await asyncio.to_thread(api.get, "livez")

@@ -43,12 +43,12 @@ async def test_the_first_write_is_sent_twice_and_the_others_once(client: AsyncCl
     assert [request_id.split(":")[2][0] for request_id in ids(gateway)] == ["s", "s", "t", "t"]
 
 
-async def test_a_batch_is_done_as_well(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_batch_succeeds_with_a_wrong_clock(client: AsyncClient, gateway: FakeGateway) -> None:
     assert await client.batch([Put("a", "1"), Put("b", "2"), Delete("c")]) == [1, 2, None]
     assert gateway.batches == [3, 3]
 
 
-async def test_a_write_in_doubt_gets_no_other_id(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_write_in_doubt_keeps_its_id(client: AsyncClient, gateway: FakeGateway) -> None:
     gateway.script = [grpc.StatusCode.UNAVAILABLE]
     with pytest.raises(flotta.OutcomeUnknownError, match="may have been carried out"):
         await client.put("k", "v")
@@ -59,7 +59,7 @@ async def test_a_write_in_doubt_gets_no_other_id(client: AsyncClient, gateway: F
     assert isinstance(result, flotta.OutcomeUnknownError)
 
 
-async def test_an_id_of_the_callers_own_stays(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_caller_supplied_id_is_kept(client: AsyncClient, gateway: FakeGateway) -> None:
     with pytest.raises(flotta.InvalidArgumentError, match="too long ago"):
         await client.put("k", "v", request_id=f"flotta:{NOON_MS - HOUR_MS}:mine")
     assert len(gateway.seen) == 1
@@ -75,12 +75,12 @@ def parts(write_ids: WriteIds) -> tuple[int, str]:
     return int(made_ms), rest[0]
 
 
-def test_ids_go_by_the_time_that_was_told_whatever_the_clock_does() -> None:
+def test_ids_follow_cluster_time_regardless_of_local_clock() -> None:
     clock = ManualClock(NOON_MS + HOUR_MS)
     write_ids = WriteIds(clock)
     assert parts(write_ids) == (NOON_MS + HOUR_MS, "s")
     write_ids.heard(answer(0))
-    assert parts(write_ids) == (NOON_MS + HOUR_MS, "s"), "an older cluster tells none"
+    assert parts(write_ids) == (NOON_MS + HOUR_MS, "s"), "an older cluster reports no time"
     write_ids.heard(answer(NOON_MS))
     clock.jump_wall(-5 * HOUR_MS)
     clock.advance(7)
@@ -89,7 +89,7 @@ def test_ids_go_by_the_time_that_was_told_whatever_the_clock_does() -> None:
     assert parts(write_ids) == (NOON_MS + 7 + HOUR_MS, "t")
 
 
-def test_what_a_shard_asked_for_is_kept_while_the_clusters_time_is_far_from_it() -> None:
+def test_shard_time_is_used_until_cluster_time_catches_up() -> None:
     clock = ManualClock(NOON_MS)
     write_ids = WriteIds(clock)
     write_ids.heard(answer(NOON_MS))
@@ -102,7 +102,7 @@ def test_what_a_shard_asked_for_is_kept_while_the_clusters_time_is_far_from_it()
 
 
 @pytest.mark.parametrize("twin", ["forked", "restored from a snapshot"])
-def test_a_copy_of_a_process_repeats_no_id(twin, monkeypatch) -> None:
+def test_cloned_process_never_reuses_an_id(twin, monkeypatch) -> None:
     clock = ManualClock(NOON_MS)
     first, second = WriteIds(clock), WriteIds(clock)
     made = [first.new()]
@@ -125,9 +125,7 @@ class Dozing(ManualClock):
 
 
 @pytest.mark.parametrize(("request_id", "times"), [("order-7", 1), (f"flotta:{NOON_MS}:mine", 2)])
-async def test_an_id_that_the_cluster_may_have_forgotten_is_not_sent_again(
-    gateway: FakeGateway, request_id: str, times: int
-) -> None:
+async def test_possibly_expired_id_is_not_retried(gateway: FakeGateway, request_id: str, times: int) -> None:
     """Under one that names no time the write would be carried out a second time."""
     gateways = AsyncGateways([gateway.address], None)
     gateway.script = [grpc.StatusCode.UNAVAILABLE]

@@ -1,4 +1,4 @@
-"""Calls whose client is closed by another thread or task end soon, with one of Flotta's errors. The error never claims
+"""Calls whose client is closed by another thread or task fail fast, with one of Flotta's errors. The error never claims
 that a write was not done if it may have been."""
 
 import asyncio
@@ -38,7 +38,7 @@ def smart(kind, cluster):
 
 
 async def ended(call):
-    """What a call that had to end was told."""
+    """The result or error of a call that must finish."""
     async with asyncio.timeout(30):
         (result,) = await asyncio.gather(call, return_exceptions=True)
     return result
@@ -46,7 +46,7 @@ async def ended(call):
 
 @pytest.mark.parametrize("name", CALLS)
 @pytest.mark.parametrize("said", ["hang", BUSY], ids=["waiting", "pausing"])
-async def test_a_call_in_another_thread_ends(gateway, name, said):
+async def test_close_fails_a_call_in_another_thread(gateway, name, said):
     gateway.script = [said]
     client = Client(gateway.address, timeout_ms=120_000)
     call = asyncio.create_task(asyncio.to_thread(CALLS[name], client))
@@ -56,7 +56,7 @@ async def test_a_call_in_another_thread_ends(gateway, name, said):
     assert isinstance(result[0] if isinstance(result, list) else result, flotta.FlottaError)
 
 
-async def test_a_call_in_another_task_ends_and_the_task_does_not(gateway):
+async def test_close_fails_a_call_without_cancelling_its_task(gateway):
     gateway.script = ["hang"]
     client = AsyncClient(gateway.address, timeout_ms=120_000)
     call = asyncio.create_task(client.put("k", "v"))
@@ -66,7 +66,7 @@ async def test_a_call_in_another_task_ends_and_the_task_does_not(gateway):
     assert not call.cancelled()
 
 
-async def test_a_task_that_is_cancelled_ends(gateway):
+async def test_cancelled_task_exits(gateway):
     gateway.script = ["hang"]
     client = AsyncClient(gateway.address, timeout_ms=120_000)
     call = asyncio.create_task(client.put("k", "v"))
@@ -100,7 +100,7 @@ async def test_a_write_in_doubt_stays_in_doubt_without_a_gateway(cluster):
     assert isinstance(read, flotta.FlottaError)
 
 
-async def test_waiting_for_the_first_map_ends(cluster):
+async def test_close_interrupts_the_wait_for_the_first_map(cluster):
     cluster.coordinator.hang = True
     client = smart(AsyncClient, cluster)
     call = asyncio.create_task(client.get("k"))
@@ -112,7 +112,7 @@ async def test_waiting_for_the_first_map_ends(cluster):
 
 
 @pytest.mark.parametrize("way", ["gateway", "smart"])
-async def test_threads_that_call_on_are_told_in_flottas_words(gateway, cluster, way):
+async def test_calls_racing_with_close_raise_flotta_errors(gateway, cluster, way):
     """Whatever moment of a call the end falls into."""
     events = []
 
@@ -139,7 +139,7 @@ async def test_threads_that_call_on_are_told_in_flottas_words(gateway, cluster, 
     assert [error for error in events if not isinstance(error, flotta.FlottaError)] == []
 
 
-async def test_a_closed_client_says_so_until_it_is_entered_again(gateway):
+async def test_closed_client_raises_until_reentered(gateway):
     client = Client(gateway.address, timeout_ms=2_000)
 
     def use():
@@ -155,7 +155,7 @@ async def test_a_closed_client_says_so_until_it_is_entered_again(gateway):
     await asyncio.to_thread(use)
 
 
-async def test_connections_that_were_replaced_end_with_the_client(gateway, monkeypatch):
+async def test_replaced_connections_close_with_the_client(gateway, monkeypatch):
     """A running call, such as a watch, has kept its connection when the TLS files were replaced."""
     monkeypatch.setattr(channels, "TLS_CHECK_S", 0)
     tls = SimpleNamespace(generation=0, refresh=lambda: None, dials=False)

@@ -59,12 +59,12 @@ def test_one_smart_client_serves_two_event_loops(cluster):
     assert [asyncio.run(use("1")), asyncio.run(use("2"))] == [b"1", b"2"]
 
 
-def test_ping_tells_whether_a_gateway_is_there():
+def test_ping_reports_whether_a_gateway_is_reachable():
     with pytest.raises(flotta.UnavailableError), Client("127.0.0.1:1", timeout_ms=300) as client:
         client.ping()
 
 
-def test_a_forked_child_that_leaves_a_snapshot_leaves_it_open(tmp_path, monkeypatch):
+def test_forked_child_does_not_close_its_parents_snapshot(tmp_path, monkeypatch):
     log, client = tmp_path / "told", Client("localhost")
 
     def exchange(method, request, attempts):

@@ -1,4 +1,4 @@
-"""Forked children call on connections of their own, and end nothing of their parent's."""
+"""Forked children use their own connections, and close nothing that belongs to their parent."""
 
 import subprocess
 import sys
@@ -78,7 +78,7 @@ def run(program, *arguments, first=""):
     assert (done.returncode, done.stderr[-3000:]) == (0, "")
 
 
-def test_children_call_while_the_parent_is_in_calls_of_every_kind(gateway):
+def test_children_can_call_while_parent_calls_are_in_flight(gateway):
     program = """
         client = Client(sys.argv[1], timeout_ms=30_000, idempotent_writes=False)  # a cut call would raise
         stop, failures = False, []
@@ -109,7 +109,7 @@ def test_children_call_while_the_parent_is_in_calls_of_every_kind(gateway):
 
 
 @pytest.mark.parametrize("first", GREEN.values(), ids=GREEN)
-def test_a_live_copy_restarts_in_a_child_and_continues_in_its_parent(gateway, first):
+def test_live_copy_restarts_in_child_and_continues_in_parent(gateway, first):
     program = """
         client = Client(sys.argv[1], timeout_ms=30_000)
         client.put("k", "before")
@@ -141,7 +141,7 @@ def test_a_live_copy_restarts_in_a_child_and_continues_in_its_parent(gateway, fi
     assert len(gateway.watches.seen) == 4, "two in the parent, which never lost them, and one in each reading child"
 
 
-def test_a_child_without_a_gateway_shows_the_last_state_unless_it_is_half_a_change(gateway):
+def test_disconnected_child_serves_last_state_only_if_consistent(gateway):
     program = """
         def token():
             if os.getpid() != parent:
@@ -188,7 +188,7 @@ def test_an_asyncio_client_and_its_live_copy_work_in_a_child(gateway):
     assert len(gateway.watches.seen) == 2
 
 
-def test_children_connect_while_the_parent_shakes_hands_and_its_key_file_is_gone(tmp_path):
+def test_children_connect_during_parent_handshake_without_the_key_file(tmp_path):
     program = """
         from flotta import TlsFiles
         files = TlsFiles(ca_file=sys.argv[2], cert_file=sys.argv[3], key_file=sys.argv[4])
@@ -234,7 +234,7 @@ def test_a_smart_client_works_in_a_child():
             loop.run(cluster.stop())
 
 
-def test_a_program_with_the_default_action_for_sigpipe_survives_a_broken_connection(gateway):
+def test_broken_connection_does_not_raise_sigpipe(gateway):
     program = """
         import socket
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)
@@ -248,7 +248,7 @@ def test_a_program_with_the_default_action_for_sigpipe_survives_a_broken_connect
     run(program, gateway.address)
 
 
-def test_calls_work_after_the_main_thread_has_ended_and_at_exit(gateway):
+def test_calls_work_after_main_thread_exit_and_in_atexit(gateway):
     program = """
         import atexit
         atexit.register(lambda: Client(sys.argv[1], timeout_ms=30_000).put("at exit", "v"))

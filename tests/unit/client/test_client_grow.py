@@ -10,7 +10,7 @@ from fake_tables import FakeTables
 from flotta import AsyncClient
 
 
-async def test_the_option_is_set_together_with_others_and_stays_unless_it_is_named(gateway: FakeGateway) -> None:
+async def test_grow_combines_with_other_options_and_persists_when_omitted(gateway: FakeGateway) -> None:
     async with AsyncClient(gateway.address) as client:
         created = await client.create_table("orders", tags=True, grow=True, exist_ok=True)
         assert created.tags and created.grow
@@ -19,7 +19,7 @@ async def test_the_option_is_set_together_with_others_and_stays_unless_it_is_nam
         assert changed.read_only and not changed.grow
 
 
-async def test_an_earlier_gateway_is_named_and_changes_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_older_gateway_is_reported_and_changes_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     async def unknown(self, request, context):
         await context.abort(grpc.StatusCode.UNIMPLEMENTED, "Method not found!")
 

@@ -151,7 +151,7 @@ class Bystander:
 
 
 @pytest.mark.parametrize("size", [10, 70_000], ids=["on the pipeline", "alone"])
-def test_an_interrupted_call_leaves_other_calls_their_replies(gateway, size):
+def test_interrupted_call_does_not_affect_other_replies(gateway, size):
     lines = EachLine(interrupt)
     with Client(gateway.address, timeout_ms=TIMEOUT_MS) as client:
         client.put("theirs", b"t" * 20_000)
@@ -164,7 +164,7 @@ def test_an_interrupted_call_leaves_other_calls_their_replies(gateway, size):
     assert {"connection.py", "wire.py", "core.py", "http2.py"} <= lines.files()
 
 
-def test_an_interrupted_first_call_leaves_a_client_that_works(gateway):
+def test_client_works_after_its_first_call_is_interrupted(gateway):
     lines = EachLine(interrupt)
     for _ in lines:
         with Client(gateway.address, timeout_ms=TIMEOUT_MS) as client:
@@ -173,7 +173,7 @@ def test_an_interrupted_first_call_leaves_a_client_that_works(gateway):
     assert {"dial.py", "_threads.py"} <= lines.files()
 
 
-def test_a_call_that_cannot_be_retried_is_in_doubt_if_an_interrupt_drops_its_connection(gateway, monkeypatch):
+def test_interrupt_that_drops_connection_leaves_unretryable_call_in_doubt(gateway, monkeypatch):
     with (
         Client(gateway.address, timeout_ms=TIMEOUT_MS, idempotent_writes=False) as client,
         ThreadPoolExecutor(1) as pool,
@@ -192,7 +192,7 @@ def test_a_call_that_cannot_be_retried_is_in_doubt_if_an_interrupt_drops_its_con
         assert [request.key for request in gateway.seen if hasattr(request, "value")] == [b"k"]
 
 
-def test_a_handler_can_call_at_each_line_of_a_call(gateway):
+def test_signal_handler_can_call_at_any_line(gateway):
     answers = []
     with Client(gateway.address, timeout_ms=TIMEOUT_MS, idempotent_writes=False) as client:
         client.put("inner", "i"), client.put("outer", "o")
@@ -203,7 +203,7 @@ def test_a_handler_can_call_at_each_line_of_a_call(gateway):
     assert answers == [b"i"] * len(lines.tried) and "wire.py" in lines.files()
 
 
-def test_a_handler_can_close_the_client_at_each_line_of_a_call(gateway):
+def test_signal_handler_can_close_the_client_at_any_line(gateway):
     with Client(gateway.address, timeout_ms=TIMEOUT_MS) as client:
         lines = EachLine(client.close)
         for _ in lines:
@@ -216,7 +216,7 @@ def test_a_handler_can_close_the_client_at_each_line_of_a_call(gateway):
     assert "wire.py" in lines.files()
 
 
-def test_other_threads_continue_while_a_handler_holds_up_the_thread_that_reads(gateway):
+def test_threads_continue_while_a_handler_blocks_the_reader(gateway):
     answers = []
 
     def handler(*_):
@@ -240,7 +240,7 @@ def test_other_threads_continue_while_a_handler_holds_up_the_thread_that_reads(g
     assert answers == [None]
 
 
-def test_a_call_takes_another_connection_while_a_handler_holds_up_the_thread_that_writes(gateway, monkeypatch):
+def test_call_switches_connection_while_a_handler_blocks_the_writer(gateway, monkeypatch):
     monkeypatch.setattr("flotta._sync.connection._STALLED_S", 0.05)
     with (
         Client(gateway.address, timeout_ms=TIMEOUT_MS, idempotent_writes=False) as client,
@@ -261,7 +261,7 @@ def test_a_call_takes_another_connection_while_a_handler_holds_up_the_thread_tha
     assert gateway.version == 1
 
 
-async def test_a_watch_whose_waits_are_all_cancelled_leaves_a_silent_gateway(gateway, monkeypatch):
+async def test_watch_leaves_a_silent_gateway_despite_cancelled_waits(gateway, monkeypatch):
     monkeypatch.setattr("flotta._async.watches.SILENT_S", 0.1)
     async with AsyncClient(gateway.address, timeout_ms=TIMEOUT_MS) as client, client.watch() as changes:
         while len(gateway.watches.seen) < 2:
@@ -296,7 +296,7 @@ def test_an_interrupted_watch_loses_and_repeats_nothing(gateway, loop, read):
 
 
 @pytest.mark.parametrize("what", ["call", "watch"])
-def test_an_exception_at_each_line_in_an_event_loop_corrupts_nothing(gateway, loop, what):
+def test_exception_at_any_line_of_async_code_corrupts_nothing(gateway, loop, what):
     """As KeyboardInterrupt does, it leaves the loop from a task or from a callback, and the program runs the loop
     again."""
 
@@ -362,7 +362,7 @@ class GrantingClient(primatomic.Client):
         return locks_pb2.KeepAliveResponse()
 
 
-def test_an_interrupted_lock_is_released_or_lapses_and_other_locks_are_renewed(monkeypatch):
+def test_interrupted_lock_is_freed_and_others_are_renewed(monkeypatch):
     monkeypatch.setattr("flotta._sync.lock_heartbeat.HEARTBEAT_EVERY_S", 0.005)
 
     def block():

@@ -1,4 +1,4 @@
-"""The last pause between attempts ends in time for one more attempt."""
+"""The last backoff leaves time for one more attempt."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def attempts_s(time: Time, timeout_ms: int) -> list[float]:
 
 
 @pytest.mark.parametrize("timeout_ms", [100, 500, 5_000, 60_000])
-def test_the_last_attempt_is_made_shortly_before_the_end(time: Time, timeout_ms: int) -> None:
+def test_last_attempt_starts_shortly_before_the_deadline(time: Time, timeout_ms: int) -> None:
     for _ in range(50):
         at = attempts_s(time, timeout_ms)
         last_ms = min(LAST_ATTEMPT_MS, timeout_ms / 10)
@@ -42,7 +42,7 @@ def test_the_last_attempt_is_made_shortly_before_the_end(time: Time, timeout_ms:
         assert max(after - before for before, after in pairwise(at)) <= 1.25
 
 
-def test_whoever_asked_for_a_longer_pause_gets_it(time: Time) -> None:
+def test_requested_minimum_backoff_is_honoured(time: Time) -> None:
     calls = Attempts(1_000)
     calls.pause_at_least(400)
     assert calls.has_time_for_pause() and calls.next_pause_s() >= 0.4

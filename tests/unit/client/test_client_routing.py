@@ -37,7 +37,7 @@ def write(*, safe: bool) -> Item:
     return item_of(pb.PutRequest(key=b"k", value=b"v", ctx=pb.RequestContext(request_id="id"), options=options))
 
 
-def told(code: int, **more: str | int) -> Reply:
+def reply_with(code: int, **more: str | int) -> Reply:
     return Reply(code=code, message="why", **more)  # type: ignore[arg-type]
 
 
@@ -46,7 +46,7 @@ def answered(item: Item) -> int:
     return item.response.status.code
 
 
-def test_what_was_not_sent_is_tried_with_every_replica_before_a_pause() -> None:
+def test_unsent_request_tries_every_replica_before_backoff() -> None:
     item = write(safe=False)
     steps = [(settle(item, address, not_sent("refused"), ROUTE), item.hint) for address in ("a:1", "b:2", "c:3")]
     assert steps == [(Step.AT_ONCE, "b:2"), (Step.AT_ONCE, "c:3"), (Step.LATER, "")]
@@ -55,8 +55,8 @@ def test_what_was_not_sent_is_tried_with_every_replica_before_a_pause() -> None:
     assert answered(item) == Status.UNAVAILABLE
 
 
-@pytest.mark.parametrize("outcome", [lost("the stream broke"), told(Status.TIMEOUT)])
-def test_a_lost_request_is_sent_again_only_when_that_is_safe(outcome: RpcError | Reply) -> None:
+@pytest.mark.parametrize("outcome", [lost("the stream broke"), reply_with(Status.TIMEOUT)])
+def test_lost_request_is_retried_only_when_safe(outcome: RpcError | Reply) -> None:
     assert settle(read(), "a:1", outcome, ROUTE) is Step.LATER
     assert settle(write(safe=True), "a:1", outcome, ROUTE) is Step.LATER
     unsafe = write(safe=False)
@@ -65,16 +65,16 @@ def test_a_lost_request_is_sent_again_only_when_that_is_safe(outcome: RpcError |
 
 
 @pytest.mark.parametrize("code", [Status.UNAVAILABLE, Status.NOT_LEADER, Status.SHARD_MOVED, Status.RATE_LIMITED])
-def test_doubt_about_a_write_stays(code: int) -> None:
+def test_write_in_doubt_stays_in_doubt(code: int) -> None:
     item = write(safe=True)
     settle(item, "a:1", lost("the stream broke"), ROUTE)
-    settle(item, "a:1", told(code), ROUTE)
+    settle(item, "a:1", reply_with(code), ROUTE)
     if item.response is None:
         item.out_of_time()
     assert answered(item) == Status.TIMEOUT
     known = write(safe=True)
     settle(known, "a:1", lost("the stream broke"), ROUTE)
-    settle(known, "a:1", told(Status.VERSION_MISMATCH), ROUTE)
+    settle(known, "a:1", reply_with(Status.VERSION_MISMATCH), ROUTE)
     assert answered(known) == Status.VERSION_MISMATCH
     reading = read()
     settle(reading, "a:1", lost("the stream broke"), ROUTE)
@@ -87,16 +87,16 @@ def test_a_write_in_doubt_waits_out_an_overload() -> None:
     """A leader dies with a write, and the next one has too much to do at first."""
     item = write(safe=True)
     assert settle(item, "a:1", lost("the stream broke"), ROUTE) is Step.LATER
-    assert settle(item, "b:2", told(Status.RATE_LIMITED, retry_after_ms=20), ROUTE) is Step.LATER
+    assert settle(item, "b:2", reply_with(Status.RATE_LIMITED, retry_after_ms=20), ROUTE) is Step.LATER
     assert item.last is not None and item.last.retry_after_ms == 20
-    assert settle(item, "b:2", told(Status.OK), ROUTE) is Step.ANSWER
+    assert settle(item, "b:2", reply_with(Status.OK), ROUTE) is Step.ANSWER
     assert answered(item) == Status.OK
     certain = write(safe=True)
-    assert settle(certain, "a:1", told(Status.RATE_LIMITED), ROUTE) is Step.ANSWER
+    assert settle(certain, "a:1", reply_with(Status.RATE_LIMITED), ROUTE) is Step.ANSWER
     assert answered(certain) == Status.RATE_LIMITED
 
 
-def test_a_write_in_doubt_is_not_sent_again_once_its_id_may_be_forgotten() -> None:
+def test_write_in_doubt_is_not_retried_with_expired_id() -> None:
     item = write(safe=True)
     assert item.begin(1_000) and item.begin(2_000)
     settle(item, "a:1", lost("the stream broke"), ROUTE)
@@ -105,8 +105,8 @@ def test_a_write_in_doubt_is_not_sent_again_once_its_id_may_be_forgotten() -> No
     assert answered(item) == Status.TIMEOUT
 
 
-def test_an_untimely_id_is_told_unless_an_attempt_is_in_doubt() -> None:
-    refusal = told(Status.INVALID_ARGUMENT, untimely=True, time_ms=77)
+def test_untimely_id_is_reported_unless_in_doubt() -> None:
+    refusal = reply_with(Status.INVALID_ARGUMENT, untimely=True, time_ms=77)
     item = write(safe=True)
     assert settle(item, "a:1", refusal, ROUTE) is Step.ANSWER
     assert isinstance(item.response, pb.PutResponse)
@@ -120,34 +120,34 @@ def test_an_untimely_id_is_told_unless_an_attempt_is_in_doubt() -> None:
 
 def test_hints_are_followed_once() -> None:
     item = read()
-    assert settle(item, "a:1", told(Status.NOT_LEADER, leader_hint="b:2"), ROUTE) is Step.AT_ONCE
+    assert settle(item, "a:1", reply_with(Status.NOT_LEADER, leader_hint="b:2"), ROUTE) is Step.AT_ONCE
     assert item.addressed(ROUTE, 0.0) == "b:2"
-    assert settle(item, "b:2", told(Status.NOT_LEADER, leader_hint="a:1"), ROUTE) is Step.LATER
+    assert settle(item, "b:2", reply_with(Status.NOT_LEADER, leader_hint="a:1"), ROUTE) is Step.LATER
     moved = write(safe=False)
-    assert settle(moved, "a:1", told(Status.SHARD_MOVED, new_node_hint="d:4"), ROUTE) is Step.LATER
+    assert settle(moved, "a:1", reply_with(Status.SHARD_MOVED, new_node_hint="d:4"), ROUTE) is Step.LATER
     assert moved.addressed(ROUTE, 0.0) == "d:4"
-    assert settle(moved, "d:4", told(Status.SHARD_MOVED, new_node_hint="e:5"), ROUTE) is Step.LATER
+    assert settle(moved, "d:4", reply_with(Status.SHARD_MOVED, new_node_hint="e:5"), ROUTE) is Step.LATER
     newer = Route("shard-1", 5, "b:2", ("a:1", "b:2", "c:3"))
     assert moved.addressed(newer, 0.0) == "b:2", "the map has caught up, and knows better"
 
 
-def test_a_refused_read_looks_elsewhere_and_a_refused_write_waits() -> None:
+def test_rejected_read_tries_another_replica_and_rejected_write_waits() -> None:
     item = read()
-    assert settle(item, "a:1", told(Status.UNAVAILABLE), ROUTE) is Step.AT_ONCE
+    assert settle(item, "a:1", reply_with(Status.UNAVAILABLE), ROUTE) is Step.AT_ONCE
     assert item.hint == "b:2"
-    assert settle(write(safe=True), "a:1", told(Status.UNAVAILABLE), ROUTE) is Step.LATER
+    assert settle(write(safe=True), "a:1", reply_with(Status.UNAVAILABLE), ROUTE) is Step.LATER
 
 
-def test_weak_reads_avoid_who_failed_them() -> None:
+def test_weak_reads_avoid_failed_replicas() -> None:
     weak = item_of(pb.GetRequest(key=b"k", options=pb.ReadOptions(consistency=pb.EVENTUAL)))
     assert {weak.addressed(ROUTE, choice) for choice in (0.0, 0.5, 0.99)} == {"a:1", "b:2", "c:3"}
     weak.history = AttemptHistory(tried=("a:1", "c:3"))
     assert {weak.addressed(ROUTE, choice) for choice in (0.0, 0.5, 0.99)} == {"b:2"}
-    nobody = Route("shard-1", 4, "", ())
-    assert weak.addressed(nobody, 0.5) == read().addressed(nobody, 0.5) == ""
+    empty_route = Route("shard-1", 4, "", ())
+    assert weak.addressed(empty_route, 0.5) == read().addressed(empty_route, 0.5) == ""
 
 
-def test_an_answer_carries_everything_the_node_said() -> None:
+def test_response_keeps_all_fields_from_the_node() -> None:
     item = read()
     reply = Reply(
         code=Status.OK, shard_id="shard-1", value=b"v", version=7, create_time_ms=1, revision=9, guarantee=LINEARIZABLE
@@ -166,9 +166,9 @@ def test_an_answer_carries_everything_the_node_said() -> None:
 
 
 @pytest.mark.parametrize("code", [Status.NOT_FOUND, Status.ALREADY_EXISTS, Status.VERSION_MISMATCH])
-def test_a_refusal_says_at_which_revision(code: int) -> None:
+def test_rejection_carries_its_revision(code: int) -> None:
     for item in (read(), write(safe=True)):
-        settle(item, "a:1", told(code, revision=9), Route("shard-1", 4, "a:1", ("a:1",), 8))
+        settle(item, "a:1", reply_with(code, revision=9), Route("shard-1", 4, "a:1", ("a:1",), 8))
         assert item.response is not None
         assert (answered(item), item.response.revision, item.response.shard_count) == (code, 9, 8)
 
@@ -180,15 +180,15 @@ def test_small_requests_share_a_frame_and_large_ones_go_alone() -> None:
     assert [[request.call for request in frame.operations] for frame in frames] == [[0, 1], [2], [3, 4]]
 
 
-def test_a_request_that_waits_for_two_nodes_has_the_number_of_each_stream() -> None:
-    """A node stalls, so that a request is sent to another one and has that stream's number when the first goes on.
+def test_request_queued_for_two_nodes_is_numbered_per_stream() -> None:
+    """A node stalls, so that a request is sent to another one and has that stream's number when the first resumes.
     Under it another request may wait here, which would get the answer."""
     request = item_of(pb.GetRequest(key=b"k")).node_request
     frames = [OperationFrame.FromString(next_frame({number: request})) for number in (1, 2)]
     assert [frame.operations[0].call for frame in frames] == [1, 2] and request.call == 0
 
 
-def test_an_attempt_without_time_says_nothing_new() -> None:
+def test_connect_timeout_does_not_hide_an_earlier_error() -> None:
     item = read()
     assert settle(item, "a:1", not_sent("UNAUTHENTICATED: no"), ROUTE) is not Step.ANSWER
     settle(item, "b:2", RpcError(Code.DEADLINE_EXCEEDED, "no greeting within 0.0 s", was_sent=False), ROUTE)

@@ -41,7 +41,7 @@ def asked(gateway: FakeGateway) -> list[ScanRequest]:
     return [request for request in gateway.seen if isinstance(request, ScanRequest)]
 
 
-async def test_entries_come_in_order_over_pages(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_entries_are_ordered_across_pages(client: AsyncClient, gateway: FakeGateway) -> None:
     gateway.page_rows = 10
     entries = [entry async for entry in client.scan("user:")]
     assert [(entry.key, entry.value) for entry in entries] == [(b"user:%02d" % n, b"v%d" % n) for n in range(25)]
@@ -55,7 +55,7 @@ async def test_entries_come_in_order_over_pages(client: AsyncClient, gateway: Fa
     assert asked(gateway)[-1].options.max_staleness_ms == 70
 
 
-async def test_nothing_is_asked_for_before_it_is_wanted(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_pages_are_fetched_lazily(client: AsyncClient, gateway: FakeGateway) -> None:
     gateway.page_rows = 10
     scan = client.scan("user:")
     assert asked(gateway) == []
@@ -72,7 +72,7 @@ async def test_limits(client: AsyncClient, gateway: FakeGateway, limit: int, pag
     assert [request.limit for request in asked(gateway)] == sizes
 
 
-async def test_a_token_goes_on_in_another_scan(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_token_resumes_in_another_scan(client: AsyncClient, gateway: FakeGateway) -> None:
     gateway.page_rows = 10
     pages = [page async for page in client.scan("user:").pages()]
     assert [len(page.entries) for page in pages] == [10, 10, 5]
@@ -84,12 +84,12 @@ async def test_a_token_goes_on_in_another_scan(client: AsyncClient, gateway: Fak
     assert again == pages
 
 
-async def test_an_iteration_begins_anew(client: AsyncClient) -> None:
+async def test_each_iteration_restarts_the_scan(client: AsyncClient) -> None:
     scan = client.scan("user:", limit=4)
     assert [entry.key async for entry in scan] == [entry.key async for entry in scan]
 
 
-async def test_pages_without_entries_are_passed_over(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_empty_pages_are_skipped(client: AsyncClient, gateway: FakeGateway) -> None:
     def scan(request: ScanRequest) -> object:
         answer = real(request)
         if request.page_token != b"user:03":
@@ -104,7 +104,7 @@ async def test_pages_without_entries_are_passed_over(client: AsyncClient, gatewa
     assert [page async for page in client.scan("user:").pages()] == [Page((), b"")]
 
 
-async def test_overload_is_waited_out_and_other_failures_are_raised(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_overload_is_retried_and_other_failures_are_raised(client: AsyncClient, gateway: FakeGateway) -> None:
     gateway.page_rows = 10
     gateway.script = [BUSY, None, BUSY, BUSY, None]
     assert len([entry async for entry in client.scan("user:")]) == 25
@@ -120,7 +120,7 @@ async def test_overload_is_waited_out_and_other_failures_are_raised(client: Asyn
         await client.count(timeout_ms=500)
 
 
-async def test_a_lost_gateway_is_left_for_the_next(gateway: FakeGateway) -> None:
+async def test_scan_fails_over_to_the_next_gateway(gateway: FakeGateway) -> None:
     other = await FakeGateway().start()
     fill(other)
     for server in (gateway, other):
@@ -133,7 +133,7 @@ async def test_a_lost_gateway_is_left_for_the_next(gateway: FakeGateway) -> None
     assert [entry.key for entry in (*first, *rest)] == [b"user:%02d" % number for number in range(25)]
 
 
-async def test_what_can_never_be_is_said_at_once(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_invalid_scan_is_rejected_immediately(client: AsyncClient, gateway: FakeGateway) -> None:
     for fields, words in (
         ({"limit": -1}, "limit is -1"),
         ({"page_size": -1}, "page_size is -1"),
@@ -148,7 +148,7 @@ async def test_what_can_never_be_is_said_at_once(client: AsyncClient, gateway: F
             await smart.count()
 
 
-def test_the_blocking_client_does_the_same() -> None:
+def test_blocking_client_scans_the_same_way() -> None:
     with LoopThread() as loop:
         gateway = loop.run(FakeGateway().start())
         fill(gateway)

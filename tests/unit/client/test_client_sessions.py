@@ -48,7 +48,7 @@ def of_session(revision: int, shards: int = 1) -> tuple[int, int, int, int]:
     return (gw.EVENTUAL, gw.READ_YOUR_WRITES, revision, shards)
 
 
-async def test_reads_carry_the_greatest_revision_seen(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_reads_carry_the_highest_revision_seen(client: AsyncClient, gateway: FakeGateway) -> None:
     async with client.session() as session:
         assert await session.get("k") is None
         assert await session.put("k", "1") == 1
@@ -69,7 +69,7 @@ async def test_reads_carry_the_greatest_revision_seen(client: AsyncClient, gatew
     assert reads(gateway)[-1] == (gw.EVENTUAL, 0, 0, 0), "the client itself has no session"
 
 
-async def test_sessions_know_nothing_of_each_other(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_sessions_are_independent(client: AsyncClient, gateway: FakeGateway) -> None:
     first, other = client.session(), client.session()
     await first.put("k", "1")
     await other.get("k")
@@ -77,7 +77,7 @@ async def test_sessions_know_nothing_of_each_other(client: AsyncClient, gateway:
     assert reads(gateway) == [STRONG, of_session(1)]
 
 
-async def test_a_revision_that_is_none_of_the_shard_is_given_up(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_revision_rejected_by_the_shard_is_dropped(client: AsyncClient, gateway: FakeGateway) -> None:
     session = client.session()
     await session.put("k", "1")
     gateway.script = [REFUSED]
@@ -87,7 +87,7 @@ async def test_a_revision_that_is_none_of_the_shard_is_given_up(client: AsyncCli
     assert reads(gateway) == [of_session(1), STRONG, of_session(1)]
 
 
-async def test_after_a_write_of_unknown_outcome_the_shard_is_asked(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_read_is_strong_after_a_write_of_unknown_outcome(client: AsyncClient, gateway: FakeGateway) -> None:
     session = client.session()
     await session.put("k", "1")
     gateway.script = [gw.Status(code=Status.TIMEOUT, message="no answer")]
@@ -109,7 +109,7 @@ async def test_after_a_write_of_unknown_outcome_the_shard_is_asked(client: Async
     assert reads(gateway) == [STRONG] * 4
 
 
-async def test_misses_and_refusals_were_seen_too(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_misses_and_rejections_advance_the_session(client: AsyncClient, gateway: FakeGateway) -> None:
     """A key that was there for `if_absent` must be there for the next read, whichever replica answers it."""
     session = client.session()
     await session.put("k", "1")
@@ -128,10 +128,10 @@ async def test_misses_and_refusals_were_seen_too(client: AsyncClient, gateway: F
 
 
 @pytest.mark.parametrize("code", [Status.OK, Status.NOT_FOUND, Status.ALREADY_EXISTS, Status.VERSION_MISMATCH])
-async def test_after_an_answer_without_a_revision_the_shard_is_asked(
+async def test_read_is_strong_after_a_reply_without_revision(
     client: AsyncClient, gateway: FakeGateway, code: Status.Code.ValueType
 ) -> None:
-    """Older gateways tell none when they refuse."""
+    """Older gateways report no revision with a rejection."""
     session = client.session()
     await session.put("k", "1")
     gateway.script = [gw.Status(code=code, message="as an older gateway says it", shard_id="shard-0")]
@@ -140,7 +140,7 @@ async def test_after_an_answer_without_a_revision_the_shard_is_asked(
     assert reads(gateway) == [STRONG]
 
 
-async def test_batches_are_of_the_session(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_batches_are_part_of_the_session(client: AsyncClient, gateway: FakeGateway) -> None:
     session = client.session()
     weak = Consistency.EVENTUAL
     await session.batch([Put("a", "1"), Get("a", weak), Get("b", weak)])
@@ -158,7 +158,7 @@ async def test_batches_are_of_the_session(client: AsyncClient, gateway: FakeGate
     assert reads(gateway)[-3:] == [of_session(3), of_session(3), STRONG]
 
 
-async def test_overload_and_other_errors_are_as_ever(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_session_retries_overload_and_raises_other_errors(client: AsyncClient, gateway: FakeGateway) -> None:
     session = client.session()
     gateway.script = [gw.Status(code=Status.RATE_LIMITED, message="busy", retry_after_ms=20)]
     assert await session.put("k", "1", if_absent=True) == 1
@@ -176,7 +176,7 @@ STEPS = st.lists(
 
 
 @given(STEPS)
-def test_no_read_asks_for_less_than_was_seen(steps: list[tuple[str, bytes, int, int]]) -> None:
+def test_no_read_requests_an_older_revision_than_seen(steps: list[tuple[str, bytes, int, int]]) -> None:
     """Against a model: what was seen of each shard since the number of shards was heard for the first time."""
     revisions = SessionRevisions()
     observed: dict[int, int] = {}
@@ -206,7 +206,7 @@ def test_no_read_asks_for_less_than_was_seen(steps: list[tuple[str, bytes, int, 
                 assert (options.consistency, options.read_mode) == (gw.EVENTUAL, gw.READ_YOUR_WRITES)
 
 
-def test_an_answer_of_another_number_of_shards_than_it_was_routed_by_tells_no_revision() -> None:
+def test_reply_with_different_shard_count_has_no_revision() -> None:
     revisions = SessionRevisions()
     key = next(key for key in KEYS if key_hash(key) % 4 != key_hash(key) % 2)
     request = request_of(Put(key, b""), None)

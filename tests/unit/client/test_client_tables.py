@@ -30,7 +30,7 @@ async def orders(client: AsyncClient) -> AsyncTable:
     return client.table("orders")
 
 
-async def test_a_table_has_everything_that_the_client_has_for_keys(
+async def test_table_has_all_key_methods_of_the_client(
     client: AsyncClient, orders: AsyncTable, gateway: FakeGateway
 ) -> None:
     assert await orders.put("k", "1", ttl_ms=5_000) == 1
@@ -47,12 +47,12 @@ async def test_a_table_has_everything_that_the_client_has_for_keys(
     assert [type(request) for request in gateway.seen] == [gw.GetRequest, kv_pb2.ScanRequest], "of `default`"
 
 
-async def test_default_by_its_name_is_what_the_client_has(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_client_methods_use_the_table_named_default(client: AsyncClient, gateway: FakeGateway) -> None:
     await client.table("default").put("k", "v")
     assert b"k" in gateway.rows
 
 
-async def test_writes_are_as_safe_to_repeat_as_those_of_the_client(orders: AsyncTable, gateway: FakeGateway) -> None:
+async def test_table_writes_are_as_retryable_as_client_writes(orders: AsyncTable, gateway: FakeGateway) -> None:
     table = gateway.tables.rows["orders"]
     table.script = [LOST]
     assert await orders.put("k", "v") == 1
@@ -66,7 +66,7 @@ async def test_writes_are_as_safe_to_repeat_as_those_of_the_client(orders: Async
             await plain.table("orders").put("k", "v")
 
 
-async def test_a_session_sees_its_own_writes_until_the_name_is_that_of_another_table(
+async def test_session_resets_when_its_table_is_recreated(
     client: AsyncClient, orders: AsyncTable, gateway: FakeGateway
 ) -> None:
     session = orders.session()
@@ -80,7 +80,7 @@ async def test_a_session_sees_its_own_writes_until_the_name_is_that_of_another_t
     assert weak == [1], "the revision of the new table, and not the greater of both"
 
 
-async def test_a_table_that_is_not_there_is_no_missing_key(client: AsyncClient) -> None:
+async def test_missing_table_is_not_a_missing_key(client: AsyncClient) -> None:
     nothing = client.table("nothing")
     for call in (nothing.get("k"), nothing.put("k", "v"), nothing.delete("k"), nothing.count()):
         with pytest.raises(flotta.NoTableError, match="there is no table 'nothing'"):
@@ -90,7 +90,7 @@ async def test_a_table_that_is_not_there_is_no_missing_key(client: AsyncClient) 
     assert [type(result) for result in await nothing.batch([Get("k"), Put("k", "v")])] == [flotta.NoTableError] * 2
 
 
-async def test_a_write_in_doubt_is_not_denied_by_a_table_that_has_gone(
+async def test_write_stays_in_doubt_after_its_table_is_dropped(
     client: AsyncClient, orders: AsyncTable, gateway: FakeGateway
 ) -> None:
     table = gateway.tables.rows["orders"]
@@ -99,7 +99,7 @@ async def test_a_write_in_doubt_is_not_denied_by_a_table_that_has_gone(
         await orders.put("k", "v")
 
 
-async def test_tables_are_made_listed_and_dropped(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_tables_are_created_listed_and_dropped(client: AsyncClient, gateway: FakeGateway) -> None:
     made = await client.create_table("orders", shards=4, replicas=2)
     assert made == TableInfo("orders", "t10001", 4, 2, replicas_now=2)
     await client.create_table("events")
@@ -112,7 +112,7 @@ async def test_tables_are_made_listed_and_dropped(client: AsyncClient, gateway: 
     assert [table.name for table in await client.tables()] == ["events"]
 
 
-async def test_options_that_are_not_named_stay(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_omitted_options_are_unchanged(client: AsyncClient, gateway: FakeGateway) -> None:
     table = await client.create_table("orders")
     assert await client.set_table_options("orders", read_only=True) == replace(table, read_only=True)
     ruled = await client.set_table_options("orders", value_bytes_max=100)
@@ -127,16 +127,14 @@ async def test_options_that_are_not_named_stay(client: AsyncClient, gateway: Fak
 
 
 @pytest.mark.parametrize("code", [gw.Status.PRECONDITION_FAILED, gw.Status.PAYLOAD_TOO_LARGE])
-async def test_a_write_in_doubt_is_not_denied_by_options_set_since(
-    orders: AsyncTable, gateway: FakeGateway, code: Any
-) -> None:
+async def test_write_stays_in_doubt_after_options_change(orders: AsyncTable, gateway: FakeGateway, code: Any) -> None:
     gateway.tables.rows["orders"].script = [LOST, gw.Status(code=code, message="the table is read-only")]
     with pytest.raises(flotta.OutcomeUnknownError, match="an earlier attempt may have been carried out"):
         await orders.put("k", "v")
 
 
 @pytest.mark.usefixtures("three_attempts")
-async def test_an_order_whose_answer_is_lost_is_carried_out_once(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_management_request_with_lost_reply_runs_once(client: AsyncClient, gateway: FakeGateway) -> None:
     tables = gateway.tables
     tables.script = [LOST]
     await client.create_table("orders")
@@ -152,7 +150,7 @@ async def test_an_order_whose_answer_is_lost_is_carried_out_once(client: AsyncCl
 
 
 @pytest.mark.usefixtures("three_attempts")
-async def test_a_gateway_that_has_too_many_orders_is_waited_for(client: AsyncClient, gateway: FakeGateway) -> None:
+async def test_management_request_waits_for_a_busy_gateway(client: AsyncClient, gateway: FakeGateway) -> None:
     tables = gateway.tables
     tables.script = [BUSY, BUSY]
     assert await client.tables() == []
@@ -175,7 +173,7 @@ async def test_a_gateway_that_has_too_many_orders_is_waited_for(client: AsyncCli
         ({"timeout_ms": 0}, "timeout_ms is 0"),
     ],
 )
-async def test_what_no_table_can_be_is_not_sent(
+async def test_invalid_table_arguments_are_not_sent(
     client: AsyncClient, gateway: FakeGateway, wrong: dict[str, Any], says: str
 ) -> None:
     with pytest.raises(flotta.InvalidArgumentError, match=says):
@@ -188,12 +186,12 @@ async def test_what_no_table_can_be_is_not_sent(
     assert not gateway.tables.seen
 
 
-async def test_what_the_cluster_refuses_is_named_as_the_caller_knows_it(client: AsyncClient) -> None:
+async def test_cluster_errors_use_the_callers_argument_names(client: AsyncClient) -> None:
     with pytest.raises(flotta.InvalidArgumentError, match=r"^shards: must be between 1 and 4096"):
         await client.create_table("orders", shards=1 << 40)
 
 
-async def test_a_gateway_of_an_earlier_release_is_named() -> None:
+async def test_older_gateway_is_reported() -> None:
     gateway = await FakeGateway(knows_tables=False).start()
     async with AsyncClient(gateway.address) as client:
         orders = client.table("orders")
@@ -206,7 +204,7 @@ async def test_a_gateway_of_an_earlier_release_is_named() -> None:
     await gateway.kill()
 
 
-async def test_a_table_is_over_with_its_client(gateway: FakeGateway) -> None:
+async def test_table_closes_with_its_client(gateway: FakeGateway) -> None:
     async with AsyncClient(gateway.address) as client:
         orders = client.table("orders")
         assert not gateway.peers

@@ -58,7 +58,7 @@ def test_parts(text, url):
         ("flotta://{}%0A1@a", "token must be printable"),
     ],
 )
-def test_a_malformed_url_names_its_part_and_not_its_token(text, words, monkeypatch):
+def test_malformed_url_error_names_the_part_and_hides_token(text, words, monkeypatch):
     with pytest.raises(InvalidArgumentError, match=words) as given:
         Client(text.format(SECRET))
     monkeypatch.setenv("FLOTTA_URL", text.format(SECRET))
@@ -68,7 +68,7 @@ def test_a_malformed_url_names_its_part_and_not_its_token(text, words, monkeypat
         assert SECRET not in "".join(traceback.format_exception(raised.value))
 
 
-def test_a_token_that_is_taken_for_a_host_is_not_shown():
+def test_token_mistaken_for_a_host_is_not_shown():
     with pytest.raises(InvalidArgumentError, match="'…:a:1' is ambiguous"):
         Client(f"flotta://{SECRET * 8}:a:1")
 
@@ -81,7 +81,7 @@ def test_a_url_is_refused_where_only_addresses_belong(monkeypatch):
         assert SECRET not in str(raised.value)
 
 
-def test_arguments_win_over_the_url_and_that_over_other_variables(monkeypatch):
+def test_arguments_override_url_and_url_overrides_other_variables(monkeypatch):
     monkeypatch.setenv("FLOTTA_GATEWAY", "gateway")
     monkeypatch.setenv("FLOTTA_TOKEN", "variable")
     monkeypatch.setenv("FLOTTA_URL", "flotta://url@a,b:1?timeout_ms=500")
@@ -94,7 +94,7 @@ def test_arguments_win_over_the_url_and_that_over_other_variables(monkeypatch):
     )
 
 
-def test_the_command_line_takes_the_url_unless_a_flag_names_a_gateway(tmp_path):
+def test_cli_uses_url_unless_a_flag_names_a_gateway(tmp_path):
     ca = str(Authority(tmp_path).files(None).ca_file)
     environ = {"FLOTTA_URL": f"flottas://url@a?ca={ca}", "FLOTTA_GATEWAY": "b", "XDG_CONFIG_HOME": str(tmp_path)}
     found = endpoints.find(endpoints.Flags(), environ)

@@ -1,4 +1,4 @@
-"""`table.watch` of both clients: it tells each change once, in order, whatever happens to the connection."""
+"""`table.watch` of both clients: it delivers each change once, in order, whatever happens to the connection."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ async def rows(changes: flotta.AsyncWatch, count: int) -> list[Any]:
         return [(await anext(changes)).rows for _ in range(count)]
 
 
-async def test_a_watch_tells_what_changes_after_it_was_entered(client: AsyncClient, watches: FakeWatches) -> None:
+async def test_watch_delivers_changes_made_after_it_starts(client: AsyncClient, watches: FakeWatches) -> None:
     await watches.change({b"web:a": b"0"})
     async with client.table("t").watch("web:") as changes:
         await watches.change({b"web:a": b"1"})
@@ -62,7 +62,7 @@ async def test_a_watch_tells_what_changes_after_it_was_entered(client: AsyncClie
     await wait_until(lambda: not watches.open)
 
 
-async def test_next_returns_after_its_timeout_and_the_token_moves_on(client: AsyncClient, watches: FakeWatches) -> None:
+async def test_next_times_out_and_the_token_advances(client: AsyncClient, watches: FakeWatches) -> None:
     async with client.watch("web:") as changes:
         assert changes.has_all_rows
         before = changes.token
@@ -92,7 +92,7 @@ async def test_short_waits_notice_a_silent_gateway(
         assert await rows(changes, 1) == [[(b"a", b"1")]]
 
 
-async def test_short_waits_end_while_no_gateway_is_there(
+async def test_short_waits_time_out_without_a_gateway(
     client: AsyncClient, gateways: list[FakeGateway], watches: FakeWatches, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with client.watch() as changes:
@@ -111,7 +111,7 @@ async def test_short_waits_end_while_no_gateway_is_there(
         assert change.rows == [(b"a", b"1")]
 
 
-async def test_a_token_goes_on_where_a_watch_was(client: AsyncClient, watches: FakeWatches) -> None:
+async def test_token_resumes_a_watch(client: AsyncClient, watches: FakeWatches) -> None:
     async with client.watch() as changes:
         for value in (b"1", b"2", b"3"):
             await watches.change({b"a": value})
@@ -131,7 +131,7 @@ async def test_a_token_goes_on_where_a_watch_was(client: AsyncClient, watches: F
 @pytest.mark.parametrize(
     "code", [StatusCode.UNAVAILABLE, StatusCode.PERMISSION_DENIED, StatusCode.UNAUTHENTICATED, StatusCode.INTERNAL]
 )
-async def test_a_watch_goes_on_at_another_gateway(
+async def test_watch_resumes_at_another_gateway(
     gateways: list[FakeGateway], watches: FakeWatches, code: StatusCode
 ) -> None:
     """A token that has expired is replaced by what the program's function returns by then."""
@@ -149,7 +149,7 @@ async def test_a_watch_goes_on_at_another_gateway(
     assert watches.tokens == ["Bearer old", "Bearer new"]
 
 
-async def test_a_watch_outlasts_all_gateways(
+async def test_watch_survives_an_outage_of_all_gateways(
     client: AsyncClient, gateways: list[FakeGateway], watches: FakeWatches
 ) -> None:
     async with client.watch() as changes:
@@ -163,7 +163,7 @@ async def test_a_watch_outlasts_all_gateways(
         assert await waiting == [[(b"a", b"1")]]
 
 
-async def test_a_gateway_that_falls_silent_is_left(
+async def test_watch_fails_over_from_a_silent_gateway(
     client: AsyncClient, watches: FakeWatches, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("flotta._async.watches.SILENT_S", 0.1)
@@ -174,7 +174,7 @@ async def test_a_gateway_that_falls_silent_is_left(
         assert await waiting == [[(b"a", b"1")]]
 
 
-async def test_present_rows_come_first_and_anew_if_they_break_off(client: AsyncClient, watches: FakeWatches) -> None:
+async def test_existing_rows_come_first_and_restart_if_interrupted(client: AsyncClient, watches: FakeWatches) -> None:
     for number in range(6):
         await watches.change({b"k%d" % number: b"1"})
     watches.script = [2]
@@ -196,7 +196,7 @@ async def test_present_rows_come_first_and_anew_if_they_break_off(client: AsyncC
     assert len(watches.seen) == 2
 
 
-async def test_a_wait_that_is_given_up_loses_nothing(client: AsyncClient, watches: FakeWatches) -> None:
+async def test_abandoned_wait_loses_nothing(client: AsyncClient, watches: FakeWatches) -> None:
     async with client.watch() as changes:
         for _ in range(2):
             with pytest.raises(TimeoutError):
@@ -208,7 +208,7 @@ async def test_a_wait_that_is_given_up_loses_nothing(client: AsyncClient, watche
 
 
 @pytest.mark.parametrize("closes", ["watch", "client"])
-async def test_a_loop_in_another_task_ends(client: AsyncClient, watches: FakeWatches, closes: str) -> None:
+async def test_close_stops_a_loop_in_another_task(client: AsyncClient, watches: FakeWatches, closes: str) -> None:
     async with client.watch() as changes:
 
         async def follow() -> list[flotta.Change]:
@@ -234,7 +234,7 @@ async def test_a_loop_in_another_task_ends(client: AsyncClient, watches: FakeWat
     ],
 )
 @pytest.mark.usefixtures("three_attempts")
-async def test_a_watch_that_cannot_begin_says_why(
+async def test_watch_that_cannot_start_says_why(
     client: AsyncClient, watches: FakeWatches, said: Any, kind: type[Exception], words: str
 ) -> None:
     watches.script = [said] * 50
@@ -255,7 +255,7 @@ async def test_a_watch_that_gets_no_first_message_says_so(client: AsyncClient, w
     assert not watches.open
 
 
-async def test_a_gateway_of_an_earlier_release_says_that_it_knows_no_watches(gateway: FakeGateway) -> None:
+async def test_older_gateway_reports_watches_as_unsupported(gateway: FakeGateway) -> None:
     async with AsyncClient(gateway.address) as client:
         with pytest.raises(
             flotta.InvalidArgumentError, match=rf"{gateway.address} does not support watches; upgrade it"
@@ -272,7 +272,7 @@ async def test_a_dropped_table_ends_its_watches(client: AsyncClient, watches: Fa
         await ending
 
 
-async def test_wrong_use_is_explained(client: AsyncClient, watches: FakeWatches) -> None:
+async def test_misuse_is_explained(client: AsyncClient, watches: FakeWatches) -> None:
     with pytest.raises(flotta.InvalidArgumentError, match="a watch begins when it is entered"):
         await anext(client.watch())
     with pytest.raises(flotta.InvalidArgumentError, match="present is 1; it must be True or False"):
@@ -296,7 +296,7 @@ def served() -> Iterator[tuple[LoopThread, FakeGateway, FakeWatches]]:
         loop.run(gateway.kill())
 
 
-def test_threads_watch_too(served: tuple[LoopThread, FakeGateway, FakeWatches]) -> None:
+def test_blocking_client_can_watch(served: tuple[LoopThread, FakeGateway, FakeWatches]) -> None:
     loop, gateway, watches = served
     loop.run(watches.change({b"a": b"1"}))
     copy: dict[bytes, bytes] = {}
@@ -319,7 +319,7 @@ def test_threads_watch_too(served: tuple[LoopThread, FakeGateway, FakeWatches]) 
 
 
 @pytest.mark.parametrize("closes", ["watch", "client"])
-def test_a_loop_in_another_thread_ends(served: tuple[LoopThread, FakeGateway, FakeWatches], closes: str) -> None:
+def test_close_stops_a_loop_in_another_thread(served: tuple[LoopThread, FakeGateway, FakeWatches], closes: str) -> None:
     loop, gateway, watches = served
     client, found = Client(gateway.address), []
     with client.watch() as changes:
@@ -349,7 +349,7 @@ def test_a_closed_client_ends_a_new_watch_at_once(
         assert not waiting.is_alive()
 
 
-async def test_a_loop_ends_before_changes_that_have_come(client: AsyncClient, watches: FakeWatches) -> None:
+async def test_close_stops_the_loop_before_buffered_changes(client: AsyncClient, watches: FakeWatches) -> None:
     async with client.watch() as changes:
         token = changes.token
     for number in range(5):
@@ -364,7 +364,7 @@ async def test_a_loop_ends_before_changes_that_have_come(client: AsyncClient, wa
         assert await rows(later, 1) == [[(b"a", b"1")]]
 
 
-async def test_a_watch_is_for_one_loop(client: AsyncClient, watches: FakeWatches) -> None:
+async def test_watch_allows_only_one_consumer(client: AsyncClient, watches: FakeWatches) -> None:
     async with client.watch() as changes:
         first = asyncio.create_task(anext(changes))
         await asyncio.sleep(0)

@@ -45,7 +45,7 @@ def run(admin: FakeAdmin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Ru
     return lambda *arguments: CliRunner(env=environ).invoke(command_line(), list(arguments))
 
 
-def test_a_backup_is_ordered_and_waited_for(run: Run, admin: FakeAdmin) -> None:
+def test_backup_is_requested_and_awaited(run: Run, admin: FakeAdmin) -> None:
     admin.answers = {
         "POST /admin/backups": {"message": "it has begun", "map_version": 3, "operation": copying()},
         "GET /admin/ops/4": [copying(), copying("DONE")],
@@ -56,7 +56,7 @@ def test_a_backup_is_ordered_and_waited_for(run: Run, admin: FakeAdmin) -> None:
     assert admin.asked[0] == ("POST", "/admin/backups", '{"directory": "b"}')
 
 
-def test_old_backups_go_only_if_the_service_knows_the_rule(run: Run, admin: FakeAdmin) -> None:
+def test_retention_requires_support_from_the_service(run: Run, admin: FakeAdmin) -> None:
     admin.answers = {"POST /admin/backups": {"message": "it has begun", "map_version": 3, "operation": copying()}}
     assert run("backup", "b", "--keep", "7d").exit_code == 0
     assert json.loads(admin.asked[0][2]) == {"directory": "b", "keep_ms": 604_800_000}
@@ -65,7 +65,7 @@ def test_old_backups_go_only_if_the_service_knows_the_rule(run: Run, admin: Fake
     assert refused.exit_code == 2 and "keep_ms: Extra inputs are not permitted" in refused.stderr
 
 
-def test_a_short_retention_is_confirmed(run: Run, admin: FakeAdmin) -> None:
+def test_short_retention_needs_confirmation(run: Run, admin: FakeAdmin) -> None:
     admin.answers = {"POST /admin/backups": {"message": "it has begun", "map_version": 3, "operation": copying()}}
     refused = run("backup", "b", "--confirm-keep")
     assert refused.exit_code == 2 and "--confirm-keep needs --keep" in refused.stderr
@@ -81,14 +81,14 @@ def test_a_number_without_a_unit_removes_nothing(run: Run, admin: FakeAdmin) -> 
 
 
 @pytest.mark.parametrize("keep", ["0d", "a week", "-1d", ""])
-def test_a_rule_that_cannot_be_read_removes_nothing(run: Run, admin: FakeAdmin, keep: str) -> None:
+def test_unparsable_retention_removes_nothing(run: Run, admin: FakeAdmin, keep: str) -> None:
     refused = run("backup", "b", f"--keep={keep}")
     assert refused.exit_code == 2 and f"--keep {keep!r} is not a duration" in refused.stderr
     assert admin.asked == []
 
 
 @pytest.mark.parametrize(("status", "exit_code"), [("DONE", 0), ("FAILED", 6), ("CANCELLED", 3)])
-def test_a_restore_ends_as_its_operation_does(run: Run, admin: FakeAdmin, status: str, exit_code: int) -> None:
+def test_restore_exit_code_follows_its_operation(run: Run, admin: FakeAdmin, status: str, exit_code: int) -> None:
     admin.answers = {
         "POST /admin/restores": {"message": "it has begun", "map_version": 3, "operation": copying()},
         "GET /admin/ops/4": [copying(), copying(status)],
@@ -100,7 +100,7 @@ def test_a_restore_ends_as_its_operation_does(run: Run, admin: FakeAdmin, status
 
 
 @pytest.mark.parametrize(("status", "exit_code"), [(400, 2), (404, 1), (409, 3), (412, 3), (503, 4), (504, 5)])
-def test_what_is_refused_is_said_in_the_services_words(run: Run, admin: FakeAdmin, status: int, exit_code: int) -> None:
+def test_rejection_shows_the_service_message(run: Run, admin: FakeAdmin, status: int, exit_code: int) -> None:
     refused = (status, {"message": "directory: the reason"})
     admin.answers = {"POST /admin/backups": refused, "POST /admin/restores": refused}
     for verb in ("backup", "restore"):
@@ -131,13 +131,13 @@ def berlin(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         ("2026-10-25 02:30+02:00", "2026-10-25T02:30:00+02:00"),
     ],
 )
-def test_an_archive_is_restored_to_a_time_of_this_terminal(run: Run, admin: FakeAdmin, until: str, sent: str) -> None:
+def test_restore_time_uses_the_local_time_zone(run: Run, admin: FakeAdmin, until: str, sent: str) -> None:
     admin.answers = {"POST /admin/restores": {"message": "it has begun", "map_version": 3, "operation": copying()}}
     assert run("restore", "archive", "--until", until).exit_code == 0
     assert json.loads(admin.asked[0][2])["until"] == sent
 
 
-def test_an_archive_is_restored_to_some_minutes_ago(run: Run, admin: FakeAdmin) -> None:
+def test_restore_accepts_a_relative_time(run: Run, admin: FakeAdmin) -> None:
     admin.answers = {"POST /admin/restores": {"message": "it has begun", "map_version": 3, "operation": copying()}}
     before = datetime.now(UTC)
     assert run("restore", "archive", "--until", "10m ago").exit_code == 0
@@ -159,7 +159,7 @@ def test_an_archive_is_restored_to_some_minutes_ago(run: Run, admin: FakeAdmin) 
         ("2026-03-29 02:30", "does not exist in this time zone"),
     ],
 )
-def test_an_unreadable_time_is_refused_here(run: Run, admin: FakeAdmin, until: str, words: str) -> None:
+def test_unparsable_time_is_rejected_locally(run: Run, admin: FakeAdmin, until: str, words: str) -> None:
     refused = run("restore", "archive", "--until", until)
     assert refused.exit_code == 2 and words in refused.stderr
     assert admin.asked == []
@@ -181,7 +181,7 @@ def checked(state: str, problems: list[str]) -> dict[str, Any]:
         ("AGREE", ["node-2 is DEAD"], 1, "problem: node-2 is DEAD"),
     ],
 )
-def test_a_check_ends_as_it_found_things(
+def test_check_exit_code_follows_its_findings(
     run: Run, admin: FakeAdmin, state: str, problems: list[str], exit_code: int, words: str
 ) -> None:
     admin.answers = {"GET /admin/check": checked(state, problems)}
@@ -193,7 +193,7 @@ def test_a_check_ends_as_it_found_things(
     assert as_json.exit_code == exit_code and json.loads(as_json.stdout)["problems"] == problems
 
 
-def test_a_directory_that_is_no_backup(run: Run, tmp_path: Path) -> None:
+def test_directory_without_a_backup_is_reported(run: Run, tmp_path: Path) -> None:
     ended = run("check", str(tmp_path))
     assert ended.exit_code == 1 and "there is no complete backup" in ended.stderr
 
@@ -224,7 +224,7 @@ def test_an_archive_is_checked(run: Run, tmp_path: Path) -> None:
     assert newest.startswith("orders cannot be restored to its newest state: ")
 
 
-def test_a_restore_that_nobody_wants_is_abandoned_as_a_whole(run: Run, admin: FakeAdmin) -> None:
+def test_abandon_applies_to_the_whole_restore(run: Run, admin: FakeAdmin) -> None:
     done = {"message": "the restore of default is abandoned", "map_version": 3, "operation": None}
     admin.answers = {"POST /admin/restores": done}
     for arguments in (["--table", "orders"], ["--shards", "3"], ["--replicas", "1"], ["--credentials"]):

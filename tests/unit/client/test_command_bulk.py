@@ -1,4 +1,4 @@
-"""`flotta load` and `flotta export` as they are typed."""
+"""`flotta load` and `flotta export`, run from the command line."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def shell(gateway: FakeGateway, tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
 
 
 @pytest.mark.parametrize("name", ["rows.jsonl", "rows.csv"])
-def test_what_was_exported_is_loaded(shell: Shell, gateway: FakeGateway, name: str) -> None:
+def test_exported_rows_can_be_loaded(shell: Shell, gateway: FakeGateway, name: str) -> None:
     assert shell.run("export", name).stdout == "5 rows\n"
     gateway.rows.clear()
     assert json.loads(shell.run("load", name, "--json").stdout) == {"rows": 5, "before": 0, "expired": 0}
@@ -78,7 +78,7 @@ def test_if_absent_brings_back_only_missing_keys(shell: Shell, gateway: FakeGate
     assert json.loads(shell.run("load", "-", "--if-absent", "--json", stdin=exported).stdout)["skipped"] == 5
 
 
-def test_half_an_export_does_not_look_whole(shell: Shell, gateway: FakeGateway) -> None:
+def test_partial_export_does_not_look_complete(shell: Shell, gateway: FakeGateway) -> None:
     (shell.folder / "rows.jsonl").write_text("yesterday's")
     gateway.script = [None, gw.Status(code=gw.Status.INVALID_ARGUMENT, message="no")]
     shell.run("export", "rows.jsonl", code=2)
@@ -90,7 +90,7 @@ def test_half_an_export_does_not_look_whole(shell: Shell, gateway: FakeGateway) 
     assert "line 3 is not a JSON object" in shell.run("load", "-", "--check", stdin=out.encode(), code=2).stderr
 
 
-def test_a_bad_line_says_what_is_loaded(shell: Shell, gateway: FakeGateway) -> None:
+def test_bad_line_error_reports_what_was_loaded(shell: Shell, gateway: FakeGateway) -> None:
     path = shell.folder / "rows.csv"
     path.write_text("key,value\na,1\nb\n")
     output = shell.run("load", "--check", "rows.csv", code=2).stderr
@@ -102,7 +102,7 @@ def test_a_bad_line_says_what_is_loaded(shell: Shell, gateway: FakeGateway) -> N
     assert shell.run("load", "rows.csv").stdout == "2 rows, 1 of them loaded earlier\n"
 
 
-def test_what_is_loaded_is_told_whatever_ends_the_load(
+def test_progress_is_reported_however_the_load_fails(
     shell: Shell, gateway: FakeGateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(plan, "ROWS_MAX", 2)
@@ -138,14 +138,14 @@ def test_a_full_disk_in_the_middle_of_a_load(
     assert gateway.version == version + 1, "a row was written twice"
 
 
-def test_a_key_that_looks_rounded_can_be_meant(shell: Shell, gateway: FakeGateway) -> None:
+def test_as_is_accepts_keys_that_look_rounded(shell: Shell, gateway: FakeGateway) -> None:
     (shell.folder / "rows.csv").write_text("key,value\n3E+10,tea\n4E+10,5E+12\n")
     assert "key is '3E+10'" in shell.run("load", "rows.csv", code=2).stderr
     ended = shell.run("load", "rows.csv", "--as-is")
     assert (ended.stdout, ended.stderr) == ("2 rows\n", "")
 
 
-def test_rows_in_doubt_are_told(shell: Shell) -> None:
+def test_rows_in_doubt_are_reported(shell: Shell) -> None:
     (shell.folder / "rows.csv").write_text("key,value\na,1.5E+12\nb,2.5E+12\nc,3\n")
     text = "flotta: warning: line 2: value is '1.5E+12'; a spreadsheet may have changed it (and 1 more like it)\n"
     for words, rows in ((["--check"], "3 rows, 1 warning\n"), ([], "3 rows\n")):
@@ -195,7 +195,7 @@ def test_a_load_that_fails_before_its_first_row_leaves_nothing(shell: Shell, tex
         (("export", "--start", "b", "--end", "a"), "start comes after end"),
     ],
 )
-def test_wrong_use_is_explained(shell: Shell, words: tuple[str, ...], said: str) -> None:
+def test_usage_errors_are_explained(shell: Shell, words: tuple[str, ...], said: str) -> None:
     assert said in shell.run(*words, stdin=b"key,value\na,1\n", code=2).stderr
 
 

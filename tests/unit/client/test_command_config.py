@@ -26,7 +26,7 @@ def write(path: Path, text: str) -> Path:
     return path
 
 
-def test_the_file_is_used_where_nothing_else_says(environ: dict[str, str], tmp_path: Path) -> None:
+def test_config_file_applies_unless_overridden(environ: dict[str, str], tmp_path: Path) -> None:
     path = write(
         tmp_path / "flotta" / "config.toml",
         """
@@ -50,7 +50,7 @@ def test_the_file_is_used_where_nothing_else_says(environ: dict[str, str], tmp_p
     assert (endpoint.admin, endpoint.admin_key, endpoint.admin_from) == ("http://g:7", "other", "FLOTTA_ADMIN")
 
 
-def test_a_named_file_wins_over_the_users(environ: dict[str, str], tmp_path: Path) -> None:
+def test_explicit_file_overrides_the_user_file(environ: dict[str, str], tmp_path: Path) -> None:
     write(tmp_path / "flotta" / "config.toml", 'gateway = "a:1"\n')
     by_variable = write(tmp_path / "b.toml", 'gateway = "b:2"\nadmin_key = "k"\n')
     by_flag = write(tmp_path / "c.toml", 'gateway = "c:3"\n')
@@ -74,14 +74,14 @@ def test_a_named_file_wins_over_the_users(environ: dict[str, str], tmp_path: Pat
         ("admin = 'http://a/x?y'", "is not a URL"),
     ],
 )
-def test_a_wrong_file_names_the_key(environ: dict[str, str], tmp_path: Path, text: str, words: str) -> None:
+def test_invalid_file_error_names_the_key(environ: dict[str, str], tmp_path: Path, text: str, words: str) -> None:
     path = write(tmp_path / "config.toml", text)
     with pytest.raises(EndpointError, match=words) as caught:
         endpoints.find(Flags(config=path), environ)
     assert "config.toml" in str(caught.value)
 
 
-def test_a_key_file_that_cannot_be_read_stops_only_what_needs_the_key(environ: dict[str, str], tmp_path: Path) -> None:
+def test_unreadable_key_file_fails_only_commands_that_need_it(environ: dict[str, str], tmp_path: Path) -> None:
     path = write(tmp_path / "config.toml", "admin_key_file = 'absent'")
     endpoint = endpoints.find(Flags(config=path), environ)
     with pytest.raises(EndpointError, match="admin_key_file"):
@@ -89,7 +89,7 @@ def test_a_key_file_that_cannot_be_read_stops_only_what_needs_the_key(environ: d
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_files_are_read_as_people_save_them(environ: dict[str, str], tmp_path: Path, encoding: str) -> None:
+def test_common_file_variants_are_parsed(environ: dict[str, str], tmp_path: Path, encoding: str) -> None:
     """By Notepad, and by PowerShell's `>`."""
     path = tmp_path / "config.toml"
     path.write_bytes("gateway = 'a'\r\nadmin = 'http://proxy/flotta/'\r\nadmin_key_file = 'key'\r\n".encode(encoding))
@@ -100,7 +100,7 @@ def test_files_are_read_as_people_save_them(environ: dict[str, str], tmp_path: P
     assert endpoints.find(Flags(config=path), environ).admin_key == "other"
 
 
-def test_the_home_directory_is_known_where_no_shell_was(
+def test_home_directory_is_expanded_without_a_shell(
     environ: dict[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
@@ -114,7 +114,7 @@ def test_the_home_directory_is_known_where_no_shell_was(
         endpoints.find(NO_FLAGS, environ | {"FLOTTA_CONFIG": "~nobody-of-this-name/x"})
 
 
-def test_a_named_file_must_be_there(environ: dict[str, str], tmp_path: Path) -> None:
+def test_explicit_file_must_exist(environ: dict[str, str], tmp_path: Path) -> None:
     with pytest.raises(EndpointError, match="--config"):
         endpoints.find(Flags(config=tmp_path / "absent"), environ)
     with pytest.raises(EndpointError, match="FLOTTA_CONFIG"):
@@ -122,10 +122,10 @@ def test_a_named_file_must_be_there(environ: dict[str, str], tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("name", ["gateway", "coordinators", "admin"])
-def test_a_file_that_lies_about_sends_nothing_to_other_machines(
+def test_stray_endpoints_file_cannot_point_to_other_machines(
     environ: dict[str, str], tmp_path: Path, name: str
 ) -> None:
-    """Whoever made this directory must not get the admin key, nor what is put."""
+    """The directory's creator must get neither the admin key nor the written values."""
     del environ["FLOTTA_DATA"]
     environ["FLOTTA_ADMIN_API_KEY"] = "secret"
     here = {"gateway": "[::1]:7000", "coordinators": "localhost:1,127.0.0.1:2", "admin": "http://127.0.0.1:9"}
@@ -142,14 +142,14 @@ def test_a_file_that_lies_about_sends_nothing_to_other_machines(
         assert endpoints.find(NO_FLAGS, environ | {"FLOTTA_DATA": "flotta-data"}).admin_key == "secret"
 
 
-def test_the_host_counts_and_not_the_name_server_before_it(environ: dict[str, str], tmp_path: Path) -> None:
+def test_locality_check_uses_the_host_not_the_dns_server(environ: dict[str, str], tmp_path: Path) -> None:
     del environ["FLOTTA_DATA"]
     write(tmp_path / "flotta-data" / "endpoints.json", '{"gateway": "dns://127.0.0.1/db.example:7000"}')
     with pytest.raises(EndpointError, match=r"db\.example.*is not on this machine"):
         endpoints.find(NO_FLAGS, environ)
 
 
-def test_the_key_of_a_local_cluster_is_found_but_never_sent_elsewhere(environ: dict[str, str], tmp_path: Path) -> None:
+def test_local_cluster_key_is_found_but_never_sent_elsewhere(environ: dict[str, str], tmp_path: Path) -> None:
     write(tmp_path / "data" / "admin-api-key", "made\n")
     unnamed = {name: value for name, value in environ.items() if name != "FLOTTA_DATA"}
     assert endpoints.find(NO_FLAGS, unnamed).admin_key == "made"

@@ -1,4 +1,4 @@
-"""`flotta recover coordinators` changes nothing unless it is told to, and asks before."""
+"""`flotta recover coordinators` is a dry run by default, and asks before it changes anything."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def bodies(admin: FakeAdmin) -> list[dict[str, Any]]:
     return [json.loads(body) for method, _, body in admin.asked if method == "POST"]
 
 
-def test_it_only_looks_unless_it_is_meant(recover: Run, admin: FakeAdmin) -> None:
+def test_recovery_is_a_dry_run_by_default(recover: Run, admin: FakeAdmin) -> None:
     admin.answers = {ROUTE: answer()}
     for arguments in (GONE, (*GONE, "--unsafe", "--dry-run")):
         ended = recover(*arguments)
@@ -63,7 +63,7 @@ def test_it_only_looks_unless_it_is_meant(recover: Run, admin: FakeAdmin) -> Non
     assert bodies(admin) == [{"gone": ["c2", "c3"], "dry_run": True}] * 2
 
 
-def test_a_refusal_is_said_and_shown_with_what_is_there(recover: Run, admin: FakeAdmin) -> None:
+def test_refusal_is_shown_with_coordinator_states(recover: Run, admin: FakeAdmin) -> None:
     admin.answers = {ROUTE: answer("c3 does not answer")}
     ended = recover("--gone", "c2", "--unsafe", "--yes")
     assert ended.exit_code == 3 and "refused: c3 does not answer" in ended.stdout and "120" in ended.stdout
@@ -71,7 +71,7 @@ def test_a_refusal_is_said_and_shown_with_what_is_there(recover: Run, admin: Fak
 
 
 @pytest.mark.parametrize(("typed", "exit_code"), [("c1\n", 0), ("yes\n", 3), ("c2\n", 3)])
-def test_the_name_of_who_goes_on_is_to_be_typed(recover: Run, admin: FakeAdmin, typed: str, exit_code: int) -> None:
+def test_survivor_name_must_be_typed_to_confirm(recover: Run, admin: FakeAdmin, typed: str, exit_code: int) -> None:
     admin.answers = {ROUTE: [answer(), answer(map_version=5_000_000_000)]}
     ended = recover(*GONE, "--unsafe", stdin=typed)
     assert ended.exit_code == exit_code
@@ -85,7 +85,7 @@ def replacement(refused: str = "") -> dict[str, Any]:
     return shown | {"message": "" if refused else "c3 is given up", "node_id": "c3", "leader_id": "c1"}
 
 
-def test_a_replacement_only_looks_without_yes(recover: Run, admin: FakeAdmin) -> None:
+def test_replacement_is_a_dry_run_without_yes(recover: Run, admin: FakeAdmin) -> None:
     admin.answers = {REPLACE: replacement()}
     for arguments in (("--replace", "c3"), ("--replace", "c3", "--yes", "--dry-run")):
         ended = recover(*arguments)
@@ -94,7 +94,7 @@ def test_a_replacement_only_looks_without_yes(recover: Run, admin: FakeAdmin) ->
     assert bodies(admin) == [{"node_id": "c3", "dry_run": True}] * 2
 
 
-def test_a_replacement_is_ordered_with_yes_and_never_when_it_is_refused(recover: Run, admin: FakeAdmin) -> None:
+def test_replacement_is_requested_with_yes_unless_refused(recover: Run, admin: FakeAdmin) -> None:
     admin.answers = {REPLACE: replacement()}
     ended = recover("--replace", "c3", "--yes")
     assert ended.exit_code == 0 and "done: c3 is given up" in ended.stdout
@@ -106,7 +106,7 @@ def test_a_replacement_is_ordered_with_yes_and_never_when_it_is_refused(recover:
     assert [body["dry_run"] for body in bodies(admin)[2:]] == [True, True]
 
 
-def test_flags_that_do_not_belong_together(recover: Run, admin: FakeAdmin) -> None:
+def test_conflicting_flags_are_rejected(recover: Run, admin: FakeAdmin) -> None:
     assert recover("shard-0").exit_code == 2 and recover("--node", "node-1").exit_code == 2
     assert CliRunner().invoke(command_line(), ["recover", "--unsafe", "shard-0", "--gone", "c2"]).exit_code == 2
     for flag in (("--unsafe",), ("--gone", "c2")):
@@ -115,6 +115,6 @@ def test_flags_that_do_not_belong_together(recover: Run, admin: FakeAdmin) -> No
     assert not admin.asked
 
 
-def test_json_is_the_last_answer(recover: Run, admin: FakeAdmin) -> None:
+def test_json_prints_the_last_response(recover: Run, admin: FakeAdmin) -> None:
     admin.answers = {ROUTE: [answer(), answer(map_version=12)]}
     assert json.loads(recover(*GONE, "--unsafe", "--yes", "--json").stdout)["map_version"] == 12

@@ -35,7 +35,7 @@ from flotta_runtime.security.method_access import RULES, Access
 from flotta_runtime.tls.tls_files import TlsFiles
 from typer.testing import CliRunner
 
-NOBODY = "127.0.0.1:1"
+UNREACHABLE = "127.0.0.1:1"
 Run = Callable[..., Awaitable[Any]]
 
 
@@ -74,7 +74,7 @@ async def test_put_get_del(on_gateway: Run, gateway: FakeGateway) -> None:
     assert [type(request) for request in gateway.seen[:2]] == [gw.PutRequest, gw.GetRequest]
 
 
-async def test_any_bytes_go_in_and_come_out(on_gateway: Run, gateway: FakeGateway, tmp_path: Path) -> None:
+async def test_arbitrary_bytes_round_trip(on_gateway: Run, gateway: FakeGateway, tmp_path: Path) -> None:
     value = bytes(range(256))
     assert (await on_gateway("put", "piped", stdin=value)).exit_code == 0
     path = tmp_path / "value"
@@ -91,7 +91,7 @@ async def test_any_bytes_go_in_and_come_out(on_gateway: Run, gateway: FakeGatewa
     assert (await on_gateway("get", "empty", "--raw")).stdout_bytes == b""
 
 
-async def test_json_is_for_programs(on_gateway: Run) -> None:
+async def test_json_output_is_machine_readable(on_gateway: Run) -> None:
     put = json.loads((await on_gateway("put", "k", "v", "--json", "--ttl", "90s")).stdout)
     assert put == {"key": "k", "key_base64": "aw==", "version": 1}
     assert json.loads((await on_gateway("get", "k", "--json")).stdout) == {
@@ -121,7 +121,7 @@ async def test_flags_become_options(on_gateway: Run, gateway: FakeGateway) -> No
     assert delete.options.if_version_equals == 3
 
 
-async def test_version_0_is_that_of_a_key_that_is_not_there(on_gateway: Run, gateway: FakeGateway) -> None:
+async def test_version_0_means_the_key_is_absent(on_gateway: Run, gateway: FakeGateway) -> None:
     assert (await on_gateway("put", "k", "1", "--if-version", "0")).exit_code == 0
     for words in (("put", "k", "2"), ("del", "k")):
         refused = await on_gateway(*words, "--if-version", "0")
@@ -150,14 +150,14 @@ async def test_exit_codes(on_gateway: Run, gateway: FakeGateway, code: int, exit
     assert ended.stdout == ""
 
 
-async def test_a_get_without_an_answer_speaks_of_no_write(on_gateway: Run, gateway: FakeGateway) -> None:
+async def test_get_timeout_does_not_mention_a_write(on_gateway: Run, gateway: FakeGateway) -> None:
     gateway.script = [gw.Status(code=gw.Status.TIMEOUT, message="the reason")]
     ended = await on_gateway("get", "k")
     assert ended.exit_code == 5
     assert ended.stderr.splitlines() == ["flotta: the reason", "        the value was not read; try again"]
 
 
-async def test_a_value_that_is_too_long_is_refused_wherever_it_comes_from(
+async def test_oversized_value_is_rejected_from_any_source(
     on_gateway: Run, gateway: FakeGateway, tmp_path: Path
 ) -> None:
     value, path = b"v" * 16_777_217, tmp_path / "value"
@@ -183,7 +183,7 @@ async def test_a_value_that_is_too_long_is_refused_wherever_it_comes_from(
         (("get", "k", "--timeout", "x"), "--timeout 'x' is not a duration"),
     ],
 )
-async def test_wrong_use_is_explained(
+async def test_usage_errors_are_explained(
     on_gateway: Run, gateway: FakeGateway, arguments: tuple[str, ...], words: str
 ) -> None:
     ended = await on_gateway(*arguments)
@@ -192,10 +192,10 @@ async def test_wrong_use_is_explained(
     assert not gateway.seen
 
 
-async def test_nobody_there_says_where_it_looked(flotta_cli: Run) -> None:
-    ended = await flotta_cli("get", "k", "--timeout", "200ms", FLOTTA_GATEWAY=NOBODY)
+async def test_unreachable_gateway_error_names_the_address(flotta_cli: Run) -> None:
+    ended = await flotta_cli("get", "k", "--timeout", "200ms", FLOTTA_GATEWAY=UNREACHABLE)
     assert ended.exit_code == 4
-    assert NOBODY in ended.stderr
+    assert UNREACHABLE in ended.stderr
     assert "from FLOTTA_GATEWAY" in ended.stderr
     assert "flotta dev" in ended.stderr
 
@@ -215,7 +215,7 @@ async def test_status_of_a_cluster(flotta_cli: Run) -> None:
             "state": "leader",
             "node_id": "coordinator-1",
             "term": 7,
-            "release": "unknown",  # it tells none
+            "release": "unknown",  # it reports none
             "why": "",
         }
         assert [node["shards_led"] for node in overview["nodes"]] == [1, 1, 1]
@@ -249,7 +249,7 @@ async def shards_of_other_tables_count(cluster: FakeCluster, flotta_cli: Run, wh
     del cluster.state.shards["t10012-0"], cluster.state.tables[:]
 
 
-async def test_status_tells_what_nodes_say_is_wrong_with_them_letter_by_letter(flotta_cli: Run) -> None:
+async def test_status_prints_node_problems_verbatim(flotta_cli: Run) -> None:
     cluster = await FakeCluster().start(nodes=2, shards=2)
     gateway = build_server([], listen="127.0.0.1:0", token="t")  # it has a health service
     where = {"FLOTTA_COORDINATORS": cluster.coordinator.address}
@@ -279,7 +279,7 @@ async def test_status_tells_what_nodes_say_is_wrong_with_them_letter_by_letter(f
         await gateway.stop(0)
 
 
-async def test_status_is_one_screen_of_what_is_wrong_and_what_to_do(flotta_cli: Run) -> None:
+async def test_status_fits_problems_and_advice_on_one_screen(flotta_cli: Run) -> None:
     cluster = await FakeCluster().start(nodes=3, shards=100)
     gateway = build_server([], listen="127.0.0.1:0", token="t")
     where = {"FLOTTA_COORDINATORS": cluster.coordinator.address}
@@ -306,7 +306,7 @@ async def test_status_is_one_screen_of_what_is_wrong_and_what_to_do(flotta_cli: 
         await gateway.stop(0)
 
 
-async def test_a_split_under_way_is_no_problem(flotta_cli: Run) -> None:
+async def test_running_split_is_not_a_problem(flotta_cli: Run) -> None:
     cluster = await FakeCluster().start(nodes=1, shards=2)
     gateway = build_server([], listen="127.0.0.1:0", token="t")
     where = {"FLOTTA_COORDINATORS": cluster.coordinator.address}
@@ -334,7 +334,7 @@ async def ready_gateway() -> AsyncIterator[GrpcServer]:
     await server.stop(0)
 
 
-async def test_status_goes_by_readiness(flotta_cli: Run, ready_gateway: GrpcServer) -> None:
+async def test_status_reflects_readiness(flotta_cli: Run, ready_gateway: GrpcServer) -> None:
     cluster = await FakeCluster().start(nodes=1, shards=1)
     address = f"127.0.0.1:{ready_gateway.port}"
     where = {"FLOTTA_COORDINATORS": cluster.coordinator.address, "FLOTTA_GATEWAY": address}
@@ -349,10 +349,13 @@ async def test_status_goes_by_readiness(flotta_cli: Run, ready_gateway: GrpcServ
         await cluster.stop()
 
 
-async def test_coordinators_without_a_quorum_are_no_empty_cluster(flotta_cli: Run, ready_gateway: GrpcServer) -> None:
+async def test_lost_quorum_is_not_reported_as_an_empty_cluster(flotta_cli: Run, ready_gateway: GrpcServer) -> None:
     cluster = await FakeCluster().start(nodes=1, shards=1)
     here = cluster.coordinator
-    where = {"FLOTTA_GATEWAY": f"127.0.0.1:{ready_gateway.port}", "FLOTTA_COORDINATORS": f"{here.address},{NOBODY}"}
+    where = {
+        "FLOTTA_GATEWAY": f"127.0.0.1:{ready_gateway.port}",
+        "FLOTTA_COORDINATORS": f"{here.address},{UNREACHABLE}",
+    }
     where["FLOTTA_COORDINATORS"] += ",127.0.0.1:2"
     try:
         here.leads = False
@@ -370,16 +373,14 @@ async def test_coordinators_without_a_quorum_are_no_empty_cluster(flotta_cli: Ru
         await cluster.stop()
 
 
-async def test_another_service_named_as_a_coordinator_is_no_lost_quorum(
-    flotta_cli: Run, ready_gateway: GrpcServer
-) -> None:
+async def test_wrong_service_is_not_reported_as_lost_quorum(flotta_cli: Run, ready_gateway: GrpcServer) -> None:
     address = f"127.0.0.1:{ready_gateway.port}"
     ended = await flotta_cli("status", FLOTTA_GATEWAY=address, FLOTTA_COORDINATORS=address)
     (output,) = [line for line in ended.stdout.splitlines() if line.startswith("!")]
     assert ended.exit_code == 1 and output.startswith(f"! the service at {address} is not a coordinator: correct")
 
 
-async def test_a_coordinator_that_the_others_do_not_reach_shows(flotta_cli: Run, ready_gateway: GrpcServer) -> None:
+async def test_status_shows_a_coordinator_that_peers_cannot_reach(flotta_cli: Run, ready_gateway: GrpcServer) -> None:
     cluster = await FakeCluster().start(nodes=1, shards=1)
     alone = FakeCoordinator(cluster.state)
     alone.leads = False
@@ -398,10 +399,8 @@ async def test_a_coordinator_that_the_others_do_not_reach_shows(flotta_cli: Run,
         await server.stop(0)
 
 
-async def test_status_shows_the_notes_of_coordinators_that_tell_them(
-    flotta_cli: Run, ready_gateway: GrpcServer
-) -> None:
-    """Every other test here has a coordinator of an earlier release, which tells none."""
+async def test_status_shows_coordinator_notes(flotta_cli: Run, ready_gateway: GrpcServer) -> None:
+    """Every other test here has a coordinator of an earlier release, which reports no notes."""
     cluster = await FakeCluster().start(nodes=1, shards=1)
     where = {"FLOTTA_COORDINATORS": cluster.coordinator.address}
     where["FLOTTA_GATEWAY"] = f"127.0.0.1:{ready_gateway.port}"
@@ -423,7 +422,7 @@ async def test_status_shows_the_notes_of_coordinators_that_tell_them(
         await cluster.stop()
 
 
-def test_status_says_what_strangers_can_do(tmp_path: Path) -> None:
+def test_status_shows_what_unauthenticated_clients_can_do(tmp_path: Path) -> None:
     here, elsewhere = Peer("127.0.0.1:7000", "serving"), Peer("[2001:db8::7]:7000", "serving")
     assert open_to_all([here, replace(elsewhere, state="unreachable")], None) == []
     (said,) = open_to_all([here, elsewhere], TlsFiles(ca_file=tmp_path / "ca"))
@@ -434,7 +433,7 @@ def test_status_says_what_strangers_can_do(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("transport", ["native", "grpcio"])
-async def test_status_shows_what_a_gateway_remarks(flotta_cli: Run, transport: Transport) -> None:
+async def test_status_shows_gateway_notes(flotta_cli: Run, transport: Transport) -> None:
     """Asked over loopback, it may still listen to everybody."""
     cluster = await FakeCluster().start(nodes=2, shards=2)
     gateway = build_server([], listen="127.0.0.1:0", token="t", transport=transport)
@@ -449,7 +448,7 @@ async def test_status_shows_what_a_gateway_remarks(flotta_cli: Run, transport: T
         await gateway.stop(0)
 
 
-async def test_status_tells_that_a_token_was_not_checked(flotta_cli: Run) -> None:
+async def test_status_reports_an_unchecked_token(flotta_cli: Run) -> None:
     cluster = await FakeCluster().start(nodes=1, shards=1)
     gateway = build_server([], listen="127.0.0.1:0", token="t")
     address = f"127.0.0.1:{await gateway.start()}"
@@ -466,10 +465,10 @@ async def test_status_tells_that_a_token_was_not_checked(flotta_cli: Run) -> Non
         await gateway.stop(0)
 
 
-async def test_status_without_anybody(flotta_cli: Run) -> None:
-    ended = await flotta_cli("status", "--timeout", "300ms", "--gateway", NOBODY, "--coordinators", NOBODY)
+async def test_status_reports_an_unreachable_cluster(flotta_cli: Run) -> None:
+    ended = await flotta_cli("status", "--timeout", "300ms", "--gateway", UNREACHABLE, "--coordinators", UNREACHABLE)
     assert ended.exit_code == 4
-    assert f"no response from gateway {NOBODY} (from --gateway)" in ended.stderr
+    assert f"no response from gateway {UNREACHABLE} (from --gateway)" in ended.stderr
 
 
 def test_addresses_come_from_flag_environment_file_or_default(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -490,7 +489,7 @@ def test_addresses_come_from_flag_environment_file_or_default(tmp_path: Path, mo
         endpoints.find(Flags(), environ)
 
 
-def test_help_lists_the_commands_and_dev_is_found_by_entry_point() -> None:
+def test_help_lists_commands_including_the_dev_entry_point() -> None:
     shown = CliRunner(env={"TERM": "dumb"}).invoke(command_line(), ["--help"])
     assert shown.exit_code == 0
     verbs = ["put", "get", "del", "status", "cluster", "nodes", "shards", "watch-map", "why", "move", "transfer"]
@@ -503,12 +502,12 @@ def test_help_lists_the_commands_and_dev_is_found_by_entry_point() -> None:
 @pytest.mark.parametrize(
     ("words", "said"),
     [
-        (["--gateway", NOBODY, "get", "a"], "write flotta COMMAND --gateway ADDRESS"),
-        ([f"--admin=http://{NOBODY}", "ops"], "write flotta COMMAND --admin ADDRESS"),
+        (["--gateway", UNREACHABLE, "get", "a"], "write flotta COMMAND --gateway ADDRESS"),
+        ([f"--admin=http://{UNREACHABLE}", "ops"], "write flotta COMMAND --admin ADDRESS"),
         (["scan", "user:"], "--prefix TEXT"),
     ],
 )
-def test_a_word_in_the_wrong_place_is_told_where_it_goes(
+def test_misplaced_argument_error_shows_the_correct_position(
     words: list[str], said: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with pytest.raises(SystemExit) as ended:

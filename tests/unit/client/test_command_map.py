@@ -16,7 +16,7 @@ from flotta_cluster.shard_map import ShardMap
 from flotta_proto.kvdb import coordinator_pb2 as cp
 from typer.testing import CliRunner
 
-NOBODY = "127.0.0.1:1"
+UNREACHABLE = "127.0.0.1:1"
 Run = Callable[..., Awaitable[Any]]
 
 
@@ -43,7 +43,7 @@ def flotta_cli(environ: dict[str, str]) -> Run:
     return run
 
 
-async def test_cluster_in_numbers(flotta_cli: Run, cluster: FakeCluster) -> None:
+async def test_cluster_prints_counts(flotta_cli: Run, cluster: FakeCluster) -> None:
     facts = json.loads((await flotta_cli("cluster", "--json")).stdout)
     assert facts == {
         "cluster_id": "fake",
@@ -81,10 +81,10 @@ async def test_nodes_and_shards_as_tables_and_json(flotta_cli: Run) -> None:
 
 
 @pytest.mark.parametrize("command", ["cluster", "nodes", "shards", "watch-map"])
-async def test_nobody_there_says_what_to_do(flotta_cli: Run, command: str) -> None:
-    ended = await flotta_cli(command, "--coordinators", NOBODY)
+async def test_unreachable_coordinator_error_gives_advice(flotta_cli: Run, command: str) -> None:
+    ended = await flotta_cli(command, "--coordinators", UNREACHABLE)
     assert ended.exit_code == 4
-    assert NOBODY in ended.stderr
+    assert UNREACHABLE in ended.stderr
     assert "from --coordinators" in ended.stderr
     assert "flotta dev" in ended.stderr
 
@@ -108,7 +108,7 @@ async def test_coordinators_of_two_clusters_are_refused(flotta_cli: Run, both: t
 
 
 async def test_status_shows_one_of_two_clusters_and_says_so(flotta_cli: Run, both: tuple[str, str]) -> None:
-    ended = await flotta_cli("status", "--gateway", NOBODY, "--coordinators", both[0], "--json")
+    ended = await flotta_cli("status", "--gateway", UNREACHABLE, "--coordinators", both[0], "--json")
     document = json.loads(ended.stdout)
     assert ended.exit_code == 1
     assert document["problems"][0] == both[1]
@@ -138,7 +138,7 @@ async def test_changes_are_shown_as_they_happen(flotta_cli: Run, cluster: FakeCl
             assert lines[2] == f"map {first + 1}: shard shard-0: epoch 1 → 2"
 
 
-def test_every_kind_of_change_has_its_sentence() -> None:
+def test_every_kind_of_change_is_described() -> None:
     node = cp.NodeRecord(node_id="n", address="h:1", status=cp.ALIVE)
     moved = cp.NodeRecord(node_id="n", address="h:2", zone="z", status=cp.DEAD)
     shard = cp.ShardRecord(shard_id="s", epoch=1, replicas=["n"], leader="n", config_state=cp.STABLE)

@@ -71,7 +71,7 @@ def flotta_mirror(admin: FakeAdmin, tmp_path: Path, monkeypatch: pytest.MonkeyPa
     return run
 
 
-def orders_of(admin: FakeAdmin) -> list[Any]:
+def requests_of(admin: FakeAdmin) -> list[Any]:
     return [json.loads(body) for method, _, body in admin.asked if method == "POST"]
 
 
@@ -103,35 +103,35 @@ def test_without_a_command_the_mirrors_are_listed(flotta_mirror: Run, admin: Fak
     assert "promote" in flotta_mirror("--help").stdout
 
 
-def test_without_mirrors_the_list_says_where_they_come_from(flotta_mirror: Run, admin: FakeAdmin) -> None:
+def test_empty_list_explains_how_to_create_mirrors(flotta_mirror: Run, admin: FakeAdmin) -> None:
     admin.answers = {LIST: [[]]}
     assert "mirror_source" in flotta_mirror().stdout
     assert json.loads(flotta_mirror("--json").stdout) == []
     assert flotta_mirror("promote --all").stdout == "there are no mirrors\n"
-    assert orders_of(admin) == []
+    assert requests_of(admin) == []
 
 
-def test_a_promotion_is_waited_for(flotta_mirror: Run, admin: FakeAdmin) -> None:
-    """The table has its name at the source as well, so the list goes on to name it."""
+def test_promote_waits_for_completion(flotta_mirror: Run, admin: FakeAdmin) -> None:
+    """The table has its name at the source as well, so the list still shows it."""
     left = mirror(table_id=None, problem="there is an ordinary table")
     lists = [[mirror()], [mirror(promotion="0 of 1")], (503, {"message": "busy"}), [mirror(promotion="1 of 1")], [left]]
     admin.answers = {LIST: list(lists), PROMOTE: DONE}
     assert flotta_mirror("promote orders").stdout == "orders now accepts writes\n"
-    assert orders_of(admin) == [{"name": "orders", "unsafe": False}]
+    assert requests_of(admin) == [{"name": "orders", "unsafe": False}]
     admin.answers[LIST] = list(lists)
-    (told,) = json.loads(flotta_mirror("promote orders --json").stdout)
-    assert told == {"name": "orders", "message": "orders now accepts writes", "lag_changes": 0, "lag_ms": 0}
+    (output,) = json.loads(flotta_mirror("promote orders --json").stdout)
+    assert output == {"name": "orders", "message": "orders now accepts writes", "lag_changes": 0, "lag_ms": 0}
 
 
 def test_a_promotion_that_waits_for_its_source_says_so_once(flotta_mirror: Run, admin: FakeAdmin) -> None:
     stuck = [mirror(problem="the link is cut")]
     admin.answers = {LIST: [[mirror()], stuck, stuck, stuck, []], PROMOTE: DONE}
-    told = flotta_mirror("promote orders").stderr
+    output = flotta_mirror("promote orders").stderr
     what_to_do = (
         "fix that; if the source is permanently lost, rerun the command with --unsafe; "
         "to leave the table where it is, rerun it with --cancel"
     )
-    assert told == f"mirror orders is stalled: the link is cut; {what_to_do}\n"
+    assert output == f"mirror orders is stalled: the link is cut; {what_to_do}\n"
 
 
 def test_a_promoted_table_that_is_read_only_takes_no_writes(flotta_mirror: Run, admin: FakeAdmin) -> None:
@@ -145,21 +145,23 @@ def test_a_promotion_whose_source_is_gone_is_not_waited_for(flotta_mirror: Run, 
     """The source was dropped just when the promotion began. Others are waited for."""
     gone, users = mirror(problem="the source has dropped this table", only_unsafe=True), mirror("users")
     admin.answers = {LIST: [[mirror(), users], [gone, users], [gone]], PROMOTE: DONE}
-    told = flotta_mirror("promote orders users", code=3).stdout
+    output = flotta_mirror("promote orders users", code=3).stdout
     advice = (
         "it rejects writes until you rerun the command, with --unsafe to keep its current rows, or with --cancel "
         "to follow the source again"
     )
-    assert told == (f"orders was not promoted: the source has dropped this table; {advice}\nusers now accepts writes\n")
+    assert output == (
+        f"orders was not promoted: the source has dropped this table; {advice}\nusers now accepts writes\n"
+    )
     admin.answers[LIST] = [[gone], [gone], []]
     assert flotta_mirror("promote orders --unsafe --yes").stdout.startswith("orders now accepts writes")
 
 
-def test_an_unsafe_promotion_tells_only_of_new_problems(flotta_mirror: Run, admin: FakeAdmin) -> None:
+def test_unsafe_promotion_reports_only_new_problems(flotta_mirror: Run, admin: FakeAdmin) -> None:
     lost, other = [mirror(problem="the source is lost")], [mirror(problem="a shard has no leader")]
     admin.answers = {LIST: [lost, lost, other, other, []], PROMOTE: DONE}
-    told = flotta_mirror("promote orders --unsafe --yes").stderr
-    assert told == "mirror orders is stalled: a shard has no leader\n"
+    output = flotta_mirror("promote orders --unsafe --yes").stderr
+    assert output == "mirror orders is stalled: a shard has no leader\n"
 
 
 def test_an_unsafe_promotion_asks_first_and_says_what_is_lost(flotta_mirror: Run, admin: FakeAdmin) -> None:
@@ -168,16 +170,16 @@ def test_an_unsafe_promotion_asks_first_and_says_what_is_lost(flotta_mirror: Run
     admin.answers = {LIST: [[late]], PROMOTE: DONE}
     refused = flotta_mirror("promote orders --unsafe", code=3, stdin="yes\n")
     assert f"orders: {behind}\n" in refused.stderr and "nothing was done" in refused.stderr
-    assert orders_of(admin) == []
+    assert requests_of(admin) == []
     flotta_mirror("promote orders --unsafe", code=1, stdin="")
-    assert orders_of(admin) == []
+    assert requests_of(admin) == []
     admin.answers[LIST] = [[late], [late], []]
-    told = flotta_mirror("promote orders --unsafe", stdin="orders\n").stdout
-    assert told.endswith(f"orders now accepts writes; {behind}\n")
+    output = flotta_mirror("promote orders --unsafe", stdin="orders\n").stdout
+    assert output.endswith(f"orders now accepts writes; {behind}\n")
     admin.answers[LIST] = [[late], [late], []]
-    (told,) = json.loads(flotta_mirror("promote orders --unsafe --yes --json").stdout)
-    assert (told["lag_changes"], told["lag_ms"]) == (12, 61_000)
-    assert orders_of(admin) == [{"name": "orders", "unsafe": True}] * 2
+    (output,) = json.loads(flotta_mirror("promote orders --unsafe --yes --json").stdout)
+    assert (output["lag_changes"], output["lag_ms"]) == (12, 61_000)
+    assert requests_of(admin) == [{"name": "orders", "unsafe": True}] * 2
 
 
 @pytest.mark.parametrize(
@@ -188,7 +190,7 @@ def test_an_unsafe_promotion_asks_first_and_says_what_is_lost(flotta_mirror: Run
         ({"lag_changes": 1, "lag_ms": 0}, "it is 1 change and 0.0 s behind its source"),
     ],
 )
-def test_how_far_a_mirror_was_behind(flotta_mirror: Run, admin: FakeAdmin, changes: Any, words: str) -> None:
+def test_mirror_lag_is_described(flotta_mirror: Run, admin: FakeAdmin, changes: Any, words: str) -> None:
     admin.answers = {LIST: [[mirror(**changes)], []], PROMOTE: DONE}
     assert flotta_mirror("promote orders --unsafe --yes").stdout == f"orders now accepts writes; {words}\n"
 
@@ -197,7 +199,7 @@ def test_all_mirrors_are_promoted_at_once(flotta_mirror: Run, admin: FakeAdmin) 
     both = [mirror(), mirror("users"), mirror("own", table_id=None, problem="there is a table")]
     admin.answers = {LIST: [both, both, [both[1]], []], PROMOTE: DONE}
     assert flotta_mirror("promote --all").stdout == "orders now accepts writes\nusers now accepts writes\n"
-    assert [one["name"] for one in orders_of(admin)] == ["orders", "users"]
+    assert [one["name"] for one in requests_of(admin)] == ["orders", "users"]
     admin.answers[LIST] = [both, []]
     assert "Type `2 mirrors` to continue" in flotta_mirror("promote --all --unsafe", code=3, stdin="\norders\n").stderr
 
@@ -206,7 +208,7 @@ def test_a_repeated_promotion_changes_nothing(flotta_mirror: Run, admin: FakeAdm
     admin.answers = {LIST: [[]], PROMOTE: DONE | {"message": "orders is already an ordinary table"}}
     for line in ("promote orders", "promote orders orders --unsafe"):
         assert flotta_mirror(line).stdout == "orders is already an ordinary table\n"
-    assert len(orders_of(admin)) == 2
+    assert len(requests_of(admin)) == 2
 
 
 @pytest.mark.parametrize(("status", "code"), [(412, 3), (404, 1)])
@@ -214,11 +216,11 @@ def test_a_refused_promotion_does_not_stop_the_others(
     flotta_mirror: Run, admin: FakeAdmin, status: int, code: int
 ) -> None:
     admin.answers = {LIST: [[mirror()], []], PROMOTE: [(status, {"message": "name: not this one"}), DONE]}
-    told = flotta_mirror("promote users orders", code=code).stdout
-    assert told == "users was not promoted: name: not this one\norders now accepts writes\n"
+    output = flotta_mirror("promote users orders", code=code).stdout
+    assert output == "users was not promoted: name: not this one\norders now accepts writes\n"
     admin.answers[PROMOTE] = (status, {"message": "name: not this one"})
-    told = json.loads(flotta_mirror("promote users --json", code=code).stdout)
-    assert told == [{"name": "users", "refused": "name: not this one"}]
+    output = json.loads(flotta_mirror("promote users --json", code=code).stdout)
+    assert output == [{"name": "users", "refused": "name: not this one"}]
 
 
 def test_a_promotion_is_cancelled(flotta_mirror: Run, admin: FakeAdmin) -> None:
@@ -226,50 +228,48 @@ def test_a_promotion_is_cancelled(flotta_mirror: Run, admin: FakeAdmin) -> None:
         LIST: [[mirror(), mirror("users")]],
         CANCEL: [DONE | {"message": "orders follows its source"}, (412, {"message": "name: it is too late"})],
     }
-    told = flotta_mirror("promote --all --cancel", code=3).stdout
-    assert told == "orders follows its source\nthe promotion of users was not cancelled: name: it is too late\n"
-    assert orders_of(admin) == [{"name": "orders"}, {"name": "users"}]
+    output = flotta_mirror("promote --all --cancel", code=3).stdout
+    assert output == "orders follows its source\nthe promotion of users was not cancelled: name: it is too late\n"
+    assert requests_of(admin) == [{"name": "orders"}, {"name": "users"}]
 
 
 @pytest.mark.parametrize(
     "line", ["promote", "promote orders --unsafe --cancel", "promote orders --all", "copy", "copy a b", "nothing"]
 )
-def test_wrong_use_changes_nothing(flotta_mirror: Run, admin: FakeAdmin, line: str) -> None:
+def test_usage_errors_change_nothing(flotta_mirror: Run, admin: FakeAdmin, line: str) -> None:
     flotta_mirror(line, code=2)
     assert admin.asked == []
 
 
-def test_an_interrupted_promotion_goes_on(
-    flotta_mirror: Run, admin: FakeAdmin, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_interrupted_promotion_continues(flotta_mirror: Run, admin: FakeAdmin, monkeypatch: pytest.MonkeyPatch) -> None:
     clock = SimpleNamespace(monotonic=time.monotonic, sleep=mock.Mock(side_effect=KeyboardInterrupt))
     monkeypatch.setattr(cli_orders, "time", clock)
     admin.answers = {LIST: [[mirror()]], PROMOTE: DONE}
     assert "the promotion continues" in flotta_mirror("promote orders", code=5).stderr
 
 
-def test_a_new_copy(flotta_mirror: Run, admin: FakeAdmin) -> None:
+def test_copy_restarts_the_mirror(flotta_mirror: Run, admin: FakeAdmin) -> None:
     admin.answers = {LIST: [[mirror()]], COPY: DONE | {"message": "all rows of orders will be copied again"}}
-    told = "all rows of orders will be copied again; `flotta mirror` shows the progress\n"
-    assert flotta_mirror("copy orders").stdout == told
+    expected = "all rows of orders will be copied again; `flotta mirror` shows the progress\n"
+    assert flotta_mirror("copy orders").stdout == expected
     assert json.loads(flotta_mirror("copy orders --json").stdout)["map_version"] == 9
-    assert orders_of(admin) == [{"name": "orders"}] * 2
+    assert requests_of(admin) == [{"name": "orders"}] * 2
     admin.answers[COPY] = (404, {"message": "name: there is no table 'users'"})
     assert "`flotta mirror` lists the mirrors" in flotta_mirror("copy users", code=1).stderr
 
 
-def test_a_copy_over_rows_that_the_source_may_have_lost_is_asked_about(
+def test_copy_that_may_lose_rows_needs_confirmation(
     flotta_mirror: Run, admin: FakeAdmin, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     admin.answers = {LIST: [[mirror(problem="the source has gone back")]], COPY: DONE}
     assert "add --yes" in flotta_mirror("copy orders", code=2, stdin="y\n").stderr
     monkeypatch.setattr("flotta.command_line.commands.mirrors.is_terminal", lambda: True)
-    told = flotta_mirror("copy orders", code=1, stdin="n\n").stderr
-    assert told.startswith("mirror orders is stalled: the source has gone back\nRows that exist only in this cluster")
-    assert orders_of(admin) == []
+    output = flotta_mirror("copy orders", code=1, stdin="n\n").stderr
+    assert output.startswith("mirror orders is stalled: the source has gone back\nRows that exist only in this cluster")
+    assert requests_of(admin) == []
     flotta_mirror("copy orders", stdin="y\n")
     flotta_mirror("copy orders --yes")
-    assert len(orders_of(admin)) == 2
+    assert len(requests_of(admin)) == 2
 
 
 @pytest.fixture
@@ -296,7 +296,7 @@ async def cluster(admin: FakeAdmin) -> AsyncIterator[FakeCluster]:
         ((404, {"message": "an earlier release"}), "1 mirror", ""),
     ],
 )
-async def test_status_says_whether_mirrors_are_fine(
+async def test_status_reports_mirror_health(
     admin: FakeAdmin, cluster: FakeCluster, tmp_path: Path, answer: Any, line: str, problem: str
 ) -> None:
     """Without the admin service, it says that there are mirrors."""
@@ -333,8 +333,8 @@ def test_a_rejoin_asks_first(flotta_mirror: Run, admin: FakeAdmin) -> None:
     refused = flotta_mirror("rejoin --all", code=3, stdin="yes\n")
     assert "default: its rows will be replaced with those of cluster paris at rome:7000" in refused.stderr
     flotta_mirror("rejoin default", code=1, stdin="")
-    assert orders_of(admin) == []
+    assert requests_of(admin) == []
     assert flotta_mirror("rejoin --all", stdin="default\n").stdout.endswith(f"{done['message']}\n")
-    assert orders_of(admin) == [{"name": "default", "cluster_id": "paris"}]
+    assert requests_of(admin) == [{"name": "default", "cluster_id": "paris"}]
     admin.answers[LIST] = [[mirror()]]
     assert "no table can rejoin" in flotta_mirror("rejoin --all --yes", code=3).stderr

@@ -16,7 +16,7 @@ from fake_admin import KEY, FakeAdmin
 from flotta.command_line.commands import operations as cli_orders
 from typer.testing import CliRunner
 
-NOBODY = "http://127.0.0.1:1"
+UNREACHABLE = "http://127.0.0.1:1"
 OF_A_RESHARD = "; `flotta ops 7 --cancel` works while a split is being prepared, or a merge has not sealed a source"
 Run = Callable[..., Any]
 
@@ -65,7 +65,7 @@ def flotta_cli(admin: FakeAdmin, tmp_path: Path) -> Run:
 
 
 @pytest.mark.parametrize("shard_id", ["shard-1", "t10012-1", "g10012-1"])
-def test_why_a_shard(flotta_cli: Run, admin: FakeAdmin, shard_id: str) -> None:
+def test_why_explains_a_shard(flotta_cli: Run, admin: FakeAdmin, shard_id: str) -> None:
     explanation = {
         "shard_id": shard_id,
         "health": "DEGRADED",
@@ -99,11 +99,11 @@ def test_why_a_shard(flotta_cli: Run, admin: FakeAdmin, shard_id: str) -> None:
         assert words in ended.stdout
     assert admin.asked[1][1] == f"/admin/decisions?subject={shard_id}&limit=10"
     assert admin.asked[2][1] == f"/admin/cluster/findings?about={shard_id}"
-    told = explanation | {"decisions": [decided], "findings": [lost]}
-    assert json.loads(flotta_cli("why", shard_id, "--json").stdout) == told
+    expected = explanation | {"decisions": [decided], "findings": [lost]}
+    assert json.loads(flotta_cli("why", shard_id, "--json").stdout) == expected
 
 
-def test_why_a_node(flotta_cli: Run, admin: FakeAdmin) -> None:
+def test_why_explains_a_node(flotta_cli: Run, admin: FakeAdmin) -> None:
     """Also of an earlier release, which has no route for problems and notes."""
     admin.answers = {
         "GET /admin/nodes/node-2": {"node_id": "node-2", "status": "ALIVE", "address": "h:1"},
@@ -112,7 +112,7 @@ def test_why_a_node(flotta_cli: Run, admin: FakeAdmin) -> None:
     assert flotta_cli("why", "node-2").stdout == "node-2 is ALIVE at h:1\n"
 
 
-def test_orders_say_what_they_began(flotta_cli: Run, admin: FakeAdmin) -> None:
+def test_commands_report_the_operation_they_started(flotta_cli: Run, admin: FakeAdmin) -> None:
     admin.answers = {
         "POST /admin/shards/shard-1/move": order(operation()),
         "POST /admin/nodes/node-2/drain": order(operation()),
@@ -170,7 +170,7 @@ def test_an_interrupted_wait_says_what_can_be_done(
     assert words in " ".join(ended.stderr.split())
 
 
-def test_removing_a_node_is_asked_about(flotta_cli: Run, admin: FakeAdmin) -> None:
+def test_removing_a_node_needs_confirmation(flotta_cli: Run, admin: FakeAdmin) -> None:
     admin.answers = {"POST /admin/nodes/node-2/decommission": order(operation())}
     assert flotta_cli("drain", "node-2", "--remove", stdin="n\n").exit_code == 1
     assert not admin.asked
@@ -178,7 +178,7 @@ def test_removing_a_node_is_asked_about(flotta_cli: Run, admin: FakeAdmin) -> No
 
 
 @pytest.mark.parametrize(("status", "exit_code"), [("DONE", 0), ("FAILED", 6), ("CANCELLED", 3)])
-def test_waiting_ends_as_the_operation_does(
+def test_wait_exit_code_follows_the_operation(
     flotta_cli: Run, admin: FakeAdmin, monkeypatch: pytest.MonkeyPatch, status: str, exit_code: int
 ) -> None:
     monkeypatch.setattr(cli_orders, "POLL_S", 0.01)
@@ -194,7 +194,7 @@ def test_waiting_ends_as_the_operation_does(
     assert json.loads(flotta_cli("ops", "7", "--wait", "--json").stdout)["status"] == status
 
 
-def test_waiting_outlasts_a_rate_limit(flotta_cli: Run, admin: FakeAdmin, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wait_survives_a_rate_limit(flotta_cli: Run, admin: FakeAdmin, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cli_orders, "POLL_S", 0.01)
     admin.answers["GET /admin/ops/7"] = [(429, b"Rate limit exceeded"), operation("DONE", 4)]
     assert flotta_cli("ops", "7", "--wait").stdout == "operation 7 is DONE: it is DONE\n"
@@ -214,7 +214,7 @@ def test_waiting_for_an_unknown_operation_is_explained(flotta_cli: Run, admin: F
     assert "`flotta ops` list what exists" in ended.stderr
 
 
-def test_an_operation_that_cannot_go_on_says_what_would_let_it(
+def test_blocked_operation_says_how_to_unblock_it(
     flotta_cli: Run, admin: FakeAdmin, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Once, however long it is waited for."""
@@ -248,7 +248,7 @@ def test_operations_are_listed(flotta_cli: Run, admin: FakeAdmin) -> None:
     assert json.loads(flotta_cli("ops", "6", "--json").stdout)["id"] == 6
 
 
-def test_the_key_is_taken_as_people_save_it_and_never_shown(flotta_cli: Run, admin: FakeAdmin, tmp_path: Path) -> None:
+def test_key_is_normalised_and_never_shown(flotta_cli: Run, admin: FakeAdmin, tmp_path: Path) -> None:
     admin.answers = {"GET /admin/ops": {"operations": [operation()]}}
     file = tmp_path / "mine.toml"
     file.write_text(f'admin_key = "{KEY}\\r\\n"')
@@ -291,17 +291,17 @@ def test_a_missing_or_wrong_key_says_where_to_put_it(flotta_cli: Run, tmp_path: 
     assert "--admin-key-file" in missing.stderr
 
 
-def test_nobody_there_and_somebody_else_there(flotta_cli: Run, admin: FakeAdmin) -> None:
-    gone = flotta_cli("rebalance", "--admin", NOBODY)
+def test_unreachable_and_wrong_services_are_distinguished(flotta_cli: Run, admin: FakeAdmin) -> None:
+    gone = flotta_cli("rebalance", "--admin", UNREACHABLE)
     assert gone.exit_code == 4
-    assert NOBODY in gone.stderr and "from --admin" in gone.stderr
+    assert UNREACHABLE in gone.stderr and "from --admin" in gone.stderr
     admin.answers = {"POST /admin/cluster/rebalance": (200, b"<html>")}
     other = flotta_cli("rebalance")
     assert other.exit_code == 6
     assert "not the admin service" in other.stderr
 
 
-def test_a_proxy_without_an_answer_leaves_an_order_in_doubt(flotta_cli: Run, admin: FakeAdmin) -> None:
+def test_proxy_failure_leaves_the_request_in_doubt(flotta_cli: Run, admin: FakeAdmin) -> None:
     page = (502, b"<html>Bad Gateway</html>")
     admin.answers = {"POST /admin/cluster/rebalance": page, "GET /admin/ops": page}
     order, question = flotta_cli("rebalance"), flotta_cli("ops")
@@ -322,14 +322,14 @@ def test_a_proxy_without_an_answer_leaves_an_order_in_doubt(flotta_cli: Run, adm
         (("rebalance", "--timeout", "x"), "is not a duration"),
     ],
 )
-def test_wrong_use_is_explained(flotta_cli: Run, admin: FakeAdmin, arguments: tuple[str, ...], words: str) -> None:
+def test_usage_errors_are_explained(flotta_cli: Run, admin: FakeAdmin, arguments: tuple[str, ...], words: str) -> None:
     ended = flotta_cli(*arguments)
     assert ended.exit_code == 2
     assert words in ended.stderr
     assert not admin.asked
 
 
-def test_odd_names_stay_one_part_of_the_path(flotta_cli: Run, admin: FakeAdmin) -> None:
+def test_unusual_names_stay_one_path_segment(flotta_cli: Run, admin: FakeAdmin) -> None:
     assert flotta_cli("drain", "a/b?c").exit_code == 1
     assert admin.asked[0][1] == "/admin/nodes/a%2Fb%3Fc/drain"
 
@@ -351,7 +351,7 @@ def test_compact(flotta_cli: Run, admin: FakeAdmin) -> None:
     assert flotta_cli("compact", "--wait").exit_code == 0
 
 
-def test_a_rate_limit_is_told_as_one(flotta_cli: Run, admin: FakeAdmin) -> None:
+def test_rate_limit_is_reported(flotta_cli: Run, admin: FakeAdmin) -> None:
     """The admin service answers it as KvDB does, with a text."""
     admin.answers["POST /admin/ops/compact"] = 429, b"Rate limit exceeded"
     ended = flotta_cli("compact")
@@ -362,7 +362,7 @@ MADE = {"code": "abc", "path": "console/sign-in?code=abc"}
 
 
 @pytest.mark.parametrize("path", ["", "/ops/flotta"])
-def test_the_address_of_the_console(flotta_cli: Run, admin: FakeAdmin, path: str) -> None:
+def test_console_prints_its_address(flotta_cli: Run, admin: FakeAdmin, path: str) -> None:
     admin.answers[f"POST {path}/admin/console/codes"] = MADE
     address = f"{admin.url}{path}/console/sign-in?code=abc"
     assert flotta_cli("console", "--admin", f"{admin.url}{path}/").stdout == f"{address}\n"

@@ -1,4 +1,4 @@
-"""Output of commands to a terminal, a pipe, a full disk, and a reader that has gone."""
+"""Output of commands to a terminal, a pipe, a full disk, and a closed pipe."""
 
 import io
 import os
@@ -48,7 +48,7 @@ def stored(address, key, value):
         client.put(key, value)
 
 
-def test_a_value_that_never_came_is_no_empty_one(address):
+def test_missing_stdin_is_not_an_empty_value(address):
     """`echo v | docker exec NAME flotta put k`: without -i the command has /dev/null there."""
     assert called(address, "put", "precious", "v").returncode == 0
     done = called(address, "put", "precious")
@@ -58,7 +58,7 @@ def test_a_value_that_never_came_is_no_empty_one(address):
     assert called(address, "get", "precious").stdout == b"\n"
 
 
-def test_a_value_leaves_as_it_went_in(address):
+def test_value_is_output_unchanged(address):
     value = "10\u00a0\u20ac a\r\nb \u0633\u0644\u0627\u0645 \U0001f469\u200d\U0001f680 \x1b[31m a\\b"
     assert flotta(address, "put", "p", input=value.encode()).returncode == 0
     assert flotta(address, "get", "p").stdout == value.encode() + b"\n"
@@ -93,7 +93,7 @@ def test_a_missing_key_is_named_as_it_was_typed(address):
     assert done.stderr.startswith(rb"flotta: there is no key 'C:\temp'")
 
 
-def test_a_reader_that_has_gone_is_no_error(address):
+def test_closed_pipe_is_not_an_error(address):
     stored(address, "big", b"x" * 1_000_000)
     ours, theirs = os.pipe()
     os.close(ours)
@@ -102,14 +102,14 @@ def test_a_reader_that_has_gone_is_no_error(address):
     assert (done.returncode, done.stderr) == (0, b"")
 
 
-def test_a_full_disk_is_told(address):
+def test_full_disk_is_reported(address):
     stored(address, "k", "v")
     with Path("/dev/full").open("wb") as full:
         done = flotta(address, "get", "k", stdout=full)
     assert (done.returncode, done.stderr) == (6, b"flotta: the output cannot be written: No space left on device\n")
 
 
-def test_an_encoding_without_a_character_gets_an_escape(address, monkeypatch):
+def test_unencodable_character_is_escaped(address, monkeypatch):
     stored(address, "price", "10 \u20ac")
     monkeypatch.setenv("PYTHONIOENCODING", "ascii")
     done = flotta(address, "scan", "--prefix", "price")
@@ -125,7 +125,7 @@ def test_an_encoding_without_a_character_gets_an_escape(address, monkeypatch):
         (("put", "k"), "<&-", 2),
     ],
 )
-def test_what_was_closed_before_the_start(address, words, closed, code):
+def test_closed_standard_streams_cause_no_traceback(address, words, closed, code):
     stored(address, "k", "v")
     done = flotta(address, *words, before=("sh", "-c", f'"$0" "$@" {closed}'))
     assert (done.returncode, done.stdout) == (code, b"")
@@ -133,7 +133,7 @@ def test_what_was_closed_before_the_start(address, words, closed, code):
 
 
 @pytest.mark.parametrize("said", [io.TextIOWrapper(io.BytesIO(), encoding="utf-8"), io.StringIO()])
-def test_a_program_may_run_it_with_an_output_of_its_own(address, monkeypatch, said):
+def test_calling_program_can_replace_stdout(address, monkeypatch, said):
     stored(address, "k", "v")
     monkeypatch.setattr(sys, "stdout", said)
     monkeypatch.setattr(sys, "argv", ["flotta", "get", "k", "--gateway", address])
@@ -144,7 +144,7 @@ def test_a_program_may_run_it_with_an_output_of_its_own(address, monkeypatch, sa
     assert said.read() == "v\n"
 
 
-def test_the_words_of_others_stay_text_in_tables():
+def test_untrusted_text_is_printed_literally_in_tables():
     console = PlainConsole(width=100)
     console.file = io.StringIO()
     made = table("node", "zone")
@@ -160,7 +160,7 @@ def test_the_words_of_others_stay_text_in_tables():
 @pytest.mark.parametrize(
     ("value", "shown"), [("-5", "-5\n"), ("-----BEGIN KEY-----\nMII", "'-----BEGIN KEY-----")], ids=["number", "PEM"]
 )
-def test_a_dash_in_front_is_told_how_to_be_written(address, value, shown):
+def test_leading_dash_error_shows_the_correct_syntax(address, value, shown):
     done = called(address, "put", "--json", "dash", value)
     assert done.returncode == 2
     assert f"flotta put --json dash -- {shown}".encode() in done.stderr
@@ -168,7 +168,7 @@ def test_a_dash_in_front_is_told_how_to_be_written(address, value, shown):
     assert called(address, "get", "dash").stdout == value.encode() + b"\n"
 
 
-def test_help_is_found_as_in_other_tools(address):
+def test_conventional_help_arguments_work(address):
     asked = called(address, "put", "--help").stdout
     assert b"Usage" in asked
     assert [called(address, *words).stdout for words in (("put", "-h"), ("help", "put"))] == [asked, asked]

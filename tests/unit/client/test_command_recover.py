@@ -57,14 +57,14 @@ def orders(admin: FakeAdmin) -> list[tuple[str, bool]]:
     return [(target.split("/")[3], not body["dry_run"]) for target, body in posts]
 
 
-def test_it_wants_to_be_told_that_it_is_unsafe_and_what_is_lost(recover: Run, admin: FakeAdmin) -> None:
+def test_recover_requires_unsafe_flag_and_a_target(recover: Run, admin: FakeAdmin) -> None:
     for arguments in (["shard-0"], ["--unsafe"], []):
         ended = recover(*arguments)
         assert ended.exit_code == 2 and not admin.asked, ended.output
     assert "even acknowledged ones" in recover("shard-0").stderr
 
 
-def test_a_dry_run_orders_nothing(recover: Run, admin: FakeAdmin) -> None:
+def test_dry_run_starts_nothing(recover: Run, admin: FakeAdmin) -> None:
     admin.answers = {"POST /admin/shards/shard-0/recover": answer("shard-0")}
     ended = recover("shard-0", "--dry-run")
     assert ended.exit_code == 0 and "node-3 alone" in ended.stdout and "120" in ended.stdout
@@ -72,7 +72,7 @@ def test_a_dry_run_orders_nothing(recover: Run, admin: FakeAdmin) -> None:
 
 
 @pytest.mark.parametrize(("typed", "exit_code"), [("shard-0\n", 0), ("yes\n", 3), ("shard-1\n", 3)])
-def test_the_shards_name_is_to_be_typed(recover: Run, admin: FakeAdmin, typed: str, exit_code: int) -> None:
+def test_shard_name_must_be_typed_to_confirm(recover: Run, admin: FakeAdmin, typed: str, exit_code: int) -> None:
     admin.answers = {"POST /admin/shards/shard-0/recover": [answer("shard-0"), answer("shard-0", 9)]}
     ended = recover("--unsafe", "shard-0", stdin=typed)
     assert ended.exit_code == exit_code
@@ -81,7 +81,7 @@ def test_the_shards_name_is_to_be_typed(recover: Run, admin: FakeAdmin, typed: s
 
 
 @pytest.mark.parametrize(("status", "exit_code"), [("DONE", 0), ("FAILED", 6)])
-def test_waiting_ends_as_the_operation_does(recover: Run, admin: FakeAdmin, status: str, exit_code: int) -> None:
+def test_wait_exit_code_follows_the_operation(recover: Run, admin: FakeAdmin, status: str, exit_code: int) -> None:
     admin.answers = {
         "POST /admin/shards/shard-0/recover": [answer("shard-0"), answer("shard-0", 9)],
         "GET /admin/ops/9": [answer("shard-0", 9)["operation"], done(9, status)],
@@ -92,7 +92,7 @@ def test_waiting_ends_as_the_operation_does(recover: Run, admin: FakeAdmin, stat
     assert document["operation"]["status"] == status
 
 
-def test_shards_are_found_by_the_nodes_that_are_lost(recover: Run, admin: FakeAdmin) -> None:
+def test_shards_are_selected_by_lost_nodes(recover: Run, admin: FakeAdmin) -> None:
     held = [
         {"shard_id": "shard-0", "replicas": ["node-1", "node-2", "node-3"]},
         {"shard_id": "shard-1", "replicas": ["node-1", "node-3", "node-4"]},
@@ -113,7 +113,7 @@ def test_shards_are_found_by_the_nodes_that_are_lost(recover: Run, admin: FakeAd
     assert recover("--unsafe", "--node", "node-9", "--yes").exit_code == 1
 
 
-def test_what_is_refused_is_said_and_the_rest_is_done(recover: Run, admin: FakeAdmin) -> None:
+def test_refused_shards_are_reported_and_others_are_recovered(recover: Run, admin: FakeAdmin) -> None:
     admin.answers = {
         "POST /admin/shards/shard-0/recover": [answer("shard-0"), answer("shard-0", 9)],
         "POST /admin/shards/shard-1/recover": REFUSED,
@@ -123,5 +123,5 @@ def test_what_is_refused_is_said_and_the_rest_is_done(recover: Run, admin: FakeA
     assert orders(admin) == [("shard-0", False), ("shard-1", False), ("shard-0", True)]
 
 
-def test_an_unknown_shard_ends_it(recover: Run, admin: FakeAdmin) -> None:
+def test_unknown_shard_is_an_error(recover: Run, admin: FakeAdmin) -> None:
     assert recover("--unsafe", "shard-9", "--yes").exit_code == 1

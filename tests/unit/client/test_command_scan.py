@@ -1,4 +1,4 @@
-"""`flotta scan` prints a line for each row in order, and tells how to continue when it ends early."""
+"""`flotta scan` prints a line for each row in order, and shows how to resume if it stops early."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ async def test_a_line_for_each_row_in_order(scan: Run) -> None:
     assert json.loads((await scan("--count", "--json", "--prefix", "user:")).stdout) == {"count": 7}
 
 
-async def test_json_is_an_object_a_line(scan: Run, gateway: FakeGateway) -> None:
+async def test_json_prints_one_object_per_line(scan: Run, gateway: FakeGateway) -> None:
     ended = await scan("--prefix", "user:", "--limit", "2", "--json", "--eventual")
     rows = [json.loads(line) for line in ended.stdout.splitlines()]
     assert rows[1] == {
@@ -71,7 +71,7 @@ async def test_json_is_an_object_a_line(scan: Run, gateway: FakeGateway) -> None
     assert "value" not in json.loads(names.stdout)
 
 
-async def test_a_token_says_where_to_go_on(scan: Run) -> None:
+async def test_token_resumes_the_scan(scan: Run) -> None:
     ended = await scan("--prefix", "user:", "--limit", "4", "-k")
     assert ended.stdout.splitlines() == [f"user:{number}" for number in range(4)]
     assert "continue with --token " in ended.stderr
@@ -81,7 +81,7 @@ async def test_a_token_says_where_to_go_on(scan: Run) -> None:
     assert rest.stderr == ""
 
 
-async def test_a_scan_that_fails_half_way_keeps_what_it_has(scan: Run, gateway: FakeGateway) -> None:
+async def test_failed_scan_keeps_its_partial_output(scan: Run, gateway: FakeGateway) -> None:
     gateway.script = [None, gw.Status(code=gw.Status.UNAVAILABLE, message="shard-1 has no leader")]
     ended = await scan("--prefix", "user:", "-k")
     assert (ended.exit_code, ended.stdout.splitlines()) == (4, ["user:0", "user:1", "user:2"])
@@ -97,7 +97,7 @@ async def test_a_scan_that_fails_half_way_keeps_what_it_has(scan: Run, gateway: 
         (4, "--token dXNlcjoy, which prints the last 2 rows again"),
     ],
 )
-async def test_an_interrupt_does_not_deny_what_was_printed(
+async def test_interrupt_message_accounts_for_printed_rows(
     scan: Run, monkeypatch: pytest.MonkeyPatch, last: int, words: str
 ) -> None:
     printed: list[str] = []
@@ -124,7 +124,9 @@ async def test_an_interrupt_does_not_deny_what_was_printed(
         (("--timeout", "soon"), "'soon' is not a duration"),
     ],
 )
-async def test_wrong_use_is_explained(scan: Run, gateway: FakeGateway, arguments: tuple[str, ...], words: str) -> None:
+async def test_usage_errors_are_explained(
+    scan: Run, gateway: FakeGateway, arguments: tuple[str, ...], words: str
+) -> None:
     ended = await scan(*arguments)
     assert (ended.exit_code, ended.stdout) == (2, "")
     assert words in ended.stderr

@@ -44,11 +44,11 @@ def shell(gateway: FakeGateway, tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
 
 
 def test_create_says_what_was_done(shell: Shell) -> None:
-    told = shell.run("table create orders --shards 4").stdout
-    assert told == "orders is created with 2 replicas, because there are only 2 nodes\n"
-    told = json.loads(shell.run("table create events --replicas 1 --json").stdout)
-    assert told.pop("message").startswith("events is created")
-    assert told == {"name": "events", "table_id": "t10002", "shards": 1, "replicas": 1, "replicas_now": 1, **PLAIN}
+    output = shell.run("table create orders --shards 4").stdout
+    assert output == "orders is created with 2 replicas, because there are only 2 nodes\n"
+    output = json.loads(shell.run("table create events --replicas 1 --json").stdout)
+    assert output.pop("message").startswith("events is created")
+    assert output == {"name": "events", "table_id": "t10002", "shards": 1, "replicas": 1, "replicas_now": 1, **PLAIN}
     taken = shell.run("table create orders", code=3)
     assert "table 'orders' already exists" in taken.stderr and "flotta table list" in taken.stderr
 
@@ -70,12 +70,12 @@ def test_list_and_show(shell: Shell) -> None:
     assert "there is no table 'nothing'" in shell.run("table show nothing", code=1).stderr
 
 
-def test_list_tells_of_replicas_for_which_there_is_no_node(shell: Shell) -> None:
+def test_list_reports_replicas_without_a_node(shell: Shell) -> None:
     shell.run("table create orders --replicas 9")
     assert shell.run("table list").stdout.splitlines()[1].split()[:6] == ["orders", "t10001", "1", "2", "of", "9"]
 
 
-def test_set_changes_what_is_named(shell: Shell) -> None:
+def test_set_changes_only_the_given_options(shell: Shell) -> None:
     shell.run("table create orders")
     assert shell.run("table set orders --read-only").stdout == "orders is as it should be\n"
     shell.run("table set orders --value-bytes-max 100")
@@ -87,7 +87,7 @@ def test_set_changes_what_is_named(shell: Shell) -> None:
     assert "there is no table 'nothing'" in shell.run("table set nothing --read-only", code=1).stderr
 
 
-def test_a_table_that_has_moved_takes_writes_only_if_that_is_meant(
+def test_making_a_moved_table_writable_needs_confirmation(
     shell: Shell, gateway: FakeGateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Nothing merges them with those at the new place."""
@@ -96,9 +96,9 @@ def test_a_table_that_has_moved_takes_writes_only_if_that_is_meant(
     options = gateway.tables._records["orders"].options
     options.read_only, options.moved_to = True, "paris"
     assert "read-only, moved to cluster paris" in shell.run("table list").stdout
-    told = shell.run("table set orders --writable", code=2, stdin="y\n").stderr
-    assert "orders has moved to cluster paris, and the two tables cannot be merged, so nothing was done" in told
-    assert "add --yes" in told
+    output = shell.run("table set orders --writable", code=2, stdin="y\n").stderr
+    assert "orders has moved to cluster paris, and the two tables cannot be merged, so nothing was done" in output
+    assert "add --yes" in output
     monkeypatch.setattr("flotta.command_line.commands.tables.is_terminal", lambda: True)
     assert "has been abandoned. Continue?" in shell.run("table set orders --writable", code=1, stdin="n\n").stderr
     shell.run("table set orders --value-bytes-max 5")
@@ -108,7 +108,9 @@ def test_a_table_that_has_moved_takes_writes_only_if_that_is_meant(
     assert not options.read_only
 
 
-def test_drop_asks_who_can_answer(shell: Shell, gateway: FakeGateway, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_drop_needs_confirmation_on_a_terminal_or_yes(
+    shell: Shell, gateway: FakeGateway, monkeypatch: pytest.MonkeyPatch
+) -> None:
     shell.run("table create orders")
     assert "add --yes" in shell.run("table drop orders", code=2, stdin="y\n").stderr
     monkeypatch.setattr("flotta.command_line.commands.tables.is_terminal", lambda: True)
@@ -130,11 +132,11 @@ def test_commands_for_keys_take_a_table(shell: Shell, gateway: FakeGateway, tmp_
     assert shell.run("load rows.csv --table orders").stdout == "1 row\n"
     assert gateway.tables is not None and b"k" in gateway.tables.rows["orders"].rows and not gateway.rows
     for line in ("put k v", "get k", "del k", "scan", "scan --count", "export", "load rows.csv"):
-        told = shell.run(f"{line} --table nothing", code=1).stderr
-        assert "there is no table 'nothing'" in told and "flotta table list" in told, line
+        output = shell.run(f"{line} --table nothing", code=1).stderr
+        assert "there is no table 'nothing'" in output and "flotta table list" in output, line
 
 
-def test_a_load_does_not_go_on_in_another_table(shell: Shell, tmp_path: Path) -> None:
+def test_load_cannot_resume_in_another_table(shell: Shell, tmp_path: Path) -> None:
     """It would leave out what the first one has."""
     shell.run("table create orders")
     shell.run("table create events")
@@ -146,17 +148,19 @@ def test_a_load_does_not_go_on_in_another_table(shell: Shell, tmp_path: Path) ->
     assert shell.run("load rows.csv --table orders").stdout == "2 rows, 1 of them loaded earlier\n"
 
 
-def test_a_name_that_is_no_text_is_refused(shell: Shell) -> None:
+def test_name_with_invalid_encoding_is_rejected(shell: Shell) -> None:
     for line in ("put k v", "scan", "export", "load -", "table show", "table create", "table drop --yes"):
         flag = "" if line.startswith("table") else "--table"
         assert "name holds a lone surrogate" in shell.run(f"{line} {flag} \udcff", code=2, stdin="key,value\n").stderr
 
 
-def test_who_writes_to_a_table_that_has_moved_is_sent_to_its_new_cluster(shell: Shell, gateway: FakeGateway) -> None:
-    """Whoever makes the old table writable instead has two tables that differ."""
+def test_write_to_moved_table_points_to_its_new_cluster(shell: Shell, gateway: FakeGateway) -> None:
+    """Making the old table writable instead would let the two tables diverge."""
     shell.run("table create orders")
     refusal = gw.Status(code=gw.Status.PRECONDITION_FAILED, message="table orders is read-only")
     gateway.tables.rows["orders"].script = [refusal]
-    told = shell.run("put 8 open --table orders", code=3).stderr
-    assert "table orders is read-only\n" in told
-    assert "if the table has moved to another cluster, write there, because the two cannot be merged; otherwise" in told
+    output = shell.run("put 8 open --table orders", code=3).stderr
+    assert "table orders is read-only\n" in output
+    assert (
+        "if the table has moved to another cluster, write there, because the two cannot be merged; otherwise" in output
+    )

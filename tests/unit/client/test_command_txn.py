@@ -14,7 +14,7 @@ from flotta_proto.flotta.txn_pb2 import AddStep, Compare, DeleteStep, GetStep, P
 from typer.testing import CliRunner
 
 
-def test_every_condition_and_step_has_its_words() -> None:
+def test_every_condition_and_step_is_parsed() -> None:
     text = json.dumps(
         {
             "if": [
@@ -106,13 +106,13 @@ def test_whole_numbers_may_be_written_as_floats() -> None:
         ('{"if": [{"key": "a", "exists": True}]}', "JSON spells these true, false and null"),
     ],
 )
-def test_what_is_wrong_is_named(text: str, said: str) -> None:
+def test_errors_name_the_invalid_part(text: str, said: str) -> None:
     with pytest.raises(BadInput) as caught:
         txn_of(text)
     assert said in str(caught.value)
 
 
-def test_the_cluster_speaks_of_the_files_parts() -> None:
+def test_cluster_errors_use_the_field_names_of_the_file() -> None:
     assert with_file_field_names("txn.failure[3].key is 2000 bytes long") == "else[3].key is 2000 bytes long"
 
 
@@ -124,7 +124,7 @@ def test_the_cluster_speaks_of_the_files_parts() -> None:
         ("{}x".encode("utf-16"), "it is not JSON: Extra data: line 1 column 3"),
     ],
 )
-def test_files_are_read_as_people_save_them(tmp_path: Path, data: bytes, said: str) -> None:
+def test_common_file_variants_are_parsed(tmp_path: Path, data: bytes, said: str) -> None:
     file = tmp_path / "txn.json"
     file.write_bytes(data)
     ended = CliRunner().invoke(command_line(), ["txn", str(file)])
@@ -132,7 +132,7 @@ def test_files_are_read_as_people_save_them(tmp_path: Path, data: bytes, said: s
     assert f"{file}: {said}" in ended.stderr.replace("\n        ", " ")
 
 
-def test_a_file_that_is_not_there(tmp_path: Path) -> None:
+def test_missing_file_is_reported(tmp_path: Path) -> None:
     ended = CliRunner().invoke(command_line(), ["txn", str(tmp_path / "none")])
     assert ended.exit_code == 2
     assert "it cannot be read: No such file or directory" in ended.stderr

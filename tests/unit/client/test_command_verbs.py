@@ -14,7 +14,7 @@ from flotta.command_line.help_pages import description
 from flotta.command_line.support import Exit
 from typer.testing import CliRunner
 
-NOBODY = "127.0.0.1:1"
+UNREACHABLE = "127.0.0.1:1"
 BY_THEMSELVES = {"dev"}  # it is the cluster
 ENDLESS = {"watch-map"}
 INPUTS = {"load": '{"key": "k", "value": "v"}\n', "txn": '{"then": [{"get": "k"}]}'}
@@ -73,9 +73,9 @@ ADMIN_VERBS = [verb for verb in VERBS if "--admin-key-file" in flags(verb)]
 def flotta_cli(tmp_path: Path) -> Run:
     def run(*arguments: str, **changes: str) -> Any:
         environ = {
-            "FLOTTA_GATEWAY": NOBODY,
-            "FLOTTA_COORDINATORS": NOBODY,
-            "FLOTTA_ADMIN": f"http://{NOBODY}",
+            "FLOTTA_GATEWAY": UNREACHABLE,
+            "FLOTTA_COORDINATORS": UNREACHABLE,
+            "FLOTTA_ADMIN": f"http://{UNREACHABLE}",
             "FLOTTA_ADMIN_API_KEY": "a-key",
             "FLOTTA_DATA": str(tmp_path),
             "FLOTTA_CONFIG": "",
@@ -95,7 +95,7 @@ def admin() -> Iterator[FakeAdmin]:
         yield admin
 
 
-def check_told(ended: Any, code: Exit) -> str:
+def check_error(ended: Any, code: Exit) -> str:
     """It ended so, with a sentence and what to do next; returns the latter."""
     assert ended.exit_code == code, (ended.exit_code, ended.output)
     lines = ended.stderr.splitlines()
@@ -106,7 +106,7 @@ def check_told(ended: Any, code: Exit) -> str:
     return " ".join(hints)
 
 
-def test_the_verbs_are_there() -> None:
+def test_expected_verbs_exist() -> None:
     wanted = {
         "put",
         "get",
@@ -125,7 +125,7 @@ def test_the_verbs_are_there() -> None:
 
 
 @pytest.mark.parametrize("verb", VERBS)
-def test_every_verb_speaks_json_and_ends_in_time(verb: str) -> None:
+def test_every_verb_supports_json_and_a_timeout(verb: str) -> None:
     assert "--json" in flags(verb)
     assert verb in ENDLESS or "--timeout" in flags(verb)
     assert description(COMMANDS[verb]).summary.endswith("."), "its help is a sentence"
@@ -133,21 +133,21 @@ def test_every_verb_speaks_json_and_ends_in_time(verb: str) -> None:
 
 @pytest.mark.parametrize("json_", [(), ("--json",)])
 @pytest.mark.parametrize("verb", VERBS)
-def test_nobody_there(flotta_cli: Run, verb: str, json_: tuple[str, ...]) -> None:
+def test_unreachable_cluster_is_explained(flotta_cli: Run, verb: str, json_: tuple[str, ...]) -> None:
     ended = flotta_cli(*verb.split(), *sample(verb), *quickly(verb), *json_)
-    hint = check_told(ended, Exit.UNAVAILABLE)
+    hint = check_error(ended, Exit.UNAVAILABLE)
     assert "flotta dev" in hint
     named = [flag for flag in ("--gateway", "--coordinators", "--admin") if flag in hint]
     assert named and set(named) <= flags(verb), "it names a flag that this verb has"
-    assert NOBODY in ended.stderr or "FLOTTA_" in ended.stderr, "it says where it looked"
-    assert verb in ("status", "export") or not ended.stdout  # the second one leaves what nobody takes for whole
+    assert UNREACHABLE in ended.stderr or "FLOTTA_" in ended.stderr, "it says where it looked"
+    assert verb in ("status", "export") or not ended.stdout  # export leaves visibly incomplete output
 
 
 @pytest.mark.parametrize("verb", ADMIN_VERBS)
-def test_a_wrong_key_and_none(flotta_cli: Run, admin: FakeAdmin, verb: str) -> None:
+def test_wrong_or_missing_key_is_explained(flotta_cli: Run, admin: FakeAdmin, verb: str) -> None:
     for key in ("wrong", ""):
         ended = flotta_cli(*verb.split(), *admin_sample(verb), FLOTTA_ADMIN=admin.url, FLOTTA_ADMIN_API_KEY=key)
-        assert "FLOTTA_ADMIN_API_KEY" in check_told(ended, Exit.USAGE)
+        assert "FLOTTA_ADMIN_API_KEY" in check_error(ended, Exit.USAGE)
         assert not ended.stdout
     assert admin.asked == []
 
@@ -164,7 +164,7 @@ REFUSALS = {
 
 
 @pytest.mark.parametrize("verb", ADMIN_VERBS)
-def test_what_the_admin_service_refuses(
+def test_admin_service_errors_are_explained(
     flotta_cli: Run, admin: FakeAdmin, monkeypatch: pytest.MonkeyPatch, verb: str
 ) -> None:
     for status, code in REFUSALS.items():
@@ -173,7 +173,7 @@ def test_what_the_admin_service_refuses(
         ended = flotta_cli(*verb.split(), *admin_sample(verb), FLOTTA_ADMIN=admin.url)
         is_read = verb in (*READS, *ASK_FIRST) and code is Exit.UNKNOWN  # nothing was begun that could be in doubt
         assert not is_read or "may have been" not in ended.stderr
-        check_told(ended, Exit.UNAVAILABLE if is_read else code)
+        check_error(ended, Exit.UNAVAILABLE if is_read else code)
         assert "the reason" in ended.stderr, status
 
 
@@ -185,13 +185,13 @@ def test_bad_arguments(flotta_cli: Run, verb: str, tmp_path: Path) -> None:
     missing = flotta_cli(*verb.split()) if sample(verb) else None
     if missing is not None:
         assert missing.exit_code == Exit.USAGE, missing.output
-        assert "--help" in missing.stderr or check_told(missing, Exit.USAGE)
+        assert "--help" in missing.stderr or check_error(missing, Exit.USAGE)
     if "--timeout" in flags(verb):
-        assert "90s" in check_told(flotta_cli(*verb.split(), *sample(verb), "--timeout", "soon"), Exit.USAGE)
+        assert "90s" in check_error(flotta_cli(*verb.split(), *sample(verb), "--timeout", "soon"), Exit.USAGE)
     for flag in sorted({"--gateway", "--coordinators", "--admin"} & flags(verb)):
-        assert "come from" in check_told(flotta_cli(*verb.split(), *sample(verb), flag, "nonsense:x"), Exit.USAGE)
+        assert "come from" in check_error(flotta_cli(*verb.split(), *sample(verb), flag, "nonsense:x"), Exit.USAGE)
     absent = flotta_cli("--config", str(tmp_path / "absent.toml"), *verb.split(), *sample(verb))
-    assert "absent.toml" in absent.stderr and check_told(absent, Exit.USAGE)
+    assert "absent.toml" in absent.stderr and check_error(absent, Exit.USAGE)
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh"])
@@ -211,16 +211,16 @@ def test_every_verb_and_flag_is_completed(flotta_cli: Run, shell: str) -> None:
         assert "--json" in completed(f"flotta {verb} --js")
 
 
-def test_completion_of_ids_says_nothing_when_it_knows_none(flotta_cli: Run) -> None:
+def test_id_completion_is_silent_when_none_are_known(flotta_cli: Run) -> None:
     for config in ("", "/no/such/file"):
         found = flotta_cli(
             _FLOTTA_COMPLETE="complete_bash", COMP_WORDS="flotta why no", COMP_CWORD="2", FLOTTA_CONFIG=config
         )
-        assert (found.exit_code, found.output.strip()) == (0, ""), "an error in the middle of a line helps nobody"
+        assert (found.exit_code, found.output.strip()) == (0, ""), "completion must not print errors"
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
-def test_the_shell_is_told_how_to_complete(flotta_cli: Run, shell: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shell_completion_script_is_provided(flotta_cli: Run, shell: str, monkeypatch: pytest.MonkeyPatch) -> None:
     # Whose child the tests are is not theirs to choose: there may be no shell among their ancestors.
     monkeypatch.setattr("shellingham.detect_shell", lambda: (shell, f"/bin/{shell}"))
     shown = flotta_cli("--show-completion", shell)

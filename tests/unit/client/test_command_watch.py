@@ -1,4 +1,4 @@
-"""`flotta watch` prints each change as it happens, and tells how to continue."""
+"""`flotta watch` prints each change as it happens, and shows how to resume."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def watch(gateway: FakeGateway, tmp_path: Path) -> Run:
     return run
 
 
-async def test_a_line_for_each_row_and_a_token_to_continue(watch: Run, watches: FakeWatches) -> None:
+async def test_prints_one_line_per_row_and_a_resume_token(watch: Run, watches: FakeWatches) -> None:
     await watches.change({b"user:1": b"ann"})
     running = asyncio.create_task(watch("user:", "--present", "-n", "3", "--table", "people"))
     await wait_until(lambda: watches.open)
@@ -117,7 +117,9 @@ async def test_a_watch_that_ends_names_its_token(watch: Run, watches: FakeWatche
         (("--after", "CgJjMRIGdDEwMDAxGgQQARgD", "--present"), "present and after are mutually exclusive"),
     ],
 )
-async def test_wrong_use_is_explained(watch: Run, watches: FakeWatches, arguments: tuple[str, ...], words: str) -> None:
+async def test_usage_errors_are_explained(
+    watch: Run, watches: FakeWatches, arguments: tuple[str, ...], words: str
+) -> None:
     ended = await watch(*arguments)
     assert (ended.exit_code, ended.stdout) == (2, "")
     assert words in ended.stderr

@@ -107,9 +107,7 @@ async def fill_the_pipe(process: Process, watches: FakeWatches) -> None:
     assert (await line_of(process.stdout)).startswith(b"put\trow:0000")
 
 
-async def test_the_token_is_before_a_change_that_a_stalled_reader_got_in_part(
-    start: Start, watches: FakeWatches
-) -> None:
+async def test_token_excludes_change_partly_written_to_a_stalled_reader(start: Start, watches: FakeWatches) -> None:
     process = start()
     await fill_the_pipe(process, watches)
     process.send_signal(signal.SIGINT)
@@ -118,7 +116,7 @@ async def test_the_token_is_before_a_change_that_a_stalled_reader_got_in_part(
     assert all(line.endswith(b"x" * 1000 + b"\n") for line in process.stdout.read().splitlines(keepends=True))
 
 
-async def test_the_token_is_before_a_change_that_broke_the_pipe(start: Start, watches: FakeWatches) -> None:
+async def test_token_excludes_the_change_that_broke_the_pipe(start: Start, watches: FakeWatches) -> None:
     process = start()
     await fill_the_pipe(process, watches)
     assert process.stdout is not None

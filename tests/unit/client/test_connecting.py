@@ -1,4 +1,4 @@
-"""Connections over slow networks, past the proxies of the environment, and to addresses where nobody answers."""
+"""Connecting over slow networks, with proxy variables set, and to unresponsive addresses."""
 
 import asyncio
 import socket
@@ -54,20 +54,20 @@ async def far(gateway):
     await asyncio.gather(*serving, return_exceptions=True)  # a socket that stays would be another test's failure
 
 
-async def test_processes_connect_where_a_handshake_takes_long(far):
+async def test_processes_connect_despite_a_slow_handshake(far):
     reached = channel(await far(0.4))
     answer = await KvGatewayStub(reached.grpc).Get(GetRequest(key=b"k"), timeout=20)
     assert answer.status.code == Status.NOT_FOUND
     await reached.close()
 
 
-async def test_the_client_connects_where_a_handshake_takes_long(far):
+async def test_client_connects_despite_a_slow_handshake(far):
     async with AsyncClient(await far(1.3), timeout_ms=20_000) as client:
         assert await client.get("k") is None
 
 
 @pytest.mark.usefixtures("behind_a_web_proxy")
-async def test_a_proxy_for_the_web_is_not_used(gateway, monkeypatch):
+async def test_web_proxy_is_not_used(gateway, monkeypatch):
     reached = channel(gateway.address)
     assert (await KvGatewayStub(reached.grpc).Get(GetRequest(key=b"k"), timeout=20)).status.code == Status.NOT_FOUND
     await reached.close()
@@ -80,10 +80,10 @@ async def test_a_proxy_for_the_web_is_not_used(gateway, monkeypatch):
 
 
 @pytest.mark.parametrize("kind", [AsyncClient, Client])
-@pytest.mark.parametrize("nobody", ["unknown name", "closed port"])
-async def test_where_nobody_is_reached_nothing_was_sent_and_the_next_gateway_is_asked(gateway, kind, nobody):
+@pytest.mark.parametrize("unreachable", ["unknown name", "closed port"])
+async def test_unreachable_gateway_fails_over_without_sending(gateway, kind, unreachable):
     """Also of writes that must not be sent twice."""
-    nobody = NO_NAME if nobody == "unknown name" else free_address()
+    unreachable = NO_NAME if unreachable == "unknown name" else free_address()
 
     async def put(*addresses, timeout_ms):
         client = kind(*addresses, idempotent_writes=False, timeout_ms=timeout_ms)
@@ -96,12 +96,12 @@ async def test_where_nobody_is_reached_nothing_was_sent_and_the_next_gateway_is_
             if closing is not None:
                 await closing
 
-    assert await put(nobody, gateway.address, timeout_ms=20_000) == 1
-    with pytest.raises(UnavailableError, match=f"no gateway can be reached at {nobody}"):
-        await put(nobody, timeout_ms=500)
+    assert await put(unreachable, gateway.address, timeout_ms=20_000) == 1
+    with pytest.raises(UnavailableError, match=f"no gateway can be reached at {unreachable}"):
+        await put(unreachable, timeout_ms=500)
 
 
-async def test_who_takes_connections_and_says_nothing_leaves_no_doubt_and_time_for_the_next(gateway):
+async def test_silent_listener_fails_over_in_time_without_sending(gateway):
     with socket.create_server(("127.0.0.1", 0)) as silent:
         address = f"127.0.0.1:{silent.getsockname()[1]}"
         async with AsyncClient(address, gateway.address, idempotent_writes=False, timeout_ms=8_000) as client:

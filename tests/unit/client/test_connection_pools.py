@@ -58,7 +58,7 @@ def put_after(kind, faults, *, idempotent=False):
     ("faults", "attempts"),
     [([go_away], [1, 1]), ([go_away] * 5, [1] * 6), ([go_away_in_two_steps], [1, 1])],
 )
-def test_a_write_that_the_server_never_began_is_retried_without_a_request_id(kind, faults, attempts):
+def test_unstarted_write_is_retried_without_a_request_id(kind, faults, attempts):
     assert put_after(kind, faults) == (7, attempts)
 
 
@@ -74,14 +74,14 @@ def test_a_write_that_the_server_never_began_is_retried_without_a_request_id(kin
         http(504),
     ],
 )
-def test_after_other_resets_and_bad_gateways_only_a_write_with_a_request_id_is_retried(kind, fault):
+def test_ambiguous_failures_retry_only_writes_with_a_request_id(kind, fault):
     result, attempts = put_after(kind, [fault])
     assert (type(result), attempts) == (flotta.OutcomeUnknownError, [1])
     assert put_after(kind, [fault], idempotent=True) == (7, [2])
 
 
 @pytest.mark.usefixtures("three_attempts")
-def test_refusals_leave_no_doubt_and_remove_none():
+def test_rejections_neither_cause_nor_resolve_unknown_outcomes():
     assert type(put_after(ByThreads, [go_away] * 100)[0]) is flotta.UnavailableError
     result, _ = put_after(ByThreads, [reset(ErrorCodes.CANCEL), *[go_away] * 100], idempotent=True)
     assert type(result) is flotta.OutcomeUnknownError
@@ -104,7 +104,7 @@ def test_the_http_status_of_a_proxy_is_in_the_error(status, error):
 
 
 @both
-def test_calls_that_find_all_connections_full_get_another(kind):
+def test_full_pool_opens_another_connection(kind):
     """Long messages are single calls, and the server holds them."""
     arrived = queue.Queue()
     with (
@@ -121,7 +121,7 @@ def test_calls_that_find_all_connections_full_get_another(kind):
 
 
 @pytest.mark.parametrize("is_blocking", [False, True], ids=["tasks", "threads"])
-async def test_connections_have_a_limit_and_a_cancelled_stream_frees_its_place(is_blocking, monkeypatch):
+async def test_connections_are_limited_and_cancelled_streams_free_their_slots(is_blocking, monkeypatch):
     module = sync_channels if is_blocking else async_channels
     monkeypatch.setattr(module, "CONNECTIONS_MAX", 2)
     channels = module.Channels(None) if is_blocking else module.AsyncChannels(None)
@@ -146,7 +146,7 @@ async def test_connections_have_a_limit_and_a_cancelled_stream_frees_its_place(i
     assert [len(peer.singles) for peer in peers] == [3, 2]
 
 
-def test_a_call_on_a_connection_that_another_thread_has_just_closed_was_not_sent():
+def test_call_on_a_concurrently_closed_connection_is_not_sent():
     channels = sync_channels.Channels(None)
     with serving(stored) as (address, peers), pytest.raises(RpcError, match="the client is closed") as error:
         channels.call(address, Rpc(Kind.SHORT, METHOD, b"", time.monotonic() + 30), before_sending=channels.close)

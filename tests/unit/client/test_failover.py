@@ -1,4 +1,4 @@
-"""Which calls leave a gateway, and when: silent is not the same as slow. The clock is the test's."""
+"""Which calls fail over, and when: a silent gateway differs from a slow one. The tests control the clock."""
 
 import pytest
 from flotta.transport.calls import Kind

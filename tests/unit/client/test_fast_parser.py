@@ -30,7 +30,7 @@ APP: Any = typer.main.get_command(command_line())
 
 
 @pytest.mark.parametrize("words", [("get", "k"), ("put", "k", "v"), ("del", "k")], ids=lambda words: words[0])
-def test_a_key_command_imports_what_it_needs(words: tuple[str, ...], tmp_path: Path) -> None:
+def test_key_commands_import_only_what_they_need(words: tuple[str, ...], tmp_path: Path) -> None:
     more = ["--gateway", "127.0.0.1:1", "--timeout", "50ms"]
     environ = {"XDG_CONFIG_HOME": str(tmp_path), "FLOTTA_DATA": str(tmp_path)}
     command = [sys.executable, "-c", PROGRAM, *words, *more]
@@ -78,11 +78,11 @@ def test_every_option_of_the_parser_is_known(verb: str) -> None:
         ("delete", "k --no-such", None),
     ],
 )
-def test_words_are_arguments_or_left_to_the_parser(command: str, line: str, found: dict[str, Any] | None) -> None:
+def test_arguments_are_parsed_or_left_to_the_full_parser(command: str, line: str, found: dict[str, Any] | None) -> None:
     assert fast_parser.arguments(getattr(cli_key_commands, command), line.split()) == found
 
 
-async def test_both_ways_say_the_same(gateway: FakeGateway, tmp_path: Path) -> None:
+async def test_both_parsers_give_the_same_output(gateway: FakeGateway, tmp_path: Path) -> None:
     """`--gateway=` is left to the parser."""
     environ = {"XDG_CONFIG_HOME": str(tmp_path), "FLOTTA_DATA": str(tmp_path), "TERM": "dumb"}
 

@@ -10,7 +10,7 @@ from typer.testing import CliRunner
 @pytest.mark.parametrize(
     ("term", "no_color", "is_styled"), [("xterm", "", True), ("xterm", "1", False), ("dumb", "", False)]
 )
-def test_headings_are_styled_only_where_that_is_wanted(term: str, no_color: str, is_styled: bool) -> None:
+def test_headings_are_styled_only_when_enabled(term: str, no_color: str, is_styled: bool) -> None:
     ended = CliRunner(env={"TERM": term, "NO_COLOR": no_color}).invoke(command_line(), ["--help"], color=True)
     assert "Data:" in ended.stdout
     assert ("\x1b" in ended.stdout) is is_styled

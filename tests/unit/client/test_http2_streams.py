@@ -33,7 +33,7 @@ def outcome(call):
     return call.failure.code, call.failure.was_sent
 
 
-def test_a_call_has_the_headers_of_grpc(wired):
+def test_call_has_grpc_headers(wired):
     call, stream = wired.start(b"question", metadata=(("x-a", "b"),))
     assert stream.headers == {
         ":method": "POST",
@@ -73,7 +73,7 @@ def test_a_long_message_stops_at_the_windows_and_resumes(settings, frame_bytes):
     assert (stream.messages, stream.is_half_closed) == ([LONG], True)
 
 
-def test_long_messages_take_turns_at_the_window_of_the_connection():
+def test_long_messages_share_the_connection_window_fairly():
     wired = stingy({SettingCodes.INITIAL_WINDOW_SIZE: MIB})
     streams = [wired.start(LONG)[1] for _ in range(3)]
     before = [sum(stream.frame_sizes) for stream in streams]
@@ -91,7 +91,7 @@ def test_a_stream_without_window_blocks_no_other():
     assert (sum(blocked.frame_sizes), other.messages) == (1_000, [bytes(2_000)])
 
 
-def test_settings_change_the_windows_of_open_streams_also_to_below_zero():
+def test_settings_resize_open_stream_windows_even_below_zero():
     wired = stingy({SettingCodes.INITIAL_WINDOW_SIZE: 1_000})
     _, stream = wired.start(LONG)
     for initial_bytes, sent_bytes in ((3_000, 3_000), (500, 3_000), (2_900, 3_000), (3_001, 3_001)):
@@ -115,7 +115,7 @@ def test_settings_change_the_frame_size_and_the_number_of_streams(wired):
     assert wired.core.is_usable()
 
 
-def test_replies_may_exceed_the_windows_of_their_streams_and_of_the_connection(wired):
+def test_replies_may_exceed_stream_and_connection_windows(wired):
     reply = LONG * 24
     started = [wired.start() for _ in range(3)]
     for _, stream in started:
@@ -144,7 +144,7 @@ def test_unread_streams_are_bounded_and_delay_no_other():
     assert taken == messages
 
 
-def test_data_of_cancelled_calls_does_not_use_up_the_window_of_the_connection(wired):
+def test_cancelled_calls_do_not_exhaust_the_connection_window(wired):
     for _ in range(5):
         call, stream = wired.start()
         wired.peer.send(stream, bytes(4 * MIB))
@@ -187,7 +187,7 @@ def test_messages_survive_any_framing_padding_and_splitting(messages, frames, ch
 
 
 @pytest.mark.parametrize("chunk_bytes", [999, MIB])
-def test_long_headers_continue_in_further_frames_both_ways(wired, chunk_bytes):
+def test_long_headers_use_continuation_frames_both_ways(wired, chunk_bytes):
     text = "~" * 20_000
     call, stream = wired.start(metadata=(("x-long", text),))
     assert stream.headers["x-long"] == text
@@ -234,7 +234,7 @@ def test_an_http_status_fails_only_its_call_and_leaves_it_in_doubt(wired, status
 
 
 @pytest.mark.parametrize("status", ["17", "-1", "x", "", "1" * 5_000], ids=lambda status: status[:3])
-def test_a_grpc_status_that_is_not_defined_is_unknown(wired, status):
+def test_undefined_grpc_status_becomes_unknown(wired, status):
     call, stream = wired.start()
     wired.peer.end(stream, status)
     wired.settle()
@@ -329,7 +329,7 @@ def test_goaway_cannot_disown_a_call_that_has_a_response(wired):
         (b"HTTP/1.1 400 Bad Request\r\n\r\n", "speaks HTTP/1"),
     ],
 )
-def test_a_broken_frame_ends_the_connection_and_leaves_its_calls_in_doubt(wired, data, words):
+def test_broken_frame_closes_connection_and_leaves_calls_in_doubt(wired, data, words):
     call, _ = wired.start()
     wired.deliver(data)
     failure = wired.core.abandon(call, wired.now_s)
@@ -337,7 +337,7 @@ def test_a_broken_frame_ends_the_connection_and_leaves_its_calls_in_doubt(wired,
     assert words in failure.details
 
 
-def test_data_on_an_unknown_stream_is_no_reply(wired):
+def test_data_on_an_unknown_stream_is_not_a_reply(wired):
     call, _ = wired.start()
     wired.deliver(DataFrame(99, framed(b"other")).serialize())
     assert not call.stream.messages and not call.parts

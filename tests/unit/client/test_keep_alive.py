@@ -1,4 +1,4 @@
-"""When a connection is given up: unanswered pings, unanswered calls, and idleness. The clock is the test's."""
+"""When a connection is dropped: unanswered pings, unanswered calls, and idleness. The tests control the clock."""
 
 import socket
 from types import SimpleNamespace
@@ -12,7 +12,7 @@ from http2_peer import Wired
 
 
 @pytest.mark.parametrize("kind", list(Kind))
-def test_a_silent_server_gets_one_ping_and_is_given_up_after_15_s(kind):
+def test_silent_server_is_pinged_once_and_dropped_after_15s(kind):
     wired = Wired(kind)
     call, _ = wired.start(timeout_s=60)
     begun_s = wired.now_s
@@ -32,7 +32,7 @@ def test_a_quiet_stream_lives_as_long_as_pings_are_answered():
     assert wired.core.is_usable()
 
 
-def test_a_program_that_was_busy_reads_the_answer_to_its_ping_before_it_gives_up(monkeypatch):
+def test_busy_program_reads_ping_reply_before_timing_out(monkeypatch):
     """An event loop is blocked just after the ping has left, and its next step is a new call."""
     wired = Wired()
     wired.start(timeout_s=60)
@@ -60,7 +60,7 @@ def test_a_connection_takes_no_call_after_30_idle_seconds(idle_s, is_used):
     assert is_used or not call.failure.was_sent
 
 
-def test_an_idle_connection_sends_no_pings_and_ends():
+def test_idle_connection_closes_without_pinging():
     wired = Wired()
     wired.wait(31)
     assert wired.core.ended and not wired.peer.pings
@@ -102,7 +102,7 @@ def test_short_timeouts_add_up_until_the_connection_is_retired():
 
 
 @pytest.mark.parametrize(("answered_ago_s", "is_alive"), [(0.5, True), (2, False)])
-def test_a_recent_answer_to_another_call_proves_the_gateway(answered_ago_s, is_alive):
+def test_recent_reply_to_another_call_proves_liveness(answered_ago_s, is_alive):
     wired = Wired(Kind.ALONE)
     (slow, _), (_, stream) = wired.start(), wired.start()
     wired.wait(3)

@@ -1,4 +1,4 @@
-"""`table.live`: a dict that follows a table, and never shows a part of its rows."""
+"""`table.live`: a dict that follows a table, and never exposes a partial state."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ async def client(gateway: FakeGateway) -> AsyncIterator[AsyncClient]:
         yield made
 
 
-async def test_a_copy_is_whole_at_once_and_follows(client: AsyncClient, watches: FakeWatches) -> None:
+async def test_copy_starts_complete_and_follows_changes(client: AsyncClient, watches: FakeWatches) -> None:
     copy = await client.table("settings").live("web:")
     rows = {b"web:%d" % number: b"1" for number in range(5)}
     assert copy == rows and len(copy) == 5 and list(copy) == list(rows)
@@ -69,7 +69,7 @@ async def test_a_copy_is_whole_at_once_and_follows(client: AsyncClient, watches:
     assert 0 <= copy.silent_ms < 60_000
 
 
-async def test_readers_see_all_rows_while_they_are_read_anew(client: AsyncClient, watches: FakeWatches) -> None:
+async def test_readers_see_all_rows_during_a_reload(client: AsyncClient, watches: FakeWatches) -> None:
     async with await client.live() as copy:
         await watches.forget()
         watches.script = [StatusCode.OUT_OF_RANGE, 2]
@@ -86,7 +86,9 @@ async def test_readers_see_all_rows_while_they_are_read_anew(client: AsyncClient
     await wait_until(lambda: not watches.open)
 
 
-async def test_a_copy_outlasts_its_gateway(client: AsyncClient, gateway: FakeGateway, watches: FakeWatches) -> None:
+async def test_copy_survives_the_loss_of_its_gateway(
+    client: AsyncClient, gateway: FakeGateway, watches: FakeWatches
+) -> None:
     copy = await client.live()
     port = gateway.port
     await gateway.kill()
@@ -100,7 +102,7 @@ async def test_a_copy_outlasts_its_gateway(client: AsyncClient, gateway: FakeGat
     ("code", "kind"),
     [(StatusCode.NOT_FOUND, flotta.NoTableError), (StatusCode.PERMISSION_DENIED, flotta.PermissionDeniedError)],
 )
-async def test_a_refused_copy_shows_nothing_until_it_can_follow_again(
+async def test_denied_copy_serves_nothing_until_access_returns(
     client: AsyncClient, watches: FakeWatches, code: StatusCode, kind: type[Exception]
 ) -> None:
     copy = await client.live()
@@ -125,7 +127,7 @@ async def test_a_refused_copy_shows_nothing_until_it_can_follow_again(
     assert copy == watches.rows
 
 
-async def test_a_copy_outlasts_a_function_for_tokens_that_fails(gateway: FakeGateway, watches: FakeWatches) -> None:
+async def test_copy_survives_a_failing_token_callback(gateway: FakeGateway, watches: FakeWatches) -> None:
     troubles = [OSError("no token today")]
 
     def token() -> str:
@@ -146,7 +148,7 @@ async def test_a_copy_outlasts_a_function_for_tokens_that_fails(gateway: FakeGat
 
 
 @pytest.mark.parametrize("has_gateway", [True, False])
-async def test_a_copy_ends_with_its_client(
+async def test_copy_closes_with_its_client(
     client: AsyncClient, gateway: FakeGateway, watches: FakeWatches, has_gateway: bool
 ) -> None:
     copy = await client.live()
@@ -166,7 +168,7 @@ async def test_a_copy_ends_with_its_client(
     await wait_until(is_over)
 
 
-async def test_rows_that_do_not_come_in_time(gateway: FakeGateway, watches: FakeWatches) -> None:
+async def test_initial_load_times_out(gateway: FakeGateway, watches: FakeWatches) -> None:
     watches.script = [StatusCode.UNAVAILABLE] * 1_000
     async with AsyncClient(gateway.address, timeout_ms=200) as client:
         with pytest.raises(flotta.UnavailableError, match=r"did not arrive within 2 s: .* as the test wants it"):
@@ -221,7 +223,7 @@ class Halting(list[tuple[bytes, bytes | None]]):
         return self.found
 
 
-def test_the_number_of_rows_counts_whole_transactions() -> None:
+def test_row_count_reflects_whole_transactions() -> None:
     copy = LiveRows(AS_BYTES)
     copy._apply(flotta.Change(revision=1, time_ms=0, rows=[(b"a", b"1")], cleared=[]))
     renamed = Halting(lambda: len(copy), (b"a", None), (b"b", b"1"))
@@ -238,7 +240,7 @@ def test_the_number_of_rows_counts_whole_transactions() -> None:
     ],
     ids=["item", "get", "in"],
 )
-def test_a_key_that_is_deleted_and_written_at_once_is_always_there(
+def test_atomically_deleted_and_rewritten_key_never_disappears(
     read: Callable[[LiveRows[bytes]], Any], value: Any
 ) -> None:
     copy = LiveRows(AS_BYTES)
@@ -248,7 +250,7 @@ def test_a_key_that_is_deleted_and_written_at_once_is_always_there(
     assert replaced.end() == [value]
 
 
-def test_a_signal_handler_reads_a_copy_while_its_own_thread_changes_it() -> None:
+def test_signal_handler_can_read_a_copy_during_an_update() -> None:
     copy, found = LiveRows(AS_BYTES), list[bytes | None]()
 
     class Interrupted(list[tuple[bytes, bytes | None]]):

@@ -1,4 +1,4 @@
-"""A range deletion costs a live copy work by the deleted keys, not by the size of the copy."""
+"""The cost of a range deletion in a live copy depends on the deleted keys, not on the size of the copy."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def test_changes_of_a_large_copy_compare_few_keys() -> None:
     assert len(copy) == ROWS - 206
 
 
-def test_the_index_of_a_queue_keeps_small_chunks_and_drops_empty_ones() -> None:
+def test_queue_index_keeps_chunks_small_and_drops_empty_ones() -> None:
     index = sorted_keys.SortedKeys(())
     for number in range(ROWS):
         index.add(b"%06d" % number)

@@ -1,4 +1,4 @@
-"""Locks of Primatomic's client with threads, forks, event loops and cancelled tasks. The cluster is a recording."""
+"""Locks of Primatomic's client with threads, forks, event loops and cancelled tasks. The cluster is a fake."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class Noted(primatomic.Client):
             file.write(f"{method} {' '.join(one.key for one in how.get('held', ()))}\n")
         return answer(method, LIFE_MS if "short" in how.get("key", "") else 0)
 
-    def told(self, method: str) -> list[str]:
+    def calls_to(self, method: str) -> list[str]:
         return [line for line in self.notes.read_text().splitlines() if line.startswith(method)]
 
 
@@ -64,15 +64,13 @@ def lasting_leases(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("lasting_leases")
-def test_a_lock_with_a_short_life_is_renewed_whatever_the_client_had_before(
-    client: Noted, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_short_ttl_lock_is_renewed_regardless_of_earlier_locks(client: Noted, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("_sync.lock_heartbeat.HEARTBEAT_EVERY_S", "_core.lock_lease.SILENT_S", "_sync.locks.SILENT_S"):
         monkeypatch.setattr(f"flotta.{name}", 3_600.0)  # a heartbeat on the first lock's schedule is too late
     with client.lock("app", "first"):
         pass
     with client.lock("app", "short") as held:
-        while held.is_held and not client.told("KeepAlive short"):
+        while held.is_held and not client.calls_to("KeepAlive short"):
             time.sleep(0.02)
         assert held.is_held
     client.close()
@@ -91,15 +89,15 @@ def in_a_forked_child(work: Callable[[], object]) -> None:
     assert os.waitpid(child, 0)[1] == 0
 
 
-def test_a_forked_child_never_speaks_for_its_parent(client: Noted) -> None:
+def test_forked_child_never_acts_on_its_parents_locks(client: Noted) -> None:
     with client.lock("app", "jobs") as held:
         in_a_forked_child(client.close)
-        assert not client.told("ReleaseLock") and held.is_held
-    assert len(client.told("ReleaseLock")) == 1
+        assert not client.calls_to("ReleaseLock") and held.is_held
+    assert len(client.calls_to("ReleaseLock")) == 1
     client.close()
 
 
-def test_a_forked_child_ends_nothing_that_its_parent_opened(client: Noted) -> None:
+def test_forked_child_closes_nothing_that_its_parent_opened(client: Noted) -> None:
     def release() -> None:
         with pytest.raises(primatomic.FailedPrecondition, match="'jobs' belongs to the process from which"):
             held.release()
@@ -108,12 +106,12 @@ def test_a_forked_child_ends_nothing_that_its_parent_opened(client: Noted) -> No
     held = context.__enter__()
     in_a_forked_child(release)
     in_a_forked_child(lambda: context.__exit__(None, None, None))
-    assert not client.told("ReleaseLock") and held.is_held
+    assert not client.calls_to("ReleaseLock") and held.is_held
     context.__exit__(None, None, None)
-    assert len(client.told("ReleaseLock")) == 1
+    assert len(client.calls_to("ReleaseLock")) == 1
 
 
-def test_one_thread_speaks_for_all_locks_and_ends_with_the_last(client: Noted) -> None:
+def test_one_thread_renews_all_locks_and_exits_after_the_last(client: Noted) -> None:
     before = set(threading.enumerate())
     barrier = threading.Barrier(13, timeout=60)
 
@@ -143,7 +141,7 @@ def test_one_thread_speaks_for_all_locks_and_ends_with_the_last(client: Noted) -
         wait_for_other_threads(0)
 
 
-def test_a_newer_acquisition_takes_the_place_of_a_lost_one(client: Noted) -> None:
+def test_newer_acquisition_replaces_a_lost_one(client: Noted) -> None:
     client.acquire_lock("app", "jobs")
     client.acquire_lock("app", "jobs")  # the first one was taken away by force
     assert len(client._here().held()) == 1
@@ -182,7 +180,7 @@ def test_closing_reports_every_loss_before_it_waits_for_a_gateway(
 
 
 @pytest.mark.parametrize("first_out", [0, 1])
-def test_threads_that_share_a_lock_object_release_only_their_own_acquisitions(client: Noted, first_out: int) -> None:
+def test_threads_sharing_a_lock_release_only_their_own_acquisitions(client: Noted, first_out: int) -> None:
     """The second thread gets in because the first has lost the lock."""
     lock = client.lock("app", "jobs")
     with ThreadPoolExecutor(1) as first, ThreadPoolExecutor(1) as second:
@@ -194,15 +192,15 @@ def test_threads_that_share_a_lock_object_release_only_their_own_acquisitions(cl
     assert not client._here().held()
 
 
-def test_another_thread_may_end_a_block(client: Noted) -> None:
+def test_another_thread_may_exit_the_with_block(client: Noted) -> None:
     lock = client.lock("app", "jobs")
     with ThreadPoolExecutor(1) as thread:
         held = thread.submit(lock.__enter__).result()
     lock.__exit__(None, None, None)
-    assert not held.is_held and client.told("ReleaseLock")
+    assert not held.is_held and client.calls_to("ReleaseLock")
 
 
-async def test_tasks_that_share_a_lock_object_release_only_their_own_acquisitions() -> None:
+async def test_tasks_sharing_a_lock_release_only_their_own_acquisitions() -> None:
     class Generous(primatomic.AsyncClient):
         async def _call(self, method: str, kind: Any, **how: Any) -> Any:
             return answer(method)
@@ -219,9 +217,7 @@ async def test_tasks_that_share_a_lock_object_release_only_their_own_acquisition
         assert not client._here().held()
 
 
-def test_the_error_of_the_work_arrives_whatever_becomes_of_the_release(
-    client: Noted, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_failed_release_does_not_hide_the_original_error(client: Noted, monkeypatch: pytest.MonkeyPatch) -> None:
     def gone(method: str, kind: Any, **how: Any) -> Any:
         if method == "ReleaseLock":
             raise primatomic.Unavailable("nobody answers")
@@ -235,8 +231,8 @@ def test_the_error_of_the_work_arrives_whatever_becomes_of_the_release(
         pass
 
 
-def test_a_program_hears_once_that_nobody_answers_for_its_lock(client: Noted, monkeypatch: pytest.MonkeyPatch) -> None:
-    told: Queue[object] = Queue()
+def test_unanswered_heartbeats_call_on_lost_once(client: Noted, monkeypatch: pytest.MonkeyPatch) -> None:
+    notifications: Queue[object] = Queue()
 
     def silent(method: str, kind: Any, **how: Any) -> Any:
         if method == "KeepAlive":
@@ -244,16 +240,16 @@ def test_a_program_hears_once_that_nobody_answers_for_its_lock(client: Noted, mo
         return answer(method, LIFE_MS)
 
     def lost() -> None:
-        told.put(held.is_held)
+        notifications.put(held.is_held)
         client.close()
         raise ValueError("the program's own")
 
     monkeypatch.setattr(client, "_call", silent)
-    monkeypatch.setattr(logging.getLogger("flotta"), "exception", lambda *said: told.put(said))
+    monkeypatch.setattr(logging.getLogger("flotta"), "exception", lambda *said: notifications.put(said))
     with client.lock("app", "short", on_lost=lost) as held:
-        assert told.get(timeout=30) is False
-        assert told.get(timeout=30) == ("%s failed", "on_lost of the lock 'short'")
-    assert told.empty()
+        assert notifications.get(timeout=30) is False
+        assert notifications.get(timeout=30) == ("%s failed", "on_lost of the lock 'short'")
+    assert notifications.empty()
 
 
 @pytest.mark.parametrize(
@@ -264,7 +260,7 @@ def test_a_program_hears_once_that_nobody_answers_for_its_lock(client: Noted, mo
         ("namespace 'app' is read-only", True),
     ],
 )
-def test_only_a_refusal_for_its_token_means_that_a_lock_is_lost(
+def test_only_a_token_rejection_means_the_lock_is_lost(
     client: Noted, monkeypatch: pytest.MonkeyPatch, why: str, is_held: bool
 ) -> None:
     def refusing(method: str, kind: Any, **how: Any) -> Any:
@@ -281,18 +277,18 @@ def test_only_a_refusal_for_its_token_means_that_a_lock_is_lost(
 
 
 @pytest.mark.usefixtures("lasting_leases")
-def test_a_lock_that_its_program_lets_go_is_not_lost(client: Noted) -> None:
-    told: Queue[str] = Queue()
-    with client.lock("app", "short", on_lost=lambda: told.put("released")):
+def test_released_lock_is_not_reported_as_lost(client: Noted) -> None:
+    notifications: Queue[str] = Queue()
+    with client.lock("app", "short", on_lost=lambda: notifications.put("released")):
         pass
-    with client.lock("app", "jobs", on_lost=lambda: told.put("closed")):
+    with client.lock("app", "jobs", on_lost=lambda: notifications.put("closed")):
         client.close()
-    assert told.get(timeout=30) == "closed" and told.empty()
+    assert notifications.get(timeout=30) == "closed" and notifications.empty()
 
 
 @pytest.mark.parametrize("waits", [True, False], ids=["waits", "exits"])
 @pytest.mark.usefixtures("lasting_leases")
-def test_other_locks_are_renewed_whatever_a_program_does_when_one_is_lost(
+def test_on_lost_callback_cannot_stop_other_renewals(
     client: Noted, monkeypatch: pytest.MonkeyPatch, waits: bool
 ) -> None:
     called, renewed = threading.Event(), threading.Event()
@@ -316,10 +312,8 @@ def test_other_locks_are_renewed_whatever_a_program_does_when_one_is_lost(
     client.close()
 
 
-def test_a_program_that_writes_without_its_lock_is_told_in_another_thread(
-    client: Noted, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    told: Queue[threading.Thread] = Queue()
+def test_fenced_write_calls_on_lost_in_another_thread(client: Noted, monkeypatch: pytest.MonkeyPatch) -> None:
+    notifications: Queue[threading.Thread] = Queue()
 
     def refusing(method: str, kind: Any, **how: Any) -> Any:
         if method == "PutKey":
@@ -327,16 +321,14 @@ def test_a_program_that_writes_without_its_lock_is_told_in_another_thread(
         return answer(method)
 
     monkeypatch.setattr(client, "_call", refusing)
-    with client.lock("app", "jobs", on_lost=lambda: told.put(threading.current_thread())) as held:
+    with client.lock("app", "jobs", on_lost=lambda: notifications.put(threading.current_thread())) as held:
         with pytest.raises(primatomic.FailedPrecondition):
             held.put_key("k", b"v")
-        assert told.get(timeout=30) is not threading.current_thread()
+        assert notifications.get(timeout=30) is not threading.current_thread()
     client.close()
 
 
-def test_a_gateway_that_never_answers_leaves_time_to_ask_another(
-    client: Noted, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_hung_gateway_leaves_time_to_try_another(client: Noted, monkeypatch: pytest.MonkeyPatch) -> None:
     asked: Queue[float] = Queue()
 
     def noting(method: str, kind: Any, **how: Any) -> Any:
@@ -351,9 +343,7 @@ def test_a_gateway_that_never_answers_leaves_time_to_ask_another(
     client.close()
 
 
-def test_a_gateway_that_never_answers_keeps_no_program_from_hearing_of_its_loss(
-    client: Noted, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_hung_gateway_does_not_block_loss_notification(client: Noted, monkeypatch: pytest.MonkeyPatch) -> None:
     lost = threading.Event()
 
     def hanging(method: str, kind: Any, **how: Any) -> Any:
@@ -382,7 +372,7 @@ class Slow(primatomic.AsyncClient):
 
 
 @pytest.mark.parametrize("timeout_s", [0.05, 0.2], ids=["while it waits", "while it asks whether it has it"])
-async def test_a_task_that_is_cancelled_leaves_no_lock(timeout_s: float) -> None:
+async def test_cancelled_task_leaves_no_lock(timeout_s: float) -> None:
     client = Slow()
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(timeout_s), client.lock("app", "jobs"):
@@ -393,7 +383,7 @@ async def test_a_task_that_is_cancelled_leaves_no_lock(timeout_s: float) -> None
 
 
 @pytest.mark.parametrize("says", ["lost", "kept", "nothing"])
-async def test_a_lock_that_is_lost_before_its_client_hears_of_it_is_not_acquired(says: str) -> None:
+async def test_lock_lost_before_the_grant_arrives_is_not_acquired(says: str) -> None:
     class Late(Slow):
         async def _call(self, method: str, kind: Any, **how: Any) -> Any:
             found = await super()._call(method, kind, **how)
@@ -404,10 +394,10 @@ async def test_a_lock_that_is_lost_before_its_client_hears_of_it_is_not_acquired
             return pb.KeepAliveResponse(lost=[one.claim for one in how["held"]])
 
     client = Late()
-    told: list[str] = []
+    notifications: list[str] = []
     expected = r"'jobs' was lost before .* longer than the lock lasts \(0.1 s\)|nobody answers"
     with pytest.raises(primatomic.PrimatomicError, match=expected):
-        async with client.lock("app", "jobs", on_lost=lambda: told.append("lost")):
+        async with client.lock("app", "jobs", on_lost=lambda: notifications.append("lost")):
             raise AssertionError("it has the lock")
     if says == "kept":  # nothing renews this one, and it is known to be held when the answer is made
         assert await client.acquire_lock("app", "jobs") == 7
@@ -415,11 +405,11 @@ async def test_a_lock_that_is_lost_before_its_client_hears_of_it_is_not_acquired
         with pytest.raises(primatomic.PrimatomicError, match=expected):
             await client.acquire_lock("app", "jobs")
     await client.close()
-    assert client.calls[-1] == "ReleaseLock" and not told
+    assert client.calls[-1] == "ReleaseLock" and not notifications
 
 
 @pytest.mark.parametrize("closes", [True, False])
-async def test_a_release_that_is_cancelled_goes_on(closes: bool) -> None:
+async def test_cancelled_release_still_completes(closes: bool) -> None:
     released = asyncio.Event()
 
     class Leaving(primatomic.AsyncClient):
@@ -446,7 +436,7 @@ async def test_a_release_that_is_cancelled_goes_on(closes: bool) -> None:
 
 
 @pytest.mark.usefixtures("lasting_leases")
-async def test_locks_are_renewed_after_somebody_cancelled_all_tasks() -> None:
+async def test_locks_are_renewed_after_all_tasks_are_cancelled() -> None:
     renewed = asyncio.Event()
 
     class Renewing(primatomic.AsyncClient):
@@ -483,7 +473,7 @@ def test_a_client_of_two_event_loops_is_closed_in_one() -> None:
     asyncio.run(use(closes=True))
 
 
-def test_a_lock_is_lost_once_nobody_has_answered_for_as_long_as_it_lasts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lock_is_lost_after_a_full_lease_without_replies(monkeypatch: pytest.MonkeyPatch) -> None:
     now_s = 100.0
     monkeypatch.setattr(lock_lease, "now_s", lambda: now_s)
     lease = lock_lease.Lease("app", "jobs", "session", read_write=False, renew=True)
@@ -510,7 +500,7 @@ async def test_a_lease_covers_a_grant_between_two_requests(monkeypatch: pytest.M
         assert not held.is_held
 
 
-def test_the_locks_of_a_client_that_nothing_refers_to_lapse(tmp_path: Path) -> None:
+def test_locks_of_an_unreferenced_client_expire(tmp_path: Path) -> None:
     def fail_with_a_lock() -> None:
         client = Noted(tmp_path / "notes")
         client.acquire_lock("app", "short")

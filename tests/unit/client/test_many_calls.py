@@ -1,4 +1,4 @@
-"""`call_many` when the results do not fit into one response. The cluster is a script."""
+"""`call_many` when the results do not fit into one response. The cluster is a scripted fake."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ async def results(script: Script, ids: WriteIds | None) -> list[Any]:
     return await invoke_many(AsyncCalls(cast("AsyncConnections", script), 1_000, ids), CALLS, None)
 
 
-async def test_a_result_without_room_is_fetched_under_the_same_request_id() -> None:
+async def test_omitted_result_is_fetched_with_the_same_request_id() -> None:
     script = Script([Status.OK, NO_ROOM], [Status.OK])
     assert await results(script, WriteIds()) == [7, 7]
     assert script.ids[1] == script.ids[0][1:]
@@ -58,12 +58,12 @@ async def test_a_result_without_room_is_fetched_under_the_same_request_id() -> N
     "later",
     [[], [[NO_ROOM]], [[Status.UNAVAILABLE]], [[Status.RATE_LIMITED]], [errors.UnavailableError("nothing was done")]],
 )
-async def test_no_error_says_that_a_call_was_not_done_after_it_was(later: list[Any]) -> None:
+async def test_completed_call_is_never_reported_as_not_executed(later: list[Any]) -> None:
     sold, other = await results(Script([Status.OK, NO_ROOM], *later), WriteIds())
     assert sold == 7 and type(other) is errors.OutcomeUnknownError
 
 
-async def test_without_request_ids_a_call_is_not_repeated_for_its_result() -> None:
+async def test_call_without_request_id_is_not_retried_for_its_result() -> None:
     script = Script([Status.OK, NO_ROOM], [Status.OK])
     sold, other = await results(script, None)
     assert sold == 7 and type(other) is errors.OutcomeUnknownError and len(script.ids) == 1

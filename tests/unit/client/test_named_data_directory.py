@@ -47,7 +47,7 @@ def refusals(environ: Mapping[str, str], monkeypatch: pytest.MonkeyPatch) -> dic
     return found | {"locks": str(unnamed.value)}
 
 
-def test_a_folder_without_a_running_cluster_is_an_error_for_everybody(
+def test_directory_without_running_cluster_fails_for_all_clients(
     environ: dict[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     mine = tmp_path / "mine"
@@ -60,7 +60,7 @@ def test_a_folder_without_a_running_cluster_is_an_error_for_everybody(
             assert f"FLOTTA_DATA names {mine}, but {missing}" in said, name
 
 
-def test_nothing_is_asked_that_nobody_named(environ: dict[str, str]) -> None:
+def test_default_ports_are_never_used_as_a_fallback(environ: dict[str, str]) -> None:
     """An address that is named wins. The others are none, and never those of the default ports."""
     for found in (
         endpoints.find(Flags(gateway="db:1"), environ, needs=("gateway",)),
@@ -71,7 +71,7 @@ def test_nothing_is_asked_that_nobody_named(environ: dict[str, str]) -> None:
         endpoints.find(Flags(gateway="db:1"), environ, needs=("gateway", "coordinators"))
 
 
-def test_a_cluster_that_runs_is_found_by_everybody(
+def test_all_clients_find_a_running_cluster(
     environ: dict[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     mine = tmp_path / "mine"
@@ -83,10 +83,10 @@ def test_a_cluster_that_runs_is_found_by_everybody(
         monkeypatch.delenv("FLOTTA_GATEWAY", raising=False)
         monkeypatch.setenv("FLOTTA_DATA", str(mine))
         flotta.Client().close()
-        assert look(mine).missing == look(mine).missing == "", "whoever looks takes no lock away"
+        assert look(mine).missing == look(mine).missing == "", "a lookup does not release the lock"
 
 
-def test_a_file_that_nobody_holds_goes_by_the_directories_of_the_members(tmp_path: Path) -> None:
+def test_legacy_endpoints_file_falls_back_to_member_directory_locks(tmp_path: Path) -> None:
     """As those of earlier releases and of `make up`."""
     (tmp_path / "endpoints.json").write_text(json.dumps(HERE))
     assert look(tmp_path).missing == "", "there is nothing else to go by"
@@ -96,17 +96,15 @@ def test_a_file_that_nobody_holds_goes_by_the_directories_of_the_members(tmp_pat
     assert look(tmp_path).missing == "", "a node runs"
     node.close()
     assert look(tmp_path).missing == "its cluster is stopped"
-    DataDirectory.open(tmp_path / "node-1", "node-1").close()  # whoever looks keeps no lock
+    DataDirectory.open(tmp_path / "node-1", "node-1").close()  # a lookup keeps no lock
 
 
-def test_a_file_that_was_held_counts_no_more(tmp_path: Path) -> None:
+def test_released_endpoints_file_means_the_cluster_is_stopped(tmp_path: Path) -> None:
     (tmp_path / "endpoints.json").write_text(json.dumps(HERE | {HELD: "while it runs"}))
     assert look(tmp_path).missing == "its cluster is stopped"
 
 
-def test_a_stopped_cluster_that_nobody_named_hides_no_other_one(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_stopped_default_cluster_does_not_hide_another(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """After `make dev` was stopped, `make up` serves the default ports, and commands run in the same folder."""
     monkeypatch.chdir(tmp_path)
     (tmp_path / "flotta-data").mkdir()

@@ -39,7 +39,7 @@ def own_descriptor(module: str) -> str:
 
 @pytest.mark.parametrize("protobuf", ["upb", "python"])  # "python" is all that there is for Alpine
 @pytest.mark.parametrize("order", ["(import_stubs, import_sdk)", "(import_sdk, import_stubs)"])
-def test_a_program_can_have_its_own_stubs_beside_the_sdk(order: str, protobuf: str) -> None:
+def test_program_stubs_coexist_with_the_sdk(order: str, protobuf: str) -> None:
     command = [sys.executable, "-c", STUBS.format(order=order), *map(own_descriptor, ("kvdb.gateway", "primatomic.kv"))]
     environment = {**os.environ, "PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": protobuf}
     done = subprocess.run(command, capture_output=True, text=True, check=False, env=environment)

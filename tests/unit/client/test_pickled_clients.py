@@ -29,7 +29,7 @@ async def test_a_spawned_process_uses_the_client_that_it_is_given(gateway):
     assert len(gateway.peers) == 2
 
 
-async def test_a_copy_has_the_settings_of_the_client_and_connections_of_its_own(gateway):
+async def test_copy_keeps_settings_and_opens_its_own_connections(gateway):
     async with AsyncClient(gateway.address, timeout_ms=300, idempotent_writes=False) as client:
         await client.put("k", "1")
         copy, table = copied((client, client.table("other")))
@@ -59,7 +59,7 @@ def test_a_copy_has_none_of_the_locks(monkeypatch):
     assert client._heartbeats and not copied(client)._heartbeats
 
 
-def test_a_smart_client_and_errors_travel_too():
+def test_smart_client_and_errors_can_be_pickled():
     assert copied(Client.smart("127.0.0.1:1", internal_token="t"))._calls.connections
     assert copied(FlottaError("why", shard_id="t1-0")).shard_id == "t1-0"
 

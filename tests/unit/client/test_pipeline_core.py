@@ -58,7 +58,7 @@ def test_rare_calls_open_no_pipeline():
     assert wired.peer.pipelines == []
 
 
-def test_calls_of_one_turn_share_a_frame_and_are_answered_in_any_order(wired):
+def test_simultaneous_calls_share_a_frame_and_complete_in_any_order(wired):
     first, second, third = (wired.submit(message) for message in (b"1", b"2", b"3"))
     wired.now_s += 2
     wired.settle()
@@ -85,7 +85,7 @@ def test_metadata_and_status_belong_to_one_call(wired):
     assert not other.is_done()
 
 
-def test_a_long_reply_comes_in_parts_with_others_between(wired):
+def test_long_reply_is_chunked_and_interleaved_with_others(wired):
     long, short = wired.submit(), wired.submit()
     wired.settle()
     assert say(wired, Reply(number=long.number, message=b"a" * 70_000, more=True), Reply(number=short.number)) == [
@@ -105,7 +105,7 @@ def test_an_endless_reply_fails_only_its_call(wired):
     assert not other.is_done()
 
 
-def test_no_more_calls_are_open_than_the_gateway_accepts_and_each_lane_has_its_turn():
+def test_open_calls_respect_gateway_limit_and_lanes_take_turns():
     wired = pipelined(Peer(requests_max=2))
     busy = [wired.submit(lane="busy") for _ in range(5)]
     other = wired.submit(lane="other")
@@ -116,7 +116,7 @@ def test_no_more_calls_are_open_than_the_gateway_accepts_and_each_lane_has_its_t
     assert list(wired.peer.requests) == [busy[0].number, busy[1].number]
 
 
-def test_an_abandoned_call_frees_its_place_and_gets_no_reply():
+def test_abandoned_call_frees_its_slot_and_gets_no_reply():
     wired = pipelined(Peer(requests_max=1))
     written, queued, last = wired.submit(), wired.submit(), wired.submit()
     wired.settle()
@@ -139,7 +139,7 @@ def test_a_call_that_was_reported_as_not_sent_is_never_sent(make):
 
 
 @pytest.mark.parametrize("how", ["leaving", "goaway"])
-def test_a_gateway_that_stops_answers_open_calls_and_gets_no_more(wired, how):
+def test_stopping_gateway_answers_open_calls_and_gets_no_more(wired, how):
     written = wired.submit(b"1")
     wired.settle()
     queued, (stream,) = wired.submit(b"2"), wired.peer.pipelines
@@ -157,7 +157,7 @@ def test_a_gateway_that_stops_answers_open_calls_and_gets_no_more(wired, how):
 
 
 @pytest.mark.parametrize("how", ["error", "ok", "reset", "refused", "goaway"])
-def test_when_the_stream_ends_written_calls_are_in_doubt_and_queued_ones_are_not(wired, how):
+def test_closed_stream_leaves_only_written_calls_in_doubt(wired, how):
     written = wired.submit()
     wired.settle()
     queued, (stream,) = wired.submit(), wired.peer.pipelines
@@ -177,7 +177,7 @@ def test_when_the_stream_ends_written_calls_are_in_doubt_and_queued_ones_are_not
     assert not queued.failure.was_sent if how == "goaway" else queued.reply == b"m"
 
 
-def test_a_stream_without_replies_is_finished_and_still_delivers_them(wired):
+def test_stalled_stream_is_half_closed_and_still_delivers_replies(wired):
     """Traefik reports a lost gateway only then."""
     slow = wired.submit()
     wired.settle()
@@ -197,7 +197,7 @@ def test_a_frame_that_cannot_be_parsed_ends_the_connection(wired):
 @pytest.mark.parametrize(
     ("how", "pause_s"), [("unknown", UNKNOWN_PAUSE_S), ("denied", PAUSE_S), ("leaving", PAUSE_S), ("silent", PAUSE_S)]
 )
-def test_without_a_greeting_calls_go_alone_and_the_pipeline_is_tried_again_later(how, pause_s):
+def test_missing_greeting_falls_back_to_single_calls_temporarily(how, pause_s):
     """A proxy that buffers requests makes the stream silent."""
     wired = Wired(peer=Peer(requests_max=0))
     round_trip(wired)
@@ -279,7 +279,7 @@ def test_a_single_slow_call_does_not_keep_the_request_open(wired):
     assert call.reply == b"m"
 
 
-def test_a_new_token_gets_a_new_stream_and_the_old_one_delivers_its_replies(wired):
+def test_new_token_opens_new_stream_while_old_one_drains(wired):
     calls = [wired.submit(token=token) for token in ("t", "new", "new")]
     wired.settle()
     old, new = wired.peer.pipelines
@@ -292,7 +292,7 @@ def test_a_new_token_gets_a_new_stream_and_the_old_one_delivers_its_replies(wire
 
 @settings(max_examples=settings().max_examples // 2)
 @given(st.integers(0, 2**32), st.sampled_from([1, 7, 1_000]))
-def test_each_call_is_sent_once_under_its_own_token_and_gets_its_own_reply(seed, requests_max):
+def test_each_call_is_sent_once_with_matching_token_and_reply(seed, requests_max):
     """Calls, tokens, cancellations and time are random, and both directions are split at random bytes."""
     chance, wired = random.Random(seed), Wired(peer=Peer(requests_max))
     wired.core._liveness.round_trip_s = 60  # bytes are held back for long, which must not cause a failover here

@@ -92,7 +92,7 @@ def on_the_stream(gateway):
     return sum(gateway.pipeline.frames)
 
 
-def test_many_requests_travel_in_few_frames(client, gateway):
+def test_many_requests_share_few_frames(client, gateway):
     count = 1_500 if isinstance(client, ByTasks) else 200
     versions = run(client, *(put(f"k{number}") for number in range(count)))
     assert sorted(versions) == list(range(2, count + 2))
@@ -100,14 +100,14 @@ def test_many_requests_travel_in_few_frames(client, gateway):
     assert len(gateway.pipeline.frames) < count
 
 
-def test_calls_that_begin_before_there_is_a_stream_wait_for_it(kind, gateway):
+def test_early_calls_wait_for_the_stream(kind, gateway):
     with kind(gateway.address, timeout_ms=30_000) as client:
         assert len([result for result in run(client, *[put("k")] * 100) if isinstance(result, int)]) == 100
         assert on_the_stream(gateway) == 100
         assert len(gateway.pipeline.tokens) == 1
 
 
-def test_a_client_that_is_forgotten_takes_its_stream_along(gateway, loop):
+def test_unreferenced_client_closes_its_stream(gateway, loop):
     async def use():
         await flotta.AsyncClient(gateway.address, timeout_ms=30_000).put("k", "v")
 
@@ -127,7 +127,7 @@ def test_one_slow_request_holds_up_no_other(client, gateway):
     assert "the client is closed" in str(outcome)
 
 
-def test_a_slow_request_is_no_reason_to_leave_a_gateway_that_answers_others(kind, start):
+def test_one_slow_request_does_not_cause_failover(kind, start):
     first, second = start(), start()
     with kind(first.address, second.address) as client:
         one(client, put("k"))
@@ -140,7 +140,7 @@ def test_a_slow_request_is_no_reason_to_leave_a_gateway_that_answers_others(kind
         assert second.seen == []
 
 
-def test_the_deadline_is_that_of_each_call(client, gateway):
+def test_each_call_has_its_own_deadline(client, gateway):
     gateway.script = ["hang", "hang"]
     (long,) = [client.start([put("long", timeout_ms=25_000)])]
     until(lambda: len(gateway.script) == 1)
@@ -152,7 +152,7 @@ def test_the_deadline_is_that_of_each_call(client, gateway):
     assert isinstance(long()[0], flotta.OutcomeUnknownError)
 
 
-def test_a_refusal_reads_as_before(client, gateway):
+def test_rejections_raise_the_usual_errors(client, gateway):
     gateway.script = [grpc.StatusCode.PERMISSION_DENIED]
     with pytest.raises(flotta.PermissionDeniedError, match="as the test wants it"):
         one(client, put("k"))
@@ -160,7 +160,7 @@ def test_a_refusal_reads_as_before(client, gateway):
         one(client, lambda client: client.table("none").get("k"))
 
 
-def test_a_long_request_is_a_single_call_and_a_long_reply_comes_in_parts(client, gateway):
+def test_long_request_bypasses_pipeline_and_long_reply_is_chunked(client, gateway):
     value = bytes(1_000_000)
     assert one(client, lambda client: client.put("long", value)) == 2
     assert on_the_stream(gateway) == 1
@@ -169,7 +169,7 @@ def test_a_long_request_is_a_single_call_and_a_long_reply_comes_in_parts(client,
 
 
 @pytest.mark.parametrize("idempotent", [True, False])
-def test_when_the_stream_is_lost_only_what_may_be_repeated_is(kind, gateway, idempotent):
+def test_lost_stream_retries_only_retryable_requests(kind, gateway, idempotent):
     with kind(gateway.address, timeout_ms=20_000, idempotent_writes=idempotent) as client:
         one(client, put("first"))
         gateway.script = ["hang"]
@@ -186,7 +186,7 @@ def test_when_the_stream_is_lost_only_what_may_be_repeated_is(kind, gateway, ide
         assert len(tries) == 1
 
 
-def test_a_gateway_that_leaves_finishes_its_requests_while_new_ones_go_elsewhere(kind, start):
+def test_draining_gateway_finishes_requests_while_new_ones_go_elsewhere(kind, start):
     leaving, other = start(), start()
     with kind(leaving.address, other.address, timeout_ms=20_000) as client:
         one(client, put("first"))
@@ -203,7 +203,7 @@ def test_a_gateway_that_leaves_finishes_its_requests_while_new_ones_go_elsewhere
         until(lambda: stream not in leaving.pipeline.streams)
 
 
-def test_a_gateway_that_does_not_know_the_stream_is_asked_in_single_calls(kind, gateway):
+def test_gateway_without_pipeline_support_gets_single_calls(kind, gateway):
     gateway.pipeline.refusal = grpc.StatusCode.UNIMPLEMENTED
     with kind(gateway.address, timeout_ms=20_000) as client:
         for number in range(1, 6):
@@ -212,7 +212,7 @@ def test_a_gateway_that_does_not_know_the_stream_is_asked_in_single_calls(kind, 
     assert on_the_stream(gateway) == 0
 
 
-def test_it_can_be_turned_off(kind, gateway, monkeypatch):
+def test_pipelining_can_be_disabled(kind, gateway, monkeypatch):
     monkeypatch.setenv("FLOTTA_PIPELINE", "0")
     with kind(gateway.address, timeout_ms=20_000) as client:
         assert one(client, put("k")) == 1
@@ -220,7 +220,7 @@ def test_it_can_be_turned_off(kind, gateway, monkeypatch):
     assert gateway.pipeline.tokens == []
 
 
-def test_a_new_token_is_shown_on_a_new_stream(kind, gateway):
+def test_new_token_is_sent_on_a_new_stream(kind, gateway):
     token = "one"
     with kind(gateway.address, timeout_ms=20_000, token=lambda: token) as client:
         one(client, put("first"))
@@ -239,7 +239,7 @@ def test_a_new_token_is_shown_on_a_new_stream(kind, gateway):
         until(lambda: old not in gateway.pipeline.streams)
 
 
-def test_over_tls_with_files_that_are_replaced(kind, start, tmp_path, monkeypatch):
+def test_pipeline_survives_tls_file_rotation(kind, start, tmp_path, monkeypatch):
     authority = Authority(tmp_path / "authority")
     own_certificate = authority.sign("client")
     gateway = start(tls=Tls(authority.files(authority.sign("gateway"), mutual=True)))
@@ -252,7 +252,7 @@ def test_over_tls_with_files_that_are_replaced(kind, start, tmp_path, monkeypatc
         until(lambda: one(client, put("k")) and len(gateway.pipeline.tokens) == 2)
 
 
-def test_calls_that_wait_end_with_the_client(client, gateway):
+def test_pending_calls_fail_when_the_client_closes(client, gateway):
     gateway.script = ["hang"] * 20
     waiting = client.start([put("k")] * 20)
     until(lambda: not gateway.script)
@@ -264,22 +264,22 @@ def test_calls_that_wait_end_with_the_client(client, gateway):
         one(client, put("k"))
 
 
-def test_batches_and_scans_travel_too(client, gateway):
+def test_batches_and_scans_are_pipelined(client, gateway):
     before = on_the_stream(gateway)
     assert one(client, lambda client: client.batch([Put("a", "1"), Put("b", "2")])) == [2, 3]
     assert one(client, lambda client: client.count()) == 3
     assert on_the_stream(gateway) == before + 2
 
 
-def test_a_gateway_that_was_started_again_is_found(client, gateway, loop, start):
+def test_client_reconnects_to_a_restarted_gateway(client, gateway, loop, start):
     port = gateway.port
     loop.run(gateway.kill())
     start(port)
     assert one(client, put("k")) == 1
 
 
-def test_a_write_that_may_not_be_repeated_is_not_given_to_a_connection_that_has_ended(kind, gateway):
-    """It ended while nobody used it."""
+def test_unretryable_write_is_not_sent_on_a_closed_connection(kind, gateway):
+    """The connection closed while it was idle."""
     with kind(gateway.address, timeout_ms=20_000, idempotent_writes=False) as client:
         for version in range(1, 4):
             assert one(client, put("k")) == version
@@ -289,7 +289,7 @@ def test_a_write_that_may_not_be_repeated_is_not_given_to_a_connection_that_has_
             time.sleep(0.05)  # the client has no word of it before it looks
 
 
-def test_a_task_that_is_cancelled_takes_its_request_back(gateway):
+def test_cancelled_task_withdraws_its_request(gateway):
     with ByTasks(gateway.address, timeout_ms=20_000) as client:
         one(client, put("first"))
         gateway.script = ["hang"]
@@ -316,7 +316,7 @@ def program(text, *arguments):
     return done.stdout.split()
 
 
-def test_a_forked_child_neither_uses_nor_ends_its_parents_stream(gateway):
+def test_forked_child_neither_uses_nor_closes_its_parents_stream(gateway):
     """Nor does a child keep it open after the parent has ended it."""
     text = """
         import os, sys
@@ -332,10 +332,10 @@ def test_a_forked_child_neither_uses_nor_ends_its_parents_stream(gateway):
         print(client.put("k", "4"), flush=True)
     """
     assert program(text, gateway.address) == ["1", "2", "3", "4"]
-    assert len(gateway.pipeline.tokens) == 2, "the parent goes on with its own"
+    assert len(gateway.pipeline.tokens) == 2, "the parent keeps its own stream"
 
 
-def test_a_program_that_closes_nothing_leaves_no_warning_and_no_thread(gateway):
+def test_unclosed_client_leaves_no_warning_or_thread(gateway):
     text = """
         import asyncio, gc, sys, threading
         from flotta import AsyncClient, Client

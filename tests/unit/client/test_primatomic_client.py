@@ -39,7 +39,7 @@ def test_errors_have_their_own_names(error: errors.FlottaError, kind: type[Excep
     assert type(public_error) is kind and str(public_error) == "why"
 
 
-def test_programs_find_a_wrong_token_by_the_text() -> None:
+def test_wrong_token_error_has_the_documented_text() -> None:
     assert "authentication" in str(primatomic_error(errors.PermissionDeniedError("the token is not known")))
 
 
@@ -80,7 +80,7 @@ def nowhere() -> Iterator[primatomic.Client]:
         ),
     ],
 )
-def test_bad_arguments_are_refused_by_their_names_before_anything_is_sent(
+def test_bad_arguments_are_rejected_by_name_before_sending(
     nowhere: primatomic.Client, call: Callable[[primatomic.Client], object], message: str
 ) -> None:
     with pytest.raises(primatomic.InvalidArgument) as refused:
@@ -95,7 +95,7 @@ class Number:
         return 7
 
 
-def test_arguments_are_taken_as_the_sdk_takes_them() -> None:
+def test_arguments_follow_the_sdk_rules() -> None:
     minute = timedelta(minutes=1)
     taken = checked(namespace=b"a", key="k", value=bytearray(b"1"), ttl_ms=minute, timeout_ms=0.5, limit=Number())
     assert taken == {"namespace": "a", "key": "k", "value": b"1", "ttl_ms": 60_000, "timeout_ms": 1, "limit": 7}
@@ -111,31 +111,31 @@ def test_arguments_are_taken_as_the_sdk_takes_them() -> None:
     ("given", "waited_ms"),
     [(-5, 0), (-0.5, 0), (timedelta(seconds=-1), 0), (math.inf, TIMEOUT_MS_MAX), (Fraction(9, 2), 5)],
 )
-def test_what_is_left_of_a_programs_time_is_how_long_it_waits_for_a_lock(given: float, waited_ms: int) -> None:
+def test_computed_lock_timeouts_are_normalised(given: float, waited_ms: int) -> None:
     assert checked(timeout_ms=given) == {"timeout_ms": waited_ms}
 
 
-def test_a_region_is_read_from_its_beginning_without_an_offset(nowhere: primatomic.Client) -> None:
+def test_region_read_offset_defaults_to_zero(nowhere: primatomic.Client) -> None:
     with pytest.raises(primatomic.Unavailable):
         nowhere.read_memory("a", "k", None)
 
 
-def test_an_address_that_is_none_is_refused() -> None:
+def test_invalid_address_is_rejected() -> None:
     for wrong in ("a b", "host:0", "host:x"):
         with pytest.raises(primatomic.InvalidArgument, match="is not an address"):
             primatomic.Client(wrong)
 
 
 @pytest.mark.parametrize("empty", ["", "\n"])
-def test_an_empty_token_hides_no_other(monkeypatch: pytest.MonkeyPatch, empty: str) -> None:
-    """Deployments leave an empty variable for a secret that nobody has set."""
+def test_empty_token_does_not_override_another(monkeypatch: pytest.MonkeyPatch, empty: str) -> None:
+    """Deployments leave an empty variable for an unset secret."""
     monkeypatch.setenv("PRIMATOMIC_TOKEN", empty)
     monkeypatch.setenv("FLOTTA_TOKEN", "no token")
     with pytest.raises(primatomic.InvalidArgument, match="token must be the token alone"):
         primatomic.Client("localhost")
 
 
-def test_a_gateway_that_is_not_there_is_unavailable(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unreachable_gateway_is_unavailable(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PRIMATOMIC_ENDPOINT", "127.0.0.1:1")
     with primatomic.Client(timeout_ms=300) as client, pytest.raises(primatomic.Unavailable, match=r"127\.0\.0\.1:1"):
         client.get_key("a", "k")
@@ -185,7 +185,7 @@ async def lossy() -> AsyncIterator[tuple[Lossy, primatomic.AsyncClient]]:
     await server.stop(None)
 
 
-async def test_a_change_that_is_sent_again_has_the_same_request_id(
+async def test_retried_change_keeps_its_request_id(
     lossy: tuple[Lossy, primatomic.AsyncClient],
 ) -> None:
     gateway, client = lossy
@@ -197,7 +197,7 @@ async def test_a_change_that_is_sent_again_has_the_same_request_id(
     assert "" != puts[0][1] != deletes[0][1] != ""
 
 
-async def test_a_change_of_a_region_is_not_sent_again(lossy: tuple[Lossy, primatomic.AsyncClient]) -> None:
+async def test_region_change_is_not_retried(lossy: tuple[Lossy, primatomic.AsyncClient]) -> None:
     """Another client may have written there since."""
     gateway, client = lossy
     for change in (client.write_memory("a", "r", 0, b"1"), client.resize_memory("a", "r", 5)):
@@ -207,7 +207,7 @@ async def test_a_change_of_a_region_is_not_sent_again(lossy: tuple[Lossy, primat
 
 
 @pytest.mark.parametrize("refusal", [grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.UNAUTHENTICATED])
-async def test_a_refused_repeat_says_nothing_about_the_first_attempt(
+async def test_rejected_retry_says_nothing_about_the_first_attempt(
     lossy: tuple[Lossy, primatomic.AsyncClient], refusal: grpc.StatusCode
 ) -> None:
     gateway, _ = lossy

@@ -1,4 +1,4 @@
-"""The time of `delete_range`. The cluster is a script that deletes nothing."""
+"""The deadline of `delete_range`. The cluster is a scripted fake that deletes nothing."""
 
 from __future__ import annotations
 
@@ -44,13 +44,13 @@ def calls_to(cluster: PagedConnections) -> AsyncCalls:
     return AsyncCalls(cast("AsyncConnections", cluster), 5_000, None)
 
 
-async def test_all_requests_of_a_deletion_share_its_time() -> None:
+async def test_all_requests_of_a_deletion_share_its_deadline() -> None:
     cluster = PagedConnections()
     assert await transactions.delete_range(calls_to(cluster), b"k", b"", b"", 1_000) == PAGES
     assert len(cluster.deadlines_s) == PAGES + 1 and len(set(cluster.deadlines_s)) == 1
 
 
-async def test_all_pages_that_a_transaction_reads_share_its_time() -> None:
+async def test_all_pages_of_a_transaction_share_its_deadline() -> None:
     async def read(transaction: AsyncTransaction) -> int:
         return len(await transaction.scan(b"k"))
 

@@ -14,7 +14,7 @@ from flotta_cluster.hashing import key_hash
 from flotta_proto.flotta import storage_pb2 as sp
 from flotta_proto.kvdb.gateway_pb2 import Status
 
-NOBODY = "127.0.0.1:1"
+UNREACHABLE = "127.0.0.1:1"
 
 
 @pytest.fixture
@@ -39,7 +39,7 @@ def seen(cluster: FakeCluster) -> int:
     return sum(len(node.seen) for node in cluster.nodes)
 
 
-async def test_what_is_put_is_got_from_the_leader_at_once(client: AsyncClient, cluster: FakeCluster) -> None:
+async def test_put_and_get_go_directly_to_the_leader(client: AsyncClient, cluster: FakeCluster) -> None:
     for number in range(20):
         key = f"k{number}"
         version = await client.put(key, "v")
@@ -57,7 +57,7 @@ async def test_what_is_put_is_got_from_the_leader_at_once(client: AsyncClient, c
     assert [len(node.tokens) for node in cluster.nodes] == [1, 1, 1]
 
 
-async def test_options_travel(client: AsyncClient, cluster: FakeCluster) -> None:
+async def test_options_reach_the_node(client: AsyncClient, cluster: FakeCluster) -> None:
     await client.get("k", consistency=Consistency.EVENTUAL, max_staleness_ms=9, head_only=True)
     await client.put("k", "v", ttl_ms=5, if_absent=True)
     with pytest.raises(flotta.VersionMismatchError):
@@ -83,7 +83,7 @@ async def test_weak_reads_are_spread_over_the_replicas(client: AsyncClient, clus
     assert all(any(op.kind == sp.GET for op in node.seen) for node in cluster.nodes)
 
 
-async def test_a_hint_is_followed_before_the_map_knows(client: AsyncClient, cluster: FakeCluster) -> None:
+async def test_hint_is_followed_before_the_map_updates(client: AsyncClient, cluster: FakeCluster) -> None:
     await client.put("k", "v")
     fetched = sum(coordinator.gets for coordinator in cluster.coordinators)
     shard = shard_of("k")
@@ -123,7 +123,7 @@ async def test_a_moved_shard_is_found_by_a_new_map(client: AsyncClient, cluster:
     assert await client.put("k", "w") == 102
 
 
-async def test_a_dead_leader_is_waited_out(client: AsyncClient, cluster: FakeCluster) -> None:
+async def test_client_waits_for_a_new_leader(client: AsyncClient, cluster: FakeCluster) -> None:
     await client.put("k", "v")
     shard = shard_of("k")
     old = cluster.leader_of(shard)
@@ -133,7 +133,7 @@ async def test_a_dead_leader_is_waited_out(client: AsyncClient, cluster: FakeClu
     assert await client.put("k", "w") == 102
 
 
-async def test_a_lost_answer_is_asked_for_again_only_when_that_is_safe(cluster: FakeCluster) -> None:
+async def test_lost_reply_is_retried_only_when_safe(cluster: FakeCluster) -> None:
     address = cluster.coordinator.address
     leader = cluster.leader_of(shard_of("k"))
 
@@ -159,7 +159,7 @@ async def test_a_lost_answer_is_asked_for_again_only_when_that_is_safe(cluster: 
 
 
 @pytest.mark.usefixtures("three_attempts")
-async def test_the_timeout_holds_and_doubt_is_told(client: AsyncClient, cluster: FakeCluster) -> None:
+async def test_timeout_is_enforced_and_reports_unknown_outcome(client: AsyncClient, cluster: FakeCluster) -> None:
     await client.put("k", "v")  # connected
     for node in cluster.nodes:
         node.fault = lambda op: "drop"
@@ -186,7 +186,7 @@ async def test_batches_go_to_all_leaders(client: AsyncClient, cluster: FakeClust
     assert await client.batch([]) == []
 
 
-async def test_requests_of_a_key_are_done_in_their_order(client: AsyncClient, cluster: FakeCluster) -> None:
+async def test_requests_for_one_key_run_in_order(client: AsyncClient, cluster: FakeCluster) -> None:
     results = await client.batch([Put("a", "1"), Get("a"), Put("a", "2"), Get("a"), Delete("a"), Get("a")])
     assert [entry.value for entry in results if isinstance(entry, Entry)] == [b"1", b"2"]
     assert results[5] is None
@@ -200,9 +200,9 @@ async def test_requests_of_a_key_are_done_in_their_order(client: AsyncClient, cl
 
 
 @pytest.mark.usefixtures("three_attempts")
-async def test_nobody_there_and_a_wrong_token_say_so(cluster: FakeCluster) -> None:
-    async with AsyncClient.smart(NOBODY, internal_token=TOKEN, timeout_ms=300) as client:
-        with pytest.raises(flotta.UnavailableError, match=NOBODY):
+async def test_unreachable_cluster_and_wrong_token_are_reported(cluster: FakeCluster) -> None:
+    async with AsyncClient.smart(UNREACHABLE, internal_token=TOKEN, timeout_ms=300) as client:
+        with pytest.raises(flotta.UnavailableError, match=UNREACHABLE):
             await client.get("k")
     async with AsyncClient.smart(cluster.coordinator.address, internal_token="wrong", timeout_ms=30_000) as client:
         with pytest.raises(flotta.UnavailableError, match="UNAUTHENTICATED: the node refuses this internal_token"):
@@ -219,7 +219,7 @@ async def test_nobody_there_and_a_wrong_token_say_so(cluster: FakeCluster) -> No
             await client.put("k", "v", timeout_ms=50)
 
 
-async def test_a_coordinator_that_never_answers_leaves_a_reason() -> None:
+async def test_hung_coordinator_is_explained() -> None:
     """The client asks again and again, and the call may end in the middle of that."""
     with socket.create_server(("127.0.0.1", 0)) as silent:
         async with AsyncClient.smart(
@@ -229,7 +229,7 @@ async def test_a_coordinator_that_never_answers_leaves_a_reason() -> None:
                 await client.get("k")
 
 
-async def test_the_token_is_taken_as_people_save_it_and_never_shown(cluster: FakeCluster) -> None:
+async def test_token_is_normalised_and_never_shown(cluster: FakeCluster) -> None:
     saved = f"\ufeff{TOKEN}\r\n"
     async with AsyncClient.smart(cluster.coordinator.address, internal_token=saved, timeout_ms=30_000) as client:
         assert await client.put("k", "v") == 101
@@ -239,7 +239,7 @@ async def test_the_token_is_taken_as_people_save_it_and_never_shown(cluster: Fak
         assert str(refused.value) == "internal_token must be printable ASCII, because it travels in request metadata"
 
 
-async def test_coordinators_of_the_environment_and_a_token_from_a_file(
+async def test_coordinators_come_from_environment_and_token_from_file(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("FLOTTA_COORDINATORS", ",".join(coordinator.address for coordinator in cluster.coordinators))
@@ -249,9 +249,7 @@ async def test_coordinators_of_the_environment_and_a_token_from_a_file(
         AsyncClient.smart(internal_token=TOKEN.encode())  # type: ignore[arg-type]
 
 
-async def test_tokens_of_credentials_are_no_concern_of_a_smart_client(
-    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_smart_client_ignores_credential_tokens(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("FLOTTA_TOKEN", raising=False)
     monkeypatch.setenv("FLOTTA_TOKEN_FILE", "/not/there")
     async with AsyncClient.smart(cluster.coordinator.address, internal_token=TOKEN, timeout_ms=30_000) as client:
@@ -265,14 +263,14 @@ async def test_another_coordinator_is_asked_when_one_hangs(cluster: FakeCluster)
         assert await client.put("k", "v") == 101
 
 
-async def test_too_large_a_value_is_refused_here(client: AsyncClient, cluster: FakeCluster) -> None:
+async def test_oversized_value_is_rejected_locally(client: AsyncClient, cluster: FakeCluster) -> None:
     with pytest.raises(flotta.PayloadTooLargeError, match="the limit is"):
         await client.put("k", b"x" * ((16 << 20) + 1))
     assert not seen(cluster)
     assert await client.put("k", b"x" * (3 << 20)) == 101
 
 
-async def test_coordinators_that_hang_hold_up_no_call(
+async def test_hung_coordinators_block_no_call(
     client: AsyncClient, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("flotta._async.map_watch.FETCH_TIMEOUT_S", 3_600)
@@ -289,7 +287,7 @@ async def test_coordinators_that_hang_hold_up_no_call(
             await late.get("k", timeout_ms=200)
 
 
-async def test_a_table_that_was_made_a_moment_ago_is_found(client: AsyncClient, cluster: FakeCluster) -> None:
+async def test_newly_created_table_is_found(client: AsyncClient, cluster: FakeCluster) -> None:
     await client.put("k", "v")
     for name in ("orders", "events"):
         cluster.make_table(name)
@@ -300,9 +298,7 @@ async def test_a_table_that_was_made_a_moment_ago_is_found(client: AsyncClient, 
         assert entry is not None and entry.value == name.encode()
 
 
-async def test_a_table_that_does_not_exist_is_missing_only_once_a_coordinator_says_so(
-    client: AsyncClient, cluster: FakeCluster
-) -> None:
+async def test_table_is_missing_only_once_a_coordinator_confirms_it(client: AsyncClient, cluster: FakeCluster) -> None:
     nothing = client.table("nothing")
     for _ in range(3):
         fetched = sum(coordinator.gets for coordinator in cluster.coordinators)
@@ -316,7 +312,7 @@ async def test_a_table_that_does_not_exist_is_missing_only_once_a_coordinator_sa
     assert not cluster.shards.rows
 
 
-async def test_tables_are_ordered_from_gateways(client: AsyncClient) -> None:
+async def test_table_management_requires_a_gateway_client(client: AsyncClient) -> None:
     for call in (client.create_table("orders"), client.tables(), client.drop_table("orders")):
         with pytest.raises(flotta.InvalidArgumentError, match="use a gateway client"):
             await call

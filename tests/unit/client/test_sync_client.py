@@ -18,7 +18,7 @@ from flotta_proto.kvdb import gateway_pb2 as gw
 from loop_thread import LoopThread
 
 ROOT = Path(__file__).resolve().parents[3]
-NOBODY = "127.0.0.1:1"
+UNREACHABLE = "127.0.0.1:1"
 BUSY = gw.Status(code=gw.Status.RATE_LIMITED, message="busy", retry_after_ms=30)
 
 spec = importlib.util.spec_from_file_location("gen_sync_client", ROOT / "scripts" / "gen_sync_client.py")
@@ -74,7 +74,7 @@ def test_nothing_asynchronous_is_left() -> None:
         assert not [node for node in ast.walk(tree) if isinstance(node, kinds)]
 
 
-def test_what_is_put_is_got(client: Client) -> None:
+def test_get_returns_what_was_put(client: Client) -> None:
     version = client.put("text", "wört")
     assert client.get(b"text") == Entry(b"text", "wört".encode(), version, 1000, 1000 + version, 0)
     head = client.get("text", consistency=Consistency.EVENTUAL, head_only=True)
@@ -87,14 +87,14 @@ def test_what_is_put_is_got(client: Client) -> None:
     assert client.get("text") is None
 
 
-def test_a_batch_waits_out_what_was_refused_for_now(client: Client, gateway: FakeGateway) -> None:
+def test_batch_retries_temporary_rejections(client: Client, gateway: FakeGateway) -> None:
     gateway.script = [None, BUSY]
     results = client.batch([Put("a", "1"), Put("b", "2"), Get("a"), Delete("absent")])
     assert results == [1, 2, Entry(b"a", b"1", 1, 1000, 1001, 0), None]
     assert gateway.batches == [4, 1]
 
 
-def test_a_lost_answer_is_asked_for_again_only_when_that_is_safe(client: Client, gateway: FakeGateway) -> None:
+def test_lost_reply_is_retried_only_when_safe(client: Client, gateway: FakeGateway) -> None:
     gateway.script = [grpc.StatusCode.UNAVAILABLE]
     assert client.put("k", "v") == 1
     first, second = gateway.seen
@@ -108,7 +108,7 @@ def test_a_lost_answer_is_asked_for_again_only_when_that_is_safe(client: Client,
     assert len(gateway.seen) == 1
 
 
-def test_the_timeout_holds(client: Client, gateway: FakeGateway) -> None:
+def test_timeout_is_enforced(client: Client, gateway: FakeGateway) -> None:
     client.put("k", "v")  # connected
     gateway.script = ["hang"]
     with pytest.raises(flotta.OutcomeUnknownError, match=gateway.address):
@@ -116,9 +116,9 @@ def test_the_timeout_holds(client: Client, gateway: FakeGateway) -> None:
 
 
 def test_the_next_gateway_is_used_when_one_is_down(gateway: FakeGateway) -> None:
-    with Client(NOBODY, gateway.address, idempotent_writes=False) as client:
+    with Client(UNREACHABLE, gateway.address, idempotent_writes=False) as client:
         assert client.put("k", "v") == 1
-    with Client(NOBODY, timeout_ms=300) as client, pytest.raises(flotta.UnavailableError, match=NOBODY):
+    with Client(UNREACHABLE, timeout_ms=300) as client, pytest.raises(flotta.UnavailableError, match=UNREACHABLE):
         client.put("k", "v")
 
 

@@ -40,7 +40,7 @@ def shard_of(key: str) -> str:
     return f"shard-{key_hash(key.encode()) % 4}"
 
 
-def test_what_is_put_is_got_from_the_leader_at_once(client: Client, cluster: FakeCluster) -> None:
+def test_put_and_get_go_directly_to_the_leader(client: Client, cluster: FakeCluster) -> None:
     assert client.ping()
     for number in range(10):
         version = client.put(f"k{number}", "v")
@@ -86,7 +86,7 @@ def test_hints_and_the_watch_are_followed(client: Client, cluster: FakeCluster, 
     assert second.seen[-1].epoch == 2
 
 
-def test_a_lost_answer_is_asked_for_again(client: Client, cluster: FakeCluster) -> None:
+def test_lost_reply_is_retried(client: Client, cluster: FakeCluster) -> None:
     leader = cluster.leader_of(shard_of("k"))
 
     def fault(op: sp.Operation) -> str:
@@ -98,7 +98,7 @@ def test_a_lost_answer_is_asked_for_again(client: Client, cluster: FakeCluster) 
     assert cluster.shards.revision == 101
 
 
-def test_the_timeout_holds(client: Client, cluster: FakeCluster) -> None:
+def test_timeout_is_enforced(client: Client, cluster: FakeCluster) -> None:
     client.put("k", "v")  # connected
     for node in cluster.nodes:
         node.fault = lambda op: "drop"
@@ -106,14 +106,14 @@ def test_the_timeout_holds(client: Client, cluster: FakeCluster) -> None:
         client.put("k", "v", timeout_ms=200)
 
 
-def test_a_batch_comes_back_in_its_order(client: Client) -> None:
+def test_batch_results_keep_request_order(client: Client) -> None:
     keys = [f"k{number}" for number in range(30)]
     client.batch([Put(key, key) for key in keys])
     results = client.batch([Get(key) for key in keys])
     assert [entry.value for entry in results if isinstance(entry, Entry)] == [key.encode() for key in keys]
 
 
-def test_closing_ends_the_threads(cluster: FakeCluster) -> None:
+def test_close_stops_the_threads(cluster: FakeCluster) -> None:
     before = {thread for thread in threading.enumerate() if thread.name == "flotta"}
     with Client.smart(cluster.coordinator.address, internal_token=TOKEN) as client:
         client.put("k", "v")

@@ -30,7 +30,7 @@ from flotta.transport.targets import DialTarget, proxy_for, target_of
         ("unix:///run/a%20b", [("localhost", 0, "/run/a b")]),
     ],
 )
-def test_an_address_means_what_it_means_to_grpc(text, targets):
+def test_addresses_follow_grpc_rules(text, targets):
     assert [target_of(address) for address in parse(text, 7000)] == [DialTarget(*target) for target in targets]
 
 
@@ -52,7 +52,7 @@ def test_an_address_means_what_it_means_to_grpc(text, targets):
         ("ipv6:::1%0D%0Ax", "host:port"),
     ],
 )
-def test_other_targets_are_refused_when_the_client_is_made(text, words):
+def test_constructor_rejects_other_targets(text, words):
     with pytest.raises(InvalidArgumentError, match=words):
         Client(text)
 

@@ -1,4 +1,4 @@
-"""Threads that share a connection without a thread of its own: whatever happens to one, the others get their replies.
+"""Threads share a connection that has no I/O thread. Whatever happens to one, the others get their replies.
 
 Each test ends by itself or by the time limit: a lost wake-up is a call that waits for its deadline.
 """
@@ -43,8 +43,8 @@ def joined(threads):
         assert not thread.is_alive(), "a reply was not read, or a request not written"
 
 
-def test_some_have_no_time_and_the_others_have_it(client, gateway):
-    """Whoever reads or sends may be the one whose time is over."""
+def test_timeouts_in_some_threads_do_not_affect_others(client, gateway):
+    """The thread that reads or sends may be the one that times out."""
     gateway.pipeline.requests_max = 10
     done = []
 
@@ -68,7 +68,7 @@ class Interrupted(Exception):
     pass
 
 
-def test_a_thread_that_is_interrupted_gives_its_job_back(client, without_gc):
+def test_interrupted_thread_does_not_block_others(client, without_gc):
     """As Ctrl-C does to the main thread: the exception may come at any point of a call."""
     stop, done, rounds = threading.Event(), [], range(40)
     ready = queue.SimpleQueue()  # runs no Python code that the exception could corrupt
@@ -105,7 +105,7 @@ def test_a_thread_that_is_interrupted_gives_its_job_back(client, without_gc):
 
 
 @pytest.mark.parametrize("step", ["send", "recv"])
-def test_the_timeout_error_of_an_alarm_is_no_broken_connection(client, monkeypatch, step):
+def test_timeout_error_from_a_signal_is_not_a_connection_error(client, monkeypatch, step):
     """TimeoutError is an OSError. The call must not be retried as if the socket had raised it."""
     original = getattr(socket.socket, step)
 

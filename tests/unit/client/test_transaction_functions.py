@@ -68,7 +68,7 @@ async def test_an_async_client_refuses_what_cannot_be_awaited(function, message)
             await client.transact(function)
 
 
-async def test_a_forgotten_await_is_told():
+async def test_missing_await_is_reported():
     async def forgetful(t):
         return plain(t)
 
@@ -77,17 +77,17 @@ async def test_a_forgotten_await_is_told():
             await client.transact(forgetful)
 
 
-def test_a_generator_of_something_else_is_a_result_like_any_other(client):
+def test_unrelated_generator_is_an_ordinary_result(client):
     assert list(client.transact(lambda t: (2 * number for number in (1, 2)))) == [2, 4]
 
 
-def test_use_after_the_commit_is_no_promise_that_nothing_was_written(client):
+def test_use_after_commit_reports_that_writes_were_committed(client):
     lazy = client.transact(lambda t: (t.get(name) for name in ("ann", "bob")))
     with pytest.raises(InvalidArgumentError, match=f"{AFTERWARDS}what the function wrote was committed before$"):
         next(lazy)
 
 
-def test_use_after_a_failure_says_what_is_known_of_the_writes(client):
+def test_use_after_failure_reports_the_write_outcome(client):
     kept = []
 
     def write(t):
@@ -105,7 +105,7 @@ def test_use_after_a_failure_says_what_is_known_of_the_writes(client):
             kept[-1].put("k", "2")
 
 
-async def test_the_functions_own_error_arrives_when_the_gateway_is_gone(gateway):
+async def test_function_error_is_raised_when_the_gateway_is_gone(gateway):
     async def fail(t):
         await t.get("k")
         await gateway.kill()

@@ -1,4 +1,4 @@
-"""What `transact` makes of concurrent reads, exceptions, and functions that commit by themselves."""
+"""How `transact` handles concurrent reads, exceptions, and functions that commit by themselves."""
 
 import asyncio
 import ctypes
@@ -104,7 +104,7 @@ def throw(error):
         partial(TypeAdapter(int).validate_python, "x"),  # native code raises it, without arguments
     ],
 )
-def test_an_own_error_on_outdated_rows_runs_the_function_again(fail):
+def test_function_error_on_stale_rows_causes_a_retry(fail):
     assert run_with_conflict(fail) == b"mine"
 
 
@@ -224,7 +224,7 @@ async def is_cancelled_as_its_group_fails():
     await fails_in_a_group()
 
 
-async def test_a_task_group_that_fails_on_outdated_rows_runs_the_function_again():
+async def test_task_group_error_on_stale_rows_causes_a_retry():
     """The group cancels its parent task. Before Python 3.13, a parent that was leaving the group stays `cancelling`."""
     shard, waits = FakeShard(k="0"), [True, False, True]
 
@@ -286,7 +286,7 @@ def failing_commits(shard, failure):
         (UnavailableError(""), "ab"),
     ],
 )
-def test_an_error_whose_reads_cannot_be_checked_is_only_the_cause(failure, keys):
+def test_error_after_unvalidated_reads_is_chained_as_the_cause(failure, keys):
     def function(t):
         raise LookupError([t.get(key) for key in keys])
 
@@ -316,7 +316,7 @@ def test_a_function_that_commits_by_itself_writes_once(conflicts):
     assert (outcomes, shard.values()) == ([(False, False)] * conflicts + [(True, True)], {b"n": b"1"})
 
 
-def test_an_error_after_an_own_commit_does_not_run_the_function_again():
+def test_error_after_explicit_commit_does_not_rerun_the_function():
     shard = FakeShard(n="0")
 
     def add_one(t):
@@ -330,7 +330,7 @@ def test_an_error_after_an_own_commit_does_not_run_the_function_again():
 
 
 @pytest.mark.parametrize("failure", [OutcomeUnknownError("lost"), SoftTimeLimitError()])
-def test_an_own_commit_without_an_answer_is_neither_repeated_nor_a_success(failure):
+def test_unanswered_explicit_commit_neither_reruns_nor_succeeds(failure):
     commits = []
 
     def send(request):

@@ -1,6 +1,6 @@
 """Random functions run in `transact` at the same time, each with several tasks or threads.
 
-Whatever the last run of a function was shown must be the shard's state at the moment of its commit, plus its earlier
+Whatever the last run of a function read must be the shard's state at the moment of its commit, plus its earlier
 writes. Then the order of the commits is a serial order. With tasks, a seed also fixes the schedule.
 """
 

@@ -1,4 +1,4 @@
-"""Values of typed tables come back as they were, or are refused with their key and without their content."""
+"""Typed values round-trip, or are rejected with an error that names the key and omits the content."""
 
 import enum
 import math
@@ -96,7 +96,7 @@ def test_text_and_numbers_are_stored_plainly():
         (str, b"hunter2", "does not fit str"),
     ],
 )
-def test_a_value_that_would_not_come_back_is_refused(kind, value, words):
+def test_value_that_cannot_round_trip_is_rejected(kind, value, words):
     with pytest.raises(InvalidArgumentError, match=f"the value of 'k' .*{words}") as raised:
         Values(kind).encode("k", value)
     assert "hunter2" not in str(raised.value)
@@ -110,13 +110,13 @@ def test_a_stored_value_that_does_not_fit_names_its_key(kind, data):
     assert pickle.loads(pickle.dumps(raised.value)).key == b"k" and "hunter2" not in str(raised.value)
 
 
-def test_a_type_without_a_json_form_is_refused_when_the_table_is_made():
+def test_table_rejects_a_type_without_a_json_form():
     for kind in (type("Plain", (), {}), "Order", 5, [Order]):
         with pytest.raises(InvalidArgumentError, match=r"codec|encode and decode"):
             Values(kind)
 
 
-def test_a_time_limit_inside_a_codec_is_not_taken_for_a_bad_value():
+def test_timeout_inside_a_codec_is_not_a_value_error():
     class Limit(Exception):
         pass
 

@@ -10,6 +10,6 @@ def test_type_checkers_may_read_the_installed_package() -> None:
     assert files("flotta").joinpath("py.typed").is_file()
 
 
-def test_programs_find_the_kinds_of_requests_in_their_union() -> None:
+def test_request_union_lists_all_request_types() -> None:
     assert get_args(Request) == (Get, Put, Delete)
     assert isinstance(Put("a", "1"), Request) and not isinstance("a", Request)
