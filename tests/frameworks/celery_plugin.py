@@ -1,4 +1,4 @@
-"""Fits Celery's integration tests to another backend. They are not edited."""
+"""Adapts Celery's integration tests to another backend. They are not edited."""
 
 import os
 

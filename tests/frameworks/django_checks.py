@@ -51,7 +51,7 @@ class Checks(unittest.TestCase):
             self.assertEqual([cache.incr("number", delta), cache.get("number")], [start + delta] * 2)
         self.assertRaises(ValueError, cache.incr, "missing", 0.5)
 
-    def test_long_keys_stay_apart(self) -> None:
+    def test_long_keys_do_not_collide(self) -> None:
         values = {"é" * 2000 + "a": 1, "é" * 2000 + "b": 2}
         with warnings.catch_warnings(action="ignore", category=CacheKeyWarning):
             cache.set_many(values)

@@ -56,7 +56,7 @@ class Checks(unittest.TestCase):
         for name in ("deltas", "copy"):
             self.assertEqual(graph.get_state(config_of(name)).values, {"items": [0, 1, 2, 3, 4]})
 
-    def test_threads_with_any_names_stay_apart(self) -> None:
+    def test_thread_names_do_not_collide(self) -> None:
         threads, namespace = ["a", "a}/b", "a/", "", "é" * 2000 + "1", "é" * 2000 + "2"], "deep|" * 500
         for thread in threads:
             saver.put(config_of(thread, namespace), empty_checkpoint(), {}, {})
