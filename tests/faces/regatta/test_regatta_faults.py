@@ -1,6 +1,6 @@
-"""What clients of Armada and Regatta are told when a storage node, or the way to it, refuses a request.
+"""The errors that Armada and Regatta clients get when a storage node, or the path to it, rejects a request.
 
-Their Go client sends any call again, writes too, that ends with CANCELLED or DEADLINE_EXCEEDED.
+Their Go client retries any call that fails with CANCELLED or DEADLINE_EXCEEDED, including writes.
 """
 
 from __future__ import annotations
@@ -52,5 +52,5 @@ def test_failures(code: KvCode) -> None:
 def test_errors_of_the_gateway_itself(error: ServiceError, code: str, text: str) -> None:
     with pytest.raises(ServiceError) as raised, armada_errors():
         raise error
-    told = raised.value
-    assert (told.grpc_code, told.message) == (code, text)
+    failure = raised.value
+    assert (failure.grpc_code, failure.message) == (code, text)

@@ -1,4 +1,4 @@
-"""`regatta.v1` as clients of Armada and Regatta know it: each row of what their servers answer."""
+"""`regatta.v1` responds as Armada and Regatta servers do, case by case."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ ALL_FAULTS = {
     "count_only": True,
     **dict.fromkeys(("min_mod_revision", "max_mod_revision", "min_create_revision", "max_create_revision"), 1),
 }
-MENDED = [  # one fault after the other, and what is told then
+FIXES = [  # fixes applied in turn, and the error reported after each
     ({}, INVALID, "limit must be a positive number"),
     ({"limit": 0}, INVALID, "keys_only and count_only must not be set at the same time"),
     ({"keys_only": False}, UNKNOWN, "min_mod_revision not implemented"),
@@ -69,10 +69,10 @@ MENDED = [  # one fault after the other, and what is told then
 ]
 
 
-def test_the_first_fault_is_told(armada: Armada) -> None:
+def test_first_validation_error_is_reported(armada: Armada) -> None:
     fields: dict[str, Any] = {**ALL_FAULTS}
-    for mended, code, text in MENDED:
-        fields |= mended
+    for fix, code, text in FIXES:
+        fields |= fix
         refused(armada.kv.Range, pb.RangeRequest(**fields), code, text)
         refused(armada.kv.IterateRange, pb.RangeRequest(**fields), code, text)
 
@@ -116,8 +116,8 @@ LONGEST = b"k" * 1_024
     ],
     ids=["only the longest", "after the longest", "up to the longest", "after a short one", "a prefix"],
 )
-def test_bounds_may_lie_right_behind_a_key(armada: Armada, key: bytes, range_end: bytes, deleted: list[bytes]) -> None:
-    """So that a client can go on behind the last row that it has."""
+def test_bounds_may_directly_follow_a_key(armada: Armada, key: bytes, range_end: bytes, deleted: list[bytes]) -> None:
+    """So that a client can resume after the last row that it has."""
     if not any(table.name == "bounds" for table in armada.tables.List(pb.ListTablesRequest()).tables):
         armada.table("bounds")
     armada.put(b"bounds", dict.fromkeys((b"a", LONGEST, b"l"), b"v"))
@@ -133,7 +133,7 @@ def test_bounds_may_lie_right_behind_a_key(armada: Armada, key: bytes, range_end
         armada.put(b"bounds", dict.fromkeys(deleted, b"v"))
 
 
-def test_bounds_that_only_some_methods_refuse_for_their_length(armada: Armada) -> None:
+def test_only_some_methods_reject_long_bounds(armada: Armada) -> None:
     table, far = armada.table("far bounds"), LONGEST + b"k" * 1_000
     rows = {b"a": b"1", LONGEST: b"2", b"l": b"3"}
     armada.put(table, rows)
@@ -209,7 +209,7 @@ def test_ranges_and_their_limits(armada: Armada) -> None:
 
 
 @pytest.mark.parametrize(("count", "size", "limit", "responses"), [(16, 512 << 10, 15, 3), (410, 10_480, 0, 2)])
-def test_long_ranges_come_in_pieces_as_theirs_do(
+def test_long_ranges_are_chunked_as_in_armada(
     armada: Armada, count: int, size: int, limit: int, responses: int
 ) -> None:
     name = f"pieces-{count}-{limit}-{size}"
@@ -230,7 +230,7 @@ def test_long_ranges_come_in_pieces_as_theirs_do(
         assert first.count == 399
 
 
-def test_only_keys_count_where_only_they_are_sent(armada: Armada) -> None:
+def test_keys_only_chunks_ignore_value_sizes(armada: Armada) -> None:
     table, keys = armada.table("keys only"), [b"%04d" % number + b"k" * 996 for number in range(4_200)]
     for start in range(0, len(keys), 2_100):
         armada.put_together(table, dict.fromkeys(keys[start : start + 2_100], b"v" * 90))
@@ -243,7 +243,7 @@ def test_only_keys_count_where_only_they_are_sent(armada: Armada) -> None:
     assert armada.kv.Range(request) == responses[0]
 
 
-def test_a_stream_shows_one_moment(armada: Armada) -> None:
+def test_stream_reads_one_snapshot(armada: Armada) -> None:
     table = armada.table("moment")
     armada.put(table, {b"k%02d" % number: b"old" * 100_000 for number in range(40)})
     stream = armada.kv.IterateRange(pb.RangeRequest(table=table, key=ZERO, range_end=ZERO, linearizable=True))
@@ -255,7 +255,7 @@ def test_a_stream_shows_one_moment(armada: Armada) -> None:
     assert [row.key for row in armada.range(table, ZERO, ZERO).kvs] == [b"k99"]
 
 
-def test_deleted_keys_are_counted_if_somebody_asks(armada: Armada) -> None:
+def test_deleted_keys_are_counted_on_request(armada: Armada) -> None:
     table = armada.table("deletes")
 
     def delete(key: bytes, range_end: bytes = b"", **options: bool) -> pb.DeleteRangeResponse:
@@ -273,7 +273,7 @@ def test_deleted_keys_are_counted_if_somebody_asks(armada: Armada) -> None:
     assert delete(ZERO, ZERO, count=True).deleted == 3
 
 
-def test_a_long_deletion_goes_on_while_its_client_waits(armada: Armada, serve: Callable[..., Armada]) -> None:
+def test_long_deletion_continues_while_its_client_waits(armada: Armada, serve: Callable[..., Armada]) -> None:
     """It has more keys than a transaction takes, lasts longer than a request may, and meets a rate limit."""
     table = armada.table("many")
     for start in range(0, 10_020, 5_010):
@@ -286,7 +286,7 @@ def test_a_long_deletion_goes_on_while_its_client_waits(armada: Armada, serve: C
     assert armada.range(table, ZERO, ZERO, count_only=True).count == 10
 
 
-def test_rows_that_others_made_longer_than_theirs_are_shown(armada: Armada) -> None:
+def test_oversized_row_gets_its_own_response(armada: Armada) -> None:
     table = armada.table("long rows")
     for key, size in ((b"a", 1), (b"b", 5 << 20), (b"c", 1)):
         put = RequestOp(request_put=RequestOp.Put(key=key, value=b"x" * size))
@@ -295,7 +295,7 @@ def test_rows_that_others_made_longer_than_theirs_are_shown(armada: Armada) -> N
     assert [[row.key for row in response.kvs] for response in stream] == [[b"a"], [b"b"], [b"c"]]
 
 
-async def test_nobody_waits_for_the_answers_of_no_shard() -> None:
+async def test_querying_no_shards_returns_no_answers() -> None:
     assert await answers_to(None, []) == []  # type: ignore[arg-type]
 
 
@@ -318,7 +318,7 @@ def test_tables(armada: Armada) -> None:
     second = int(armada.tables.Create(pb.CreateTableRequest(name="zz")).id)
     assert second > first > 10_000 and armada.range(b"zz", b"a").count == 0
     again = armada.kv.Put(pb.PutRequest(table=b"zz", key=b"a", value=b"2"))
-    assert again.header.revision < 10, "it begins anew"
+    assert again.header.revision < 10, "revisions restart"
     tables = armada.tables.List(pb.ListTablesRequest()).tables
     assert [table.name for table in tables] == sorted({*before, "zz"})
     assert pb.TableInfo(name="zz", id=str(second)) in tables
@@ -356,7 +356,7 @@ def test_metrics_of_a_gateway_count_the_calls_of_this_port(serve: Callable[..., 
     assert 'flotta_rpc_call_seconds_count{method="/regatta.v1.Tables/Create"} 1.0' in page
 
 
-def test_random_tables_come_back_as_they_were_written(armada: Armada) -> None:
+def test_random_tables_round_trip(armada: Armada) -> None:
     rng = random.Random(16)
     for number in range(2):
         table = armada.table(f"random {number}")
@@ -366,7 +366,7 @@ def test_random_tables_come_back_as_they_were_written(armada: Armada) -> None:
         assert {row.key: row.value for row in response.kvs} == rows
 
 
-def test_keys_may_be_binary_where_that_is_set(serve: Callable[..., Armada]) -> None:
+def test_binary_keys_work_when_enabled(serve: Callable[..., Armada]) -> None:
     client = serve(regatta_binary_keys=True)
     table = client.table("ids")
     rows = {number.to_bytes(8, "big"): b"%d" % number for number in (0, 7, 256)} | {ZERO: b"zero"}

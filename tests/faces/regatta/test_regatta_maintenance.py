@@ -1,4 +1,4 @@
-"""`maintenance.v1`: what their command lines save and restore, byte by byte, and what is refused."""
+"""`maintenance.v1`: the exact bytes that the Armada and Regatta CLIs back up and restore, and what is rejected."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def rows_of(armada: Armada, table: str) -> dict[bytes, bytes]:
     return {row.key: row.value for row in armada.range(table.encode(), ZERO, ZERO).kvs}
 
 
-def test_the_file_is_that_of_armada(armada: Armada) -> None:
+def test_backup_file_has_armada_format(armada: Armada) -> None:
     """Their own golden files: one row in two tables, and a table without any."""
     for name, row, md5 in (
         ("regatta-test", {b"foo": b"bar"}, "5cc50dc8f85f6ab733c9cff534a398dd"),
@@ -56,7 +56,7 @@ def test_the_file_is_that_of_armada(armada: Armada) -> None:
         assert hashlib.md5(saved(armada, table)).hexdigest() == md5
 
 
-def test_a_restore_takes_the_place_of_what_was_there(armada: Armada) -> None:
+def test_restore_replaces_existing_rows(armada: Armada) -> None:
     """Readers see all old rows or all new ones, and none is refused."""
     table = armada.table("restored")
     old, new = {b"%03d" % number: b"old" for number in range(30)}, {b"%03d" % number: b"new" for number in range(40)}
@@ -84,7 +84,7 @@ def test_a_restore_takes_the_place_of_what_was_there(armada: Armada) -> None:
     assert saved(armada, table) == packed({**new, b"000": b"mine"}.items(), "restored")
 
 
-def test_a_missing_table_is_made(armada: Armada) -> None:
+def test_restore_creates_a_missing_table(armada: Armada) -> None:
     large = {b"k%02d" % number: bytes([number]) * (1 << 20) for number in range(6)}
     armada.maintenance.Restore(messages("made", packed(large.items()), piece=2 << 20))
     assert {key: armada.range(b"made", key).kvs[0].value for key in large} == large
@@ -94,14 +94,14 @@ def test_a_missing_table_is_made(armada: Armada) -> None:
     armada.tables.Delete(DeleteTableRequest(name="made"))
 
 
-def test_a_restore_waits_where_requests_are_limited(serve: Callable[..., Armada]) -> None:
+def test_restore_waits_when_rate_limited(serve: Callable[..., Armada]) -> None:
     busy = serve(tenant_rate_max=400)
     rows = {b"%04d" % number: b"value" for number in range(1_000)}
     busy.maintenance.Restore(messages("slowly", packed(rows.items())))
     assert rows_of(busy, "slowly") == rows
 
 
-def test_a_backup_waits_where_requests_are_limited(serve: Callable[..., Armada]) -> None:
+def test_backup_waits_when_rate_limited(serve: Callable[..., Armada]) -> None:
     busy = serve(tenant_rate_max=1)
     put = PutRequest(table=busy.table("limited"), key=b"a", value=b"1")
     busy.kv.Put(put)
@@ -114,17 +114,17 @@ def record(**fields: object) -> bytes:
     return len(body).to_bytes(8, "little") + body
 
 
-def test_what_their_servers_leave_behind_is_no_row(armada: Armada) -> None:
+def test_restore_skips_empty_and_dummy_records(armada: Armada) -> None:
     """Snapshots end with a record without a row, which a recovered follower keeps as an empty key."""
     raw = record(kv=KeyValue()) + record(kv=KeyValue(key=b"a", value=b"1")) + record(type=Command.DUMMY)
-    # A file may begin anew anywhere, and a record may cross that.
+    # The compressed stream may restart anywhere, even inside a record.
     armada.maintenance.Restore(messages("leftovers", snappy_pack(raw[:7]) + snappy_pack(raw[7:]), piece=5))
     assert rows_of(armada, "leftovers") == {b"a": b"1"}
 
 
 GOOD = packed((b"%05d" % number, b"value") for number in range(5_000))
 CUT = "the backup cannot be restored: it is cut off after {} rows; nothing was changed"
-DAMAGED = "the backup cannot be restored: it is corrupt after {}"
+CORRUPT = "the backup cannot be restored: it is corrupt after {}"
 
 
 @pytest.mark.parametrize(
@@ -136,9 +136,9 @@ DAMAGED = "the backup cannot be restored: it is corrupt after {}"
         ),
         (GOOD[:-5], CUT.split("after")[0]),
         (GOOD[:5], CUT.format(0)),
-        (GOOD[:2_000] + b"\x00" + GOOD[2_001:], DAMAGED.format("0 rows: ")),
-        (snappy_pack(bytes(8 << 20)), DAMAGED.format("0 rows: a record has no row")),
-        (GOOD[:10] + b"\x00\xff\xff\xff", DAMAGED.format("0 rows: a chunk claims 16777215 bytes")),
+        (GOOD[:2_000] + b"\x00" + GOOD[2_001:], CORRUPT.format("0 rows: ")),
+        (snappy_pack(bytes(8 << 20)), CORRUPT.format("0 rows: a record has no row")),
+        (GOOD[:10] + b"\x00\xff\xff\xff", CORRUPT.format("0 rows: a chunk claims 16777215 bytes")),
         (
             packed([(b"", b"1")]),
             "the backup cannot be restored: the key b'' has 0 bytes, and Flotta's keys have 1 to 1024",
@@ -146,7 +146,7 @@ DAMAGED = "the backup cannot be restored: it is corrupt after {}"
     ],
     ids=["zip", "cut", "short", "flipped", "bomb", "long chunk", "empty key"],
 )
-def test_a_damaged_file_changes_nothing(armada: Armada, file: bytes, text: str) -> None:
+def test_corrupt_file_changes_nothing(armada: Armada, file: bytes, text: str) -> None:
     if "kept" not in {table.name for table in armada.tables.List(ListTablesRequest()).tables}:
         armada.put(armada.table("kept"), {b"a": b"1"})
     with pytest.raises(grpc.RpcError) as caught:

@@ -1,4 +1,4 @@
-"""Names, numbers and types of what Armada and Regatta and their clients send and read: theirs, field by field."""
+"""Protobuf names, numbers and types match those of Armada and Regatta, field by field."""
 
 from __future__ import annotations
 
@@ -129,7 +129,7 @@ def shown(field: FieldDescriptorProto) -> str:
     return f"{field.number} {field.name} {kind}{suffix}"
 
 
-def test_methods_are_theirs() -> None:
+def test_methods_match_upstream() -> None:
     described = {
         f"{file.package}.{service.name}": [
             f"{method.name}({'stream ' * method.client_streaming}{last(method.input_type)}) "
@@ -142,7 +142,7 @@ def test_methods_are_theirs() -> None:
     assert described == SERVICES
 
 
-def test_fields_are_theirs() -> None:
+def test_fields_match_upstream() -> None:
     described = {
         name: ", ".join(shown(field) for field in sorted(message.field, key=lambda field: field.number))
         for file in files()
@@ -153,7 +153,7 @@ def test_fields_are_theirs() -> None:
 
 
 @pytest.mark.parametrize("name", ENUMS)
-def test_numbers_of_enums_are_theirs(name: str) -> None:
+def test_enum_numbers_match_upstream(name: str) -> None:
     described = {
         f"{outer}.{enum.name}": {value.name: value.number for value in enum.value}
         for file in files()
@@ -164,7 +164,7 @@ def test_numbers_of_enums_are_theirs(name: str) -> None:
     assert described[name] == {value: number for number, value in enumerate(ENUMS[name].split())}
 
 
-def test_reflection_tells_the_names_that_scripts_look_for() -> None:
+def test_reflection_lists_the_names_that_scripts_expect() -> None:
     """`grpcurl` prints them."""
     shown = FileDescriptorProto()
     ReflectionPool().FindFileContainingSymbol("regatta.v1.KV").CopyToProto(shown)

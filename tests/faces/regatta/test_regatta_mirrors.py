@@ -1,4 +1,4 @@
-"""Clients of Armada at a cluster that mirrors another one: two whole clusters, Rome and Paris, which follows Rome."""
+"""Armada clients at a mirror. There are two full clusters: Paris mirrors Rome."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def values(site: Armada, key: bytes, range_end: bytes = b"") -> dict[bytes, byte
     return {row.key: row.value for row in site.range(TABLE, key, range_end).kvs}
 
 
-def test_a_write_is_there_when_it_is_answered(sites: Sites) -> None:
+def test_acknowledged_write_is_visible_in_both_clusters(sites: Sites) -> None:
     """Four clients write to Paris at once, each its own keys, and read them there."""
 
     def client(number: int) -> None:
@@ -85,7 +85,7 @@ def test_reads_are_local_and_follow_the_source(sites: Sites) -> None:
     assert (answer.succeeded, answer.responses[0].response_range.kvs[0].value) == (True, b"v")
 
 
-def test_a_large_range_is_deleted_with_what_the_source_got_last(sites: Sites) -> None:
+def test_large_range_deletion_includes_latest_source_rows(sites: Sites) -> None:
     rows = {b"large/%04d" % number: b"v" for number in range(1_200)}
     sites.rome.put_together(TABLE, rows)
     delete = pb.DeleteRangeRequest(table=TABLE, key=b"large/", range_end=b"large0", count=True)
@@ -124,7 +124,7 @@ def restore(table: bytes) -> Iterator[maintenance_pb2.RestoreMessage]:
     yield maintenance_pb2.RestoreMessage(info=maintenance_pb2.RestoreInfo(table=table))
 
 
-def test_tables_are_made_and_deleted_at_the_source(sites: Sites) -> None:
+def test_tables_are_created_and_deleted_at_the_source(sites: Sites) -> None:
     text = "method {} not implemented for follower"
     tables = sites.paris.tables
     refused(tables.Create, pb.CreateTableRequest(name="new"), UNIMPLEMENTED, text.format("Create"))
@@ -133,7 +133,7 @@ def test_tables_are_made_and_deleted_at_the_source(sites: Sites) -> None:
     assert [table.name for table in sites.rome.tables.List(pb.ListTablesRequest()).tables] == ["orders"]
 
 
-def test_a_reset_copies_anew(sites: Sites) -> None:
+def test_reset_copies_from_scratch(sites: Sites) -> None:
     reset = sites.paris.maintenance.Reset
     refused(reset, maintenance_pb2.ResetRequest(), INVALID, "table must be set")
     refused(reset, maintenance_pb2.ResetRequest(table=b"nobody"), UNKNOWN, "table not found")
@@ -141,7 +141,7 @@ def test_a_reset_copies_anew(sites: Sites) -> None:
     before = values(sites.rome, ZERO, ZERO)
     for request in (maintenance_pb2.ResetRequest(table=TABLE), maintenance_pb2.ResetRequest(reset_all=True)):
         reset(request)
-        assert values(sites.paris, ZERO, ZERO) == before, "reads go on"
+        assert values(sites.paris, ZERO, ZERO) == before, "reads continue"
         put = pb.PutRequest(table=TABLE, key=b"since", value=b"v")
         sites.paris.kv.Put(put, timeout=30)
         before[b"since"] = b"v"

@@ -1,4 +1,4 @@
-"""What clients of Armada see of tables that do not answer."""
+"""How unavailable tables appear to Armada clients."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Armada's clients pack their messages with snappy, which the other gRPC port of a gateway need not know."""
+"""Armada clients compress messages with snappy, which the gateway's other gRPC port need not support."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def status_of_put(port: int, request: PutRequest) -> str:
 
 
 @pytest.mark.parametrize("transport", ["native", "grpcio"])
-def test_packed_messages_are_taken_beside_either_transport(serve: Callable[..., Armada], transport: str) -> None:
+def test_compressed_messages_are_accepted_with_either_transport(serve: Callable[..., Armada], transport: str) -> None:
     client = serve(transport=transport)
     table = client.table(transport)
     assert status_of_put(client.port, PutRequest(table=table, key=b"k", value=b"v" * 1_000)) == "0"

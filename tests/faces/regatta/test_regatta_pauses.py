@@ -1,4 +1,4 @@
-"""Long ranges of clients that pause while they read, and of nodes that lose what is being read."""
+"""Long range reads when the client pauses or a node loses the snapshot."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ async def paused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterat
         paused.channel.close()
 
 
-async def test_what_a_client_reads_is_kept_while_the_client_pauses(paused: Paused) -> None:
+async def test_snapshot_is_kept_while_the_client_pauses(paused: Paused) -> None:
     with mock.patch.object(Views, "_read", autospec=True, side_effect=Views._read) as read:
 
         async def is_kept() -> bool:
@@ -66,11 +66,11 @@ async def test_what_a_client_reads_is_kept_while_the_client_pauses(paused: Pause
     await until(is_closed)
 
 
-def test_a_view_is_read_often_enough() -> None:
+def test_snapshot_is_refreshed_well_before_its_idle_timeout() -> None:
     assert snapshots.READ_EVERY_S * 1000 <= SNAPSHOT_IDLE_MS / 3
 
 
-async def test_a_lost_state_is_unavailable_so_clients_begin_anew(paused: Paused) -> None:
+async def test_lost_snapshot_returns_unavailable_so_clients_restart(paused: Paused) -> None:
     for number in list(paused.views._open):
         paused.views._close_view(number)
     with pytest.raises(grpc.RpcError) as lost:

@@ -1,4 +1,4 @@
-"""What clients of Armada and Regatta see of the replicas of a table."""
+"""How replicated tables appear to Armada and Regatta clients."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def test_writes_have_revisions_and_reads_have_none(armada: Armada) -> None:
         assert header.revision > revision
 
 
-def test_reads_see_the_last_write_without_asking_for_that(armada: Armada) -> None:
+def test_reads_see_the_last_write_by_default(armada: Armada) -> None:
     table = armada.table("fresh")
     for number in range(25):
         put = pb.PutRequest(table=table, key=b"a", value=b"%d" % number)

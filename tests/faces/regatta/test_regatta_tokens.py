@@ -1,4 +1,4 @@
-"""Who may make, save and restore tables where tokens are set for that, and what is left where both services are off."""
+"""Tokens for creating, backing up and restoring tables, and the behaviour when both services are disabled."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def bearer(token: str | None) -> Any:
 
 
 @pytest.mark.parametrize(("token", "text"), REFUSED)
-def test_who_has_no_token_is_refused_before_anything_else(guarded: Armada, token: str | None, text: str) -> None:
+def test_missing_token_is_rejected_first(guarded: Armada, token: str | None, text: str) -> None:
     """Empty requests, which are refused as well."""
     for method, request in (
         (guarded.tables.Create, regatta_pb2.CreateTableRequest()),
@@ -56,7 +56,7 @@ def test_each_service_has_a_token_of_its_own(guarded: Armada) -> None:
     refused(partial(guarded.maintenance.Backup, **of_tables), request, UNAUTHENTICATED, "Invalid token")
 
 
-def test_other_services_need_none(guarded: Armada) -> None:
+def test_other_services_need_no_token(guarded: Armada) -> None:
     guarded.tables.Create(regatta_pb2.CreateTableRequest(name="open"), **bearer("Bearer secret"))
     guarded.put(b"open", {b"a": b"1"})
     assert guarded.range(b"open", b"a").count == 1
@@ -66,7 +66,7 @@ def test_other_services_need_none(guarded: Armada) -> None:
     assert "open" in status.tables and "secret" not in str(status)
 
 
-def test_services_that_are_off_are_not_there(serve: Callable[..., Armada]) -> None:
+def test_disabled_services_are_not_served(serve: Callable[..., Armada]) -> None:
     client = serve(regatta_tables_enabled=False, regatta_maintenance_enabled=False)
     for method, request in (
         (client.tables.List, regatta_pb2.ListTablesRequest()),

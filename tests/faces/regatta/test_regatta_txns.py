@@ -1,4 +1,4 @@
-"""`regatta.v1.KV/Txn` as clients of Armada and Regatta know it."""
+"""`regatta.v1.KV/Txn` behaves as Armada and Regatta clients expect."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def test_compares(armada: Armada, compares: list[Compare], held: bool) -> None:
     assert response.responses[0].response_range.kvs[0].key == (b"a" if held else b"c")
 
 
-def test_steps_see_those_before_them(armada: Armada) -> None:
+def test_steps_see_earlier_steps(armada: Armada) -> None:
     table = armada.table("steps")
     armada.put(table, {b"a": b"1"})
     steps = [
@@ -139,7 +139,7 @@ def test_tables_that_are_refused(armada: Armada) -> None:
         refused(armada.kv.Txn, pb.TxnRequest(table=b"nobody", success=steps), MISSING, "table not found")
 
 
-def test_revisions_are_those_of_writes(armada: Armada) -> None:
+def test_revisions_come_from_writes(armada: Armada) -> None:
     """Also of those that were not done because the compares did not hold."""
     table = armada.table("revisions of txns")
     revision = armada.kv.Put(pb.PutRequest(table=table, key=b"a")).header.revision
@@ -194,7 +194,7 @@ def test_ranges(armada: Armada, step: RequestOp, expected: ResponseOp.Range) -> 
     assert response == ResponseOp(response_range=expected)
 
 
-def test_deleted_keys_are_counted_if_somebody_asks(armada: Armada) -> None:
+def test_deleted_keys_are_counted_on_request(armada: Armada) -> None:
     table = armada.table("deletes in txns")
     for options, deleted, shown in (({}, 0, 0), ({"count": True}, 3, 0), ({"prev_kv": True}, 3, 3)):
         armada.put(table, {row.key: row.value for row in ROWS})
@@ -205,7 +205,7 @@ def test_deleted_keys_are_counted_if_somebody_asks(armada: Armada) -> None:
         assert armada.range(table, ZERO, ZERO).count == 0
 
 
-def test_values_may_be_longer_than_those_of_puts(armada: Armada) -> None:
+def test_values_may_exceed_the_put_limit(armada: Armada) -> None:
     table, value = armada.table("long values"), b"v" * (3 << 20)
     armada.kv.Txn(pb.TxnRequest(table=table, success=[put(b"a", value)]))
     (response,) = armada.kv.Txn(pb.TxnRequest(table=table, success=[get(b"a")])).responses
