@@ -1,7 +1,7 @@
 """One cluster of processes for all tests of this folder: 3 coordinators, 3 nodes, 2 shards of 2 replicas, and a gateway
 for each transport.
 
-At the end no process may have logged an error or a traceback: bad input is the caller's mistake, and never surprises.
+At the end no process may have logged an error or a traceback: bad input is the caller's mistake, not a server fault.
 """
 
 import asyncio

@@ -56,7 +56,7 @@ def services_of(endpoint: Endpoint) -> list[ServiceDescriptor]:
     return [pool.FindServiceByName(name) for name in database.get_services() if not name.startswith("grpc.")]
 
 
-def test_only_the_exact_token_counts(endpoints: Endpoints) -> None:
+def test_only_the_exact_token_is_accepted(endpoints: Endpoints) -> None:
     """Without it a caller does not even learn that its bytes are no message."""
     wrong = [None, "wrong", endpoints.token[:-1], endpoints.token + "x", endpoints.token.upper() + "X", " "]
     for _, endpoint in one_of_each(endpoints):
@@ -67,13 +67,13 @@ def test_only_the_exact_token_counts(endpoints: Endpoints) -> None:
                 refused(answer, "UNAUTHENTICATED", "Missing or invalid internal gRPC token")
 
 
-def test_a_token_hidden_behind_a_wrong_one_does_not_count(endpoints: Endpoints) -> None:
+def test_valid_token_after_a_wrong_one_is_rejected(endpoints: Endpoints) -> None:
     second = ((TOKEN_HEADER, endpoints.token),)
     answer = endpoints.nodes[0].raw(KV + "Set", b"", token="wrong", metadata=second)
     refused(answer, "UNAUTHENTICATED")
 
 
-def test_reflection_knows_methods_by_their_full_name(endpoints: Endpoints) -> None:
+def test_reflection_finds_methods_by_full_name(endpoints: Endpoints) -> None:
     """Tools such as ghz ask for the method that they call; without an answer they need the proto files."""
     reflection = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
     for _, endpoint in one_of_each(endpoints):
@@ -87,7 +87,7 @@ def test_reflection_knows_methods_by_their_full_name(endpoints: Endpoints) -> No
 
 
 @pytest.mark.parametrize("version", ["v1", "v1alpha"])
-def test_reflection_answers_nonsense(endpoints: Endpoints, version: str) -> None:
+def test_reflection_returns_errors_for_invalid_requests(endpoints: Endpoints, version: str) -> None:
     method = f"/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo"
     request = reflection_pb2.ServerReflectionRequest
     for _, endpoint in one_of_each(endpoints):
@@ -144,7 +144,7 @@ def test_every_process_answers_probes_and_metrics(endpoints: Endpoints) -> None:
         assert typed <= helped, f"no description: {typed - helped}"
 
 
-def test_the_small_http_port_refuses_the_rest(endpoints: Endpoints) -> None:
+def test_probe_port_rejects_other_requests(endpoints: Endpoints) -> None:
     for _, endpoint in ports(endpoints):
         port = Http(int(endpoint.address.rpartition(":")[2]) + 10_000)
         for path in ("/", "/nope", "/livez/", "/metrics/x", "/%ff"):
@@ -165,8 +165,8 @@ def test_the_small_http_port_refuses_the_rest(endpoints: Endpoints) -> None:
     ],
     ids=["HTTP/1", "random", "frames", "lengths", "nothing"],
 )
-def test_what_is_no_grpc_is_cut_off(endpoints: Endpoints, text: bytes) -> None:
-    """Other protocols on a gRPC port end their own connection, and nobody else's."""
+def test_non_grpc_traffic_is_disconnected(endpoints: Endpoints, text: bytes) -> None:
+    """Other protocols on a gRPC port close only their own connection."""
 
     def all_of_them() -> None:
         for _, endpoint in ports(endpoints):
@@ -183,7 +183,7 @@ def test_what_is_no_grpc_is_cut_off(endpoints: Endpoints, text: bytes) -> None:
     changes_nothing(endpoints, all_of_them)
 
 
-def test_metadata_without_end_is_refused(endpoints: Endpoints) -> None:
+def test_oversized_metadata_is_rejected(endpoints: Endpoints) -> None:
     def all_of_them() -> None:
         for kind, endpoint in ports(endpoints):
             answer = endpoint.raw(OPEN_METHODS[kind], b"", metadata=(("x-large", "y" * 200_000),))

@@ -1,4 +1,4 @@
-"""Bad input over the admin API's HTTP: a 4xx whose message names the field, never a 500, and nothing changed."""
+"""Bad HTTP input to the admin API returns a 4xx that names the field, never a 500, and changes nothing."""
 
 from __future__ import annotations
 
@@ -161,7 +161,7 @@ def test_bad_input_is_refused_and_changes_nothing(endpoints: Endpoints, method: 
     changes_nothing(endpoints, all_of_them)
 
 
-def test_a_leader_that_is_no_replica_is_refused(endpoints: Endpoints) -> None:
+def test_leader_must_be_a_replica(endpoints: Endpoints) -> None:
     def refuse() -> None:
         replicas = endpoints.state().shards["shard-0"].replicas
         outsider = next(f"node-{n}" for n in (1, 2, 3) if f"node-{n}" not in replicas)
@@ -172,8 +172,8 @@ def test_a_leader_that_is_no_replica_is_refused(endpoints: Endpoints) -> None:
     changes_nothing(endpoints, refuse)
 
 
-def test_repeats_succeed_and_change_nothing(endpoints: Endpoints) -> None:
-    def repeat() -> None:
+def test_retries_succeed_and_change_nothing(endpoints: Endpoints) -> None:
+    def retry() -> None:
         assert endpoints.admin.call("POST", INIT, sizes())[:2] == (
             200,
             {"success": True, "num_shards": 2, "replication_factor": 2},
@@ -183,10 +183,10 @@ def test_repeats_succeed_and_change_nothing(endpoints: Endpoints) -> None:
             status, answer = endpoints.admin.json("POST", NODES, known)
             assert (status, answer["node_id"]) == (200, known["node_id"])
 
-    changes_nothing(endpoints, repeat)
+    changes_nothing(endpoints, retry)
 
 
-def test_wrong_methods_name_the_right_ones(endpoints: Endpoints) -> None:
+def test_wrong_method_error_lists_allowed_methods(endpoints: Endpoints) -> None:
     """`Allow` has every method of the path, not only the first."""
 
     def all_of_them() -> None:
@@ -210,7 +210,7 @@ def test_wrong_methods_name_the_right_ones(endpoints: Endpoints) -> None:
     changes_nothing(endpoints, all_of_them)
 
 
-def test_without_the_key_nothing_but_probes_answers(endpoints: Endpoints) -> None:
+def test_only_probes_work_without_the_key(endpoints: Endpoints) -> None:
     posts = [(NODES, node()), (INIT, sizes()), (STATUS, b"DEAD"), (REPLICAS, b'["node-1"]'), (LEADER, b"node-1")]
     reads = ["summary", "shard-map", "shard-map/version"]
 
@@ -232,7 +232,7 @@ def test_without_the_key_nothing_but_probes_answers(endpoints: Endpoints) -> Non
     changes_nothing(endpoints, all_of_them)
 
 
-def test_other_content_types_are_named(endpoints: Endpoints) -> None:
+def test_wrong_content_type_is_explained(endpoints: Endpoints) -> None:
     def all_of_them() -> None:
         for kind in ("application/x-www-form-urlencoded", "text/plain", "multipart/form-data; boundary=x"):
             status, answer, _ = endpoints.admin.call("POST", NODES, node(), {"Content-Type": kind})
@@ -256,7 +256,7 @@ def test_other_content_types_are_named(endpoints: Endpoints) -> None:
     ],
     ids=["method", "binary", "version", "negative length", "absurd length", "HTTP/2"],
 )
-def test_what_is_no_http_is_a_bad_request(endpoints: Endpoints, text: bytes) -> None:
+def test_malformed_http_is_a_bad_request(endpoints: Endpoints, text: bytes) -> None:
     """On the admin's port and on the small HTTP port of each service."""
     cluster = endpoints.cluster
     ports = [
@@ -277,7 +277,7 @@ def test_what_is_no_http_is_a_bad_request(endpoints: Endpoints, text: bytes) -> 
     changes_nothing(endpoints, all_of_them)
 
 
-def test_a_body_that_is_streamed_without_end_is_cut_off(endpoints: Endpoints) -> None:
+def test_endless_request_body_is_cut_off(endpoints: Endpoints) -> None:
     def send() -> None:
         connection = http.client.HTTPConnection("127.0.0.1", endpoints.cluster.admin_port, timeout=20)
         headers = {
@@ -297,7 +297,7 @@ def test_a_body_that_is_streamed_without_end_is_cut_off(endpoints: Endpoints) ->
     changes_nothing(endpoints, send)
 
 
-def test_the_description_describes_every_field(endpoints: Endpoints) -> None:
+def test_api_description_covers_every_field(endpoints: Endpoints) -> None:
     """The parameters of each path have a description, too."""
     _, described, _ = endpoints.admin.call("GET", "/openapi.json")
     silent = []
@@ -332,7 +332,7 @@ def test_the_description_describes_every_field(endpoints: Endpoints) -> None:
     assert len(described["paths"]) >= 15
 
 
-def test_kvdb_orders_for_a_rebalance_begin_one(endpoints: Endpoints) -> None:
+def test_kvdb_rebalance_requests_start_a_rebalance(endpoints: Endpoints) -> None:
     for path in ("/admin/ops/rebalance", "/admin/shards/rebalance"):
         status, answer, headers = endpoints.admin.call("POST", path)  # all fields of the body may be left out
         assert (status, "x-operation-id" in headers) == (200, True), answer
@@ -350,7 +350,7 @@ def test_kvdb_orders_for_a_rebalance_begin_one(endpoints: Endpoints) -> None:
     assert operation in listed["operations"]
 
 
-def test_kvdb_orders_to_compact_reach_every_replica(endpoints: Endpoints) -> None:
+def test_kvdb_compact_requests_reach_every_replica(endpoints: Endpoints) -> None:
     replicas = sum(len(shard.replicas) for shard in endpoints.state().shards.values())
     for path, body in (("compact", b"{}"), ("trigger", b'{"operation": "COMPACT"}')):
         status, answer, headers = endpoints.admin.call("POST", f"/admin/ops/{path}", body)

@@ -1,4 +1,4 @@
-"""Many requests in one batch at a gateway: results in place, bad input that changes nothing, order within a key."""
+"""Batches at a gateway: results keep their positions, bad input changes nothing, and each key keeps its order."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def codes(responses: Sequence[Any]) -> list[str]:
     return [pb.Status.Code.Name(response.status.code) for response in responses]
 
 
-def test_as_many_as_there_may_be_over_all_shards(endpoints: Endpoints) -> None:
+def test_largest_batch_spans_all_shards(endpoints: Endpoints) -> None:
     keys = [b"many-%d" % number for number in range(ITEMS_MAX)]
     puts = ask(endpoints, *(put(key, b"value of " + key) for key in keys))
     assert set(codes(puts)) == {"OK"}
@@ -61,7 +61,7 @@ def test_as_many_as_there_may_be_over_all_shards(endpoints: Endpoints) -> None:
 
 
 @both_transports
-def test_items_succeed_and_fail_alone(endpoints: Endpoints) -> None:
+def test_items_succeed_and_fail_independently(endpoints: Endpoints) -> None:
     first = pb.WriteOptions(if_not_exists=True)
     ask(endpoints, delete(b"new"))
     assert codes(ask(endpoints, put(b"there"), delete(b"not there"))) == ["OK", "NOT_FOUND"]
@@ -86,7 +86,7 @@ def test_items_succeed_and_fail_alone(endpoints: Endpoints) -> None:
     names(responses[7].status.message, "ctx.request_id")
 
 
-def test_items_of_one_key_are_done_in_their_order(endpoints: Endpoints) -> None:
+def test_items_of_one_key_run_in_order(endpoints: Endpoints) -> None:
     items = [put(b"ordered", b"%d" % number) for number in range(20)]
     mixed = [item for number, write in enumerate(items) for item in (write, get(b"ordered"), put(b"o-%d" % number))]
     responses = ask(endpoints, *mixed, delete(b"ordered"), get(b"ordered"))
@@ -97,7 +97,7 @@ def test_items_of_one_key_are_done_in_their_order(endpoints: Endpoints) -> None:
     assert versions == sorted(set(versions))
 
 
-def test_request_ids_make_items_repeatable(endpoints: Endpoints) -> None:
+def test_request_ids_make_items_idempotent(endpoints: Endpoints) -> None:
     once = pb.WriteOptions(require_idempotency=True)
     items = [put(b"once-%d" % n, ctx=pb.RequestContext(request_id=f"batch-{n}"), options=once) for n in range(10)]
     first = [response.version for response in ask(endpoints, *items)]
@@ -106,7 +106,7 @@ def test_request_ids_make_items_repeatable(endpoints: Endpoints) -> None:
 
 
 @both_transports
-def test_what_is_wrong_as_a_whole_changes_nothing(endpoints: Endpoints) -> None:
+def test_invalid_batch_changes_nothing(endpoints: Endpoints) -> None:
     def all_of_them() -> None:
         items = [put(b"too-many-%d" % number) for number in range(ITEMS_MAX + 1)]
         refused(send(endpoints, items), "INVALID_ARGUMENT", "items", str(ITEMS_MAX + 1), str(ITEMS_MAX))
@@ -123,7 +123,7 @@ def test_what_is_wrong_as_a_whole_changes_nothing(endpoints: Endpoints) -> None:
 
 
 @both_transports
-def test_bad_items_alone_change_nothing(endpoints: Endpoints) -> None:
+def test_batch_of_only_invalid_items_changes_nothing(endpoints: Endpoints) -> None:
     def all_of_them() -> None:
         bad = ask(
             endpoints, put(b""), put(b"k" * 2_000), delete(b""), put(b"k", options=pb.WriteOptions(ttl_ms=1 << 43))
@@ -133,7 +133,7 @@ def test_bad_items_alone_change_nothing(endpoints: Endpoints) -> None:
     changes_nothing(endpoints, all_of_them)
 
 
-def test_the_largest_value_fits_and_too_many_of_them_are_refused_one_by_one(endpoints: Endpoints) -> None:
+def test_largest_value_fits_and_excess_items_fail_individually(endpoints: Endpoints) -> None:
     value = bytes(16 * MIB)
     assert codes(ask(endpoints, put(b"largest", value))) == ["OK"]
     assert codes(ask(endpoints, put(b"small", b"s"))) == ["OK"]
@@ -163,8 +163,8 @@ def test_items_and_requests_are_counted(endpoints: Endpoints) -> None:
     assert (after[0] - before[0], after[1] - before[1]) == (30, 1)
 
 
-def test_the_client_library_is_understood(endpoints: Endpoints) -> None:
-    """Requests that are wrong or too large fail for good: as overload they would be repeated in vain."""
+def test_sdk_batches_work(endpoints: Endpoints) -> None:
+    """Invalid or oversized requests fail permanently. Reporting overload would cause useless retries."""
 
     async def all_of_it() -> None:
         async with AsyncClient(endpoints.gateway.address, timeout_ms=20_000) as client:

@@ -1,4 +1,4 @@
-"""Bad input at the coordinators, at the leader and at a follower: refused with the field's name, and in no log."""
+"""Leader and follower coordinators reject bad input with the field's name, and write nothing to the log."""
 
 from __future__ import annotations
 
@@ -111,7 +111,7 @@ def endpoint(request: pytest.FixtureRequest, endpoints: Endpoints) -> Endpoint:
     return endpoints.leader() if request.param == "leader" else endpoints.follower()
 
 
-def test_wrong_arguments_are_refused_and_logged_nowhere(endpoints: Endpoints, endpoint: Endpoint) -> None:
+def test_invalid_arguments_are_rejected_and_never_logged(endpoints: Endpoints, endpoint: Endpoint) -> None:
     """Malformed addresses are not registered, and keys that no shard may hold are not resolved."""
 
     def all_of_them() -> None:
@@ -185,7 +185,7 @@ def refused_by_the_state(endpoints: Endpoints) -> list[tuple[str, Any, Any, str,
     ]
 
 
-def test_what_the_state_refuses_is_explained_and_logged_nowhere(endpoints: Endpoints, endpoint: Endpoint) -> None:
+def test_state_conflicts_are_explained_and_never_logged(endpoints: Endpoints, endpoint: Endpoint) -> None:
     def all_of_them() -> None:
         for method, request, reply_class, code, field, words in refused_by_the_state(endpoints):
             reply = endpoint.ask(COORDINATOR + method, request, reply_class)
@@ -197,7 +197,7 @@ def test_what_the_state_refuses_is_explained_and_logged_nowhere(endpoints: Endpo
     changes_nothing(endpoints, all_of_them)
 
 
-def test_a_report_that_is_no_news_is_refused_with_a_reason(endpoints: Endpoints, endpoint: Endpoint) -> None:
+def test_invalid_leader_report_is_rejected_with_a_reason(endpoints: Endpoints, endpoint: Endpoint) -> None:
     def all_of_them() -> None:
         shard = endpoints.state().shards["shard-0"]
         outsider = next(f"node-{n}" for n in (1, 2, 3) if f"node-{n}" not in shard.replicas)
@@ -216,7 +216,7 @@ def test_a_report_that_is_no_news_is_refused_with_a_reason(endpoints: Endpoints,
     changes_nothing(endpoints, all_of_them)
 
 
-def test_repeats_succeed_and_are_logged_nowhere(endpoints: Endpoints, endpoint: Endpoint) -> None:
+def test_retries_succeed_and_are_never_logged(endpoints: Endpoints, endpoint: Endpoint) -> None:
     """A shard that an operator wants where it is stays there by hand from then on: that much is said once."""
 
     def all_of_them() -> None:
@@ -240,7 +240,7 @@ def _others(shard: pb.ShardRecord) -> list[str]:
     return [node_id for node_id in shard.replicas if node_id != shard.leader]
 
 
-def test_strangers_among_storage_nodes_are_not_taken(endpoints: Endpoints, endpoint: Endpoint) -> None:
+def test_unrecognised_storage_nodes_are_rejected(endpoints: Endpoints, endpoint: Endpoint) -> None:
     def all_of_them() -> None:
         state = endpoints.state()
         node = state.nodes["node-1"]
@@ -271,7 +271,7 @@ def test_strangers_among_storage_nodes_are_not_taken(endpoints: Endpoints, endpo
     changes_nothing(endpoints, all_of_them)
 
 
-def test_reports_that_cannot_be_true_are_passed_over(endpoints: Endpoints, endpoint: Endpoint) -> None:
+def test_impossible_reports_are_ignored(endpoints: Endpoints, endpoint: Endpoint) -> None:
     """A known node says impossible things of shards: it counts as alive, and the map stays."""
 
     def all_of_them() -> None:
@@ -293,7 +293,7 @@ def test_reports_that_cannot_be_true_are_passed_over(endpoints: Endpoints, endpo
     changes_nothing(endpoints, all_of_them)
 
 
-def test_bytes_that_are_no_message_are_refused(endpoints: Endpoints, endpoint: Endpoint) -> None:
+def test_malformed_messages_are_rejected(endpoints: Endpoints, endpoint: Endpoint) -> None:
     """Garbage is the caller's mistake: INVALID_ARGUMENT with the field's name, never an internal error."""
 
     def all_of_them() -> None:
@@ -322,14 +322,14 @@ def test_bytes_that_are_no_message_are_refused(endpoints: Endpoints, endpoint: E
     changes_nothing(endpoints, all_of_them)
 
 
-def test_unknown_fields_and_absurd_numbers_of_reads_do_no_harm(endpoints: Endpoints, endpoint: Endpoint) -> None:
+def test_reads_tolerate_unknown_fields_and_extreme_numbers(endpoints: Endpoints, endpoint: Endpoint) -> None:
     def all_of_them() -> None:
         newest = pb.GetShardMapRequest(if_version_gt=2**64 - 1)
         assert endpoint.ask(COORDINATOR + "GetShardMap", newest, pb.GetShardMapResponse).not_modified
         unknown = endpoint.ask(COORDINATOR + "GetNode", pb.GetNodeRequest(node_id="node-9"), pb.GetNodeResponse)
         assert not unknown.HasField("node")
-        stranger = pb.HeartbeatRequest(node_id="node-9", now_ms=-1)
-        assert not endpoint.ask(COORDINATOR + "Heartbeat", stranger, pb.HeartbeatResponse).accepted
+        unknown_node = pb.HeartbeatRequest(node_id="node-9", now_ms=-1)
+        assert not endpoint.ask(COORDINATOR + "Heartbeat", unknown_node, pb.HeartbeatResponse).accepted
         extra = pb.ListNodesRequest().SerializeToString() + length_delimited(15, b"unknown field")
         assert endpoint.raw(COORDINATOR + "ListNodes", extra).code.name == "OK"
         all_of = cluster.ListDecisionsRequest(after_number=2**64 - 1, limit=2**32 - 1, subject="x" * 5000)
@@ -351,7 +351,7 @@ def test_a_watch_from_the_future_gets_the_whole_map(endpoints: Endpoints) -> Non
     changes_nothing(endpoints, watch)
 
 
-def test_foreign_raft_is_turned_away(endpoints: Endpoints, endpoint: Endpoint) -> None:
+def test_foreign_raft_traffic_is_rejected(endpoints: Endpoints, endpoint: Endpoint) -> None:
     def all_of_them() -> None:
         for method in ("RequestVote", "AppendEntries"):
             answer = endpoint.raw("/kvdb.raft.RaftService/" + method, b"")
@@ -361,7 +361,7 @@ def test_foreign_raft_is_turned_away(endpoints: Endpoints, endpoint: Endpoint) -
     changes_nothing(endpoints, all_of_them)
 
 
-def test_the_proof_notices_what_was_changed(endpoints: Endpoints) -> None:
+def test_changes_nothing_helper_detects_changes(endpoints: Endpoints) -> None:
     """`changes_nothing` fails on a change of the map, a logged command and a write."""
     from flotta_proto.kvdb import gateway_pb2 as gateway
 

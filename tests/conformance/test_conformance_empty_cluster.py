@@ -1,6 +1,6 @@
-"""A cluster before shard-init: too early is refused with a reason, at each endpoint, and leaves no trace.
+"""Before shard-init, each endpoint rejects premature requests with a reason, and changes nothing.
 
-It has a coordinator, an admin service, a gateway and, later, a node that was announced but never came.
+It has a coordinator, an admin service, a gateway and, later, a node that was registered but never started.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ def _until_ready(empty_cluster: Empty) -> None:
             if empty_cluster.admin.call("GET", "/readyz")[0] == 200 and "no shards" in reason:
                 return
         except OSError:
-            assert time.monotonic() < deadline, "somebody does not answer"
+            assert time.monotonic() < deadline, "a process does not answer"
         assert time.monotonic() < deadline, "the coordinator does not lead"
         time.sleep(0.1)
 
@@ -129,7 +129,7 @@ def test_a_gateway_without_shards_says_so(empty: Empty) -> None:
     empty.unchanged_by(put)
 
 
-def test_shard_init_on_a_node_that_never_came(empty: Empty) -> None:
+def test_shard_init_rejects_a_node_without_a_heartbeat(empty: Empty) -> None:
     """It is registered, and has never sent a heartbeat: named in the refusal, which is not logged."""
     status, answer = empty.admin.json(
         "POST", "/admin/nodes", {"node_id": "ghost", "address": "127.0.0.1:1", "zone": "z"}

@@ -1,4 +1,4 @@
-"""Every field of the gateway API is honoured: what each promises, seen from outside of a real cluster."""
+"""Black-box tests that a real cluster honours every field of the gateway API."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def once(request_id: str) -> dict[str, Any]:
     return {"ctx": pb.RequestContext(request_id=request_id), "options": pb.WriteOptions(require_idempotency=True)}
 
 
-def test_a_row_tells_its_version_and_times(endpoints: Endpoints) -> None:
+def test_row_reports_its_version_and_times(endpoints: Endpoints) -> None:
     key = fresh("times")
     first = done(endpoints, "Put", key, value=b"1")
     created = done(endpoints, "Get", key).kv
@@ -56,7 +56,7 @@ def test_a_row_tells_its_version_and_times(endpoints: Endpoints) -> None:
     assert done(endpoints, "Get", key).kv.expire_time_ms == 0, "no expiry is left over from the row before"
 
 
-def test_head_only_is_all_but_the_value(endpoints: Endpoints) -> None:
+def test_head_only_omits_only_the_value(endpoints: Endpoints) -> None:
     key = fresh("head")
     done(endpoints, "Put", key, value=b"v" * 1000)
     whole, head = done(endpoints, "Get", key).kv, done(endpoints, "Get", key, head_only=True).kv
@@ -66,7 +66,7 @@ def test_head_only_is_all_but_the_value(endpoints: Endpoints) -> None:
     assert call(endpoints, "Get", fresh("head"), head_only=True).status.code == Status.NOT_FOUND
 
 
-def test_a_ttl_ends_a_row_for_every_kind_of_read(endpoints: Endpoints) -> None:
+def test_expired_row_is_hidden_from_every_kind_of_read(endpoints: Endpoints) -> None:
     key = fresh("ttl")
     done(endpoints, "Put", key, value=b"v", options=pb.WriteOptions(ttl_ms=300))
     deadline = time.monotonic() + 30
@@ -105,7 +105,7 @@ def test_each_durability_is_acknowledged_and_read_back(endpoints: Endpoints, dur
     done(endpoints, "Delete", key, options=pb.WriteOptions(durability=durability))
 
 
-def test_a_repeated_write_is_done_once_only_where_that_is_asked_for(endpoints: Endpoints) -> None:
+def test_retried_write_is_deduplicated_only_on_request(endpoints: Endpoints) -> None:
     key = fresh("once")
     first = done(endpoints, "Put", key, value=b"1", **once("a"))
     done(endpoints, "Put", key, value=b"someone else's")
@@ -133,7 +133,7 @@ READS = [
 ]
 
 
-def test_reads_that_must_see_the_last_write_do(endpoints: Endpoints) -> None:
+def test_consistent_reads_see_the_last_write(endpoints: Endpoints) -> None:
     key = fresh("reads")
     for turn in range(10):
         value = b"%d" % turn
@@ -146,7 +146,7 @@ def test_reads_that_must_see_the_last_write_do(endpoints: Endpoints) -> None:
             assert got.revision >= put.revision, options
 
 
-def test_reads_that_may_lag_show_what_was_once_true_and_catch_up(endpoints: Endpoints) -> None:
+def test_stale_reads_return_past_values_and_catch_up(endpoints: Endpoints) -> None:
     key = fresh("lag")
     done(endpoints, "Put", key, value=b"0")
     versions = [done(endpoints, "Put", key, value=b"%d" % turn).version for turn in range(1, 6)]
@@ -162,7 +162,7 @@ def test_reads_that_may_lag_show_what_was_once_true_and_catch_up(endpoints: Endp
             assert time.monotonic() < deadline, f"never caught up: {options}"
 
 
-def test_a_revision_of_another_shard_is_no_session_of_this_one(endpoints: Endpoints) -> None:
+def test_session_revision_ahead_of_the_shard_is_rejected(endpoints: Endpoints) -> None:
     key = fresh("session")
     put = done(endpoints, "Put", key, value=b"v")
     far = pb.ReadOptions(consistency=EVENTUAL, read_mode=SESSION, session_revision=put.revision + 1_000_000)
@@ -172,7 +172,7 @@ def test_a_revision_of_another_shard_is_no_session_of_this_one(endpoints: Endpoi
     assert status.shard_id == put.status.shard_id
 
 
-def test_who_asks_is_in_the_metrics_and_a_trace_context_harms_nothing(endpoints: Endpoints) -> None:
+def test_metrics_name_the_caller_and_trace_context_is_accepted(endpoints: Endpoints) -> None:
     key = fresh("who")
     trace = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
     for traceparent in (trace, "nonsense", ""):

@@ -1,4 +1,4 @@
-"""Bad input at a gateway: what is wrong is said in `Status` with the field's name, and no shard hears of it."""
+"""A gateway rejects bad input with a `Status` that names the field, before it reaches a shard."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ BAD: list[tuple[str, dict[str, Any], tuple[str, ...]]] = [
 ]
 
 
-def test_each_is_refused_with_the_field_and_changes_nothing(endpoints: Endpoints) -> None:
+def test_invalid_request_names_its_field_and_changes_nothing(endpoints: Endpoints) -> None:
     def all_of_them() -> None:
         for method, fields, words in BAD:
             status = call(endpoints, method, **fields).status
@@ -99,7 +99,7 @@ def test_a_value_over_the_limit_is_refused_and_changes_nothing(endpoints: Endpoi
     changes_nothing(endpoints, too_large)
 
 
-def test_the_limits_themselves_are_served(endpoints: Endpoints) -> None:
+def test_requests_at_the_limits_are_served(endpoints: Endpoints) -> None:
     """What the gateway accepts, the storage nodes accept too: both have the same limits."""
     value = b"v" * VALUE_MAX
     longest_id = pb.RequestContext(request_id=os.urandom(128).hex())
@@ -118,7 +118,7 @@ def test_the_limits_themselves_are_served(endpoints: Endpoints) -> None:
         assert call(endpoints, "Delete", key=key).status.code == pb.Status.OK, key
 
 
-def test_absurd_numbers_of_reads_are_answered(endpoints: Endpoints) -> None:
+def test_reads_with_extreme_numbers_are_answered(endpoints: Endpoints) -> None:
     def all_of_them() -> None:
         far = pb.ReadOptions(read_mode=pb.READ_YOUR_WRITES, consistency=pb.EVENTUAL, session_revision=2**64 - 1)
         status = call(endpoints, "Get", key=b"absent", options=far).status
@@ -146,7 +146,7 @@ def garbage(message: str) -> list[tuple[bytes, tuple[str, ...]]]:
 
 
 @pytest.mark.parametrize("method", sorted(REPLIES))
-def test_bytes_that_are_no_message_are_refused(endpoints: Endpoints, method: str) -> None:
+def test_malformed_messages_are_rejected(endpoints: Endpoints, method: str) -> None:
     """Garbage is the caller's mistake: INVALID_ARGUMENT with the field's name, never an internal error."""
 
     def all_of_them() -> None:
@@ -156,7 +156,7 @@ def test_bytes_that_are_no_message_are_refused(endpoints: Endpoints, method: str
     changes_nothing(endpoints, all_of_them)
 
 
-def test_what_does_not_exist_is_unimplemented(endpoints: Endpoints) -> None:
+def test_unknown_method_is_unimplemented(endpoints: Endpoints) -> None:
     ports = [endpoints.gateway, endpoints.nodes[0], endpoints.leader(), endpoints.follower()]
 
     def all_of_them() -> None:

@@ -1,7 +1,7 @@
 """A grpc-go client writes and reads through the gateway, plain and with its compressors.
 
 Armada's and Regatta's official clients send framed snappy by default; answers come in the encoding of the request.
-That is the native transport's: grpcio knows no snappy, and answers plain.
+That needs the native transport: grpcio does not support snappy, and replies uncompressed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Scans at a gateway: pages in order over all shards, what has expired, bad input that changes nothing."""
+"""Scans at a gateway: page order across shards, expired rows, and bad input."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ def test_all_rows_of_all_shards_in_order(rows: Endpoints) -> None:
     assert {shard.guarantee for response in part for shard in response.shards} == {pb.ANY}
 
 
-def test_what_was_acknowledged_is_seen_and_what_was_deleted_is_not(endpoints: Endpoints) -> None:
+def test_scan_reflects_acknowledged_writes_and_deletes(endpoints: Endpoints) -> None:
     for number in range(5):
         key = b"fresh:%d" % number
         batch(endpoints, [put(key, b"v")])
@@ -93,7 +93,7 @@ def keys_of_shards(endpoints: Endpoints) -> int:
     return sum({shard_id: keys for (shard_id, _), (_, keys, _) in trace(endpoints).replicas.items()}.values())
 
 
-def test_what_has_expired_is_not_shown(endpoints: Endpoints) -> None:
+def test_expired_rows_are_omitted(endpoints: Endpoints) -> None:
     keys_before = keys_of_shards(endpoints)
     batch(endpoints, [put(b"brief:%d" % number, b"v", ttl_ms=1) for number in range(20)])
     batch(endpoints, [put(b"brief:long", b"v", ttl_ms=600_000)])
@@ -109,7 +109,7 @@ def test_what_has_expired_is_not_shown(endpoints: Endpoints) -> None:
         time.sleep(0.1)
 
 
-def test_large_rows_come_within_bounds(endpoints: Endpoints) -> None:
+def test_pages_of_large_rows_are_bounded(endpoints: Endpoints) -> None:
     large = {b"large:%d" % number: bytes(300_000) for number in range(6)} | {b"large:9": bytes(16 * MIB)}
     for key, value in large.items():
         batch(endpoints, [put(key, value)])

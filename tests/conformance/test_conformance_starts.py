@@ -1,4 +1,4 @@
-"""Starts that must not succeed: each ends with one sentence on stderr, an exit code that is not 0, and no traceback.
+"""Startup failures: each process exits with one sentence on stderr, a non-zero code, and no traceback.
 
 Data directories are those of the running cluster, or copies of them; every process runs against real coordinators.
 """
@@ -40,13 +40,13 @@ SETTINGS = {
 }
 ANY_PORT = "127.0.0.1:0"
 WRONG_SETTINGS, CANNOT_START = 2, 1
-# Longer than a start that is not refused may last: its log is told then.
+# Longer than the wait for a process that starts by mistake, so that its log is reported.
 pytestmark = pytest.mark.timeout(2 * forks.ENDS_WITHIN_S)
 
 
 @functools.cache
-def nobody() -> str:
-    """An address that is ours, and where nobody listens: for those that start although they must not."""
+def unused_address() -> str:
+    """A reserved address with no listener, for processes that start by mistake."""
     return f"127.0.0.1:{free_base_port(1)}"
 
 
@@ -54,7 +54,7 @@ def environment(**changed: str) -> dict[str, str]:
     """Secrets, coordinators that are not there, and nothing else of ours."""
     clean = {name: value for name, value in os.environ.items() if not name.startswith(("KVDB_", "FLOTTA_"))}
     secrets = {"KVDB_INTERNAL_GRPC_TOKEN": "t", "KVDB_ADMIN_SECURITY_API_KEY": "k"}
-    return {**clean, **secrets, "KVDB_COORDINATOR_GRPC_ADDRESS": nobody(), **changed}
+    return {**clean, **secrets, "KVDB_COORDINATOR_GRPC_ADDRESS": unused_address(), **changed}
 
 
 def started(words: list[str], env: dict[str, str]) -> forks.Ended:
@@ -262,7 +262,7 @@ def test_a_directory_of_another_node(site: Site) -> None:
     changes_nothing(site.endpoints, all_of_them)
 
 
-def test_what_is_no_directory_of_ours(site: Site) -> None:
+def test_foreign_directory_is_rejected(site: Site) -> None:
     def all_of_them() -> None:
         full = site.tmp_path / "full"
         full.mkdir(exist_ok=True)
@@ -278,7 +278,7 @@ def test_what_is_no_directory_of_ours(site: Site) -> None:
     changes_nothing(site.endpoints, all_of_them)
 
 
-def test_a_storage_node_that_lost_its_directory_or_has_another(site: Site) -> None:
+def test_storage_node_with_lost_or_wrong_directory_cannot_start(site: Site) -> None:
     """Under a known id: an empty directory, and one of the same id with another store."""
 
     def all_of_them() -> None:
@@ -308,7 +308,7 @@ def test_a_new_storage_node_with_a_wrong_token_or_address(site: Site) -> None:
     changes_nothing(site.endpoints, all_of_them)
 
 
-def test_other_coordinators_than_before(site: Site) -> None:
+def test_changed_coordinator_list_is_rejected(site: Site) -> None:
     def all_of_them() -> None:
         mine = site.copy("coordinator-1")
         turned = ",".join(reversed(site.peers.split(",")))
@@ -321,7 +321,7 @@ def test_other_coordinators_than_before(site: Site) -> None:
 
 
 def answers(port: int) -> bool:
-    """Whether somebody listens there. A process that is killed does for a moment more."""
+    """Whether a process listens there. A killed process keeps listening briefly."""
     with socket.socket() as probe:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
@@ -339,7 +339,7 @@ def down(site: Site) -> Iterator[Callable[[str], None]]:
     asyncio.run(site.cluster.command("start"))
 
 
-def test_a_coordinator_that_lost_its_directory_or_has_another(site: Site, down: Callable[[str], None]) -> None:
+def test_coordinator_with_lost_or_wrong_directory_cannot_start(site: Site, down: Callable[[str], None]) -> None:
     """Its peers refuse it, so it ends: with an empty directory, one of another cluster, one of another store."""
     down("coordinator-3")
     address = site.endpoints.coordinators[2].address

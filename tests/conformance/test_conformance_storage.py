@@ -89,7 +89,7 @@ def test_kvservice_refuses_bad_keys_and_values(endpoints: Endpoints) -> None:
     changes_nothing(endpoints, all_of_them)
 
 
-def test_kvservice_sends_writes_elsewhere_with_a_hint(endpoints: Endpoints) -> None:
+def test_kvservice_redirects_writes_with_a_hint(endpoints: Endpoints) -> None:
     def all_of_them() -> None:
         shard = endpoints.state().shards[f"shard-{shard_index(KEY, 2)}"]
         body = kv.KeyValueRequest(key=KEY, value=b"v").SerializeToString()
@@ -109,7 +109,7 @@ def test_kvservice_sends_writes_elsewhere_with_a_hint(endpoints: Endpoints) -> N
     changes_nothing(endpoints, all_of_them)
 
 
-def test_kvservice_serves_the_limits_themselves(endpoints: Endpoints) -> None:
+def test_kvservice_serves_requests_at_the_limits(endpoints: Endpoints) -> None:
     for key, value in ((b"k" * 1024, b"v"), (b"large", b"v" * VALUE_MAX), (b"\x00", b"")):
         assert ask_leader(endpoints, "Set", kv.KeyValueRequest(key=key, value=value), kv.SetResponse).success
         assert ask_leader(endpoints, "Get", kv.KeyRequest(key=key), kv.ValueResponse).value == value
@@ -148,7 +148,7 @@ BAD_REQUESTS: list[tuple[dict[str, Any], int, tuple[str, ...]]] = [
 ]
 
 
-def test_requests_are_refused_one_by_one_and_the_stream_goes_on(endpoints: Endpoints) -> None:
+def test_rejected_requests_leave_the_stream_open(endpoints: Endpoints) -> None:
     """All in one frame, between good reads: each has its own answer, and no unknown value counts as a default."""
     other = next(key for key in (b"b", b"c", b"d", b"e") if shard_index(key, 2) == 1)
     cases = [
@@ -193,7 +193,7 @@ def test_frames_that_are_too_large_or_odd(endpoints: Endpoints) -> None:
     changes_nothing(endpoints, all_of_them)
 
 
-def test_frames_that_are_no_messages_end_the_stream(endpoints: Endpoints) -> None:
+def test_malformed_frames_close_the_stream(endpoints: Endpoints) -> None:
     """Garbage is the caller's mistake: INVALID_ARGUMENT with the field's name, never an internal error."""
     request = length_delimited(1, length_delimited(3, NOT_UTF8))
 
@@ -210,8 +210,8 @@ def test_frames_that_are_no_messages_end_the_stream(endpoints: Endpoints) -> Non
                 refused(endpoint.raw(SHARDS + method, GARBAGE), "INVALID_ARGUMENT", "flotta.storage.v1")
             digest = storage.DigestRequest(shard_id="shard-9").SerializeToString()
             refused(endpoint.raw(SHARDS + "Digest", digest), "NOT_FOUND", "shard_id", "shard-9")
-            nobody = storage.MembershipRequest(group_id=2**64 - 1, replica_id=1)
-            assert not endpoint.ask(SHARDS + "MembershipOf", nobody, storage.MembershipResponse).known
+            unknown_group = storage.MembershipRequest(group_id=2**64 - 1, replica_id=1)
+            assert not endpoint.ask(SHARDS + "MembershipOf", unknown_group, storage.MembershipResponse).known
 
     changes_nothing(endpoints, all_of_them)
 
@@ -273,8 +273,8 @@ def link(endpoint: Endpoint, metadata: tuple[tuple[str, str], ...], *frames: byt
         return answer
 
 
-def test_strangers_may_not_send_raft_messages(peers: tuple[Endpoints, str, str]) -> None:
-    """A refused peer leaves nothing on record, where it would stay for good."""
+def test_unknown_peers_cannot_send_raft_messages(peers: tuple[Endpoints, str, str]) -> None:
+    """A refused peer leaves nothing on record, where it would stay permanently."""
     endpoints, sender, receiver = peers
     endpoint = endpoint_of(endpoints, receiver)
     record = endpoints.cluster.folder / "data" / receiver / "peers.json"
@@ -304,7 +304,7 @@ def test_strangers_may_not_send_raft_messages(peers: tuple[Endpoints, str, str])
 
 
 def test_garbage_from_a_peer_does_no_harm(peers: tuple[Endpoints, str, str]) -> None:
-    """A known peer sends bytes that are no frames and snapshots that are none: nothing happens, and it goes on."""
+    """A known peer sends malformed frames and snapshots. Nothing changes, and the node keeps serving."""
     endpoints, sender, receiver = peers
     endpoint = endpoint_of(endpoints, receiver)
     pid = endpoints.cluster.pid(receiver)
