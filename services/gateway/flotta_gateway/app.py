@@ -1,4 +1,4 @@
-"""Puts a gateway together: `await start(settings)` serves until `stop()`.
+"""Assembles a gateway: `await start(settings)` serves until `stop()`.
 
 A gateway serves before it has a shard map. Requests wait for the first one, within their deadlines.
 """
@@ -114,7 +114,7 @@ class Gateway:
             zone_of_host,
         )
         core.fast_path.router.send_by(self._native.hub)
-        self._figures = StatsRecorder()
+        self._stats_recorder = StatsRecorder()
         self._server = self._server_of(
             core.faces,
             settings.listen,
@@ -122,12 +122,12 @@ class Gateway:
             value_bytes_max=settings.value_bytes_max,
             fast_path=core.fast_path.router,
             has_pipeline=True,
-            also=[service_of(self._figures)],
+            also=[service_of(self._stats_recorder)],
         )
         core.watches.memory.port_bytes = self._server.unread_bytes
         telemetry.watch(core, self._server.calls, tenant_rates)
         if self._server.calls is not None:
-            self._figures.watch(GatewayStats(telemetry, self._server.calls).measure)
+            self._stats_recorder.watch(GatewayStats(telemetry, self._server.calls).measure)
         self.metrics.registry.register(MirrorMetrics(core.mirrors))
         # The second port of a face is native whatever `transport` is: Armada's clients pack messages with snappy, which
         # grpcio cannot unpack.
@@ -209,7 +209,7 @@ class Gateway:
             self._supervisor.spawn("tracing", self._tracer.run())
         self._supervisor.spawn("health", follow_readiness(self._server, self._server.services, self.core.readiness))
         self._supervisor.spawn("coordinators", self._coordinators.run())
-        self._supervisor.spawn("figures", self._figures.run(), critical=False)
+        self._supervisor.spawn("figures", self._stats_recorder.run(), critical=False)
         self._supervisor.spawn("partitions", self.core.detect_partitions(partial(self._server.report, CUT_OFF)))
         self._supervisor.spawn("cluster", self._follow())
         if self._settings.shared_port is not None:

@@ -50,7 +50,7 @@ class FaceContext:
 
     @property
     def permissions(self) -> Permissions:
-        """Faces check the rights of requests that do not go through the dispatcher."""
+        """Faces check the permissions of requests that do not go through the dispatcher."""
         return self.dispatcher.permissions
 
     def deadline_ms(self, context: Any) -> float:

@@ -1,5 +1,5 @@
 """The parts of a gateway that the simulator runs as well: shard map, links, dispatcher, scanner and faces. Clock,
-network and random numbers are given to them."""
+network and random numbers are injected."""
 
 from __future__ import annotations
 

@@ -1,11 +1,11 @@
-"""Checks the rights of a request, and the limits of its credential.
+"""Checks the permissions of a request, and the limits of its credential.
 
-The dispatcher checks the calls that it sends: the rights before each attempt, since they may change while a request
-waits, and the limits once. The native router answers simple requests by itself where rights are known and limits are
-not set (`fast_path_requests.py`). Faces and watches check all other requests.
+The dispatcher checks the calls that it sends: the permissions before each attempt, since they may change while a
+request waits, and the limits once. The native router answers simple requests by itself where permissions are known and
+limits are not set (`fast_path_requests.py`). Faces and watches check all other requests.
 
-Each gateway counts for itself. A request that exceeds a limit is let in. Later ones that use the same limit are refused
-until that is made up for.
+Each gateway counts for itself. A request that exceeds a limit is admitted. Later ones that use the same limit are
+refused until the excess is paid back.
 
 Watches get the keys that requests leave: both are charged to a `KeyBudget`, for which only watches wait. So a watch
 never causes a request to be refused.
@@ -48,8 +48,8 @@ class Permissions:
 
     @property
     def are_enforced(self) -> bool:
-        """Whether rights have to be checked. False before the credentials are known; until then no request leaves the
-        gateway."""
+        """Whether permissions have to be checked. False before the credentials are known; until then no request leaves
+        the gateway."""
         return self.credentials.is_enforced
 
     @property
@@ -67,7 +67,7 @@ class Permissions:
 
     def check(self, call: GatewayCall, table_id: str) -> None:
         """Raise PermissionDenied or Unauthenticated if a call may not be made on the table with this id."""
-        self._holder(call.presented).require(_right_of(call), table_id, call.table)
+        self._holder(call.presented).require(_permission_of(call), table_id, call.table)
 
     def may_write(self, call: GatewayCall, table_id: str) -> bool:
         return self._holder(call.presented).permission_on(table_id) >= Right.WRITE
@@ -106,7 +106,7 @@ class Permissions:
         """Count a request. Raises RateLimited while an exceeded limit has to be made up for."""
         holder = self._holder(call.presented)
         if holder.is_limited and call.is_counted:
-            written = 0 if _right_of(call) is Right.READ else len(call.key) + len(node_request.value)
+            written = 0 if _permission_of(call) is Right.READ else len(call.key) + len(node_request.value)
             self._spend(holder, [Usage(table_id, call.weight, written, _keys_of(call, node_request))], now_ms)
 
     def spend_together(self, usages: Sequence[Usage], now_ms: float) -> None:
@@ -188,7 +188,7 @@ class Permissions:
         return self.credentials.holder(presented)
 
 
-def _right_of(call: GatewayCall) -> Right:
+def _permission_of(call: GatewayCall) -> Right:
     return KINDS[call.kind].right if call.right is None else call.right
 
 

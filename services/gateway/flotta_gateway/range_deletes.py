@@ -1,4 +1,4 @@
-"""Deletion of whole ranges: each shard of a table deletes its keys, at a moment of its own."""
+"""Deletion of whole ranges: each shard of a table deletes its keys independently."""
 
 from __future__ import annotations
 

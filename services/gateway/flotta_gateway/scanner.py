@@ -1,4 +1,4 @@
-"""Makes pages of rows in the order of their keys, from the next rows of each shard.
+"""Builds pages of rows in key order, from the next rows of each shard.
 
 All shards are asked at once, through the dispatcher. A range within one tag needs only that tag's shard. Each answer
 names the keys that its shard had. While shards split or merge, the answers may overlap or leave a gap: then missing
@@ -8,7 +8,7 @@ The native router makes most pages of `Kv/Scan` that need one shard (`native/src
 with this module.
 
 Invariants: memory for the rows of a page is reserved before its shards are asked, except those that a split adds
-meanwhile, and is released with the page; no page takes longer than its deadline; a page that failed shows nothing.
+meanwhile, and is released with the page; no page takes longer than its deadline; a page that failed returns no rows.
 """
 
 from __future__ import annotations

@@ -53,7 +53,7 @@ class _OpenView(ShardCall):
 
 class _ViewCall(ShardCall):
     """A request to the one node that keeps a view. The node refuses to read a view of another shard than the request
-    names, so checking the rights on the named shard is enough."""
+    names, so checking the permissions on the named shard is enough."""
 
     def __init__(
         self, route: Route, node_request: pb.Operation, deadline_ms: float, done: Callable[[Any], None]

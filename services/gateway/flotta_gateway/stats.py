@@ -45,8 +45,8 @@ class GatewayStats:
                 totals["failed"] += count
             elif code in REFUSED:
                 totals["refused"] += count
-        figures = {name: rate.at(now_ms, totals[name]) for name, rate in self._rates.items()}
+        samples = {name: rate.at(now_ms, totals[name]) for name, rate in self._rates.items()}
         for name, durations, methods in (("get", self._gets, GETS), ("put", self._puts, PUTS)):
             median_s, p99_s = durations.of(self._calls.buckets_of(methods))
-            figures[f"{name}_median_ms"], figures[f"{name}_p99_ms"] = median_s * 1000, p99_s * 1000
-        return figures
+            samples[f"{name}_median_ms"], samples[f"{name}_p99_ms"] = median_s * 1000, p99_s * 1000
+        return samples

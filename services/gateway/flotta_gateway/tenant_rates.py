@@ -1,4 +1,4 @@
-"""Counts the requests that name a tenant or a principal, and holds callers to a rate if one is set.
+"""Counts the requests that name a tenant or a principal, and enforces a rate limit if one is set.
 
 Clients name their tenant and principal themselves, and nothing checks these names. So the rates share a gateway between
 honest clients, but are no defence against malicious ones.
@@ -19,7 +19,7 @@ from flotta_cluster.errors import RateLimited
 from flotta_runtime.metrics import Metrics
 from flotta_runtime.top_counters import TopCounter
 
-from flotta_gateway.dispatch.call import NOBODY, Caller
+from flotta_gateway.dispatch.call import UNNAMED_CALLER, Caller
 
 Rates = Callable[[str, str], tuple[int, int]]
 """`FastPathRouter.admit`: counts a request of (tenant, principal). Returns the milliseconds to wait for the
@@ -43,7 +43,7 @@ class TenantRates:
 
     def admit(self, caller: Caller) -> None:
         """Count a request, if it has names. Raises RateLimited if it exceeds a rate."""
-        if caller != NOBODY:
+        if caller != UNNAMED_CALLER:
             self._requests.add(caller)
         if self._rates is None:
             return

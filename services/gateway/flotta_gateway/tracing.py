@@ -1,6 +1,6 @@
 """A span for each request that its client traces. It is the parent of the storage node's span.
 
-A request without a trace context costs no more than the look at that field. An abandoned request leaves no span,
+A request without a trace context costs no more than a check of that field. An abandoned request leaves no span,
 because its outcome is never known.
 """
 

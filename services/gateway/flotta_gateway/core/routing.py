@@ -3,7 +3,7 @@ same rule. If this gateway has a `mirror_source`, writes to mirrors go there ins
 
 If the map of this gateway is old, the attempt goes to a node that no longer has the shard, or no longer leads it. If
 that node cannot serve the request, it refuses with SHARD_MOVED or NOT_LEADER, and names the right node if it can. The
-gateway then sends the request again: `flotta_cluster.retry` decides where and when. Meanwhile it fetches the newest
+gateway then retries the request: `flotta_cluster.retry` decides where and when. Meanwhile it fetches the newest
 map. The client only waits longer.
 
 Reads that asked for EVENTUAL consistency may go to any replica; their first attempt prefers the gateway's zone. Scans

@@ -5,8 +5,8 @@ which key the shard has looked. The first of these keys, in the order of the sca
 is missing, so the page shows the rows up to there. The next page begins at a key, so it does not matter if shards move,
 split or merge meanwhile.
 
-Invariants: successive pages have each key of the range that exists all the while once, in order; each page shows rows,
-gets further, or is the last; answers whose keys overlap or leave a gap are never combined.
+Invariants: successive pages return, once and in order, each key of the range that exists throughout; each page returns
+rows, makes progress, or is the last; answers whose keys overlap or leave a gap are never combined.
 """
 
 from __future__ import annotations

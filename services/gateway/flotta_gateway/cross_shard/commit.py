@@ -12,7 +12,7 @@ Invariants:
   since. This is a circuit breaker. Only a decide in doubt waits for such a shard while keys are locked.
 - An attempt never waits for a lock. It is aborted, and the request then reserves its keys, shard by shard in the order
   of their Raft groups. So there are no deadlocks.
-- A decide is repeated only at the Raft group that the parts name.
+- A decide is retried only at the Raft group that the parts name.
 - All attempts have their home in the same table. A new table of that name would not know the request id.
 - Parts are prepared only for a home that has logged a decide before, so all its replicas can log `kv.fence`.
 """
@@ -457,7 +457,7 @@ class _Commit:
 
         answers = await answers_to(dispatcher, [partial(make, *pair) for pair in asked], failures=True)
         if any(isinstance(message, pb.Decide) and message.request_id for _, message in asked):
-            # A sealed home answers a repeat with STALE, even if the first one has committed.
+            # A sealed home answers a retry with STALE, even if the first one has committed.
             self.in_doubt |= any(call.history.in_doubt for call in self._last_calls)
         return answers
 

@@ -21,13 +21,13 @@ from flotta_gateway.storage_link import Attempt, StorageLink, Unanswered
 
 Caller = tuple[str, str]
 """The tenant and the principal that a request names."""
-NOBODY: Final[Caller] = ("", "")
+UNNAMED_CALLER: Final[Caller] = ("", "")
 Respond = Callable[[bytes], None]
 """Takes the serialised response to a request."""
 
 Presented = str | KnownCredential | None
 """The `authorization` that a client has sent, or None. A `KnownCredential`: the gateway itself makes the request, with
-rights that it has checked."""
+permissions that it has checked."""
 FROM_CONTEXT: Final = KnownCredential("", {})
 """Stands for the `authorization` of the gRPC handler that submits the call."""
 
@@ -44,7 +44,7 @@ class GatewayCall:
     size = 0  # bytes of its key and value while it is open; 0 for calls to the shards of one request
     weight = 1  # how many requests of the client this call carries
     is_counted = True  # against the limits of its credential
-    right: Right | None = None  # the right that it needs, if that is not the one of its kind
+    right: Right | None = None  # the permission that it needs, if that is not the one of its kind
     any_replica = False
     ends_at_lock = False  # it is not retried after the failure `locked`
     is_patient = False  # an attempt has all the time of the call, unless its node is silent or disconnects
@@ -100,7 +100,7 @@ class GatewayCall:
         return True
 
     def caller(self) -> Caller:
-        return NOBODY
+        return UNNAMED_CALLER
 
     def session_shards(self) -> int:
         """The number of shards when the session saw the revision that the request names; 0: unknown."""

@@ -1,7 +1,6 @@
-"""The way of a request through Python: from a face to a storage node, perhaps to further ones, and back with an answer.
-A write or transaction on a mirror may go to the mirror's source instead (`mirrors/forwarding.py`).
-The native router does most simple requests without this (`fast_path_requests.py`), and hands over those that it cannot
-end.
+"""The path of a request through Python: from a face to a storage node, perhaps to further ones, and back with an
+answer. A write or transaction on a mirror may go to the mirror's source instead (`mirrors/forwarding.py`). The native
+router does most simple requests without this (`fast_path_requests.py`), and hands over those that it cannot complete.
 
 `submit` takes the requests of a turn and finds their shards in one pass over the map. `Intake` checks each once.
 `_advance` takes each step of one request; its docstring says what happens when the map is old. `_send` hands each node
@@ -247,11 +246,11 @@ class Dispatcher:
     ) -> None:
         """Put an attempt into `outgoing`. `to` is the address of its node if the last failure has named it."""
         kind = KINDS[call.kind]
-        repeatable, expires_ms = not kind.is_write or bool(node_request.request_id), call.deadline_ms
-        if repeatable and not call.is_patient:
+        retryable, expires_ms = not kind.is_write or bool(node_request.request_id), call.deadline_ms
+        if retryable and not call.is_patient:
             transfer_ms = (call.size >> 16) * 64  # an early retry of a large value would only congest a slow link
             expires_ms = min(expires_ms, now_ms + self._attempt_ms + call.extra_ms + transfer_ms)
-        # A function waits at the node for its turn, and a repeated call finds it there. So the node has all the time.
+        # A function waits at the node for its turn, and a retried call finds it there. So the node has all the time.
         until_ms = call.deadline_ms if kind.waits_for_turn else expires_ms
         self._number += 2  # the native router has the odd numbers
         node_request.call = self._number
@@ -259,7 +258,7 @@ class Dispatcher:
         head = route.request_head
         if to and call.last is not None and call.last.code == KvCode.SHARD_MOVED:
             head = Operation(shard_id=route.shard_id).SerializeToString()  # without the map's epoch, which is wrong
-        attempt = Attempt(self._number, head + node_request.SerializeToString(), call, repeatable)
+        attempt = Attempt(self._number, head + node_request.SerializeToString(), call, retryable)
         if call.attempt is not None:
             self._open.give_up_attempt(call)
         call.attempt, call.link = attempt, link

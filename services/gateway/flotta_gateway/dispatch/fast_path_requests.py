@@ -6,10 +6,10 @@ At each change of the map, the router gets the new routes of the tables that cli
 notifies it which links are up. Of a shard's replicas it gets only the nearest; if it has no link to them, Python
 takes the read and tries the others.
 
-While credentials are enforced, the router learns a right when a request was allowed here. It forgets all rights when
-this gateway hears of changed credentials, for example of a revoked token. It also forgets each right after a second,
-because a token can expire without such a change. The next request is then checked here again. Requests of credentials
-with limits are always checked here.
+While credentials are enforced, the router caches a permission when a request was allowed here. It clears the cache when
+this gateway learns of changed credentials, for example of a revoked token. It also drops each permission after a
+second, because a token can expire without such a change. The next request is then checked here again. Requests of
+credentials with limits are always checked here.
 """
 
 from __future__ import annotations

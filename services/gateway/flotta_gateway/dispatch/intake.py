@@ -1,9 +1,9 @@
-"""The checks that a call passes once, before its first attempt: limits, rates, and room on this gateway.
+"""The checks that a call passes once, before its first attempt: limits, rates, and this gateway's capacity.
 
 The native router makes these checks itself for the simple requests that it sends (`fast_path_requests.py`). Such calls
 never come here. So a new check belongs in the router too.
 
-The dispatcher checks the caller's rights, before each attempt, because they may change while a call waits.
+The dispatcher checks the caller's permissions before each attempt, because they may change while a call waits.
 """
 
 from __future__ import annotations

@@ -99,7 +99,7 @@ class NativeHandlers:
             if not made:
                 replier.reply(number, b"")
                 continue
-            for call in made:  # always, because rights may begin to be enforced before the calls are answered
+            for call in made:  # always, because permissions may become enforced before the calls are answered
                 call.presented = presented
             opened[number] = made
             if attempts:

@@ -98,7 +98,7 @@ async def answers_to(
     *,
     failures: bool = False,
 ) -> list[Any]:
-    """The answers to many calls, in their order. Each function in `make` makes a call, given the function that takes
+    """The answers to many calls, in order. Each function in `make` makes a call, given the function that takes
     its answer. Without `submit`, these are the calls for the shards of one request. Raises `RequestFailed` for the
     first failure, unless `failures` is set: then failures are among the answers."""
     if not make:

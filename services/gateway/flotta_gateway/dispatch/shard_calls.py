@@ -42,7 +42,7 @@ class PinnedTable:
 
 
 def _value(_key: bytes, reply: Reply, _shard_count: int) -> bytes:
-    """The value of a reply, such as a serialised `ScanPart`. The task that waits for it parses it, so that a damaged
+    """The value of a reply, such as a serialised `ScanPart`. The task that waits for it parses it, so that a corrupt
     one fails only that request."""
     return reply.value
 

@@ -1,4 +1,4 @@
-"""How the work of mirrors fails. Each message is one sentence."""
+"""Errors of mirroring. Each message is one sentence."""
 
 from __future__ import annotations
 

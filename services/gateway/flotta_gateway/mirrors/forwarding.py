@@ -1,22 +1,22 @@
 """Writes of clients to mirrors. A gateway with `mirror_source` sends them to the source, or refuses them if that is
 Armada. Without this setting, storage nodes refuse them.
 
-A transaction that has conditions takes the same way even if it writes nothing, because only the source has the current
+A transaction that has conditions takes the same path even if it writes nothing, because only the source has the current
 data to decide it. The exception is Armada, whose rows have other versions than those here. All other reads stay here.
 
 Example: a client puts a key into the mirror `orders`. The gateway sends the put to the cluster that has the source of
 `orders`, and waits until the shard here shows it. Then the client gets its answer. So any client that learns of the
 write finds it with a STRONG read here, too.
 
-To the dispatcher the source is one more node. Therefore request ids, repetitions and deadlines are the same as for any
+To the dispatcher the source is one more node. Therefore request ids, retries and deadlines are the same as for any
 write.
 
 While rows are copied from the source, which may take long, the shard here cannot show a write to a key that was not
-copied yet. Such a write is kept back. So its client learns that it was not done, and not that it may have happened. If
+copied yet. Such a write is held back. So its client learns that it was not done, and not that it may have happened. If
 the shard is stalled until an operator decides, the write is refused.
 
 Invariants:
-- A client hears of a success only after the shard here shows the write. A refusal due to a row of the source waits for
+- A write is acknowledged only after the shard here shows the write. A refusal due to a row of the source waits for
   the shard as well, but is passed on at the deadline at the latest.
 - This gateway never sends a write to the shard here if the source may have done it. Its client learns that it may have
   happened.

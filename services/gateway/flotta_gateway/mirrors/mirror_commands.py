@@ -89,8 +89,10 @@ class MirrorCommands:
         # Some at a time, so that the first mirrors are copied while others are made. Those that failed come last.
         some = sorted(wanted.values(), key=lambda source: source.name in self._failed)[:CREATED_AT_ONCE]
         problems = await asyncio.gather(*(self._create(cluster_id, one, current, proven.get(one.name)) for one in some))
-        told = {source.name: problem for source, problem in zip(some, problems, strict=True)}
-        self._failed = {name: problem for name, problem in (self._failed | told).items() if problem and name in wanted}
+        outcomes = {source.name: problem for source, problem in zip(some, problems, strict=True)}
+        self._failed = {
+            name: problem for name, problem in (self._failed | outcomes).items() if problem and name in wanted
+        }
         refused = {name: problem for name, problem in missing.refused.items() if name not in proven} | self._failed
         self.rejoins = {name: request for name, request in possible.items() if name in refused and name not in proven}
         advised = {name: f"{refused[name]}; {rejoins.ADVICE}" for name in self.rejoins}

@@ -2,10 +2,10 @@
 
 Every few seconds, the gateway asks for the tables of the source, and compares them with the mirrors on the map. Of all
 gateways with the same `mirror_source`, one copies each table; for a while it may be two, which does no harm. The others
-look how far it is only while writes of their clients wait for it, and copy too if it is stalled then.
+check its progress only while writes of their clients wait for it, and copy too if it is stalled then.
 
 Invariant: a mirror is dropped, or gets another source, only if its source was certainly dropped, or if an operator
-orders it. `source_checks.py` says when a mirror keeps rows that its source lacks.
+requests it. `source_checks.py` says when a mirror keeps rows that its source lacks.
 """
 
 from __future__ import annotations

@@ -1,11 +1,12 @@
-"""Makes an ordinary table of a mirror. Each part may be repeated, by this gateway or another.
+"""Promotes a mirror to an ordinary table. Each phase may be retried, by this gateway or another.
 
 1. If the promotion is planned, the source is made read-only, and each shard reaches the source's newest revision and
    imports its request ids. Most ids are imported while the source still takes writes. Armada cannot be made read-only:
    an operator has to stop the writes there. Then the coordinators are notified that the promotion cannot be cancelled
-   any more. 2. Each shard logs that its mirror has ended, unless clients wrote to it before it could follow the source.
-   No step lands after that. 3. The coordinators remove the mark, and nodes take writes of clients, unless the table is
-   read-only.
+   any more.
+2. Each shard logs that its mirror has ended, unless clients wrote to it before it could follow the source.
+   No step lands after that.
+3. The coordinators remove the mark, and nodes take writes of clients, unless the table is read-only.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The rows that are there when a watch with `present` begins."""
+"""The existing rows that a watch with `present` delivers first."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from flotta_proto.flotta.watch_pb2 import Change, WatchResponse
 from flotta_proto.kvdb.gateway_pb2 import KeyValue
 
 from flotta_gateway.core.scans import PagePlan, Residue
-from flotta_gateway.dispatch.call import NOBODY
+from flotta_gateway.dispatch.call import UNNAMED_CALLER
 from flotta_gateway.dispatch.shard_calls import PinnedTable
 from flotta_gateway.scanner import Scanner
 from flotta_gateway.snapshots import SnapshotShards, TableSnapshots
@@ -61,7 +61,7 @@ class PresentRows:
             return b""
         plan, until_ms = replace(self._plan, rows=rows_max), self._scanner.clock.monotonic_ms() + PAGE_MS
         async with self._scanner.page(
-            plan, Operation(), NOBODY, until_ms, self._table.name, self._source, counts_keys=False
+            plan, Operation(), UNNAMED_CALLER, until_ms, self._table.name, self._source, counts_keys=False
         ) as page:
             entries = [entry for _, entry in page.rows]
             if entries and not admit(sum(map(len, entries)), len(entries)):

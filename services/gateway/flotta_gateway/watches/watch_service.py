@@ -30,7 +30,7 @@ from flotta_gateway.watches.present_rows import PAGE_ROWS, PresentRows
 from flotta_gateway.watches.revision_lookup import RevisionLookup
 from flotta_gateway.watches.watcher import Watcher, Writer
 
-LOOK_MS: Final = 1_000  # how often the right and the table of a watch are checked
+LOOK_MS: Final = 1_000  # how often the permission and the table of a watch are checked
 LOOKS: Final = 10  # in this time, so that many watches do not hold up requests
 REMIND_MS: Final = 8_000  # a watch without changes is sent its positions after this time
 RETRY_AFTER_MS: Final = 1_000

@@ -4,12 +4,12 @@ Batches that the native router answers by itself (`fast_path_requests.py`) do no
 its own, and only the answers are put together here. The dispatcher sends the items for one node together, and the node
 proposes those writes for one shard together that arrive together.
 
-Items with the same key are done one after the other. Each waits for the answer to the one before it, and is refused
-unless that answer is final (`_FINAL`). So a client that resends the unfinished items in their order gets the intended
+Items with the same key run sequentially. Each waits for the answer to the one before it, and is refused
+unless that answer is final (`_FINAL`). So a client that resends the unfinished items in order gets the intended
 result.
 
 Invariants: a batch is refused as a whole only before any of its items has begun; the response has one result for each
-item, in their order; it is never larger than a message may be, because values that do not fit are refused, item by
+item, in order; it is never larger than a message may be, because values that do not fit are refused, item by
 item; a write always gets its own result.
 """
 

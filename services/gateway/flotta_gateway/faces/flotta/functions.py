@@ -59,7 +59,7 @@ class FunctionCall(RequestCall):
         if not request.call.function:
             raise InvalidArgument("call.function must not be empty")
         check_size("key", len(request.key), KEY_BYTES_MAX)
-        # Deterministic, so that a repeat through another gateway has the same bytes.
+        # Deterministic, so that a retry through another gateway has the same bytes.
         value = request.call.SerializeToString(deterministic=True)
         node_request = Operation(kind=CALL, key=request.key, value=value, request_id=request.ctx.request_id)
         if request.HasField("ctx"):
@@ -94,7 +94,7 @@ class _ShardBatch(GatewayCall):
         request = self._request
         node_request = Operation(kind=CALL_MANY, key=self.key, value=request.SerializeToString())
         if all(one.ctx.request_id for one in request.calls):
-            node_request.request_id = "each"  # each call has an id of its own, so they may all be repeated
+            node_request.request_id = "each"  # each call has an id of its own, so they may all be retried
         if request.HasField("ctx"):
             check_context(request.ctx)
             add_trace(node_request, request.ctx)

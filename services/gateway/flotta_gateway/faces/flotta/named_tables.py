@@ -1,7 +1,7 @@
 """`flotta.tables.v1.Tables`: the gateway passes these requests on to the coordinators.
 
 A request may arrive there twice if a connection breaks. So each create has a token by which the coordinators recognise
-a repeat, and each drop of a table that exists has the table's id. The gateway adds them if the client has sent none.
+a retry, and each drop of a table that exists has the table's id. The gateway adds them if the client has sent none.
 """
 
 from __future__ import annotations

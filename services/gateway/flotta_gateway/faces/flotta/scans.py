@@ -1,7 +1,7 @@
-"""`Kv/Scan`: pages of rows in the order of their keys. The token of a page says where the next one begins.
+"""`Kv/Scan`: pages of rows in key order. The token of a page says where the next one begins.
 
-Invariants: a token is good only for the same range of the same table, in the same direction; a page that failed shows
-no rows. `native/src/fast_path/page.rs` has the same rules for the pages that the native router makes.
+Invariants: a token is valid only for the same range of the same table, in the same direction; a page that failed
+returns no rows. `native/src/fast_path/page.rs` has the same rules for the pages that the native router makes.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
-"""`flotta.txn.v1.Snapshots`: scans of a table as it was when the snapshot was opened. Each shard is seen at a moment of
-its own, but a transaction across shards is in it whole or not at all.
+"""`flotta.txn.v1.Snapshots`: scans of a table as it was when the snapshot was opened. Each shard is seen at its own
+point in time, but a transaction across shards is included completely or not at all.
 
 A snapshot ends after an hour, after a minute without a read, and when a node that keeps a part of it stops.
 """

@@ -50,7 +50,7 @@ class KeyValueService(KeyValueServiceServicer):
                 raise PreconditionFailed(CREATE_AT_SOURCE.format(request.namespace))
         order = Order(name=request.namespace, owner="" if owner == ANONYMOUS else owner)
         made: CreateTableResponse = await gateway.coordinators.call(NamespacesStub, "Create", order, deadline_ms)
-        # The owner's rights arrive a moment after the table.
+        # The owner's permissions arrive a moment after the table.
         while not gateway.permissions.may(Right.WRITE, made.table.table_id):
             if gateway.clock.monotonic_ms() >= deadline_ms:
                 break
@@ -100,7 +100,7 @@ class KeyValueService(KeyValueServiceServicer):
 
     async def CompareAndSwap(self, request: pb.CompareAndSwapRequest, context: Any) -> pb.CompareAndSwapResponse:
         """Swap if the value is the expected one. If the key is written between the read and the swap, begin again. The
-        client's request id is not used: a repeat may find the value of its first attempt, and then swaps nothing."""
+        client's request id is not used: a retry may find the value of its first attempt, and then swaps nothing."""
         response = pb.CompareAndSwapResponse(key=request.key, namespace=request.namespace, status=_OK)
         async with namespace_table(self._gateway, context, request.namespace) as table:
             key = checked_key(request.key)

@@ -1,13 +1,13 @@
-"""Speaks for a gateway's clients with the node that keeps the locks of a namespace (the *keeper*).
+"""Represents a gateway's clients at the node that keeps the locks of a namespace (the *keeper*).
 
-While clients hold locks or wait for them, one request waits at the keeper for news of all. If another node becomes the
-keeper, it is sent all claims, and the places in the queue of those with an open request.
+While clients hold locks or wait for them, one long poll at the keeper fetches updates for all. If another node becomes
+the keeper, it is sent all claims, and the places in the queue of those with an open request.
 
-A lock with a `ttl_ms` ends at the keeper unless its client renews it (`HolderService.KeepAlive`). The broker never
+A lock with a `ttl_ms` expires at the keeper unless its client renews it (`HolderService.KeepAlive`). The broker never
 renews one.
 
 Invariants: the keeper forgets a claim whose client has gone, even if the message about it is lost, because it is sent
-all claims again and again; a waiting request is answered once, even if the keeper repeats its news.
+all claims periodically; a waiting request is answered once, even if the keeper resends an update.
 
 When the namespace moves to another cluster, waiting requests fail. The broker keeps the claims of holders for as long
 as their clients are there: the move may be cancelled before they have learned of it.
@@ -82,7 +82,7 @@ class LockBroker:
         self._keeper = ""
         self._newest_grant = 0
         self._must_notify_waiting = True  # the keeper does not know the waiting claims
-        self._told_all_ms = 0  # when the keeper was last sent all claims
+        self._sent_all_ms = 0  # when the keeper was last sent all claims
         self._checked_clients_ms = 0  # when this last looked for clients that have gone
         self._is_listening = False
 
@@ -90,7 +90,7 @@ class LockBroker:
         return len(self._claims)
 
     async def ask(self, deadline_ms: float, lock: str = "", *, read_write: bool = False, **fields: Any) -> LockAnswer:
-        """Send a request to the keeper until it is answered. Repeats are safe. Raises `RequestFailed` at the deadline,
+        """Send a request to the keeper until it is answered. Retries are safe. Raises `RequestFailed` at the deadline,
         or at once for a refused request."""
         request = self._request(lock=lock, read_write=read_write, **fields)
         try:
@@ -137,14 +137,14 @@ class LockBroker:
                     raise RequestFailed(result)
                 code = _CODES.get(result, LockAnswer.DONE)
                 if code == LockAnswer.DONE and self._clock.monotonic_ms() - began_ms >= PERMISSION_TTL_MS:
-                    # The credential may have lost its rights meanwhile. Then this request is refused.
+                    # The credential may have lost its permissions meanwhile. Then this request is refused.
                     await self.ask(self._clock.monotonic_ms() + LISTEN_MS, renew=LockRequest.Renew(others=[claim_id]))
                 keeps_place = bool(client.claim) and code == LockAnswer.TAKEN
         except BaseException as error:
             if claim.outcome is outcome:
                 claim.outcome = None
                 claim.presence.seen()
-                # A client that has named its claim may repeat the request, here or at another gateway.
+                # A client that has named its claim may retry the request, here or at another gateway.
                 if not client.claim or (claim.token and not isinstance(error, asyncio.CancelledError)):
                     self._give_up(claim_id, claim)
                 self._listen()
@@ -241,9 +241,9 @@ class LockBroker:
             return
         self._is_listening = True
         listen = LockRequest.Listen(keeper=self._keeper, heard=self._newest_grant)
-        tells_all = self._must_notify_waiting or now_ms - self._told_all_ms >= SEND_ALL_MS
+        sends_all = self._must_notify_waiting or now_ms - self._sent_all_ms >= SEND_ALL_MS
         settled: set[str] = set()
-        if tells_all:
+        if sends_all:
             # The keeper may not know the other claims yet: their requests may arrive after this one.
             settled = {claim_id for claim_id, claim in self._claims.items() if claim.token or claim.place}
             waiting = list(self._waiting()) if self._must_notify_waiting else []
@@ -257,8 +257,8 @@ class LockBroker:
             if isinstance(found, Failure):
                 self._missed(found)
                 return
-            if tells_all:
-                self._told_all_ms, self._must_notify_waiting = now_ms, False
+            if sends_all:
+                self._sent_all_ms, self._must_notify_waiting = now_ms, False
             self._take(LockAnswer.FromString(found.value), settled)
             self._listen()
 

@@ -1,9 +1,9 @@
-"""Recognises the clients that use locks, and tracks whether they are still there.
+"""Recognises the clients that use locks, and tracks whether they are still alive.
 
-For each of its claims, a client that sends a session name is there until `SILENT_MS` after its last request about this
-claim has ended. Any other client is there while its connection is open. grpc.aio does not say when a connection ends,
-so there all clients must be heard. A proxy closes and shares its connections, so behind one only sessions identify
-clients (`locks_need_session`).
+For each of its claims, a client that sends a session name is alive until `SILENT_MS` after its last request about this
+claim has ended. Any other client is alive while its connection is open. grpc.aio does not say when a connection ends,
+so there all clients must keep sending requests. A proxy closes and shares its connections, so behind one only sessions
+identify clients (`locks_need_session`).
 """
 
 from __future__ import annotations
@@ -85,10 +85,10 @@ class LockClients:
             return LockClient(f"{credential}:{headers[SESSION]}", headers.get(CLAIM, ""), None, park)
         if self._need_session:
             raise InvalidArgument(NO_SESSION)
-        tell = getattr(context, "connection", None)
-        if tell is None:
+        get_connection = getattr(context, "connection", None)
+        if get_connection is None:
             return LockClient(f"{credential}:{self._secret}/{context.peer()}", "", None, park)
-        connection = tell()
+        connection = get_connection()
         if connection not in self._connections:
             self._connections[connection] = f"{secrets.token_hex(8)}/{context.peer()}"
         return LockClient(f"{credential}:{self._connections[connection]}", "", ref(connection), park)

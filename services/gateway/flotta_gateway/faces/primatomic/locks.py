@@ -138,7 +138,7 @@ class LockService(LockServiceServicer):
                     read_write=read_write,
                     session=client.session,
                     claim=client.claim,
-                    # A repeat through another gateway counts as the same release.
+                    # A retry through another gateway counts as the same release.
                     release=LockRequest.Release(id=client.claim or secrets.token_hex(8)),
                 )
             except RequestFailed as failed:

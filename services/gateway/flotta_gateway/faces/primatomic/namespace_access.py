@@ -1,7 +1,7 @@
-"""Rights, headers and errors of all requests from Primatomic's clients.
+"""Permissions, headers and errors of all requests from Primatomic's clients.
 
-Invariant, where rights are enforced: a client that may not use a namespace does not learn whether it exists, nor does
-one with a wrong token. Only an attempt to create the namespace reveals that its name is taken.
+Invariant, where permissions are enforced: a client that may not use a namespace does not learn whether it exists, nor
+does one with a wrong token. Only an attempt to create the namespace reveals that its name is taken.
 """
 
 from __future__ import annotations
@@ -40,9 +40,10 @@ _ERRORS: Final[dict[int, type[errors.ServiceError]]] = {
 @asynccontextmanager
 async def namespace_table(gateway: FaceContext, context: Any, namespace: str) -> AsyncIterator[str]:
     """The name of a namespace's table, which need not exist. Each request must enter this context before it uses the
-    table or its client's rights, since this identifies the client by its token. This refuses invalid names and, where
-    rights are enforced, invalid tokens and clients without any right. The right on the table is checked when a shard is
-    asked. Inside the context, errors get the codes and texts that Primatomic's clients expect."""
+    table or its client's permissions, since this identifies the client by its token. This refuses invalid names and,
+    where permissions are enforced, invalid tokens and clients without any permission. The permission on the table is
+    checked when a shard is asked. Inside the context, errors get the codes and texts that Primatomic's clients
+    expect."""
     PRESENTED.set(authorization_of(context.invocation_metadata()))
     try:
         if not gateway.permissions.is_open:
@@ -62,7 +63,7 @@ async def namespace_table(gateway: FaceContext, context: Any, namespace: str) ->
 
 
 def _foreign(gateway: FaceContext, namespace: str) -> errors.PermissionDenied:
-    """The error for a client without the right. Only clients who may read the namespace learn that it exists."""
+    """The error for a client without permission. Only clients who may read the namespace learn that it exists."""
     table = gateway.scanner.maps.current.table(table_of_namespace(namespace))
     try:
         if table is not None and gateway.permissions.may(Right.READ, table.table_id):
@@ -106,7 +107,7 @@ def headers_of(context: Any, *names: str) -> dict[str, str]:
 
 
 def request_id_of(context: Any) -> str:
-    """The id by which the cluster recognises repeats of a request; empty if the client gives none."""
+    """The id by which the cluster recognises retries of a request; empty if the client gives none."""
     return headers_of(context, REQUEST).get(REQUEST, "")
 
 

@@ -2,7 +2,7 @@
 
 A region has one row with its size, and a row for each written piece. So a write need not send the whole region. A write
 compares the version of the row with the size, and those of the pieces that it changes in part. If another client was
-faster, the write begins again.
+faster, the write is retried.
 
 Invariants: a region has no piece beyond its end, unless its row says `cut`: then the pieces must be deleted before the
 region grows. No answer has bytes of a deleted region. Each request that creates or deletes a region also tries to

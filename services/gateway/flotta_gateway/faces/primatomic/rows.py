@@ -13,7 +13,7 @@ from flotta_proto.flotta.txn_pb2 import CommitResponse, Compare, Txn
 from flotta_proto.kvdb import gateway_pb2 as kv
 
 from flotta_gateway.core.scans import PagePlan
-from flotta_gateway.dispatch.call import NOBODY, Respond
+from flotta_gateway.dispatch.call import UNNAMED_CALLER, Respond
 from flotta_gateway.dispatch.kv_call import KvCall
 from flotta_gateway.dispatch.node_call import RequestCalls, reply_to, response_to
 from flotta_gateway.face_context import FaceContext
@@ -79,7 +79,7 @@ class NamespaceRows:
     async def commit(
         self, table: str, key: bytes, txn: Txn, deadline_ms: float, request_id: str = ""
     ) -> CommitResponse:
-        """The result of a transaction. `key` is any of its keys. For ten minutes, repeats with its `request_id` get the
+        """The result of a transaction. `key` is any of its keys. For ten minutes, retries with its `request_id` get the
         first result."""
         check_txn(txn, RequestLimits(value_bytes_max=self._gateway.settings.value_bytes_max))
         write = Operation(kind=TXN, key=key, value=txn.SerializeToString(), request_id=request_id)
@@ -103,7 +103,7 @@ class NamespaceRows:
         rows = min(limit, PAGE_ROWS) if limit else PAGE_ROWS
         plan = PagePlan(start, end, keys_only=keys_only, rows=rows, page_bytes=PAGE_BYTES)
         scan, scanner = Operation(kind=SCAN, consistency=kv.STRONG), self._gateway.scanner
-        async with scanner.page(plan, scan, NOBODY, deadline_ms, table) as page:
+        async with scanner.page(plan, scan, UNNAMED_CALLER, deadline_ms, table) as page:
             found = list(page.rows)
             if not page.rest or (limit and len(found) >= limit):
                 return found
@@ -111,7 +111,7 @@ class NamespaceRows:
         async with self._snapshots.keep_open(snapshot) as source:
             found, size = list[tuple[bytes, bytes]](), 0
             while True:
-                async with scanner.page(plan, scan, NOBODY, deadline_ms, table, source) as page:
+                async with scanner.page(plan, scan, UNNAMED_CALLER, deadline_ms, table, source) as page:
                     found += page.rows
                     size += sum(len(key) + 4 for key, _ in page.rows)
                 if limit and len(found) >= limit:

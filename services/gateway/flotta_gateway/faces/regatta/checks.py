@@ -1,4 +1,4 @@
-"""Checks requests of Armada's clients, in the order and with the texts of Armada's servers.
+"""Checks requests of Armada's clients, with the same sequence of checks and error messages as Armada's servers.
 
 A start key of one zero byte means the beginning of the table, and such an end means its end. A bound of a range may
 also be a key followed by a zero byte, which is the next possible key. Other keys have no zero bytes, unless `binary` is

@@ -1,5 +1,5 @@
-"""`regatta.v1.Cluster`: the gateways that lately said that they serve Armada's clients, and the state of the tables.
-`regatta.v1.Metrics`: the metrics of this gateway."""
+"""`regatta.v1.Cluster`: the gateways that recently announced that they serve Armada's clients, and the state of the
+tables. `regatta.v1.Metrics`: the metrics of this gateway."""
 
 from __future__ import annotations
 

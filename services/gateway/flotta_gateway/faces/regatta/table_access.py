@@ -20,7 +20,7 @@ from flotta_proto.kvdb.gateway_pb2 import STRONG
 from flotta_proto.regatta.regatta_pb2 import ResponseHeader
 
 from flotta_gateway.core.scans import PagePlan
-from flotta_gateway.dispatch.call import NOBODY, Presented
+from flotta_gateway.dispatch.call import UNNAMED_CALLER, Presented
 from flotta_gateway.dispatch.node_call import NodeCall, answers_to
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.regatta.armada_errors import BUSY, NO_TABLE, armada_errors
@@ -51,7 +51,7 @@ class TableAccess:
 
     async def table_of(self, request: Any, context: Any) -> tuple[str, float]:
         """The name of the table in a request, and the deadline. Raises NotFound for a table that no client of Armada
-        sees, and otherwise as `Scanner.shards` does. The client's rights are checked later."""
+        sees, and otherwise as `Scanner.shards` does. The client's permissions are checked later."""
         name, deadline_ms = request.table.decode("utf-8", "replace"), self.gateway.deadline_ms(context)
         if not self.is_shown(name) or "\ufffd" in name:
             raise NotFound(NO_TABLE)
@@ -62,8 +62,8 @@ class TableAccess:
     async def failures(
         self, table: str, requests: Sequence[Operation], deadline_ms: float, by: Presented
     ) -> dict[int, Failure]:
-        """Send many requests at once. Returns the failures by the places of their requests. `by` has the rights that
-        are checked."""
+        """Send many requests at once. Returns the failures by the places of their requests. `by` has the permissions
+        that are checked."""
 
         def call(request: Operation, done: Callable[[Reply | Failure], None]) -> NodeCall:
             made = NodeCall(request, deadline_ms, done)
@@ -78,13 +78,13 @@ class TableAccess:
         """Rows in the order of their keys. `source` replaces the shards that the table has now."""
         template = Operation(kind=SCAN, consistency=STRONG)
         with armada_errors():
-            async with self.gateway.scanner.page(plan, template, NOBODY, deadline_ms, table, source) as found:
+            async with self.gateway.scanner.page(plan, template, UNNAMED_CALLER, deadline_ms, table, source) as found:
                 return found
 
     async def while_busy(
         self, step: Callable[[float], Awaitable[T]], step_ms: float = 0, until_ms: float | None = None
     ) -> T:
-        """Run one step of a long request, which is given its deadline. The step is repeated while it is refused
+        """Run one step of a long request, which is given its deadline. The step is retried while it is refused
         with RATE_LIMITED. `step_ms` is the time for one step; 0: as long as a request without a deadline may take.
         `until_ms` is the deadline for all tries together; without one, no try begins later than `step_ms` after the
         first."""

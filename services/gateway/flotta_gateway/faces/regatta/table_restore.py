@@ -1,10 +1,11 @@
 """Restores a table from a backup.
 
 The rows go into a new table, while clients read and write the old one. When all rows are there, the old table is sealed
-and dropped, and the new one takes its name. So a backup that is damaged, or that ends within a row, changes nothing.
+and dropped, and the new one takes its name. So a backup that is corrupt, or that ends within a row, changes nothing.
 
-Armada's files have no end mark. So a file that was cut off between two rows counts as complete, and an empty one is the
-backup of a table without rows: its restore empties the table, even if the file is empty only because the backup failed.
+Armada's files have no end marker. So a file that was cut off between two rows counts as complete, and an empty one is
+the backup of a table without rows: its restore empties the table, even if the file is empty only because the backup
+failed.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ STEP_MS: Final = 30_000
 BATCH_ROWS: Final = 500
 BATCH_BYTES: Final = 1 << 20
 _OWNER: Final = KnownCredential("restore", {ALL_TABLES: Right.WRITE})
-"""Writes to the new table, which no client knows. The client needs its rights on the old table instead."""
+"""Writes to the new table, which no client knows. The client needs its permissions on the old table instead."""
 _TRY_AGAIN: Final = frozenset(
     (KvCode.RATE_LIMITED, KvCode.UNAVAILABLE, KvCode.TIMEOUT, KvCode.NOT_LEADER, KvCode.SHARD_MOVED)
 )

@@ -1,5 +1,5 @@
-"""Writes for Armada's clients. Each is done at one moment in one shard, except for the deletion of a range: each shard
-deletes its keys at a moment of its own, and a large range may be deleted in pieces."""
+"""Writes for Armada's clients. Each is atomic in one shard, except for the deletion of a range: each shard
+deletes its keys independently, and a large range may be deleted in chunks."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
 """The bearer tokens of Armada's clients: one to create, delete and list tables, the other to back up and restore them.
-An empty token lets everybody in, until the cluster has credentials. Neither token protects reads and writes of keys:
+An empty token admits all callers, until the cluster has credentials. Neither token protects reads and writes of keys:
 only credentials do.
 
-Once the cluster has credentials, each of the two tokens is one of them, and good for the methods of its service and of
-those in `SHOWN_TO_ALL`. Any other credential with the necessary right is accepted as well.
+Once the cluster has credentials, each of the two tokens is one of them, and valid for the methods of its service and of
+those in `SHOWN_TO_ALL`. Any other credential with the necessary permission is accepted as well.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ SHOWN_TO_ALL: Final = ("regatta.v1.Cluster", "regatta.v1.Metrics")
 
 
 def holders(settings: GatewaySettings) -> dict[str, KnownCredential]:
-    """The rights that the two tokens give once the cluster has credentials."""
+    """The permissions that the two tokens give once the cluster has credentials."""
     found: dict[str, KnownCredential] = {}
-    rights = {ALL_TABLES: Right.ADMIN, CLUSTER: Right.READ}
+    permissions = {ALL_TABLES: Right.ADMIN, CLUSTER: Right.READ}
     for name, service in SERVICES.items():
         token = getattr(settings, name)
         if token is not None and (text := token.get_secret_value()):
             both = found[text].services or () if text in found else ()
-            found[text] = KnownCredential(name, rights, services=frozenset((service, *both, *SHOWN_TO_ALL)))
+            found[text] = KnownCredential(name, permissions, services=frozenset((service, *both, *SHOWN_TO_ALL)))
     return found
 
 
@@ -45,7 +45,7 @@ def check_token(context: Any, setting: SecretStr | None, permissions: Permission
     if not expected or (
         permissions.are_enforced and PRESENTED.get() is not None and not permissions.sends_gateway_token()
     ):
-        return  # the rights of a credential are checked later
+        return  # the permissions of a credential are checked later
     text = authorization_of(context.invocation_metadata()) or ""
     scheme, space, token = text.partition(" ")
     if text and not space:

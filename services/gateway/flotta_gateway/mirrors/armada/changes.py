@@ -66,7 +66,7 @@ class ArmadaChange:
         return Change(shard_count=1, revision=self.revision, time_ms=self._mark(), rows=rows, cleared=cleared)
 
     def _mark(self) -> int:
-        """Armada's entries have no times. What they say tells two histories apart just as well."""
+        """Armada's entries have no times. Their content distinguishes two histories just as well."""
         return int.from_bytes(blake2b(self._command.SerializeToString(deterministic=True), digest_size=6).digest())
 
     def _add(self, command: Command) -> None:

@@ -1,4 +1,4 @@
-"""One table of Armada, as the mirror's only shard asks it."""
+"""One Armada table, as the source of the mirror's only shard."""
 
 from __future__ import annotations
 
@@ -201,19 +201,19 @@ class ArmadaShard:
     async def _changes_of(self, entries: Sequence[ReplicateCommand]) -> tuple[list[Change], int]:
         """What the first entries have written, and the index of the last of these."""
         now_ms, size, upto = self._clock.wall_ms(), 0, 0
-        told: list[Change] = []
+        collected: list[Change] = []
         some: list[ArmadaChange] = []
         for entry in entries:
             some.append(ArmadaChange(entry, now_ms))
             upto = entry.leader_index
             if len(some) == AT_ONCE or upto == entries[-1].leader_index:
                 size += await self._resolve(some)
-                told += [change for one in some if (change := one.message()) is not None]
+                collected += [change for one in some if (change := one.message()) is not None]
                 some = []
                 if size > READ_BYTES_MAX:
                     break
                 await asyncio.sleep(0)  # yield to client requests
-        return told, upto
+        return collected, upto
 
     async def _resolve(self, changes: Sequence[ArmadaChange]) -> int:
         """Read the rows that transactions with compares may have written. Returns their size."""

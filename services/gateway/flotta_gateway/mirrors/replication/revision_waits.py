@@ -1,4 +1,4 @@
-"""What one shard of a mirror shows of its source, and the writes of clients that wait until it shows them.
+"""Tracks the source revision that a mirror's shard has reached, and the client writes that wait for it.
 
 A refused write has a revision, but no change. So the shard may show a revision without having taken a step for it, if
 nothing changed in between.

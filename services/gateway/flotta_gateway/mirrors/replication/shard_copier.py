@@ -2,7 +2,7 @@
 
 While the steps of one answer land, the next answer is fetched, except after the last page. The mirror's shard takes a
 step only if it is exactly where the step begins, or if the step begins a later copy. So nothing is lost if this gateway
-fails, or if two gateways follow the same shard: the later one asks the shard how far it is.
+fails, or if two gateways follow the same shard: the later one asks the shard for its progress.
 
 If the source's shard splits, this one follows it up to the split, and waits there until the mirror splits too
 (`source_splits.py`).

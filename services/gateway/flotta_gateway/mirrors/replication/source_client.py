@@ -1,7 +1,7 @@
 """Asks the gateways of the source's cluster, one after the other until one answers.
 
 Invariants:
-- A request that may have been done is not sent to a second gateway. Only the caller knows whether it may be repeated.
+- A request that may have been done is not sent to a second gateway. Only the caller knows whether it may be retried.
 - The internal token of this cluster never leaves it.
 - Each request to a shard names the cluster that it is for. A gateway of another cluster, which has got the address
   meanwhile, refuses it.

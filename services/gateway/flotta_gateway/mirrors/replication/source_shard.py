@@ -1,4 +1,4 @@
-"""One shard of the source, as the mirror's shard asks it."""
+"""The client through which a mirror's shard reads its source shard."""
 
 from __future__ import annotations
 

@@ -4,8 +4,8 @@
 2. Each shard records the split in its log.
 3. The coordinators split the mirror. Children inherit the record, so every shard knows where to continue.
 
-Each part may be repeated, by this gateway or another. After several splits of the source, the mirror follows one at a
-time. If a part is impossible, the mirror is copied again.
+Each phase may be retried, by this gateway or another. After several splits of the source, the mirror follows one at a
+time. If a phase is impossible, the mirror is copied again.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Turns in which the shards of mirrors find out whether they may continue.
+"""Limits how many shards of mirrors check at the same time whether they may continue.
 
 Each shard does so after a start, and after each failure. Thousands of them at a time would keep this cluster from
 answering its clients, above all while the source is lost.

@@ -174,8 +174,8 @@ def _short_enough(reply: Reply) -> Reply:
         return reply
     found = ShardChanges.FromString(reply.value)
     reason = f"the change after revision {found.changes[0].revision - 1} is too large to be sent"
-    told = ShardChanges(shard_index=found.shard_index, shard_count=found.shard_count, compacted=reason)
-    return Reply(code=Status.OK, value=told.SerializeToString(), revision=reply.revision)
+    compacted_changes = ShardChanges(shard_index=found.shard_index, shard_count=found.shard_count, compacted=reason)
+    return Reply(code=Status.OK, value=compacted_changes.SerializeToString(), revision=reply.revision)
 
 
 def reply_of(failure: Failure) -> Reply:

@@ -55,7 +55,7 @@ class SourcesService(SourcesServicer):
             raise OtherCluster(reason)
         try:
             reply = await self._requests.reply_to(request, self._gateway.deadline_ms(context))
-        except ServiceError as error:  # gRPC's codes do not tell all errors apart
+        except ServiceError as error:  # gRPC's codes do not distinguish all errors
             reply = reply_of(failure_of_error(error))
         return pb.AskResponse(reply=reply)
 
