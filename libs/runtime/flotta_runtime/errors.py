@@ -1,6 +1,6 @@
 """Errors that end a process. Errors of requests are in `flotta_cluster.errors`.
 
-Invariant: `InvariantError` is no `Exception`, so that no `except Exception` continues after it.
+Invariant: `InvariantError` is not an `Exception`, so that no `except Exception` continues after it.
 """
 
 from __future__ import annotations

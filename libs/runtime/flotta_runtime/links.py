@@ -9,7 +9,7 @@ Invariants:
   and all frames leave in one call per round.
 - `down` is the last event of an owner and comes exactly once, whatever ended the link, except for `shut_down`.
 - A peer can end only its own link: an error of an owner while it handles a frame closes that link.
-- A process that never had a link ends if a peer answers in another protocol for `NOT_SPOKEN_SECONDS`: its cluster was
+- A process that never had a link exits if a peer answers in another protocol for `NOT_SPOKEN_SECONDS`: its cluster was
   probably not prepared for this release.
 """
 

@@ -1,4 +1,4 @@
-"""Makes text from others safe to show on a terminal."""
+"""Makes untrusted text safe to print on a terminal."""
 
 from __future__ import annotations
 

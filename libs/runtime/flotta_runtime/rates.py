@@ -1,7 +1,7 @@
 """Limits requests per second by name: a token bucket for each caller, stored as one number.
 
 A bucket is stored as the time at which it will be full again. A full bucket equals a new one, so idle callers are
-forgotten when room is needed.
+evicted when the limit is reached.
 
 Invariant: the number of names is bounded. When all are in use, further names share one bucket, so that inventing a name
 for every request gains little. A caller that comes back after a pause may have to share it, too.

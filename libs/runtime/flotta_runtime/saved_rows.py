@@ -1,9 +1,9 @@
 """Encodes the rows of backups, in their files and between processes.
 
-A row is a fixed head (key size, value size, version, three times in ms), then the key, then the value. Rows follow each
-other directly.
+A row is a fixed header (key size, value size, version, three times in ms), then the key, then the value. Rows follow
+each other directly.
 
-Invariants: a reader holds at most one row and one piece in memory. An invalid head raises a ValueError before the
+Invariants: a reader holds at most one row and one chunk in memory. An invalid header raises a ValueError before the
 reader waits for its row.
 """
 

@@ -1,4 +1,4 @@
-"""Makes the text for Prometheus in steps, so that a registry of thousands of series does not delay requests.
+"""Renders Prometheus metrics incrementally, so that a registry of thousands of series does not delay requests.
 
 Invariant: each collector is read in one step, so its values belong together.
 """

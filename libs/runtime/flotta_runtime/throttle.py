@@ -21,12 +21,12 @@ class Throttle:
     def admit(self, key: Hashable) -> int | None:
         """None: do not log this event. Otherwise log it, with this number of equal events left out since the last."""
         now_ms = self._clock.monotonic_ms()
-        told = self._last_logged.get(key)
-        if told is not None and now_ms - told[0] < self._period_ms:
-            self._last_logged[key] = (told[0], told[1] + 1)
+        previous = self._last_logged.get(key)
+        if previous is not None and now_ms - previous[0] < self._period_ms:
+            self._last_logged[key] = (previous[0], previous[1] + 1)
             return None
         self._last_logged.pop(key, None)
         if len(self._last_logged) >= EVENTS_MAX:
             del self._last_logged[next(iter(self._last_logged))]
         self._last_logged[key] = (now_ms, 0)
-        return told[1] if told is not None else 0
+        return previous[1] if previous is not None else 0

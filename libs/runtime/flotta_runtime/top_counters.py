@@ -1,11 +1,11 @@
 """Counts requests by name, such as by table, and shows a metric for the busiest names only.
 
 Every time series costs memory in Prometheus, so `SHOWN_MAX` names are shown and all others are counted together. Each
-scrape chooses the names that were busiest lately. No counter goes back, unless its name was forgotten (`KNOWN_MAX`): a
+scrape chooses the names that were busiest lately. No counter decreases, unless its name was forgotten (`KNOWN_MAX`): a
 name that returns has its full count, and the count of the others has what happened while names were not shown.
 
-Example with room for one: `a` does 5, then `b` does 9. The scrapes show a=5, then b=9. When `a` does 1 more, it is one
-of the others: b=9, (others)=1.
+Example with a limit of one: `a` does 5, then `b` does 9. The scrapes show a=5, then b=9. When `a` does 1 more, it is
+one of the others: b=9, (others)=1.
 """
 
 from __future__ import annotations

@@ -97,7 +97,7 @@ class Tracer:
         if len(self._ended) >= SPANS_MAX:
             self.dropped += 1
             return
-        told: dict[str, Any] = {
+        encoded: dict[str, Any] = {
             "traceId": span.context.trace_id,
             "spanId": span.context.span_id,
             "parentSpanId": span.parent.span_id,
@@ -109,8 +109,8 @@ class Tracer:
             "status": {"code": _ERROR, "message": error} if error else {},
         }
         if span.state:
-            told["traceState"] = span.state
-        self._ended.append(told)
+            encoded["traceState"] = span.state
+        self._ended.append(encoded)
         self._news.set()
 
     async def run(self) -> None:

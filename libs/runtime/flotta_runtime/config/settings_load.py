@@ -1,7 +1,7 @@
 """Reads settings from flags, environment variables, a TOML file and defaults, in this order of precedence.
 
 The setting `listen` of service `storage` is the flag `--listen`, the variable `FLOTTA_STORAGE_LISTEN`, and the key
-`listen` of the file. Some settings accept further variables, such as those of KvDB. An invalid setting stops the start
+`listen` of the file. Some settings accept further variables, such as those of KvDB. An invalid setting fails startup
 with exit code 2 and one sentence. For a single wrong value it names the key, the source of the value, and what is
 allowed. An address or file that cannot be used is found later, and gives exit code 1 (`run.py`).
 """

@@ -1,6 +1,6 @@
 """Raises the limit of file descriptors of this process, and limits the share that connections may take.
 
-A process without free descriptors can open no file of its database or log, and ends. Clients decide how many
+A process without free descriptors cannot open its database or log files, and exits. Clients decide how many
 connections there are, so connections get at most half of the descriptors. The database gets a quarter.
 """
 

@@ -1,4 +1,4 @@
-"""The account of a node's disk space. A job that writes a large amount reserves its space before it begins, and checks
+"""Disk space accounting for a node. A job that writes a large amount reserves its space before it begins, and checks
 the disk again while it writes. Jobs stop before the node has to refuse puts.
 
 Reservations are estimates in file bytes. Heartbeats carry them to the nodes that share the file system. The repeated

@@ -1,4 +1,4 @@
-"""Checks at the start of a server program that its packages are there, which a bare install lacks."""
+"""Checks at startup that the server packages are installed. A bare install lacks them."""
 
 from __future__ import annotations
 

@@ -3,7 +3,7 @@
 Invariants:
 - A process that is in no cluster yet does not start if the answers name two. Silent coordinators do not stop it.
 - The first answer decides at once only if it speaks for more than half of the list (`cluster_ids.ClusterChoice`). A
-  process that has chosen its cluster in this way ends if more than half of the list name another one before more than
+  process that has chosen its cluster in this way exits if more than half of the list name another one before more than
   half name the chosen one.
 - A process that knows its cluster stays there, unless it `follows` the list. It skips coordinators of other clusters,
   and logs each of them once.
@@ -54,7 +54,7 @@ class CoordinatorList:
         self._addresses = tuple(dict.fromkeys(addresses))
         self._follows = follows
         self._channels = Channels(dial)
-        self._told: dict[str, str] = {}  # address → the newest cluster id that it has named
+        self._reported: dict[str, str] = {}  # address → the newest cluster id that it has named
         self._choice = ClusterChoice(self._addresses)
         self._named: set[str] = set()  # addresses that the last answers name as coordinators
         self._looking = asyncio.Lock()
@@ -89,17 +89,17 @@ class CoordinatorList:
             self._named.clear()
             answers = await asyncio.gather(*(self._ask(address) for address in self._addresses))
             self._warn_if_all_fail(now_s())
-            told = {address: one for address, one in zip(self._addresses, answers, strict=True) if one}
-            if not self._own.cluster_id and (reason := mixed_clusters_reason(told)):
+            reported = {address: one for address, one in zip(self._addresses, answers, strict=True) if one}
+            if not self._own.cluster_id and (reason := mixed_clusters_reason(reported)):
                 raise StartupError(reason)
-            self._told.update(told)
+            self._reported.update(reported)
             if not self._own.cluster_id:
-                if chosen := self._choice.choose(told, self._named, asked_s, now_s()):
+                if chosen := self._choice.choose(reported, self._named, asked_s, now_s()):
                     self._own.join(chosen)
-                elif not told and None in answers:
+                elif not reported and None in answers:
                     self._own.join("")
             if self._own.cluster_id:
-                self._compare(told)
+                self._compare(reported)
 
     def _warn_if_all_fail(self, now_s: float) -> None:
         if self._has_answered:
@@ -111,20 +111,20 @@ class CoordinatorList:
             reasons = "; ".join(f"{address}: {self._failures[address]}" for address in self._addresses)
             self._log.warning("no coordinator has answered yet: check `coordinators`", reason=reasons)
 
-    def _compare(self, told: Mapping[str, str]) -> None:
+    def _compare(self, reported: Mapping[str, str]) -> None:
         own = self._own
-        counts = Counter(self._told.values())
+        counts = Counter(self._reported.values())
         ours = counts.pop(own.cluster_id, 0)
         other, others = counts.most_common(1)[0] if counts else ("", 0)
         own.is_certain = own.is_certain or 2 * ours > len(self._addresses)
-        if self._follows and others == len(self._addresses) == len(told):
+        if self._follows and others == len(self._addresses) == len(reported):
             self._log.warning("the coordinators belong to another cluster now", cluster=other, before=own.cluster_id)
             own.join(other)
         elif not own.is_certain and 2 * others > len(self._addresses):
             moved = f"the coordinators belong to cluster {other} now, not to {own.cluster_id}: restart this process"
-            raise StartupError(mixed_clusters_reason(self._told) or moved)
+            raise StartupError(mixed_clusters_reason(self._reported) or moved)
         before = own.foreign
-        own.foreign = {address: one for address, one in self._told.items() if one != own.cluster_id}
+        own.foreign = {address: one for address, one in self._reported.items() if one != own.cluster_id}
         for address in own.foreign.keys() - before.keys():
             self._log.error("a coordinator is ignored: correct the list", reason=own.objection(address))
 

@@ -1,7 +1,7 @@
 """Wraps gRPC handlers: checks the caller, counts the call, and turns errors into statuses.
 
-On the native transport, calls of turn services (`turn_service.py`) do not pass through here. Neither do the plain
-requests that the native half answers.
+On the native transport, calls of turn services (`turn_service.py`) do not pass through here. Neither do the requests
+that the fast path answers.
 
 Handlers raise ServiceErrors, so most set no status codes. A request that cannot be parsed is answered INVALID_ARGUMENT:
 a unary one before the handler runs, one of a stream when the handler reads it. An unexpected exception becomes INTERNAL

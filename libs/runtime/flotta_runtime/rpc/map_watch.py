@@ -5,8 +5,8 @@ Invariants:
 - `current` only moves forward, whichever coordinator responded, and `on_change` follows each move.
 - A silent coordinator hardly delays the start or a refresh: after `HEDGE_MS` the next one is asked too (hedging).
 - Concurrent requests share one refresh (single-flight). Two such refreshes are at least `refresh_ms_min` apart.
-- After `idle_ms` without news from a watch, another coordinator is asked whether it has a newer map.
-- Once this process knows its cluster, each question names it, so that coordinators of other clusters refuse to answer.
+- After `idle_ms` without an update from a watch, another coordinator is asked whether it has a newer map.
+- Once this process knows its cluster, each request names it, so that coordinators of other clusters refuse to answer.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """A gRPC port on the native server, with the same handlers as on grpcio.
 
-Every turn of the event loop takes what has arrived, up to a limit, except for the simple requests that the native half
-answers. Calls of turn services go to these in one piece. Every other call gets a task and a context
+Every turn of the event loop takes what has arrived, up to a limit, except for the simple requests that the fast path
+answers. Calls of turn services go to these as one group. Every other call gets a task and a context
 (`native_calls.py`). The first step of the task waits for the next pass of the loop: handlers need a current task
 (`asyncio.timeout` does), and Python 3.11 cannot start one at once.
 

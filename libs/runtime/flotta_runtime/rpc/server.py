@@ -1,7 +1,7 @@
 """Makes the gRPC servers and channels of all services.
 
 Each handler is wrapped once, when its service is added: `handlers.py` checks the caller, counts the call and translates
-errors, and says which calls pass it by. (Interceptors would need one more coroutine each per call.) Every port also
+errors, and says which calls bypass it. (Interceptors would need one more coroutine each per call.) Every port also
 serves health v1 and reflection v1alpha and v1. Starting a second server on a port fails, unless both `share` it.
 """
 

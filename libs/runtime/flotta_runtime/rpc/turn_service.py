@@ -1,6 +1,6 @@
 """Interface for unary methods that handle all calls of one turn of the event loop together.
 
-A `TurnService` gets its calls of a turn in one `take`, except for those that the native half answers. It answers each
+A `TurnService` gets its calls of a turn in one `take`, except for those that the fast path answers. It answers each
 through a `Replier` at any later time. There is no coroutine, context object or parsing per call. Only the native
 transport uses it. On grpcio the ordinary servicer serves the same methods, so every turn service needs one, too.
 

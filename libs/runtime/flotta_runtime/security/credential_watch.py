@@ -29,7 +29,7 @@ OLD_RELEASE_S: Final = 5.0  # pause after a coordinator whose release has no cre
 
 async def follow_credentials(credentials: Credentials, coordinators: Sequence[str], dial: Dial) -> None:
     channels = Channels(dial)
-    log, told, turn, retries, address = get_logger("credentials"), "", 0, 0, coordinators[0]
+    log, last_logged, turn, retries, address = get_logger("credentials"), "", 0, 0, coordinators[0]
     try:
         while True:
             hint, heard, is_old = "", False, False
@@ -52,9 +52,9 @@ async def follow_credentials(credentials: Credentials, coordinators: Sequence[st
                 reason = meant.message
             if is_old:
                 credentials.none_yet()
-            elif not hint and reason != told:
+            elif not hint and reason != last_logged:
                 log.info("the credential stream ended; reopening it", at=address, reason=reason)
-                told = reason
+                last_logged = reason
             turn += 1
             retries = 0 if heard or hint else retries + 1
             address = hint or coordinators[turn % len(coordinators)]

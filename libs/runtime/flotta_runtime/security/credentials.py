@@ -48,39 +48,39 @@ class GrantLimits(NamedTuple):
 
 
 class KnownCredential:
-    """A credential and its rights. `anonymous`: callers without a token, whose rights it has as well; None: it has only
-    its own. `services`: the only gRPC services that the credential is for; None: all."""
+    """A credential and its permissions. `anonymous`: callers without a token, whose permissions it has as well; None:
+    it has only its own. `services`: the only gRPC services that the credential is for; None: all."""
 
-    __slots__ = ("_all", "_anonymous", "_rights", "cluster", "is_limited", "limits", "name", "services")
+    __slots__ = ("_all", "_anonymous", "_permissions", "cluster", "is_limited", "limits", "name", "services")
 
     def __init__(
         self,
         name: str,
-        rights: Mapping[str, int],
+        permissions: Mapping[str, int],
         limits: Mapping[str, GrantLimits] | None = None,
         *,
         anonymous: KnownCredential | None = None,
         services: Collection[str] | None = None,
     ) -> None:
         self.name = name
-        self.cluster = rights.get(CLUSTER, Right.NONE)  # without the rights of anonymous, whom the admin API refuses
+        self.cluster = permissions.get(CLUSTER, Right.NONE)  # without those of anonymous, whom the admin API refuses
         self.limits = limits or {}  # by scope; a table's own grant replaces that for all tables
         self.is_limited = any(any(one) for one in self.limits.values())
         self.services = services
-        self._all = rights.get(ALL_TABLES, Right.NONE)
-        self._rights = rights
+        self._all = permissions.get(ALL_TABLES, Right.NONE)
+        self._permissions = permissions
         self._anonymous = anonymous
 
     def permission_on(self, table_id: str) -> int:
-        """The right on a table; on `ALL_TABLES`, the right to create tables."""
-        own = self._rights.get(table_id, self._all)
+        """The permission on a table; on `ALL_TABLES`, the permission to create tables."""
+        own = self._permissions.get(table_id, self._all)
         return own if self._anonymous is None else max(own, self._anonymous.permission_on(table_id))
 
     def writes(self) -> str:
-        """Which keys the credential's own rights let it write, in words; empty for none."""
+        """Which keys the credential's own permissions let it write, in words; empty for none."""
         if self._all >= Right.WRITE:
             return "all keys"
-        return "some tables" if any(right >= Right.WRITE for right in self._rights.values()) else ""
+        return "some tables" if any(right >= Right.WRITE for right in self._permissions.values()) else ""
 
     def require(self, right: Right, table_id: str, table: str) -> None:
         """Raises PermissionDenied, or Unauthenticated if the caller sent no token. `table` is the table's name, for the
@@ -90,16 +90,18 @@ class KnownCredential:
             self._refuse(f"{right.name.lower()} on {on}")
 
     def require_cluster(self, right: Right) -> None:
-        """Like `require`, for rights on the cluster."""
+        """Like `require`, for permissions on the cluster."""
         theirs = self._anonymous.cluster if self._anonymous is not None else Right.NONE
         if max(self.cluster, theirs) < right:
             self._refuse(f"{right.name.lower()} on the cluster")
 
     def require_any(self, service: str = "") -> None:
-        """Raises if the credential has no right at all, or is not for this service."""
+        """Raises if the credential has no permission at all, or is not for this service."""
         if self.services is not None and service not in self.services:
             raise Unauthenticated(f"{self.name} is for {', '.join(sorted(self.services))} alone")
-        if not any(self._rights.values()) and (self._anonymous is None or not any(self._anonymous._rights.values())):
+        if not any(self._permissions.values()) and (
+            self._anonymous is None or not any(self._anonymous._permissions.values())
+        ):
             self._refuse("any permission")
 
     def _refuse(self, what: str) -> None:
@@ -109,7 +111,7 @@ class KnownCredential:
 
 
 ALL_ALLOWED: Final = KnownCredential(ANONYMOUS, {ALL_TABLES: Right.ADMIN, CLUSTER: Right.READ})
-"""The rights of all callers while no credential exists, and of `anonymous` until an operator changes them."""
+"""The permissions of all callers while no credential exists, and of `anonymous` until an operator changes them."""
 
 Verify = Callable[[str], tuple[str, float]]
 """Returns the name in a signed token, and its end in seconds since 1970. Raises Unauthenticated for an invalid token,
@@ -302,9 +304,9 @@ def digest_of(token: str) -> str:
 
 def _holder(one: pb.Credential, anonymous: KnownCredential | None = None) -> KnownCredential:
     scopes = {pb.ALL_TABLES: ALL_TABLES, pb.CLUSTER: CLUSTER}
-    rights, limits = {}, {}
+    permissions, limits = {}, {}
     for grant in one.grants:
         scope = scopes.get(grant.scope, grant.table)
-        rights[scope] = int(grant.right)
+        permissions[scope] = int(grant.right)
         limits[scope] = GrantLimits(grant.rate, grant.bytes, grant.keys)
-    return KnownCredential(one.name, rights, limits, anonymous=anonymous)
+    return KnownCredential(one.name, permissions, limits, anonymous=anonymous)

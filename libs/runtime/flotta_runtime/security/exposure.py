@@ -1,7 +1,7 @@
-"""Logs at the start of a service if anybody on the network can write keys through its port, or read what others send.
+"""Logs at a service's startup if anyone on the network can write keys through its port, or read what others send.
 
 By default, ports accept connections from the whole network, so that the processes of a cluster reach each other. The
-operator should know what that allows. A gateway does not know the rights of clients at its start, and assumes that
+operator should know what that allows. A gateway does not know the permissions of clients at startup, and assumes that
 there are no limits.
 """
 

@@ -7,7 +7,8 @@ Invariants:
 - Nothing that the key server does ends the task.
 - A JWK set replaces all keys, even if none of the new ones is usable, so that a removed key no longer counts. A usable
   single key replaces them, too. Nothing else removes keys. While there are none, no token is refused for lack of one.
-- However many tokens are shown, a process sends at most `AT_ONCE` requests in a row for them, then one per `AGAIN_S`.
+- However many tokens are presented, a process sends at most `AT_ONCE` requests in a row for them, then one per
+  `AGAIN_S`.
 """
 
 from __future__ import annotations

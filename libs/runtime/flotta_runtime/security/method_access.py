@@ -4,7 +4,7 @@ users.
 Invariants:
 - `RULES` lists the methods that need no token. All other methods of these services need the internal token. The methods
   of a gateway's face all have the rule of the face.
-- A service without a rule stops the start of the server.
+- A service without a rule prevents the server from starting.
 """
 
 from __future__ import annotations
@@ -138,7 +138,7 @@ class Access:
         return cluster_ids.wrong_cluster_reason(metadata, *self._belongs()) if self._belongs is not None else ""
 
     async def let_in(self, method: str, metadata: Iterable[tuple[str, str | bytes]] | None) -> None:
-        """For methods that need a right. Raises Unauthenticated or PermissionDenied for callers without any, and
+        """For methods that need a permission. Raises Unauthenticated or PermissionDenied for callers without any, and
         Unavailable for a token that cannot be checked now. Sets `PRESENTED` to what the caller showed. A process
         without `credentials` accepts all, and its methods check callers themselves."""
         presented = authorization_of(metadata)
@@ -151,8 +151,8 @@ class Access:
     def matches(self, presented: str | bytes | None) -> bool:
         """Whether this is a valid internal token. The time taken does not depend on its content."""
         given = presented.encode("utf-8") if isinstance(presented, str) else (presented or b"")
-        right = [hmac.compare_digest(given, token) for token in self._expected]  # all, in constant time
-        return any(right)
+        matches = [hmac.compare_digest(given, token) for token in self._expected]  # all, in constant time
+        return any(matches)
 
     def accepts(self, metadata: Iterable[tuple[str, str | bytes]] | None) -> bool:
         """Whether the metadata of a call has a valid internal token."""

@@ -1,7 +1,7 @@
 """Identifies the caller on whose behalf a process acts, so that the coordinators can log it.
 
 The admin service and the gateways know their callers. Each request that they send to another process of the cluster
-names the caller, in metadata beside the internal token. Releases without this ignore it.
+names the caller, in metadata alongside the internal token. Releases without this ignore it.
 """
 
 from __future__ import annotations

@@ -51,8 +51,8 @@ def keys_in(text: str) -> Keys:
         else:
             usable += [key] if key is not None else []
     if not usable:
-        told = "; ".join([f"it has no key for {', '.join(ALGORITHMS)}", *left_out[:3]])
-        raise NoKeys(told) if "keys" in found else ValueError(told)
+        message = "; ".join([f"it has no key for {', '.join(ALGORITHMS)}", *left_out[:3]])
+        raise NoKeys(message) if "keys" in found else ValueError(message)
     return Keys(usable, left_out)
 
 

@@ -1,4 +1,4 @@
-"""Finds the certificate whose dates make a connection fail: the other side's, an authority's, or our own.
+"""Finds the certificate whose dates make a connection fail: the other side's, a CA's, or our own.
 
 TLS libraries only report "certificate has expired". If that is about the other side, a second connection asks it for
 its certificate, to name the date, and sends nothing.

@@ -1,6 +1,6 @@
-"""Reports when the certificates of a process end: as a metric, and as a notice weeks before.
+"""Reports when the certificates of a process expire: as a metric, and as a notice weeks before.
 
-Each report reads the certificates in force, so a replaced file ends the notice.
+Each report reads the certificates in force, so a replaced file clears the notice.
 """
 
 from __future__ import annotations
@@ -53,8 +53,8 @@ class CertificateTimes(Collector):
     def notices(self) -> dict[str, str]:
         """The warnings, by kind of notice."""
         found = self.warnings()
-        told = {CERTIFICATE_ENDS: found.problem, CERTIFICATE_IS_SHORT: found.remark}
-        return {kind: text for kind, text in told.items() if text}
+        texts = {CERTIFICATE_ENDS: found.problem, CERTIFICATE_IS_SHORT: found.remark}
+        return {kind: text for kind, text in texts.items() if text}
 
     def notice(self, kind: str) -> str:
         return self.notices().get(kind, "")

@@ -1,4 +1,4 @@
-"""Warns about certificates that end soon. Clients use it, too.
+"""Warns about certificates that expire soon. Clients use it, too.
 
 An expired certificate can stop a whole cluster at once, without any earlier symptom.
 """
@@ -16,7 +16,7 @@ WARN_S: Final = 28 * 86_400
 lifetime of certificates made for days or weeks."""
 LAST_PART: Final = 1 / 3
 CA_CERTIFICATES_MAX: Final = 20
-"""A file with more authorities is the system's list of all public ones. Of these, only those that signed our
+"""A file with more CAs is the system's list of all public ones. Of these, only those that signed our
 certificate are in use."""
 
 
@@ -25,11 +25,11 @@ class UsedCertificate(NamedTuple):
 
     settings: tuple[str, ...]
     certificate: Certificate
-    is_own: bool  # it names this process; all others are those of authorities
+    is_own: bool  # it names this process; all others are those of CAs
 
 
 def used_certificates(content: TlsContent, prefix: str = "") -> list[UsedCertificate]:
-    """Our certificate chain, and the authorities that we trust. Of several trusted certificates of an authority, only
+    """Our certificate chain, and the CAs that we trust. Of several trusted certificates of a CA, only
     the one that ends last counts, because it renewed the others. `prefix` starts the names of the settings."""
     chain = certificates_in(content.cert)
     found = [UsedCertificate((f"{prefix}tls_cert_file",), one, is_own=n == 0) for n, one in enumerate(chain)]

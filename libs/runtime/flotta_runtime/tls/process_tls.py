@@ -1,13 +1,13 @@
-"""TLS of one process: its files, their content in force, and the replacement of files.
+"""TLS of one process: its files, their active content, and reloading.
 
 Servers, channels and the command line use it. It needs only the standard library, so that the SDK can use it
 on a bare install. `ssl` and `pathlib` are imported on first use, which saves a client without TLS megabytes of memory.
 
 Invariants:
-- Only checked content comes into force: certificates and keys can be parsed, and belong together.
+- Only validated content becomes active: certificates and keys can be parsed, and belong together.
 - A replacement that fails the check changes nothing. It is reported once, after a second check, because certificate and
   key are rarely replaced at the same moment.
-- Existing connections stay as they are. New ones use the content in force, except those of older grpcio channels.
+- Existing connections stay as they are. New ones use the active content, except those of older grpcio channels.
 """
 
 from __future__ import annotations

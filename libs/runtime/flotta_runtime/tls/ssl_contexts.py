@@ -1,6 +1,6 @@
 """Makes `ssl` contexts that accept the same certificates as gRPC and native links, on every Python release.
 
-Python 3.13 and later also require extensions that many private authorities lack. Earlier releases only trust the root
+Python 3.13 and later also require extensions that many private CAs lack. Earlier releases only trust the root
 of a chain.
 """
 
@@ -17,7 +17,7 @@ from flotta_runtime.tls.tls_files import TlsError
 
 class CurrentContext(ssl.SSLContext):
     """Uses the current context for each connection. With one context for all, a client could resume an earlier session,
-    without a certificate that the newest authorities accept."""
+    without a certificate that the newest CAs accept."""
 
     find: Callable[[], ssl.SSLContext | None]
 
@@ -27,9 +27,9 @@ class CurrentContext(ssl.SSLContext):
 
 
 def client_ssl_context(ca_pem: bytes | None = None) -> ssl.SSLContext:
-    """For connections that trust these authorities; with None, those of the system. Raises SSLError for a text without
+    """For connections that trust these CAs; with None, those of the system. Raises SSLError for a text without
     any."""
-    # With an empty text, ssl would trust the system's authorities.
+    # With an empty text, ssl would trust the system's CAs.
     text = None if ca_pem is None else ca_pem.decode("ascii", "ignore") or " "
     context = ssl.create_default_context(cadata=text)
     set_verify_flags(context)
