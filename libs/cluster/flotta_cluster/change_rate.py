@@ -1,8 +1,8 @@
-"""Whether watched shards change so fast that watchers should get many changes together. Pure.
+"""Decides whether watched shards change fast enough to batch their changes. Pure.
 
 Delivering each change at once costs more than batching. While changes are few, that cost does not matter, and
-watchers hear of each at once. Example: a program puts a key, waits until another program has seen it, and then puts the
-next one.
+watchers receive each immediately. Example: a program puts a key, waits until another program has seen it, and then puts
+the next one.
 """
 
 from __future__ import annotations

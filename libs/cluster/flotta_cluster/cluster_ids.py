@@ -2,8 +2,9 @@
 
 Two clusters may have the same internal token, and an operator may enter an address of the wrong one. So processes and
 smart clients that know their cluster send its id to coordinators and nodes, and those of another cluster refuse the
-request. Only a few methods, such as those that tell clusters apart, answer all (`method_access.CLUSTER_UNCHECKED`). A
-request without an id is accepted: earlier releases send none, nor do processes without a cluster.
+request. Only a few methods, such as those that identify the cluster, answer any caller
+(`method_access.CLUSTER_UNCHECKED`). A request without an id is accepted: earlier releases send none, nor do processes
+without a cluster.
 """
 
 from __future__ import annotations
@@ -26,24 +27,24 @@ def wrong_cluster_reason(metadata: Iterable[tuple[str, str | bytes]] | None, nam
     """Why the process `name` refuses a request that was sent for another cluster; empty if it takes the request."""
     for key, value in metadata or ():
         if key == CLUSTER_KEY and cluster_id and value != cluster_id:
-            told = value if isinstance(value, str) else value.decode("ascii", "replace")
-            return f"{name} belongs to cluster {cluster_id}, and the request is for cluster {told[:100]}"
+            reported = value if isinstance(value, str) else value.decode("ascii", "replace")
+            return f"{name} belongs to cluster {cluster_id}, and the request is for cluster {reported[:100]}"
     return ""
 
 
-def intended_cluster(told: Mapping[str, str], own: str = "") -> str:
-    """The cluster that a list of addresses is meant for. `told` has the cluster id that each address answered. The
+def intended_cluster(reported: Mapping[str, str], own: str = "") -> str:
+    """The cluster that a list of addresses is meant for. `reported` has the cluster id that each address answered. The
     process's own cluster counts if it is among them, else the most frequent one. Empty if no address reported an id."""
-    ids = Counter(cluster_id for cluster_id in told.values() if cluster_id)
+    ids = Counter(cluster_id for cluster_id in reported.values() if cluster_id)
     return own if own in ids else next((cluster_id for cluster_id, _ in ids.most_common(1)), "")
 
 
-def mixed_clusters_reason(told: Mapping[str, str], own: str = "", what: str = "coordinators") -> str:
+def mixed_clusters_reason(reported: Mapping[str, str], own: str = "", what: str = "coordinators") -> str:
     """Names the first address that belongs to another cluster than the `intended_cluster`; empty if there is none."""
-    right = intended_cluster(told, own)
-    for address, foreign in told.items():
-        if foreign not in ("", right):
-            return f"{address} belongs to cluster {foreign}, the other {what} to cluster {right}: correct the list"
+    intended = intended_cluster(reported, own)
+    for address, foreign in reported.items():
+        if foreign not in ("", intended):
+            return f"{address} belongs to cluster {foreign}, the other {what} to cluster {intended}: correct the list"
     return ""
 
 
@@ -59,13 +60,13 @@ class ClusterChoice:
         self._grace_s = grace_s
         self._first_s: float | None = None
 
-    def choose(self, told: Mapping[str, str], named: Collection[str], asked_s: float, now_s: float) -> str:
-        """The cluster's id, or empty while it is too early to choose. All ids in `told` are equal. `named`: the members
-        of that cluster, according to those that answered. `asked_s`: when they were asked."""
-        if not told:
+    def choose(self, reported: Mapping[str, str], named: Collection[str], asked_s: float, now_s: float) -> str:
+        """The cluster's id, or empty while it is too early to choose. All ids in `reported` are equal. `named`: the
+        members of that cluster, according to those that answered. `asked_s`: when they were asked."""
+        if not reported:
             return ""
         if self._first_s is None:
             self._first_s = asked_s
-        known = sum(address in told or address in named for address in self._addresses)
+        known = sum(address in reported or address in named for address in self._addresses)
         enough = 2 * known > len(self._addresses) or now_s - self._first_s >= self._grace_s
-        return next(iter(told.values())) if enough else ""
+        return next(iter(reported.values())) if enough else ""

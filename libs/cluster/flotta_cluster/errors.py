@@ -1,4 +1,4 @@
-"""The errors that requests can end with, and how each looks in gRPC, HTTP and KvDB's protocol. Pure.
+"""The errors that requests can fail with, and how each looks in gRPC, HTTP and KvDB's protocol. Pure.
 
 Services raise a `ServiceError`. `grpc_errors.py` translates it for gRPC and the admin service for HTTP, both from the
 class attributes here. This module imports only the standard library, so every `core/` may use it.
@@ -6,8 +6,8 @@ class attributes here. This module imports only the standard library, so every `
 Invariant: an error promises that the request was not carried out, except in these cases:
 - After Timeout and UnexpectedError, the request may have been carried out.
 - Clients of Armada get Unavailable for a Timeout, and PreconditionFailed for an UnexpectedError (`armada_errors.py`).
-- An operator's order may end with Unavailable after the change, or after a part of it.
-- If the deletion of a range ends with any error, some shards may have deleted their keys.
+- An operator's command may fail with Unavailable after the change, or after a part of it.
+- If the deletion of a range fails with any error, some shards may have deleted their keys.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ class NoTable(ServiceError):
 
 
 class AlreadyExists(ServiceError):
-    """A create-only request found an existing item, or a repeated request differs from the first one."""
+    """A create-only request found an existing item, or a retried request differs from the first one."""
 
     grpc_code = "ALREADY_EXISTS"
     kv_code = KvCode.ALREADY_EXISTS
@@ -190,10 +190,10 @@ class ConnectionLost(Timeout):
 
 
 class Unfinished(Timeout):
-    """The change was made, but what its caller waits for did not happen in time. A repeat of the request, with the same
+    """The change was made, but what its caller waits for did not happen in time. A retry of the request, with the same
     token if it has one, waits again.
 
-    For gRPC this is UNAVAILABLE: clients of all releases repeat the request then.
+    For gRPC this is UNAVAILABLE: clients of all releases retry the request then.
     """
 
     grpc_code = "UNAVAILABLE"
@@ -240,7 +240,7 @@ class Unauthenticated(ServiceError):
 
 
 class PermissionDenied(ServiceError):
-    """The caller's credential lacks a right."""
+    """The caller's credential lacks a permission."""
 
     grpc_code = "PERMISSION_DENIED"
     kv_code = KvCode.PERMISSION_DENIED

@@ -1,4 +1,4 @@
-"""Rights of credentials, and the scopes that they apply to."""
+"""Permissions of credentials, and the scopes that they apply to."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ CLUSTER: Final = "cluster"
 
 
 class Right(enum.IntEnum):
-    """Each right includes the ones before it. The numbers are those of `flotta.access.v1.Right`."""
+    """Each permission includes the ones before it. The numbers are those of `flotta.access.v1.Right`."""
 
     NONE = 0
     READ = 1

@@ -2,16 +2,16 @@
 
 Invariants:
 - A write is in doubt when it was sent and then got no reply, TIMEOUT or INTERNAL: it may have happened. The client gets
-  the INTERNAL, and the write is not sent again. After the other two, a write with a request id is sent again, since the
-  shard recognises the repetition by the id. The client of a write without an id gets TIMEOUT then.
+  the INTERNAL, and the write is not retried. After the other two, a write with a request id is retried, since the
+  shard recognises the duplicate by the id. The client of a write without an id gets TIMEOUT then.
 - Once an attempt of a write is in doubt, the client gets "it did not happen" only if the shard has logged that under
   the request id.
-- A read can be repeated without harm.
-- `decide` sends a request again only after UNAVAILABLE, NOT_LEADER, SHARD_MOVED or TIMEOUT. A write in doubt with a
-  request id is also sent again after RATE_LIMITED.
+- A read can be retried safely.
+- `decide` retries a request only after UNAVAILABLE, NOT_LEADER, SHARD_MOVED or TIMEOUT. A write in doubt with a
+  request id is also retried after RATE_LIMITED.
 - Another replica is asked at once if a node names it as the leader, if the last attempt was not sent, or if a read got
-  UNAVAILABLE. After a pause, NOT_LEADER has that effect too: the node may be cut off, and know no better. If there is
-  no replica that was not tried, and in all other cases, there is a pause first.
+  UNAVAILABLE. After a backoff, NOT_LEADER has that effect too: the node may be cut off, and know no better. If there is
+  no replica that was not tried, and in all other cases, there is a backoff first.
 - No attempt starts after the caller's deadline, and there are at most `attempts_max`.
 """
 
@@ -39,7 +39,7 @@ PAUSE_MS_MIN = 2  # a pause leaves at least this time for the next attempt
 LOCKED_MS_MIN = 800
 
 _CERTAINLY_NOT = frozenset({KvCode.UNAVAILABLE, KvCode.NOT_LEADER, KvCode.SHARD_MOVED})
-# A repeated write may also get these: after the first attempt, the load, its table or the client's access may change.
+# A retried write may also get these: after the first attempt, the load, its table or the client's access may change.
 _DID_NOT = _CERTAINLY_NOT | {
     KvCode.RATE_LIMITED,
     KvCode.NO_TABLE,

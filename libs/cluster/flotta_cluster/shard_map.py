@@ -4,7 +4,7 @@ Invariants:
 - The version only grows. An older or equal state leaves the map as it is (the same object).
 - A delta is applied only if it contains every change between the map's version and its own. Otherwise there is a gap,
   and the caller fetches the full state.
-- A route that did not change stays the same object, so `is` tells whether a shard's route changed. Only a new name of
+- A route that did not change stays the same object, so `is` shows whether a shard's route changed. Only a new name of
   its table replaces an unchanged route.
 - Once the map has a cluster, a state of another one is refused: its versions and epochs mean nothing here.
 - Each key is placed by the modulus of its own shard. While the shards of a table split, a shard's keys move to its
@@ -299,9 +299,9 @@ def covers(delta: ShardMapDelta, version: int) -> bool:
     """
     if delta.previous_map_version == 0 or delta.previous_map_version > version:
         return False
-    told_shards = {shard.shard_id for shard in delta.shards}.union(delta.removed_shards)
-    told_nodes = {node.node_id for node in delta.nodes}.union(delta.removed_nodes)
-    return told_shards.issuperset(delta.changed_shards) and told_nodes.issuperset(delta.changed_nodes)
+    included_shards = {shard.shard_id for shard in delta.shards}.union(delta.removed_shards)
+    included_nodes = {node.node_id for node in delta.nodes}.union(delta.removed_nodes)
+    return included_shards.issuperset(delta.changed_shards) and included_nodes.issuperset(delta.changed_nodes)
 
 
 def _options_of(table: PartitioningConfig | TableRecord) -> TableOptions | None:

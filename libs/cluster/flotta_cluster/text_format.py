@@ -1,4 +1,4 @@
-"""Parts of sentences. Pure."""
+"""Helpers for formatting messages. Pure."""
 
 from __future__ import annotations
 

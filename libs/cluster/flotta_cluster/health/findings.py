@@ -93,8 +93,8 @@ def judge(
     shards = shards or survey(state)
     without = tuple(_without_quorum(shards, running))
     thin_tables = {shards.table_name(shard.shard_id) for shard in shards.thin}
-    told = {(one.kind, one.subject) for one in without}
-    standing = [_weighed(note, thin_tables) for note in notes if (note.kind, note.subject) not in told]
+    reported = {(one.kind, one.subject) for one in without}
+    standing = [_weighed(note, thin_tables) for note in notes if (note.kind, note.subject) not in reported]
     explained = {note.subject for note in standing if note.kind == REPLICAS_MISSING}
     thin = [shard for shard in shards.thin if shards.table_name(shard.shard_id) not in explained]
     return (

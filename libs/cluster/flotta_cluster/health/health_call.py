@@ -1,4 +1,4 @@
-"""The call of gRPC's health protocol, without the package of its messages.
+"""A gRPC health check that does not need the package with the protocol's messages.
 
 Both messages have a single field, which is encoded here. An empty request asks whether the process answers at all. A
 request that names a service asks whether the process can do its work (`/readyz`).

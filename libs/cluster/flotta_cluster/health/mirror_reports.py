@@ -64,9 +64,11 @@ def report_of(status: MirrorStatus) -> MirrorReport:
     )
 
 
-def report_of_json(told: Mapping[str, Any]) -> MirrorReport:
+def report_of_json(reported: Mapping[str, Any]) -> MirrorReport:
     """The report of a mirror in an answer of the admin service. Fields of later releases are left out."""
-    known: dict[str, Any] = {field.name: told[field.name] for field in fields(MirrorReport) if field.name in told}
+    known: dict[str, Any] = {
+        field.name: reported[field.name] for field in fields(MirrorReport) if field.name in reported
+    }
     return MirrorReport(**known)
 
 
@@ -74,14 +76,14 @@ def reports_of_list(answer: ListMirrorsResponse, state: pb.ClusterState) -> list
     """The coordinators' list of mirrors. `state`: the map with all tables. If that is newer, tables that are no mirrors
     any more are left out."""
     there = {one.table_id: one for one in mirrors_on_map(state)}
-    told = [report_of(status) for status in answer.mirrors if not status.table_id or status.table_id in there]
-    known = {one.table_id for one in told}
+    reported = [report_of(status) for status in answer.mirrors if not status.table_id or status.table_id in there]
+    known = {one.table_id for one in reported}
     others = [
         replace(one, problem=SILENCE) if one.name in answer.silent else one
         for one in there.values()
         if one.table_id not in known  # a gateway reports about a new mirror some seconds after it has made the table
     ]
-    return sorted((*told, *others), key=lambda one: one.name)
+    return sorted((*reported, *others), key=lambda one: one.name)
 
 
 def mirrors_on_map(state: pb.ClusterState) -> Iterator[MirrorReport]:

@@ -63,7 +63,7 @@ class Overview:
     admins: tuple[Peer, ...] = ()
     """Admin services that report to the coordinators."""
     mirrors: tuple[MirrorReport, ...] = ()
-    """The mirrors on the map. `mirror_status.py` adds how far each has come."""
+    """The mirrors on the map. Callers add their progress (`mirror_reports.reports_of_list`)."""
 
     @property
     def problems(self) -> tuple[str, ...]:
@@ -80,8 +80,8 @@ class Overview:
 
     def as_json(self) -> dict[str, Any]:
         findings = [one._asdict() for one in self.findings]
-        told = {"problems": self.problems, "remarks": self.remarks, "findings": findings}
-        return asdict(self) | told | {"healthy": not self.problems}
+        assessment = {"problems": self.problems, "remarks": self.remarks, "findings": findings}
+        return asdict(self) | assessment | {"healthy": not self.problems}
 
 
 def node_rows(nodes: Iterable[pb.NodeRecord], shards: MapSurvey) -> tuple[NodeRow, ...]:

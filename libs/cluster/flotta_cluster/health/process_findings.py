@@ -81,18 +81,24 @@ def collect_answers(every: Sequence[CoordinatorAnswer], own_cluster: str = "") -
 
 
 def gateway_peers(
-    told: CoordinatorAnswers, named: Sequence[GatewayAnswer], others: Sequence[GatewayAnswer], unasked: Sequence[str]
+    reported: CoordinatorAnswers,
+    named: Sequence[GatewayAnswer],
+    others: Sequence[GatewayAnswer],
+    unasked: Sequence[str],
 ) -> tuple[Peer, ...]:
     """`unasked`: addresses of gateways that only the coordinators know."""
     return (
         *(one.peer for one in named),
-        *(one.peer if one.peer.answers else _reported(one.peer.address, told.gateways, one.peer.why) for one in others),
-        *(_reported(address, told.gateways) for address in unasked),
+        *(
+            one.peer if one.peer.answers else _reported(one.peer.address, reported.gateways, one.peer.why)
+            for one in others
+        ),
+        *(_reported(address, reported.gateways) for address in unasked),
     )
 
 
 def findings_of(
-    told: CoordinatorAnswers,
+    reported: CoordinatorAnswers,
     state: pb.ClusterState | None,
     named: Sequence[GatewayAnswer],
     others: Sequence[GatewayAnswer],
@@ -105,15 +111,15 @@ def findings_of(
     """All findings about a cluster. `state`: the map with the nodes' notices; None: no coordinator returned it. With
     `shards`, it need not have the shards. `is_served`: whether some process says that it serves data; None: no process
     could be asked. `probed`: findings about certificates and TLS settings. The subject of each is running."""
-    notes = _notes(told.answers, named)
+    notes = _notes(reported.answers, named)
     return (
-        *([ClusterFinding(CLUSTERS_MIXED, "", told.mixed)] if told.mixed else ()),
+        *([ClusterFinding(CLUSTERS_MIXED, "", reported.mixed)] if reported.mixed else ()),
         *_of_gateways(named),
-        *_of_coordinators(told.answers, state, advice, is_served=is_served),
+        *_of_coordinators(reported.answers, state, advice, is_served=is_served),
         *(notes if state is None else judge(state, notes, shards, {one.subject for one in probed})),
         *probed,
-        *outdated_admins([answer.gateways for answer in told.answers if answer.gateways is not None]),
-        *_remarks(named, others, told.answers),
+        *outdated_admins([answer.gateways for answer in reported.answers if answer.gateways is not None]),
+        *_remarks(named, others, reported.answers),
     )
 
 
@@ -123,10 +129,10 @@ def _reported(address: str, releases: Mapping[str, str], why: str = "") -> Peer:
 
 def newest_map(answers: Sequence[CoordinatorAnswer]) -> pb.ClusterState | None:
     """The newest map, with the notices of its nodes. It is empty if a coordinator says that there is none yet."""
-    told = [answer.map for answer in answers if answer.map is not None]
-    if not told:
+    reported = [answer.map for answer in answers if answer.map is not None]
+    if not reported:
         return None
-    state = max((one.state for one in told), key=lambda state: state.map_version)
+    state = max((one.state for one in reported), key=lambda state: state.map_version)
     add_notices(state, answers)
     return state
 
@@ -143,8 +149,8 @@ def add_notices(state: pb.ClusterState, answers: Sequence[CoordinatorAnswer]) ->
 
 def _notes(answers: Sequence[CoordinatorAnswer], gateways: Sequence[GatewayAnswer]) -> list[ClusterFinding]:
     """Problems that the coordinators have on record, and problems of gateways that are not on record yet."""
-    told = next((answer.notes for answer in answers if answer.notes is not None), None)
-    notes = [] if told is None else findings_of_notes(told)
+    reported = next((answer.notes for answer in answers if answer.notes is not None), None)
+    notes = [] if reported is None else findings_of_notes(reported)
     texts = {note.text for note in notes}
     said = ((peer.address, health.problem) for peer, health in gateways if health.problem not in ("", *texts))
     return [*notes, *(finding_of_notice(CERTIFICATE_ENDS, address, text) for address, text in said)]

@@ -1,6 +1,6 @@
 """The health of tables and their shards, as the shard map shows it. Pure, and quick for thousands of tables.
 
-The words are those of `flotta why`, and NO_LEADER, which that command reports in prose.
+The states are those of `flotta why`, and NO_LEADER, which that command reports in prose.
 """
 
 from __future__ import annotations

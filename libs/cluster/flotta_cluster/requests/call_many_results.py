@@ -1,7 +1,7 @@
 """Puts the results of many calls into one response.
 
 Invariant: the response never exceeds the size limit of a message. A result that does not fit is left out and replaced
-by a status that says so. The call was carried out. If it has a request id, the client gets its result by repeating it
+by a status that says so. The call was carried out. If it has a request id, the client gets its result by retrying it
 in a smaller batch within ten minutes. An error that does not fit keeps its code, and its text is cut.
 """
 

@@ -46,7 +46,7 @@ class AtLock(enum.Enum):
 
 class RequestKind(NamedTuple):
     part: str  # name of the part of the storage node that serves it
-    right: Right  # the right that the caller needs on the table
+    right: Right  # the permission that the caller needs on the table
     at_lock: AtLock
     is_write: bool = False  # without a request id, never sent again once a node may have done it
     waits_for_turn: bool = False  # may wait at the node until the caller's deadline, not for one attempt only
@@ -79,7 +79,7 @@ KINDS: Final[dict[int, RequestKind]] = {
     pb.EXPORT_IDS: RequestKind("request ids", Right.ADMIN, AtLock.PASSES),
     pb.IMPORT_IDS: RequestKind("request ids", Right.ADMIN, AtLock.PASSES, entries=IMPORT_ENTRIES),
     pb.RENEW_PART: RequestKind("parts", Right.WRITE, AtLock.PASSES),
-    # A part without writes needs only READ (`GatewayCall.right`). A repeated prepare or finish changes nothing.
+    # A part without writes needs only READ (`GatewayCall.right`). A retried prepare or finish changes nothing.
     pb.PREPARE: RequestKind("parts", Right.WRITE, AtLock.REPORTS, entries=CROSS_SHARD_ENTRIES),
     pb.DECIDE: RequestKind("parts", Right.WRITE, AtLock.REPORTS, is_write=True, entries=CROSS_SHARD_ENTRIES),
     pb.DECIDE_KEYED: RequestKind("parts", Right.WRITE, AtLock.REPORTS, is_write=True, entries=WAITING_ENTRIES),
