@@ -1,4 +1,4 @@
-"""A dispatcher before nodes that are only remembered: a test sees what was sent, and answers it by hand."""
+"""A dispatcher in front of fake nodes that record requests. Tests inspect these and answer them."""
 
 from __future__ import annotations
 

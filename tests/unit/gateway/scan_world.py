@@ -133,7 +133,7 @@ class ScanWorld:
         self.current = self.current.with_state(state)
 
     def split(self, shard_id: str, into: int) -> None:
-        """One shard becomes so many; the map goes on to route as before."""
+        """One shard becomes so many; the map still routes as before."""
         index, count = self.classes[shard_id]
         for child in range(into):
             name = shard_name(self.table, index + child * count)

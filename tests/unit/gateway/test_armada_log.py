@@ -19,7 +19,7 @@ class BusyTable:
         return SimpleNamespace(newest=first + 1, entries=[entry])
 
 
-async def test_the_file_of_a_table_that_never_rests_stays_small(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_spool_file_of_a_busy_table_stays_small(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(armada_log, "MEMORY_BYTES", 10_000)
     log, longest = ArmadaLog(BusyTable(), "busy", Spool(1 << 30)), 0  # type: ignore[arg-type]
     for index in range(200):

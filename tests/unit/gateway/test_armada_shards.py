@@ -1,4 +1,4 @@
-"""A table of Armada that is copied and followed, with each trap of its protocol."""
+"""Copying and following an Armada table, including the pitfalls of its protocol."""
 
 from __future__ import annotations
 
@@ -154,7 +154,7 @@ async def test_a_transaction_may_delete_many_rows(move: Move, monkeypatch: pytes
     assert move.leader.copies == 1
 
 
-async def test_writes_go_on_while_rows_are_copied(move: Move, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_writes_continue_while_rows_are_copied(move: Move, monkeypatch: pytest.MonkeyPatch) -> None:
     """Armada forgets its log before the copy has ended, and the entries are still known here."""
     monkeypatch.setattr(shard, "CATCH_UP_MS", 0)
     monkeypatch.setattr(armada_log, "PART_BYTES", 1_000)
@@ -176,7 +176,7 @@ async def test_writes_go_on_while_rows_are_copied(move: Move, monkeypatch: pytes
     assert move.leader.copies == 1
 
 
-async def test_a_copy_that_breaks_off_goes_on(move: Move) -> None:
+async def test_interrupted_copy_resumes(move: Move) -> None:
     draw = random.Random(3)
     for number in range(40):
         move.table.put(b"%02d" % number, draw.randbytes(200_000))
@@ -201,9 +201,7 @@ def large(move: Move, monkeypatch: pytest.MonkeyPatch) -> Move:
     return move
 
 
-async def test_a_copy_that_breaks_off_needs_nothing_that_armada_forgot(
-    large: Move, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_interrupted_copy_needs_no_compacted_entries(large: Move, monkeypatch: pytest.MonkeyPatch) -> None:
     take = large.local.take
 
     async def take_and_forget(step: Any) -> Any:
@@ -219,9 +217,7 @@ async def test_a_copy_that_breaks_off_needs_nothing_that_armada_forgot(
     assert large.leader.copies == 4
 
 
-async def test_a_shard_that_takes_no_steps_for_a_while_needs_no_new_copy(
-    large: Move, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_briefly_stalled_shard_needs_no_new_copy(large: Move, monkeypatch: pytest.MonkeyPatch) -> None:
     take, refused = large.local.take, set[bytes]()
 
     async def take_later(step: Any) -> Any:
@@ -243,7 +239,7 @@ async def test_a_shard_that_takes_no_steps_for_a_while_needs_no_new_copy(
 
 
 @pytest.mark.parametrize("compacts", [False, True])
-async def test_a_full_spool_fails_a_copy_only_if_armada_compacts_its_log(
+async def test_full_spool_fails_a_copy_only_after_log_compaction(
     large: Move, monkeypatch: pytest.MonkeyPatch, compacts: bool
 ) -> None:
     take, large.spool.bytes_max = large.local.take, 1
@@ -267,7 +263,7 @@ async def test_a_full_spool_fails_a_copy_only_if_armada_compacts_its_log(
         await large.same()
 
 
-async def test_a_copy_that_cannot_go_on_asks_for_no_rows(large: Move, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_copy_that_cannot_resume_requests_no_rows(large: Move, monkeypatch: pytest.MonkeyPatch) -> None:
     """Armada would write all of them to its disk first."""
     take = large.local.take
 
@@ -290,7 +286,7 @@ async def test_a_copy_that_cannot_go_on_asks_for_no_rows(large: Move, monkeypatc
     assert large.leader.copies == 1
 
 
-async def test_a_copy_that_does_not_begin_is_asked_for_again(move: Move, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_copy_that_fails_to_start_is_retried(move: Move, monkeypatch: pytest.MonkeyPatch) -> None:
     """Armada may write the same row to its disk until the call ends."""
     monkeypatch.setattr(client, "SNAPSHOT_BEGINS_S", 1.0)
     move.table.put(b"a", b"1")
@@ -302,7 +298,7 @@ async def test_a_copy_that_does_not_begin_is_asked_for_again(move: Move, monkeyp
     assert move.leader.copies == 3
 
 
-async def test_a_forgotten_log_needs_a_new_copy(move: Move) -> None:
+async def test_compacted_log_requires_a_new_copy(move: Move) -> None:
     move.table.put(b"a", b"1")
     mirror = move.follow()
     await move.same()
@@ -333,7 +329,7 @@ async def test_a_table_that_was_never_written_is_followed(move: Move) -> None:
 
 @pytest.mark.parametrize("entries", [1, 2, 3], ids=["shorter", "as long", "longer"])
 @pytest.mark.parametrize("compacted", [False, True])
-async def test_a_restore_is_noticed_whatever_its_log_has(
+async def test_restore_is_detected_regardless_of_log_contents(
     move: Move, monkeypatch: pytest.MonkeyPatch, entries: int, compacted: bool
 ) -> None:
     """The newest entry that was copied may even be the same in both logs."""
@@ -374,7 +370,7 @@ async def test_an_idle_mirror_compares_its_newest_entry(move: Move, monkeypatch:
     assert "has a different change at revision 3" in mirror.problem
 
 
-async def test_a_restored_table_is_told(move: Move) -> None:
+async def test_restored_table_is_detected_by_its_shorter_log(move: Move) -> None:
     """By its shorter log alone."""
     move.leader.serves_reads = False
     for number in range(9):
@@ -391,7 +387,7 @@ async def test_a_restored_table_is_told(move: Move) -> None:
     assert move.local.rows == known
 
 
-async def test_another_table_with_the_same_name_is_told(move: Move) -> None:
+async def test_different_table_with_the_same_name_is_detected(move: Move) -> None:
     """Its log is as long, and has other entries."""
     move.leader.serves_reads = False
     move.follow()
@@ -429,7 +425,7 @@ async def test_a_key_that_is_too_long_is_named(move: Move) -> None:
     await move.same()
 
 
-async def test_a_range_that_repeats_is_read_again(move: Move) -> None:
+async def test_range_with_duplicate_rows_is_reread(move: Move) -> None:
     """Armada may begin a range again and again for some time after its log was compacted."""
     for number in range(9):
         move.table.put(b"%d" % number, b"v")

@@ -68,7 +68,7 @@ def door(cluster: Cluster) -> Door:
     return Door(cluster)
 
 
-async def test_a_request_goes_out_in_one_frame_for_each_node(cluster: Cluster, door: Door) -> None:
+async def test_batch_sends_one_frame_per_node(cluster: Cluster, door: Door) -> None:
     door.ask(1, *(put(b"k%d" % n) for n in range(50)))
     assert cluster.observer.turns == [50]
     assert [len(cluster.nodes[address].frames) for address in NODES] == [1, 1]
@@ -80,7 +80,7 @@ async def test_a_request_goes_out_in_one_frame_for_each_node(cluster: Cluster, d
     assert cluster.dispatcher.calls_open == cluster.dispatcher.bytes_open == 0
 
 
-async def test_results_stand_where_their_items_stood(cluster: Cluster, door: Door) -> None:
+async def test_results_are_in_item_order(cluster: Cluster, door: Door) -> None:
     door.ask(1, get(b"a"), put(b"b"), delete(b"c"), put(b""), get(b"d"))
     cluster.answer(value=b"found", version=5)
     results = door.results(1)
@@ -92,13 +92,13 @@ async def test_results_stand_where_their_items_stood(cluster: Cluster, door: Doo
     assert "Key cannot be empty" in results[3].status.message
 
 
-async def test_nothing_asked_is_nothing_answered(cluster: Cluster, door: Door) -> None:
+async def test_empty_batch_gets_an_empty_response(cluster: Cluster, door: Door) -> None:
     door.ask(1)
     assert door.results(1) == []
     assert cluster.observer.turns == []
 
 
-async def test_a_request_that_is_wrong_does_nothing(cluster: Cluster) -> None:
+async def test_invalid_batch_has_no_effect(cluster: Cluster) -> None:
     door = Door(cluster, batch_items_max=3, batch_bytes_max=500)
     door.ask(1, *(put(b"k%d" % n) for n in range(4)))
     door.ask(2, put(b"a"), BatchItem())
@@ -113,7 +113,7 @@ async def test_a_request_that_is_wrong_does_nothing(cluster: Cluster) -> None:
     assert (cluster.sent(), door.replies.replies, cluster.dispatcher.calls_open) == ([], {}, 0)
 
 
-async def test_items_of_one_key_go_one_after_the_other(cluster: Cluster, door: Door) -> None:
+async def test_items_with_the_same_key_run_sequentially(cluster: Cluster, door: Door) -> None:
     door.ask(1, put(b"k", b"1"), get(b"k"), put(b"other"), put(b"k", b"2"), delete(b"k"))
     observed = []
     for _ in range(4):
@@ -134,7 +134,7 @@ async def test_items_of_one_key_go_one_after_the_other(cluster: Cluster, door: D
         (Status.RATE_LIMITED, Status.RATE_LIMITED),
     ],
 )
-async def test_nothing_follows_an_item_that_may_yet_be_done(
+async def test_item_in_doubt_blocks_later_items_of_its_key(
     cluster: Cluster, door: Door, first: int, later: int
 ) -> None:
     door.ask(1, put(b"k", b"1"), put(b"k", b"2"), put(b"k", b"3"))
@@ -149,7 +149,7 @@ async def test_nothing_follows_an_item_that_may_yet_be_done(
     assert cluster.observer.counts[sp.PUT, later] >= 2
 
 
-async def test_nothing_follows_a_write_that_is_to_be_sent_under_another_id(cluster: Cluster, door: Door) -> None:
+async def test_write_that_needs_a_new_id_blocks_later_items(cluster: Cluster, door: Door) -> None:
     door.ask(1, put(b"k", b"1"), get(b"k"))
     cluster.answer(Status.INVALID_ARGUMENT, untimely=True, time_ms=77)
     async with asyncio.timeout(60):
@@ -159,7 +159,7 @@ async def test_nothing_follows_a_write_that_is_to_be_sent_under_another_id(clust
     assert (first.untimely, first.time_ms) == (True, 77)
 
 
-async def test_a_refusal_for_good_holds_nothing_back(cluster: Cluster, door: Door) -> None:
+async def test_final_refusal_does_not_block_later_items(cluster: Cluster, door: Door) -> None:
     door.ask(1, put(b"k", b"x" * 1_001), put(b"k", b"1"), put(b"k", b"2"))
     await asyncio.sleep(0)
     cluster.answer(Status.VERSION_MISMATCH)
@@ -168,7 +168,7 @@ async def test_a_refusal_for_good_holds_nothing_back(cluster: Cluster, door: Doo
     assert door.codes(1) == [Status.PAYLOAD_TOO_LARGE, Status.VERSION_MISMATCH, Status.OK]
 
 
-async def test_a_long_row_of_refusals_is_no_depth(cluster: Cluster, door: Door) -> None:
+async def test_long_chain_of_refusals_does_not_nest(cluster: Cluster, door: Door) -> None:
     door.ask(1, *(put(b"k") for _ in range(1_000)))
     cluster.answer(Status.TIMEOUT, message="x" * 4_000)
     async with asyncio.timeout(60):
@@ -177,7 +177,7 @@ async def test_a_long_row_of_refusals_is_no_depth(cluster: Cluster, door: Door) 
     assert all(len(result.status.message) < 600 for result in door.results(1)[1:])
 
 
-async def test_who_has_gone_begins_nothing_more(cluster: Cluster, door: Door) -> None:
+async def test_cancelled_batch_starts_no_further_items(cluster: Cluster, door: Door) -> None:
     door.ask(1, put(b"a"), put(b"k", b"1"), put(b"k", b"2"))
     cluster.answer()  # the next one is about to be begun
     door.service.ended([1])
@@ -201,7 +201,7 @@ async def test_values_that_do_not_fit_are_refused_one_by_one(
     assert len(door.replies.replies[1]) <= 4 * 1024 + 50_000
 
 
-async def test_overload_refuses_what_is_too_much(cluster: Cluster) -> None:
+async def test_overload_refuses_the_excess_items(cluster: Cluster) -> None:
     small = Cluster(requests_max=3)
     door = Door(small)
     door.ask(1, *(put(b"k%d" % n) for n in range(5)))

@@ -1,10 +1,10 @@
-"""Tenants and principals: what is counted, what is held to a rate, and what an unwilling client gains: nothing."""
+"""Request counts and rate limits of tenants and principals. An uncooperative client gains nothing."""
 
 from __future__ import annotations
 
 import pytest
 from flotta_cluster.errors import RateLimited
-from flotta_gateway.dispatch.call import NOBODY, Caller
+from flotta_gateway.dispatch.call import UNNAMED_CALLER, Caller
 from flotta_gateway.dispatch.kv_call import KvCall
 from flotta_gateway.tenant_rates import TenantRates
 from flotta_native import FastPathRouter
@@ -48,7 +48,7 @@ def series(metrics: Metrics, name: str) -> list[str]:
     return [line for line in metrics.render().decode().splitlines() if line.startswith(name)]
 
 
-def test_requests_are_counted_by_who_asks() -> None:
+def test_requests_are_counted_by_caller() -> None:
     metrics = Metrics("test")
     callers = TenantRates(metrics)
     for asked in (request("dev", "k6"), request("dev", "k6"), request("dev"), request()):
@@ -59,7 +59,7 @@ def test_requests_are_counted_by_who_asks() -> None:
     ]
 
 
-def test_invented_names_make_no_series_without_end() -> None:
+def test_invented_names_create_a_bounded_number_of_series() -> None:
     rated = Rated(tenant_rate=1)
     metrics = rated.metrics
     for number in range(3_000):
@@ -70,7 +70,7 @@ def test_invented_names_make_no_series_without_end() -> None:
     assert counted == 6_000
 
 
-def test_a_tenant_has_its_rate_and_leaves_the_others_theirs() -> None:
+def test_tenant_rate_limits_are_independent() -> None:
     callers = Rated(tenant_rate=5)
     assert let_in(callers, request("a", "x"), 0, 20) == 5
     assert let_in(callers, request("a", "y"), 0, 20) == 0, "all its principals together"
@@ -85,9 +85,9 @@ def test_a_principal_has_its_rate_within_its_tenant() -> None:
     assert let_in(callers, request("b", "x"), 0, 9) == 2
 
 
-def test_no_name_is_a_name() -> None:
+def test_unnamed_callers_share_one_rate_limit() -> None:
     callers = Rated(tenant_rate=3)
-    assert let_in(callers, request(), 0, 9) + let_in(callers, NOBODY, 0, 9) == 3
+    assert let_in(callers, request(), 0, 9) + let_in(callers, UNNAMED_CALLER, 0, 9) == 3
 
 
 @pytest.mark.parametrize("rate", [0, 2])
@@ -99,9 +99,9 @@ async def test_the_dispatcher_answers_rate_limited_and_sends_nothing(rate: int) 
     cluster.dispatcher.submit([KvCall(PUT, context, 6_000, answers.append) for _ in range(5)])
     sent = len(cluster.sent())
     assert sent == (rate or 5)
-    told = [gw.PutResponse.FromString(answer).status for answer in answers]
-    assert [status.code for status in told] == [Status.RATE_LIMITED] * (5 - sent)
-    assert all(status.retry_after_ms and "ctx.tenant_id 'dev'" in status.message for status in told)
+    statuses = [gw.PutResponse.FromString(answer).status for answer in answers]
+    assert [status.code for status in statuses] == [Status.RATE_LIMITED] * (5 - sent)
+    assert all(status.retry_after_ms and "ctx.tenant_id 'dev'" in status.message for status in statuses)
     assert cluster.dispatcher.calls_open == sent
     cluster.answer()
     cluster.clock.advance(1_000)

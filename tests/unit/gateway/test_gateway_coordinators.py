@@ -1,4 +1,4 @@
-"""What a call to the coordinators ends in when its deadline comes first."""
+"""The outcome of a coordinator call whose deadline expires."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ LEADERLESS = Unfinished(EARLIER.message)
         ([PreconditionFailed("3 nodes, not 5")], PreconditionFailed, "3 nodes, not 5"),
     ],
 )
-async def test_the_error_tells_whether_the_call_may_have_arrived(
+async def test_error_says_whether_the_call_may_have_arrived(
     answers: list[Answer], kind: type[ServiceError], says: str
 ) -> None:
     with pytest.raises(ServiceError) as caught:
@@ -106,7 +106,7 @@ async def test_the_error_tells_whether_the_call_may_have_arrived(
     assert (type(caught.value), caught.value.message) == (kind, says)
 
 
-async def test_a_later_reply_counts_whatever_came_before() -> None:
+async def test_successful_reply_overrides_earlier_failures() -> None:
     assert await ask(UNREACHED, BROKEN, NotLeader(None), "answer") == "answer to this"
     assert await ask(Timeout("the leader was lost"), "answer") == "answer to this"
 

@@ -18,7 +18,7 @@ TICK_MS = 10
         )
     )
 )
-def test_like_a_dictionary(steps: list[tuple[str, int, float]]) -> None:
+def test_timing_wheel_matches_a_dictionary_model(steps: list[tuple[str, int, float]]) -> None:
     wheel: DeadlineWheel[int] = DeadlineWheel(TICK_MS)
     model: dict[int, float] = {}
     now_ms = 0.0

@@ -62,7 +62,7 @@ def begun():
     assert router.open_on(1) == router.open_on(2) == (0, 0)
 
 
-def test_the_steps_are_those_of_python(begun):
+def test_router_steps_match_python(begun):
     home, *others = divide(REQUEST, begun.map)
     prepares = [pb.Prepare(attempt=ATTEMPT, epoch=3, txn=part.txn) for part in others]
     assert begun.answer(PREPARE, PREPARED, PREPARED) == prepares
@@ -124,7 +124,7 @@ def test_a_decide_in_doubt_is_followed_by_a_query(begun, how):
     assert begun.answer(FINISH, Status.OK, Status.OK)[0].decision == COMMITTED.decision
 
 
-def test_a_cancelled_commit_is_aborted_and_a_failed_finish_is_retried_for_a_second(begun):
+def test_cancelled_commit_aborts_and_failed_finish_is_retried_briefly(begun):
     begun.router.forget(1, 0)
     begun.answer(PREPARE, PREPARED, PREPARED)
     begun.answer(FINISH, Status.NOT_LEADER, Status.OK)
@@ -134,7 +134,7 @@ def test_a_cancelled_commit_is_aborted_and_a_failed_finish_is_retried_for_a_seco
     assert begun.router.expire(SECOND_US) is None
 
 
-def test_a_commit_that_is_cancelled_during_its_decide_is_finished(begun):
+def test_commit_cancelled_during_decide_is_finished(begun):
     begun.answer(PREPARE, PREPARED, PREPARED)
     begun.router.forget(1, 0)
     begun.answer(DECIDE, COMMITTED)

@@ -1,4 +1,4 @@
-"""Plain requests come to the same, byte for byte, whether the native router serves them or Python does."""
+"""The native router and Python give byte-identical results for simple requests."""
 
 from __future__ import annotations
 
@@ -127,8 +127,8 @@ def some_reply(rng: random.Random, number: int, request: sp.Operation) -> sp.Rep
         fields |= {"create_time_ms": 1, "update_time_ms": rng.randrange(1 << 41), "expire_time_ms": rng.choice((0, 9))}
         value = b"" if request.head_only else rng.randbytes(rng.randrange(300))
         return sp.Reply(call=number, code=code, value=value, version=5, guarantee=rng.randrange(1, 5), **fields)  # type: ignore[arg-type]
-    told = {"time_ms": rng.randrange(1 << 41), "duplicate": rng.random() < 0.3} if request.request_id else {}
-    return sp.Reply(call=number, code=code, version=fields["revision"], **told, **fields)  # type: ignore[arg-type]
+    id_fields = {"time_ms": rng.randrange(1 << 41), "duplicate": rng.random() < 0.3} if request.request_id else {}
+    return sp.Reply(call=number, code=code, version=fields["revision"], **id_fields, **fields)  # type: ignore[arg-type]
 
 
 def meant(request: sp.Operation) -> sp.Operation:
@@ -139,12 +139,12 @@ def meant(request: sp.Operation) -> sp.Operation:
         for field in ("consistency", "read_mode", "max_staleness_ms", "session_revision"):
             copy.ClearField(field)  # type: ignore[arg-type]
     trace = trace_context.parse(copy.traceparent)
-    if trace is None or not trace.sampled:  # nobody makes a span of it
+    if trace is None or not trace.sampled:  # it gets no span
         copy.traceparent = copy.tracestate = ""
     return copy
 
 
-async def test_the_same_traffic_comes_to_the_same_both_ways(cluster: Cluster) -> None:
+async def test_router_and_python_agree_on_requests(cluster: Cluster) -> None:
     rng, routed = random.Random(20_261_223), Routed(cluster.current)
     gateway, batches = KvdbHandlers(cluster.door()), KvHandlers(cluster.door())
     taken = given_back = 0
@@ -185,9 +185,9 @@ async def test_the_same_traffic_comes_to_the_same_both_ways(cluster: Cluster) ->
             if rng.random() < 0.5:
                 done += routed.router.take_done()
         done += routed.router.take_done()
-        assert {told for told, _, _ in done} == {number}
+        assert {id_fields for id_fields, _, _ in done} == {number}
         response, again = done[0][1], Replies()
-        for place, (_, _, tried) in enumerate(done):  # of each, the same request goes on in Python
+        for place, (_, _, tried) in enumerate(done):  # of each, the same request continues in Python
             if tried is not None:
                 given_back += 1
                 rest = (None, None, Peer(), (tried[0], [NativeAttempt(*one) for one in tried[1]]))
@@ -209,7 +209,7 @@ def some_commit(rng: random.Random) -> txn_pb2.CommitRequest:
     return txn_pb2.CommitRequest(table=rng.choice(("", "default")), ctx=ctx, txn=txn)
 
 
-async def test_the_same_commits_come_to_the_same_both_ways(cluster: Cluster) -> None:
+async def test_router_and_python_agree_on_commits(cluster: Cluster) -> None:
     rng, routed, service = random.Random(5), Routed(cluster.current), TransactionHandlers(cluster.door())
     taken = given_back = 0
     for number in range(1, 401):
@@ -261,15 +261,15 @@ async def given_back(cluster: Cluster, message: Message, attempt: NativeAttempt,
     return replies
 
 
-async def test_a_write_that_may_have_happened_is_not_sent_again(cluster: Cluster) -> None:
+async def test_write_in_doubt_is_not_retried(cluster: Cluster) -> None:
     lost = NativeAttempt(0, NODES[0], 4, None, "storage node node-0:1: it is gone", True)
     replies = await given_back(cluster, gw.PutRequest(key=b"k"), lost)
-    told = gw.PutResponse.FromString(replies.replies[1])
-    assert (told.status.code, "the write may have happened" in told.status.message) == (Status.TIMEOUT, True)
+    id_fields = gw.PutResponse.FromString(replies.replies[1])
+    assert (id_fields.status.code, "the write may have happened" in id_fields.status.message) == (Status.TIMEOUT, True)
     assert not cluster.sent()
 
 
-async def test_what_was_not_sent_and_what_may_be_repeated_goes_to_a_node(cluster: Cluster) -> None:
+async def test_unsent_and_retryable_requests_are_resent(cluster: Cluster) -> None:
     guarded = gw.PutRequest(key=b"k", ctx=gw.RequestContext(request_id="id"))
     guarded.options.require_idempotency = True
     for message, was_sent in ((gw.PutRequest(key=b"k"), False), (guarded, True)):
@@ -298,7 +298,7 @@ def batch_of(requests: int, kind: str) -> bytes:
     return kv.BatchRequest(items=items).SerializeToString()
 
 
-async def test_what_a_lost_node_had_is_sent_again_together(cluster: Cluster) -> None:
+async def test_requests_of_a_lost_node_are_retried_together(cluster: Cluster) -> None:
     service, replies = KvHandlers(cluster.door()), Replies()
     first, *others = (NativeAttempt(place, NODES[0], 4, None, "gone", False) for place in range(600))
     service.take([TurnCall(1, 0, batch_of(600, "put"), None, None, Peer(), (1.0, [first]))], replies)
@@ -314,7 +314,7 @@ async def test_what_a_lost_node_had_is_sent_again_together(cluster: Cluster) -> 
 
 
 @pytest.mark.parametrize("kind", ["get", "put"])
-async def test_the_deadline_of_a_request_that_has_no_reply_yet(cluster: Cluster, kind: str) -> None:
+async def test_unanswered_request_honours_its_deadline(cluster: Cluster, kind: str) -> None:
     service, replies = KvHandlers(cluster.door()), Replies()
     refused = sp.Reply(code=Status.INVALID_ARGUMENT, message="no", shard_id="shard-0").SerializeToString()
     tried = (100.0, [NativeAttempt(0, NODES[0], 4, refused, "", True)])
@@ -327,7 +327,7 @@ async def test_the_deadline_of_a_request_that_has_no_reply_yet(cluster: Cluster,
     cluster.dispatcher.close()
 
 
-async def test_news_of_a_call_that_has_its_answer_is_for_nobody(cluster: Cluster) -> None:
+async def test_events_for_an_answered_call_are_ignored(cluster: Cluster) -> None:
     service, replies = KvHandlers(cluster.door()), Replies()
     refused = sp.Reply(code=Status.INVALID_ARGUMENT, message="no", shard_id="shard-0").SerializeToString()
     first, last = (NativeAttempt(place, NODES[0], 4, refused, "", True) for place in (0, 1))
@@ -351,7 +351,7 @@ def test_only_tables_that_clients_may_name_are_known(cluster: Cluster) -> None:
     assert not routed.offer(2, TABLE_PUT, kv_tables_pb2.PutRequest(put=put))
 
 
-def test_rights_are_learnt_and_forgotten(cluster: Cluster) -> None:
+def test_permissions_are_cached_and_invalidated(cluster: Cluster) -> None:
     routed = Routed(cluster.current)
     router, message = routed.router, gw.PutRequest(key=b"k")
     router.allow_all(False)
@@ -365,7 +365,7 @@ def test_rights_are_learnt_and_forgotten(cluster: Cluster) -> None:
     assert not routed.offer(6, PUT, message, authorization="Bearer a")
 
 
-def test_a_tenant_has_one_rate_whichever_way_its_requests_go(cluster: Cluster) -> None:
+def test_router_and_python_share_a_tenant_rate_limit(cluster: Cluster) -> None:
     routed = Routed(cluster.current, tenant_rate=3)
     by_python = partial(routed.router.admit, "dev", "k6", now_us=0)
     message = gw.PutRequest(key=b"k", ctx=gw.RequestContext(tenant_id="dev"))

@@ -73,7 +73,7 @@ def some_scan(rng):
 
 
 @pytest.mark.parametrize(("shards", "table"), [(1, "default"), (1, "t10001"), (3, "g10002")])
-async def test_both_ways_make_the_same_pages(shards, table):
+async def test_router_and_python_build_the_same_pages(shards, table):
     world, rng, native_pages, tokens = RoutedWorld(shards, table), random.Random(shards), 0, 0
     for _ in range(200):
         fields = some_scan(rng)
@@ -135,7 +135,7 @@ async def test_a_shard_that_has_split_hides_no_rows(shards, table):
     assert left
 
 
-async def test_a_table_without_tags_that_takes_the_name_is_read_whole():
+async def test_table_recreated_without_tags_is_scanned_completely():
     world, other = RoutedWorld(3, "g10002"), RoutedWorld(3, "t10001")
 
     def replace_table(request):

@@ -1,4 +1,4 @@
-"""Writes of clients to mirrors: to the source and back, whatever happens on the way."""
+"""Forwarding of client writes from a mirror to its source, with failures at each step."""
 
 from __future__ import annotations
 
@@ -119,12 +119,12 @@ class Site(Cluster):
         return answer  # type: ignore[no-any-return]
 
 
-def told(code: Status.Code.ValueType = Status.OK, *, index: int = 2, **fields: Any) -> Reply:
+def source_reply(code: Status.Code.ValueType = Status.OK, *, index: int = 2, **fields: Any) -> Reply:
     """An answer of the source. It has the key of these tests in shard 2."""
     return Reply(code=code, shard_id=f"{OF_SOURCE}-{index}", **fields)
 
 
-async def test_a_write_is_answered_once_the_shard_here_shows_it() -> None:
+async def test_write_is_acknowledged_once_the_mirror_applies_it() -> None:
     site = Site()
     site.put()
     asked = await site.asked()
@@ -134,7 +134,7 @@ async def test_a_write_is_answered_once_the_shard_here_shows_it() -> None:
     assert (mirror_id, index, route.shard_id) == ("default", 2, "shard-2")
     assert (request.kind, request.key, request.value) == (PUT, b"k", b"v")
     assert 5_900 <= deadline_ms < 6_000, "a little before the client gives up"
-    asked.answer.set_result(told(version=41, revision=41))
+    asked.answer.set_result(source_reply(version=41, revision=41))
     wait = await site.waits()
     assert wait.given == ("default", index, 41, 6_000, b"k")
     assert not site.answers
@@ -146,7 +146,7 @@ async def test_a_write_is_answered_once_the_shard_here_shows_it() -> None:
     assert site.observer.counts == {(PUT, Status.OK): 1}
 
 
-async def test_all_writes_go_to_the_source_and_all_reads_stay_here() -> None:
+async def test_writes_are_forwarded_and_reads_stay_local() -> None:
     site = Site()
     replies: list[Any] = []
     for kind in (TXN, CALL, CALL_MANY, READ_TXN):
@@ -168,7 +168,7 @@ def submit_condition(site: Site) -> None:
     site.dispatcher.submit([NodeCall(request, 6_000, site.answers.append)])
 
 
-async def test_a_gateway_without_a_source_decides_no_condition() -> None:
+async def test_gateway_without_a_source_evaluates_no_condition() -> None:
     site = Site(forwards=False)
     submit_condition(site)
     site.clock.advance(5_000)
@@ -177,11 +177,13 @@ async def test_a_gateway_without_a_source_decides_no_condition() -> None:
     assert not site.sent()
 
 
-async def test_a_refusal_comes_once_the_shard_here_shows_its_reason() -> None:
+async def test_refusal_waits_until_the_mirror_shows_its_cause() -> None:
     """The client may read the key next, to learn its version."""
     site = Site()
     site.put()
-    (await site.asked()).answer.set_result(told(Status.VERSION_MISMATCH, message="another version", revision=44))
+    (await site.asked()).answer.set_result(
+        source_reply(Status.VERSION_MISMATCH, message="another version", revision=44)
+    )
     wait = await site.waits()
     assert not site.answers
     wait.answer.set_result(LATER)
@@ -190,10 +192,12 @@ async def test_a_refusal_comes_once_the_shard_here_shows_its_reason() -> None:
     assert answer.revision == LATER
 
 
-async def test_a_refusal_without_a_revision_comes_at_once_and_says_whose_it_is() -> None:
+async def test_refusal_without_revision_is_immediate_and_names_the_source() -> None:
     site = Site()
     site.put()
-    refusal = told(Status.PERMISSION_DENIED, message="credential paris may only read", leader_hint="rome-node:1")
+    refusal = source_reply(
+        Status.PERMISSION_DENIED, message="credential paris may only read", leader_hint="rome-node:1"
+    )
     (await site.asked()).answer.set_result(refusal)
     status = (await site.answered()).status
     assert (status.code, status.message) == (Status.PERMISSION_DENIED, f"{SAYS}credential paris may only read")
@@ -201,17 +205,17 @@ async def test_a_refusal_without_a_revision_comes_at_once_and_says_whose_it_is()
     assert not site.mirrors.waits
 
 
-async def test_what_was_not_sent_is_sent_again_without_a_request_id() -> None:
+async def test_unsent_write_is_retried_without_a_request_id() -> None:
     site = Site()
     site.put()
     (await site.asked()).answer.set_exception(SourceLost(False, "refused"))
-    (await site.asked(2)).answer.set_result(told(version=5, revision=5))
+    (await site.asked(2)).answer.set_result(source_reply(version=5, revision=5))
     (await site.waits()).answer.set_result(LATER)
     assert (await site.answered()).version == 5
     assert not site.sent(), "no replica here is an alternative"
 
 
-async def test_what_was_never_sent_says_so() -> None:
+async def test_unsent_write_is_reported_as_unsent() -> None:
     site = Site()
     site.put()
     (await site.asked()).answer.set_exception(SourceLost(False, "no gateway of the source can be reached"))
@@ -220,7 +224,7 @@ async def test_what_was_never_sent_says_so() -> None:
     assert (status.code, status.message) == (Status.UNAVAILABLE, "no gateway of the source can be reached")
 
 
-async def test_a_lost_write_is_sent_again_only_with_a_request_id() -> None:
+async def test_lost_write_is_retried_only_with_a_request_id() -> None:
     site = Site()
     site.put()
     (await site.asked()).answer.set_exception(SourceLost(True, "the connection broke"))
@@ -234,24 +238,24 @@ async def test_a_lost_write_is_sent_again_only_with_a_request_id() -> None:
     (await site.asked(2)).answer.set_exception(SourceLost(True, "the connection broke"))
     again = await site.asked(3)
     assert again.given[2].request_id == "id"
-    again.answer.set_result(told(version=7, revision=7, duplicate=True))
+    again.answer.set_result(source_reply(version=7, revision=7, duplicate=True))
     (await site.waits()).answer.set_result(LATER)
     assert (await site.answered()).version == 7
 
 
-async def test_a_source_whose_leader_changes_is_asked_again() -> None:
+async def test_leader_change_at_the_source_causes_a_retry() -> None:
     site = Site()
     site.put()
     hints = {"leader_hint": "node-1:1", "new_node_hint": "node-1:1"}
     for count, code in enumerate((Status.NOT_LEADER, Status.SHARD_MOVED, Status.UNAVAILABLE), 1):
-        (await site.asked(count)).answer.set_result(told(code, message="moved", **hints))
-    (await site.asked(4)).answer.set_result(told(version=5, revision=5))
+        (await site.asked(count)).answer.set_result(source_reply(code, message="moved", **hints))
+    (await site.asked(4)).answer.set_result(source_reply(version=5, revision=5))
     (await site.waits()).answer.set_result(LATER)
     assert (await site.answered()).status.code == Status.OK
     assert not site.sent(), "addresses of the source mean nothing here"
 
 
-async def test_time_that_runs_out_at_the_source_leaves_a_doubt() -> None:
+async def test_timeout_at_the_source_leaves_the_write_in_doubt() -> None:
     site = Site()
     site.put()
     asked = await site.asked()
@@ -261,7 +265,7 @@ async def test_time_that_runs_out_at_the_source_leaves_a_doubt() -> None:
     assert asked.answer.cancelled()
 
 
-async def test_an_attempt_that_takes_too_long_is_repeated() -> None:
+async def test_slow_attempt_is_retried() -> None:
     site = Site()
     site.put(request_id="id")
     first = await site.asked()
@@ -275,10 +279,10 @@ async def test_an_attempt_that_takes_too_long_is_repeated() -> None:
     assert second.answer.cancelled()
 
 
-async def test_the_wait_for_the_shard_here_is_no_part_of_an_attempt() -> None:
+async def test_attempt_timeout_excludes_the_wait_for_the_mirror() -> None:
     site = Site()
     site.put(request_id="id")
-    (await site.asked()).answer.set_result(told(version=5, revision=5))
+    (await site.asked()).answer.set_result(source_reply(version=5, revision=5))
     wait = await site.waits()
     site.clock.advance(4_000)
     await asyncio.sleep(0.05)  # several looks at the deadlines
@@ -290,13 +294,11 @@ async def test_the_wait_for_the_shard_here_is_no_part_of_an_attempt() -> None:
 @pytest.mark.parametrize(
     ("reply", "code", "says"),
     [
-        (told(version=5, revision=5), Status.TIMEOUT, "may have happened"),
-        (told(Status.NOT_FOUND, message="no such key", revision=5), Status.NOT_FOUND, "no such key"),
+        (source_reply(version=5, revision=5), Status.TIMEOUT, "may have happened"),
+        (source_reply(Status.NOT_FOUND, message="no such key", revision=5), Status.NOT_FOUND, "no such key"),
     ],
 )
-async def test_time_that_runs_out_before_the_shard_here_shows_it(
-    reply: Reply, code: Status.Code.ValueType, says: str
-) -> None:
+async def test_deadline_ends_the_wait_for_the_mirror(reply: Reply, code: Status.Code.ValueType, says: str) -> None:
     site = Site()
     site.put()
     (await site.asked()).answer.set_result(reply)
@@ -311,11 +313,11 @@ async def test_time_that_runs_out_before_the_shard_here_shows_it(
 @pytest.mark.parametrize(
     ("reply", "code", "says"),
     [
-        (told(version=5, revision=5), Status.TIMEOUT, "the source applied the write"),
-        (told(Status.NOT_FOUND, message="no such key", revision=5), Status.NOT_FOUND, "no such key"),
+        (source_reply(version=5, revision=5), Status.TIMEOUT, "the source applied the write"),
+        (source_reply(Status.NOT_FOUND, message="no such key", revision=5), Status.NOT_FOUND, "no such key"),
     ],
 )
-async def test_a_mirror_that_stands_still(reply: Reply, code: Status.Code.ValueType, says: str) -> None:
+async def test_stalled_mirror_ends_the_wait_with_an_error(reply: Reply, code: Status.Code.ValueType, says: str) -> None:
     site = Site()
     site.put()
     (await site.asked()).answer.set_result(reply)
@@ -331,13 +333,13 @@ async def test_writes_wait_until_their_rows_are_copied() -> None:
     await asyncio.sleep(0.05)
     assert not site.mirrors.asked
     site.mirrors.copying.answer.set_result(1)
-    (await site.asked()).answer.set_result(told(version=5, revision=5))
+    (await site.asked()).answer.set_result(source_reply(version=5, revision=5))
     (await site.waits()).answer.set_result(LATER)
     assert (await site.answered()).version == 5
 
 
 @pytest.mark.parametrize("says_why", [True, False])
-async def test_a_copy_that_takes_too_long_leaves_no_doubt(says_why: bool) -> None:
+async def test_timeout_during_a_copy_is_a_definite_failure(says_why: bool) -> None:
     site = Site()
     site.mirrors.copying = Asked()
     site.put()
@@ -362,7 +364,7 @@ async def test_a_mirror_that_waits_for_an_operator_refuses_writes() -> None:
     assert not site.mirrors.asked
 
 
-async def test_writes_wait_for_a_promotion_and_then_stay_here() -> None:
+async def test_writes_wait_for_promotion_and_then_stay_local() -> None:
     site = Site()
     site.promote()
     site.put()
@@ -375,7 +377,7 @@ async def test_writes_wait_for_a_promotion_and_then_stay_here() -> None:
     assert not site.mirrors.asked
 
 
-async def test_a_promotion_that_takes_too_long_leaves_no_doubt() -> None:
+async def test_timeout_during_a_promotion_is_a_definite_failure() -> None:
     site = Site()
     site.promote()
     site.put()
@@ -384,7 +386,7 @@ async def test_a_promotion_that_takes_too_long_leaves_no_doubt() -> None:
     assert (status.code, "being promoted" in status.message) == (Status.UNAVAILABLE, True)
 
 
-async def test_a_write_that_the_source_may_have_done_is_not_done_here() -> None:
+async def test_write_in_doubt_at_source_is_not_applied_locally() -> None:
     """The shard here does not know its request id."""
     for is_finished in (False, True):
         site = Site()
@@ -399,21 +401,21 @@ async def test_a_write_that_the_source_may_have_done_is_not_done_here() -> None:
         assert not site.sent()
 
 
-async def test_a_write_that_the_source_did_before_the_promotion_is_answered() -> None:
+async def test_write_applied_at_source_before_promotion_is_acknowledged() -> None:
     site = Site()
     site.put()
-    (await site.asked()).answer.set_result(told(version=5, revision=5))
+    (await site.asked()).answer.set_result(source_reply(version=5, revision=5))
     wait = await site.waits()
     site.promote()
     wait.answer.set_result(LATER)
     assert (await site.answered()).version == 5
 
 
-async def test_a_source_that_became_read_only_for_a_promotion_refuses_nothing() -> None:
+async def test_read_only_refusal_during_promotion_is_retried_locally() -> None:
     """This gateway hears of the promotion after the source does."""
     site = Site()
     site.put()
-    refusal = told(Status.PRECONDITION_FAILED, message="table orders is read-only")
+    refusal = source_reply(Status.PRECONDITION_FAILED, message="table orders is read-only")
     (await site.asked()).answer.set_result(refusal)
     site.promote()
     site.follow(None)
@@ -422,10 +424,10 @@ async def test_a_source_that_became_read_only_for_a_promotion_refuses_nothing() 
     assert (await site.answered()).version == 3
 
 
-async def test_a_source_that_is_read_only_says_so() -> None:
+async def test_read_only_source_is_reported() -> None:
     site = Site()
     site.put()
-    refusal = told(Status.PRECONDITION_FAILED, message="table orders is read-only")
+    refusal = source_reply(Status.PRECONDITION_FAILED, message="table orders is read-only")
     (await site.asked()).answer.set_result(refusal)
     again = await site.asked(2)
     site.asked_ms = site.clock.monotonic_ms() + 1
@@ -442,7 +444,7 @@ def refusal_of_node() -> dict[str, Any]:
     return {field.name: value for field, value in reply.ListFields() if field.name != "code"}
 
 
-async def test_a_gateway_without_a_source_passes_on_what_the_node_says() -> None:
+async def test_gateway_without_a_source_relays_the_node_reply() -> None:
     site = Site(forwards=False)
     site.put()
     assert [request.kind for request in site.sent()] == [PUT]
@@ -451,7 +453,7 @@ async def test_a_gateway_without_a_source_passes_on_what_the_node_says() -> None
     assert status.code == Status.PRECONDITION_FAILED and "`mirror_source`" in status.message
 
 
-async def test_a_node_with_an_old_map_is_asked_again_after_a_promotion() -> None:
+async def test_node_with_stale_map_is_retried_after_promotion() -> None:
     site = Site()
     site.follow(None)
     site.put()
@@ -461,7 +463,7 @@ async def test_a_node_with_an_old_map_is_asked_again_after_a_promotion() -> None
     assert (await site.answered()).version == 3
 
 
-async def test_only_a_mirror_is_asked_again_because_it_takes_no_writes() -> None:
+async def test_write_refusal_is_retried_only_for_mirrors() -> None:
     site = Site()
     site.follow(None)
     site.put()
@@ -469,36 +471,36 @@ async def test_only_a_mirror_is_asked_again_because_it_takes_no_writes() -> None
     assert (await site.answered()).status.code == Status.PRECONDITION_FAILED
 
 
-async def test_a_gateway_with_an_old_map_sends_the_write_to_the_source_next() -> None:
+async def test_gateway_with_stale_map_retries_at_the_source() -> None:
     site = Site()
     mirror = pb.MirrorOf(cluster_id="rome", table_id=OF_SOURCE, copy=1)
     site.follow(None)
     site.put()
     site.answer(Status.PRECONDITION_FAILED, **refusal_of_node())
     site.follow(mirror)
-    (await site.asked()).answer.set_result(told(version=5, revision=5))
+    (await site.asked()).answer.set_result(source_reply(version=5, revision=5))
     (await site.waits()).answer.set_result(LATER)
     assert (await site.answered()).version == 5
 
 
-async def test_the_shard_that_answered_at_the_source_is_waited_for() -> None:
+async def test_write_waits_for_the_source_shard_that_answered() -> None:
     """The source has split, and this cluster has not yet."""
     site = Site()
     site.put()
-    (await site.asked()).answer.set_result(told(index=6, version=5, revision=5))
+    (await site.asked()).answer.set_result(source_reply(index=6, version=5, revision=5))
     wait = await site.waits()
     assert wait.given[:3] == ("default", 6, 5)
     wait.answer.set_result(LATER)
     assert (await site.answered()).status.shard_id == "shard-6"
 
 
-async def test_a_source_with_fewer_shards_clears_what_is_left_of_it() -> None:
+async def test_clear_succeeds_when_the_source_has_fewer_shards() -> None:
     site = Site()
     clear = Operation(kind=CLEAR)
     site.dispatcher.submit_to_shards([ShardCall("default", 3, clear, 6_000, site.answers.append, answer=whole_reply)])
-    refusal = told(Status.INVALID_ARGUMENT, message="shard_index 3 is too large")
+    refusal = source_reply(Status.INVALID_ARGUMENT, message="shard_index 3 is too large")
     (await site.asked()).answer.set_result(refusal)
-    (await site.asked(2)).answer.set_result(told(revision=5, value=b"cleared"))
+    (await site.asked(2)).answer.set_result(source_reply(revision=5, value=b"cleared"))
     wait = await site.waits()
     assert wait.given[4] is None, "all keys must be here"
     wait.answer.set_result(LATER)
@@ -506,13 +508,13 @@ async def test_a_source_with_fewer_shards_clears_what_is_left_of_it() -> None:
     assert (site.answers[0].value, site.answers[0].revision) == (b"cleared", LATER)
 
 
-async def test_a_client_that_has_gone_leaves_nothing() -> None:
+async def test_cancelled_write_leaks_nothing() -> None:
     site = Site()
     phases: list[Callable[[], Coroutine[Any, Any, Asked]]] = [site.asked, site.waits]
     for count, phase in enumerate(phases, 1):
         call = site.put()
         if phase == site.waits:
-            (await site.asked(count)).answer.set_result(told(version=5, revision=5))
+            (await site.asked(count)).answer.set_result(source_reply(version=5, revision=5))
         waiting = await phase()
         site.dispatcher.abandon(call)
         await wait_until(lambda: not site.mirrors.tasks)
@@ -521,7 +523,7 @@ async def test_a_client_that_has_gone_leaves_nothing() -> None:
     assert not site.answers
 
 
-async def test_a_gateway_that_stops_answers_all() -> None:
+async def test_stopping_gateway_answers_all_pending_writes() -> None:
     site = Site()
     replies: list[Reply | Failure] = []
     site.dispatcher.submit([NodeCall(Operation(kind=TXN, key=b"k"), 6_000, replies.append)])

@@ -1,4 +1,4 @@
-"""By what a gateway knows the clients that have locks, and what it tells others of them."""
+"""How a gateway identifies lock holders, and what it reveals about them."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ DIGITS = "0123456789abcdef"
 
 
 class Call:
-    """Of a client at an address, by a transport that does not tell connections apart."""
+    """A call from a client's address, over a transport that cannot distinguish connections."""
 
     def __init__(self, session: str = "") -> None:
         self._session = session
@@ -23,7 +23,7 @@ class Call:
         return "ipv4:10.0.0.7:4711"
 
 
-def test_the_address_that_others_are_told_is_no_session() -> None:
+def test_public_address_cannot_be_used_as_a_session() -> None:
     clients = LockClients()
     found = clients.client_of(Call(), "billing").session
     assert found == clients.client_of(Call(), "billing").session
@@ -39,5 +39,5 @@ def test_the_address_that_others_are_told_is_no_session() -> None:
         ("billing:worker:8812:secret", "billing"),
     ],
 )
-def test_credentials_have_colons_and_so_have_sessions(session: str, shown: str) -> None:
+def test_public_name_handles_colons_in_credentials_and_sessions(session: str, shown: str) -> None:
     assert public_name(session) == shown

@@ -1,4 +1,4 @@
-"""Rights and limits of requests on their way: they count anew before each attempt."""
+"""Permissions and limits of requests in flight. Permissions are checked again before each attempt."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from manual_clock import ManualClock
 
 
 def state(right: int, **limits: int) -> pb.AccessState:
-    """Strangers may do nothing, and `billing` may do this with all tables."""
+    """Anonymous clients may do nothing, and `billing` may do this with all tables."""
     grant = pb.Grant(scope=pb.ALL_TABLES, right=right, **limits)  # type: ignore[arg-type]
     return pb.AccessState(
         credentials=[
@@ -56,7 +56,7 @@ async def asked() -> Asked:
     return Asked()
 
 
-async def test_a_right_that_is_taken_away_ends_what_waits_to_be_repeated(asked: Asked) -> None:
+async def test_revoked_permission_fails_a_pending_retry(asked: Asked) -> None:
     asked.credentials.take(state(pb.WRITE))
     asked.put("Bearer t")
     assert len(asked.cluster.sent()) == 1
@@ -66,7 +66,7 @@ async def test_a_right_that_is_taken_away_ends_what_waits_to_be_repeated(asked: 
     assert asked.cluster.sent() == []
 
 
-async def test_a_request_from_before_the_first_credential_is_asked_who_it_is_of(asked: Asked) -> None:
+async def test_request_predating_the_first_credential_is_authenticated_on_retry(asked: Asked) -> None:
     asked.credentials.take(pb.AccessState())
     asked.put(None)
     asked.put("Bearer t")
@@ -76,7 +76,7 @@ async def test_a_request_from_before_the_first_credential_is_asked_who_it_is_of(
     assert asked.answers[0].startswith("PERMISSION_DENIED: this needs a token")
 
 
-async def test_strangers_wait_while_the_map_says_that_a_table_is_closed_and_the_credentials_do_not(
+async def test_anonymous_clients_wait_while_credentials_lag_behind_the_map(
     asked: Asked,
 ) -> None:
     asked.credentials.take(pb.AccessState(credentials=[pb.Credential(name="billing")]))
@@ -89,17 +89,17 @@ async def test_strangers_wait_while_the_map_says_that_a_table_is_closed_and_the_
 
 
 @pytest.mark.parametrize(
-    ("right", "told"),
+    ("right", "expected"),
     [(Right.NONE, "PERMISSION_DENIED: credential billing lacks read on table none"), (Right.READ, "NO_TABLE:")],
 )
-async def test_which_tables_there_are_is_told_to_whoever_may_read_them(asked: Asked, right: int, told: str) -> None:
+async def test_table_existence_is_revealed_only_to_readers(asked: Asked, right: int, expected: str) -> None:
     asked.credentials.take(state(right))
     asked.cluster.asked_ms = asked.cluster.clock.monotonic_ms() + 1
     asked.put("Bearer t", "none")
-    assert len(asked.answers) == 1 and asked.answers[0].startswith(told)
+    assert len(asked.answers) == 1 and asked.answers[0].startswith(expected)
 
 
-async def test_what_a_full_gateway_refuses_counts_for_no_limit() -> None:
+async def test_overload_refusals_do_not_count_against_limits() -> None:
     asked = Asked(requests_max=1)
     asked.credentials.take(state(pb.WRITE, rate=1))
     for _ in range(10):

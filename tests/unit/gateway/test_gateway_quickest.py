@@ -1,4 +1,4 @@
-"""LOW_LATENCY: of the replicas that may serve a read, the one that has least to do, within one turn too."""
+"""LOW_LATENCY reads go to the least loaded eligible replica, even within one turn."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def waiting(cluster: Cluster) -> list[int]:
     return [cluster.nodes[address].requests_open for address in NODES]
 
 
-async def test_reads_go_where_least_waits() -> None:
+async def test_reads_go_to_the_least_loaded_replica() -> None:
     cluster = Cluster()
     route = cluster.current.route_of(b"k")
     assert route is not None
@@ -38,7 +38,7 @@ async def test_reads_go_where_least_waits() -> None:
     cluster.dispatcher.close()
 
 
-async def test_who_asks_for_more_gets_it_from_the_leader_all_the_same() -> None:
+async def test_strong_low_latency_reads_still_go_to_the_leader() -> None:
     cluster = Cluster()
     route = cluster.current.route_of(b"k")
     assert route is not None

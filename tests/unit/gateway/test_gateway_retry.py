@@ -1,4 +1,4 @@
-"""The retry decision: never blind, never late, never without end."""
+"""Retries are safe, bounded, and never start after the deadline."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def step(
 
 @examples(300)
 @given(stories(30), st.floats(0, 6000))
-def test_a_plain_write_is_never_sent_again_after_doubt(story: list[Failure], remaining_ms: float) -> None:
+def test_plain_write_in_doubt_is_never_retried(story: list[Failure], remaining_ms: float) -> None:
     history = NO_ATTEMPTS
     for failure in story:
         decision = step(history, failure, True, False, remaining_ms)
@@ -84,9 +84,7 @@ def test_a_plain_write_is_never_sent_again_after_doubt(story: list[Failure], rem
 
 @examples(300)
 @given(stories(30), st.floats(0, 6000))
-def test_doubt_about_a_deduplicated_write_ends_only_by_the_shards_word(
-    story: list[Failure], remaining_ms: float
-) -> None:
+def test_only_the_shard_resolves_a_deduplicated_write_in_doubt(story: list[Failure], remaining_ms: float) -> None:
     history = NO_ATTEMPTS
     doubt = False
     for failure in story:
@@ -102,7 +100,7 @@ def test_doubt_about_a_deduplicated_write_ends_only_by_the_shards_word(
 
 
 @given(generated(random_failure), st.booleans(), st.booleans(), st.floats(0, 6000), st.integers(0, retry.ATTEMPTS_MAX))
-def test_pauses_end_before_the_deadline_and_grow(
+def test_backoff_grows_and_ends_before_the_deadline(
     failure: Failure, write: bool, dedup: bool, remaining_ms: float, attempts: int
 ) -> None:
     decision = step(AttemptHistory(attempts, pauses=attempts), failure, write, dedup, remaining_ms)
@@ -125,12 +123,12 @@ def test_attempts_are_bounded(story: list[Failure]) -> None:
 
 @pytest.mark.parametrize("code", FINAL)
 @pytest.mark.parametrize("write", [True, False])
-def test_what_a_shard_says_for_good_is_answered(code: KvCode, write: bool) -> None:
+def test_final_shard_reply_is_returned(code: KvCode, write: bool) -> None:
     failure = Failure(Fate.REPLIED, code, "no", "a:1")
     assert step(NO_ATTEMPTS, failure, write, False, 5000) == FinalAnswer(failure)
 
 
-def test_immediate_resends_happen_at_most_once_per_node_between_pauses() -> None:
+def test_at_most_one_immediate_retry_per_node_between_backoffs() -> None:
     history = NO_ATTEMPTS
     requests = ["a:1"]
     while True:
@@ -145,7 +143,7 @@ def test_immediate_resends_happen_at_most_once_per_node_between_pauses() -> None
     assert decision.history.tried == ()
 
 
-def test_a_hint_is_followed_at_once_but_not_in_a_circle() -> None:
+def test_hints_are_followed_immediately_but_never_loop() -> None:
     first = step(NO_ATTEMPTS, Failure(Fate.REPLIED, KvCode.NOT_LEADER, "", "a:1", "", "b:1"), True, False, 5000)
     assert isinstance(first, Resend)
     assert (first.to, first.delay_ms) == ("b:1", 0)
@@ -160,19 +158,19 @@ def test_an_unavailable_leader_is_not_overrun_by_writes() -> None:
     assert decision.delay_ms >= retry.BACKOFF_MS
 
 
-def test_pauses_double_to_a_second() -> None:
+def test_backoff_doubles_up_to_one_second() -> None:
     assert [retry.pause_ms(n, 0) for n in range(8)] == [25, 50, 100, 200, 400, 800, 1000, 1000]
     assert retry.pause_ms(100, 0.99) == 1247
 
 
-def test_an_untimely_id_says_nothing_of_an_attempt_in_doubt() -> None:
+def test_untimely_request_id_leaves_an_earlier_attempt_in_doubt() -> None:
     refusal = Failure(Fate.REPLIED, KvCode.INVALID_ARGUMENT, "too old", untimely=True, time_ms=7)
     assert step(NO_ATTEMPTS, refusal, True, True, 1_000) == FinalAnswer(refusal)
     answer = step(AttemptHistory(in_doubt=True), refusal, True, True, 1_000)
     assert isinstance(answer, FinalAnswer)
-    told = answer.failure
-    assert (told.code, told.untimely, told.time_ms) == (KvCode.TIMEOUT, False, 0)
-    assert "may have happened" in told.message
+    returned = answer.failure
+    assert (returned.code, returned.untimely, returned.time_ms) == (KvCode.TIMEOUT, False, 0)
+    assert "may have happened" in returned.message
 
 
 def test_a_write_in_doubt_waits_out_an_overload() -> None:
@@ -188,7 +186,7 @@ def test_a_write_in_doubt_waits_out_an_overload() -> None:
     assert late.failure.code is KvCode.TIMEOUT
 
 
-def test_out_of_time_says_what_is_known() -> None:
+def test_deadline_error_reports_what_is_known() -> None:
     refused = Failure(Fate.REPLIED, KvCode.NOT_LEADER, "", "a:1", "shard-1", "b:1")
     assert out_of_time(NO_ATTEMPTS, refused, write=True, sent=False) is refused
     assert out_of_time(NO_ATTEMPTS, None, write=True, sent=False).code is KvCode.UNAVAILABLE
@@ -200,7 +198,7 @@ def test_out_of_time_says_what_is_known() -> None:
     assert (read.code, "may have" in read.message) == (KvCode.TIMEOUT, False)
 
 
-async def test_a_write_that_was_lost_and_then_met_an_overload_is_done() -> None:
+async def test_lost_write_succeeds_after_an_overload() -> None:
     cluster = Cluster()
     results: list[bytes] = []
     options = gw.WriteOptions(require_idempotency=True)
@@ -211,6 +209,6 @@ async def test_a_write_that_was_lost_and_then_met_an_overload_is_done() -> None:
     cluster.answer(Status.RATE_LIMITED, retry_after_ms=20)
     await wait_until(lambda: bool(cluster.sent()))
     cluster.answer(version=4)
-    (told,) = map(gw.PutResponse.FromString, results)
-    assert (told.status.code, told.version) == (Status.OK, 4)
+    (returned,) = map(gw.PutResponse.FromString, results)
+    assert (returned.status.code, returned.version) == (Status.OK, 4)
     cluster.dispatcher.close()

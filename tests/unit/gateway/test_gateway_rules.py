@@ -1,4 +1,4 @@
-"""Who may call what: these methods are open, these need a right, and everything else needs the internal token."""
+"""Access rules: some methods are open, some need a permission, and all others need the internal token."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ OPEN = {
     "/kvdb.kvstore.KVService/Ping",
     "/flotta.cluster.v1.Cluster/ListNotes",
 }
-BY_RIGHT = {
+BY_PERMISSION = {
     "/kvdb.gateway.KvGateway/Get",
     "/kvdb.gateway.KvGateway/Put",
     "/kvdb.gateway.KvGateway/Delete",
@@ -47,7 +47,7 @@ BY_RIGHT = {
 }
 
 
-def test_every_method_of_every_contract_has_a_rule_and_only_these_are_open() -> None:
+def test_every_method_has_a_rule_and_only_listed_ones_are_open() -> None:
     methods = {
         f"/{service.full_name}/{method.name}"
         for module in MODULES
@@ -56,4 +56,4 @@ def test_every_method_of_every_contract_has_a_rule_and_only_these_are_open() -> 
     }
     access = Access("t", rules=rules_of(open_faces(Cluster().door())))
     found = {caller: {method for method in methods if access.caller_of(method) is caller} for caller in AllowedCaller}
-    assert (found[AllowedCaller.ANYBODY], found[AllowedCaller.HOLDER]) == (OPEN, BY_RIGHT)
+    assert (found[AllowedCaller.ANYBODY], found[AllowedCaller.HOLDER]) == (OPEN, BY_PERMISSION)

@@ -1,4 +1,4 @@
-"""Pages of a scan, whatever the shards have next: all rows once and in order, within bounds, and clear refusals."""
+"""Scan pages return each row once and in order, within limits. Invalid scans get clear errors."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ RANGES = st.fixed_dictionaries(
 
 @settings(deadline=None)
 @given(ROWS, RANGES, st.integers(1, 6), st.integers(1, 20), st.sampled_from([1, 100, 700, 100_000]), st.integers(0, 2))
-def test_pages_add_up_to_what_a_model_has(
+def test_pages_match_the_model(
     rows: dict[bytes, bytes], fields: dict[str, Any], shards: int, limit: int, limit_bytes: int, steps_max: int
 ) -> None:
     async def all_of_it() -> None:
@@ -71,7 +71,7 @@ def test_pages_add_up_to_what_a_model_has(
 
 @settings(deadline=None, max_examples=50)
 @given(ROWS, RANGES, st.lists(st.tuples(st.integers(0, 8), st.integers(0, 2)), max_size=4), st.booleans(), st.data())
-def test_a_scan_goes_on_while_shards_split(
+def test_scan_continues_while_shards_split(
     rows: dict[bytes, bytes], fields: dict[str, Any], splits: list[tuple[int, int]], flips: bool, data: Any
 ) -> None:
     """Split between two pages and between two shards of one page; the map is behind, or routes to all of them."""
@@ -101,7 +101,7 @@ def test_a_scan_goes_on_while_shards_split(
 
 
 @given(st.lists(st.tuples(st.integers(0, 7), st.sampled_from([1, 2, 3, 4, 8])), min_size=1, max_size=5, unique=True))
-def test_classes_make_a_whole_or_name_what_is_missing(found: list[tuple[int, int]]) -> None:
+def test_key_classes_are_complete_or_gaps_are_reported(found: list[tuple[int, int]]) -> None:
     found = [(index % count, count) for index, count in found]
     covered = [[value % count == index for value in range(24)] for index, count in found]
     times = [sum(column) for column in zip(*covered, strict=True)]
@@ -113,7 +113,7 @@ def test_classes_make_a_whole_or_name_what_is_missing(found: list[tuple[int, int
         assert sorted(owned) == [value for value in range(24) if not times[value]]
 
 
-def test_a_row_at_the_frontier_is_of_the_next_page() -> None:
+def test_row_at_the_frontier_belongs_to_the_next_page() -> None:
     """A piece that stopped behind `a` says that its rest begins at the key after it, which may be another shard's."""
     plan = plan_of(ScanRequest(), GatewaySettings(internal_token="t"))
     parts = {
@@ -137,7 +137,7 @@ async def test_one_round_fills_a_page() -> None:
     assert sum(request.scan.rows_max for _, request in world.asked) < 80
 
 
-async def test_what_nobody_can_have_is_asked_of_nobody() -> None:
+async def test_empty_range_queries_no_shard() -> None:
     world = ScanWorld(MANY)
     for fields in (
         {"prefix": b"user:", "end": b"user:"},
@@ -149,7 +149,7 @@ async def test_what_nobody_can_have_is_asked_of_nobody() -> None:
     assert world.asked == []
 
 
-async def test_a_row_larger_than_its_share_comes_alone_and_is_bounded() -> None:
+async def test_oversized_row_is_returned_alone_and_bounded() -> None:
     rows = {**{b"%02d" % number: b"x" * 200_000 for number in range(6)}, b"a": b"small", b"b": b"small"}
     world = ScanWorld(rows, 4)
     pages = await world.pages(limit_bytes=1_000)
@@ -177,7 +177,7 @@ async def test_a_row_larger_than_its_share_comes_alone_and_is_bounded() -> None:
         ({"page_token": b"\x02abcdefgh"}, "page_token is corrupt"),
     ],
 )
-async def test_what_can_never_be_served_is_said(fields: dict[str, Any], words: str) -> None:
+async def test_invalid_scans_are_refused_with_a_reason(fields: dict[str, Any], words: str) -> None:
     world = ScanWorld(MANY)
     page = await world.page(**fields)
     assert page.status.code == Status.INVALID_ARGUMENT
@@ -185,15 +185,15 @@ async def test_what_can_never_be_served_is_said(fields: dict[str, Any], words: s
     assert world.asked == []
 
 
-async def test_tokens_are_of_one_scan_and_notice_damage() -> None:
+async def test_page_tokens_are_scan_specific_and_detect_corruption() -> None:
     world = ScanWorld(MANY)
     token = (await world.page(prefix=b"user:", limit=10)).next_page_token
     for fields in ({"prefix": b"user"}, {"prefix": b"user:", "reverse": True}, {"prefix": b"user:", "end": b"z"}, {}):
         page = await world.page(page_token=token, **fields)
         assert (page.status.code, "from another scan" in page.status.message) == (Status.INVALID_ARGUMENT, True)
     for position in range(len(token)):
-        damaged = token[:position] + bytes((token[position] ^ 0x55,)) + token[position + 1 :]
-        assert (await world.page(prefix=b"user:", page_token=damaged)).status.code == Status.INVALID_ARGUMENT
+        corrupt = token[:position] + bytes((token[position] ^ 0x55,)) + token[position + 1 :]
+        assert (await world.page(prefix=b"user:", page_token=corrupt)).status.code == Status.INVALID_ARGUMENT
     page = await world.page(prefix=b"user:", page_token=token, limit=3, keys_only=True)
     assert page.status.code == Status.OK, "how much is asked for may change from page to page"
 
@@ -212,7 +212,7 @@ async def test_weak_scans_go_to_any_replica_and_others_to_the_leader() -> None:
         assert all(request.read_mode == 0 for _, request in world.asked)
 
 
-async def test_a_shard_that_fails_fails_the_page_and_nothing_is_left_behind() -> None:
+async def test_shard_failure_fails_the_page_and_leaks_nothing() -> None:
     world = ScanWorld(MANY)
 
     def script(request: Operation) -> Reply | None:
@@ -227,7 +227,7 @@ async def test_a_shard_that_fails_fails_the_page_and_nothing_is_left_behind() ->
     assert world.scanner.bytes_open == world.dispatcher.calls_open == 0
 
 
-async def test_open_calls_of_the_native_router_leave_less_room_for_scans() -> None:
+async def test_open_router_calls_reduce_scan_capacity() -> None:
     router = SimpleNamespace(calls_open=lambda: 1_998, bytes_open=lambda: 0)
     fast_path: Any = SimpleNamespace(router=router)
     world = ScanWorld(MANY, shards=3, fast_path=fast_path)
@@ -236,27 +236,27 @@ async def test_open_calls_of_the_native_router_leave_less_room_for_scans() -> No
     assert (await world.page()).status.code == Status.OK
 
 
-async def test_a_part_that_is_damaged_ends_its_own_page_alone() -> None:
+async def test_corrupt_part_fails_only_its_own_page() -> None:
     world = ScanWorld(MANY)
     world.script = lambda request: (
         Reply(call=request.call, code=Status.OK, value=b"\xff") if request.scan.keys_only else None
     )
-    damaged, whole = await asyncio.gather(
+    corrupt, whole = await asyncio.gather(
         world.page(limit=10, keys_only=True), world.page(limit=10), return_exceptions=True
     )
-    assert isinstance(damaged, DecodeError)
+    assert isinstance(corrupt, DecodeError)
     assert isinstance(whole, ScanResponse) and len(whole.entries) == 10
     assert (world.dispatcher.calls_open, world.scanner.bytes_open) == (0, 0)
 
 
-async def test_a_leader_that_has_changed_is_followed() -> None:
+async def test_scan_follows_a_leader_change() -> None:
     world = ScanWorld(MANY)
-    told: set[str] = set()
+    reported: set[str] = set()
 
     def script(request: Operation) -> Reply | None:
-        if request.shard_id in told:
+        if request.shard_id in reported:
             return None
-        told.add(request.shard_id)
+        reported.add(request.shard_id)
         return Reply(code=Status.NOT_LEADER, leader_hint="node-1:1", shard_id=request.shard_id)
 
     world.script = script
@@ -265,7 +265,7 @@ async def test_a_leader_that_has_changed_is_followed() -> None:
 
 
 @pytest.mark.parametrize("said", [(0, 1), (1, 3), (0, 2)])
-async def test_shards_that_never_make_a_whole_are_unavailable_in_time(said: tuple[int, int]) -> None:
+async def test_persistently_inconsistent_shards_return_unavailable_in_time(said: tuple[int, int]) -> None:
     world = ScanWorld(MANY)
     part = ScanPart(shard_id="shard-0", shard_index=said[0], shard_count=said[1])
     world.script = lambda request: (
@@ -292,7 +292,7 @@ async def test_a_shard_that_splits_within_a_page_is_noticed() -> None:
     assert rows_of(await world.pages(limit_bytes=100)) == [(key, b"x" * 10_000)]
 
 
-async def test_a_shard_that_is_asked_twice_for_a_page_shows_one_state() -> None:
+async def test_shard_queried_twice_for_a_page_shows_one_state() -> None:
     large = b"x" * (5 << 20)
     world = ScanWorld({b"k5": large}, shards=1)
 
@@ -307,7 +307,7 @@ async def test_a_shard_that_is_asked_twice_for_a_page_shows_one_state() -> None:
     assert [entry.value for entry in (await world.page(page_token=found.next_page_token)).entries] == [b"second"]
 
 
-async def test_a_page_keeps_the_way_that_it_has_come_through_expired_rows() -> None:
+async def test_page_keeps_its_progress_through_expired_rows() -> None:
     """A shard that is asked for its next row alone looks at fewer rows at a time."""
     world = ScanWorld({b"z": b"1"}, shards=1)
 
@@ -323,7 +323,7 @@ async def test_a_page_keeps_the_way_that_it_has_come_through_expired_rows() -> N
     assert world.asked[2][1].scan.start == b"m"
 
 
-async def test_memory_is_taken_before_anything_is_asked() -> None:
+async def test_memory_is_reserved_before_shards_are_queried() -> None:
     world = ScanWorld(MANY, 4, memory_bytes_max=5 << 20)
     running = [asyncio.create_task(world.page()) for _ in range(3)]
     pages = await asyncio.gather(*running)
@@ -334,11 +334,11 @@ async def test_memory_is_taken_before_anything_is_asked() -> None:
     assert (await world.page()).status.code == Status.OK
 
 
-async def test_a_client_that_goes_leaves_nothing() -> None:
+async def test_cancelled_scan_leaks_nothing() -> None:
     world = ScanWorld(MANY)
     world.script = lambda request: Reply(code=Status.UNAVAILABLE)
     running = asyncio.create_task(world.page())
-    while not world.asked:  # noqa: ASYNC110 - nobody signals it
+    while not world.asked:  # noqa: ASYNC110 - there is no event for it
         await asyncio.sleep(0)
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
@@ -360,7 +360,7 @@ async def test_rates_count_a_page_once() -> None:
     assert (page.status.code, page.status.retry_after_ms) == (Status.RATE_LIMITED, 70)
 
 
-async def test_without_shards_or_without_a_map_it_says_so() -> None:
+async def test_missing_shards_or_map_are_reported() -> None:
     world = ScanWorld(MANY)
     world.current = type(world.current)()
     page = await world.page()
@@ -370,7 +370,7 @@ async def test_without_shards_or_without_a_map_it_says_so() -> None:
     assert (page.status.code, "did not receive a shard map" in page.status.message) == (Status.UNAVAILABLE, True)
 
 
-async def test_a_map_that_comes_late_is_waited_for() -> None:
+async def test_scan_waits_for_a_late_map() -> None:
     world = ScanWorld(MANY)
     current, world.current, world.answered = world.current, type(world.current)(), False
 

@@ -17,7 +17,7 @@ class Context:
         return None
 
 
-async def test_who_goes_before_its_request_is_sent_takes_no_room() -> None:
+async def test_request_cancelled_before_sending_uses_no_capacity() -> None:
     """While others are open, a request waits for more of them."""
     cluster = Cluster()
     service = KvdbHandlers(cluster.door())

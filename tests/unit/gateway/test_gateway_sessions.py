@@ -1,4 +1,4 @@
-"""A session's revision is of one shard among a number of them: kept while the number is the same, STRONG otherwise."""
+"""A session's revision is valid only while the shard count is unchanged. Otherwise the read becomes STRONG."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def read(cluster: Cluster, count: int, times: int = 6, **options: int) -> list[O
 
 
 @pytest.mark.parametrize("count", [0, SHARDS])
-async def test_the_number_is_the_same_or_was_not_said(count: int) -> None:
+async def test_same_or_unset_shard_count_keeps_the_session_revision(count: int) -> None:
     cluster = Cluster()
     sent = read(cluster, count, consistency=gw.EVENTUAL)
     assert {(one.consistency, one.session_revision) for one in sent} == {(gw.EVENTUAL, 7)}
@@ -28,7 +28,7 @@ async def test_the_number_is_the_same_or_was_not_said(count: int) -> None:
 
 
 @pytest.mark.parametrize("consistency", [gw.EVENTUAL, gw.CONSISTENCY_UNSPECIFIED])
-async def test_another_number_makes_it_strong(consistency: int) -> None:
+async def test_different_shard_count_makes_the_read_strong(consistency: int) -> None:
     cluster = Cluster()
     sent = read(cluster, SHARDS * 2, consistency=consistency)
     assert {(one.consistency, one.read_mode, one.session_revision) for one in sent} == {(gw.STRONG, 0, 0)}
@@ -36,7 +36,7 @@ async def test_another_number_makes_it_strong(consistency: int) -> None:
     cluster.dispatcher.close()
 
 
-async def test_answers_say_how_many_shards_there_are() -> None:
+async def test_responses_include_the_shard_count() -> None:
     cluster = Cluster()
     results: list[bytes] = []
     cluster.dispatcher.submit([KvCall(GET, gw.GetRequest(key=b"k"), 6_000, results.append)])
@@ -50,7 +50,7 @@ async def test_answers_say_how_many_shards_there_are() -> None:
 
 
 @pytest.mark.parametrize("code", [Status.NOT_FOUND, Status.ALREADY_EXISTS, Status.VERSION_MISMATCH])
-async def test_refusals_say_at_which_revision(code: int) -> None:
+async def test_refusals_include_the_revision(code: int) -> None:
     cluster = Cluster()
     results: list[bytes] = []
     cluster.dispatcher.submit([KvCall(GET, gw.GetRequest(key=b"k"), 6_000, results.append)])

@@ -19,7 +19,7 @@ class Watcher:
     prefix: bytes = b""
     since: int = 0
     position: int = 0
-    told: list[int] = field(default_factory=list)
+    delivered: list[int] = field(default_factory=list)
 
 
 def change(revision: int, *keys: bytes) -> Change:
@@ -81,7 +81,7 @@ class Shard:
                     self.leave(watcher)
                     self.rejoin(watcher, update.after)
                 else:
-                    watcher.told += [one.revision for one in batch.changes_in(update.part)]
+                    watcher.delivered += [one.revision for one in batch.changes_in(update.part)]
 
     def compact(self, reading: Reading[Watcher]) -> None:
         self.requests.remove(reading)
@@ -104,11 +104,11 @@ class Shard:
                 if watcher.since < one.revision <= position
                 and any(row.key.startswith(watcher.prefix) for row in one.rows)
             ]
-            assert watcher.told == expected
+            assert watcher.delivered == expected
 
 
 @pytest.mark.parametrize("seed", range(50))
-def test_each_watcher_is_told_every_change_once_and_in_order(seed):
+def test_each_watcher_gets_every_change_once_and_in_order(seed):
     rng = random.Random(seed)
     shard = Shard()
     away: dict[Watcher, int] = {}
@@ -155,7 +155,7 @@ def test_watchers_at_one_position_share_a_request():
     assert sorted(reading.after for reading in shard.requests) == [3, 10]
 
 
-def test_a_watcher_is_told_the_part_of_a_range_that_its_prefix_has():
+def test_deleted_range_is_clipped_to_the_watched_prefix():
     cleared = Change(revision=5, cleared=[Range(start=b"a", end=b"c"), Range(start=b"x", end=b"")])
 
     def ranges(prefix: bytes) -> list[tuple[bytes, bytes]]:
@@ -169,7 +169,7 @@ def test_a_watcher_is_told_the_part_of_a_range_that_its_prefix_has():
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_a_prefix_selects_its_rows_in_their_order_and_its_size_is_an_upper_bound(seed):
+def test_prefix_selects_rows_in_order_and_bounds_their_size(seed):
     rng = random.Random(seed)
 
     def key(length_min: int = 1) -> bytes:

@@ -60,7 +60,7 @@ changes = st.one_of(
 
 
 def commit(state: cp.ClusterState, batch: list[object]) -> cp.ShardMapDelta:
-    """Change the coordinator's state, as one version, and make the delta that tells of it."""
+    """Change the coordinator's state, as one version, and make the delta that describes it."""
     delta = cp.ShardMapDelta(previous_map_version=state.map_version, new_map_version=state.map_version + 1)
     state.map_version += 1
     nodes: dict[str, cp.NodeRecord] = {}
@@ -115,7 +115,7 @@ def test_deltas_add_up_to_the_full_state(batches: list[list[object]], data: st.D
 
 
 @given(st.lists(changes, max_size=4), st.integers(1, 3))
-def test_a_delta_that_goes_further_back_than_the_view_is_taken(batch: list[object], behind: int) -> None:
+def test_overlapping_delta_is_applied(batch: list[object], behind: int) -> None:
     state = full_state()
     view = ShardMap().with_state(state)
     delta = commit(state, batch)
@@ -123,7 +123,7 @@ def test_a_delta_that_goes_further_back_than_the_view_is_taken(batch: list[objec
     assert seen(view.with_delta(delta)) == seen(ShardMap().with_state(state))  # type: ignore[arg-type]
 
 
-def test_old_news_and_heartbeats_change_nothing() -> None:
+def test_stale_updates_and_heartbeats_change_nothing() -> None:
     view = ShardMap().with_state(full_state(7))
     assert view.with_state(full_state(7)) is view
     assert view.with_state(full_state(6)) is view
@@ -141,9 +141,9 @@ def test_old_news_and_heartbeats_change_nothing() -> None:
         cp.ShardMapDelta(new_map_version=8, previous_map_version=7, changed_shards=["shard-1"]),
         cp.ShardMapDelta(new_map_version=8, previous_map_version=7, changed_nodes=["node-1"]),
     ],
-    ids=["version skipped", "ids only", "nothing told", "shard not told", "node not told"],
+    ids=["version skipped", "ids only", "no content", "shard missing", "node missing"],
 )
-def test_a_delta_that_does_not_tell_all_is_a_gap(delta: cp.ShardMapDelta) -> None:
+def test_incomplete_delta_is_a_gap(delta: cp.ShardMapDelta) -> None:
     view = ShardMap().with_state(full_state(7))
     assert view.with_delta(delta) is None
 
@@ -158,7 +158,7 @@ def test_unchanged_routes_keep_their_identity() -> None:
 
 
 def test_routes_of_a_mirror_name_its_source() -> None:
-    """Requests that wait go on when a route changes, so the end of a mirror has to change each."""
+    """Waiting requests resume when a route changes, so the end of a mirror has to change each."""
     state = full_state()
     view = ShardMap().with_state(state)
     sources = []
@@ -198,7 +198,7 @@ def test_another_cluster_is_refused() -> None:
         view.with_delta(cp.ShardMapDelta(new_map_version=100, full_state=foreign))
 
 
-def test_keys_go_to_their_residue_and_to_nobody_without_a_record() -> None:
+def test_keys_route_by_residue_and_need_a_shard_record() -> None:
     state = full_state()
     view = ShardMap().with_state(state)
     route = view.route_of(b"hello")  # 127791473 % 4 == 1
@@ -214,7 +214,7 @@ def test_keys_go_to_their_residue_and_to_nobody_without_a_record() -> None:
 ROUTE = Route("shard-0", 1, "b:1", ("a:1", "b:1", "c:1"))
 
 
-def test_only_reads_that_said_so_leave_the_leader() -> None:
+def test_only_reads_that_opt_in_go_to_followers() -> None:
     def read(**fields: int) -> bool:
         return any_replica_may_serve(sp.Operation(kind=sp.GET, **fields))  # type: ignore[arg-type]
 
@@ -228,7 +228,7 @@ def test_only_reads_that_said_so_leave_the_leader() -> None:
     assert {first_address(ROUTE, False, spread) for spread in range(3)} == {"b:1"}
 
 
-def test_the_quickest_replica_is_the_one_with_least_to_do() -> None:
+def test_quickest_replica_is_the_least_loaded() -> None:
     work = {"a:1": (False, 4), "b:1": (False, 2), "c:1": (True, 0)}
     assert {least_busy(ROUTE.replicas, spread, work.__getitem__) for spread in range(6)} == {"b:1"}, (
         "c:1 cannot be reached"
@@ -236,7 +236,7 @@ def test_the_quickest_replica_is_the_one_with_least_to_do() -> None:
     assert [least_busy(ROUTE.replicas, spread, lambda _: (False, 0)) for spread in range(3)] == ["a:1", "b:1", "c:1"]
 
 
-def test_further_attempts_go_to_those_not_asked() -> None:
+def test_retries_go_to_untried_replicas() -> None:
     assert next_address(ROUTE, False, 0, ()) == "b:1"
     assert next_address(ROUTE, False, 0, ("b:1",)) == "a:1"
     assert next_address(ROUTE, False, 0, ("b:1", "a:1")) == "c:1"

@@ -1,4 +1,4 @@
-"""Where a key goes while the shards of a table split: everybody who routes must say the same."""
+"""All routers must agree on the shard of a key while a table splits."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def coordinators(state: cp.ClusterState) -> ClusterState:
 
 
 @given(st.integers(1, 5), st.integers(1, 4), st.sets(st.integers(0, 4)))
-def test_everybody_routes_a_key_to_the_shard_that_owns_it(num_shards: int, factor: int, split: set[int]) -> None:
+def test_all_routers_find_the_owning_shard_during_splits(num_shards: int, factor: int, split: set[int]) -> None:
     state = splitting(num_shards, factor, split)
     router, node = ShardMap().with_state(state), MapModel()
     node.take(node.map.with_state(state))
@@ -79,7 +79,7 @@ def merging(num_shards: int, factor: int, merged: set[int]) -> cp.ClusterState:
 
 
 @given(st.integers(1, 5), st.integers(1, 4), st.sets(st.integers(0, 4)))
-def test_so_does_everybody_while_shards_merge(num_shards: int, factor: int, merged: set[int]) -> None:
+def test_all_routers_find_the_owning_shard_during_merges(num_shards: int, factor: int, merged: set[int]) -> None:
     state = merging(num_shards, factor, merged)
     router, node = ShardMap().with_state(state), MapModel()
     node.take(node.map.with_state(state))
@@ -94,11 +94,11 @@ def test_so_does_everybody_while_shards_merge(num_shards: int, factor: int, merg
     for index in range(num_shards * factor):
         route = router.route_at(router, index)
         owner = f"shard-{index % num_shards if index % num_shards in merged else index}"
-        assert route is not None and route.shard_id == owner, "a piece of a scan goes on to who has the keys"
+        assert route is not None and route.shard_id == owner, "a scan continues at the shard that has the keys"
 
 
 @pytest.mark.parametrize(("own", "meant"), [(0, 4), (2, 4), (4, 4), (6, 4), (8, 8), (12, 12)])
-def test_a_modulus_that_cannot_be_counts_for_nothing(own: int, meant: int) -> None:
+def test_invalid_modulus_is_ignored(own: int, meant: int) -> None:
     assert shard_modulus(4, own) == meant
 
 
@@ -114,7 +114,7 @@ def test_routes_of_shards_that_do_not_split_keep_their_identity() -> None:
             assert done.route_of(key) is half.route_of(key)
 
 
-async def test_a_call_that_was_told_moved_goes_to_the_child_as_soon_as_the_map_has_it() -> None:
+async def test_moved_call_goes_to_the_child_once_it_is_mapped() -> None:
     cluster = Cluster()
     lines: list[bytes] = []
     key = next(one for one in KEYS if key_hash(one) % 8 == 6)

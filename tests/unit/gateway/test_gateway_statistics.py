@@ -1,4 +1,4 @@
-"""The figures of a gateway after a known load."""
+"""The statistics of a gateway after a known load."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from flotta_runtime.metrics import LATENCY_BUCKETS_S, Metrics
 from flotta_runtime.rpc.call_metrics import CallMetrics
 
 
-def test_figures_are_right_after_a_known_load() -> None:
+def test_statistics_match_a_known_load() -> None:
     metrics = Metrics("unit")
     telemetry, calls = Telemetry(metrics), CallMetrics(metrics)
-    telemetry.answered(GET, Status.OK, 1_000)  # before the figures begin
-    figures = GatewayStats(telemetry, calls)
-    figures.measure(0)
+    telemetry.answered(GET, Status.OK, 1_000)  # before the statistics begin
+    samples = GatewayStats(telemetry, calls)
+    samples.measure(0)
     for kind, code, count in (
         *((GET, Status.OK, 500), (GET, Status.NOT_FOUND, 100), (PUT, Status.OK, 200), (DELETE, Status.OK, 10)),
         *((PUT, Status.TIMEOUT, 30), (GET, Status.UNAVAILABLE, 20)),
@@ -30,7 +30,7 @@ def test_figures_are_right_after_a_known_load() -> None:
         *(("/flotta.kv.v2.Kv/Put", 0.004, 100), ("/flotta.kv.v2.Kv/Scan", 9, 100)),
     ):
         calls.method("unary", path).end_many(count, seconds, "OK")
-    found = figures.measure(10_000)
+    found = samples.measure(10_000)
     rates = {name: found[name] for name in ("gets", "puts", "others", "failed", "refused")}
     assert rates == {"gets": 62, "puts": 32, "others": 1, "failed": 5, "refused": 5}
     for name, seconds in (("get_median_ms", 0.002), ("get_p99_ms", 0.04), ("put_median_ms", 0.004)):

@@ -1,4 +1,4 @@
-"""A gateway's link to one node: certain and uncertain ends, bounds, nodes that leave, and frames."""
+"""A gateway's link to one node: definite and unknown outcomes, limits, departing nodes, and frames."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ async def setup() -> AsyncIterator[Setup]:
     setup.hub.release()
 
 
-async def test_what_waits_for_the_connection_goes_with_it_and_a_turn_is_one_frame(setup: Setup) -> None:
+async def test_queued_requests_flush_on_connect_with_one_frame_per_turn(setup: Setup) -> None:
     assert setup.submit("a", "b") is None
     link = await setup.up()
     assert setup.hub.connects[0][1:] == ("node:1", PURPOSE, b"hello")
@@ -110,7 +110,7 @@ async def test_a_refused_connection_leaves_nothing_in_doubt(setup: Setup) -> Non
     await setup.connecting(2)  # it tries again
 
 
-async def test_only_what_was_sent_is_in_doubt_when_a_connection_ends(setup: Setup) -> None:
+async def test_disconnect_leaves_only_sent_requests_in_doubt(setup: Setup) -> None:
     link = await setup.up()
     setup.submit("sent")
     setup.hub.full.add(link)
@@ -130,7 +130,7 @@ async def test_only_what_was_sent_is_in_doubt_when_a_connection_ends(setup: Setu
     assert setup.link.requests_open == 1
 
 
-async def test_a_node_that_leaves_gets_nothing_more_and_is_waited_for(setup: Setup) -> None:
+async def test_leaving_node_drains_and_gets_no_new_requests(setup: Setup) -> None:
     link = await setup.up()
     setup.submit("one", "two")
     with setup.turns:
@@ -149,7 +149,7 @@ async def test_a_node_that_leaves_gets_nothing_more_and_is_waited_for(setup: Set
     assert setup.submit("after") is None
 
 
-async def test_a_leaving_node_is_not_waited_for_when_nobody_waits(setup: Setup) -> None:
+async def test_leaving_node_without_pending_requests_is_not_awaited(setup: Setup) -> None:
     link = await setup.up()
     attempt = setup.attempt("one")
     with setup.turns:
@@ -160,7 +160,7 @@ async def test_a_leaving_node_is_not_waited_for_when_nobody_waits(setup: Setup) 
     assert link in setup.hub.closed
 
 
-async def test_bounds_and_what_nobody_waits_for(setup: Setup) -> None:
+async def test_pending_requests_are_bounded_and_forgetting_frees_capacity(setup: Setup) -> None:
     refused = setup.submit("a", "b", "c", "d", "e")
     assert refused is not None and refused.reason is Reason.OVERLOAD
     assert [attempt.owner for attempt in refused.attempts] == ["e"]
@@ -182,7 +182,7 @@ async def test_bounds_and_what_nobody_waits_for(setup: Setup) -> None:
     assert setup.submit("again", size=990) is None, "no bytes were counted twice"
 
 
-async def test_what_a_closed_link_still_has_does_not_reach_the_next(setup: Setup) -> None:
+async def test_leftovers_of_a_closed_link_never_reach_the_next(setup: Setup) -> None:
     link = await setup.up()
     setup.submit("a")
     setup.hub.frame(link, b"\xff\xff")  # no frame at all: the link is closed over it
@@ -197,7 +197,7 @@ async def test_what_a_closed_link_still_has_does_not_reach_the_next(setup: Setup
     assert setup.link.is_up
 
 
-async def test_a_link_that_ends_for_good_says_so(setup: Setup) -> None:
+async def test_permanently_closed_link_is_reported(setup: Setup) -> None:
     link = await setup.up()
     setup.submit("a")
     setup.tasks[1].cancel()
@@ -207,7 +207,7 @@ async def test_a_link_that_ends_for_good_says_so(setup: Setup) -> None:
     assert refused is not None and "closed this connection" in refused.message
 
 
-async def test_silence_gives_up_only_requests_that_can_be_retried(setup: Setup) -> None:
+async def test_silence_abandons_only_retryable_requests(setup: Setup) -> None:
     link = await setup.up()
     without_id, with_id = setup.attempt("without id"), setup.attempt("with id")
     with_id.is_safe_to_retry = True

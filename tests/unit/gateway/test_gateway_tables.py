@@ -1,4 +1,4 @@
-"""Requests for tables that a gateway's map does not have, or that cannot be."""
+"""Requests for tables that are missing from the gateway's map, or have invalid names."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from flotta_proto.kvdb.gateway_pb2 import GetRequest
 from gateway_support import Cluster
 
 
-async def test_only_a_map_asked_for_since_a_scan_began_tells_that_its_table_is_no_more() -> None:
+async def test_scan_needs_a_fresh_map_to_report_a_missing_table() -> None:
     """A successor under the same name may have been there already when the scan began."""
     cluster = Cluster()
     cluster.asked_ms = cluster.clock.monotonic_ms() - 1
@@ -33,7 +33,7 @@ async def test_only_a_map_asked_for_since_a_scan_began_tells_that_its_table_is_n
     ("table", "says"),
     [("", "table must not be empty"), ("x" * 201, "table must be at most 200 characters, not 201"), ("a/b", "without")],
 )
-async def test_a_name_that_no_table_can_have_is_refused_as_a_whole(table: str, says: str) -> None:
+async def test_invalid_table_name_fails_the_whole_request(table: str, says: str) -> None:
     """Each answer of a batch would repeat it."""
     turns = TableKvHandlers(Cluster().door())
     items = [kv_pb2.BatchItem(get=GetRequest(key=b"k"))] * 2

@@ -1,4 +1,4 @@
-"""What a gateway counts of its tables."""
+"""A gateway's per-table metrics."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def counts(metrics: Metrics) -> dict[str, float]:
     return {line.partition('table="')[2].partition('"')[0]: float(line.split()[-1]) for line in found}
 
 
-def test_a_gateway_counts_requests_of_so_many_tables_apart() -> None:
+def test_per_table_request_counters_are_bounded() -> None:
     metrics = Metrics("gateway")
     telemetry = Telemetry(metrics)
     for number in range(SHOWN_MAX + 5):
@@ -27,7 +27,7 @@ def test_a_gateway_counts_requests_of_so_many_tables_apart() -> None:
     assert (samples["table 0"], samples[OTHERS]) == (3, 18)
 
 
-def test_a_hot_table_is_shown_however_many_were_used_before_it() -> None:
+def test_hot_table_is_shown_despite_many_earlier_tables() -> None:
     metrics = Metrics("gateway")
     telemetry = Telemetry(metrics)
     for number in range(3 * SHOWN_MAX):

@@ -1,4 +1,4 @@
-"""A client's trace context: handed on to the node, with the gateway's own span in between where somebody is told."""
+"""A client's trace context is propagated to the node. With a collector, the gateway adds its own span."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def asked(traceparent: str, tracestate: str = "") -> list[tuple[int, KeyRequest]
 @pytest.mark.parametrize(
     ("given", "handed_on"), [(SAMPLED, SAMPLED), (SAMPLED[:-1] + "0", SAMPLED[:-1] + "0"), ("nonsense", ""), ("", "")]
 )
-async def test_the_context_reaches_the_node_and_a_malformed_one_is_left_out(given: str, handed_on: str) -> None:
+async def test_only_a_valid_trace_context_reaches_the_node(given: str, handed_on: str) -> None:
     cluster = Cluster()
     answers: list[bytes] = []
     requests = asked(given, "vendor=x,other=y")
@@ -45,7 +45,7 @@ async def test_the_context_reaches_the_node_and_a_malformed_one_is_left_out(give
     cluster.dispatcher.close()
 
 
-async def test_spans_tell_what_became_of_a_request_and_are_the_parents_of_the_node_s() -> None:
+async def test_spans_record_the_outcome_and_parent_the_node_spans() -> None:
     bodies: list[Any] = []
     tracer = Tracer(lambda body: bodies.append(json.loads(body)), "gateway")
     cluster = Cluster(traces=CallTracer(tracer))
@@ -64,9 +64,9 @@ async def test_spans_tell_what_became_of_a_request_and_are_the_parents_of_the_no
     assert [span["spanId"] for span in spans] == [context.span_id for context in contexts if context]
     assert [span["traceState"] for span in spans] == ["vendor=x"] * 3
     for span in spans:
-        told = {one["key"]: one["value"]["stringValue"] for one in span["attributes"]}
-        assert told["flotta.status"] == span["status"]["message"] == "NOT_FOUND"
-        assert told["flotta.shard"].startswith("shard-")
+        attributes = {one["key"]: one["value"]["stringValue"] for one in span["attributes"]}
+        assert attributes["flotta.status"] == span["status"]["message"] == "NOT_FOUND"
+        assert attributes["flotta.shard"].startswith("shard-")
     cluster.dispatcher.close()
 
 

@@ -41,7 +41,7 @@ def service(cluster: Cluster) -> KvdbHandlers:
     return KvdbHandlers(cluster.door())
 
 
-async def test_a_turn_goes_out_in_one_frame_for_each_node(cluster: Cluster, service: KvdbHandlers) -> None:
+async def test_turn_sends_one_frame_per_node(cluster: Cluster, service: KvdbHandlers) -> None:
     replies = Replies()
     service.take([put(n, b"k%d" % n) for n in range(50)], replies)
     assert cluster.observer.turns == [50]
@@ -74,8 +74,8 @@ async def test_every_method_answers_with_its_own_message(cluster: Cluster, servi
     assert gw.DeleteResponse.FromString(replies.replies[3]).version == 5
     service.take(requests, again := Replies())
     cluster.answer(Status.NOT_FOUND, message="key does not exist")
-    told = gw.GetResponse.FromString(again.replies[1])
-    assert (told.status.code, told.status.message) == (Status.NOT_FOUND, "key does not exist")
+    response = gw.GetResponse.FromString(again.replies[1])
+    assert (response.status.code, response.status.message) == (Status.NOT_FOUND, "key does not exist")
     assert gw.DeleteResponse.FromString(again.replies[3]).status.code == Status.NOT_FOUND
 
 
@@ -93,7 +93,7 @@ async def test_bad_requests_fail_alone(cluster: Cluster, service: KvdbHandlers) 
     assert gw.PutResponse.FromString(replies.replies[1]).status.code == Status.OK
 
 
-async def test_who_has_gone_is_not_answered(cluster: Cluster, service: KvdbHandlers) -> None:
+async def test_cancelled_call_is_not_answered(cluster: Cluster, service: KvdbHandlers) -> None:
     replies = Replies()
     service.take([put(1, b"a"), put(2, b"b")], replies)
     service.ended([1, 77])
@@ -104,9 +104,7 @@ async def test_who_has_gone_is_not_answered(cluster: Cluster, service: KvdbHandl
     assert cluster.dispatcher.calls_open == cluster.dispatcher.bytes_open == 0
 
 
-async def test_the_clients_deadline_counts_and_the_answer_comes_before_it(
-    cluster: Cluster, service: KvdbHandlers
-) -> None:
+async def test_answer_arrives_before_the_client_deadline(cluster: Cluster, service: KvdbHandlers) -> None:
     replies = Replies()
     service.take([put(1, b"a", remaining_ms=400.0), put(2, b"a"), put(3, b"a", remaining_ms=3_600_000.0)], replies)
     left = {request.call: request.deadline_ms for request in cluster.sent()}
@@ -119,7 +117,7 @@ async def test_the_clients_deadline_counts_and_the_answer_comes_before_it(
     assert list(replies.replies) == [1]
 
 
-async def test_what_is_too_much_is_refused_alone() -> None:
+async def test_only_excess_requests_are_refused() -> None:
     cluster = Cluster(requests_max=3)
     service = KvdbHandlers(cluster.door())
     replies = Replies()

@@ -1,4 +1,4 @@
-"""What a gateway orders for a mirror whose source was dropped."""
+"""The commands that a gateway issues for a mirror whose source was dropped."""
 
 from __future__ import annotations
 
@@ -47,10 +47,10 @@ class Site:
         return SimpleNamespace(map_version=1)
 
     async def look(self, *tables: SourceTable, dropped: tuple[str, ...] = ()) -> str:
-        """The problem of the mirror when the source tells this."""
+        """The problem of the mirror when the source reports this."""
         self.table.problem = ""
-        told = DescribeResponse(cluster_id="rome", tables=tables, dropped=dropped)
-        await self.orders.give(self.table, SourceTables.of(told))
+        description = DescribeResponse(cluster_id="rome", tables=tables, dropped=dropped)
+        await self.orders.give(self.table, SourceTables.of(description))
         return self.table.problem
 
 
@@ -81,7 +81,7 @@ async def test_a_table_with_the_same_name_is_copied_instead() -> None:
     assert site.ordered == [CopyMirrorRequest(table_id="t10001", copy=1, source_id="t8", num_shards=3, known_shards=1)]
 
 
-async def test_the_time_begins_anew_if_the_source_had_its_table_again() -> None:
+async def test_grace_period_restarts_if_the_source_table_reappears() -> None:
     site = Site()
     await site.look(dropped=("t7",))
     site.clock.advance(DROP_AFTER_MS)
@@ -90,14 +90,14 @@ async def test_the_time_begins_anew_if_the_source_had_its_table_again() -> None:
 
 
 def test_a_source_with_older_disks_leaves_only_an_unsafe_promotion() -> None:
-    """One that has forgotten changes is copied anew."""
+    """One that has forgotten changes is copied again."""
     table = Site().table
     for stopped, only_unsafe in ((SourceDoubtful("older"), True), (SourceHistoryGone("late"), False), (None, False)):
         table.shards[0].following = cast("Any", SimpleNamespace(stopped=stopped))
         assert table.only_unsafe is only_unsafe
 
 
-async def test_one_shard_orders_no_copy_while_another_doubts_the_source() -> None:
+async def test_no_shard_requests_a_copy_while_another_doubts_the_source() -> None:
     site = Site()
     failures = SourceHistoryGone("late"), SourceDoubtful("older")
     shards = [SimpleNamespace(following=SimpleNamespace(stopped=one, is_whole=True)) for one in failures]

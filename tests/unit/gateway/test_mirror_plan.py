@@ -48,7 +48,7 @@ def shard_map(*tables: pb.TableRecord, default: int = 2, **fields: Any) -> Shard
     return ShardMap().with_state(state)
 
 
-def test_other_clusters_may_mirror_what_is_whole_and_no_mirror() -> None:
+def test_only_complete_non_mirror_tables_can_be_mirrored() -> None:
     current = shard_map(
         table("orders", "t10001", 3, read_only=True),
         table("ns/app", "t10002"),
@@ -64,7 +64,7 @@ def test_other_clusters_may_mirror_what_is_whole_and_no_mirror() -> None:
     assert list(source_tables(ShardMap())) == []
 
 
-def test_only_the_groups_of_a_dropped_table_prove_that_it_was_dropped() -> None:
+def test_only_its_groups_prove_that_a_table_was_dropped() -> None:
     dropping = table("going", "t10009")
     dropping.dropping = True
     dropped = (pb.GroupRange(first=5, last=7), pb.GroupRange(first=20, last=20))
@@ -83,7 +83,7 @@ def missing_in(there: SourceTables, current: ShardMap, is_wanted: Callable[[str]
     return missing_mirrors(unmirrored(there, mirrors_of(current).values()), current, is_wanted)
 
 
-def test_tables_of_the_source_that_need_a_mirror() -> None:
+def test_plan_selects_source_tables_that_need_a_mirror() -> None:
     current = shard_map(
         table("taken", "t10001"),
         table("ns/app", "t10002"),
@@ -113,14 +113,14 @@ def test_tables_of_the_source_that_need_a_mirror() -> None:
     )
 
 
-def test_a_mirror_on_the_map() -> None:
+def test_hidden_mirror_is_read_from_the_map() -> None:
     current = shard_map(table("orders/restore-5", "t10005", 2, mirror=mirror("t2", name="orders")))
     (found,) = mirrors_of(current).values()
     assert (found.name, found.table.name, found.num_shards) == ("orders", "orders/restore-5", 2)
     assert found.is_hidden and not found.is_changing
 
 
-def test_a_source_with_another_number_of_shards_is_copied_anew() -> None:
+def test_source_with_a_different_shard_count_is_recopied() -> None:
     (found,) = mirrors_of(shard_map(table("orders", "t10005", 2, mirror=mirror("t2")))).values()
     assert renewal_of(found, described(("orders", "t2", 2))) is None
     assert renewal_of(found, described(("orders", "t2", 3))) == Renewal("", 3)

@@ -1,4 +1,4 @@
-"""How the shards of a mirror end it."""
+"""Promotion of a mirror's shards."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ async def promote(*shards: Refusing | TakingShard) -> list[Any]:
     return ordered
 
 
-async def test_a_table_that_clients_wrote_to_too_late_is_an_ordinary_one_again() -> None:
+async def test_table_with_late_client_writes_becomes_ordinary_again() -> None:
     """The others end their mirror first."""
     empty, copied = TakingShard(), TakingShard()
     copied.at = Progress(copy=1, whole=True, revision=7)
@@ -55,13 +55,13 @@ async def test_a_table_that_clients_wrote_to_too_late_is_an_ordinary_one_again()
     assert copied.at == Progress(copy=1, whole=True, revision=7, ended_ms=1)
 
 
-async def test_a_shard_that_does_not_answer_is_waited_for() -> None:
+async def test_promotion_waits_for_an_unresponsive_shard() -> None:
     with pytest.raises(RequestFailed):
         await promote(Refusing(KvCode.UNAVAILABLE), TakingShard())
 
 
-async def test_a_planned_promotion_ends_at_once_if_the_source_has_dropped_the_table() -> None:
-    """Otherwise writes of clients would fail until somebody looks."""
+async def test_planned_promotion_fails_immediately_if_source_table_is_dropped() -> None:
+    """Otherwise writes of clients would fail until an operator intervenes."""
     of = MirrorOf(cluster_id="rome", table_id="t7", copy=1, promotion=MirrorOf.PLANNED)
     shard = SimpleNamespace(local=TakingShard())
     table = SimpleNamespace(mirror=SimpleNamespace(of=of), shards=[shard], follow=lambda: None, promotion="")

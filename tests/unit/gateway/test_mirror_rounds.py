@@ -1,4 +1,4 @@
-"""How a gateway looks after all mirrors again and again."""
+"""The periodic rounds in which a gateway manages all mirrors."""
 
 from __future__ import annotations
 
@@ -115,7 +115,7 @@ async def test_a_source_that_is_this_cluster_is_not_up(monkeypatch: pytest.Monke
     assert samples["flotta_gateway_mirror_source_up"] == (0 if is_own else 1)
 
 
-async def test_a_mirror_that_is_dropped_during_a_round_stays_so(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_mirror_dropped_during_a_round_stays_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rounds, "TENDED_AT_ONCE", 1)
 
     def drop() -> None:
@@ -127,7 +127,7 @@ async def test_a_mirror_that_is_dropped_during_a_round_stays_so(monkeypatch: pyt
     assert await site.problems() == {"orders": ""}
 
 
-async def test_a_source_is_looked_at_as_soon_as_its_tables_change(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_source_is_polled_as_soon_as_its_tables_change(monkeypatch: pytest.MonkeyPatch) -> None:
     """And at rest it gets one request for each look."""
     site, looks = Site(), []
 
@@ -192,7 +192,7 @@ async def test_a_gateway_takes_over_as_soon_as_another_one_leaves() -> None:
     running.cancel()
 
 
-async def test_a_source_of_an_earlier_release_is_not_asked_to_wait() -> None:
+async def test_older_source_is_not_long_polled() -> None:
     site = Site()
     running = asyncio.create_task(site.mirrors.run())
     for count in (1, 2):
@@ -202,7 +202,7 @@ async def test_a_source_of_an_earlier_release_is_not_asked_to_wait() -> None:
     running.cancel()
 
 
-async def test_a_gateway_looks_at_the_source_as_soon_as_it_has_a_map() -> None:
+async def test_source_is_polled_as_soon_as_the_map_arrives() -> None:
     site = Site()
     known, site.current = site.current, ShardMap()
     running = asyncio.create_task(site.mirrors.run())

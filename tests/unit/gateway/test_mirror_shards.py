@@ -1,4 +1,4 @@
-"""A shard that copies its source and follows it, while answers get lost, and beside another gateway."""
+"""A shard copies and follows its source, despite lost answers and a concurrent gateway."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ async def site(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Site]:
     await site.leave()
 
 
-async def test_it_copies_and_follows(site: Site) -> None:
+async def test_shard_copies_and_follows_its_source(site: Site) -> None:
     mirror = site.follow()
     await site.same()
     assert (mirror.rows, mirror.is_whole) == (30, True)
@@ -100,7 +100,7 @@ async def test_it_copies_and_follows(site: Site) -> None:
     assert (mirror.lag_changes, mirror.problem) == (0, "")
 
 
-async def test_it_follows_what_changes_while_it_copies(site: Site) -> None:
+async def test_changes_during_the_copy_are_followed(site: Site) -> None:
     site.follow()
     for number in range(60):
         site.source.change(put(b"%03d" % (number % 40), b"%d" % number))
@@ -108,7 +108,7 @@ async def test_it_follows_what_changes_while_it_copies(site: Site) -> None:
     await site.same()
 
 
-async def test_a_row_that_is_larger_than_a_page_comes_alone(site: Site) -> None:
+async def test_row_larger_than_a_page_is_copied_alone(site: Site) -> None:
     large = bytes(source_shard.PAGE_BYTES + 1)
     site.source.change(put(b"000", large), put(b"0155", large), put(b"zzz", large))
     site.follow()
@@ -135,7 +135,7 @@ async def test_few_shards_ask_a_source_that_does_not_answer() -> None:
 
     await go(0)
     turns.lost()
-    await go(1)  # somebody has to find out whether it is back
+    await go(1)  # one shard has to find out whether it is back
     later = [asyncio.create_task(go(number)) for number in (2, 3)]
     turns._next_ms = 3_600_000.0  # as after many others
     await asyncio.sleep(0)
@@ -175,7 +175,7 @@ async def test_a_new_copy_replaces_all_rows(site: Site) -> None:
     site.follow()
     await site.same()
     await site.leave()
-    site.source.states[-1].pop(b"003")  # the history does not tell this
+    site.source.states[-1].pop(b"003")  # the history does not record this
     site.follow(copy=2)
     async with asyncio.timeout(20):
         while (site.local.at.copy, site.local.at.whole) != (2, True):
@@ -192,7 +192,7 @@ async def test_a_promoted_mirror_is_left_alone(site: Site) -> None:
     assert (site.local.rows, site.source.asked) == ({}, 0)
 
 
-async def test_a_source_with_older_disks_takes_no_rows_away(site: Site) -> None:
+async def test_source_with_older_disks_deletes_no_mirrored_rows(site: Site) -> None:
     site.follow()
     await site.same()
     await site.leave()
@@ -203,7 +203,7 @@ async def test_a_source_with_older_disks_takes_no_rows_away(site: Site) -> None:
     assert isinstance(mirror.stopped, SourceDoubtful) and site.local.rows == before
 
 
-async def test_a_copy_of_the_disks_is_no_source(site: Site) -> None:
+async def test_cloned_source_is_not_followed(site: Site) -> None:
     site.follow()
     site.source.change(put(b"last"))
     await site.same()
@@ -217,7 +217,7 @@ async def test_a_copy_of_the_disks_is_no_source(site: Site) -> None:
     assert b"written to the copy" not in site.local.rows
 
 
-async def test_a_copy_of_the_disks_is_no_source_though_nothing_changed_since_the_rows_were_copied(site: Site) -> None:
+async def test_cloned_source_is_not_followed_even_without_new_changes(site: Site) -> None:
     site.source.refuse()  # it has a revision, and is no change
     site.follow()
     await site.same()
@@ -237,9 +237,9 @@ async def test_a_source_that_was_recovered_unsafely_is_not_followed(site: Site) 
     assert "recovered unsafely" in await site.stopped(site.follow())
 
 
-async def test_an_unsafe_recovery_is_noticed_although_the_survivor_lacked_many_writes(site: Site) -> None:
-    """Its revisions go on from its own last one, which is lower than that of the mirror. The lost rows were new, so the
-    source has no older version of them."""
+async def test_unsafe_recovery_is_detected_when_the_survivor_lagged_far(site: Site) -> None:
+    """Its revisions continue from its own last one, which is lower than that of the mirror. The lost rows were new, so
+    the source has no older version of them."""
     for number in range(20):
         site.source.change(put(b"new %02d" % number))
     site.follow()
@@ -254,7 +254,7 @@ async def test_an_unsafe_recovery_is_noticed_although_the_survivor_lacked_many_w
     assert isinstance(mirror.stopped, SourceDoubtful) and site.local.rows == before
 
 
-async def test_forgotten_changes_need_a_new_copy(site: Site) -> None:
+async def test_compacted_changes_require_a_new_copy(site: Site) -> None:
     site.follow()
     await site.same()
     await site.leave()
@@ -311,7 +311,7 @@ async def test_long_waits_that_fail_become_short(
     assert await next_wait(site) == WAIT_MS_MAX
 
 
-async def test_older_disks_are_noticed_although_they_have_forgotten_their_changes(site: Site) -> None:
+async def test_older_disks_are_detected_despite_compacted_history(site: Site) -> None:
     """Many writes, or a merge of shards, have taken them beyond the revision that the mirror knows."""
     site.source.change(put(b"003", b"newer"))
     site.follow()
@@ -345,12 +345,12 @@ def term(first_revision: int, started_ms: int, index: int = 0, count: int = 1) -
         ([term(2, 100, 0, 2), term(90, 400, 0, 2)], Lineage.UNKNOWN),
     ],
 )
-def test_what_a_term_log_proves(terms: list[Term], lineage: Lineage) -> None:
+def test_term_log_determines_the_lineage(terms: list[Term], lineage: Lineage) -> None:
     assert lineage_of(Witness(30, 300), TermLog(terms=terms, shard_index=1, shard_count=2)) is lineage
 
 
 @pytest.mark.parametrize(("time_ms", "lineage"), [(299, Lineage.BRANCHED), (300, Lineage.PROVEN)])
-def test_a_source_whose_time_is_before_a_change_never_had_it(time_ms: int, lineage: Lineage) -> None:
+def test_source_whose_time_precedes_a_change_never_had_it(time_ms: int, lineage: Lineage) -> None:
     log = TermLog(terms=[Term(first_revision=1, leader_started_ms=100, shard_count=1)], shard_count=1, time_ms=time_ms)
     assert lineage_of(Witness(30, 300), log) is lineage
 
@@ -375,14 +375,14 @@ async def test_overwritten_rows_are_replaced_only_with_proof(site: Site, terms: 
     assert type(mirror.stopped) is failure
 
 
-async def test_a_source_that_goes_back_after_an_automatic_copy_was_requested_takes_no_rows_away(site: Site) -> None:
+async def test_source_rollback_after_automatic_copy_request_deletes_no_rows(site: Site) -> None:
     rows = await leave_until_all_is_overwritten(site)
     site.source.terms = [term(1, 1), term(20, 400)]
     assert await site.stopped(site.follow(copy=2, is_guarded=True)) == UNPROVEN
     assert site.local.rows == rows
 
 
-async def test_an_automatic_copy_takes_nothing_from_the_survivor_of_an_unsafe_recovery(site: Site) -> None:
+async def test_automatic_copy_refuses_an_unsafely_recovered_source(site: Site) -> None:
     """Its process has never restarted."""
     await leave_until_all_is_overwritten(site)
     site.source.terms = [term(1, 1), term(20, 1)]
@@ -390,7 +390,7 @@ async def test_an_automatic_copy_takes_nothing_from_the_survivor_of_an_unsafe_re
     assert "recovered unsafely" in await site.stopped(site.follow(copy=2, is_guarded=True))
 
 
-async def test_older_disks_are_not_followed_if_their_history_begins_after_the_last_change(
+async def test_older_disks_with_a_history_gap_are_not_followed(
     site: Site,
 ) -> None:
     site.follow()
@@ -410,7 +410,7 @@ async def test_a_source_starts_its_term_log_after_an_upgrade(site: Site) -> None
     await wait_until(lambda: mirror._terms_due_ms is None)
 
 
-async def test_a_copy_goes_on_where_another_gateway_left_it(site: Site) -> None:
+async def test_copy_resumes_where_another_gateway_stopped(site: Site) -> None:
     site.local.at = Progress(copy=1, key=b"007", revision=30)
     site.local.rows = {key: row for key, row in site.source.states[-1].items() if key < b"007"}
     mirror = site.follow()
@@ -427,7 +427,7 @@ async def test_a_copy_that_another_gateway_began_has_rows(site: Site) -> None:
     assert (mirror.rows, mirror.is_whole) == (1, False)
 
 
-async def test_a_source_that_tells_no_changes_is_a_problem_after_a_while(
+async def test_source_that_returns_no_changes_is_eventually_reported(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(shard_copier, "SHORT_MS", 0)
@@ -444,7 +444,7 @@ async def test_a_source_that_tells_no_changes_is_a_problem_after_a_while(
     assert mirror.problem == "the source has rows that are newer than the changes it returned"
 
 
-async def test_a_revoked_token_is_a_problem_after_a_while(site: Site) -> None:
+async def test_revoked_token_is_eventually_reported(site: Site) -> None:
     refusal = Reply(code=Status.PERMISSION_DENIED, message="credential site lacks read on table t10001")
     site.source.failures = [refusal] * 1_000
     mirror = site.follow()
@@ -487,7 +487,7 @@ def shard_of(site: Site) -> MirrorShard:
     return shard
 
 
-async def test_a_shard_that_stands_still_takes_no_writes(site: Site) -> None:
+async def test_stalled_shard_accepts_no_writes(site: Site) -> None:
     site.follow()
     await site.same()
     await site.leave()
@@ -511,9 +511,7 @@ async def test_a_shard_that_stands_still_takes_no_writes(site: Site) -> None:
     assert await shard.reach(1, b"000", 20_000) == site.local.revision
 
 
-async def test_a_gateway_that_helped_goes_on_if_the_mirror_is_its_own_by_now(
-    site: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_helping_gateway_continues_if_it_now_owns_the_mirror(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shard_supervisor, "LINGER_MS", 0)
     for is_own in (False, True):
         shard = shard_of(site)
@@ -536,9 +534,7 @@ async def test_a_gateway_that_helped_goes_on_if_the_mirror_is_its_own_by_now(
 
 
 @pytest.mark.parametrize("is_followed", [False, True])
-async def test_a_source_with_older_disks_is_noticed_although_its_revisions_are_known(
-    site: Site, is_followed: bool
-) -> None:
+async def test_older_disks_are_detected_despite_known_revisions(site: Site, is_followed: bool) -> None:
     site.follow()
     await site.same()
     await site.leave()
@@ -548,14 +544,14 @@ async def test_a_source_with_older_disks_is_noticed_although_its_revisions_are_k
     await shard.reach(30, None, 20_000)
     site.clock.advance(CHECK_AFTER_MS)
     site.source.revision = 20
-    await shard.reach(ANY_REVISION, b"000", 20_000)  # nobody knows yet, so the write is sent
+    await shard.reach(ANY_REVISION, b"000", 20_000)  # not known yet, so the write is sent
     with pytest.raises(MirrorStalled, match="has gone back from revision 30 to 20"):
         await shard.reach(21, b"000", 20_000)
     with pytest.raises(MirrorStalled):
         await shard.reach(ANY_REVISION, b"000", 20_000)
 
 
-async def test_an_old_copy_says_nothing_about_the_source_of_a_new_one(site: Site) -> None:
+async def test_old_copy_proves_nothing_about_a_new_source(site: Site) -> None:
     site.follow()
     await site.same()
     await site.leave()
@@ -593,14 +589,14 @@ async def test_writes_wait_until_the_mirror_shows_them() -> None:
     assert reached.lowest_wanted == 6
     reached.land(at(7))
     assert [await wait for wait in waits[:2]] == [107, 107]
-    reached.cover(8, 9)  # nobody knows whether something changed at 8
+    reached.cover(8, 9)  # it is unknown whether something changed at 8
     assert reached.lowest_wanted == 9
     reached.cover(7, 9)
     assert await waits[2] == 107
     assert reached.lowest_wanted == 0
 
 
-async def test_a_write_that_is_not_shown_in_time() -> None:
+async def test_wait_for_an_unreached_revision_times_out() -> None:
     reached = ReachedRevisions(ManualClock())
     reached.land(at(5))
     with pytest.raises(NotReached, match="has not reached revision 6 of its source in time"):
@@ -617,7 +613,7 @@ async def test_a_new_copy_shows_the_keys_that_it_has() -> None:
             await reached.wait((10, key), 0)
 
 
-async def test_an_answer_that_came_late_changes_nothing() -> None:
+async def test_late_answer_changes_nothing() -> None:
     reached = ReachedRevisions(ManualClock())
     reached.land(at(9))
     reached.land(at(5))

@@ -70,7 +70,7 @@ async def put(client: SourceClient) -> Reply:
     return await client.ask("rome", "t10001", 3, Operation(kind=PUT, key=b"k"), 5_000)
 
 
-async def test_a_request_names_its_cluster_and_shows_the_token() -> None:
+async def test_request_carries_its_cluster_id_and_token() -> None:
     client, (gateway,) = source(WRITTEN, token="secret")
     assert await put(client) == WRITTEN.reply
     path, request, metadata = gateway.seen[0]
@@ -82,7 +82,7 @@ async def test_a_request_names_its_cluster_and_shows_the_token() -> None:
 @pytest.mark.parametrize(
     "refusal", [UNREACHED, Unavailable("it stops"), OtherCluster("of another cluster"), grpc.StatusCode.UNIMPLEMENTED]
 )
-async def test_the_next_gateway_is_asked_if_one_certainly_did_nothing(refusal: Answer) -> None:
+async def test_definite_failure_is_retried_at_the_next_gateway(refusal: Answer) -> None:
     client, (first, second) = source(refusal, WRITTEN)
     assert await put(client) == WRITTEN.reply
     assert await put(client) == WRITTEN.reply
@@ -90,7 +90,7 @@ async def test_the_next_gateway_is_asked_if_one_certainly_did_nothing(refusal: A
 
 
 @pytest.mark.parametrize("code", [grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED])
-async def test_a_write_that_may_have_arrived_is_not_sent_to_another_gateway(code: grpc.StatusCode) -> None:
+async def test_write_in_doubt_is_not_sent_to_another_gateway(code: grpc.StatusCode) -> None:
     client, (_, second) = source(code, WRITTEN)
     with pytest.raises(SourceLost, match="gateway-0:1") as caught:
         await put(client)
@@ -98,21 +98,21 @@ async def test_a_write_that_may_have_arrived_is_not_sent_to_another_gateway(code
     assert await put(client) == WRITTEN.reply  # the next request goes there
 
 
-async def test_a_gateway_without_room_gets_no_further_requests() -> None:
+async def test_overloaded_gateway_gets_no_further_requests() -> None:
     full = AskResponse(reply=Reply(code=Status.RATE_LIMITED))
     client, (first, second) = source(full, WRITTEN)
     assert [(await put(client)).code for _ in range(3)] == [Status.RATE_LIMITED, Status.OK, Status.OK]
     assert (len(first.seen), len(second.seen)) == (1, 2)
 
 
-async def test_nobody_takes_the_request() -> None:
+async def test_request_that_no_gateway_accepts_fails_as_unsent() -> None:
     client, _ = source(UNREACHED, Unavailable("it stops"))
     with pytest.raises(SourceLost, match="no gateway of the source accepts requests: gateway-1:1: it stops") as caught:
         await put(client)
     assert not caught.value.was_sent
 
 
-async def test_a_passed_deadline_sends_nothing() -> None:
+async def test_expired_request_is_not_sent() -> None:
     client, (gateway,) = source(WRITTEN)
     with pytest.raises(SourceLost) as caught:
         await client.ask("rome", "t10001", 0, Operation(kind=PUT), 0)
@@ -120,7 +120,7 @@ async def test_a_passed_deadline_sends_nothing() -> None:
 
 
 @pytest.mark.parametrize("error", [Unauthenticated("the token is not known"), PermissionDenied("no right")])
-async def test_a_refused_credential_is_an_answer(error: ServiceError) -> None:
+async def test_refused_credential_causes_no_failover(error: ServiceError) -> None:
     client, (_, second) = source(error, WRITTEN)
     reply = await put(client)
     assert (reply.code, reply.message) == (KvCode.PERMISSION_DENIED, error.message)
@@ -139,7 +139,7 @@ def settings(**given: Any) -> GatewaySettings:
     return GatewaySettings(internal_token=SecretStr("t"), **given)
 
 
-def test_a_replaced_token_is_read_and_a_damaged_one_is_not(tmp_path: Path) -> None:
+def test_replaced_token_is_loaded_unless_corrupt(tmp_path: Path) -> None:
     file, clock = tmp_path / "token", ManualClock()
     file.write_text("first\n")
     token = SourceToken(settings(mirror_source="a:1", mirror_token_file=file), clock)
@@ -174,7 +174,7 @@ def test_settings_that_cannot_work_are_refused(given: dict[str, Any], sentence: 
         settings(**given)
 
 
-def test_names_of_tables_may_have_stars() -> None:
+def test_table_names_may_contain_wildcards() -> None:
     chosen = settings(mirror_source="a:1", mirror_tables="orders,ns/*,*[1]")
     assert [name for name in ("orders", "orders2", "ns/app", "a[1]", "a1") if chosen.mirrors_table(name)] == [
         *("orders", "ns/app", "a[1]")
@@ -185,7 +185,7 @@ def test_names_of_tables_may_have_stars() -> None:
 
 
 @pytest.mark.parametrize(("address", "is_warned"), [("127.0.0.1:1", False), ("localhost:1", False), ("rome:1", True)])
-def test_a_token_without_encryption_is_remarked(
+def test_token_without_encryption_causes_a_warning(
     address: str, is_warned: bool, capsys: pytest.CaptureFixture[str]
 ) -> None:
     SourceToken(settings(mirror_source=address, mirror_token="secret"), ManualClock())

@@ -29,7 +29,7 @@ def random_change(source: Source, draw: random.Random) -> None:
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_a_mirror_has_what_its_source_had(seed: int) -> None:
+def test_mirror_matches_its_source_at_each_revision(seed: int) -> None:
     """Two gateways copy and follow at the same time. Their steps land late, twice, or never."""
     draw = random.Random(seed)
     source, mirror = (
@@ -55,7 +55,7 @@ def test_a_mirror_has_what_its_source_had(seed: int) -> None:
                    for step in steps)  # fmt: skip
         for step in steps:
             if draw.random() < 0.1:
-                break  # this gateway is slow, and another one goes on
+                break  # this gateway is slow, and another one continues
             for other in draw.sample(late, min(len(late), 3)):
                 mirror.take(other)
                 mirror.check(source)
@@ -75,7 +75,7 @@ def whole(revision: int) -> Progress:
     return Progress(copy=1, whole=True, revision=revision)
 
 
-def test_nothing_new_makes_no_step() -> None:
+def test_no_changes_produce_no_step() -> None:
     assert fold(whole(7), [], 7) == []
 
 
@@ -83,7 +83,7 @@ def test_changes_without_rows_move_the_revision() -> None:
     assert fold(whole(7), [], 9) == [Step(before=whole(7), after=whole(9))]
 
 
-def test_changes_together_are_one_step_with_the_newest_rows() -> None:
+def test_changes_fold_into_one_step_with_the_newest_rows() -> None:
     source = Source()
     source.change(put(b"a", b"1"), put(b"b", b"1"))
     source.change(put(b"a", b"2"))
@@ -92,7 +92,7 @@ def test_changes_together_are_one_step_with_the_newest_rows() -> None:
     assert step.after == Progress(copy=1, whole=True, revision=2, changed=2, changed_ms=20)
 
 
-def test_a_range_is_deleted_before_the_rows_that_an_earlier_change_wrote_beside_it() -> None:
+def test_range_delete_precedes_earlier_writes_outside_the_range() -> None:
     source = Source()
     source.change(put(b"a"), put(b"c"))
     source.change(put(b"d"), cleared=((b"b", b"d"),))
@@ -116,7 +116,7 @@ def test_the_last_page_of_an_empty_shard_clears_everything() -> None:
     assert step.after == Progress(copy=2, whole=True, revision=5)
 
 
-def test_a_change_that_is_too_large_lands_in_pieces_with_marks_of_their_own() -> None:
+def test_oversized_change_is_applied_in_distinctly_marked_chunks() -> None:
     source = Source()
     source.change(put(b"a"))
     source.change(*(put(key, bytes(100)) for key in KEYS[:3]))

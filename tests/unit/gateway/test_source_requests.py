@@ -1,4 +1,4 @@
-"""How many requests of other clusters a gateway takes."""
+"""A gateway's limit on requests from other clusters."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 from manual_clock import ManualClock
 
 
-async def test_mirrors_that_wait_leave_room_for_clients(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_waiting_mirrors_leave_capacity_for_clients(monkeypatch: pytest.MonkeyPatch) -> None:
     scanner = SimpleNamespace(give_back=lambda size: None)
     permissions = SimpleNamespace(are_enforced=False)
     settings, clock = SimpleNamespace(requests_max=4), ManualClock(monotonic_ms=500)
