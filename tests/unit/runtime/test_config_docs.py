@@ -1,4 +1,4 @@
-"""docs/configuration.md says what the settings classes say."""
+"""docs/configuration.md matches the settings classes."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_every_field_is_described(settings: type[Settings]) -> None:
 
 
 @pytest.mark.parametrize("settings", settings_classes(), ids=lambda found: str(found.service))
-def test_every_setting_stands_once(settings: type[Settings]) -> None:
+def test_every_setting_is_listed_once(settings: type[Settings]) -> None:
     """In the table of all services, or in that of its own."""
     sections = dict(part.split("\n", 1) for part in gen_config_docs.page().split("\n## "))
     own = re.findall(r"^\| `(\w+)`", sections[gen_config_docs._command(settings)], re.MULTILINE)
@@ -43,7 +43,7 @@ def test_every_setting_stands_once(settings: type[Settings]) -> None:
 
 
 @pytest.mark.parametrize("name", ["internal_token", "api_key"])
-def test_a_secret_without_which_no_service_starts_is_not_shown_as_optional(name: str) -> None:
+def test_required_secret_is_not_shown_as_optional(name: str) -> None:
     (row,) = re.findall(rf"^\| `{name}` .*", gen_config_docs.page(), re.MULTILINE)
     assert f"| required, here or as `{name}_file` |" in row
 

@@ -17,18 +17,18 @@ def test_a_unit_multiplies(text: str, duration_ms: int) -> None:
 
 
 @pytest.mark.parametrize("value", ["4096", "1_000", "", "1.5", 7, None, 2.5])
-def test_what_has_no_unit_is_left_to_others(value: object) -> None:
+def test_value_without_a_unit_is_passed_through(value: object) -> None:
     assert parse_duration(value) is value
 
 
 @pytest.mark.parametrize("text", ["7days", "7D", "d", "1.5d", "-1d", "+1d", "1_0d", "٣d", "soon", "9" * 5000 + "d"])
-def test_anything_else_is_refused_in_a_short_sentence(text: str) -> None:
+def test_invalid_duration_gets_a_short_error(text: str) -> None:
     with pytest.raises(ValueError, match="write a whole number with ms, s, m, h or d, such as 7d") as caught:
         parse_duration(text)
     assert len(str(caught.value)) < 150
 
 
 @given(st.integers(0, 1 << 60) | st.builds(lambda n, unit: n * unit, st.integers(0, 5000), st.just(86_400_000)))
-def test_what_is_written_reads_the_same(duration_ms: int) -> None:
+def test_durations_round_trip(duration_ms: int) -> None:
     text = duration_text(duration_ms)
     assert int(text) == duration_ms if text.isdecimal() else parse_duration(text) == duration_ms

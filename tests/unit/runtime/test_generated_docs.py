@@ -1,4 +1,4 @@
-"""The pages that scripts make of the code say what the code says now: `make docs` writes them anew."""
+"""Generated pages match the current code. `make docs` regenerates them."""
 
 from __future__ import annotations
 

@@ -29,7 +29,7 @@ def test_every_row_has_a_test() -> None:
     assert rows == list(rows_and_tests())
 
 
-def test_the_tests_of_the_rows_are_there() -> None:
+def test_referenced_tests_exist() -> None:
     for row, tests in rows_and_tests().items():
         assert tests, row
         for test in tests:

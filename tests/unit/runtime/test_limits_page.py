@@ -1,4 +1,4 @@
-"""docs/limits.md names the limits that the code has."""
+"""docs/limits.md matches the limits in the code."""
 
 from __future__ import annotations
 
@@ -99,9 +99,9 @@ def test_the_page_has_the_limits_of_the_code() -> None:
     page = PAGE.read_text("utf-8").partition("## Tested sizes")[0]
     rows = re.findall(r"^\| (.+) \|$", page.replace("| |", "|  |"), re.MULTILINE)
     cells = [[cell.strip() for cell in re.split(r"(?:^| )\|(?: |$)", row)] for row in rows]
-    told = {row[0]: row[1] for row in cells if len(row) > 1}
-    told |= {f"{row[0]} {row[1]}".strip(): row[2] for row in cells if len(row) > 2}
-    assert {limit: told.get(limit) for limit in LIMITS} == LIMITS
+    documented = {row[0]: row[1] for row in cells if len(row) > 1}
+    documented |= {f"{row[0]} {row[1]}".strip(): row[2] for row in cells if len(row) > 2}
+    assert {limit: documented.get(limit) for limit in LIMITS} == LIMITS
 
 
 def test_make_limits_accounts_for_every_row(monkeypatch) -> None:

@@ -1,4 +1,4 @@
-"""The metrics that the pages name are metrics that the services have."""
+"""Every metric in the manual exists in a service."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[3]
 
 
-def test_every_metric_that_a_page_names_is_in_the_sources() -> None:
+def test_every_documented_metric_exists_in_the_source() -> None:
     sources = [path for folder in ("libs", "services") for path in (ROOT / folder).rglob("*.py")]
     made = {name for path in sources for name in re.findall(r'"(flotta_[a-z_]+)"', path.read_text())}
     made |= {name.removesuffix("_total") for name in made}  # as `formerly` has them

@@ -12,12 +12,12 @@ from flotta_runtime.security.method_access import Access, AllowedCaller
 from grpc_methods import UNARY, service
 
 
-def test_a_method_that_is_new_in_a_service_is_closed() -> None:
+def test_new_method_is_protected_by_default() -> None:
     assert Access("t").caller_of("/kvdb.kvstore.KVService/DropEverything") is AllowedCaller.CLUSTER
 
 
 @pytest.mark.parametrize("transport", ["native", "grpcio"])
-async def test_a_server_with_a_service_that_has_no_rule_is_not_made(transport: Transport) -> None:
+async def test_server_refuses_a_service_without_a_rule(transport: Transport) -> None:
     async def answer(request: bytes, context: Any) -> bytes:
         return request
 
@@ -25,7 +25,7 @@ async def test_a_server_with_a_service_that_has_no_rule_is_not_made(transport: T
         build_server([service({"Get": (UNARY, answer)})], listen="127.0.0.1:0", token="t", transport=transport)
 
 
-def test_neither_is_one_with_such_a_turn_service() -> None:
+def test_server_refuses_a_turn_service_without_a_rule() -> None:
     class Forgotten:
         paths = ("/test.Bytes/Get",)
 
@@ -36,7 +36,7 @@ def test_neither_is_one_with_such_a_turn_service() -> None:
         build_server([], listen="127.0.0.1:0", token="t", turn_services=[Forgotten()])
 
 
-def test_tokens_compare_whole() -> None:
+def test_tokens_must_match_exactly() -> None:
     access = Access("abc")
     assert access.matches("abc")
     assert access.matches(b"abc")
@@ -44,7 +44,7 @@ def test_tokens_compare_whole() -> None:
         assert not access.matches(wrong)
 
 
-def test_both_tokens_are_right_while_they_are_changed() -> None:
+def test_both_tokens_are_accepted_during_rotation() -> None:
     access = Access("new", "old")
     assert access.matches("new") and access.matches("old")
     assert not access.matches("newold") and not access.matches("")

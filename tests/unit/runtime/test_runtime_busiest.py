@@ -1,4 +1,4 @@
-"""Of many, those that are busy now are shown; no count goes back, and memory has a bound."""
+"""Only the currently busiest names are shown. Counts never decrease, and memory is bounded."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def test_a_table_that_becomes_busy_late_is_shown() -> None:
     assert busiest.others == 100
 
 
-def test_no_count_goes_back_whoever_is_shown() -> None:
+def test_counts_never_decrease_as_shown_names_change() -> None:
     clock = ManualClock()
     busiest = TopCounts(clock, shown_max=3)
     last: dict[tuple[str, ...], int] = {}
@@ -37,14 +37,14 @@ def test_no_count_goes_back_whoever_is_shown() -> None:
         last, others = last | shown, busiest.others
 
 
-def test_looking_twice_changes_nothing() -> None:
+def test_scraping_twice_changes_nothing() -> None:
     busiest = TopCounts(ManualClock(), shown_max=1)
     busiest.add(("a",), 2)
     busiest.add(("b",), 2)
     assert (busiest.select_top(), busiest.others) == (busiest.select_top(), 2)
 
 
-def test_invented_names_take_no_more_memory_and_push_no_busy_one_out() -> None:
+def test_invented_names_neither_grow_memory_nor_evict_busy_ones() -> None:
     busiest = TopCounts(ManualClock(), shown_max=2, known_max=10)
     busiest.add(("busy",), 50)
     for number in range(1_000):
@@ -67,7 +67,7 @@ def test_no_table_of_a_full_cluster_is_forgotten() -> None:
     assert {busiest._counts[(f"table {number}",)].total for number in range(10_000)} == {3}
 
 
-def test_what_has_no_name_is_counted_with_the_others() -> None:
+def test_unnamed_requests_count_as_others() -> None:
     metrics = Metrics("test")
     counter = TopCounter("flotta_test_total", "Seen.", ("one", "other"), ManualClock())
     metrics.registry.register(counter)

@@ -1,4 +1,4 @@
-"""Metrics of gRPC calls: dashboards made for go-grpc-prometheus find what they look for, and nothing twice."""
+"""gRPC call metrics work with go-grpc-prometheus dashboards, and have no duplicates."""
 
 from __future__ import annotations
 

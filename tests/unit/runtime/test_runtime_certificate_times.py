@@ -1,5 +1,5 @@
-"""Certificates that end: said weeks before, as a metric too, and no more once they are replaced. Clients hear which one
-is the reason why they are refused."""
+"""Certificate expiry is reported weeks ahead, also as a metric, until the certificate is replaced. Refused clients
+learn which certificate is at fault."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def times(tls: Tls, later_s: float = 0.0) -> CertificateTimes:
     return CertificateTimes(tls, now_s=lambda: time.time() + later_s)
 
 
-def test_dates_are_read_as_another_parser_reads_them(authority: Authority) -> None:
+def test_dates_match_another_parser(authority: Authority) -> None:
     for cert in (authority.cert, authority.sign("dated", ends=90).cert, authority.sign("far", ends=40_000).cert):
         parsed = x509.load_pem_x509_certificate(cert.read_bytes())
         begins, ends = parsed.not_valid_before_utc.timestamp(), parsed.not_valid_after_utc.timestamp()
@@ -46,9 +46,7 @@ def test_dates_are_read_as_another_parser_reads_them(authority: Authority) -> No
         assert (found.begins_s, found.ends_s) == (begins, ends)
 
 
-def test_a_certificate_is_told_of_weeks_before_it_ends_and_no_more_once_it_is_replaced(
-    authority: Authority, tmp_path: Path
-) -> None:
+def test_expiry_warning_starts_weeks_early_and_clears_on_replacement(authority: Authority, tmp_path: Path) -> None:
     pair = Pair(tmp_path / "server.pem", tmp_path / "server.key")
     replace(pair, authority.sign("first", ends=100))
     tls = Tls(authority.files(pair))
@@ -64,7 +62,7 @@ def test_a_certificate_is_told_of_weeks_before_it_ends_and_no_more_once_it_is_re
     assert later.warnings() == ("", "")
 
 
-def test_a_certificate_that_is_made_for_days_is_a_problem_only_when_it_should_have_been_replaced(
+def test_short_lived_certificate_is_a_problem_only_when_overdue(
     authority: Authority,
 ) -> None:
     tls = Tls(authority.files(authority.sign("short", ends=9)))
@@ -74,7 +72,7 @@ def test_a_certificate_that_is_made_for_days_is_a_problem_only_when_it_should_ha
     assert found.problem and not found.remark
 
 
-def test_an_authority_ends_too_unless_it_was_renewed(authority: Authority, tmp_path: Path) -> None:
+def test_ca_expiry_is_reported_unless_renewed(authority: Authority, tmp_path: Path) -> None:
     old = Authority(tmp_path / "old", "old", days=60)
     pair = authority.sign("served")
     both = tmp_path / "both.pem"
@@ -87,7 +85,7 @@ def test_an_authority_ends_too_unless_it_was_renewed(authority: Authority, tmp_p
     assert "'old'" not in times(Tls(TlsFiles(ca_file=both)), 50 * DAY_S).warnings().problem
 
 
-def test_of_a_systems_list_only_the_authority_that_signed_ours_counts(authority: Authority, tmp_path: Path) -> None:
+def test_only_the_signing_ca_of_a_system_bundle_counts(authority: Authority, tmp_path: Path) -> None:
     bundle = tmp_path / "bundle.pem"
     others = [Authority(tmp_path / str(number), f"other {number}", days=1) for number in range(CA_CERTIFICATES_MAX)]
     bundle.write_bytes(b"".join(one.cert.read_bytes() for one in (*others, authority)))
@@ -95,7 +93,7 @@ def test_of_a_systems_list_only_the_authority_that_signed_ours_counts(authority:
     assert times(Tls(TlsFiles(pair.cert, pair.key, ca_file=bundle))).warnings() == ("", "")
 
 
-def test_the_metric_has_the_end_of_each(authority: Authority) -> None:
+def test_metric_reports_expiry_of_each_certificate(authority: Authority) -> None:
     tls = Tls(authority.files(authority.sign("scraped"), mutual=True))
     metrics = Metrics("test")
     CertificateTimes(tls, metrics)
@@ -120,14 +118,14 @@ def test_certificates_for_a_mirror_source_are_reported_under_their_own_settings(
     assert files == {"tls_cert_file", "tls_ca_file", "mirror_tls_cert_file", "mirror_tls_ca_file"}
 
 
-def test_a_link_that_is_refused_for_a_certificate_says_the_same_each_time_and_a_date() -> None:
+def test_link_certificate_error_is_stable_and_includes_a_date() -> None:
     assert with_readable_date(f"a:1 cannot be reached: {RUSTLS}") == (
         "a:1 cannot be reached: invalid peer certificate: certificate expired: not valid after 2026-12-21 15:32 UTC"
     )
 
 
 @pytest.mark.parametrize("transport", ["native", "grpcio"])
-async def test_who_is_refused_is_told_which_certificate_is_the_reason(
+async def test_refused_client_learns_which_certificate_is_at_fault(
     authority: Authority, tmp_path: Path, transport: Transport
 ) -> None:
     good, ended, early = (

@@ -14,7 +14,7 @@ def test_the_coordinator_that_answered_last_is_asked_first() -> None:
     assert choice.in_order() == ["c:1", "a:1", "b:1"]
 
 
-def test_after_a_failure_it_is_the_turn_of_the_leader_that_was_named_or_of_the_next() -> None:
+def test_failover_picks_the_hinted_leader_or_the_next_coordinator() -> None:
     choice = CoordinatorChoice(THREE)
     choice.turn_from("a:1", "leader:1")
     assert choice.in_order() == ["leader:1", "a:1", "b:1", "c:1"]
@@ -26,14 +26,14 @@ def test_after_a_failure_it_is_the_turn_of_the_leader_that_was_named_or_of_the_n
     assert choice.preferred == "b:1"
 
 
-def test_the_list_is_gone_through_round_and_round() -> None:
+def test_coordinators_are_tried_round_robin() -> None:
     choice = CoordinatorChoice((*THREE, "a:1"))
     assert [choice.after(address) for address in THREE] == ["b:1", "c:1", "a:1"]
     assert choice.after("elsewhere:1") == "a:1"
     assert CoordinatorChoice(["only:1"]).after("only:1") == "only:1"
 
 
-def test_a_coordinator_of_another_cluster_is_passed_over_unless_there_is_no_other() -> None:
+def test_foreign_coordinator_is_skipped_unless_no_other_remains() -> None:
     foreign = {"b:1"}
     choice = CoordinatorChoice(THREE, foreign.__contains__)
     assert choice.in_order() == ["a:1", "c:1"]

@@ -31,7 +31,7 @@ async def test_the_time_spent_connecting_counts_against_the_deadline() -> None:
     assert await slow.link.call_until(call, lambda: slow.left_s, retry_unknown=()) == 4.0
 
 
-async def test_a_write_is_retried_after_a_refusal_but_not_after_an_unknown_outcome() -> None:
+async def test_write_is_retried_after_refusal_but_not_unknown_outcome() -> None:
     slow, lost = SlowToConnect(), ConnectionLost("broken")
     answers = [NotLeader("c:1"), lost, NotLeader(None)]
 

@@ -45,7 +45,7 @@ class Process:
         return int(self.log.warning.call_count)
 
 
-async def test_a_list_that_is_all_wrong_is_told_once_and_then_rarely(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_entirely_wrong_list_is_logged_once_then_rarely(monkeypatch: pytest.MonkeyPatch) -> None:
     process = Process(monkeypatch, {"a:1": grpc.StatusCode.UNAVAILABLE, "b:2": grpc.StatusCode.UNIMPLEMENTED})
     times_s = (0, WARN_AFTER_S - 1, 1, 1, WARN_EVERY_S - 2, 1)
     assert [await process.warnings_after(seconds) for seconds in times_s] == [0, 0, 1, 1, 1, 2]
@@ -55,7 +55,7 @@ async def test_a_list_that_is_all_wrong_is_told_once_and_then_rarely(monkeypatch
     )
 
 
-async def test_nothing_is_told_of_coordinators_that_start_late_or_stop(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_late_or_stopping_coordinators_are_not_logged(monkeypatch: pytest.MonkeyPatch) -> None:
     silent: Answers = {"a:1": grpc.StatusCode.UNAVAILABLE, "b:2": grpc.StatusCode.UNAVAILABLE}
     process = Process(monkeypatch, dict(silent))
     await process.warnings_after(0)

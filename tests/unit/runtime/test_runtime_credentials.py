@@ -1,4 +1,4 @@
-"""Tokens as a process checks them: those of the cluster, and signed ones."""
+"""Validation of cluster tokens and signed tokens."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def refusal(credentials: Credentials, presented: str | None) -> str:
     return f"{type(caught.value).__name__}: {caught.value.message}"
 
 
-def test_a_token_lets_in_whom_it_is_of() -> None:
+def test_token_authenticates_its_holder() -> None:
     clock = ManualClock()
     credentials = Credentials(clock, own={"local": KnownCredential("regatta", {ALL_TABLES: Right.ADMIN})})
     assert credentials.holder("whatever").permission_on("t1") == Right.ADMIN, "there are no credentials yet"
@@ -80,13 +80,13 @@ def test_a_token_lets_in_whom_it_is_of() -> None:
     ],
     ids=["none", "empty", "another scheme", "no token", "unknown", "signed", "long"],
 )
-def test_what_is_no_right_token_lets_nobody_in(presented: str | None, text: str) -> None:
+def test_invalid_tokens_are_refused(presented: str | None, text: str) -> None:
     credentials = Credentials(ManualClock())
     credentials.take(state())
     assert refusal(credentials, presented) == text
 
 
-def test_a_revocation_counts_from_the_next_request_on() -> None:
+def test_revocation_applies_to_the_next_request() -> None:
     credentials = Credentials(ManualClock())
     credentials.take(state())
     assert credentials.holder("Bearer new").name == "billing"
@@ -96,7 +96,7 @@ def test_a_revocation_counts_from_the_next_request_on() -> None:
     assert refusal(credentials, "Bearer new").startswith("Unauthenticated: the token is not known")
 
 
-def test_who_hears_no_coordinator_goes_on_for_an_hour() -> None:
+def test_credentials_stay_valid_for_an_hour_without_coordinators() -> None:
     clock = ManualClock()
     credentials = Credentials(clock)
     credentials.take(state())
@@ -110,7 +110,7 @@ def test_who_hears_no_coordinator_goes_on_for_an_hour() -> None:
     assert credentials.holder("Bearer new").name == "billing" and credentials.remark() == ""
 
 
-def test_what_is_wrong_with_a_token_is_remembered_for_a_moment_and_no_longer_than_its_keys() -> None:
+def test_token_rejection_is_cached_briefly_until_keys_change() -> None:
     clock, asked = ManualClock(), list[str]()
 
     def verify(token: str) -> tuple[str, float]:
@@ -120,15 +120,15 @@ def test_what_is_wrong_with_a_token_is_remembered_for_a_moment_and_no_longer_tha
     credentials = Credentials(clock)
     credentials.verify = verify
     credentials.take(state())
-    told = [refusal(credentials, "Bearer a.b.c") for _ in range(3)]
-    assert told == ["Unauthenticated: no key has signed it"] * 3 and len(asked) == 1
+    reasons = [refusal(credentials, "Bearer a.b.c") for _ in range(3)]
+    assert reasons == ["Unauthenticated: no key has signed it"] * 3 and len(asked) == 1
     credentials.forget()
-    assert refusal(credentials, "Bearer a.b.c") == told[0] and len(asked) == 2
+    assert refusal(credentials, "Bearer a.b.c") == reasons[0] and len(asked) == 2
     clock.advance(1_000)
-    assert refusal(credentials, "Bearer a.b.c") == told[0] and len(asked) == 3
+    assert refusal(credentials, "Bearer a.b.c") == reasons[0] and len(asked) == 3
 
 
-def test_a_grant_without_limits_is_not_under_those_for_all_tables() -> None:
+def test_unlimited_table_grant_overrides_limits_for_all_tables() -> None:
     limited = pb.Grant(scope=pb.ALL_TABLES, right=pb.WRITE, rate=5)
     credentials = Credentials(ManualClock())
     billing = pb.Credential(name="billing", tokens=[pb.Token(digest=digest_of("t"))], grants=[limited, grant(2, "t1")])
@@ -140,7 +140,7 @@ def test_a_grant_without_limits_is_not_under_those_for_all_tables() -> None:
     assert (credentials.anonymous.writes(), credentials.holder("Bearer new").writes()) == ("", "some tables")
 
 
-def test_only_the_authorization_of_a_call_counts() -> None:
+def test_first_authorization_header_is_used() -> None:
     assert authorization_of(None) is None
     assert authorization_of((("x", "y"), ("authorization", b"Bearer a"), ("authorization", "Bearer b"))) == "Bearer a"
 
@@ -242,7 +242,7 @@ def confused() -> str:
         "no JWT",
     ],
 )
-def test_a_signed_token_that_is_wrong_is_refused_with_the_reason(signers: SignedTokens, token: str, text: str) -> None:
+def test_invalid_signed_token_is_refused_with_a_reason(signers: SignedTokens, token: str, text: str) -> None:
     with pytest.raises(Unauthenticated, match=text):
         signers.verify(token)
 
@@ -253,7 +253,7 @@ def test_clocks_may_differ_by_the_leeway(signers: SignedTokens) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "explanation"),
     [
         ("", "neither a JWK set nor a key in PEM"),
         ("[]", "it is not a JWK set"),
@@ -264,19 +264,19 @@ def test_clocks_may_differ_by_the_leeway(signers: SignedTokens) -> None:
         ("-----BEGIN NONSENSE-----", "its PEM holds no public key"),
     ],
 )
-def test_a_file_without_keys_stops_the_start(tmp_path: Path, text: str, told: str) -> None:
+def test_file_without_keys_fails_startup(tmp_path: Path, text: str, explanation: str) -> None:
     path = tmp_path / "keys"
     path.write_text(text)
-    with pytest.raises(StartupError, match=told):
+    with pytest.raises(StartupError, match=explanation):
         SignedTokens(Settings(token_keys_file=path), Credentials.unenforced())
 
 
-def test_a_public_key_in_pem_will_do() -> None:
+def test_pem_public_key_is_accepted() -> None:
     assert [key.algorithm_name for key in keys_in(PUBLIC.decode()).usable] == ["RS256"]
     assert SignedTokens.of(Settings(), Credentials.unenforced()) is None
 
 
-def test_a_private_key_and_one_that_the_library_cannot_read_are_refused_by_name() -> None:
+def test_private_and_unreadable_keys_are_refused_by_name() -> None:
     private = {**json.loads(jwt.algorithms.RSAAlgorithm.to_jwk(RSA)), "kid": "mine"}
     with pytest.raises(ValueError, match="key 'mine' is a private one: give only the public part"):
         keys_in(json.dumps({"keys": [private]}))

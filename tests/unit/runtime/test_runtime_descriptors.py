@@ -1,4 +1,4 @@
-"""A process takes the descriptors it may have, and no number of clients takes them all."""
+"""A process raises its descriptor limit, and clients cannot exhaust it."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from flotta_runtime.rpc.server import build_server
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 Limits = tuple[int, int]
-PATIENCE_S = 20
+TIMEOUT_S = 20
 
 
 @pytest.fixture
@@ -51,7 +51,7 @@ def test_connections_get_at_most_half(limits: Limits) -> None:
     assert descriptors.connections_max(100) == 100
 
 
-async def test_a_crowd_of_connections_leaves_a_native_port_its_files(limits: Limits) -> None:
+async def test_connection_flood_on_native_port_leaves_descriptors_for_files(limits: Limits) -> None:
     _, hard = limits
     server = build_server((), listen="127.0.0.1:0", token="t", transport="native")
     held = 2 * (64 + len(os.listdir("/proc/self/fd")))  # whatever other tests have left open
@@ -62,13 +62,13 @@ async def test_a_crowd_of_connections_leaves_a_native_port_its_files(limits: Lim
     with ExitStack() as crowd:
         connected = [crowd.enter_context(socket.create_connection(("127.0.0.1", port))) for _ in range(held)]
         closed = 0
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + TIMEOUT_S
         for one in connected[held // 2 :]:
             one.settimeout(max(0.1, deadline - time.monotonic()))
             closed += one.recv(1) == b""
         assert closed == held // 2
     async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
         call = health_pb2_grpc.HealthStub(channel).Check
-        answer = await call(health_pb2.HealthCheckRequest(), timeout=PATIENCE_S, wait_for_ready=True)
+        answer = await call(health_pb2.HealthCheckRequest(), timeout=TIMEOUT_S, wait_for_ready=True)
     assert answer.status == health_pb2.HealthCheckResponse.SERVING
     await server.stop(0)

@@ -1,4 +1,4 @@
-"""What a service says at its start about strangers."""
+"""The startup warning about unauthenticated access."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "127.0.0.9", "::1", "localhost", "LocalHost"])
-def test_hosts_that_are_this_machine(host: str) -> None:
+def test_loopback_hosts_are_recognised(host: str) -> None:
     assert is_loopback(host)
 
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "::", "", "10.0.0.1", "db", "localhost.example", "127.0.0.1.example"])
-def test_hosts_that_need_not_be(host: str) -> None:
+def test_other_hosts_are_not_loopback(host: str) -> None:
     assert not is_loopback(host)
 
 
-def test_what_strangers_can_do(authority: Authority) -> None:
+def test_exposure_describes_what_unauthenticated_clients_can_do(authority: Authority) -> None:
     pair = authority.sign("server")
     encrypted, mutual = Tls(authority.files(pair)), Tls(authority.files(pair, mutual=True))
     only_dials = Tls(authority.files(None))
@@ -39,7 +39,7 @@ def test_what_strangers_can_do(authority: Authority) -> None:
         assert exposure_of(listen, None, writes="all keys") == ""
 
 
-def test_it_is_said_once(authority: Authority, capsys: pytest.CaptureFixture[str]) -> None:
+def test_exposure_is_logged_once(authority: Authority, capsys: pytest.CaptureFixture[str]) -> None:
     tls = Tls(authority.files(authority.sign("server"), mutual=True))
     log_exposure("gateway", "127.0.0.1:7000", None, writes="all keys", http="0.0.0.0:17000")
     log_exposure("gateway", "0.0.0.0:7000", tls, writes="all keys", http="127.0.0.1:17000")

@@ -1,4 +1,4 @@
-"""Keys of signed tokens that come from a key server, which may be slow, wrong, new or away."""
+"""Keys of signed tokens, from a key server that may be slow, wrong or down, or rotate its keys."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ async def until_known(credentials: Credentials, presented: str) -> str:
                 continue
 
 
-async def test_a_token_shown_at_the_start_waits_for_the_first_keys() -> None:
+async def test_token_presented_at_startup_waits_for_the_first_keys() -> None:
     with web_answers(body(key_set(public(OLD, "old")))) as server:
         async with credentials_by(server) as credentials:
             with pytest.raises(Unavailable, match="being fetched"):
@@ -87,7 +87,7 @@ async def test_a_token_shown_at_the_start_waits_for_the_first_keys() -> None:
 
 
 @pytest.mark.parametrize("kids", [("old", "new"), (None, None), ("same", "same")])
-async def test_a_good_token_is_never_called_bad_while_keys_are_renewed(kids: tuple[str | None, str | None]) -> None:
+async def test_valid_token_is_never_rejected_during_key_rotation(kids: tuple[str | None, str | None]) -> None:
     with web_answers(body(key_set(public(OLD, kids[0])))) as server:
         async with credentials_by(server) as credentials:
             assert await until_known(credentials, token(OLD, kids[0])) == "billing"
@@ -97,7 +97,7 @@ async def test_a_good_token_is_never_called_bad_while_keys_are_renewed(kids: tup
             assert set(names) == {"billing"}
 
 
-async def test_a_token_that_nobody_signed_is_bad_once_that_was_looked_into() -> None:
+async def test_token_with_unknown_key_is_rejected_after_a_fetch() -> None:
     with web_answers(body(key_set(public(OLD, "old")))) as server:
         async with credentials_by(server) as credentials:
             await until_known(credentials, token(OLD, "old"))
@@ -137,7 +137,7 @@ WRONG = {
 
 
 @pytest.mark.parametrize("name", WRONG)
-async def test_a_wrong_answer_takes_no_keys_away(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_invalid_response_removes_no_keys(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fetched_keys, "LIMIT_S", 0.5)
     with web_answers(body(key_set(public(OLD, "old")))) as server:
         async with credentials_by(server) as credentials:
@@ -166,7 +166,7 @@ async def test_a_wrong_answer_takes_no_keys_away(name: str, monkeypatch: pytest.
     ],
     ids=["none", "weak", "of another kind", "strange"],
 )
-async def test_a_set_without_usable_keys_takes_the_old_ones_away(left: str) -> None:
+async def test_set_without_usable_keys_removes_the_old_ones(left: str) -> None:
     with web_answers(body(key_set(public(OLD, "old")))) as server:
         async with credentials_by(server) as credentials:
             await until_known(credentials, token(OLD, "old"))
@@ -187,7 +187,7 @@ async def test_a_set_without_usable_keys_takes_the_old_ones_away(left: str) -> N
 
 
 @pytest.mark.parametrize("left", [key_set(public(NEW)), key_set()], ids=["another", "none"])
-async def test_a_key_that_was_taken_out_of_the_file_does_not_count(
+async def test_key_removed_from_the_file_is_no_longer_accepted(
     left: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """Also where all files have the same time, as in reproducible images."""
@@ -228,7 +228,7 @@ async def test_a_slow_key_server_does_not_hold_up_the_file(monkeypatch: pytest.M
             server.close()
 
 
-def test_a_process_ends_although_its_key_server_is_silent() -> None:
+def test_process_exits_despite_a_silent_key_server() -> None:
     began, over, ended = (threading.Event() for _ in range(3))
 
     def silent(_: str) -> str:
@@ -250,17 +250,17 @@ def test_a_process_ends_although_its_key_server_is_silent() -> None:
     assert ended.wait(10)
 
 
-def test_a_key_that_cannot_be_used_is_left_out_and_told() -> None:
+def test_unusable_key_is_skipped_and_reported() -> None:
     broken = {"kty": "RSA", "kid": "broken", "e": "AQAB"}
     strange = {"kty": "AKP", "alg": "ML-DSA-65", "pub": "AAAA"}
     found = token_keys.keys_in(key_set(broken, public(WEAK, "weak"), strange, public(OLD, "good"), 5))
     assert [key.key_id for key in found.usable] == ["good"]
-    told = "\n".join(found.left_out)
-    assert "'broken' cannot be used" in told and "'weak' cannot be used: The RSA key is 1024 bits" in told
+    reasons = "\n".join(found.left_out)
+    assert "'broken' cannot be used" in reasons and "'weak' cannot be used: The RSA key is 1024 bits" in reasons
     assert len(found.left_out) == 3, "a kind of key that is not known is no fault"
 
 
-def test_a_key_of_another_curve_does_not_stand_in_the_way() -> None:
+def test_key_of_another_curve_does_not_block_verification() -> None:
     good, wrong = (ec.generate_private_key(curve) for curve in (ec.SECP256R1(), ec.SECP384R1()))
     listed = [jwt.algorithms.ECAlgorithm.to_jwk(key.public_key(), as_dict=True) for key in (wrong, good)]
     found = token_keys.keys_in(key_set(*({**one, "alg": "ES256"} for one in listed)))
@@ -272,11 +272,11 @@ def test_a_key_of_another_curve_does_not_stand_in_the_way() -> None:
     ("url", "expected"),
     [("http://sso.example/keys", True), ("https://sso.example/keys", False), ("http://localhost:1/", False)],
 )
-def test_plain_http_is_safe_on_this_machine_alone(url: str, expected: bool) -> None:
+def test_plain_http_is_safe_only_on_loopback(url: str, expected: bool) -> None:
     assert signed_tokens.is_plain_http(url) is expected
 
 
-async def test_a_key_server_that_is_away_lets_no_memory_grow() -> None:
+async def test_memory_stays_bounded_while_the_key_server_is_down() -> None:
     def away(_: str) -> str:
         raise OSError("the key server is away")
 

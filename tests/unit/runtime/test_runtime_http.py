@@ -46,7 +46,7 @@ async def test_live_ready_and_metrics() -> None:
     await server.stop()
 
 
-async def test_the_port_that_it_got_is_in_the_log(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_bound_port_is_logged(capsys: pytest.CaptureFixture[str]) -> None:
     server = status_server(Metrics("unit"), lambda: (True, ""), "127.0.0.1:0")
     port = await server.start()
     await server.stop()

@@ -1,4 +1,4 @@
-"""What connections of an HTTP port may cost, and that /livez is answered whatever the others do."""
+"""Resource limits of HTTP connections. /livez is answered whatever other clients do."""
 
 from __future__ import annotations
 
@@ -101,7 +101,7 @@ async def slow() -> AsyncIterator[tuple[Slow, int]]:
     await server.stop()
 
 
-async def test_silent_connections_keep_nobody_out() -> None:
+async def test_idle_connections_do_not_lock_out_clients() -> None:
     """Orchestrators restart a process whose `/livez` does not answer."""
     server = status_server(Metrics("unit"), lambda: (True, "serving"), "127.0.0.1:0")
     port = await server.start()
@@ -115,7 +115,7 @@ async def test_silent_connections_keep_nobody_out() -> None:
     await server.stop()
 
 
-async def test_liveness_is_answered_beside_as_many_requests_as_there_may_be(slow: tuple[Slow, int]) -> None:
+async def test_liveness_is_answered_at_the_connection_limit(slow: tuple[Slow, int]) -> None:
     app, port = slow
     async with AsyncExitStack() as stack:
         busy = [await stack.enter_async_context(connected(port)) for _ in range(CONNECTIONS_MAX)]
@@ -133,7 +133,7 @@ async def test_liveness_is_answered_beside_as_many_requests_as_there_may_be(slow
         assert [await ends[0].readline() for ends in busy] == [b"HTTP/1.1 200 OK\r\n"] * CONNECTIONS_MAX
 
 
-async def test_whose_connection_is_kept_is_served_after_an_overload(slow: tuple[Slow, int]) -> None:
+async def test_keep_alive_connections_are_served_after_an_overload(slow: tuple[Slow, int]) -> None:
     app, port = slow
     async with AsyncExitStack() as stack:
         busy = [await stack.enter_async_context(connected(port)) for _ in range(CONNECTIONS_MAX)]
@@ -170,7 +170,7 @@ async def test_headers_have_a_limit(slow: tuple[Slow, int], end: bytes) -> None:
     [b"", b"GET /livez HTTP/1.1\r\n", b"POST /work HTTP/1.1\r\ncontent-length: 9\r\n\r\nhalf"],
     ids=["nothing", "half a head", "half a body"],
 )
-async def test_who_does_not_go_on_is_cut_off(
+async def test_stalled_client_is_disconnected(
     slow: tuple[Slow, int], monkeypatch: pytest.MonkeyPatch, begun: bytes
 ) -> None:
     monkeypatch.setattr(bounds, "REQUEST_MS", 50)
@@ -179,7 +179,7 @@ async def test_who_does_not_go_on_is_cut_off(
         await until_ended(reader)
 
 
-async def test_who_says_nothing_after_an_answer_that_is_a_request_is_cut_off(
+async def test_client_sending_only_a_blank_line_after_response_is_disconnected(
     slow: tuple[Slow, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with connected(slow[1]) as ends:
@@ -198,7 +198,7 @@ def served(app: Slow, ends: Connection) -> bounds.BoundedHttp:
 
 
 @pytest.mark.parametrize("offer", ["", "connection: upgrade\r\nupgrade: h2c\r\n"], ids=["plain", "offer"])
-async def test_what_came_before_a_head_is_no_part_of_it(offer: str) -> None:
+async def test_previous_body_does_not_count_towards_the_header_limit(offer: str) -> None:
     """A large body, and the beginning of the next request, may be received together."""
     size, ends = 2 * bounds.HEAD_BYTES_MAX, Connection()
     http = served(Slow(), ends)
@@ -221,7 +221,9 @@ async def test_an_answer_may_take_longer_than_a_request() -> None:
     assert ends.aborted
 
 
-async def test_who_does_not_read_is_cut_off(slow: tuple[Slow, int], monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_client_that_does_not_read_is_disconnected(
+    slow: tuple[Slow, int], monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(bounds, "REQUEST_MS", 50)
     app, port = slow
     app.go.set()

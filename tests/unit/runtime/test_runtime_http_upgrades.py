@@ -19,7 +19,7 @@ SOCKET = b"GET /e HTTP/1.1\r\nHost: x\r\nConnection: upgrade\r\nUpgrade: websock
 SOON_S = 60
 
 
-async def repeat(scope: Scope, receive: Receive, send: Send) -> None:
+async def echo(scope: Scope, receive: Receive, send: Send) -> None:
     """Answers with what was asked."""
     body = b""
     while True:
@@ -28,15 +28,15 @@ async def repeat(scope: Scope, receive: Receive, send: Send) -> None:
         if not message.get("more_body"):
             break
     names = {name for name, _ in scope["headers"]}
-    told = f"{scope['method']} {scope['path']} {scope['query_string'].decode()} {body.decode()}".encode()
-    told += b" offered" if names & {b"upgrade", b"http2-settings"} else b""
-    await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"%d" % len(told))]})
-    await send({"type": "http.response.body", "body": told})
+    echoed = f"{scope['method']} {scope['path']} {scope['query_string'].decode()} {body.decode()}".encode()
+    echoed += b" offered" if names & {b"upgrade", b"http2-settings"} else b""
+    await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"%d" % len(echoed))]})
+    await send({"type": "http.response.body", "body": echoed})
 
 
 @pytest.fixture
 async def port() -> AsyncIterator[int]:
-    server = HttpServer(repeat, "127.0.0.1:0")
+    server = HttpServer(echo, "127.0.0.1:0")
     yield await server.start()
     await server.stop()
 
@@ -72,16 +72,16 @@ EXPECTED = {
 
 
 @pytest.mark.parametrize("request_", EXPECTED, ids=["length", "chunks", "no body", "plain", "websocket"])
-async def test_a_request_with_an_offer_keeps_its_body(port: int, request_: bytes) -> None:
+async def test_upgrade_request_keeps_its_body(port: int, request_: bytes) -> None:
     assert await answers(port, [request_], 1) == [EXPECTED[request_]]
     assert await answers(port, [request_[at : at + 1] for at in range(len(request_))], 1) == [EXPECTED[request_]]
 
 
-async def test_others_follow_on_the_same_connection(port: int) -> None:
+async def test_connection_is_reusable_after_an_upgrade_request(port: int) -> None:
     assert await answers(port, [b"".join(EXPECTED) * 3], 15) == [*EXPECTED.values()] * 3
 
 
-async def test_a_connection_that_is_to_end_ends(port: int) -> None:
+async def test_upgrade_request_honours_connection_close(port: int) -> None:
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(LENGTH.replace(b"Connection: Upgrade", b"Connection: close, Upgrade"))
     async with asyncio.timeout(SOON_S):
@@ -90,7 +90,7 @@ async def test_a_connection_that_is_to_end_ends(port: int) -> None:
     await writer.wait_closed()
 
 
-async def test_a_body_with_an_offer_is_asked_for(port: int) -> None:
+async def test_upgrade_request_gets_100_continue(port: int) -> None:
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     head, end, body = LENGTH.replace(b"Host: x", b"Expect: 100-continue").partition(b"\r\n\r\n")
     async with asyncio.timeout(SOON_S):

@@ -1,4 +1,4 @@
-"""The reader of native links: who hears what, and how what is sent leaves together."""
+"""The reader of native links: event delivery, and batching of outgoing frames."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ async def setup() -> AsyncIterator[Setup]:
     setup.hub.release()
 
 
-async def test_a_link_made_here_from_its_first_event_to_its_last(setup: Setup) -> None:
+async def test_outgoing_link_delivers_events_from_first_to_last(setup: Setup) -> None:
     owner = Owner()
     link = setup.links.connect("b:1", "raft", b"me", owner, 500)
     assert setup.hub.connects == [(link, "b:1", "raft", b"me")]
@@ -75,7 +75,7 @@ async def test_a_link_made_here_from_its_first_event_to_its_last(setup: Setup) -
     assert len(setup.links) == 0
 
 
-async def test_a_refusal_is_what_the_owner_hears(setup: Setup) -> None:
+async def test_refusal_is_reported_to_the_owner(setup: Setup) -> None:
     owner = Owner()
     link = setup.links.connect("b:1", "raft", b"", owner, 500)
     setup.hub.refusal(link, "another cluster")
@@ -110,7 +110,7 @@ async def test_lost_link_is_reported_although_it_reconnects(setup: Setup) -> Non
     assert setup.links.unreachable() == ["b:1"]
 
 
-async def test_links_come_to_whoever_serves_their_purpose(setup: Setup) -> None:
+async def test_incoming_links_go_to_the_acceptor_of_their_purpose(setup: Setup) -> None:
     requests: list[tuple[int, bytes]] = []
     setup.links.serve("raft", lambda link, hello, peer: requests.append((link, hello)))
     setup.hub.hello(1, "raft", b"me")
@@ -127,7 +127,7 @@ async def test_links_come_to_whoever_serves_their_purpose(setup: Setup) -> None:
     assert owner.heard == [("frame", b"x")]
 
 
-async def test_a_link_that_goes_before_it_is_answered_has_no_owner(setup: Setup) -> None:
+async def test_link_closed_before_acceptance_has_no_owner(setup: Setup) -> None:
     setup.links.serve("raft", lambda link, hello, peer: None)
     setup.hub.hello(1, "raft", b"")
     setup.hub.down(1, "impatient")
@@ -137,7 +137,7 @@ async def test_a_link_that_goes_before_it_is_answered_has_no_owner(setup: Setup)
     assert (setup.hub.accepted, setup.hub.refused) == ({}, {})
 
 
-async def test_what_a_turn_produces_leaves_in_one_call_for_each_round(setup: Setup) -> None:
+async def test_frames_of_a_turn_are_sent_in_one_call_per_round(setup: Setup) -> None:
     owners = [Owner(), Owner()]
     links = [setup.links.connect("b:1", "x", b"", owner, 500) for owner in owners]
 
@@ -155,7 +155,7 @@ async def test_what_a_turn_produces_leaves_in_one_call_for_each_round(setup: Set
     assert setup.hub.sends == [[(first, b"1"), (second, b"1")], [(first, b"2"), (second, b"2")]]
 
 
-async def test_what_is_not_taken_is_told_and_nothing_more_asked_for(setup: Setup) -> None:
+async def test_full_link_applies_backpressure_to_its_owner(setup: Setup) -> None:
     full, free = Owner(), Owner()
     blocked, open_link = (setup.links.connect("b:1", "x", b"", owner, 500) for owner in (full, free))
     setup.hub.full.add(blocked)
@@ -172,7 +172,7 @@ async def test_what_is_not_taken_is_told_and_nothing_more_asked_for(setup: Setup
     assert setup.hub.sent(blocked) == [b"2"]
 
 
-async def test_an_error_over_a_frame_closes_that_link_alone(setup: Setup) -> None:
+async def test_frame_error_closes_only_that_link(setup: Setup) -> None:
     bad, good = Owner(), Owner()
     bad_link, good_link = (setup.links.connect("b:1", "x", b"", owner, 500) for owner in (bad, good))
 
@@ -203,7 +203,7 @@ async def test_a_failure_of_the_native_side_ends_the_task() -> None:
     setup.hub.release()
 
 
-async def test_a_process_without_links_ends_over_a_peer_of_another_protocol_and_not_over_a_busy_one(
+async def test_never_linked_process_fails_on_wrong_protocol_but_not_busy_peer(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("flotta_runtime.links.NOT_SPOKEN_SECONDS", 0.0)
@@ -219,7 +219,7 @@ async def test_a_process_without_links_ends_over_a_peer_of_another_protocol_and_
         await running
 
 
-async def test_a_process_that_had_a_link_goes_on_beside_a_peer_without(
+async def test_previously_linked_process_tolerates_a_peer_without_links(
     setup: Setup, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("flotta_runtime.links.NOT_SPOKEN_SECONDS", 0.0)
@@ -232,7 +232,7 @@ async def test_a_process_that_had_a_link_goes_on_beside_a_peer_without(
     assert "b:1 does not support links" in str(reason)
 
 
-def test_a_hello_says_what_metadata_says() -> None:
+def test_metadata_round_trips_through_hello() -> None:
     metadata = (("x-token", "secret"), ("x-node", "n-1"))
     assert metadata_of(hello_of(metadata)) == dict(metadata)
     with pytest.raises(ValueError, match="cannot be read"):

@@ -38,7 +38,7 @@ def refuse(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
     return refuse
 
 
-def test_another_port_is_chosen_if_the_first_is_taken_at_the_next_address(refuse: Callable[..., None]) -> None:
+def test_port_conflict_on_a_later_address_picks_another_port(refuse: Callable[..., None]) -> None:
     refuse(errno.EADDRINUSE, errno.EADDRINUSE)
     bound = bind_all("localhost", 0, "localhost:0", "HTTP")
     (first, port), (second, same) = (one.getsockname() for one in bound)
@@ -46,7 +46,7 @@ def test_another_port_is_chosen_if_the_first_is_taken_at_the_next_address(refuse
     assert (first, second) == (HERE, THERE) and port == same > 0
 
 
-def test_a_port_that_is_never_free_stops_the_start(refuse: Callable[..., None]) -> None:
+def test_port_that_is_never_free_fails_startup(refuse: Callable[..., None]) -> None:
     refuse(*[errno.EADDRINUSE] * PORTS_TRIED)
     with pytest.raises(StartupError, match=r"cannot listen on localhost:0 for HTTP: .* is another process using this"):
         bind_all("localhost", 0, "localhost:0", "HTTP")

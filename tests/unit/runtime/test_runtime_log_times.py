@@ -1,4 +1,4 @@
-"""The times of the log's syncs as Prometheus sees them."""
+"""Prometheus metrics for the sync times of the log."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from flotta_runtime.metrics import Metrics
 from flotta_runtime.process.log_sync_metrics import LogSyncMetrics
 
 
-def test_sync_times_are_a_histogram_and_the_one_under_way_stands_beside_it() -> None:
+def test_sync_histogram_and_current_sync_time_are_exported() -> None:
     metrics = Metrics("test")
     counts = [0] * (len(flotta_native.TIME_BOUNDS_US) + 1)
     slot = flotta_native.TIME_BOUNDS_US.index(1_000)

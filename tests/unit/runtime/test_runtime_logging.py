@@ -1,4 +1,4 @@
-"""What logs make of the words of others."""
+"""Escaping of untrusted text in logs."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from flotta_runtime.logging import LogFormat, _configure_structlog, get_logger
 
 
 @pytest.mark.parametrize(("log_format", "path"), [("console", "/\\x1b[2J\\x9b2Jé"), ("json", "/\\u001b[2J\\u009b2Jé")])
-def test_what_callers_choose_does_nothing_to_a_terminal(
+def test_logged_fields_cannot_control_the_terminal(
     log_format: LogFormat, path: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A refused caller's path is in the log of the admin service; errors quote what they were given."""

@@ -1,4 +1,4 @@
-"""Bytes that are no message are explained, whatever they are, and what parses is never touched."""
+"""Every malformed message gets an explanation, and valid messages pass unchanged."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def test_the_field_is_named(data: bytes, sentence: str) -> None:
 @given(st.binary(max_size=64) | st.integers(0, len(PUT)).map(lambda size: PUT[:size]))
 @example(PUT)
 @example(b"")
-def test_all_bytes_are_a_message_or_explained(data: bytes) -> None:
+def test_any_bytes_either_parse_or_are_explained(data: bytes) -> None:
     for message in (gateway_pb2.PutRequest, storage_pb2.OperationFrame):
         try:
             expected = message.FromString(data)
@@ -56,7 +56,7 @@ def test_all_bytes_are_a_message_or_explained(data: bytes) -> None:
             assert catch_malformed(message.FromString, streaming=False)(data) == expected
 
 
-def test_nesting_without_end_is_bounded() -> None:
+def test_nesting_depth_is_bounded() -> None:
     value = struct_pb2.Value(number_value=1)
     for _ in range(45):
         value = struct_pb2.Value(list_value=struct_pb2.ListValue(values=[value]))

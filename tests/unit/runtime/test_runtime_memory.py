@@ -1,4 +1,4 @@
-"""The memory that a container leaves to a process."""
+"""Memory limits of containers."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from flotta_runtime.process.memory import available_bytes
 MIB = 1 << 20
 
 
-def test_the_least_limit_of_all_groups_counts(tmp_path: Path) -> None:
+def test_lowest_cgroup_limit_applies(tmp_path: Path) -> None:
     own = tmp_path / "own"
     own.write_text("0::/system.slice/flotta.service\n")
     assert available_bytes(tmp_path, own) == available_bytes(tmp_path, tmp_path / "none") > 64 * MIB
@@ -33,7 +33,7 @@ def test_the_throttling_limit_counts_on_request(tmp_path: Path) -> None:
         assert available_bytes(tmp_path, own) == 48 * MIB
 
 
-def test_the_older_kind_of_groups_counts_too(tmp_path: Path) -> None:
+def test_cgroup_v1_limit_applies(tmp_path: Path) -> None:
     own = tmp_path / "own"
     own.write_text("9:cpu:/a\n8:memory:/docker/b\n")
     folder = tmp_path / "memory" / "docker" / "b"

@@ -1,4 +1,4 @@
-"""Metrics of the event loop look to a scraper as the library's own do."""
+"""Event loop metrics are scraped exactly like those of the Prometheus library."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ def lines_of(metrics: Metrics, name: str) -> list[str]:
     return [line.replace(name, "x") for line in metrics.render().decode().splitlines() if name in line]
 
 
-def test_a_counter_of_the_loop_reads_as_any_other() -> None:
+def test_loop_counter_matches_a_standard_counter() -> None:
     metrics = Metrics("test")
     ours = metrics.loop_counter("flotta_ours_total", "Seen.", ("kind", "code"))
     theirs = metrics.counter("flotta_their_total", "Seen.", ("kind", "code"))
@@ -24,7 +24,7 @@ def test_a_counter_of_the_loop_reads_as_any_other() -> None:
     assert samples == lines_of(metrics, "flotta_their")
 
 
-def test_a_histogram_of_the_loop_reads_as_any_other() -> None:
+def test_loop_histogram_matches_a_standard_histogram() -> None:
     metrics = Metrics("test")
     ours = metrics.loop_histogram("flotta_ours", "Seen.", SIZE_BUCKETS)
     theirs = Histogram("flotta_their", "Seen.", registry=metrics.registry, buckets=SIZE_BUCKETS)

@@ -71,7 +71,7 @@ async def is_reached(channel: Channel) -> bool:
     return True
 
 
-async def test_a_name_is_looked_up_again_when_its_server_has_moved(named: tuple[NameServer, Channel, int]) -> None:
+async def test_name_is_resolved_again_when_its_server_moves(named: tuple[NameServer, Channel, int]) -> None:
     names, channel, port = named
     async with listening(names, "127.0.0.1", port):
         await channel.reach(10)
@@ -79,7 +79,7 @@ async def test_a_name_is_looked_up_again_when_its_server_has_moved(named: tuple[
         await channel.grpc.channel_ready()
 
 
-async def test_a_name_that_did_not_resolve_is_looked_up_without_a_growing_backoff(
+async def test_unresolved_name_is_retried_without_growing_backoff(
     named: tuple[NameServer, Channel, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server, "RESOLVE_MS", 10)

@@ -1,4 +1,4 @@
-"""A process does not start with a certificate that no link would take because of how it is signed."""
+"""A process does not start if links would refuse the signature of its certificate."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def signed(
 
 
 def files(folder: Path, curve: ec.EllipticCurve, digest: hashes.HashAlgorithm) -> TlsFiles:
-    """Of a process whose certificate such an authority has signed."""
+    """For a process whose certificate was signed by such a CA."""
     return written(folder, ec.generate_private_key(curve), ec.generate_private_key(ec.SECP256R1()), digest)
 
 
@@ -55,7 +55,9 @@ def written(folder: Path, signer: Signer, own: ec.EllipticCurvePrivateKey, diges
 
 @pytest.mark.parametrize("curve", [ec.SECP256R1(), ec.SECP384R1()], ids=["P-256", "P-384"])
 @pytest.mark.parametrize("digest", [hashes.SHA256(), hashes.SHA384()], ids=["SHA-256", "SHA-384"])
-def test_what_links_take_starts(tmp_path: Path, curve: ec.EllipticCurve, digest: hashes.HashAlgorithm) -> None:
+def test_certificate_that_links_accept_allows_startup(
+    tmp_path: Path, curve: ec.EllipticCurve, digest: hashes.HashAlgorithm
+) -> None:
     assert linked_tls(Tls(files(tmp_path, curve, digest))) is not None
 
 
@@ -64,7 +66,9 @@ def test_what_links_take_starts(tmp_path: Path, curve: ec.EllipticCurve, digest:
     [(ec.SECP256R1(), hashes.SHA512()), (ec.SECP384R1(), hashes.SHA512()), (ec.SECP521R1(), hashes.SHA256())],
     ids=["P-256 with SHA-512", "P-384 with SHA-512", "P-521"],
 )
-def test_what_links_refuse_does_not(tmp_path: Path, curve: ec.EllipticCurve, digest: hashes.HashAlgorithm) -> None:
+def test_certificate_that_links_refuse_fails_startup(
+    tmp_path: Path, curve: ec.EllipticCurve, digest: hashes.HashAlgorithm
+) -> None:
     with pytest.raises(StartupError, match=r"own\.pem is signed with an algorithm that links do not support; have"):
         linked_tls(Tls(files(tmp_path, curve, digest)))
 
@@ -74,14 +78,14 @@ def test_what_links_refuse_does_not(tmp_path: Path, curve: ec.EllipticCurve, dig
     [(hashes.SHA256(), ""), (hashes.SHA512(), "is signed with an algorithm that links do not support")],
     ids=["SHA-256", "SHA-512"],
 )
-def test_what_is_not_valid_yet_is_checked_as_of_its_first_day(digest: hashes.HashAlgorithm, reason: str) -> None:
+def test_future_certificate_is_checked_as_of_its_start_date(digest: hashes.HashAlgorithm, reason: str) -> None:
     signer, own = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
     ca = signed("ca", signer, signer, hashes.SHA256(), AUTHORITY)
     cert = signed("own", own, signer, digest, HOST, begins=3)
     assert flotta_native.chain_problem(cert, ca).partition(";")[0] == reason
 
 
-def test_dates_and_authorities_of_others_are_no_reason(tmp_path: Path) -> None:
+def test_expiry_or_a_different_ca_does_not_fail_startup(tmp_path: Path) -> None:
     """Nodes may trust another one, and a certificate that has ended can be replaced while the process runs."""
     authority, other = Authority(tmp_path / "a"), Authority(tmp_path / "b", "other")
     ended = authority.sign("ended", begins=-9, ends=-1)
@@ -92,7 +96,7 @@ def test_dates_and_authorities_of_others_are_no_reason(tmp_path: Path) -> None:
     assert linked_tls(Tls(TlsFiles(renewed.cert, renewed.key, ca_file=authority.cert))) is not None
 
 
-def test_an_authority_with_a_short_key_is_named(tmp_path: Path) -> None:
+def test_ca_with_a_short_key_is_named(tmp_path: Path) -> None:
     signer, own = rsa.generate_private_key(65537, 1024), ec.generate_private_key(ec.SECP256R1())
     found = written(tmp_path, signer, own, hashes.SHA256())
     with pytest.raises(StartupError, match="an RSA key of less than 2048 bits"):

@@ -1,5 +1,4 @@
-"""The programs of the server parts start complete and with their own native half, or say why not; and what they settle
-before they import anything."""
+"""Server programs check their packages and native module at startup, and configure the process before any import."""
 
 import importlib.metadata
 import json
@@ -54,19 +53,19 @@ def test_a_bare_install_says_in_one_line_what_is_missing(program: str) -> None:
 
 
 @pytest.mark.parametrize("package", [*PROGRAMS.values(), "flotta"])
-def test_the_resolver_of_the_system_is_chosen_before_grpc_is_imported(package: str) -> None:
+def test_system_resolver_is_chosen_before_grpc_is_imported(package: str) -> None:
     """That of grpc knows one address of a name with two lines in /etc/hosts."""
     ended = run(f"import sys, {package}.__main__\nprint('grpc' in sys.modules)")
     assert ended.stdout == "False\n", ended.stderr
 
 
-def test_the_server_parts_choose_the_resolver_of_the_system() -> None:
+def test_server_packages_choose_the_system_resolver() -> None:
     code = "import os\nfrom flotta_runtime.process.program import server_parts\nwith server_parts('x'): pass\n"
     choice = "os.environ['GRPC_DNS_RESOLVER']"
     assert run(f"import os\nos.environ.pop('GRPC_DNS_RESOLVER', None)\n{code}print({choice})").stdout == "native\n"
 
 
-def test_every_program_tells_its_release(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_every_program_prints_its_release(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     pyproject = Path(__file__).resolve().parents[3] / "pyproject.toml"
     scripts = tomllib.loads(pyproject.read_text("utf-8"))["project"]["scripts"]
     assert list(scripts) == ["flotta", *PROGRAMS]
@@ -78,12 +77,12 @@ def test_every_program_tells_its_release(monkeypatch: pytest.MonkeyPatch, capsys
         assert (ended.value.code, capsys.readouterr().out) == (0, f"{name} {importlib.metadata.version('flotta')}\n")
 
 
-def test_the_wanted_version_is_the_one_that_the_package_names() -> None:
+def test_required_version_matches_the_package_metadata() -> None:
     assert wanted_native(["flotta-native==0.1.0", *WANTS]) == "0.1.0+s11111111"
     assert wanted_native(["flotta-native<0.2,>=0.1.0; extra == 'embedded'"]) == ""
 
 
-def test_another_native_half_is_refused_in_one_sentence(
+def test_mismatched_native_module_is_refused_in_one_sentence(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     there = "0.1.0+s11111111"
@@ -93,7 +92,7 @@ def test_another_native_half_is_refused_in_one_sentence(
         pass
     there = "0.1.0+s22222222"
     with pytest.raises(SystemExit) as ended, server_parts("flotta-gateway"):
-        raise AssertionError("it went on")
+        raise AssertionError("it continued")
     said = capsys.readouterr().err
     assert (ended.value.code, said.count("\n")) == (2, 1)
     assert said.startswith("flotta-gateway: this Flotta needs flotta-native 0.1.0+s11111111, but 0.1.0+s22222222 is")
@@ -114,7 +113,7 @@ GIT = {"url": "https://example.org/flotta", "vcs_info": {"vcs": "git", "commit_i
         (None, 'pip install --force-reinstall --no-index --find-links DIR "flotta[embedded]"'),
     ],
 )
-def test_what_is_missing_is_installed_from_where_the_rest_came_from(
+def test_install_hint_uses_the_original_package_source(
     monkeypatch: pytest.MonkeyPatch, origin: dict[str, object] | None, command: str
 ) -> None:
     class Installed:

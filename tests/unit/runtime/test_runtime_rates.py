@@ -1,4 +1,4 @@
-"""Token buckets: what gets in, how long the others wait, and how little is remembered."""
+"""Token buckets: admission, retry delays, and bounded memory."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ def let_in(rates: RequestRates, name: str, now_ms: float, tries: int) -> int:
     return sum(rates.admit(name, now_ms) == 0 for _ in range(tries))
 
 
-def test_a_burst_then_the_rate() -> None:
+def test_bucket_allows_a_burst_then_the_steady_rate() -> None:
     rates = RequestRates(10, 5)
     assert let_in(rates, "a", 1_000, 20) == 5
     assert rates.admit("a", 1_000) in range(1, 102)
@@ -19,7 +19,7 @@ def test_a_burst_then_the_rate() -> None:
     assert let_in(rates, "a", 100_000, 20) == 5, "idle time saves up no more than a burst"
 
 
-def test_what_is_told_is_when_the_next_one_is_let_in() -> None:
+def test_returned_delay_is_the_time_until_next_admission() -> None:
     rates = RequestRates(3, 1)
     assert rates.admit("a", 0) == 0
     wait_ms = rates.admit("a", 0)
@@ -27,7 +27,7 @@ def test_what_is_told_is_when_the_next_one_is_let_in() -> None:
     assert rates.admit("a", wait_ms) == 0
 
 
-def test_names_do_not_share() -> None:
+def test_each_name_has_its_own_bucket() -> None:
     rates = RequestRates(1, 2)
     assert let_in(rates, "a", 0, 9) == 2
     assert let_in(rates, "b", 0, 9) == 2
@@ -41,14 +41,14 @@ def test_a_refused_request_costs_nothing() -> None:
     assert rates.admit("a", 1_000) == 0
 
 
-def test_invented_names_share_one_bucket_once_the_room_is_used() -> None:
+def test_names_beyond_capacity_share_one_bucket() -> None:
     rates = RequestRates(1, 2, names_max=10)
     assert sum(rates.admit(str(n), 0) == 0 for n in range(10_000)) == 10 + 2
     assert len(rates) == 11
     assert rates.admit("3", 0) == 0, "who has a bucket keeps it"
 
 
-def test_idle_names_make_room() -> None:
+def test_idle_names_are_evicted() -> None:
     rates = RequestRates(1, 2, names_max=10)
     for n in range(10):
         rates.admit(str(n), 0)
@@ -57,6 +57,6 @@ def test_idle_names_make_room() -> None:
 
 
 @pytest.mark.parametrize(("per_second", "burst", "names_max"), [(0, 1, 1), (-1, 1, 1), (1, 0, 1), (1, 1, 0)])
-def test_a_rate_that_lets_nobody_in_is_a_mistake(per_second: float, burst: int, names_max: int) -> None:
+def test_rate_that_admits_nothing_is_invalid(per_second: float, burst: int, names_max: int) -> None:
     with pytest.raises(ValueError, match="no request would be admitted"):
         RequestRates(per_second, burst, names_max=names_max)

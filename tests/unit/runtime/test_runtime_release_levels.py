@@ -1,4 +1,4 @@
-"""The levels of releases as Prometheus sees them."""
+"""Prometheus metrics for release levels."""
 
 from __future__ import annotations
 

@@ -23,24 +23,24 @@ def run(mode: str, *flags: str, signals: str = "", folder: Path | str = ".") -> 
     ("mode", "name"),
     [("serve", "SIGTERM"), ("serve", "SIGINT"), ("slow-start", "SIGTERM"), ("lose-terminal", "SIGHUP")],
 )
-def test_a_signal_stops_it_with_0(mode: str, name: str) -> None:
+def test_signal_exits_with_code_0(mode: str, name: str) -> None:
     code, output, errors = run(mode, signals=name)
     assert (code, output) == (0, "ready\n"), errors
 
 
-def test_a_hang_up_changes_nothing_without_a_terminal() -> None:
+def test_sighup_is_ignored_without_a_terminal() -> None:
     """As logrotate and ExecReload send it. Had it begun a stop, SIGTERM would be a second signal, with code 143."""
     code, _, errors = run("serve", signals="SIGHUP,SIGTERM")
     assert code == 0, errors
     assert "SIGHUP" in errors
 
 
-def test_the_first_line_of_a_log_names_the_release_and_so_does_version() -> None:
+def test_first_log_line_and_version_flag_name_the_release() -> None:
     assert json.loads(run("refuse").errors.splitlines()[0])["release"] == version("flotta")
     assert run("refuse", "--version") == (0, f"flotta-demo {version('flotta')}\n", "")
 
 
-def test_what_it_writes_is_for_its_own_user(tmp_path: Path) -> None:
+def test_created_files_are_private_to_the_user(tmp_path: Path) -> None:
     assert run("write", folder=tmp_path).errors.splitlines()[1:] == ["flotta-demo: written"]
     assert stat.S_IMODE((tmp_path / "written").stat().st_mode) == 0o600
 
@@ -69,7 +69,7 @@ def test_a_stop_that_hangs_is_cut_off(mode: str) -> None:
     assert "took too long" in errors
 
 
-def test_a_program_that_has_to_begin_anew_does_so_once_in_the_same_process() -> None:
+def test_program_restarts_once_in_the_same_process() -> None:
     """Not forked: it runs its own command line again."""
     command = [sys.executable, demo_service.__file__, "restart", ""]
     process = subprocess.Popen(

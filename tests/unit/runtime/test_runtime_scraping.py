@@ -1,4 +1,4 @@
-"""The text for Prometheus is the library's own, and requests have their turn while it is made."""
+"""Scrapes match the Prometheus library's output, and do not block requests."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ def steady(text: bytes) -> list[bytes]:
     return [line for line in text.split(b"\n") if not line.startswith(changing)]
 
 
-async def test_it_is_what_the_library_makes() -> None:
+async def test_output_matches_the_prometheus_library() -> None:
     metrics = full()
     assert steady(await metrics.scraped()) == steady(generate_latest(metrics.registry)) == steady(metrics.render())
 
 
-async def test_others_have_their_turn_meanwhile(monkeypatch) -> None:
+async def test_scrape_yields_to_other_tasks(monkeypatch) -> None:
     monkeypatch.setattr(scraping, "STEP_S", 0)
     metrics, turns = full(), 0
 

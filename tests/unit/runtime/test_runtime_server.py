@@ -92,7 +92,7 @@ class Running:
         self.channel: Channel
 
     def get(self, key: bytes) -> Any:
-        """A call that shows the token."""
+        """A call that sends the token."""
         stub = kvstore_pb2_grpc.KVServiceStub(self.channel.grpc)
         return stub.Get(kvstore_pb2.KeyRequest(key=key), metadata=self.channel.metadata)
 
@@ -128,7 +128,7 @@ async def failure(call: Any) -> grpc.aio.AioRpcError:
 
 
 @pytest.mark.parametrize("key", [key for key in RAISES if key != b"crash"])
-async def test_an_error_arrives_as_what_it_was(running: Running, key: bytes) -> None:
+async def test_errors_keep_their_class_across_grpc(running: Running, key: bytes) -> None:
     sent = RAISES[key]
     assert isinstance(sent, errors.ServiceError)
     got = await failure(running.get(key))
@@ -145,7 +145,7 @@ async def test_an_error_arrives_as_what_it_was(running: Running, key: bytes) -> 
     )
 
 
-async def test_kvdb_trailers_and_words(running: Running) -> None:
+async def test_errors_carry_kvdb_trailers_and_messages(running: Running) -> None:
     got = await failure(running.get(b"not-leader"))
     assert got.details() == "Not the leader. Leader hint: h:1"
     assert ("x-leader-hint", "h:1") in tuple(got.trailing_metadata())
@@ -154,7 +154,7 @@ async def test_kvdb_trailers_and_words(running: Running) -> None:
     assert {("x-shard-id", "shard-2"), ("x-new-node-hint", "h:2")} <= set(moved.trailing_metadata())
 
 
-def test_an_unavailable_that_the_transport_made_up_may_have_happened() -> None:
+def test_transport_unavailable_means_the_outcome_is_unknown() -> None:
     def said(details: str, *trailers: tuple[str, str]) -> errors.ServiceError:
         trailing = grpc.aio.Metadata(*trailers)
         return grpc_errors.from_rpc_error(
@@ -180,7 +180,7 @@ async def test_a_call_whose_server_dies_may_have_happened(running: Running) -> N
         await running.channel.reach(60)
 
 
-async def test_words_of_a_kvdb_server_are_understood() -> None:
+async def test_kvdb_server_errors_are_understood() -> None:
     def said(words: str) -> errors.ServiceError:
         empty = grpc.aio.Metadata()
         return grpc_errors.from_rpc_error(
@@ -195,7 +195,7 @@ async def test_words_of_a_kvdb_server_are_understood() -> None:
     assert unknown.leader_hint is None
 
 
-async def test_an_unexpected_exception_keeps_its_text_inside(running: Running) -> None:
+async def test_unexpected_exception_text_is_not_leaked(running: Running) -> None:
     got = await failure(running.get(b"crash"))
     assert got.code() is grpc.StatusCode.INTERNAL
     assert "private" not in (got.details() or "")
@@ -219,7 +219,7 @@ async def test_protected_methods_need_the_token(running: Running) -> None:
     assert running.count("Set", "OK") == 1
 
 
-async def test_a_method_nobody_serves_is_unimplemented(running: Running) -> None:
+async def test_unknown_method_is_unimplemented(running: Running) -> None:
     got = await failure(kvstore_pb2_grpc.KVServiceStub(running.channel.grpc).Ping(kvstore_pb2.PingRequest()))
     assert got.code() is grpc.StatusCode.UNIMPLEMENTED
 
@@ -235,7 +235,9 @@ async def test_streams_map_errors_after_their_messages(running: Running) -> None
     assert caught.value.details() == "Not the leader. Leader hint: h:3"
 
 
-async def test_a_stream_cut_by_a_stop_is_no_surprise(running: Running, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_stream_cut_by_shutdown_logs_no_unexpected_error(
+    running: Running, capsys: pytest.CaptureFixture[str]
+) -> None:
     """What the library raises out of a write while the server stops is not logged as an unexpected error."""
     stub = coordinator_pb2_grpc.CoordinatorStub(running.channel.grpc)
     with pytest.raises(grpc.aio.AioRpcError) as caught:
@@ -277,7 +279,7 @@ async def refusal(watch: Any) -> str | None:
 
 
 @pytest.mark.parametrize("transport", TRANSPORTS)
-async def test_health_watches_have_places_of_their_own(transport: Transport, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_health_watches_have_their_own_limit(transport: Transport, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server_module, "LASTING_MAX", 2)
     made = Running(transport)
     made.channel = channel(f"127.0.0.1:{await made.server.start()}", "the-token")
@@ -319,7 +321,7 @@ async def test_reflection_in_both_versions(running: Running, service: str) -> No
     assert "kvdb.kvstore.KVService" in names
     assert service in names
     assert answers[1].file_descriptor_response.file_descriptor_proto
-    # Whoever describes a server asks for each name on its list, and ends at the first that is not known.
+    # A client that describes a server asks for each name on its list, and fails at the first unknown one.
     requests = [reflection_pb2.ServerReflectionRequest(file_containing_symbol=name) for name in names]
     for name, answer in zip(names, [answer async for answer in call(iter(requests))], strict=True):
         pool = descriptor_pool.DescriptorPool()
@@ -335,7 +337,7 @@ async def test_a_second_server_on_the_port_fails_loudly(running: Running) -> Non
     await second.stop(0)
 
 
-async def test_stop_lets_a_running_stream_end_and_then_cuts_it(running: Running) -> None:
+async def test_stop_gives_streams_a_grace_period_then_cancels(running: Running) -> None:
     stub = coordinator_pb2_grpc.CoordinatorStub(running.channel.grpc)
     stream = stub.WatchShardMap(coordinator_pb2.WatchShardMapRequest(from_version=2))
     assert (await stream.read()).new_map_version == 1

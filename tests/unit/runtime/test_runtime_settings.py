@@ -83,7 +83,7 @@ def test_sizes_are_whole_bytes_or_have_a_unit(tmp_path: Path) -> None:
     assert load("--buffer-bytes", "77").buffer_bytes == 77
 
 
-def test_unknown_file_key_is_named_with_the_nearest_known_one(tmp_path: Path) -> None:
+def test_unknown_file_key_error_suggests_the_closest_match(tmp_path: Path) -> None:
     file = tmp_path / "demo.toml"
     file.write_text("tik_ms = 1\n")
     assert sentence("--config", str(file)) == f"{file}: unknown key 'tik_ms'; did you mean 'tick_ms'?"
@@ -112,7 +112,7 @@ def test_unknown_file_key_is_named_with_the_nearest_known_one(tmp_path: Path) ->
         (["--wat"], ["--wat", "--help"]),
     ],
 )
-def test_a_bad_value_is_one_sentence_with_key_and_limit(argv: list[str], words: list[str]) -> None:
+def test_invalid_value_error_names_key_and_limit(argv: list[str], words: list[str]) -> None:
     text = sentence(*argv)
     for word in words:
         assert word in text
@@ -154,7 +154,7 @@ def test_the_token_comes_from_a_file(tmp_path: Path) -> None:
     assert "is empty" in sentence(environ={"FLOTTA_INTERNAL_TOKEN_FILE": str(file)})
 
 
-def test_a_second_token_is_taken_beside_the_first(tmp_path: Path) -> None:
+def test_second_token_is_accepted_alongside_the_first(tmp_path: Path) -> None:
     file = tmp_path / "token"
     file.write_text("second\n")
     assert load().tokens() == ("secret-token",)
@@ -164,8 +164,8 @@ def test_a_second_token_is_taken_beside_the_first(tmp_path: Path) -> None:
     assert load(environ=blank).tokens() == ("secret-token",)
     blank["FLOTTA_INTERNAL_TOKEN_ALSO_FILE"] = str(file)
     assert load(environ=blank).tokens() == ("secret-token", "second")
-    told = sentence(environ={**TOKEN, "FLOTTA_INTERNAL_TOKEN_ALSO": "ütf"})
-    assert "internal_token_also must be printable ASCII" in told and "ütf" not in told
+    message = sentence(environ={**TOKEN, "FLOTTA_INTERNAL_TOKEN_ALSO": "ütf"})
+    assert "internal_token_also must be printable ASCII" in message and "ütf" not in message
     file.write_text("\n")
     assert f"internal_token_also_file {file} is empty" in sentence(environ=blank)
 
@@ -178,12 +178,12 @@ def test_a_token_is_read_as_people_save_and_paste_it(tmp_path: Path, encoding: s
     assert load(environ={"KVDB_INTERNAL_GRPC_TOKEN": "\ufeffsecret-1\r\n"}).token() == "secret-1"
 
 
-def test_what_is_no_text_is_not_repeated(tmp_path: Path) -> None:
+def test_binary_token_file_is_not_echoed_in_the_error(tmp_path: Path) -> None:
     file = tmp_path / "token"
     file.write_bytes(b"secret-\xe4")
-    told = sentence(environ={"FLOTTA_INTERNAL_TOKEN_FILE": str(file)})
-    assert f"{file} cannot be read: it is not a text file" in told
-    assert "secret" not in told.replace(str(file), "")
+    message = sentence(environ={"FLOTTA_INTERNAL_TOKEN_FILE": str(file)})
+    assert f"{file} cannot be read: it is not a text file" in message
+    assert "secret" not in message.replace(str(file), "")
 
 
 def test_direct_construction_reads_nothing_from_outside(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -196,7 +196,7 @@ def test_direct_construction_reads_nothing_from_outside(monkeypatch: pytest.Monk
         Demo(internal_token=SecretStr("given"), unknown=1)  # type: ignore[call-arg]
 
 
-def test_the_home_directory_is_known_where_no_shell_was(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tilde_is_expanded_without_a_shell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     (tmp_path / "token").write_text("from-home")
     file = tmp_path / "demo.toml"

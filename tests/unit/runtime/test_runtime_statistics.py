@@ -1,4 +1,4 @@
-"""The figures that a process keeps of its last hour, and who may read them."""
+"""The last hour of a process's statistics, and who may read them."""
 
 from __future__ import annotations
 
@@ -17,28 +17,28 @@ from flotta_runtime.stats.recorder import StatsRecorder
 from manual_clock import ManualClock
 
 
-def test_an_hour_that_is_over_is_forgotten() -> None:
+def test_samples_older_than_an_hour_are_dropped() -> None:
     history = StatsHistory()
     for number in range(SLOTS + 5):
         history.record(number * PERIOD_MS, {"done": number})
     now_ms = (SLOTS + 4) * PERIOD_MS
-    ages_ms, figures = history.last_hour(now_ms)
+    ages_ms, samples = history.last_hour(now_ms)
     assert (ages_ms[0], ages_ms[-1], len(ages_ms)) == (HOUR_MS - PERIOD_MS, 0, SLOTS)
-    assert figures == {"done": list(range(5, SLOTS + 5))}
-    ages_ms, figures = history.last_hour(now_ms + HOUR_MS - PERIOD_MS)  # nothing was recorded meanwhile
-    assert (ages_ms, figures) == ([HOUR_MS - PERIOD_MS], {"done": [SLOTS + 4]})
+    assert samples == {"done": list(range(5, SLOTS + 5))}
+    ages_ms, samples = history.last_hour(now_ms + HOUR_MS - PERIOD_MS)  # nothing was recorded meanwhile
+    assert (ages_ms, samples) == ([HOUR_MS - PERIOD_MS], {"done": [SLOTS + 4]})
     assert history.last_hour(now_ms + HOUR_MS) == ([], {"done": []})
 
 
-def test_a_figure_that_comes_later_or_stays_away_is_unknown_then() -> None:
+def test_missing_samples_of_a_series_are_unknown() -> None:
     history = StatsHistory()
     for now_ms, values in enumerate(({"a": 1.0}, {"a": 2.0, "b": 3.0}, {"b": 4.0})):
         history.record(now_ms, values)
-    _, figures = history.last_hour(2)
-    assert figures["a"][:2] == [1, 2]
-    assert isnan(figures["a"][2])
-    assert isnan(figures["b"][0])
-    assert figures["b"][1:] == [3, 4]
+    _, samples = history.last_hour(2)
+    assert samples["a"][:2] == [1, 2]
+    assert isnan(samples["a"][2])
+    assert isnan(samples["b"][0])
+    assert samples["b"][1:] == [3, 4]
 
 
 def test_a_rate_is_the_growth_per_second() -> None:
@@ -46,7 +46,7 @@ def test_a_rate_is_the_growth_per_second() -> None:
     assert isnan(rate.at(1_000, 500))  # whatever was counted before is not of this time
     assert rate.at(11_000, 700) == 20
     assert isnan(rate.at(11_000, 700))
-    assert rate.at(21_000, 3) == 0  # the counter began anew
+    assert rate.at(21_000, 3) == 0  # the counter was reset
 
 
 def test_percentiles_are_those_of_the_last_ten_seconds() -> None:
@@ -57,7 +57,7 @@ def test_percentiles_are_those_of_the_last_ten_seconds() -> None:
     assert durations.of([9, 100, 0, 10]) == (4, 4)  # above all bounds
 
 
-def test_the_quantile_of_nothing_is_unknown() -> None:
+def test_quantile_without_samples_is_unknown() -> None:
     assert isnan(quantile((1, 2), (0, 0, 0), 0.5))
     assert quantile((1, 2), (2, 2, 0), 0.5) == 1
 
@@ -70,17 +70,17 @@ def test_a_recorder_measures_what_it_watches_and_its_process() -> None:
     total += 30
     recorder.record()
     clock.advance(2_000)
-    told = recorder.last_hour()
-    figures = {one.name: one.values for one in told.figures}
-    assert list(told.ages_ms) == [2_000]
-    assert list(figures["requests"]) == [3]
-    assert figures["memory_bytes"][0] > 1 << 20
-    assert figures["cpu"][0] >= 0
-    assert list(figures["loop_delay_ms"]) == [0]
+    recorded = recorder.last_hour()
+    samples = {one.name: one.values for one in recorded.figures}
+    assert list(recorded.ages_ms) == [2_000]
+    assert list(samples["requests"]) == [3]
+    assert samples["memory_bytes"][0] > 1 << 20
+    assert samples["cpu"][0] >= 0
+    assert list(samples["loop_delay_ms"]) == [0]
 
 
 @pytest.mark.parametrize("transport", ["native", "grpcio"])
-async def test_only_processes_of_the_cluster_read_figures(transport: Transport) -> None:
+async def test_only_cluster_processes_can_read_statistics(transport: Transport) -> None:
     recorder = StatsRecorder(ManualClock())
     recorder.watch(lambda _: {"unknown": nan, "known": 7})
     recorder.record()

@@ -1,4 +1,4 @@
-"""Supervised tasks: nothing dies in silence, nothing outlives its supervisor."""
+"""Supervised tasks never fail silently or outlive their supervisor."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A flood of equal events becomes one line a period, and none is forgotten in the count."""
+"""A flood of identical events is logged once per period, with an exact count."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from flotta_runtime.throttle import EVENTS_MAX, Throttle
 from manual_clock import ManualClock
 
 
-def test_one_line_a_period_with_the_count_of_the_others() -> None:
+def test_logs_one_line_per_period_with_the_suppressed_count() -> None:
     clock = ManualClock()
     throttle = Throttle(clock, period_ms=100)
     assert throttle.admit("unknown_group") == 0
@@ -17,7 +17,7 @@ def test_one_line_a_period_with_the_count_of_the_others() -> None:
     assert throttle.admit("unknown_group") is None
 
 
-def test_what_it_remembers_is_bounded() -> None:
+def test_remembered_events_are_bounded() -> None:
     throttle = Throttle(ManualClock(), period_ms=100)
     for key in range(3 * EVENTS_MAX):
         assert throttle.admit(key) == 0

@@ -1,4 +1,4 @@
-"""TLS files: what is wrong with them is named, replacements are followed, bad ones change nothing."""
+"""TLS files: errors are specific, replacements are loaded, and invalid ones change nothing."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
 
 
 @pytest.fixture(scope="module")
-def stranger(tmp_path_factory: pytest.TempPathFactory) -> Authority:
+def untrusted_ca(tmp_path_factory: pytest.TempPathFactory) -> Authority:
     return Authority(tmp_path_factory.mktemp("stranger"), "stranger-ca")
 
 
@@ -96,9 +96,7 @@ def test_each_wrong_file_is_named_with_its_setting(authority: Authority, pair: P
 
 
 @pytest.mark.parametrize("before", ["\ufeff", "# F\u0151tan\u00fas\u00edtv\u00e1ny\r\n"], ids=["mark", "comment"])
-def test_authorities_are_read_as_bundles_and_editors_write_them(
-    authority: Authority, tmp_path: Path, before: str
-) -> None:
+def test_ca_files_tolerate_bundle_and_editor_formatting(authority: Authority, tmp_path: Path, before: str) -> None:
     saved, pem = tmp_path / "ca.pem", authority.cert.read_bytes()
     saved.write_bytes(before.encode() + pem)
     tls = client_tls(TlsFiles(ca_file=saved))
@@ -106,14 +104,14 @@ def test_authorities_are_read_as_bundles_and_editors_write_them(
     assert tls.content.ca.isascii() and tls.content.ca.endswith(pem)
 
 
-def test_a_client_that_would_speak_in_the_clear_is_refused(pair: Pair) -> None:
+def test_client_that_would_use_plaintext_is_refused(pair: Pair) -> None:
     assert client_tls(None) is None
     assert client_tls(TlsFiles()) is None
     with pytest.raises(TlsError, match="tls_ca_file is missing"):
         client_tls(TlsFiles(pair.cert, pair.key))
 
 
-def test_paths_may_be_text(authority: Authority, pair: Pair) -> None:
+def test_paths_may_be_strings(authority: Authority, pair: Pair) -> None:
     tls = client_tls(TlsFiles(str(pair.cert), str(pair.key), ca_file=str(authority.cert)))
     assert tls is not None
     assert tls.content.ca == authority.cert.read_bytes()
@@ -128,7 +126,7 @@ class Demo(GrpcSettings):
     service: ClassVar[str] = "tlsdemo"
 
 
-def test_wrong_files_are_wrong_settings(authority: Authority, pair: Pair, tmp_path: Path) -> None:
+def test_invalid_files_are_settings_errors(authority: Authority, pair: Pair, tmp_path: Path) -> None:
     environ = {"KVDB_INTERNAL_GRPC_TOKEN": "t", "FLOTTA_TLS_CA_FILE": ""}
     assert load_settings(Demo, [], environ).tls() is None
     flags = [
@@ -148,7 +146,7 @@ def test_wrong_files_are_wrong_settings(authority: Authority, pair: Pair, tmp_pa
         loaded.tls()
 
 
-def test_a_service_that_connects_to_its_own_kind_needs_both_ways(authority: Authority, pair: Pair) -> None:
+def test_service_with_peers_needs_both_client_and_server_tls(authority: Authority, pair: Pair) -> None:
     made = Demo(internal_token=SecretStr("t"), tls_cert_file=pair.cert, tls_key_file=pair.key)
     with pytest.raises(ValueError, match="tls_ca_file is missing"):
         made.check_tls_both_ways()
@@ -160,7 +158,7 @@ def test_a_service_that_connects_to_its_own_kind_needs_both_ways(authority: Auth
 # --- replacements ---------------------------------------------------------------------------------------------------
 
 
-def test_a_replacement_is_taken_and_a_bad_one_is_told_once(authority: Authority, pair: Pair) -> None:
+def test_replacement_is_loaded_and_a_bad_one_reported_once(authority: Authority, pair: Pair) -> None:
     tls = Tls(authority.files(pair))
     taken: list[bytes] = []
     tls.on_change(lambda content: taken.append(content.cert))
@@ -182,18 +180,18 @@ def test_a_replacement_is_taken_and_a_bad_one_is_told_once(authority: Authority,
     assert tls.generation == 2
 
 
-def test_a_key_is_taken_once_its_rights_are_corrected(
+def test_key_is_loaded_once_its_permissions_are_fixed(
     authority: Authority, pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Permissions are simulated, because root may read everything."""
     read = Path.read_bytes
 
-    def read_with_rights(path: Path) -> bytes:
+    def read_with_permissions(path: Path) -> bytes:
         if not path.stat().st_mode & 0o400:
             raise PermissionError(13, "Permission denied")
         return read(path)
 
-    monkeypatch.setattr(Path, "read_bytes", read_with_rights)
+    monkeypatch.setattr(Path, "read_bytes", read_with_permissions)
     tls = Tls(authority.files(pair))
     replace(pair, authority.sign("second"))
     pair.key.chmod(0)
@@ -225,7 +223,7 @@ def test_grpc_is_given_files_only_once_they_are_replaced(
     assert [fetch() is None, fetch() is None] == [False, True]
 
 
-def test_what_a_taker_refuses_is_not_put_in_force(authority: Authority, pair: Pair) -> None:
+def test_replacement_refused_by_a_consumer_is_not_applied(authority: Authority, pair: Pair) -> None:
     tls = Tls(authority.files(pair))
 
     def refuse(content: object) -> None:
@@ -242,7 +240,7 @@ def test_what_a_taker_refuses_is_not_put_in_force(authority: Authority, pair: Pa
     assert tls.content is before and taken[-1] is before, "who had taken it already goes back"
 
 
-async def test_the_files_of_a_service_are_followed(
+async def test_service_reloads_its_tls_files(
     authority: Authority, pair: Pair, capsys: pytest.CaptureFixture[str]
 ) -> None:
     tls = Tls(authority.files(pair))
@@ -296,7 +294,7 @@ SERVER_ONLY = x509.ExtendedKeyUsage([x509.ExtendedKeyUsageOID.SERVER_AUTH])
         ((NO_AUTHORITY, NAMED, SERVER_ONLY), "must have clientAuth"),
     ],
 )
-def test_a_certificate_that_links_would_refuse_stops_the_start(
+def test_certificate_that_links_would_refuse_fails_startup(
     tmp_path: Path, extensions: tuple[x509.ExtensionType, ...], words: str
 ) -> None:
     pair = self_signed(tmp_path, *extensions)
@@ -306,9 +304,7 @@ def test_a_certificate_that_links_would_refuse_stops_the_start(
     assert words in str(caught.value)
 
 
-def test_what_links_take_is_taken_and_a_replacement_that_they_refuse_is_not(
-    authority: Authority, pair: Pair, tmp_path: Path
-) -> None:
+def test_only_certificates_that_links_accept_are_loaded(authority: Authority, pair: Pair, tmp_path: Path) -> None:
     one_way = self_signed(tmp_path, NO_AUTHORITY, NAMED, SERVER_ONLY)
     assert linked_tls(Tls(TlsFiles(one_way.cert, one_way.key, None, one_way.cert))) is not None
     many = ",".join(f"DNS:node-{number}.flotta.example" for number in range(40))  # a value with a long length
@@ -352,23 +348,23 @@ async def get(port: int, files: TlsFiles | None) -> bytes | str:
         await connection.close()
 
 
-async def test_a_port_with_tls_takes_only_who_trusts_it(
-    authority: Authority, stranger: Authority, pair: Pair, transport: Transport
+async def test_tls_port_serves_only_clients_that_trust_it(
+    authority: Authority, untrusted_ca: Authority, pair: Pair, transport: Transport
 ) -> None:
     server = await serve(Tls(authority.files(pair)), transport)
     try:
         assert await get(server.port, authority.files(None)) == b"k"
-        assert "CERTIFICATE_VERIFY_FAILED" in str(await get(server.port, stranger.files(None)))
+        assert "CERTIFICATE_VERIFY_FAILED" in str(await get(server.port, untrusted_ca.files(None)))
         assert "tls_ca_file is not set" in str(await get(server.port, None))
     finally:
         await server.stop(0)
 
 
-async def test_mutual_tls_refuses_who_shows_nothing_or_a_strangers_certificate(
-    authority: Authority, stranger: Authority, pair: Pair, transport: Transport
+async def test_mutual_tls_refuses_missing_or_untrusted_certificates(
+    authority: Authority, untrusted_ca: Authority, pair: Pair, transport: Transport
 ) -> None:
     server = await serve(Tls(authority.files(pair, mutual=True)), transport)
-    client, imposter = authority.sign("client"), stranger.sign("client")
+    client, imposter = authority.sign("client"), untrusted_ca.sign("client")
     try:
         assert await get(server.port, authority.files(client)) == b"k"
         assert "tls_cert_file is not set" in str(await get(server.port, authority.files(None)))
@@ -378,7 +374,7 @@ async def test_mutual_tls_refuses_who_shows_nothing_or_a_strangers_certificate(
         await server.stop(0)
 
 
-async def test_the_name_looked_for_can_be_set(authority: Authority, pair: Pair, transport: Transport) -> None:
+async def test_expected_server_name_is_configurable(authority: Authority, pair: Pair, transport: Transport) -> None:
     replace(pair, authority.sign("named", "DNS:kv.internal"))
     server = await serve(Tls(authority.files(pair)), transport)
     try:
@@ -388,10 +384,10 @@ async def test_the_name_looked_for_can_be_set(authority: Authority, pair: Pair, 
         await server.stop(0)
 
 
-async def test_new_connections_use_the_replaced_files_and_old_ones_live_on(
-    authority: Authority, stranger: Authority, pair: Pair, tmp_path: Path, transport: Transport
+async def test_new_connections_use_replaced_files_and_old_ones_survive(
+    authority: Authority, untrusted_ca: Authority, pair: Pair, tmp_path: Path, transport: Transport
 ) -> None:
-    """Another authority altogether: what connects anew must trust it, what is connected does not notice."""
+    """A different CA: new connections must trust it, and existing ones are unaffected."""
     ca = tmp_path / "ca.pem"
     ca.write_bytes(authority.cert.read_bytes())
     files = TlsFiles(pair.cert, pair.key, ca, ca)
@@ -402,8 +398,8 @@ async def test_new_connections_use_the_replaced_files_and_old_ones_live_on(
     try:
         before = connection.grpc
         assert (await kvstore_pb2_grpc.KVServiceStub(before).Get(request, metadata=connection.metadata)).value == b"k"
-        replace(pair, stranger.sign("server"))
-        ca.write_bytes(stranger.cert.read_bytes())
+        replace(pair, untrusted_ca.sign("server"))
+        ca.write_bytes(untrusted_ca.cert.read_bytes())
         assert tls.refresh()
         assert (await kvstore_pb2_grpc.KVServiceStub(before).Get(request, metadata=connection.metadata)).value == b"k"
         assert connection.grpc is not before
@@ -417,7 +413,7 @@ async def test_new_connections_use_the_replaced_files_and_old_ones_live_on(
 
 
 async def test_http_over_tls_asks_for_certificates_and_follows_replacements(
-    authority: Authority, stranger: Authority, pair: Pair
+    authority: Authority, untrusted_ca: Authority, pair: Pair
 ) -> None:
     tls = Tls(authority.files(pair, mutual=True))
     server = HttpServer(status_app(Metrics("tls"), lambda: (True, "")), "127.0.0.1:0", tls=tls)
@@ -437,25 +433,25 @@ async def test_http_over_tls_asks_for_certificates_and_follows_replacements(
     try:
         assert await livez(authority, client) == 200
         assert isinstance(await livez(authority, None), str)
-        assert isinstance(await livez(authority, stranger.sign("client")), str)
-        replace(pair, stranger.sign("server"))
+        assert isinstance(await livez(authority, untrusted_ca.sign("client")), str)
+        replace(pair, untrusted_ca.sign("server"))
         assert tls.refresh()
         assert isinstance(await livez(authority, client), str)
-        assert await livez(stranger, client) == 200
+        assert await livez(untrusted_ca, client) == 200
     finally:
         await server.stop()
 
 
-async def test_a_session_of_before_gets_nobody_in(
-    authority: Authority, stranger: Authority, pair: Pair, tmp_path: Path
+async def test_old_tls_session_cannot_bypass_certificate_checks(
+    authority: Authority, untrusted_ca: Authority, pair: Pair, tmp_path: Path
 ) -> None:
-    """A resumed session shows no certificate, so a removed authority's clients would stay welcome."""
+    """A resumed session presents no certificate, so clients of a removed CA would still be accepted."""
     trusted = tmp_path / "trusted.pem"
-    trusted.write_bytes(authority.cert.read_bytes() + stranger.cert.read_bytes())
+    trusted.write_bytes(authority.cert.read_bytes() + untrusted_ca.cert.read_bytes())
     tls = Tls(TlsFiles(pair.cert, pair.key, trusted))
     server = HttpServer(status_app(Metrics("tls"), lambda: (True, "")), "127.0.0.1:0", tls=tls)
     await server.start()
-    removed = stranger.sign("client")
+    removed = untrusted_ca.sign("client")
 
     def livez(context: ssl.SSLContext, session: ssl.SSLSession | None) -> tuple[bytes, ssl.SSLSession | None]:
         with (
@@ -468,7 +464,7 @@ async def test_a_session_of_before_gets_nobody_in(
 
     try:
         for version in (ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3):
-            trusted.write_bytes(authority.cert.read_bytes() + stranger.cert.read_bytes())
+            trusted.write_bytes(authority.cert.read_bytes() + untrusted_ca.cert.read_bytes())
             tls.refresh()
             context = client_ssl_context(authority.cert.read_bytes())
             context.minimum_version = context.maximum_version = version

@@ -36,7 +36,7 @@ async def get(scheme, port, context=False):
 
 
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
-def test_an_http_port_accepts_both_and_checks_certificates_of_tls_clients(files, run):
+def test_http_port_accepts_both_and_checks_tls_client_certificates(files, run):
     async def check():
         tls = Tls(files, "prefer")
         server = HttpServer(echo_scheme, "127.0.0.1:0", tls=tls)
@@ -56,7 +56,7 @@ def test_an_http_port_accepts_both_and_checks_certificates_of_tls_clients(files,
     run(check())
 
 
-async def test_silent_connections_make_room_and_are_closed_at_the_stop(files):
+async def test_silent_connections_are_evicted_and_closed_at_shutdown(files):
     server = HttpServer(echo_scheme, "127.0.0.1:0", connections_max=2, tls=Tls(files, "allow"))
     port = await server.start()
     silent = [await asyncio.open_connection("127.0.0.1", port) for _ in range(2)]

@@ -1,4 +1,4 @@
-"""Trace contexts as the standard has them, and spans on their way to a collector that may be slow, full or gone."""
+"""W3C trace contexts, and span export to a collector that may be slow, overloaded or down."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ TRACE, PARENT = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
 SAMPLED = f"00-{TRACE}-{PARENT}-01"
 
 
-def test_a_context_is_read_and_handed_on() -> None:
+def test_context_is_parsed_and_propagated() -> None:
     assert parse(SAMPLED) == TraceContext(TRACE, PARENT, True)
     assert parse(f"00-{TRACE}-{PARENT}-00") == TraceContext(TRACE, PARENT, False)
     assert parse(f"00-{TRACE}-{PARENT}-03") == TraceContext(TRACE, PARENT, True), "other flags are for others"
@@ -35,11 +35,11 @@ def test_a_context_is_read_and_handed_on() -> None:
         *(f"00-{TRACE}-{PARENT}", f"00{TRACE}{PARENT}01", f"00-{TRACE[:-1]}g-{PARENT}-01", f"00-{TRACE}-{PARENT}-٠١"),
     ],
 )
-def test_what_is_no_context_is_none(text: str) -> None:
+def test_invalid_context_is_ignored(text: str) -> None:
     assert parse(text) is None
 
 
-def test_a_state_is_handed_on_whole_or_without_whole_members() -> None:
+def test_trace_state_is_truncated_by_whole_members() -> None:
     members = [f"vendor{number}={'v' * 40}" for number in range(10)]
     assert bounded_state(",".join(members)) == ",".join(members)
     long = f"big={'x' * 200}"
@@ -79,8 +79,8 @@ async def test_a_span_arrives_with_its_ids_times_and_outcome() -> None:
     now_ns[0] = 4_500
     tracer.end(span, {"flotta.shard": "shard-3"}, "TIMEOUT")
     await tracer.flush()
-    (told,) = collector.spans()
-    assert told == {
+    (exported,) = collector.spans()
+    assert exported == {
         "traceId": TRACE,
         "spanId": span.context.span_id,
         "parentSpanId": PARENT,
@@ -98,13 +98,13 @@ async def test_a_span_arrives_with_its_ids_times_and_outcome() -> None:
     }
 
 
-async def test_what_the_client_did_not_sample_is_not_traced() -> None:
+async def test_unsampled_requests_are_not_traced() -> None:
     tracer = Tracer(Collector().post, "gateway")
     for text in ("", "nonsense", f"00-{TRACE}-{PARENT}-00"):
         assert tracer.begin("get", text) is None
 
 
-async def test_spans_are_bounded_and_sent_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_spans_are_bounded_and_sent_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tracing, "FLUSH_TIMEOUT_S", 60)  # a busy machine takes its time
     collector = Collector()
     tracer = Tracer(collector.post, "gateway")
@@ -118,7 +118,7 @@ async def test_spans_are_bounded_and_sent_in_parts(monkeypatch: pytest.MonkeyPat
     assert len(collector.bodies) == SPANS_MAX // tracing.POST_SPANS_MAX
 
 
-async def test_a_collector_that_is_gone_costs_the_spans_alone() -> None:
+async def test_unreachable_collector_only_loses_spans() -> None:
     collector = Collector()
     tracer = Tracer(collector.post, "gateway")
     collector.error = OSError("nobody there")
@@ -133,7 +133,7 @@ async def test_a_collector_that_is_gone_costs_the_spans_alone() -> None:
     assert (tracer.sent, tracer.dropped) == (1, 1)
 
 
-async def test_spans_that_a_collector_holds_up_at_the_end_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_spans_blocked_by_the_collector_are_dropped_at_shutdown(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tracing, "FLUSH_TIMEOUT_S", 0.05)
     released = threading.Event()
     tracer = Tracer(lambda body: released.wait() and None, "gateway")
@@ -146,7 +146,7 @@ async def test_spans_that_a_collector_holds_up_at_the_end_are_dropped(monkeypatc
     assert (tracer.sent, tracer.dropped) == (0, tracing.POST_SPANS_MAX + 1)
 
 
-def test_a_body_is_posted_as_json_and_a_refusal_is_an_os_error() -> None:
+def test_body_is_posted_as_json_and_refusal_raises_os_error() -> None:
     observed: list[tuple[str, str | None, bytes]] = []
 
     class Handler(http.server.BaseHTTPRequestHandler):
@@ -194,7 +194,7 @@ def test_a_collector_that_speaks_no_http_is_an_os_error() -> None:
         talking.join()
 
 
-def test_the_collector_is_a_url_or_nobody() -> None:
+def test_collector_is_a_url_or_unset() -> None:
     def endpoint(text: str) -> str | None:
         names = {"KVDB_INTERNAL_GRPC_TOKEN": "t", "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT": text}
         return load_settings(Demo, [], names).otlp_endpoint

@@ -168,7 +168,7 @@ async def test_a_handler_is_cancelled_when_its_client_is_gone(serve: Serve) -> N
     await asyncio.gather(asking, return_exceptions=True)
 
 
-async def test_abort_and_set_code_tell_the_status(serve: Serve) -> None:
+async def test_abort_and_set_code_set_the_status(serve: Serve) -> None:
     async def abort(request: bytes, context: Any) -> bytes:
         await context.abort(grpc.StatusCode.DATA_LOSS, "ä: gone", (("x-why", "because"),))
         return request
@@ -188,7 +188,7 @@ async def test_abort_and_set_code_tell_the_status(serve: Serve) -> None:
     assert served.handled("Abort", "unary", "DataLoss") == 1
 
 
-async def test_many_calls_at_once_get_their_own_answers(serve: Serve) -> None:
+async def test_concurrent_calls_get_their_own_answers(serve: Serve) -> None:
     async def later(request: bytes, context: Any) -> bytes:
         await asyncio.sleep(int(request) % 3 / 1000)
         return request * 2
@@ -291,7 +291,7 @@ async def test_errors_end_a_stream_after_its_messages(serve: Serve) -> None:
     assert [str(error) for error in served.fatal] == ["impossible"]
 
 
-async def test_a_stream_whose_client_cancels_ends_its_handler_and_its_generator(serve: Serve) -> None:
+async def test_cancelled_stream_ends_its_handler_and_generator(serve: Serve) -> None:
     closed = asyncio.Event()
 
     async def forever(requests: object, context: Any) -> AsyncIterator[bytes]:
@@ -308,8 +308,8 @@ async def test_a_stream_whose_client_cancels_ends_its_handler_and_its_generator(
     await until(closed)
 
 
-async def test_a_client_that_does_not_read_holds_its_handler_up(serve: Serve) -> None:
-    """64 MiB at most are asked for; a few are under way while nobody reads, and all arrive once somebody does."""
+async def test_slow_client_applies_backpressure_to_its_handler(serve: Serve) -> None:
+    """64 MiB at most are requested; a few are in flight until the client reads, and then all arrive."""
     chunk, chunks = bytes(64 << 10), 1_000
     written = 0
     blocked = asyncio.Event()
@@ -335,7 +335,7 @@ async def test_a_client_that_does_not_read_holds_its_handler_up(serve: Serve) ->
     assert rest == chunks - 1
 
 
-async def test_a_handler_that_does_not_read_holds_its_client_up(serve: Serve) -> None:
+async def test_slow_handler_applies_backpressure_to_its_client(serve: Serve) -> None:
     chunk, chunks = bytes(64 << 10), 1_000
     go = asyncio.Event()
 
@@ -364,7 +364,7 @@ async def test_a_handler_that_does_not_read_holds_its_client_up(serve: Serve) ->
 # --- stopping -------------------------------------------------------------------------------------------------------
 
 
-async def test_a_stop_lets_calls_in_flight_be_answered_and_takes_no_new_ones(serve: Serve) -> None:
+async def test_stop_drains_calls_in_flight_and_refuses_new_ones(serve: Serve) -> None:
     began, go = asyncio.Event(), asyncio.Event()
 
     async def wait(request: bytes, context: Any) -> bytes:
@@ -389,7 +389,7 @@ async def test_a_stop_lets_calls_in_flight_be_answered_and_takes_no_new_ones(ser
         await stopping
 
 
-async def test_a_stop_cuts_off_what_is_not_answered_within_its_grace(serve: Serve) -> None:
+async def test_stop_cancels_calls_after_the_grace_period(serve: Serve) -> None:
     began, ended = asyncio.Event(), asyncio.Event()
 
     async def wait(request: bytes, context: Any) -> bytes:
@@ -408,7 +408,7 @@ async def test_a_stop_cuts_off_what_is_not_answered_within_its_grace(serve: Serv
     assert (await asked).code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.CANCELLED)
 
 
-async def test_a_watch_of_the_health_sees_the_stop(serve: Serve) -> None:
+async def test_health_watch_sees_the_stop(serve: Serve) -> None:
     served = await serve()
     watch = health_pb2_grpc.HealthStub(served.channel).Watch(health_pb2.HealthCheckRequest(service=NAME))
     assert (await watch.read()).status == health_pb2.HealthCheckResponse.SERVING

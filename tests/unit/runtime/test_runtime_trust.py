@@ -1,4 +1,4 @@
-"""Every connection takes the authorities that the others take, on each release of Python."""
+"""All kinds of connections accept the same CAs, on every Python release."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def greet(context: ssl.SSLContext, pair: Pair) -> str:
 
 @pytest.mark.usefixtures("newest_python")
 @pytest.mark.parametrize("name", BY)
-def test_an_ordinary_private_authority_is_taken(name: str, tmp_path: Path) -> None:
+def test_ordinary_private_ca_is_accepted(name: str, tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     extensions = x509.load_pem_x509_certificate(authority.cert.read_bytes()).extensions
     assert x509.KeyUsage not in [type(extension.value) for extension in extensions], (
@@ -73,6 +73,6 @@ def test_an_ordinary_private_authority_is_taken(name: str, tmp_path: Path) -> No
         greet(context, Authority(tmp_path / "stranger").sign("server"))
 
 
-def test_no_authority_is_not_any_authority() -> None:
+def test_empty_ca_bundle_is_an_error() -> None:
     with pytest.raises(ssl.SSLError):
         client_ssl_context(b"")

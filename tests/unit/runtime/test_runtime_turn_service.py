@@ -102,7 +102,7 @@ async def until(recorder: Recorder, what: Callable[[], bool]) -> None:
             await recorder.news.wait()
 
 
-async def test_its_methods_go_to_the_turn_service_and_the_others_to_their_handlers(serve: Serve) -> None:
+async def test_turn_service_receives_only_its_own_methods(serve: Serve) -> None:
     first, second = Recorder(path("Other"), path("Fast"), take=echo), Recorder(path("More"), take=echo)
     served = await serve(first, second)
     assert await served.call(path("Fast"), b"a") == b"a 1"
@@ -150,7 +150,7 @@ async def test_a_protected_method_is_only_given_calls_with_the_token(serve: Serv
     assert served.sample("grpc_server_handled_total", **labels, grpc_code="Unauthenticated") == 2
 
 
-async def test_calls_that_end_before_their_answer_are_named(serve: Serve) -> None:
+async def test_calls_that_end_unanswered_are_reported(serve: Serve) -> None:
     recorder = Recorder(path("Fast"), take=keep)
     served = await serve(recorder)
     await served.channel.channel_ready()
@@ -222,7 +222,7 @@ async def test_a_service_that_raises_fails_its_turn_and_nothing_else(
     assert "unexpected error in a handler" in capsys.readouterr().err
 
 
-async def test_a_malformed_answer_harms_no_other_of_its_turn(serve: Serve) -> None:
+async def test_malformed_answer_does_not_affect_the_rest_of_its_turn(serve: Serve) -> None:
     waiting: list[TurnCall] = []
 
     def pair(calls: Sequence[TurnCall], replier: Replier) -> None:
@@ -245,7 +245,7 @@ async def test_a_malformed_answer_harms_no_other_of_its_turn(serve: Serve) -> No
         assert (await failure(call)).code() is grpc.StatusCode.INTERNAL
 
 
-async def test_what_is_put_off_in_a_turn_is_answered_in_it(serve: Serve) -> None:
+async def test_deferred_work_is_answered_in_the_same_turn(serve: Serve) -> None:
     """The service shares the port's turns: what it puts off runs, and its answers leave, in one turn."""
     turns = Turns()
     order: list[str] = []
@@ -264,7 +264,7 @@ async def test_what_is_put_off_in_a_turn_is_answered_in_it(serve: Serve) -> None
     assert order == ["answered", "next turn"]
 
 
-async def test_a_stop_waits_for_what_a_turn_service_still_owes(serve: Serve) -> None:
+async def test_stop_waits_for_pending_turn_service_answers(serve: Serve) -> None:
     repliers: list[Replier] = []
     recorder = Recorder(path("Fast"), take=lambda calls, replier: repliers.append(replier))
     served = await serve(recorder)

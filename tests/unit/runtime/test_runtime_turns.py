@@ -1,4 +1,4 @@
-"""When work that was put off runs."""
+"""When deferred work runs."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 from flotta_runtime.rpc.turns import Turns
 
 
-async def test_everything_of_a_turn_runs_before_it_returns_and_what_sends_runs_last() -> None:
+async def test_turn_runs_all_actions_before_returning_and_sends_last() -> None:
     turns, observed = Turns(), []
     with turns:
         turns.at_end(lambda: observed.append("send"))
@@ -19,7 +19,7 @@ async def test_everything_of_a_turn_runs_before_it_returns_and_what_sends_runs_l
     assert observed == ["first", "second", "send"]
 
 
-async def test_a_turn_within_an_action_waits_for_the_turn_it_is_in() -> None:
+async def test_nested_turn_defers_to_the_outer_turn() -> None:
     turns, observed = Turns(), []
 
     def nested() -> None:
@@ -32,7 +32,7 @@ async def test_a_turn_within_an_action_waits_for_the_turn_it_is_in() -> None:
     assert observed == ["action", "nested"]
 
 
-async def test_outside_of_a_turn_it_is_the_next_pass_of_the_loop_and_one_for_all() -> None:
+async def test_actions_outside_a_turn_run_together_in_the_next_pass() -> None:
     turns, observed = Turns(), []
     turns.at_end(lambda: observed.append("send"))
     turns.soon(lambda: observed.append("first"))
@@ -44,7 +44,7 @@ async def test_outside_of_a_turn_it_is_the_next_pass_of_the_loop_and_one_for_all
     assert observed == ["first", "send", "again"]
 
 
-async def test_what_raises_keeps_nothing_else_from_running() -> None:
+async def test_failing_action_does_not_block_the_others() -> None:
     turns, observed = Turns(), []
 
     def fail() -> None:

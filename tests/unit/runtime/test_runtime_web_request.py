@@ -1,4 +1,4 @@
-"""Requests to other people's HTTP servers: what they may answer, and for how long."""
+"""Requests to external HTTP servers: limits on responses and on time."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from web_answers import body, endless, web_answers
 OK = b"HTTP/1.1 200 OK\r\n"
 
 
-def test_a_request_says_who_asks() -> None:
+def test_request_sends_a_user_agent() -> None:
     with web_answers(body("found")) as server:
         assert fetch_url(server.url, limit_s=30, bytes_max=5, headers={"Accept": "text/plain"}) == b"found"
     assert "User-Agent: flotta/" in server.heads[0] and "Accept: text/plain" in server.heads[0]
@@ -30,7 +30,7 @@ def test_a_request_says_who_asks() -> None:
     ],
     ids=["silent", "head", "body", "chunks", "until closed"],
 )
-def test_an_answer_that_trickles_ends_at_the_limit(answer) -> None:
+def test_trickling_response_times_out(answer) -> None:
     with (
         web_answers(answer) as server,
         pytest.raises(OSError, match=r"did not arrive within 0\.3 s|more than 100 headers"),
@@ -38,7 +38,7 @@ def test_an_answer_that_trickles_ends_at_the_limit(answer) -> None:
         fetch_url(server.url, limit_s=0.3, bytes_max=1 << 20)
 
 
-def test_a_proxy_that_trickles_ends_at_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_trickling_proxy_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     with web_answers(endless(OK, b"X-More: 1\r\n", 0.02)) as proxy:
         monkeypatch.setenv("https_proxy", proxy.url)
         monkeypatch.delenv("no_proxy", raising=False)
@@ -48,7 +48,7 @@ def test_a_proxy_that_trickles_ends_at_the_limit(monkeypatch: pytest.MonkeyPatch
     assert proxy.heads[0].startswith("CONNECT nobody.invalid:443 ")
 
 
-def test_an_answer_may_have_so_many_bytes() -> None:
+def test_response_size_is_limited() -> None:
     with (
         web_answers(endless(OK + b"Transfer-Encoding: chunked\r\n\r\n", b"400\r\n" + b"." * 1024 + b"\r\n")) as server,
         pytest.raises(OSError, match="more than 5000 bytes"),
@@ -57,7 +57,7 @@ def test_an_answer_may_have_so_many_bytes() -> None:
 
 
 @pytest.mark.parametrize("status", ["301 Moved", "302 Found", "303 See Other", "307 Temporary", "308 Permanent"])
-def test_a_redirect_is_an_error_that_names_the_place(status: str) -> None:
+def test_redirect_is_an_error_that_names_the_location(status: str) -> None:
     with (
         web_answers(body("elsewhere")) as other,
         web_answers(body("", status, f"Location: {other.url}")) as server,
@@ -68,7 +68,7 @@ def test_a_redirect_is_an_error_that_names_the_place(status: str) -> None:
 
 
 @pytest.mark.parametrize("answer", [b"220 mail.example ESMTP\r\n", b"HTTP/1.1 403 Forbidden\r\n\r\n", b""])
-def test_whatever_goes_wrong_is_an_os_error(answer: bytes) -> None:
+def test_every_failure_is_an_os_error(answer: bytes) -> None:
     with web_answers(lambda connection, _: connection.sendall(answer)) as server, pytest.raises(OSError):
         fetch_url(server.url, limit_s=30, bytes_max=100)
 
@@ -95,6 +95,6 @@ def test_a_server_with_tls_is_checked_and_bounded_as_well(tmp_path: Path, monkey
             fetch_url(server.url, limit_s=0.3, bytes_max=1 << 20)
 
 
-async def test_an_error_beside_the_loop_reaches_who_asked() -> None:
+async def test_error_in_the_thread_reaches_the_caller() -> None:
     with web_answers(body("", "403 Forbidden")) as server, pytest.raises(OSError, match="403"):
         await run_in_daemon_thread(lambda: fetch_url(server.url, limit_s=30, bytes_max=1))

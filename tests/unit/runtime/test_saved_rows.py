@@ -18,7 +18,7 @@ rows = st.builds(
 
 
 @given(st.lists(rows, max_size=20), st.integers(1, 300))
-def test_rows_come_back_whatever_the_pieces(made: list[SavedRow], piece_bytes: int) -> None:
+def test_rows_round_trip_with_any_chunking(made: list[SavedRow], piece_bytes: int) -> None:
     encoded = b"".join(map(encode_row, made))
     assert len(encoded) == sum(row.size for row in made)
     reader = RowReader()
@@ -30,7 +30,7 @@ def test_rows_come_back_whatever_the_pieces(made: list[SavedRow], piece_bytes: i
     assert read_rows(encoded) == made
 
 
-def test_a_row_that_is_cut_off_is_refused_at_the_end() -> None:
+def test_truncated_row_is_refused_at_the_end() -> None:
     whole = encode_row(SavedRow(b"key", b"value", 3, 1, 2, 0))
     for length in range(1, len(whole)):
         with pytest.raises(ValueError, match=f"cut off: {length} bytes"):
@@ -46,12 +46,12 @@ def test_a_row_that_is_cut_off_is_refused_at_the_end() -> None:
         (SavedRow(b"k", b"", 1, 2, 1, 0), "made at 2 and changed at 1"),
     ],
 )
-def test_what_is_no_row_is_refused_by_its_head(row: SavedRow, complaint: str) -> None:
+def test_invalid_row_is_refused_by_its_header(row: SavedRow, complaint: str) -> None:
     with pytest.raises(ValueError, match=complaint):
         RowReader().feed(encode_row(row)[:HEAD_BYTES])
 
 
-def test_a_length_out_of_bounds_is_not_waited_for() -> None:
+def test_out_of_bounds_length_fails_without_waiting() -> None:
     head = bytearray(encode_row(SavedRow(b"k", b"", 1, 0, 0, 0))[:HEAD_BYTES])
     head[2:6] = (VALUE_BYTES_MAX + 1).to_bytes(4, "big")
     with pytest.raises(ValueError, match="the limit is"):

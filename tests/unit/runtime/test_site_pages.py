@@ -1,4 +1,4 @@
-"""The site of the manual leads to every page."""
+"""The manual's site links to every page."""
 
 from __future__ import annotations
 

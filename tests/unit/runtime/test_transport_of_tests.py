@@ -1,4 +1,4 @@
-"""One environment variable chooses what real clusters of the tests speak, unless a test chooses itself."""
+"""An environment variable selects the transport of real test clusters, unless a test sets its own."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 from process_cluster import ProcessCluster
 
 
-def test_the_run_chooses_unless_the_test_does(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_test_transport_overrides_the_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("FLOTTA_TRANSPORT", raising=False)
     monkeypatch.delenv("FLOTTA_TEST_TRANSPORT", raising=False)
     assert "FLOTTA_TRANSPORT" not in ProcessCluster(tmp_path).environment

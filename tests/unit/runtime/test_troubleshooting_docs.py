@@ -1,4 +1,4 @@
-"""The messages in docs/troubleshooting.md are messages that the programs have."""
+"""The messages in docs/troubleshooting.md exist in the programs."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[3]
 FOLDERS = ("libs", "services", "clients")
 LITERAL_MIN = 20
-"""So many characters of a text must be its own for it to be told from others."""
+"""A message needs this many literal characters to be distinguishable from others."""
 
 
 def texts(tree: ast.Module) -> Iterator[str]:
@@ -36,7 +36,7 @@ def has(text: str, message: str) -> bool:
     return True
 
 
-def test_the_messages_are_those_of_the_programs() -> None:
+def test_documented_messages_exist_in_the_programs() -> None:
     page = (ROOT / "docs" / "troubleshooting.md").read_text("utf-8")
     cells = re.findall(r"^\| (`+)(.+?)\1 \|", page, re.MULTILINE)
     assert len(cells) > 25
