@@ -3,7 +3,7 @@
 from flotta_cluster.backoff import backoff
 
 
-def test_the_wait_doubles_up_to_the_longest():
+def test_backoff_doubles_up_to_the_maximum():
     assert [backoff(retries, 25, 150) for retries in range(5)] == [25, 50, 100, 150, 150]
 
 

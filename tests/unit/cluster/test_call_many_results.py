@@ -30,7 +30,7 @@ def test_a_full_response_is_not_too_large(size: int) -> None:
     assert len(codes) == count and Status.PAYLOAD_TOO_LARGE in codes
 
 
-def test_an_error_without_room_says_in_fewer_words_that_the_call_was_not_done() -> None:
+def test_truncated_error_still_reports_that_the_call_failed() -> None:
     results = CallManyResults(3)
     results.put(0, response_of(MESSAGE_BYTES_MAX - 2 * SMALL_BYTES - 5))  # all but the room that others have reserved
     text = "sell raised ValueError: " + "売り切れ" * 125
@@ -45,7 +45,7 @@ def test_an_error_without_room_says_in_fewer_words_that_the_call_was_not_done() 
     assert text.startswith(kept) and end == "…" and len(kept.encode()) > 900
 
 
-def test_results_with_room_are_whole() -> None:
+def test_results_that_fit_are_complete() -> None:
     results = CallManyResults(2)
     for place in range(2):
         results.put(place, response_of(5 << 20))

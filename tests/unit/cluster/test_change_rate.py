@@ -1,13 +1,13 @@
-"""Watchers get single changes at once, and many of them together."""
+"""Watchers get occasional changes immediately, and frequent ones in batches."""
 
 from __future__ import annotations
 
 from flotta_cluster.change_rate import LOOK_MS, ChangeRate
 
 
-def test_one_change_after_the_other_is_not_fast_and_a_load_is() -> None:
+def test_load_counts_as_fast_but_sequential_changes_do_not() -> None:
     rate, now_ms = ChangeRate(0.0), 0.0
-    for _ in range(200):  # a program that waits until each of its puts was told
+    for _ in range(200):  # a program that waits until each of its puts was delivered
         rate.add(1)
         now_ms += 2
         assert not rate.is_fast(now_ms)

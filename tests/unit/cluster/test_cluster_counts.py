@@ -1,4 +1,4 @@
-"""Numbers of nodes and shards for metrics and alarms."""
+"""Numbers of nodes and shards for metrics and alerts."""
 
 from __future__ import annotations
 
@@ -38,12 +38,12 @@ def test_a_silent_node_changes_only_its_status() -> None:
     assert count_cluster(cluster(shard(), suspect=("node-2",))) == ClusterCounts(nodes(2, suspect=1), shards=1)
 
 
-def test_replicas_on_a_dead_node_are_lacking() -> None:
+def test_replicas_on_a_dead_node_count_as_missing() -> None:
     found = count_cluster(cluster(shard(), dead=("node-3",)))
     assert found == ClusterCounts(nodes(2, dead=1), shards=1, lacking_replicas=1)
 
 
-def test_a_shard_whose_leader_is_dead_or_unknown_has_none() -> None:
+def test_dead_or_unknown_leader_counts_as_no_leader() -> None:
     found = count_cluster(cluster(shard(), shard("shard-1", ""), shard("shard-2", "node-2"), dead=("node-1",)))
     assert (found.shards, found.without_leader) == (3, 2)
 
@@ -53,7 +53,7 @@ def test_a_shard_without_a_quorum_has_no_leader() -> None:
     assert (found.without_leader, found.lacking_replicas) == (1, 1)
 
 
-def test_a_table_that_wants_more_replicas_than_there_are_nodes_lacks_only_those_that_fit() -> None:
+def test_missing_replicas_are_capped_by_the_node_count() -> None:
     found = count_cluster(cluster(shard("t10001-0"), shard("t10001-1", replicas=NODES[:2])))
     assert (found.shards, found.lacking_replicas) == (2, 1)
 

@@ -7,22 +7,22 @@ from flotta_cluster.cluster_ids import ClusterChoice, cluster_metadata, mixed_cl
 
 
 @pytest.mark.parametrize(
-    ("told", "own", "reason"),
+    ("reported", "own", "reason"),
     [
         ({}, "", ""),
         ({"a:1": "", "b:1": ""}, "x", ""),
         ({"a:1": "x", "b:1": "", "c:1": "x"}, "", ""),
-        ({"a:1": "x"}, "y", ""),  # nobody objects to the list; the process may be in the wrong place
+        ({"a:1": "x"}, "y", ""),  # the list is consistent; the process may be in the wrong place
         ({"a:1": "x", "b:1": "y", "c:1": "y"}, "", "a:1 belongs to cluster x, the other coordinators to cluster y"),
         ({"a:1": "x", "b:1": "y"}, "", "b:1 belongs to cluster y, the other coordinators to cluster x"),
         ({"a:1": "x", "b:1": "y"}, "y", "a:1 belongs to cluster x, the other coordinators to cluster y"),
     ],
 )
-def test_a_list_with_two_clusters_is_refused_by_address(told: dict[str, str], own: str, reason: str) -> None:
-    assert mixed_clusters_reason(told, own) == (f"{reason}: correct the list" if reason else "")
+def test_mixed_cluster_list_error_names_the_addresses(reported: dict[str, str], own: str, reason: str) -> None:
+    assert mixed_clusters_reason(reported, own) == (f"{reason}: correct the list" if reason else "")
 
 
-def test_a_request_for_another_cluster_is_refused_by_name() -> None:
+def test_wrong_cluster_error_names_the_clusters() -> None:
     reason = "node-1 belongs to cluster x, and the request is for cluster y"
     assert wrong_cluster_reason(cluster_metadata("y"), "node-1", "x") == reason
     assert wrong_cluster_reason((("x-flotta-cluster", b"y"),), "node-1", "x") == reason
@@ -31,7 +31,7 @@ def test_a_request_for_another_cluster_is_refused_by_name() -> None:
     assert not wrong_cluster_reason(cluster_metadata("y"), "node-1", "")
 
 
-def test_the_first_answer_decides_nothing_while_half_of_the_list_is_silent() -> None:
+def test_first_answer_is_inconclusive_while_half_the_list_is_silent() -> None:
     addresses = ("a:1", "b:1", "c:1", "d:1")
     choice = ClusterChoice(addresses, grace_s=3)
     assert choice.choose({}, (), 0, 0) == ""

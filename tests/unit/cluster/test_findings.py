@@ -1,4 +1,4 @@
-"""What is said about a cluster, by its map and the notes of its coordinators."""
+"""Findings about a cluster, from its map and its coordinators' notes."""
 
 from __future__ import annotations
 
@@ -33,16 +33,16 @@ def found(state: pb.ClusterState, *notes: ClusterFinding) -> dict[tuple[str, str
     return {(finding.kind, finding.subject): finding for finding in judge(state, notes)}
 
 
-def test_nothing_is_said_of_a_cluster_at_rest() -> None:
+def test_healthy_cluster_has_no_findings() -> None:
     assert judge(cluster()) == ()
 
 
-def test_one_of_three_nodes_away_costs_no_quorum() -> None:
+def test_quorum_survives_one_of_three_nodes_down() -> None:
     assert list(found(cluster(dead=("node-1",)))) == [("node-away", "node-1")]
     assert list(found(cluster(suspect=("node-1",)))) == [("node-away", "node-1")]
 
 
-def test_a_lost_quorum_is_told_once_for_each_table_by_its_name() -> None:
+def test_lost_quorum_is_reported_once_per_table_by_name() -> None:
     state = cluster(dead=("node-1", "node-2"))
     note = finding_of_notice("quorum-lost", "default", "what the coordinators wrote down")
     findings = found(state, note)
@@ -57,7 +57,7 @@ def test_a_lost_quorum_is_told_once_for_each_table_by_its_name() -> None:
     assert quorum_of(state, state.shards["shard-0"]).dead == ("node-1", "node-2")
 
 
-def test_silence_alone_is_only_a_doubt() -> None:
+def test_suspect_node_only_puts_quorum_in_doubt() -> None:
     state = cluster(dead=("node-1",), suspect=("node-2",))
     findings = found(state)
     assert "may have lost quorum because node-2 is SUSPECT" in findings["quorum-in-doubt", "default"].text
@@ -71,7 +71,7 @@ def test_shards_without_replicas_yet_have_lost_nothing() -> None:
     assert not any(quorum_of(state, state.shards[name]).is_lost for name in ("shard-0", "shard-1"))
 
 
-def test_a_kind_that_nobody_knows_is_a_problem_in_its_own_words() -> None:
+def test_unknown_kind_is_a_problem_and_keeps_its_text() -> None:
     state = cluster()
     state.nodes["node-2"].detail.notices.add(kind="replica-damaged", text="node-2: a replica is damaged")
     restore = finding_of_notice(
@@ -85,7 +85,7 @@ def test_a_kind_that_nobody_knows_is_a_problem_in_its_own_words() -> None:
     )
 
 
-def test_a_table_with_as_many_replicas_as_there_are_nodes_is_no_problem() -> None:
+def test_one_replica_per_node_is_not_a_problem() -> None:
     """A table may be made with a greater replication factor; then it waits for nodes."""
     note = finding_of_notice("replicas-missing", "orders", "1 shard of orders cannot get 5 replicas")
     state = cluster()
@@ -96,7 +96,7 @@ def test_a_table_with_as_many_replicas_as_there_are_nodes_is_no_problem() -> Non
     assert "t10012-0 has fewer than 3 replicas: 2" in judge(state)[0].text
 
 
-def test_what_matters_for_a_node_or_a_shard() -> None:
+def test_findings_are_filtered_by_node_or_shard() -> None:
     state = cluster(dead=("node-1", "node-2"))
     waits = finding_of_notice(
         "operation-waits", "7", "operation 7 (the move of shard-1) is blocked: shard-1 has no quorum"
@@ -115,7 +115,7 @@ def test_what_matters_for_a_node_or_a_shard() -> None:
     assert findings_about(state, (finding_of_notice("k", "", "of shard-10"),), "shard-1") == ()
 
 
-def test_why_a_shard_takes_no_writes_while_its_table_lacks_rows() -> None:
+def test_interrupted_restore_is_reported_for_shards_of_its_table() -> None:
     """The note is about the backup."""
     state, note = cluster(), finding_of_notice("restore-interrupted", "monday", "default lacks rows")
     assert findings_about(state, (note,), "shard-0") == ()
@@ -132,7 +132,7 @@ def test_why_a_shard_takes_no_writes_while_its_table_lacks_rows() -> None:
         (("a:1",), ("the coordinators have no leader, although 2 of 3 respond",)),
     ],
 )
-def test_coordinators_without_a_leader(silent: tuple[str, ...], words: tuple[str, ...]) -> None:
+def test_no_leader_finding_says_whether_data_is_served(silent: tuple[str, ...], words: tuple[str, ...]) -> None:
     for is_served, served in (
         (True, "running storage nodes still serve data"),
         (False, "no gateway reports that it is serving data"),

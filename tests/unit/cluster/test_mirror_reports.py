@@ -1,4 +1,4 @@
-"""What operators are told of mirrors, by the map and the reports of gateways."""
+"""The mirror status shown to operators, from the map and the gateways' reports."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def status(name: str, table_id: str, **more: object) -> MirrorStatus:
     return MirrorStatus(name=name, table_id=table_id, source=ROME, cluster_id="rome", **more)  # type: ignore[arg-type]
 
 
-def test_the_map_tells_which_tables_are_mirrors() -> None:
+def test_map_identifies_mirrors() -> None:
     orders = MirrorReport("orders", "t1", cluster_id="rome")
     users = MirrorReport("users", "t2", cluster_id="rome", whole=False)
     assert list(mirrors_on_map(cluster())) == [orders, users]
@@ -51,7 +51,7 @@ def test_the_map_tells_which_tables_are_mirrors() -> None:
     assert summary([orders]) == "1 mirror"
 
 
-def test_gateways_tell_the_rest() -> None:
+def test_gateway_reports_complete_the_mirror_state() -> None:
     """A table that is no mirror any more is left out, and one that cannot be one is not."""
     orders = status("orders", "t1", whole=True, lag_changes=3, lag_ms=400)
     others = [status("old", "t4"), status("own", "", problem="taken")]
@@ -63,7 +63,7 @@ def test_gateways_tell_the_rest() -> None:
     ]
 
 
-def test_a_mirror_that_no_gateway_copies_stands_still() -> None:
+def test_mirror_that_no_gateway_copies_is_stalled() -> None:
     """Also during its first copy."""
     assert reports_of_list(ListMirrorsResponse(silent=["orders", "users"]), cluster()) == [
         MirrorReport("orders", "t1", cluster_id="rome", problem=SILENCE),
@@ -71,7 +71,7 @@ def test_a_mirror_that_no_gateway_copies_stands_still() -> None:
     ]
 
 
-def test_a_new_mirror_does_not_stand_still() -> None:
+def test_new_mirror_is_not_stalled() -> None:
     """The coordinators do not call it silent before a gateway had the time to report. `orders` has all rows already."""
     reports = reports_of_list(ListMirrorsResponse(silent=["orders"]), cluster())
     assert reports == [
@@ -81,7 +81,7 @@ def test_a_new_mirror_does_not_stand_still() -> None:
     assert [finding.subject for finding in with_mirrors([], reports)] == ["orders"]
 
 
-def test_a_mirror_that_stands_still_is_one_problem_and_a_table_that_is_none_a_note() -> None:
+def test_stalled_mirror_is_a_problem_and_unmirrored_table_a_note() -> None:
     """The notices that the gateway has sent about the same are left out, and no others."""
     notices = [
         finding_of_notice("mirror-stopped", "paris:7000", "mirror orders: the link is cut"),
@@ -102,7 +102,7 @@ def test_a_mirror_that_stands_still_is_one_problem_and_a_table_that_is_none_a_no
     assert with_mirrors(notices, []) == tuple(notices)
 
 
-def test_what_stops_several_mirrors_is_told_once() -> None:
+def test_problem_shared_by_several_mirrors_is_reported_once() -> None:
     cut = "the link is cut"
     reports = [
         *(MirrorReport(f"t{number}", f"id{number}", problem=cut) for number in range(7)),
@@ -116,7 +116,7 @@ def test_what_stops_several_mirrors_is_told_once() -> None:
     )
 
 
-def test_all_mirrors_in_one_line() -> None:
+def test_summary_covers_all_mirrors_in_one_line() -> None:
     fine = MirrorReport("a", "t1", whole=True, lag_ms=0)
     late, stopped = MirrorReport("b", "t2", whole=True, lag_ms=400), MirrorReport("c", "t3", problem="why")
     copied, promoted = MirrorReport("d", "t4", whole=False), MirrorReport("e", "t5", whole=True, promotion="1 of 2")
@@ -132,11 +132,11 @@ def test_all_mirrors_in_one_line() -> None:
     ("ms", "text"),
     [(0, "0.0 s"), (9_999, "10.0 s"), (10_000, "10 s"), (119_999, "119 s"), (120_000, "2 min"), (7_200_000, "2 h")],
 )
-def test_spans_of_time(ms: int, text: str) -> None:
+def test_durations_are_formatted(ms: int, text: str) -> None:
     assert span(ms) == text
 
 
-def test_a_mirror_is_read_only_if_an_operator_made_it_so() -> None:
+def test_only_an_operator_makes_a_mirror_read_only() -> None:
     assert not is_read_only(pb.TableOptions())
     assert is_read_only(pb.TableOptions(read_only=True))
     assert not is_read_only(mirror_of())

@@ -50,7 +50,7 @@ def test_a_shard_has_one_state(one: pb.ShardRecord, expected: str) -> None:
     assert (found.state, found.is_ill) == (expected, expected not in ("HEALTHY", "MOVING", "CREATING"))
 
 
-def test_a_table_is_as_its_worst_shard() -> None:
+def test_table_has_the_state_of_its_worst_shard() -> None:
     shards = (shard(), shard("ab", "t1-1"), shard("a", "t1-2"), shard(shard_id="shard-0"))
     assert health_of_tables(state_with(*shards)) == {
         "t1": TableHealth("TOO_FEW", 2, 1),
@@ -58,7 +58,7 @@ def test_a_table_is_as_its_worst_shard() -> None:
     }
 
 
-def test_more_replicas_than_nodes_are_missed_in_default_alone() -> None:
+def test_replication_factor_above_node_count_degrades_only_default() -> None:
     state = state_with(shard("abc"), shard("abc", "shard-0"))
     state.tables[0].replication_factor = state.partitioning.replication_factor = 5
     for name in "def":
@@ -66,6 +66,6 @@ def test_more_replicas_than_nodes_are_missed_in_default_alone() -> None:
     assert {name: one.state for name, one in health_of_tables(state).items()} == {"t1": "HEALTHY", "default": "TOO_FEW"}
 
 
-def test_nodes_are_told_with_what_they_hold() -> None:
+def test_nodes_are_reported_with_what_they_hold() -> None:
     shards = [(shard("abc"), "HEALTHY"), (shard("bc", "t1-1"), "HEALTHY"), (shard("cef", "t1-2"), "QUORUM_LOST")]
     assert list(nodes_of(shards)) == [("a", 1, 1), ("b", 2, 1), ("c", 3, 0), ("e", 1, 0), ("f", 1, 0)]
