@@ -1,4 +1,4 @@
-"""A gateway in this process before a fake cluster."""
+"""An in-process gateway in front of a fake cluster."""
 
 from __future__ import annotations
 

@@ -89,7 +89,7 @@ async def test_status_names_blocked_keys_and_unsafe_recovery_of_the_home_unlocks
     assert [entry and entry.value for entry in values] in ([None, None], [b"70", b"paid"])
 
 
-async def test_status_names_an_admin_service_without_whole_backups(tmp_path):
+async def test_status_names_an_outdated_admin_service(tmp_path):
     async def are_listed():
         await cluster.admin._coordinators.announce(AdminService(admin_id="older", address="older:8089"))
         status = (await cluster.web.get("/admin/status")).json()

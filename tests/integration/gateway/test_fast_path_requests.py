@@ -1,4 +1,4 @@
-"""Plain requests of real gateways and nodes: they pass Python by, and nothing is lost when that way ends under them."""
+"""Simple requests on real gateways and nodes bypass Python, and nothing is lost when the fast path fails."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ async def replicated(tmp_path: Path) -> AsyncIterator[WholeCluster]:
         yield cluster
 
 
-async def test_every_acknowledged_put_is_there_after_nodes_have_gone(replicated: WholeCluster) -> None:
+async def test_acknowledged_puts_survive_node_failures(replicated: WholeCluster) -> None:
     """Without request ids nothing is sent twice, so a put whose answer was lost is in doubt, and no other one is."""
     cluster = replicated
     assert cluster.gateway is not None
@@ -71,11 +71,11 @@ async def test_every_acknowledged_put_is_there_after_nodes_have_gone(replicated:
                 clients.create_task(client(number))
             for node_id in ("node-1", "node-2"):
                 before = len(acknowledged)
-                await until(lambda before=before: anew(acknowledged, before))
+                await until(lambda before=before: has_new_writes(acknowledged, before))
                 await cluster.nodes.pop(node_id).stop()
                 await cluster.start_node(node_id)
             before = len(acknowledged)
-            await until(lambda: anew(acknowledged, max(before, 50)))
+            await until(lambda: has_new_writes(acknowledged, max(before, 50)))
             stop.set()
         assert set(refused) <= {"TIMEOUT"}, refused
         assert len(acknowledged) > 50
@@ -84,12 +84,12 @@ async def test_every_acknowledged_put_is_there_after_nodes_have_gone(replicated:
     assert cluster.gateway.core.fast_path.router.calls_open() == 0
 
 
-async def anew(acknowledged: dict[bytes, bytes], before: int) -> bool:
+async def has_new_writes(acknowledged: dict[bytes, bytes], before: int) -> bool:
     await asyncio.sleep(0.2)
     return len(acknowledged) > before or len(acknowledged) > 50
 
 
-async def test_python_sees_next_to_none_of_them(cluster: WholeCluster) -> None:
+async def test_almost_all_simple_requests_bypass_python(cluster: WholeCluster) -> None:
     assert cluster.gateway is not None
     dispatcher = cluster.gateway.core.dispatcher
     for turn in range(60):
@@ -105,7 +105,7 @@ async def test_python_sees_next_to_none_of_them(cluster: WholeCluster) -> None:
         assert counted == expected, labels
 
 
-async def test_python_sees_none_that_say_who_asks_and_on_which_terms(cluster: WholeCluster) -> None:
+async def test_requests_with_context_and_options_bypass_python(cluster: WholeCluster) -> None:
     """As KvDB's load tools and sessions of the SDK send them. Who asked is counted all the same."""
     assert cluster.gateway is not None
     ctx = RequestContext(request_id="id", tenant_id="dev", principal="k6", traceparent=f"00-{7:032x}-{7:016x}-01")
@@ -135,7 +135,7 @@ async def test_python_sees_none_that_say_who_asks_and_on_which_terms(cluster: Wh
     assert counted == 40
 
 
-async def test_a_revoked_token_ends_at_once(cluster: WholeCluster) -> None:
+async def test_revoked_token_is_refused_immediately(cluster: WholeCluster) -> None:
     assert cluster.gateway is not None and cluster.leader is not None
     digest = sha256(b"secret").hexdigest()
     shown = (("authorization", "Bearer secret"),)

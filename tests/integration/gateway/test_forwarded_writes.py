@@ -29,7 +29,7 @@ from two_sites import Sites, address_of, two_sites
 from whole_cluster import until
 
 
-async def test_writes_of_the_sdk_are_read_where_they_were_sent(tmp_path: Path) -> None:
+async def test_forwarded_sdk_writes_are_readable_at_the_mirror(tmp_path: Path) -> None:
     async with two_sites(tmp_path, shards=2) as sites:
         await sites.shown("default")
         paris, rome = sites.paris.client, sites.rome.client
@@ -76,7 +76,7 @@ async def test_a_function_that_writes_nothing_needs_the_source(tmp_path: Path) -
         assert entry is not None and [row async for row in paris.scan()] == await paris.batch([Get("pear")]) == [entry]
 
 
-async def test_a_deletion_in_steps_includes_the_keys_that_the_mirror_lacks(tmp_path: Path) -> None:
+async def test_stepwise_range_delete_includes_keys_the_mirror_lacks(tmp_path: Path) -> None:
     async with two_sites(tmp_path, shards=2) as sites:
         await sites.shown("default")
         paris, rome = sites.paris.client, sites.rome.client
@@ -123,7 +123,7 @@ async def test_clients_that_write_during_a_promotion_only_wait(tmp_path: Path) -
         acknowledged: dict[str, int] = {}
 
         async def write(number: int) -> int:
-            """Count up in a row until the promotion is over. Returns how often nobody knew whether a write was done."""
+            """Count up in a row until the promotion is over. Returns how often the outcome of a write was unknown."""
             key, unknown = f"writer {number}", 0
             async with AsyncClient(address_of(sites.paris), timeout_ms=20_000) as client:
                 for value in range(1, 1_000_000):

@@ -1,4 +1,4 @@
-"""Functions of operators, called on a real cluster."""
+"""Operator-defined functions, called on a real cluster."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def client(cluster: tuple[LoopThread, WholeCluster]) -> Iterator[Client]:
         yield client
 
 
-def test_calls_at_once_come_to_the_same_as_one_after_the_other(client: Client) -> None:
+def test_concurrent_calls_are_serializable(client: Client) -> None:
     shop = client.table("shop")
     shop.put("stock:pear", "80")
     with ThreadPoolExecutor(16) as pool:
@@ -62,7 +62,7 @@ def test_calls_at_once_come_to_the_same_as_one_after_the_other(client: Client) -
         ("huge", "the limit is 524288"),
     ],
 )
-def test_a_function_that_misbehaves_harms_its_own_call_alone(client: Client, how: str, says: str) -> None:
+def test_misbehaving_function_affects_only_its_own_call(client: Client, how: str, says: str) -> None:
     shop = client.table("shop")
     shop.put("stock:fig", "1000")
     with ThreadPoolExecutor(4) as pool:
@@ -74,7 +74,7 @@ def test_a_function_that_misbehaves_harms_its_own_call_alone(client: Client, how
     assert shop.call("misbehave", how) == f"{how} no more", "without a version it is the newest"
 
 
-def test_a_call_whose_reads_change_all_the_time_does_not_stop_the_others(client: Client) -> None:
+def test_constantly_conflicting_call_does_not_block_others(client: Client) -> None:
     shop = client.table("shop")
     shop.put("stock:kiwi", "100")
     over = threading.Event()
@@ -98,7 +98,7 @@ def test_a_call_whose_reads_change_all_the_time_does_not_stop_the_others(client:
             call.result()
 
 
-def test_a_repeat_is_answered_as_the_first_time(client: Client) -> None:
+def test_retry_returns_the_first_result(client: Client) -> None:
     """Nothing is left of it by then."""
     shop = client.table("shop")
     shop.put("stock:plum", "1")
@@ -116,7 +116,7 @@ def test_a_repeat_is_answered_as_the_first_time(client: Client) -> None:
     assert "SOLD_OUT" in sent().status.message
 
 
-def test_many_calls_at_once_each_have_their_own_result(client: Client) -> None:
+def test_batched_calls_each_get_their_own_result(client: Client) -> None:
     shop = client.table("shop")
     shop.put("stock:date", "5")
     wrong = [
@@ -139,7 +139,7 @@ def test_many_calls_at_once_each_have_their_own_result(client: Client) -> None:
     assert isinstance(no_table, flotta.NoTableError)
 
 
-def test_results_that_do_not_fit_into_one_response_come_in_several(client: Client) -> None:
+def test_large_results_are_split_across_responses(client: Client) -> None:
     """Each call is done once all the same."""
     shop = client.table("shop")
     results = shop.call_many([Call("label", b"big:%d" % number, 500_000) for number in range(40)], timeout_ms=60_000)
@@ -162,7 +162,7 @@ def test_many_calls_find_their_shards(cluster: tuple[LoopThread, WholeCluster], 
     assert {entry.value for entry in labels.scan()} == {b"3"}
 
 
-def test_what_cannot_be_called_says_why(client: Client) -> None:
+def test_invalid_calls_are_refused_with_a_reason(client: Client) -> None:
     shop = client.table("shop")
     with pytest.raises(flotta.InvalidArgumentError, match=r"there is no function 'sell'; there are .*reserve@1"):
         shop.call("sell")
@@ -176,14 +176,14 @@ def test_what_cannot_be_called_says_why(client: Client) -> None:
         client.call("total", b"")
 
 
-def test_a_module_that_is_none_ends_the_start() -> None:
+def test_invalid_function_module_fails_startup() -> None:
     for module, says in (("no_such_module", "cannot be imported"), ("loop_thread", "flotta_embedded.registry")):
         with pytest.raises(StartupError, match=says):
             load(module, 1_000)
     assert load("", 1_000) is None
 
 
-def test_a_call_that_waits_long_for_its_turn_is_answered_then(client: Client) -> None:
+def test_long_queued_call_is_eventually_answered(client: Client) -> None:
     """Its gateway asks again in the meantime, and gets the answer of the first time."""
     shop = client.table("shop")
     with ThreadPoolExecutor(8) as pool:
@@ -195,7 +195,7 @@ def test_a_call_that_waits_long_for_its_turn_is_answered_then(client: Client) ->
     assert isinstance(shop.call_many([Call("nap", 20), Call("reserve", "x", 1)])[0], flotta.PreconditionFailedError)
 
 
-def test_a_function_that_hangs_keeps_nobody_waiting_beyond_their_time(client: Client) -> None:
+def test_hung_function_blocks_no_caller_past_its_deadline(client: Client) -> None:
     """Nothing of its round is written, and others run once it has come back."""
     shop = client.table("shop")
     shop.put("stock:lime", "10")
@@ -211,7 +211,7 @@ def test_a_function_that_hangs_keeps_nobody_waiting_beyond_their_time(client: Cl
     assert shop.get("napped") is None
 
 
-def test_late_calls_do_not_hold_up_those_that_have_time(client: Client) -> None:
+def test_expired_calls_do_not_delay_others(client: Client) -> None:
     """Callers of both kinds are in every round."""
     shop = client.table("shop")
     until_s = time.monotonic() + 1

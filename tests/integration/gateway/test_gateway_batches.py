@@ -1,4 +1,4 @@
-"""Many requests in one batch through a whole gateway, when nodes fail and when they do not, on both transports."""
+"""Batches through a complete gateway, with and without node failures, on both transports."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ async def test_a_batch_is_one_frame_for_each_leader(cluster: FakeCluster, start_
     assert [response.kv.value for response in gets] == [b"value of " + key for key in keys]
 
 
-async def test_order_within_a_key_outlasts_failures(cluster: FakeCluster, start_gateway: Start) -> None:
+async def test_per_key_order_survives_failures(cluster: FakeCluster, start_gateway: Start) -> None:
     """The first attempt of every write with an even value is refused, so that it comes later than it was asked for."""
     gateway, _ = await start_gateway(cluster)
     refused: set[tuple[bytes, bytes]] = set()
@@ -72,7 +72,7 @@ async def test_order_within_a_key_outlasts_failures(cluster: FakeCluster, start_
         assert applied == [b"%d" % value for value in range(6)]
 
 
-async def test_only_deduplicated_writes_are_sent_again(cluster: FakeCluster, start_gateway: Start) -> None:
+async def test_only_deduplicated_writes_are_retried(cluster: FakeCluster, start_gateway: Start) -> None:
     gateway, _ = await start_gateway(cluster)
     dying = set(range(len(cluster.nodes)))
 
@@ -97,7 +97,7 @@ async def test_only_deduplicated_writes_are_sent_again(cluster: FakeCluster, sta
         assert response.status.code == Status.TIMEOUT or key in written
 
 
-async def test_who_hangs_up_leaves_nothing_behind(cluster: FakeCluster, start_gateway: Start) -> None:
+async def test_cancelled_batch_leaks_nothing(cluster: FakeCluster, start_gateway: Start) -> None:
     gateway, _ = await start_gateway(cluster)
     for node in cluster.nodes:
         node.fault = lambda op: "drop"
@@ -108,7 +108,7 @@ async def test_who_hangs_up_leaves_nothing_behind(cluster: FakeCluster, start_ga
     assert gateway.core.dispatcher.bytes_open == 0
 
 
-async def test_a_wrong_request_is_refused_as_a_whole(cluster: FakeCluster, start_gateway: Start) -> None:
+async def test_invalid_batch_is_refused_as_a_whole(cluster: FakeCluster, start_gateway: Start) -> None:
     gateway, _ = await start_gateway(cluster, batch_items_max=2, batch_bytes_max=1_000)
     for items, words in (
         ([put(b"a"), put(b"b"), put(b"c")], "items has 3 entries; the limit is 2"),

@@ -1,4 +1,4 @@
-"""A new family of clients is a folder and a line, and has all that the gateway does for the others."""
+"""A new face needs only a folder and one line of registration, and gets all features of the gateway."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def toy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 @pytest.mark.usefixtures("toy")
 @pytest.mark.parametrize("transport", ["native", "grpcio"])
-async def test_a_face_is_a_folder_and_a_line(cluster: FakeCluster, start_gateway: Start) -> None:
+async def test_new_face_needs_only_a_module_and_registration(cluster: FakeCluster, start_gateway: Start) -> None:
     gateway, stub = await start_gateway(cluster)
     await stub.Put(gw.PutRequest(key=b"k", value=b"seen by all"))
     async with grpc.aio.insecure_channel(f"127.0.0.1:{gateway.port}") as channel:

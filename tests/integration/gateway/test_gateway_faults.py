@@ -54,7 +54,7 @@ async def test_a_leader_hint_is_followed(cluster: FakeCluster, start_gateway: St
     assert len(cluster.shards.applied) == 1
 
 
-async def test_hints_in_a_circle_end_with_the_deadline(cluster: FakeCluster, start_gateway: Start) -> None:
+async def test_circular_leader_hints_stop_at_the_deadline(cluster: FakeCluster, start_gateway: Start) -> None:
     _, stub = await start_gateway(cluster, deadline_default_ms=1_000)
     leader, other = cluster.leader_of(SHARD), others(cluster)[0]
 
@@ -71,7 +71,7 @@ async def test_hints_in_a_circle_end_with_the_deadline(cluster: FakeCluster, sta
     assert not cluster.shards.applied
 
 
-async def test_a_moved_shard_makes_the_map_fresh(cluster: FakeCluster, start_gateway: Start) -> None:
+async def test_moved_shard_triggers_a_map_refresh(cluster: FakeCluster, start_gateway: Start) -> None:
     cluster.coordinator.watchable = False
     gateway, stub = await start_gateway(cluster)
     assert (await stub.Put(put())).status.code == Status.OK
@@ -84,9 +84,7 @@ async def test_a_moved_shard_makes_the_map_fresh(cluster: FakeCluster, start_gat
     assert new.seen[-1].epoch == 2
 
 
-async def test_a_moved_shard_is_found_by_its_hint_when_the_map_is_behind(
-    cluster: FakeCluster, start_gateway: Start
-) -> None:
+async def test_hint_locates_moved_shard_when_the_map_is_stale(cluster: FakeCluster, start_gateway: Start) -> None:
     _, stub = await start_gateway(cluster)
     assert (await stub.Put(put())).status.code == Status.OK
     new = others(cluster)[0]
@@ -112,9 +110,7 @@ async def test_refreshes_are_throttled(cluster: FakeCluster, start_gateway: Star
 
 
 @pytest.mark.parametrize("code", [Status.UNAVAILABLE, Status.NOT_LEADER, Status.SHARD_MOVED])
-async def test_writes_that_certainly_did_not_happen_are_sent_again(
-    cluster: FakeCluster, start_gateway: Start, code: int
-) -> None:
+async def test_definitely_failed_writes_are_retried(cluster: FakeCluster, start_gateway: Start, code: int) -> None:
     _, stub = await start_gateway(cluster)
     cluster.leader_of(SHARD).fault = first_time(sp.Reply(code=code, shard_id=SHARD))  # type: ignore[arg-type]
     assert (await stub.Put(put())).status.code == Status.OK
@@ -133,7 +129,7 @@ async def test_a_write_in_doubt_is_never_sent_twice(cluster: FakeCluster, start_
     assert not any(node.seen for node in others(cluster))
 
 
-async def test_a_write_the_node_calls_timed_out_is_never_sent_twice(cluster: FakeCluster, start_gateway: Start) -> None:
+async def test_write_that_times_out_at_the_node_is_never_resent(cluster: FakeCluster, start_gateway: Start) -> None:
     _, stub = await start_gateway(cluster)
     leader = cluster.leader_of(SHARD)
     leader.fault = lambda _op: sp.Reply(code=Status.TIMEOUT, message="no quorum in time", shard_id=SHARD)
@@ -143,7 +139,7 @@ async def test_a_write_the_node_calls_timed_out_is_never_sent_twice(cluster: Fak
 
 
 @pytest.mark.parametrize("fault", ["die", "apply-and-die"])
-async def test_a_write_with_a_request_id_is_repeated_and_happens_once(
+async def test_write_with_request_id_is_retried_and_applied_once(
     cluster: FakeCluster, start_gateway: Start, fault: str
 ) -> None:
     _, stub = await start_gateway(cluster)
@@ -156,7 +152,7 @@ async def test_a_write_with_a_request_id_is_repeated_and_happens_once(
     assert len(cluster.shards.applied) == 1
 
 
-async def test_doubt_stays_when_later_attempts_are_refused(cluster: FakeCluster, start_gateway: Start) -> None:
+async def test_write_stays_in_doubt_when_retries_are_refused(cluster: FakeCluster, start_gateway: Start) -> None:
     _, stub = await start_gateway(cluster, deadline_default_ms=1000)
     leader = cluster.leader_of(SHARD)
     unsaid: list[Any] = ["apply-and-die"]
@@ -167,7 +163,7 @@ async def test_doubt_stays_when_later_attempts_are_refused(cluster: FakeCluster,
     assert len(leader.seen) > 1
 
 
-async def test_a_read_survives_the_death_of_a_stream(cluster: FakeCluster, start_gateway: Start) -> None:
+async def test_read_survives_a_broken_stream(cluster: FakeCluster, start_gateway: Start) -> None:
     _, stub = await start_gateway(cluster)
     await stub.Put(put())
     cluster.leader_of(SHARD).fault = first_time("die")
@@ -185,14 +181,14 @@ async def test_a_killed_leader_costs_nothing_but_the_election(cluster: FakeClust
     writing = asyncio.ensure_future(stub.Put(put()))
     await asyncio.sleep(0.2)
     assert not writing.done()
-    # The watch brings the new leader; the write, parked since nobody led, goes there at once.
+    # The watch brings the new leader; the write, parked without a leader, goes there at once.
     cluster.move_leader(SHARD, new)
     assert (await writing).status.code == Status.OK
     assert len(new.seen) >= 1
     assert len(cluster.shards.applied) == 2
 
 
-async def test_nobody_to_serve_is_unavailable_not_timeout(cluster: FakeCluster, start_gateway: Start) -> None:
+async def test_no_serving_node_returns_unavailable_not_timeout(cluster: FakeCluster, start_gateway: Start) -> None:
     gateway, stub = await start_gateway(cluster, deadline_default_ms=1000)
     await stub.Put(put())
     for node in cluster.nodes:
@@ -240,7 +236,7 @@ async def test_a_timeout_says_whether_something_may_have_happened(cluster: FakeC
     assert "may have happened" not in read.status.message
 
 
-async def test_a_read_without_an_answer_is_asked_again(cluster: FakeCluster, start_gateway: Start) -> None:
+async def test_unanswered_read_is_retried(cluster: FakeCluster, start_gateway: Start) -> None:
     _, stub = await start_gateway(cluster, attempt_ms=100, deadline_default_ms=2000)
     await stub.Put(put())
     leader = cluster.leader_of(SHARD)
@@ -252,7 +248,7 @@ async def test_a_read_without_an_answer_is_asked_again(cluster: FakeCluster, sta
     assert (await stub.Put(put())).status.code == Status.TIMEOUT
 
 
-async def test_a_late_reply_to_a_given_up_attempt_is_dropped(cluster: FakeCluster, start_gateway: Start) -> None:
+async def test_late_reply_to_abandoned_attempt_is_dropped(cluster: FakeCluster, start_gateway: Start) -> None:
     gateway, stub = await start_gateway(cluster, attempt_ms=100, deadline_default_ms=500)
     await stub.Put(put(), timeout=20)
     cluster.leader_of(SHARD).delay_s = 0.25
@@ -263,7 +259,7 @@ async def test_a_late_reply_to_a_given_up_attempt_is_dropped(cluster: FakeCluste
     assert all(link.requests_open == 0 for link in gateway.core.links.links())
 
 
-async def test_overload_is_answered_early(cluster: FakeCluster, start_gateway: Start) -> None:
+async def test_overload_is_refused_early(cluster: FakeCluster, start_gateway: Start) -> None:
     gateway, stub = await start_gateway(cluster, node_operations_max=5, requests_max=8, deadline_default_ms=1_000)
     cluster.leader_of(SHARD).fault = lambda _op: "drop"
     answers = await asyncio.gather(*(stub.Put(put()) for _ in range(20)))
@@ -276,7 +272,7 @@ async def test_overload_is_answered_early(cluster: FakeCluster, start_gateway: S
     assert (await stub.Put(put(), timeout=20)).status.code == Status.OK
 
 
-async def test_bytes_are_bounded_too(cluster: FakeCluster, start_gateway: Start) -> None:
+async def test_pending_bytes_are_bounded(cluster: FakeCluster, start_gateway: Start) -> None:
     _, stub = await start_gateway(cluster, request_bytes_max=10_000, deadline_default_ms=1_000)
     cluster.leader_of(SHARD).fault = lambda _op: "drop"
     big = gw.PutRequest(key=KEY, value=b"x" * 6_000)
@@ -284,7 +280,7 @@ async def test_bytes_are_bounded_too(cluster: FakeCluster, start_gateway: Start)
     assert sorted(answer.status.code for answer in answers) == [Status.RATE_LIMITED] * 2 + [Status.TIMEOUT]
 
 
-async def test_a_clients_leaving_frees_its_request(cluster: FakeCluster, start_gateway: Start) -> None:
+async def test_client_cancellation_frees_its_request(cluster: FakeCluster, start_gateway: Start) -> None:
     gateway, stub = await start_gateway(cluster)
     leader = cluster.leader_of(SHARD)
     leader.fault = lambda _op: "drop"
@@ -295,7 +291,7 @@ async def test_a_clients_leaving_frees_its_request(cluster: FakeCluster, start_g
     assert all(link.requests_open == 0 for link in gateway.core.links.links())
 
 
-async def test_a_half_open_connection_dies_within_its_pings(cluster: FakeCluster, start_gateway: Start) -> None:
+async def test_pings_detect_a_half_open_connection(cluster: FakeCluster, start_gateway: Start) -> None:
     leader = cluster.leader_of(SHARD)
     proxy = await StallingProxy(leader.address).start()
     number = cluster.nodes.index(leader) + 1
@@ -330,12 +326,14 @@ async def test_a_node_that_never_answers_a_connect_counts_as_unreachable(
 
 
 @pytest.mark.usefixtures("behind_a_web_proxy")
-async def test_a_proxy_for_the_web_is_not_used(cluster: FakeCluster, start_gateway: Start) -> None:
+async def test_http_proxy_is_not_used(cluster: FakeCluster, start_gateway: Start) -> None:
     _, stub = await start_gateway(cluster)
     assert (await stub.Put(put())).status.code == Status.OK
 
 
-async def test_a_wrong_token_is_said_and_harms_nothing(cluster: FakeCluster, start_gateway: Start) -> None:
+async def test_wrong_internal_token_is_reported_and_no_request_is_served(
+    cluster: FakeCluster, start_gateway: Start
+) -> None:
     for node in cluster.nodes:
         node.token = "another"
     _, stub = await start_gateway(cluster, deadline_default_ms=1_000)
@@ -345,7 +343,7 @@ async def test_a_wrong_token_is_said_and_harms_nothing(cluster: FakeCluster, sta
     assert not any(node.seen for node in cluster.nodes)
 
 
-async def test_a_stopping_gateway_answers_what_it_has_taken(cluster: FakeCluster, start_gateway: Start) -> None:
+async def test_stopping_gateway_answers_accepted_requests(cluster: FakeCluster, start_gateway: Start) -> None:
     gateway, stub = await start_gateway(cluster)
     await stub.Put(put())
     cluster.leader_of(SHARD).delay_s = 0.15

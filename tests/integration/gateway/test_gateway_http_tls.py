@@ -1,4 +1,4 @@
-"""With TLS on, the probes and metrics have it where that is asked for; else they answer as ever."""
+"""With TLS on, probes and metrics use it only if configured to."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from flotta_runtime.tls.ssl_contexts import client_ssl_context
 
 
 @pytest.mark.parametrize(("http_tls", "scheme", "other"), [(False, "http", "https"), (True, "https", "http")])
-async def test_metrics_have_tls_if_asked_for(
+async def test_metrics_use_tls_if_configured(
     cluster: FakeCluster, start_gateway: Any, tmp_path: Path, http_tls: bool, scheme: str, other: str
 ) -> None:
     authority = Authority(tmp_path)

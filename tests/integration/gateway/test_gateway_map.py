@@ -21,7 +21,7 @@ from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 from grpc_health.v1.health_pb2_grpc import HealthStub
 
 Start = Callable[..., Awaitable[tuple[Any, Any]]]
-NOBODY = "127.0.0.1:1"
+UNREACHABLE = "127.0.0.1:1"
 
 
 async def put_works(stub: Any) -> bool:
@@ -32,7 +32,7 @@ async def test_any_coordinator_that_answers_is_enough(start_gateway: Start) -> N
     cluster = await FakeCluster(native=True).start(coordinators=2)
     try:
         cluster.coordinators[0].hang = True
-        addresses = (NOBODY, cluster.coordinators[0].address, cluster.coordinators[1].address)
+        addresses = (UNREACHABLE, cluster.coordinators[0].address, cluster.coordinators[1].address)
         _, stub = await start_gateway(cluster, coordinators=addresses)
         assert await put_works(stub)
     finally:
@@ -71,7 +71,7 @@ async def gateway_ready(gateway: Any) -> bool:
         return (await client.get(f"http://127.0.0.1:{gateway.http_port}/readyz")).status_code == 200
 
 
-async def test_a_redirect_leads_to_a_coordinator_nobody_configured(start_gateway: Start) -> None:
+async def test_redirect_to_an_unlisted_coordinator_is_followed(start_gateway: Start) -> None:
     cluster = await FakeCluster(native=True).start(coordinators=2)
     try:
         follower, leader = cluster.coordinators
@@ -85,7 +85,7 @@ async def test_a_redirect_leads_to_a_coordinator_nobody_configured(start_gateway
 
 
 @pytest.mark.parametrize("records", [True, False], ids=["records", "ids only"])
-async def test_deltas_move_the_map(cluster: FakeCluster, start_gateway: Start, records: bool) -> None:
+async def test_deltas_update_the_map(cluster: FakeCluster, start_gateway: Start, records: bool) -> None:
     gateway, stub = await start_gateway(cluster)
     cluster.coordinator.records = records
     await wait_until(lambda: bool(gateway.core.maps.watching))
@@ -117,7 +117,7 @@ async def test_without_a_watch_the_map_is_polled(cluster: FakeCluster, start_gat
     assert gateway.core.maps.watching == ""
 
 
-async def test_a_watch_that_ends_is_opened_again(cluster: FakeCluster, start_gateway: Start) -> None:
+async def test_closed_map_watch_is_reopened(cluster: FakeCluster, start_gateway: Start) -> None:
     gateway, _ = await start_gateway(cluster)
     await wait_until(lambda: bool(gateway.core.maps.watching))
     cluster.coordinator.end_watches()
@@ -172,7 +172,7 @@ def found_another(cluster: FakeCluster) -> tuple[FakeCoordinator, FakeCoordinato
     return own, foreign, foreign.port
 
 
-async def test_two_clusters_in_the_list_stop_the_start(start_gateway: Start) -> None:
+async def test_coordinators_of_two_clusters_fail_startup(start_gateway: Start) -> None:
     cluster = await FakeCluster(native=True).start(coordinators=2)
     try:
         _, foreign, _ = found_another(cluster)
@@ -183,8 +183,8 @@ async def test_two_clusters_in_the_list_stop_the_start(start_gateway: Start) -> 
         await cluster.stop()
 
 
-@pytest.mark.parametrize("is_old", [False, True], ids=["tells its cluster", "of an earlier release"])
-async def test_a_coordinator_of_another_cluster_that_joins_late_is_passed_over(
+@pytest.mark.parametrize("is_old", [False, True], ids=["reports its cluster", "of an earlier release"])
+async def test_late_coordinator_of_another_cluster_is_skipped(
     start_gateway: Start, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, is_old: bool
 ) -> None:
     monkeypatch.setattr(coordinator_list, "LOOK_S", 0.05)

@@ -122,7 +122,7 @@ async def test_calls_a_watch_and_a_lock_survive_reloads(proxy: Proxy) -> None:
 
 
 @pytest.mark.parametrize("program", ["nginx", "haproxy"])
-async def test_a_swap_whose_reply_is_lost_behind_the_proxy_is_not_retried(
+async def test_swap_with_reply_lost_behind_proxy_is_not_retried(
     program: str, gateway_ports: list[int], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A retry would return False for a swap that has happened. HAProxy invites one with REFUSED_STREAM."""
@@ -144,7 +144,7 @@ async def test_a_swap_whose_reply_is_lost_behind_the_proxy_is_not_retried(
         assert await is_swapped()
 
 
-async def test_small_calls_may_add_up_to_more_than_the_default_body_size(default_nginx: Proxy) -> None:
+async def test_small_calls_may_total_more_than_default_body_limit(default_nginx: Proxy) -> None:
     callers, value_bytes = 4, 4_096
     swaps = 3 * MIB // (callers * 2 * value_bytes)
     async with primatomic.AsyncClient(default_nginx.address, timeout_ms=TIMEOUT_MS) as client:
@@ -152,7 +152,7 @@ async def test_small_calls_may_add_up_to_more_than_the_default_body_size(default
     assert "too large" not in default_nginx.log.read_text()
 
 
-async def test_single_calls_outlast_the_default_number_of_requests_of_a_connection(
+async def test_calls_outlast_the_default_requests_per_connection_limit(
     default_nginx: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("FLOTTA_PIPELINE", "0")

@@ -48,7 +48,7 @@ async def test_put_get_delete_with_any_bytes(cluster: FakeCluster, start_gateway
     assert sum(len(node.seen) for node in cluster.nodes) == 5 * len(rows)
 
 
-async def test_a_read_says_which_promise_it_keeps(cluster: FakeCluster, start_gateway: Start) -> None:
+async def test_read_reports_its_consistency_guarantee(cluster: FakeCluster, start_gateway: Start) -> None:
     _, stub = await start_gateway(cluster)
     written = await stub.Put(gw.PutRequest(key=b"k", value=b"v"))
     strong = await stub.Get(gw.GetRequest(key=b"k"))
@@ -100,7 +100,7 @@ async def test_options_reach_the_node(cluster: FakeCluster, start_gateway: Start
     assert (put.epoch, put.shard_id) == (1, f"shard-{shard_index(key, 4)}")
 
 
-async def test_a_turn_goes_in_one_frame_per_node(cluster: FakeCluster, start_gateway: Start) -> None:
+async def test_turn_sends_one_frame_per_node(cluster: FakeCluster, start_gateway: Start) -> None:
     gateway, stub = await start_gateway(cluster)
     await stub.Get(gw.GetRequest(key=b"warm"))
     await wait_until(lambda: sum(link.is_up for link in gateway.core.links.links()) == 3)
@@ -118,7 +118,7 @@ async def test_a_turn_goes_in_one_frame_per_node(cluster: FakeCluster, start_gat
     assert gateway.core.dispatcher.calls_open == gateway.core.dispatcher.bytes_open == 0
 
 
-async def test_eventual_reads_are_dealt_out_and_strong_ones_are_not(cluster: FakeCluster, start_gateway: Start) -> None:
+async def test_only_eventual_reads_are_spread_across_replicas(cluster: FakeCluster, start_gateway: Start) -> None:
     gateway, stub = await start_gateway(cluster)
     await stub.Put(gw.PutRequest(key=b"k", value=b"v"))
     await wait_until(lambda: sum(link.is_up for link in gateway.core.links.links()) == 3)
@@ -163,7 +163,7 @@ BAD = [
 ]
 
 
-async def test_bad_input_is_named_and_goes_nowhere(cluster: FakeCluster, start_gateway: Start) -> None:
+async def test_invalid_input_is_named_and_never_forwarded(cluster: FakeCluster, start_gateway: Start) -> None:
     _, stub = await start_gateway(cluster, value_bytes_max=1000)
     rpcs = {gw.GetRequest: stub.Get, gw.PutRequest: stub.Put, gw.DeleteRequest: stub.Delete}
     for request, code, words in BAD:
@@ -172,7 +172,7 @@ async def test_bad_input_is_named_and_goes_nowhere(cluster: FakeCluster, start_g
     assert not any(node.seen for node in cluster.nodes)
 
 
-async def test_the_largest_value_passes_and_one_more_byte_does_not(cluster: FakeCluster, start_gateway: Start) -> None:
+async def test_value_size_limit_is_exact(cluster: FakeCluster, start_gateway: Start) -> None:
     _, stub = await start_gateway(cluster, attempt_ms=20_000)
     value = b"v" * (16 << 20)
     assert (await stub.Put(put(key=b"k" * 1024, value=value), timeout=20)).status.code == Status.OK

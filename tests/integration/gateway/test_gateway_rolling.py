@@ -1,4 +1,4 @@
-"""Nodes that stop and come back under a gateway that is at work, and nodes that know no links."""
+"""Rolling restarts of nodes behind a busy gateway, and nodes that do not support links."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def put(value: bytes = b"v") -> gw.PutRequest:
     return gw.PutRequest(key=KEY, value=value)
 
 
-async def test_a_stopping_node_answers_what_it_has_and_is_left(cluster: FakeCluster, start_gateway: Start) -> None:
+async def test_stopping_node_drains_and_gets_no_new_requests(cluster: FakeCluster, start_gateway: Start) -> None:
     gateway, stub = await start_gateway(cluster)
     await stub.Put(put())
     old = cluster.leader_of(SHARD)
@@ -44,9 +44,7 @@ async def test_a_stopping_node_answers_what_it_has_and_is_left(cluster: FakeClus
     assert [op.value for op in cluster.shards.applied] == [b"v", b"before", b"after"]
 
 
-async def test_writes_go_on_while_every_node_in_turn_stops_and_comes_back(
-    cluster: FakeCluster, start_gateway: Start
-) -> None:
+async def test_writes_continue_during_a_rolling_restart(cluster: FakeCluster, start_gateway: Start) -> None:
     _, stub = await start_gateway(cluster, deadline_default_ms=10_000)
     stop = asyncio.Event()
     written: list[bytes] = []
@@ -76,10 +74,10 @@ async def test_writes_go_on_while_every_node_in_turn_stops_and_comes_back(
     assert sorted(op.value for op in cluster.shards.applied) == sorted(written), "each write once"
 
 
-async def test_a_gateway_among_nodes_without_links_ends_in_a_sentence(
+async def test_gateway_fails_clearly_if_no_node_supports_links(
     start_gateway: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """They are of an earlier release with transport=grpcio; one node with links is enough to go on."""
+    """They are of an earlier release with transport=grpcio; one node with links is enough to continue."""
     monkeypatch.setattr("flotta_runtime.links.NOT_SPOKEN_SECONDS", 0.2)
     cluster = await FakeCluster(native=False).start(nodes=2)
     first, second = cluster.nodes

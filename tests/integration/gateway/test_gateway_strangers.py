@@ -1,4 +1,4 @@
-"""A gateway that the whole network can use says so in its log and in `flotta status`, wherever that is asked."""
+"""A gateway that is open to the whole network reports that in its log and in `flotta status`, wherever that runs."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from flotta_gateway.app import start
 from flotta_gateway.settings import GatewaySettings
 
 
-async def test_an_open_gateway_says_so(cluster: FakeCluster, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_open_gateway_reports_its_exposure(cluster: FakeCluster, capsys: pytest.CaptureFixture[str]) -> None:
     settings = GatewaySettings(
         listen="0.0.0.0:0",
         http_listen="127.0.0.1:0",

@@ -1,4 +1,4 @@
-"""Watches of clients, before storage nodes that answer `CHANGES` from a list."""
+"""Client watches against fake storage nodes that answer `CHANGES` from a list."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ async def cluster() -> AsyncIterator[FakeCluster]:
 
 
 class Watch:
-    """A client's watch, with all that it was told."""
+    """A client's watch, with everything that it received."""
 
     def __init__(self, gateway: Any, token: str = "", **wanted: Any) -> None:
         self._channel = grpc.aio.insecure_channel(f"127.0.0.1:{gateway.port}", options=SMALL_WINDOW)
@@ -48,7 +48,7 @@ class Watch:
         self.position = Position()
 
     async def begin(self) -> Watch:
-        """Returns once the watch has its first message, so that it is told every later change."""
+        """Returns once the watch has its first message, so that it receives every later change."""
         first = await self.read()
         assert not first.changes
         return self
@@ -87,7 +87,7 @@ class Watch:
         await self._channel.close()
 
 
-async def test_a_watch_is_told_the_changes_of_its_prefix_in_order(cluster, start_gateway):
+async def test_watch_delivers_changes_of_its_prefix_in_order(cluster, start_gateway):
     gateway, _ = await start_gateway(cluster)
     await cluster.shards.put(b"web:old", b"-")
     watch = await Watch(gateway, prefix=b"web:").begin()
@@ -105,7 +105,7 @@ async def test_a_watch_is_told_the_changes_of_its_prefix_in_order(cluster, start
     assert gateway.core.dispatcher.calls_open == 0
 
 
-async def test_a_watch_goes_on_from_its_position_at_another_gateway(cluster, start_gateway):
+async def test_watch_resumes_from_its_position_at_another_gateway(cluster, start_gateway):
     gateway, _ = await start_gateway(cluster)
     other, _ = await start_gateway(cluster)
     watch = await Watch(gateway).begin()
@@ -121,7 +121,7 @@ async def test_a_watch_goes_on_from_its_position_at_another_gateway(cluster, sta
     await resumed.close()
 
 
-async def test_the_rows_that_are_present_come_first(cluster, start_gateway):
+async def test_existing_rows_are_delivered_first(cluster, start_gateway):
     gateway, _ = await start_gateway(cluster)
     for number in range(10):
         await cluster.shards.put(b"web:%d" % number, b"old")
@@ -135,7 +135,7 @@ async def test_the_rows_that_are_present_come_first(cluster, start_gateway):
     await watch.close()
 
 
-async def test_a_large_change_comes_in_pieces(cluster, start_gateway):
+async def test_large_change_is_delivered_in_chunks(cluster, start_gateway):
     gateway, _ = await start_gateway(cluster)
     watch = await Watch(gateway, prefix=b"k").begin()
     rows = [Row(key=b"k%02d" % number, value=b"v" * 400_000) for number in range(10)]
@@ -151,7 +151,7 @@ async def test_a_large_change_comes_in_pieces(cluster, start_gateway):
     await watch.close()
 
 
-async def test_bad_positions_have_a_clear_end(cluster, start_gateway):
+async def test_invalid_positions_get_clear_errors(cluster, start_gateway):
     gateway, _ = await start_gateway(cluster)
     watch = await Watch(gateway).begin()
     await watch.close()
@@ -212,7 +212,7 @@ async def test_a_position_that_no_replica_remembers_is_compacted(cluster, start_
     await late.close()
 
 
-async def test_a_gateway_that_stops_says_so(cluster, start_gateway):
+async def test_stopping_gateway_notifies_its_watchers(cluster, start_gateway):
     gateway, _ = await start_gateway(cluster)
     watch = await Watch(gateway).begin()
     stopping = asyncio.create_task(gateway.stop())
@@ -234,7 +234,7 @@ async def test_too_many_watches_are_refused(cluster, start_gateway):
         await watch.close()
 
 
-async def test_a_client_that_reads_slowly_misses_nothing_and_holds_up_nobody(cluster, start_gateway):
+async def test_slow_reader_misses_nothing_and_blocks_no_others(cluster, start_gateway):
     gateway, _ = await start_gateway(cluster)
     slow = await Watch(gateway, prefix=b"k").begin()
     fast = await Watch(gateway, prefix=b"k").begin()
@@ -250,7 +250,7 @@ async def test_a_client_that_reads_slowly_misses_nothing_and_holds_up_nobody(clu
     await fast.close()
 
 
-async def test_a_client_that_reads_nothing_has_an_end_too(cluster, start_gateway):
+async def test_shutdown_closes_a_watch_whose_client_never_reads(cluster, start_gateway):
     gateway, _ = await start_gateway(cluster, transport="native")
     silent = await Watch(gateway).begin()
     for number in range(100):
@@ -262,7 +262,7 @@ async def test_a_client_that_reads_nothing_has_an_end_too(cluster, start_gateway
     await silent.close()
 
 
-async def test_a_watch_ends_soon_after_its_right_was_taken_away(cluster, start_gateway):
+async def test_watch_ends_soon_after_its_permission_is_revoked(cluster, start_gateway):
     gateway, _ = await start_gateway(cluster)
     credentials = gateway.core.credentials
 
@@ -296,20 +296,20 @@ async def test_a_watch_ends_soon_after_its_right_was_taken_away(cluster, start_g
         await watch.close()
 
 
-async def test_a_watch_that_ends_tells_no_further_present_rows(cluster, start_gateway, monkeypatch):
+async def test_ended_watch_delivers_no_further_existing_rows(cluster, start_gateway, monkeypatch):
     # On a busy machine, a page of large rows must not be given up and requested again.
     monkeypatch.setattr("flotta_gateway.watches.present_rows.PAGE_MS", 60_000)
     gateway, _ = await start_gateway(cluster, attempt_ms=60_000)
     rows = [Row(key=b"k%02d" % number, value=bytes(200_000)) for number in range(50)]
     await cluster.shards.change("shard-1", *rows)
     watch = Watch(gateway, present=True)
-    told = len((await watch.read()).changes[0].rows)
+    delivered = len((await watch.read()).changes[0].rows)
     (watcher,) = gateway.core.watches._open
     watcher.end(PermissionDenied("as the test wants it"))
     with pytest.raises(grpc.aio.AioRpcError, match="as the test wants it"):
         while changes := (await watch.read()).changes:
-            told += len(changes[0].rows)
-    assert told < len(rows)
+            delivered += len(changes[0].rows)
+    assert delivered < len(rows)
     await watch.close()
 
 
@@ -335,7 +335,7 @@ async def test_a_dropped_table_ends_its_watches(cluster, start_gateway):
     await watch.close()
 
 
-async def test_a_split_at_nodes_of_an_earlier_release_ends_the_watches_of_its_table(cluster, start_gateway):
+async def test_split_on_older_nodes_ends_watches_of_the_table(cluster, start_gateway):
     gateway, _ = await start_gateway(cluster)
     watch = await Watch(gateway, follows_splits=True).begin()
     shard = cluster.shards.of("shard-1")
@@ -347,7 +347,7 @@ async def test_a_split_at_nodes_of_an_earlier_release_ends_the_watches_of_its_ta
     await watch.close()
 
 
-async def test_readers_of_a_namespace_do_not_see_the_rows_of_its_locks(cluster, start_gateway):
+async def test_namespace_readers_do_not_see_lock_rows(cluster, start_gateway):
     cluster.make_table("ns/app")
     gateway, _ = await start_gateway(cluster)
     locks = Row(key=b"\xffljobs", value=b"claim")
@@ -363,7 +363,7 @@ async def test_readers_of_a_namespace_do_not_see_the_rows_of_its_locks(cluster, 
     await watch.close()
 
 
-async def test_a_damaged_answer_of_a_node_ends_the_watches_and_no_request(cluster, start_gateway):
+async def test_corrupt_node_reply_fails_watches_but_not_requests(cluster, start_gateway):
     gateway, kv = await start_gateway(cluster)
     watch = await Watch(gateway).begin()
     for node in cluster.nodes:
@@ -376,7 +376,7 @@ async def test_a_damaged_answer_of_a_node_ends_the_watches_and_no_request(cluste
     await watch.close()
 
 
-async def test_a_damaged_answer_of_a_node_ends_watches_that_begin(cluster, start_gateway):
+async def test_corrupt_node_reply_fails_starting_watches(cluster, start_gateway):
     gateway, _ = await start_gateway(cluster)
     for node in cluster.nodes:
         node.fault = lambda request: (
@@ -388,7 +388,7 @@ async def test_a_damaged_answer_of_a_node_ends_watches_that_begin(cluster, start
     await watch.close()
 
 
-async def test_another_replica_is_asked_if_the_leader_cannot_tell_the_changes(cluster, start_gateway):
+async def test_another_replica_is_asked_if_leader_cannot_return_changes(cluster, start_gateway):
     """Its release knows no watches."""
     gateway, _ = await start_gateway(cluster)
     older = cluster.leader_of("shard-1")

@@ -52,7 +52,7 @@ async def refusal(call: Any) -> tuple[grpc.StatusCode, str]:
     return caught.value.code(), caught.value.details() or ""
 
 
-async def test_keys_and_regions_are_written_at_the_source_and_shown_here(sites: tuple[Site, Site]) -> None:
+async def test_keys_and_regions_are_written_at_source_and_mirrored(sites: tuple[Site, Site]) -> None:
     rome, paris = sites
     key: dict[str, Any] = {"namespace": APP, "key": "k"}
     await paris.keys.PutKey(kv_pb2.PutKeyRequest(**key, value=b"1"))
@@ -81,7 +81,7 @@ async def test_keys_and_regions_are_written_at_the_source_and_shown_here(sites: 
     )
 
 
-async def test_locks_are_at_the_source(sites: tuple[Site, Site]) -> None:
+async def test_locks_are_held_at_the_source(sites: tuple[Site, Site]) -> None:
     rome, paris = sites
     lock: dict[str, Any] = {"namespace": APP, "key": "l"}
     refused = (grpc.StatusCode.FAILED_PRECONDITION, OF_SOURCE)

@@ -153,7 +153,7 @@ async def test_tables_are_copied_and_followed(sites: Sites) -> None:
 
 
 @pytest.mark.parametrize("rome", [2], indirect=True)
-async def test_writes_at_the_source_are_shown_through_each_gateway(sites: Sites) -> None:
+async def test_source_writes_are_visible_through_every_gateway(sites: Sites) -> None:
     """One gateway copies the table, the other one finds out how far it is."""
     rome, paris = sites
     await begin(rome, paris)
@@ -169,7 +169,7 @@ async def test_writes_at_the_source_are_shown_through_each_gateway(sites: Sites)
         await until(same(rome, paris, "default"))
         for mirrors in both:
             await check_writes(rome, paris, mirrors)
-        await until(is_shared)  # the gateways may have heard of each other just now
+        await until(is_shared)  # the gateways may have only just discovered each other
     finally:
         await other.stop()
 
@@ -193,7 +193,7 @@ async def check_writes(rome: WholeCluster, paris: WholeCluster, mirrors: Mirrors
         await mirrors.reach("default", 0, 1 << 40, SYSTEM_CLOCK.monotonic_ms() + 300)
 
 
-async def test_splits_and_drops_at_the_source(sites: Sites, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_mirror_handles_splits_and_drops_at_the_source(sites: Sites, monkeypatch: pytest.MonkeyPatch) -> None:
     rome, paris = sites
     for table in ("orders", "left", "replaced"):
         await rome.client.create_table(table, replicas=1)
@@ -231,7 +231,7 @@ async def test_splits_and_drops_at_the_source(sites: Sites, monkeypatch: pytest.
     await until(is_dropped)
 
 
-async def test_a_source_that_is_started_again_is_followed_on(sites: Sites) -> None:
+async def test_mirror_resumes_after_source_restart(sites: Sites) -> None:
     """Its nodes have forgotten all changes. The last revisions are those of refused writes, which changed nothing."""
     rome, paris = sites
     await rome.client.create_table("orders", replicas=1)
@@ -294,7 +294,7 @@ async def test_a_promoted_mirror_takes_writes_and_is_left_alone(sites: Sites) ->
     assert await paris.client.table("orders").get("theirs") is None
 
 
-async def test_a_planned_move_can_be_cancelled_and_begin_again(sites: Sites, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_planned_move_can_be_cancelled_and_restarted(sites: Sites, monkeypatch: pytest.MonkeyPatch) -> None:
     rome, paris = sites
     await rome.client.create_table("orders", replicas=1)
     await begin(rome, paris)
@@ -389,7 +389,7 @@ async def test_a_dropped_source_leaves_only_an_unsafe_promotion(sites: Sites) ->
     assert row is not None and row.value == b"v"
 
 
-async def test_a_source_that_has_just_split_is_followed_before_a_planned_move(
+async def test_mirror_follows_a_recent_split_before_a_planned_move(
     sites: Sites, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rome, paris = sites
@@ -432,7 +432,7 @@ async def test_a_source_that_has_just_split_is_followed_before_a_planned_move(
     assert last is not None and last.value == b"v"
 
 
-async def test_a_credential_of_least_rights_over_tls(sites: Sites, tmp_path: Path) -> None:
+async def test_mirroring_works_with_least_privilege_over_tls(sites: Sites, tmp_path: Path) -> None:
     rome, paris = sites
     await rome.client.put("k", b"v")
     async with grpc.aio.insecure_channel(rome.coordinator) as channel:

@@ -1,6 +1,6 @@
 """What can go wrong between a mirror and its source, on whole clusters: Rome, and Paris, which mirrors it.
 
-No row is lost that only the mirror still has, and the mirror goes on as soon as it can.
+No row is lost that only the mirror still has, and the mirror resumes as soon as it can.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ GIB = 1 << 30
 
 @pytest.fixture
 async def sites(tmp_path: Path) -> AsyncIterator[Sites]:
-    """Nobody has written to either. Paris mirrors Rome as soon as `begin` is called."""
+    """Both are unwritten. Paris mirrors Rome as soon as `begin` is called."""
     backups = tmp_path / "backups"
     async with (
         running(tmp_path / "rome", nodes=1, backup_dir=backups) as rome,
@@ -66,14 +66,14 @@ async def value_of(cluster: WholeCluster, key: str) -> bytes:
 
 
 def copy_of_orders(cluster: WholeCluster) -> int:
-    """The number of the copy that the mirror has; 1: it was never copied anew."""
+    """The number of the copy that the mirror has; 1: it was never recopied."""
     assert cluster.gateway is not None
     options = cluster.gateway.core.maps.current.others["orders"].options
     assert options is not None
     return options.mirror.copy
 
 
-async def test_what_one_of_two_mirroring_clusters_drops_does_not_come_back(
+async def test_dropped_table_stays_dropped_under_mutual_mirroring(
     sites: Sites, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each mirrors all tables of the other one."""
@@ -111,10 +111,10 @@ async def _takes_writes(client: AsyncClient) -> bool:
     return False
 
 
-async def test_two_clusters_that_mirror_each_other_do_not_both_give_default_away(
+async def test_mutual_mirroring_never_makes_default_a_mirror_on_both(
     sites: Sites, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nobody has written there yet, so each could make it a mirror of the other's. Both look at the same time."""
+    """No client has written there yet, so each could make it a mirror of the other's. Both look at the same time."""
     rome, paris = sites
     both, check_unused = asyncio.Barrier(2), MirrorCommands._check_unused
 
@@ -142,8 +142,8 @@ async def test_two_clusters_that_mirror_each_other_do_not_both_give_default_away
         await until(are_equal)
 
 
-async def test_names_that_exist_here_are_left_alone(sites: Sites) -> None:
-    """`default` and namespaces become mirrors although they exist, but not if somebody has written to them."""
+async def test_existing_local_tables_are_left_alone(sites: Sites) -> None:
+    """`default` and namespaces become mirrors although they exist, but not if a client has written to them."""
     rome, paris = sites
     for site, whose in ((rome, "rome"), (paris, "paris")):
         await site.client.create_table("orders", replicas=1)
@@ -168,7 +168,7 @@ async def test_names_that_exist_here_are_left_alone(sites: Sites) -> None:
     assert await paris.client.put("whose", "still paris") > 0
 
 
-async def test_a_token_that_is_taken_away_takes_no_rows_along(
+async def test_revoked_token_deletes_no_mirrored_rows(
     sites: Sites, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The source hides a table that a credential may not read, as if it did not exist."""
@@ -188,11 +188,11 @@ async def test_a_token_that_is_taken_away_takes_no_rows_along(
             grant = access_pb2.Grant(scope=scope, table=table, right=right)
             await access.Grant(access_pb2.GrantRequest(name=name, grant=grant, by="ann"), metadata=metadata)
 
-        async def stands_still(reason: str) -> None:
-            async def is_told() -> bool:
+        async def expect_stall(reason: str) -> None:
+            async def is_reported() -> bool:
                 return reason in statuses(paris)["orders"].problem
 
-            await until(is_told)
+            await until(is_reported)
             assert await value_of(paris, "k") == b"v"
 
         created = access_pb2.CreateRequest(name="paris", digest=digest_of("first"), by="ann")
@@ -208,12 +208,12 @@ async def test_a_token_that_is_taken_away_takes_no_rows_along(
         await until(same(rome, paris, "orders"))
 
         await allow("paris", access_pb2.NONE, "orders")
-        await stands_still("credential paris lacks read on table t")
+        await expect_stall("credential paris lacks read on table t")
         await allow("paris", access_pb2.READ, "orders")
         await allow("anonymous", access_pb2.WRITE)
         rotated = access_pb2.RotateRequest(name="paris", digest=digest_of("second"), by="ann")
         await access.Rotate(rotated, metadata=metadata)
-        await stands_still("the token is not known")
+        await expect_stall("the token is not known")
 
     token.write_text("second")
     await rome.client.table("orders").put("k", b"newer")
@@ -221,9 +221,7 @@ async def test_a_token_that_is_taken_away_takes_no_rows_along(
     assert copy_of_orders(paris) == 1
 
 
-async def test_a_mirror_on_a_full_disk_goes_on_once_there_is_room(
-    sites: Sites, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_mirror_on_full_disk_resumes_once_space_is_freed(sites: Sites, monkeypatch: pytest.MonkeyPatch) -> None:
     rome, paris = sites
     free, room_of = [50 * GIB], disk_watch.disk_space_of
 
@@ -246,11 +244,11 @@ async def test_a_mirror_on_a_full_disk_goes_on_once_there_is_room(
     await until(is_full)
     await rome.client.table("orders").put("k", b"newer")
 
-    async def is_told() -> bool:
+    async def is_reported() -> bool:
         found = (await paris.web.get("/admin/cluster/findings")).json()["findings"]
         return any("mirror orders is stalled: the disk is nearly full" in one["text"] for one in found)
 
-    await until(is_told)
+    await until(is_reported)
     assert statuses(paris)["orders"].lag_changes > 0 and statuses(paris)["orders"].lag_ms > 0
     assert await value_of(paris, "k") == b"v"
     free[0] = 50 * GIB
@@ -258,7 +256,7 @@ async def test_a_mirror_on_a_full_disk_goes_on_once_there_is_room(
     assert copy_of_orders(paris) == 1
 
 
-async def test_a_source_that_was_restored_from_a_backup_takes_no_rows_away(sites: Sites, tmp_path: Path) -> None:
+async def test_source_restored_from_backup_deletes_no_mirrored_rows(sites: Sites, tmp_path: Path) -> None:
     """A backup is restored into a new cluster. Only the mirror has what was written since."""
     rome, paris = sites
     await rome.client.create_table("orders", replicas=1)
@@ -274,11 +272,11 @@ async def test_a_source_that_was_restored_from_a_backup_takes_no_rows_away(sites
         assert (await restored.ended(order))["status"] == "DONE"
         await begin(restored, paris)
 
-        async def is_told() -> bool:
+        async def is_reported() -> bool:
             found = statuses(paris).get("orders")
             return found is not None and "promote the mirror with --unsafe" in found.problem
 
-        await until(is_told)
+        await until(is_reported)
         assert statuses(paris)["orders"].only_unsafe
         assert await rows_of(paris, "orders") == before
         assert await value_of(paris, "since") == b"v"

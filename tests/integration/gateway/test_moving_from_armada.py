@@ -1,4 +1,4 @@
-"""Tables that move over from a live Armada, which is a fake one, to a whole cluster."""
+"""Tables migrate from a running fake Armada to a complete cluster."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ async def site(tmp_path: Path) -> AsyncIterator[WholeCluster]:
         yield cluster
 
 
-async def test_tables_move_over(site: WholeCluster) -> None:
+async def test_tables_migrate_from_armada(site: WholeCluster) -> None:
     async with armada() as leader:
         orders = leader.table("orders")
         for number in range(3_000):
@@ -86,7 +86,7 @@ async def test_tables_move_over(site: WholeCluster) -> None:
         await until(same(leader, site, "orders"))
         leader.shows_tables = True
 
-        async def go_on_writing() -> None:
+        async def keep_writing() -> None:
             while True:
                 orders.put(b"very last", b"v")
                 await asyncio.sleep(0.05)
@@ -94,7 +94,7 @@ async def test_tables_move_over(site: WholeCluster) -> None:
         async def waits() -> bool:
             return "clients are still writing to orders in Armada" in status(site, "orders").problem
 
-        writer = asyncio.create_task(go_on_writing())
+        writer = asyncio.create_task(keep_writing())
         assert status(site, "empty").cluster_id == CLUSTER
         await promote(site, "empty")
         await promote(site, "orders")
@@ -114,20 +114,20 @@ async def test_tables_move_over(site: WholeCluster) -> None:
         await site.client.table("empty").put("mine", b"v")
 
 
-async def test_names_that_mean_something_else_here(site: WholeCluster) -> None:
+async def test_reserved_table_name_is_reported_and_not_mirrored(site: WholeCluster) -> None:
     async with armada() as leader:
         leader.table("default").put(b"a", b"1")
         await follow(site, leader)
 
-        async def is_told() -> bool:
+        async def is_reported() -> bool:
             return bool(status(site, "default").problem)
 
-        await until(is_told)
+        await until(is_reported)
         assert "Flotta uses this name itself" in status(site, "default").problem
         assert await site.client.get("a") is None
 
 
-async def test_with_certificates(site: WholeCluster, tmp_path: Path) -> None:
+async def test_migration_works_with_certificates(site: WholeCluster, tmp_path: Path) -> None:
     authority = Authority(tmp_path / "ca")
     pair, own = authority.sign("leader"), authority.sign("follower")
     credentials = grpc.ssl_server_credentials(

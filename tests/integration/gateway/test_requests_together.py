@@ -1,4 +1,4 @@
-"""Requests that travel together are answered by a real gateway exactly as single calls are."""
+"""A real gateway answers batched requests exactly like single calls."""
 
 import asyncio
 import random
@@ -79,7 +79,7 @@ async def by_threads(address, prefix):
 
 
 @pytest.mark.parametrize("calls", [by_tasks, by_threads])
-async def test_random_traffic_is_answered_alike_both_ways(tmp_path, monkeypatch, calls):
+async def test_batched_and_single_requests_get_the_same_answers(tmp_path, monkeypatch, calls):
     frames, write = [], pipeline.CallPipeline.write
     monkeypatch.setattr(pipeline.CallPipeline, "write", lambda *arguments: write(*arguments) and not frames.append(1))
     monkeypatch.setattr(pipeline, "GREETING_S", 60)

@@ -1,4 +1,4 @@
-"""What new log entries need to know of every voter is known after a restart too, while one of them is away."""
+"""The voters' release levels, which new log entries depend on, survive a restart while one voter is down."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ NODES = ("node-1", "node-2", "node-3")
 async def all_have_met(cluster: WholeCluster) -> bool:
     """Each node knows what the releases of all others know. No leader had to go around for it."""
 
-    def told(observer: str, of: str) -> float | None:
+    def reported_level(observer: str, of: str) -> float | None:
         return cluster.nodes[observer].metrics.registry.get_sample_value("flotta_release_level", {"peer": of})
 
-    return all(told(node, of) for node in NODES for of in NODES)
+    return all(reported_level(node, of) for node in NODES for of in NODES)
 
 
-async def test_transactions_go_on_without_the_third_node(tmp_path: Path) -> None:
+async def test_transactions_continue_without_the_third_node(tmp_path: Path) -> None:
     async def count(t: AsyncTransaction) -> int:
         entry = await t.get("count")
         number = int(entry.value) + 1 if entry is not None else 1

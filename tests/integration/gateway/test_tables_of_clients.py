@@ -49,7 +49,7 @@ def smart(cluster: WholeCluster) -> Iterator[Client]:
         yield new_client
 
 
-def test_rows_of_tables_are_apart(client: Client, smart: Client) -> None:
+def test_tables_keep_their_rows_separate(client: Client, smart: Client) -> None:
     client.create_table("orders", shards=3)
     client.create_table("events")
     orders, events = client.table("orders"), client.table("events")
@@ -68,7 +68,7 @@ def test_rows_of_tables_are_apart(client: Client, smart: Client) -> None:
 
 
 @pytest.mark.parametrize("way", ["client", "smart"])
-def test_a_session_of_a_table(request: pytest.FixtureRequest, client: Client, way: str) -> None:
+def test_table_session_reads_its_own_writes(request: pytest.FixtureRequest, client: Client, way: str) -> None:
     table = request.getfixturevalue(way).table(f"sessions-{way}")
     client.create_table(f"sessions-{way}", shards=2)
     session = table.session()
@@ -100,7 +100,7 @@ def test_a_dropped_table_and_its_successor(request: pytest.FixtureRequest, clien
     assert entry is not None and entry.value == b"w"
 
 
-def test_what_is_refused_says_why(client: Client) -> None:
+def test_refusals_give_a_reason(client: Client) -> None:
     for name, says in (("", "name must not be empty"), ("a/b", "without '/'"), ("x" * 201, "at most 200 characters")):
         with pytest.raises(flotta.InvalidArgumentError, match=says):
             client.create_table(name)

@@ -1,4 +1,4 @@
-"""Tables while the disks of all nodes are nearly full: they come and go, and nothing is half done."""
+"""Tables are created and dropped while all disks are nearly full, and nothing is left half done."""
 
 from __future__ import annotations
 
@@ -23,7 +23,9 @@ async def restored(cluster: WholeCluster) -> dict[str, Any]:
     return await cluster.ended(await cluster.order("/admin/restores", **order))
 
 
-async def test_tables_come_and_go_while_disks_are_nearly_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_tables_are_created_and_dropped_on_nearly_full_disks(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     free = [50 * GIB]
     monkeypatch.setattr(disk_watch, "LOOK_MS", 100)
     monkeypatch.setattr(disk_watch, "disk_space_of", lambda folder, reserve: DiskSpace(free[0], 100 * GIB, reserve))

@@ -46,7 +46,7 @@ async def done(cluster: WholeCluster, path: str, **body: Any) -> None:
     assert over["status"] == "DONE", over
 
 
-async def test_keys_with_one_tag_share_a_shard_for_good(tmp_path: Path) -> None:
+async def test_keys_with_one_tag_always_share_a_shard(tmp_path: Path) -> None:
     async with running(tmp_path, nodes=1, backup_dir=tmp_path / "backups", dead_after_ms=4_000) as cluster:
         await cluster.create(2, 1)
         assert cluster.gateway is not None
@@ -85,7 +85,7 @@ async def test_keys_with_one_tag_share_a_shard_for_good(tmp_path: Path) -> None:
             assert (refused.status_code, "as default, which has none" in refused.text) == (400, True), refused.text
 
 
-async def test_a_namesake_with_other_tags_is_found(tmp_path: Path) -> None:
+async def test_recreated_table_is_routed_by_its_own_tags_option(tmp_path: Path) -> None:
     """Keys go by the table that has the name now, whatever the one before was like."""
     async with running(tmp_path, nodes=1, backup_dir=None) as cluster:
         await cluster.create(1, 1)

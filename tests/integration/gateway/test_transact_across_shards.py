@@ -93,7 +93,7 @@ def test_two_tables_change_together(client):
         view.delete("7")
 
 
-def test_only_keys_of_several_shards_go_across_and_a_written_key_decides(client, monkeypatch):
+def test_only_multi_shard_commits_cross_and_a_written_key_decides(client, monkeypatch):
     sent = commits_of(client, monkeypatch)
     for keys in ("ab", "cd", "ae"):
         client.transact(transfer(*keys))
@@ -123,7 +123,7 @@ def test_concurrent_transfers_keep_their_sum(client):
     assert balances(client) == [95, 100, 100, 105]
 
 
-def test_an_error_on_outdated_rows_of_another_table_reruns_the_function(client):
+def test_error_on_stale_rows_of_another_table_reruns_function(client):
     orders, valid = client.table("orders"), []
     orders.put("state", "old")
 
@@ -141,7 +141,7 @@ def test_an_error_on_outdated_rows_of_another_table_reruns_the_function(client):
     assert (valid, balances(client, "a")) == ([False, True], [100])
 
 
-def test_the_empty_name_is_the_table_default(client):
+def test_empty_name_means_the_default_table(client):
     assert client.transact(lambda t: (t.put("a", "1"), t.table("").get("a").value))[1] == b"1"
 
 
@@ -151,7 +151,7 @@ def test_a_missing_table_changes_nothing(client):
     assert balances(client, "a") == [100]
 
 
-def test_a_repeated_commit_is_applied_once(client, monkeypatch):
+def test_retried_commit_is_applied_once(client, monkeypatch):
     commits_of(client, monkeypatch, lose_first_answer_of=ACROSS)
     client.transact(transfer("a", "b"))
     assert balances(client, "ab") == [99, 101]
@@ -163,7 +163,7 @@ def count_with_receipt(t):
     pay_in(t.table("default"))
 
 
-def test_the_first_commit_of_a_client_in_two_tables_is_retried(client, monkeypatch):
+def test_first_two_table_commit_of_a_client_is_retried(client, monkeypatch):
     commits_of(client, monkeypatch, lose_first_answer_of=ACROSS)
     client.table("orders").transact(count_with_receipt)
     assert balances(client, "b") == [101]
@@ -182,7 +182,7 @@ def test_a_retry_writes_nothing_if_the_deciding_table_was_replaced(client, monke
     assert balances(client, "b") == [101]
 
 
-def test_a_one_shard_commit_in_doubt_continues_across_shards_and_excludes_its_late_duplicate(client, monkeypatch):
+def test_in_doubt_commit_continues_across_shards_and_excludes_its_duplicate(client, monkeypatch):
     sent = commits_of(client, monkeypatch, lose_first_answer_of=ONE_SHARD)
     client.transact(lambda t: (t.get("a"), pay_in(t)))
     assert balances(client, "ab") == [100, 101]
@@ -201,7 +201,7 @@ def test_a_refusal_after_a_lost_answer_proves_nothing(client, monkeypatch):
 @pytest.mark.parametrize(
     "reason", ["`cross_shard_transactions` turned off", "does not support transactions across shards; upgrade it"]
 )
-def test_a_gateway_with_the_setting_off_or_of_an_earlier_release_refuses(served, client, monkeypatch, reason):
+def test_older_gateway_or_one_with_the_setting_off_refuses(served, client, monkeypatch, reason):
     def earlier_face(context):
         face = flotta_face(context)
         return replace(face, services=[one for one in face.services if not one[2].endswith(ACROSS)])
@@ -270,7 +270,7 @@ def test_python_continues_a_commit_whose_verdict_the_router_has_lost(client, mon
     assert len({request.request_id for request in lost}) == 1 and balances(client, "ab") == [98, 102]
 
 
-def test_a_lost_attempt_that_cannot_be_ended_leaves_time_for_the_retry(client, monkeypatch):
+def test_unresolvable_lost_attempt_leaves_time_for_the_retry(client, monkeypatch):
     def lose_the_verdict(request, *arguments, **fields):
         if request.kind == DECIDE and request.call % 2:
             return Reply(call=request.call, code="TIMEOUT")
@@ -288,7 +288,7 @@ def test_a_lost_attempt_that_cannot_be_ended_leaves_time_for_the_retry(client, m
     assert len(spare_ms) == 1 and spare_ms[0] > 0 and balances(client, "ab") == [98, 102]
 
 
-def test_the_time_limit_of_a_commit_includes_the_attempt_of_the_router(client, monkeypatch):
+def test_commit_timeout_includes_the_router_attempt(client, monkeypatch):
     def refuse_the_router(request, *arguments, **fields):
         if request.kind == PREPARE and request.call % 2:
             return Reply(call=request.call, code="TIMEOUT")

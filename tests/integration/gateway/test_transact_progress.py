@@ -41,7 +41,7 @@ def test_clients_take_turns_at_a_hot_account(connect, table):
     assert len(runs) < 3 * 80
 
 
-def test_transaction_gets_its_turn_beside_a_plain_writer(table):
+def test_plain_writer_does_not_starve_a_transaction(table):
     written, is_over = threading.Semaphore(0), threading.Event()
 
     def write():
@@ -81,7 +81,7 @@ def test_scan_of_all_shards_has_no_phantoms(table, options):
     assert table.transact(lambda t: [entry.key for entry in t.scan(limit=2)]) == [b"count", b"row:a"]
 
 
-def test_scan_beyond_the_limit_is_named(table, monkeypatch):
+def test_scan_beyond_the_limit_is_reported(table, monkeypatch):
     monkeypatch.setattr("flotta._sync.transact.SCANNED_ROWS_MAX", 3)
     table.put_many(dict.fromkeys("abcd", 1))
     with pytest.raises(InvalidArgumentError, match=f"a scan covers all 4 shards of table {table._calls.table}.*10000"):
@@ -126,7 +126,7 @@ def test_request_id_stays_unused_after_an_error_or_a_conflict(table):
     assert table.transact(lose_once, request_id="id") == table.get("k").value == 11
 
 
-def test_explicit_commit_is_not_repeated(table):
+def test_explicit_commit_is_not_applied_twice(table):
     after_commit = []
 
     def add(t):

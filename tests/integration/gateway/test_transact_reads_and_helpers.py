@@ -1,4 +1,5 @@
-"""Read-only transactions beside writers, snapshots of several tables, the helpers of a transaction, and `put_many`."""
+"""Read-only transactions with concurrent writers, snapshots of several tables, the helpers of a transaction, and
+`put_many`."""
 
 import pytest
 from flotta import AlreadyExistsError, Client, InvalidArgumentError, PayloadTooLargeError, PreconditionFailedError
@@ -62,7 +63,7 @@ def test_a_run_that_leaves_its_snapshot_is_validated(client, monkeypatch, leave)
     assert (client.transact(function), client.get("b").value) == (102, b"100")
 
 
-def test_a_snapshot_of_two_tables(client):
+def test_snapshot_spans_two_tables(client):
     client.table("orders").put("a", "7")
     with client.snapshot("orders", "default") as view:
         client.transact(lambda t: (t.increment("a"), t.table("orders").increment("a")))
@@ -119,7 +120,7 @@ def test_put_many_is_atomic_across_shards(client):
     assert client.get_many(list("abc")) == [None] * 3
 
 
-def test_put_many_that_need_not_be_atomic_writes_each_shard(client, monkeypatch):
+def test_non_atomic_put_many_writes_each_shard(client, monkeypatch):
     sent = commits_of(client, monkeypatch)
     client.put_many(dict.fromkeys("abcd", "new"), atomic=False)
     assert {service for service, _ in sent} == {ONE_SHARD}

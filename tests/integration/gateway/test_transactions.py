@@ -93,7 +93,7 @@ def test_a_function_that_raises_writes_nothing(client: Client) -> None:
     assert table.get("a") is None
 
 
-def test_nothing_is_written_by_what_no_longer_runs_or_has_yet_to(client: Client) -> None:
+def test_finished_transaction_and_unawaited_function_write_nothing(client: Client) -> None:
     client.create_table("late")
     table = client.table("late")
     ended = table.transact(lambda t: t)
@@ -109,7 +109,7 @@ def test_nothing_is_written_by_what_no_longer_runs_or_has_yet_to(client: Client)
     assert table.get("a") is None
 
 
-def test_time_that_ends_at_a_read_leaves_no_doubt(client: Client) -> None:
+def test_timeout_during_a_read_is_a_definite_failure(client: Client) -> None:
     client.create_table("slow")
     table = client.table("slow")
 
@@ -141,7 +141,7 @@ def test_a_transaction_sees_what_it_wrote(client: Client) -> None:
     assert [entry.key for entry in table.scan()] == [b"b", b"bb", b"c"]
 
 
-def test_a_range_that_gained_a_row_lets_the_function_run_again(client: Client) -> None:
+def test_phantom_row_reruns_the_function(client: Client) -> None:
     client.create_table("phantoms")
     table = client.table("phantoms")
     runs = []
@@ -149,7 +149,7 @@ def test_a_range_that_gained_a_row_lets_the_function_run_again(client: Client) -
     def count(t: Transaction) -> None:
         count = len(t.scan("row-"))
         if not runs:
-            table.put("row-1", "")  # somebody else
+            table.put("row-1", "")  # another client
         runs.append(count)
         t.put("count", str(count))
 
@@ -159,7 +159,7 @@ def test_a_range_that_gained_a_row_lets_the_function_run_again(client: Client) -
     assert entry is not None and entry.value == b"1"
 
 
-def test_a_counter_has_the_life_span_that_it_was_created_with(client: Client) -> None:
+def test_counter_keeps_its_initial_ttl(client: Client) -> None:
     client.create_table("windows")
     table = client.table("windows")
     assert table.increment("requests", 5, ttl_ms=600_000) == 5
@@ -194,7 +194,7 @@ def test_counters_touches_and_ranges(client: Client) -> None:
     assert [entry.key for entry in table.scan()] == [b"hits", b"text"]
 
 
-def test_several_shards_are_taken_one_by_one(client: Client) -> None:
+def test_ranges_span_shards_but_conditional_writes_do_not(client: Client) -> None:
     """`default` has four here."""
     client.put_many({f"k{number}": "v" for number in range(50)})
     assert client.count("k") == 50
@@ -237,7 +237,7 @@ def test_a_read_only_table_is_not_changed(client: Client) -> None:
 
 
 @pytest.mark.parametrize("shards", [1, 3])
-def test_a_snapshot_stays_as_it_was(client: Client, shards: int) -> None:
+def test_snapshot_ignores_later_writes(client: Client, shards: int) -> None:
     name = f"snapshots-{shards}"
     client.create_table(name, shards=shards)
     table = client.table(name)

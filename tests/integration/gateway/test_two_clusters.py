@@ -55,7 +55,7 @@ async def two(own: WholeCluster, tmp_path: Path) -> AsyncIterator[Two]:
 
 
 class OlderStub:
-    """Coordinators of an earlier release, which tell their cluster to those alone who have the token."""
+    """Coordinators of an earlier release, which reveal their cluster only to callers with the token."""
 
     def __init__(self, channel: object) -> None: ...
 
@@ -63,7 +63,9 @@ class OlderStub:
         return GetCoordinatorLeaderResponse(is_leader=True)
 
 
-async def test_a_list_with_both_starts_nothing(two: Two, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_list_that_mixes_clusters_fails_startup(
+    two: Two, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     own, other = two
     both = (own.coordinator, other.coordinator)
     ids = [cluster.leader.node.directory.identity.cluster_id for cluster in two if cluster.leader is not None]
@@ -88,7 +90,7 @@ async def test_a_list_with_both_starts_nothing(two: Two, tmp_path: Path, monkeyp
         await starts[0]()
 
 
-async def test_a_node_of_the_other_cluster_at_an_address_of_ours_refuses(two: Two, tmp_path: Path) -> None:
+async def test_foreign_node_at_a_known_address_refuses_requests(two: Two, tmp_path: Path) -> None:
     own, other = two
     address = own.nodes["node-1"].address
     await own.nodes["node-1"].stop()
@@ -126,9 +128,7 @@ async def test_a_node_of_the_other_cluster_at_an_address_of_ours_refuses(two: Tw
     assert "the request is for cluster" in (await own.web.get("/admin/nodes/node-1/health")).text
 
 
-async def test_a_gateway_keeps_to_its_cluster_when_a_coordinators_address_is_given_away(
-    own: WholeCluster, tmp_path: Path
-) -> None:
+async def test_gateway_keeps_its_cluster_when_coordinator_address_is_reused(own: WholeCluster, tmp_path: Path) -> None:
     assert own.leader is not None and own.gateway is not None
     version = own.gateway.core.maps.current.version
     await own.leader.stop()
@@ -176,7 +176,7 @@ async def test_a_node_waits_for_its_own_coordinators_while_others_answer(two: Tw
     assert entry is not None and entry.value == b"ours"
 
 
-async def test_a_gateway_of_the_other_cluster_changes_no_table_for_a_mirror(two: Two) -> None:
+async def test_foreign_gateway_changes_no_table_for_a_mirror(two: Two) -> None:
     """An address of the source can belong to another cluster by the time of a planned promotion."""
     own, other = two
     assert own.gateway is not None and other.gateway is not None
