@@ -1,4 +1,4 @@
-"""Sends a request of the matrix as one caller, by each way that leads to its method or route."""
+"""Sends a request of the matrix as one caller, over every path to its method or route."""
 
 from __future__ import annotations
 

@@ -38,7 +38,7 @@ OPEN_TABLE = "open"
 ROW = b"row"
 VALUE = b"plugh"
 """The secret in `ROW`. Errors may repeat the name of a table, so it differs from `SECRET`."""
-RIGHTS = ("read", "write", "admin")
+PERMISSIONS = ("read", "write", "admin")
 NOT_HERE = "another-cluster"
 NO_DIGEST = ReplicaDigest(applied_index=2**63)
 IDLE_STEPS = 1_000
@@ -66,7 +66,7 @@ class Caller(NamedTuple):
         return {"Authorization": f"Bearer {self.secret}"} if self.secret else {}
 
 
-CREDENTIALS = [pattern.format(right) for pattern in ("{}", "{}-closed", "cluster-{}") for right in RIGHTS]
+CREDENTIALS = [pattern.format(right) for pattern in ("{}", "{}-closed", "cluster-{}") for right in PERMISSIONS]
 CALLERS = {
     caller.name: caller
     for caller in (
@@ -150,7 +150,7 @@ class MatrixCluster:
         await self._grant("anonymous", "none", scope="ALL_TABLES")
         await self._grant("anonymous", "none", scope="CLUSTER")
         await self._grant("anonymous", "write", table=OPEN_TABLE)
-        for right in RIGHTS:
+        for right in PERMISSIONS:
             await self._grant(f"{right}-closed", right, scope="ALL_TABLES")
             await self._grant(f"cluster-{right}", right, scope="CLUSTER")
         await self.call("v1.Tables/Create", name=TABLE)
@@ -264,17 +264,18 @@ class MatrixCluster:
 
     async def protect(self, table: str) -> str:
         """Give the callers their permissions on a table."""
-        rights = [right for right in RIGHTS if right in self.callers]
-        closed = [f"{right}-closed" for right in RIGHTS if f"{right}-closed" in self.callers]
+        permissions = [right for right in PERMISSIONS if right in self.callers]
+        closed = [f"{right}-closed" for right in PERMISSIONS if f"{right}-closed" in self.callers]
         await asyncio.gather(*(self._grant(name, "none", table=table) for name in closed))
-        await asyncio.gather(*(self._grant(right, right, table=table) for right in rights))
+        await asyncio.gather(*(self._grant(right, right, table=table) for right in permissions))
         table_id = self.table_id(table)
 
         def knows(gateway: Gateway) -> bool:
             holders = gateway._credentials
             known = all(
-                right in holders._by_name and holders._named(right).permission_on(table_id) == RIGHTS.index(right) + 1
-                for right in rights
+                right in holders._by_name
+                and holders._named(right).permission_on(table_id) == PERMISSIONS.index(right) + 1
+                for right in permissions
             )
             return known and gateway.core.maps.current.table(table) is not None
 
