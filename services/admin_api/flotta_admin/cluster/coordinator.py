@@ -8,6 +8,7 @@ as long as the cluster is the same.
 from __future__ import annotations
 
 import asyncio
+import random
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeVar
 
@@ -88,8 +89,9 @@ class CoordinatorClient:
         *,
         call_timeout_ms: int,
         request_timeout_ms: int,
+        jitter: Callable[[], float] = random.random,
     ) -> None:
-        self._link = CoordinatorLink(addresses, dial)
+        self._link = CoordinatorLink(addresses, dial, jitter=jitter)
         self.addresses = addresses
         self._admits = admits
         self._call_timeout_s = call_timeout_ms / 1000
