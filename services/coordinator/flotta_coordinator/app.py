@@ -73,7 +73,7 @@ class CoordinatorApp:
     """Create it, then `await launch()` and `await formed()`. `process.run.main` calls `wait()` and `stop()`."""
 
     def __init__(
-        self, settings: CoordinatorSettings, *, clock: Clock = SYSTEM_CLOCK, patience: WaitLimits | None = None
+        self, settings: CoordinatorSettings, *, clock: Clock = SYSTEM_CLOCK, wait_limits: WaitLimits | None = None
     ) -> None:
         self.settings = settings
         self.metrics = Metrics(settings.service, settings.node_id)
@@ -141,10 +141,10 @@ class CoordinatorApp:
             self._forwarder,
             messages,
             clock,
-            patience or WaitLimits(),
+            wait_limits or WaitLimits(),
             self.node.level,
         )
-        self._figures = StatsRecorder(clock)
+        self._recorder = StatsRecorder(clock)
         self._recovery = QuorumRecovery(self.member, self.node.dial, lambda: self.node.directory.identity)
 
     # --- life -------------------------------------------------------------------------------------------------------
@@ -164,7 +164,7 @@ class CoordinatorApp:
             exposure.log_exposure("coordinator", server.listen, self._tls, http="" if http_tls else http.listen)
             self._add_metrics()
             await self.node.start_tasks()
-            self.node.tasks.spawn("figures", self._figures.run(), critical=False)
+            self.node.tasks.spawn("figures", self._recorder.run(), critical=False)
             self.node.tasks.spawn("health", follow_readiness(server, waiting, self.readiness))
             self.node.tasks.spawn("form", self._form())
         except BaseException:
@@ -236,7 +236,7 @@ class CoordinatorApp:
             sizes_service.SizesService(member),
             raft_service.KvdbRaftService(member),
             recovery_service.RecoveryService(member, self._recovery),
-            self._figures,
+            self._recorder,
         )
         return [service_of(one) for one in servicers]
 
@@ -267,13 +267,13 @@ class CoordinatorApp:
         self.member.notices = lambda: self._own_notices(disk)
         self.member.unreachable = self.node.transport.unreachable_addresses
         tasks.spawn("disk", disk.run(host.sync_times))
-        figures = CoordinatorStats(lambda: self.is_leader, self.node.group)
-        self._figures.watch(figures.measure)
-        self._figures.watch(LogDiskStats(host.sync_times, disk, lambda: figures.log_bytes).measure)
+        stats = CoordinatorStats(lambda: self.is_leader, self.node.group)
+        self._recorder.watch(stats.measure)
+        self._recorder.watch(LogDiskStats(host.sync_times, disk, lambda: stats.log_bytes).measure)
         self._recovery.attach(host)
         host.on_role(self._leadership.on_role)
         await self.node.run(host)
-        tasks.spawn("log size", figures.follow_log(host), critical=False)
+        tasks.spawn("log size", stats.follow_log(host), critical=False)
         tasks.spawn("pipeline", self._pipeline.run())
         tasks.spawn("leadership", self._leadership.run())
         tasks.spawn("planner_loop", self._planner_loop.run())
@@ -301,8 +301,8 @@ class CoordinatorApp:
         notes = [finding_of_notice(one.kind, one.subject, one.text) for one in standing_now]
         notes += [finding_of_notice(one.kind, self.settings.node_id, one.text) for one in self.member.notices()]
         if session is not None:
-            told = ((node.node_id, one) for node in state.nodes.values() for one in session.notices(node, now_ms))
-            notes += [finding_of_notice(one.kind, name, one.text) for name, one in told]
+            notices = ((node.node_id, one) for node in state.nodes.values() for one in session.notices(node, now_ms))
+            notes += [finding_of_notice(one.kind, name, one.text) for name, one in notices]
             others = session.notices_of_others(now_ms)
             notes += [finding_of_notice(notice.kind, address, notice.text) for address, notice in others]
             listed = GatewayList(gateways=session.gateways.there(now_ms), admins=session.admins.there(now_ms))
@@ -356,9 +356,9 @@ class CoordinatorApp:
         )
 
 
-async def launch(settings: CoordinatorSettings, *, patience: WaitLimits | None = None) -> CoordinatorApp:
+async def launch(settings: CoordinatorSettings, *, wait_limits: WaitLimits | None = None) -> CoordinatorApp:
     """Begin without waiting for the other coordinators, so that one process can start several."""
-    app = CoordinatorApp(settings, patience=patience)
+    app = CoordinatorApp(settings, wait_limits=wait_limits)
     await app.launch()
     return app
 

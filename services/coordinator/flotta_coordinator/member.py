@@ -1,6 +1,6 @@
-"""The base of most RPCs of a coordinator: the role, the log, the state, and the way to the leader.
+"""The base of most RPCs of a coordinator: the role, the log, the state, and forwarding to the leader.
 
-`at_leader` runs a call at the leader: here, or forwarded. If there is no leader, it waits a little. `fresh` is a
+`at_leader` runs a call at the leader: here, or forwarded. If there is no leader, it waits briefly. `fresh` is a
 linearizable read of the local state, on any coordinator.
 """
 
@@ -98,7 +98,7 @@ class CoordinatorMember:
     forwarder: Forwarder
     messages: wire.StateMessages
     clock: Clock
-    patience: WaitLimits
+    wait_limits: WaitLimits
     level: Callable[[], int]  # the release level that all coordinators know
     notices: Callable[[], Iterable[ReportedNotice]] = tuple  # problems of this process
     unreachable: Callable[[], Iterable[str]] = tuple  # addresses of the peers that it cannot connect to
@@ -116,7 +116,7 @@ class CoordinatorMember:
         """The leader's answer. NotLeader with the best known hint if no leader could be asked. `reads`: the call
         changes nothing, so an answer that does not come in time is Unavailable, not Timeout."""
         budget_ms = time_left_ms(context)
-        give_up_ms = self.clock.monotonic_ms() + min(budget_ms, self.patience.election_ms)
+        give_up_ms = self.clock.monotonic_ms() + min(budget_ms, self.wait_limits.election_ms)
         once = is_forwarded(context.invocation_metadata())
         hint: str | None = None
         async with _deadline(budget_ms, reads):
@@ -138,7 +138,7 @@ class CoordinatorMember:
 
     async def fresh(self, context: Context) -> ClusterState:
         """The state, with everything that was acknowledged before this call."""
-        outcome = await self.group.read_barrier(min(time_left_ms(context), self.patience.read_ms))
+        outcome = await self.group.read_barrier(min(time_left_ms(context), self.wait_limits.read_ms))
         if isinstance(outcome, Unknown):
             raise Unavailable("this coordinator cannot reach a quorum, so it does not know whether its map is current")
         if isinstance(outcome, Rejected):
@@ -156,7 +156,7 @@ class CoordinatorMember:
     async def ready_session(self) -> LeaderSession:
         """The leader's session here. Waits a little until it is ready. NotLeader if that takes too long, or if this
         coordinator does not lead."""
-        give_up_ms = self.clock.monotonic_ms() + self.patience.election_ms
+        give_up_ms = self.clock.monotonic_ms() + self.wait_limits.election_ms
         while self.role.is_leader and self.leadership.session is None and self.clock.monotonic_ms() < give_up_ms:
             await self.leadership.wait_turn(LOOK_AGAIN_MS)
         return self.leadership.require()

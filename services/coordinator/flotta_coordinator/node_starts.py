@@ -1,8 +1,9 @@
 """Keeps a second process from serving as the same storage node: the leading coordinator refuses copied data
-directories, and outdated ones. A copy is refused while the original answers, and for ever once the original has run on
-for some minutes. Otherwise the copy takes the place of the original, which ends once the leader hears it again.
+directories, and outdated ones. A copy is refused while the original answers, and permanently once the original has kept
+running for some minutes. Otherwise the copy takes the place of the original, which exits once the leader hears from it
+again.
 
-Each start of a data directory has a number, which grows once a minute. A node shows it in its hello and in each
+Each start of a data directory has a number, which grows once a minute. A node sends it in its hello and in each
 heartbeat. The leader logs it at the hello and then once a minute, so that the next leader knows it. Meanwhile the
 session has the newest number. `flotta_consensus.core.starts` has the rule.
 """
@@ -65,8 +66,8 @@ class NodeStarts:
         """Why this process is not accepted as the node that it claims to be; empty if it is."""
         reason = await self._objection(request)
         if reason:
-            told = f"{request.address} was refused as {request.node_id}: {reason}"
-            self._leadership.require().copies[request.node_id] = told, self._clock.monotonic_ms()
+            notice = f"{request.address} was refused as {request.node_id}: {reason}"
+            self._leadership.require().copies[request.node_id] = notice, self._clock.monotonic_ms()
             self._log.warning("copy refused", node=request.node_id, address=request.address, reason=reason)
         return reason
 

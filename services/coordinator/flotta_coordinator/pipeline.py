@@ -1,4 +1,4 @@
-"""The way of commands into the log: they are checked against the state that they will change, and then proposed. Only
+"""The command pipeline: commands are checked against the state that they will change, and then proposed. Only
 `recovery/coordinator_recovery.py` writes a command without this.
 
 Only one log entry is in flight at a time. So all entries before it are applied when its commands are checked, and a

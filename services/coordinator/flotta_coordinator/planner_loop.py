@@ -1,4 +1,4 @@
-"""Runs the planner while this coordinator leads, and has its commands logged. The planner runs every `plan_every_ms`
+"""Runs the planner while this coordinator leads, and proposes its commands. The planner runs every `plan_every_ms`
 while there is work, otherwise after the next change or some of these periods.
 
 The planner is pure (`core/planner/planner.py`). Its commands go through the log like those of operators, and are

@@ -1,4 +1,4 @@
-"""The cluster's state as rows in the replica's storage. Each record has a row of its own; what is small shares the head
+"""The cluster's state as rows in the replica's storage. Each record has a row of its own; small values share the head
 row.
 
 The rows written for an entry are exactly the records that it changed, so the rows and the state in memory then have the

@@ -145,8 +145,8 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
         state = await self._member.fresh(context)
         notes = [wire.message_of(pb.Note, note) for note in split_switch.notes(self._member, state)]
         session = self._member.leadership.require()
-        told = session.notices_of_others(self._member.clock.monotonic_ms())
-        notes += [pb.Note(kind=notice.kind, subject=address, text=notice.text) for address, notice in told]
+        notices = session.notices_of_others(self._member.clock.monotonic_ms())
+        notes += [pb.Note(kind=notice.kind, subject=address, text=notice.text) for address, notice in notices]
         broken = session.links.findings(self._member.clock.monotonic_ms())
         notes += [pb.Note(kind=link.kind, subject=link.subject, text=link.text) for link in broken]
         advice = [note for note in notes if note.kind in ADVICE_KINDS]

@@ -1,7 +1,7 @@
 """`flotta.mirror.v1.Mirrors`: tables that follow tables of another cluster. Gateways copy the rows.
 
-A mirror is logged only if every coordinator and every living node runs a release that knows mirrors: the planner may
-bring a shard to any of them.
+A mirror is logged only if every coordinator and every live node runs a release that supports mirrors: the planner may
+move a shard to any of them.
 """
 
 from __future__ import annotations
@@ -278,10 +278,10 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         table = state.table_named(name)
         if table is None or table.mirror is None or table.mirror.promotion is Promotion.UNSAFE:
             return
-        for told in self._reported(state).mirrors:
-            if told.table_id == table.table_id and told.only_unsafe:
+        for report in self._reported(state).mirrors:
+            if report.table_id == table.table_id and report.only_unsafe:
                 text = f"name: {name} can only be promoted with --unsafe, which keeps the rows that it has"
-                raise PreconditionFailed(f"{text}: {told.problem}")
+                raise PreconditionFailed(f"{text}: {report.problem}")
 
     def _reported(self, state: ClusterState) -> pb.ListMirrorsResponse:
         session, now_ms = self._member.leadership.require(), self._member.clock.monotonic_ms()

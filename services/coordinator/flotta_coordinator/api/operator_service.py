@@ -1,4 +1,6 @@
-"""`flotta.cluster.v1.Operator`: orders for the cluster, its nodes and shards, and the progress of their operations."""
+"""`flotta.cluster.v1.Operator`: commands for the cluster, its nodes and shards, and the progress of their
+operations.
+"""
 
 from __future__ import annotations
 

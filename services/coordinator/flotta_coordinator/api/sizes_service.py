@@ -1,4 +1,4 @@
-"""`flotta.sizes.v1.Sizes`: takes the reports of storage nodes, and returns their totals."""
+"""`flotta.sizes.v1.Sizes`: receives the reports of storage nodes, and returns their totals."""
 
 from __future__ import annotations
 

@@ -2,9 +2,9 @@
 
 A table is logged only if all coordinators, and all nodes that could get a replica now, run a release with tables.
 
-A caller whose answer was lost can repeat a create with the same `token`; without one, the name counts as taken. A
-repeated drop has to name the `table_id`, or it may drop a newer table with the same name. Repeated options may undo a
-change that another caller made meanwhile.
+A caller whose answer was lost can retry a create with the same `token`; without one, the name counts as taken. A
+retried drop has to name the `table_id`, or it may drop a newer table with the same name. A retried option change may
+undo a change that another caller made meanwhile.
 """
 
 from __future__ import annotations
@@ -184,8 +184,10 @@ async def wait_for_nodes_to_follow(member: CoordinatorMember, table_id: str, don
     does not in time."""
     give_up_ms = member.clock.monotonic_ms() + time_left_ms(context) - ANSWER_MS
     while True:
-        told = member.leadership.require().map_versions
-        late = [one for one in nodes_of_table(member.store.state(), table_id) if told.get(one, 0) < done.map_version]
+        versions = member.leadership.require().map_versions
+        late = [
+            one for one in nodes_of_table(member.store.state(), table_id) if versions.get(one, 0) < done.map_version
+        ]
         if not late:
             return
         if member.clock.monotonic_ms() >= give_up_ms:
@@ -212,7 +214,7 @@ async def wait_for_leaders(
 async def wait_for_free_name(member: CoordinatorMember, name: str, context: Context) -> None:
     """Wait for an earlier table with this name that is being dropped. The wait has a limit; after that the command is
     refused with the reason."""
-    await _is_name_free(member, name, min(member.patience.nodes_ms, time_left_ms(context) // 2))
+    await _is_name_free(member, name, min(member.wait_limits.nodes_ms, time_left_ms(context) // 2))
 
 
 async def _is_name_free(member: CoordinatorMember, name: str, timeout_ms: int) -> bool:

@@ -16,7 +16,7 @@ async def submit_with_nodes(member: CoordinatorMember, command: ClusterCommand, 
     that all of them get shards. These waits have a limit, because some nodes may never come."""
     # Some arguments are wrong whatever nodes join.
     refuse_bad_argument(apply(member.store.state(), command, member.pipeline.now_ms()))
-    give_up_ms = member.clock.monotonic_ms() + min(member.patience.nodes_ms, time_left_ms(context) // 2)
+    give_up_ms = member.clock.monotonic_ms() + min(member.wait_limits.nodes_ms, time_left_ms(context) // 2)
 
     async def changed() -> bool:
         return await member.store.changed(give_up_ms - member.clock.monotonic_ms())

@@ -33,7 +33,7 @@ class Watchers:
         self._watchers_max = watchers_max
         self._wakers: dict[asyncio.Event, None] = {}  # in the order in which they came
         self._closed = False
-        self._told: tuple[object, pb.ShardMapDelta] = (None, pb.ShardMapDelta())  # most watchers get the same
+        self._cached: tuple[object, pb.ShardMapDelta] = (None, pb.ShardMapDelta())  # most watchers get the same
 
     def __len__(self) -> int:
         return len(self._wakers)
@@ -91,10 +91,10 @@ class Watchers:
         state = self._store.state()
         if state.map_version == sent:
             return None
-        told = (sent, state.map_version, scope, records)
-        if told != self._told[0]:
-            self._told = (told, self._news(state, sent, scope, records=records))
-        return self._told[1]
+        cache_key = (sent, state.map_version, scope, records)
+        if cache_key != self._cached[0]:
+            self._cached = (cache_key, self._news(state, sent, scope, records=records))
+        return self._cached[1]
 
     def _news(self, state: ClusterState, sent: int, scope: wire.MapScope, *, records: bool) -> pb.ShardMapDelta:
         delta = self._store.history().since(sent)

@@ -56,8 +56,8 @@ def message_of(kind: type[M], record: object, /, **given: Any) -> M:
 def record_of(kind: type[R], message: Message, /, **given: Any) -> R:
     """A command or record with the values that the message has under the same names. `given`: the fields that differ.
     Fields that the message lacks keep their defaults."""
-    told = _fields_of(message.DESCRIPTOR) - given.keys()
-    names = (field.name for field in fields(kind) if field.name in told)  # type: ignore[arg-type]  # a dataclass
+    unset = _fields_of(message.DESCRIPTOR) - given.keys()
+    names = (field.name for field in fields(kind) if field.name in unset)  # type: ignore[arg-type]  # a dataclass
     return kind(**{name: getattr(message, name) for name in names}, **given)
 
 
@@ -286,12 +286,12 @@ def operation(state: ClusterState, found: Operation, waits_for: str = "", progre
 def unfinished(state: ClusterState) -> Iterable[operator_pb2.ListUnfinishedResponse.Table]:
     """The tables that are only partly restored."""
     for table in state.tables.values():
-        told = table.restoring
-        if told is not None and told.backup and not table.dropping:
-            running = state.operations.get(told.number)
+        restoring = table.restoring
+        if restoring is not None and restoring.backup and not table.dropping:
+            running = state.operations.get(restoring.number)
             is_running = running is not None and running.status is OperationStatus.RUNNING
             kind = operator_pb2.ListUnfinishedResponse.Table
-            yield message_of(kind, told, table_id=table.table_id, name=table.name, running=is_running)
+            yield message_of(kind, restoring, table_id=table.table_id, name=table.name, running=is_running)
 
 
 def restore_tables(request: operator_pb2.RestoreTablesRequest) -> copy_commands.RestoreTables:

@@ -40,7 +40,7 @@ _DIGEST = re.compile(r"[0-9a-f]{64}", re.ASCII)
 
 
 def create_credential(draft: Draft, command: CreateCredential) -> Applied:
-    """Create a credential without rights of its own."""
+    """Create a credential without permissions of its own."""
     if not _NAME.fullmatch(command.name):
         raise checks.invalid("name", f"{_NAMES}, not {checks.shown(command.name)}")
     _check_digest(command.digest)
@@ -59,7 +59,7 @@ def create_credential(draft: Draft, command: CreateCredential) -> Applied:
 
 
 def drop_credential(draft: Draft, command: DropCredential) -> Applied:
-    """Drop a credential with its tokens. Dropping `anonymous` restores its first rights: everybody may then do
+    """Drop a credential with its tokens. Dropping `anonymous` restores its initial permissions: everybody may then do
     everything with all tables."""
     if command.name == ANONYMOUS and ANONYMOUS not in draft.base.credentials:
         return draft.finish(f"{ANONYMOUS} is gone")

@@ -1,6 +1,6 @@
 """Advice for `flotta status` about limits that are near, and about tables with too many shards. Pure.
 
-It is computed on request and never logged, so it ends with its cause.
+It is computed on request and never logged, so it disappears with its cause.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Credentials and their rights, as the coordinators replicate them. Tokens are stored only as digests.
+"""Credentials and their permissions, as the coordinators replicate them. Tokens are stored only as digests.
 
 Grants name tables by id, and ids are never used again. So no credential gets permissions on a new table because of a
-dropped one with its name. But a credential that had fewer rights on the dropped table than on others gets no more on
-the new one, as long as `former` has this limit. Only tables that replace others, and restored ones, take over grants
+dropped one with its name. But a credential that had fewer permissions on the dropped table than on others gets no more
+on the new one, as long as `former` has this limit. Only tables that replace others, and restored ones, take over grants
 (`table_grants.py`). A credential's grant for all tables counts only for those tables for which it has no other grant. A
 client with a valid token may also do what clients without one may do.
 """
@@ -39,7 +39,7 @@ class Credential:
     created_ms: int = 0
     tokens: tuple[Token, ...] = ()
     grants: tuple[Grant, ...] = ()  # in the order of their scopes
-    former: tuple[Grant, ...] = ()  # by names of the newest dropped tables on which it had fewer rights than on others
+    former: tuple[Grant, ...] = ()  # by name: the newest dropped tables where it had fewer permissions than elsewhere
 
     def permission_on(self, scope: str) -> int:
         """The credential's own right on a table, on `ALL_TABLES` or on `CLUSTER`."""
@@ -48,7 +48,7 @@ class Credential:
 
 
 OPEN: Final = Credential(ANONYMOUS, grants=(Grant(ALL_TABLES, Right.ADMIN), Grant(CLUSTER, Right.READ)))
-"""The first rights of clients without a token. Everybody had these before credentials existed."""
+"""The initial permissions of clients without a token. Everybody had these before credentials existed."""
 
 
 def is_closed(anonymous: Credential, table_id: str) -> bool:

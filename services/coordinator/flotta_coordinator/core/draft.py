@@ -1,4 +1,4 @@
-"""The next state while a transition makes it: `Draft` collects the changes, and `finish` numbers them.
+"""The next state while a transition builds it: `Draft` collects the changes, and `finish` numbers them.
 
 A draft without a change finishes as the state that it began with, and its command is not logged. `put_node`,
 `put_shard` and `put_note` compare the record with the old one. Each call of another `put_` method counts as a change,
@@ -138,7 +138,7 @@ class Draft:
         return self.credential(ANONYMOUS) or OPEN
 
     def log_access(self, kind: str, credential: str, reason: str) -> None:
-        """Record a change of rights. As in `decide`, the sentence never changes."""
+        """Record a change of permissions. As in `decide`, the sentence never changes."""
         self._access_log.append((kind, credential, reason))
 
     def credentials(self) -> Mapping[str, Credential]:

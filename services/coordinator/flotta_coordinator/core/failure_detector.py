@@ -1,4 +1,4 @@
-"""The failure detector decides that a node is dead: the leading coordinator misses its heartbeats.
+"""The failure detector declares a node dead when the leading coordinator misses its heartbeats.
 
 A node is SUSPECT after `suspect_after_ms` without a heartbeat, and DEAD after `dead_after_ms`. The next heartbeat makes
 it ALIVE again. `node_transitions.observe_nodes` records this. An operator can set SUSPECT or DEAD by hand, which then

@@ -1,4 +1,4 @@
-"""Parts of sentences for operators."""
+"""Fragments of messages for operators."""
 
 from __future__ import annotations
 

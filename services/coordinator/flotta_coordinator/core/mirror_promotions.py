@@ -3,8 +3,8 @@
 Invariant: a shard ends its mirror only after the promotion is UNSAFE, and from then on there is no way back. So a
 planned promotion can be cancelled at any time before, and no shard is left without a source.
 
-The invariant does not hold for a planned promotion without `MirrorRecord.began`, which was ordered while a coordinator
-had an earlier release. It cannot be cancelled.
+The invariant does not hold for a planned promotion without `MirrorRecord.began`, which was requested while a
+coordinator had an earlier release. It cannot be cancelled.
 
 Gateways must end every shard, so none may appear that their maps lack. When a promotion becomes UNSAFE, a split that is
 being prepared is cancelled. The children of one that has switched are on the map, and gateways wait for them.

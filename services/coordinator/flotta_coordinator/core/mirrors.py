@@ -5,9 +5,9 @@ namespace that exists here already, have their own names from the beginning. An 
 only if no client ever wrote to it. Gateways check that first, and storage nodes again before the first row. Any
 other table has to rejoin (`mirror_rejoins.py`).
 
-What must hold: nodes take no writes of clients for a table once their map has its `mirror`; a source has one mirror at
-most; `copy` only grows; the mark is removed only at the end of a promotion, after each shard has ended its mirror.
-Clients without a token may do no more on a mirror than at its source, unless an operator grants it.
+Invariants: nodes accept no client writes for a table once their map has its `mirror`; a source has one mirror at most;
+`copy` only grows; the mark is removed only at the end of a promotion, after each shard has ended its mirror. Clients
+without a token may do no more on a mirror than at its source, unless an operator grants it.
 """
 
 from __future__ import annotations

@@ -20,13 +20,13 @@ def reported_mirrors(state: ClusterState, gateways: Iterable[Gateway], new: Cont
     names = set(mirrors.values())
     found: dict[str, MirrorStatus] = {}
     for gateway in gateways:
-        for told in gateway.mirrors:
-            known = found.get(told.name)
+        for report in gateway.mirrors:
+            known = found.get(report.name)
             # Others were dropped or promoted meanwhile, or have become mirrors.
-            is_one = told.table_id in mirrors if told.table_id else told.name not in names
-            if is_one and (known is None or (known.problem and not told.problem)):
-                found[told.name] = told
-    reported = {told.table_id for told in found.values()}
+            is_one = report.table_id in mirrors if report.table_id else report.name not in names
+            if is_one and (known is None or (known.problem and not report.problem)):
+                found[report.name] = report
+    reported = {report.table_id for report in found.values()}
     return ListMirrorsResponse(
         mirrors=[found[name] for name in sorted(found)],
         silent=sorted(name for table_id, name in mirrors.items() if table_id not in reported and table_id not in new),

@@ -1,4 +1,4 @@
-"""Shards: the orders of operators about replicas and leaders, and the reports of the shards' leaders.
+"""Shards: operator commands about replicas and leaders, and the reports of the shards' leaders.
 
 The coordinators never change the members of a shard. They record what is wanted, and what the shard has committed and
 reported. A report counts only if its (epoch, term, configuration index) is greater than the recorded one, and its

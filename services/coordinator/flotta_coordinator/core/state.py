@@ -3,7 +3,7 @@
 A `ClusterState` never changes; `transitions.apply` makes the next one. Fields are stored under their names, so these
 stay as they are.
 
-What must hold:
+Invariants:
 
  - `map_version` and all counters only grow. Node numbers, group ids and replica sequences are never used twice.
  - `birth` of a shard never changes. `members` is what the shard last committed and reported; before its first report,

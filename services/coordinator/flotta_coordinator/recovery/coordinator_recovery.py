@@ -3,8 +3,8 @@ continues alone. Otherwise `api/recovery_service.py` replaces a lost one. `core/
 either is allowed.
 
 Before a coordinator continues alone, it asks the others itself. It then writes one frame to its log
-(`RaftHost.recover_group`): a new replica id, a higher term, itself as the only voter, and the command that lets
-counters and the map's version leap. A coordinator that learns that it was given up ends its process, even if it leads.
+(`RaftHost.recover_group`): a new replica id, a higher term, itself as the only voter, and the command that makes
+counters and the map's version jump ahead. A coordinator that learns that it was removed exits, even if it leads.
 """
 
 from __future__ import annotations
@@ -42,9 +42,9 @@ from flotta_coordinator.member import CoordinatorMember
 from flotta_coordinator.store import payload
 
 ASK_TIMEOUT_MS = 1_000
-GO_ON_MS = 10_000  # for the survivor to elect itself and be ready to serve, which takes some syncs
+SELF_ELECTION_MS = 10_000  # for the survivor to elect itself and be ready to serve, which takes some syncs
 OBJECTIONS_MS = 5_000  # how often a coordinator that leads, or knows no leader, asks if it was given up
-NOBODY_THERE = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
+UNREACHABLE_CODES = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
 
 
 class QuorumRecovery:
@@ -155,7 +155,7 @@ class QuorumRecovery:
             raise PreconditionFailed(f"{identity.node_id} cannot continue alone: {error}") from error
         host.campaign(GROUP)
         generation = mine.identity.generation
-        give_up_ms = self._member.clock.monotonic_ms() + GO_ON_MS
+        give_up_ms = self._member.clock.monotonic_ms() + SELF_ELECTION_MS
         while self._member.clock.monotonic_ms() < give_up_ms:
             ready = self._member.leadership.session is not None
             if ready and self._member.store.state().recoveries.generation > generation:
@@ -203,7 +203,7 @@ async def ask(target: Channel, said: pb.CoordinatorIdentity) -> Answer:
     try:
         answer: pb.RosterSurvey = await stub.Survey(request, timeout=ASK_TIMEOUT_MS / 1000, metadata=target.metadata)
     except grpc.aio.AioRpcError as error:
-        return SILENT if error.code() in NOBODY_THERE else UNREADABLE
+        return SILENT if error.code() in UNREACHABLE_CODES else UNREADABLE
     return answer
 
 

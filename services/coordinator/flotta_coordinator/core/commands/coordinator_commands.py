@@ -1,4 +1,4 @@
-"""Commands about the coordinators themselves: the name of their cluster, and who takes part."""
+"""Commands about the coordinators themselves: the name of their cluster, and its membership."""
 
 from __future__ import annotations
 

@@ -84,7 +84,7 @@ class HoldDefault(ClusterCommand):
 
 @dataclass(frozen=True, slots=True)
 class SavedGrant:
-    """A credential's rights on a table when a backup was made. `rate`, `bytes` and `keys` are limits; 0: no limit."""
+    """A credential's permissions on a table at backup time. `rate`, `bytes` and `keys` are limits; 0: no limit."""
 
     credential: str
     right: int

@@ -1,5 +1,6 @@
-"""Commands about shards: what their leaders report, and what operators order. Balancing leaves the nodes and the leader
-that an operator has chosen as they are. `Rebalance` ends that, among others."""
+"""Commands about shards: what their leaders report, and what operators request. Balancing leaves the nodes and the
+leader that an operator has chosen as they are. `Rebalance` is one of the commands that clear this choice.
+"""
 
 from __future__ import annotations
 

@@ -35,7 +35,7 @@ class CreateTable(ClusterCommand, OptionFields):
 @dataclass(frozen=True, slots=True)
 class CreateNamespace(ClusterCommand):
     name: str
-    owner: str  # a credential; "": none, so the rights for all tables apply
+    owner: str  # a credential; "": none, so the permissions for all tables apply
     replication_factor: int = codec.later(REPLICAS_DEFAULT)
     avoid: tuple[str, ...] = codec.later(())
     shared: bool = codec.later(False)  # the cluster creates it for itself, without an owner: this needs no permission

@@ -1,1 +1,1 @@
-"""Long work that operators order."""
+"""Long-running operations that operators start."""

@@ -1,10 +1,10 @@
-"""Backups, restores and compactions. Other processes do the work; the coordinators record how far it is.
+"""Backups, restores and compactions. Other processes do the work; the coordinators record its progress.
 
 Only one backup or restore runs at a time. A restore creates its tables once it has found its backup complete, and only
 under free names. So it never overwrites a table in use. Restored rows keep their versions, and each later write has a
 greater one than all of them. `restore_transitions.py` creates these tables, also in place of a `default` that no client
 has ever written to. Two functions here create them while some coordinator runs an earlier release. Restores by clients
-of Armada are no operations, and replace tables in use (`staged_tables.py`).
+of Armada are not operations, and replace tables in use (`staged_tables.py`).
 
 An operation that has ended refuses reports. That is how its process learns that it was cancelled.
 """

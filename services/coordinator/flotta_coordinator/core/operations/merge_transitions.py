@@ -8,9 +8,9 @@ When a target reports that it has all but the newest rows, its sources are seale
 cancelled. When the target reports that it counts m shards, the sources leave the map. Their groups are recorded on the
 target, and later on its own target, for nodes that have been away.
 
-What must hold: no source seals before the map says so; an operation is cancelled only while no source is known to be
-sealed; a source leaves the map only after its target has reported that it owns the keys; reports about an earlier order
-change nothing.
+Invariants: no source seals before the map says so; an operation is cancelled only while no source is known to be
+sealed; a source leaves the map only after its target has reported that it owns the keys; reports about an earlier
+request change nothing.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""When an operation has ended, and with which outcome. The planner loop asks this after each run of the planner. Of the
-operations `OUTSIDE`, only silent ones end here."""
+"""Decides whether an operation has ended, and with which outcome. The planner loop asks this after each run of the
+planner. Of the operations `OUTSIDE`, only silent ones end here.
+"""
 
 from __future__ import annotations
 

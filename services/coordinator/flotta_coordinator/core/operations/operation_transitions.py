@@ -1,4 +1,6 @@
-"""Operations end: done, failed, or cancelled by an operator. `copy_transitions` ends those that other processes do."""
+"""Ends operations as done, failed, or cancelled by an operator. `copy_transitions` ends those that other
+processes run.
+"""
 
 from __future__ import annotations
 

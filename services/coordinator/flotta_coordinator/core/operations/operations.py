@@ -1,4 +1,4 @@
-"""Progress of the operations that operators ordered.
+"""Progress of the operations that operators started.
 
 An operation does nothing itself. The request is recorded in the state: a node is draining, a table has another
 replication factor, a shard has targets. The planner and the nodes work towards it, and the operation only counts the

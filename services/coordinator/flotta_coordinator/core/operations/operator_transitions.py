@@ -1,8 +1,8 @@
-"""Orders of operators: drain or remove a node, change a replication factor, rebalance, move a replica, cancel a move.
+"""Operator commands: drain or remove a node, change a replication factor, rebalance, move a replica, cancel a move.
 
-Most orders only record what is wanted. The planner and the leaders of the shards carry them out. The replies to a drain
-and to a new replication factor say if nodes are missing for it. A repeated drain, rebalance or replication factor joins
-the operation that is under way. Cancelling something that is not under way is refused.
+Most commands only record the desired state. The planner and the leaders of the shards carry them out. The replies to a
+drain and to a new replication factor say if nodes are missing for it. A repeated drain, rebalance or replication factor
+joins the operation that is under way. Cancelling something that is not under way is refused.
 """
 
 from __future__ import annotations

@@ -5,8 +5,8 @@ another restore of the same backup may load all rows once more. `default` may ex
 first, so that no client can write to it, and the restoring process checks whether any ever has. If none has, new
 shards take the place of the old ones.
 
-What must hold: a restore replaces the shards of `default` only while they are held for its own operation; new shards
-have a greater epoch than those that they replace, so requests on old routes are refused.
+Invariants: a restore replaces the shards of `default` only while they are held for its own operation; new shards have a
+greater epoch than those that they replace, so requests on old routes are refused.
 """
 
 from __future__ import annotations
@@ -94,13 +94,13 @@ def restore_tables(draft: Draft, command: RestoreTables) -> Applied:
             raise checks.already_exists("name", f"table {checks.shown(one.name)} already exists")
     if fresh:
         check_restore_fits(draft, fresh, held)
-    told = Restoring(operation.number, command.directory, command.backup)
+    restoring = Restoring(operation.number, command.directory, command.backup)
     for table in known.values():
         if table is not None and table is not held and table.restoring is not None:
             draft.put_table(replace(table, restoring=replace(table.restoring, number=operation.number)))
     for one in fresh:
         _drop_hidden_mirror(draft, one.name)
-        _make(draft, one, replace(told, saved_name=one.saved_name), command)
+        _make(draft, one, replace(restoring, saved_name=one.saved_name), command)
     what = f"{count(len(fresh), 'table')} created" if fresh else f"the restore from {command.directory} resumes"
     return draft.finish(what, operation=operation.number)
 
@@ -168,14 +168,14 @@ def _drop_hidden_mirror(draft: Draft, name: str) -> None:
             begin_drop(draft, hidden, f"{name} is being restored")
 
 
-def _make(draft: Draft, one: RestoredTable, told: Restoring, command: RestoreTables) -> None:
+def _make(draft: Draft, one: RestoredTable, restoring: Restoring, command: RestoreTables) -> None:
     checks.check_options(options_in(one))  # a leader zone without nodes must not prevent a restore
     table = Table(
         *(one.name, one.num_shards, one.replication_factor),
         number=0 if one.name == DEFAULT_TABLE else draft.new_table_number(),
         options=TableOptions(**options_in(one)),
         tags=one.tags,
-        restoring=told,
+        restoring=restoring,
     )
     above, epoch = max(command.revision_base, draft.base.former.version_of(one.name)), 1
     if table.table_id in draft.base.tables:  # others may have read rows of an abandoned restore
@@ -196,7 +196,11 @@ def _empty_default(draft: Draft, table: Table, avoid: tuple[str, ...]) -> None:
 
 def _filled_by(draft: Draft, operation: Operation) -> list[Table]:
     found = ((table, table.restoring) for table in draft.base.tables.values())
-    return [table for table, told in found if told is not None and told.backup and told.number == operation.number]
+    return [
+        table
+        for table, restoring in found
+        if restoring is not None and restoring.backup and restoring.number == operation.number
+    ]
 
 
 def _unfinished(table: Table) -> CommandRefused:

@@ -10,9 +10,9 @@ Each shard splits by one entry of its own log, and no node creates children befo
 it has split, routers find its children by its own `shard_count`. The table's `num_shards` rises when every shard has
 split and every child has a leader.
 
-What must hold: a request and a switch are accepted only while every shard of the table is at rest and has a quorum;
-each table has one operation at a time; a split cannot be cancelled after the switch; only a shard's own reports change
-its `shard_count`.
+Invariants: a request and a switch are accepted only while every shard of the table is at rest and has a quorum; each
+table has one operation at a time; a split cannot be cancelled after the switch; only a shard's own reports change its
+`shard_count`.
 """
 
 from __future__ import annotations

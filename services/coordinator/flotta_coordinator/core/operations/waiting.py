@@ -1,6 +1,6 @@
-"""What holds up a running operation or a part of it, and what an operator can do.
+"""What blocks a running operation or a part of it, and what an operator can do.
 
-Each sentence stays the same while it is true, so that a client that waits for an operation can skip duplicates.
+Each message stays the same while it is true, so that a client that waits for an operation can skip duplicates.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def standing(state: ClusterState, waits_for: Mapping[int, str]) -> list[Note]:
     notes = [
         note for _, note in sorted(state.notes.items()) if note.kind not in RESTORE_KINDS or note.subject in unfinished
     ]
-    told = {note.text for note in notes}
+    reported = {note.text for note in notes}
     return notes + [
         Note(
             OPERATION_WAITS,
@@ -57,7 +57,7 @@ def standing(state: ClusterState, waits_for: Mapping[int, str]) -> list[Note]:
             f"operation {number} ({in_plain_words(state.operations[number].text)}) is blocked: {reason}",
         )
         for number, reason in sorted(waits_for.items())
-        if reason not in told
+        if reason not in reported
     ]
 
 

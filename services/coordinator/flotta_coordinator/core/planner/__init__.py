@@ -1,1 +1,1 @@
-"""The planner: what the cluster should look like, and the next steps there."""
+"""The planner: the desired state of the cluster, and the next steps towards it."""

@@ -1,8 +1,8 @@
-"""Moves and hand-overs in flight that cannot succeed, or are no longer needed.
+"""Moves and leader transfers in flight that cannot succeed, or are no longer needed.
 
-Giving one up is safe at any moment. The shard removes the replicas that it has added. If it has already committed the
-move when it hears of this, the coordinators accept its new members. A shard without a quorum keeps its move, which it
-can neither finish nor give up.
+Abandoning one is always safe. The shard removes the replicas that it has added. If it has already committed the move
+when it learns of this, the coordinators accept its new members. A shard without a quorum keeps its move, which it can
+neither finish nor abandon.
 """
 
 from __future__ import annotations
@@ -44,8 +44,8 @@ def _why_not_move(draft: PlanDraft, shard: ShardView) -> str:
             return f"{node_id} {node.restrictions.takes_nothing}"
     if gone := _purpose_gone(draft, shard):
         return gone
-    patience_ms = draft.policy.stall_ms * (SNAPSHOT_STALL_FACTOR if shard.copying else 1)
-    if shard.idle_ms < patience_ms:
+    timeout_ms = draft.policy.stall_ms * (SNAPSHOT_STALL_FACTOR if shard.copying else 1)
+    if shard.idle_ms < timeout_ms:
         return ""
     nodes = (draft.nodes.get(node_id) for node_id in sorted({shard.leader, *shard.targets}))
     causes = "".join(

@@ -2,12 +2,12 @@
 
 Each step improves one measure and worsens none before it, in this order: pairs of replicas in one zone, pairs on one
 machine, disks that are too full, spread of replicas over nodes, spread of leaderships. Replicas and leaderships have
-weights (`loads.py`), and move only between nodes that differ by more than that weight. So balancing ends, and nothing
-moves back and forth. No step fills a disk beyond `Policy.disk_percent_max`. Replicas move only while all members of
-their shard are ALIVE; a leadership needs only a quorum of them.
+weights (`loads.py`), and move only between nodes that differ by more than that weight. So balancing terminates, and
+nothing moves back and forth. No step fills a disk beyond `Policy.disk_percent_max`. Replicas move only while all
+members of their shard are ALIVE; a leadership needs only a quorum of them.
 
-Balancing leaves nodes and leaders that an operator chose as they are, so the replica of a chosen leader stays, too. An
-order to rebalance, or another replication factor, ends the choice, among others. A replica that an operator moved while
+Balancing leaves nodes and leaders that an operator chose as they are, so the replica of a chosen leader stays, too.
+Some commands clear the choice, such as a rebalance or a new replication factor. A replica that an operator moved while
 its shard lacked others may be moved again.
 
 Levelling takes neither the leader nor the last replica out of a table's leader zone. Relieving a disk may.

@@ -1,4 +1,4 @@
-"""Why a shard is as it is, and what the planner will do with it, in sentences for `flotta why`.
+"""Explains a shard's state, and what the planner will do with it, for `flotta why`.
 
 The planner itself is asked for its next commands, with its limits and without. A command that it gives only without
 limits has to wait for its turn, or is not done while the planner is set to move nothing.

@@ -1,4 +1,4 @@
-"""Reasons to give a storage node no leaderships, or no replicas either, from what the leading coordinator hears."""
+"""Reasons to give a storage node no leaderships, or no replicas either, based on reports to the leading coordinator."""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
-"""Sentences for operators: problems that the planner cannot solve, drained nodes, and restores that have not ended.
+"""Messages for operators: problems that the planner cannot solve, drained nodes, and restores that have not ended.
 
-No sentence has a figure that grows with time, such as an age. So it is recorded again only when the problem changes or
-is over. `flotta status` shows all of them (`flotta_cluster.health.findings`). It takes kinds that it does not know for
-problems.
+No message has a number that grows with time, such as an age. So it is recorded again only when the problem changes or
+is over. `flotta status` shows all of them (`flotta_cluster.health.findings`). It treats unknown kinds as problems.
 """
 
 from __future__ import annotations

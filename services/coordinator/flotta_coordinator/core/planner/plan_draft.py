@@ -1,8 +1,8 @@
 """The planner's draft: the view, with the moves and hand-overs of this run already counted in.
 
-Replicas and leaderships are weighed (`loads.py`) as if everything in flight had come true. So a node that replicas are
-on their way to does not look empty. A shard gets at most one move or hand-over in a run. The limits of `Policy` also
-count what is in flight, and what operators ordered. Callers of `move` and `hand_over` check both rules first.
+Replicas and leaderships are weighed (`loads.py`) as if everything in flight had completed. So a node with incoming
+replicas does not look empty. A shard gets at most one move or hand-over in a run. The limits of `Policy` also count
+what is in flight, and what operators requested. Callers of `move` and `hand_over` check both rules first.
 """
 
 from __future__ import annotations

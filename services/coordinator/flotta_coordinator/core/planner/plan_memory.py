@@ -1,10 +1,11 @@
-"""The memory of one leading coordinator between two runs of the planner, and the view that it makes for the planner.
+"""The state that a leading coordinator keeps between two runs of the planner, and the view that it makes for the
+planner.
 
 Durations are counted by the leader's monotonic clock, so a jump of the wall clock changes nothing. Only what began
 before the leader's first view, and the returns of nodes, are dated by recorded group times.
 
-Nothing here is logged, so a new leader starts from scratch. It may give up a stalled move later. It may also repeat a
-move that was given up just before, and balance the cluster although a leadership has just moved by itself.
+Nothing here is logged, so a new leader starts from scratch. It may abandon a stalled move later. It may also retry a
+move that was abandoned just before, and balance the cluster although a leadership has just moved by itself.
 """
 
 from __future__ import annotations
@@ -268,11 +269,11 @@ class PlanMemory:
 def _unfinished(state: ClusterState) -> tuple[UnfinishedRestore, ...]:
     found: dict[tuple[str, int], list[str]] = {}
     for table in state.tables.values():
-        told = table.restoring
-        if told is not None and told.backup and not table.dropping:
-            operation = state.operations.get(told.number)
+        restoring = table.restoring
+        if restoring is not None and restoring.backup and not table.dropping:
+            operation = state.operations.get(restoring.number)
             running = operation is not None and operation.status is OperationStatus.RUNNING
-            found.setdefault((told.directory, told.number if running else 0), []).append(table.name)
+            found.setdefault((restoring.directory, restoring.number if running else 0), []).append(table.name)
     return tuple(UnfinishedRestore(key[0], tuple(sorted(names)), key[1]) for key, names in sorted(found.items()))
 
 

@@ -1,4 +1,4 @@
-"""The planner's view: one moment of the cluster, as plain values.
+"""The planner's view: a snapshot of the cluster, as plain values.
 
 All ages are in ms. `plan_memory.py` measures them, since the planner has no clock.
 """

@@ -1,9 +1,9 @@
 """The planner's commands. Those about shards are checked again when they are applied.
 
 The planner saw one state, and the log may have moved on. So a move is refused unless its purpose still holds, its new
-nodes may take replicas, and a quorum of replicas lives before and after it. A move for ZONES or BALANCE needs a healthy
-shard; whether it still helps is not checked. A hand-over needs a member that may lead, and giving up needs that the
-same thing is still in flight. A refused command has no effect, and the planner decides again.
+nodes may take replicas, and a quorum of replicas is alive before and after it. A move for ZONES or BALANCE needs a
+healthy shard; whether it still helps is not checked. A hand-over needs a member that may lead, and only a step that is
+still in flight can be abandoned. A refused command has no effect, and the planner decides again.
 """
 
 from __future__ import annotations

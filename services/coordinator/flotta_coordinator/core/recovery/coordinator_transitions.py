@@ -2,11 +2,11 @@
 directories take the places of the lost ones.
 
 A replacement loses nothing. But when the quorum was lost, it is unknown which numbers and map versions the lost
-coordinators gave out last. So the map's version leaps over more than that can be, and so do the next numbers of nodes,
-groups, replicas and operations. Otherwise a process could mistake the new map for an old one.
+coordinators issued last. So the map's version jumps past any that they could have issued, and so do the next numbers of
+nodes, groups, replicas and operations. Otherwise a process could mistake the new map for an old one.
 
-What must hold: a coordinator's number belongs to one data directory forever, as far as the survivor's log shows.
-Numbers that are given out here are above those of all configured coordinators, and encode which place they fill.
+Invariants: a coordinator's number belongs to one data directory forever, as far as the survivor's log shows. Numbers
+that are issued here are above those of all configured coordinators, and encode which place they fill.
 """
 
 from __future__ import annotations

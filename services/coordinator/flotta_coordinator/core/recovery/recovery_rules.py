@@ -45,13 +45,13 @@ def why_shard_keeps_waiting(
     left = [node_id for node_id in members if not is_lost(state, node_id, command, now_ms)]
     if not has_quorum(len(left), len(members)):
         return ""
-    told = []
+    reasons = []
     for node_id in left:
         status, limit = state.nodes[node_id].status, seconds(command.lost_after_ms)
-        told.append(f"{node_id} is {status.name}" + (f" for less than {limit}" if status is NodeStatus.DEAD else ""))
+        reasons.append(f"{node_id} is {status.name}" + (f" for less than {limit}" if status is NodeStatus.DEAD else ""))
     return (
         f"{shard.shard_id} needs {quorum(len(members))} of its {count(len(members), 'replica')} and can still have "
-        f"them: {', '.join(told)}; bring them back, which loses nothing"
+        f"them: {', '.join(reasons)}; bring them back, which loses nothing"
     )
 
 

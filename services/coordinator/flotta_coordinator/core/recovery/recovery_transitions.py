@@ -1,6 +1,6 @@
 """Unsafe recovery: an operator lets a shard that permanently lost its quorum continue from one replica.
 
-Writes that this replica lacks are gone, also acknowledged ones. `recovery_rules.py` says when this is allowed. It
+Writes that this replica lacks are lost, even acknowledged ones. `recovery_rules.py` says when this is allowed. It
 cannot be undone, since the survivor may have begun. The low half of each earlier replica's id is below the shard's new
 `replica_floor`. Once their nodes have this map, these replicas neither serve nor report, except the survivor's. A later
 recovery may still choose one of them.

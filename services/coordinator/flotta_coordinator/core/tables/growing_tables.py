@@ -1,7 +1,7 @@
 """Tables with the option `grow`, which the planner may split (`planner/growth.py`).
 
-What must hold: only a table with that option splits without an operator, and only from the number of shards that the
-planner saw. So a command that was decided before another split changes nothing.
+Invariant: only a table with that option splits without an operator, and only from the number of shards that the planner
+saw. So a command that was decided before another split changes nothing.
 """
 
 from __future__ import annotations

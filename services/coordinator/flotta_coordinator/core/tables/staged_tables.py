@@ -5,8 +5,8 @@ every acknowledged write, and later writes wait for the new table. Example: `ord
 gets the rows of the backup, and then the name `orders`. Gateways restore tables like this for clients of Armada and
 Regatta. Restores by the admin service use no staged tables (`operations/restore_transitions.py`).
 
-What must hold: versions in the new table are greater than all in the old one; each name has at most one staged table,
-so the next restore also removes what an interrupted one has left.
+Invariants: versions in the new table are greater than all in the old one; each name has at most one staged table, so
+the next restore also removes what an interrupted one has left.
 """
 
 from __future__ import annotations

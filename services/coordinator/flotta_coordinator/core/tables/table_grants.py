@@ -1,8 +1,8 @@
 """Grants when tables are created, dropped and replaced.
 
-Example: clients without a token may not use `orders`, and the credential `search` may read every table but `orders`.
-If `orders` is dropped and created again, both limits hold for the new table. Rights that were greater than those on
-other tables end with the old one.
+Example: clients without a token may not use `orders`, and the credential `search` may read every table but `orders`. If
+`orders` is dropped and created again, both limits hold for the new table. Permissions that exceeded those on other
+tables end with the old one.
 """
 
 from __future__ import annotations
@@ -61,8 +61,8 @@ def copy_grants(draft: Draft, old_id: str, new_id: str) -> None:
 
 
 def keep_limits_of_name(draft: Draft, table: Table) -> None:
-    """Keep the limits of a table that is dropped. Credentials with fewer rights on it than on others get no more on the
-    next table with its name. A grant that limits only rates ends with the table."""
+    """Keep the limits of a table that is dropped. Credentials with fewer permissions on it than on others get no more
+    on the next table with its name. A grant that limits only rates ends with the table."""
     name = table.stands_for or table.name
     if table.stands_for and draft.base.table_named(name) is not None:
         return
@@ -97,9 +97,9 @@ def apply_limits_of_name(draft: Draft, table: Table) -> Table:
 
 
 def limit_restored_table(draft: Draft, table_id: str, copied: RestoredTable) -> None:
-    """Limit the rights on a table that a restore just created to those on the saved table, as far as they are known.
-    A credential with a grant of its own for the saved table gets that grant for the new one, too. If the grant has
-    changed since the backup, the lesser right counts.
+    """Limit the permissions on a table that a restore just created to those on the saved table, as far as they are
+    known. A credential with a grant of its own for the saved table gets that grant for the new one, too. If the grant
+    has changed since the backup, the lesser permission counts.
 
     If it is unknown who could use the saved table, clients without a token may use the copy only in a cluster without
     any credentials, where all tables are open.

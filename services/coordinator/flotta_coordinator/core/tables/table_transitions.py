@@ -3,10 +3,10 @@
 Clients no longer find a dropped table once their gateway has the new map. Until then they may write to it, so its
 shards are sealed. A sealed shard acknowledges no write. It leaves the map when it reports that it is sealed. Nodes then
 delete its replicas, even if other shards are not sealed yet, because its group is recorded as one of a former table.
-The table goes with its last shard, and only then is its name free.
+The table is removed with its last shard, and only then is its name free.
 
-What must hold: ids of tables are never used twice; a table with a reused name begins above every version that the name
-has had; so the last version of a shard is recorded before the shard leaves the map.
+Invariants: ids of tables are never used twice; a table with a reused name begins above every version that the name has
+had; so the last version of a shard is recorded before the shard leaves the map.
 """
 
 from __future__ import annotations
