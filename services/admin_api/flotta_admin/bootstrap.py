@@ -1,5 +1,5 @@
-"""Sets up an empty cluster over the admin API: registers the nodes, or waits until so many have registered themselves,
-creates the shards, and waits for their leaders.
+"""Sets up an empty cluster over the admin API: registers the nodes, or waits until the given number have registered
+themselves, creates the shards, and waits for their leaders.
 
 If the table `default` already has shards, nothing is changed. If nodes, shards or replicas differ from the arguments,
 that is printed instead, so the command can run again with every start of a container. The command waits for the leaders
@@ -8,7 +8,7 @@ in either case, and fails if a shard has none in time.
     python -m flotta_admin.bootstrap --admin http://127.0.0.1:8089 --nodes node-1=127.0.0.1:8001 --shards 8 --rf 3
 
 The API key comes from KVDB_ADMIN_SECURITY_API_KEY, or from the file that FLOTTA_ADMIN_API_KEY_FILE names. For an https
-address, FLOTTA_TLS_CA_FILE names the trusted authorities, and FLOTTA_TLS_CERT_FILE and FLOTTA_TLS_KEY_FILE the client's
+address, FLOTTA_TLS_CA_FILE names the trusted CAs, and FLOTTA_TLS_CERT_FILE and FLOTTA_TLS_KEY_FILE the client's
 certificate.
 """
 

@@ -1,5 +1,4 @@
-"""Finds out who sends a request: a holder of the admin key, or a credential. An address that sends many wrong keys must
-wait."""
+"""Authenticates a request by admin key or credential. An address that sends many wrong keys is throttled."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The admin service: `await start(settings)` gives a running one."""
+"""The admin service: `await start(settings)` returns a running instance."""
 
 from __future__ import annotations
 

@@ -1,5 +1,6 @@
-"""The page /docs, which shows the API's description. People type the admin key there, so all its files come from this
-service (package `fastapi-offline`), and its policy forbids the browser to load any from elsewhere."""
+"""The page /docs, which shows the API's description. Users enter the admin key there, so all its files come from this
+service (package `fastapi-offline`), and its content security policy forbids the browser to load any from elsewhere.
+"""
 
 from __future__ import annotations
 

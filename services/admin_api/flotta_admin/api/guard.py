@@ -1,5 +1,5 @@
-"""The layer around the app: access, rate limits, correlation id, access log and metrics of every HTTP request, and a
-body for every 500.
+"""The app's middleware: access control, rate limits, correlation id, access log and metrics of every HTTP request, and
+a body for every 500.
 
 The checks, in order:
 
@@ -10,7 +10,7 @@ The checks, in order:
 4. the rate of the address, if one is set (429).
 
 Paths that need no key (`needs_key`) skip the checks 2 and 3. `OPEN_PATHS` skip check 4, too, and so does reading the
-console: an open page asks every two seconds, and all who come through one proxy share an address.
+console: an open page polls every two seconds, and all users behind one proxy share an address.
 """
 
 from __future__ import annotations

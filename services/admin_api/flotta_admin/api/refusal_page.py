@@ -1,5 +1,6 @@
-"""Refusals by the guard as a page, for people who open the admin service in a browser. The page needs no other file,
-because the guard refuses these, too."""
+"""Renders the guard's refusals as HTML for browsers. The page is self-contained, because the guard would also refuse
+requests for other files.
+"""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""Backups and restores: copies the rows of a cluster to a directory of this machine, and back."""
+"""Backups and restores: copies the rows of a cluster to a local directory, and back."""

@@ -1,9 +1,9 @@
-"""Accepts orders for backups and restores, and carries them out as operations of the coordinators.
+"""Accepts backup and restore requests, and runs them as coordinator operations.
 
-The coordinators allow one at a time in the whole cluster. The end of each is reported to them: done, or failed with a
-reason. If no report comes for long, they end the operation themselves. A backup that is not done is removed, but a
-killed process leaves its files. Once a backup is reported as done, it is removed only if the coordinators say that it
-has failed or was cancelled. If their answer is lost, they may have recorded it as done.
+The coordinators allow one at a time in the whole cluster. The outcome of each is reported to them: done, or failed with
+a reason. If no report arrives for a long time, they end the operation themselves. A backup that is not done is removed,
+but a killed process leaves its files. Once a backup is reported as done, it is removed only if the coordinators say
+that it has failed or was cancelled. If their answer is lost, they may have recorded it as done.
 """
 
 from __future__ import annotations
@@ -167,15 +167,15 @@ class Copier:
         return path
 
     async def begin_restore(
-        self, directory: str, ordered: RestoreSpec, until: RestorePoint | None = None
+        self, directory: str, spec: RestoreSpec, until: RestorePoint | None = None
     ) -> pb.OrderResponse:
         """The operation that has begun. It may continue an interrupted restore (`unfinished.py`). `until`: the moment
         to which an archive is restored; None: its newest state."""
-        planned = await self.plan_restore(directory, ordered, until)
+        planned = await self.plan_restore(directory, spec, until)
         return await self._begin(planned.request, planned.copy)
 
     async def plan_restore(
-        self, directory: str, ordered: RestoreSpec, until: RestorePoint | None = None
+        self, directory: str, spec: RestoreSpec, until: RestorePoint | None = None
     ) -> PlannedRestore:
         """What `begin_restore` would do now. Raises the errors that it would raise. Changes nothing."""
         path = self.path(directory)
@@ -187,31 +187,31 @@ class Copier:
             begun.setdefault(Path(one.directory).name, []).append(one.name)
         now_ms = self._clock.wall_ms()
         choose = partial(
-            choose_backup, path, ordered, until, state, begun, now_ms, store, on_corruption=self.on_corruption
+            choose_backup, path, spec, until, state, begun, now_ms, store, on_corruption=self.on_corruption
         )
         chosen = await _once_listed(choose)
         path, manifest = chosen.path, chosen.manifest
         request = pb.BeginCopyRequest(restore=True, directory=str(path), beside=True)
-        if unfinished is None and (ordered.credentials or ordered.credentials_only):
+        if unfinished is None and (spec.credentials or spec.credentials_only):
             raise PreconditionFailed("credentials: some coordinators run an older release; upgrade them first")
-        if ordered.credentials_only:
+        if spec.credentials_only:
             restored_credentials.saved_ids(manifest, (), state)
             return PlannedRestore(chosen, (), request, CredentialsRestore(self._coordinators, self._clock, manifest))
         if unfinished is None:
-            wanted = targets(manifest, ordered)
+            wanted = targets(manifest, spec)
             earlier_coordinators.check_possible(wanted, state)
             request.beside = all(one.name != DEFAULT_TABLE for one in wanted)
             return PlannedRestore(chosen, wanted, request, self._restore(chosen, wanted, remembered=False))
         backup = "" if chosen.wanted is not None else await asyncio.to_thread(files.fingerprint, path)
-        wanted = wanted_tables(manifest, ordered, backup, unfinished.tables, state)
+        wanted = wanted_tables(manifest, spec, backup, unfinished.tables, state)
         earlier_coordinators.check_options(wanted, unfinished)
-        if ordered.credentials:
+        if spec.credentials:
             restored_credentials.saved_ids(manifest, wanted, state)
-        if any(one.name == DEFAULT_TABLE and not one.goes_on for one in wanted):
+        if any(one.name == DEFAULT_TABLE and not one.resumes for one in wanted):
             await self._check_unwritten(state)
         check_names(wanted, state)
         is_shared = bool(set(begun.get(path.name, ())) - {one.name for one in wanted})
-        copy = self._restore(chosen, wanted, remembered=True, is_shared=is_shared, credentials=ordered.credentials)
+        copy = self._restore(chosen, wanted, remembered=True, is_shared=is_shared, credentials=spec.credentials)
         return PlannedRestore(chosen, wanted, request, copy)
 
     async def archived_tables(self, directory: str, at: RestorePoint | None) -> ArchivedTables:
@@ -244,7 +244,7 @@ class Copier:
 
         if not chosen.is_made:
             return restore()
-        return RestoreAsOf(chosen, restore, goes_on=any(one.goes_on for one in wanted), is_shared=is_shared)
+        return RestoreAsOf(chosen, restore, resumes=any(one.resumes for one in wanted), is_shared=is_shared)
 
     async def abandon(self, directory: str) -> pb.OrderResponse:
         """Drop the tables that a running or interrupted restore has made. `default` is emptied instead."""

@@ -1,8 +1,8 @@
-"""Copies rows out of shards and into them, over the nodes that hold the shards.
+"""Copies rows out of shards and into them, through the nodes that hold the shards.
 
-Calls go to the shard's leader, and are repeated after errors that may pass. A repeated dump also tries the other
-replicas. Loading the same rows twice is a success, but the second load brings back rows that clients have deleted in
-between. A copy fails with the last reason once nothing has arrived for `PATIENCE_S`, and at once after any other error.
+Calls go to the shard's leader, and are retried after transient errors. A retried dump also tries the other replicas.
+Loading the same rows twice succeeds, but the second load brings back rows that clients have deleted in between. A copy
+fails with the last reason once nothing has arrived for `IDLE_TIMEOUT_S`, and at once after any other error.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from flotta_runtime.security.method_access import CHECKS_CREDENTIALS
 from flotta_admin.cluster.coordinator import CoordinatorClient
 
 T = TypeVar("T")
-PATIENCE_S: Final = 60.0
+IDLE_TIMEOUT_S: Final = 60.0
 CHUNK_TIMEOUT_S: Final = 20.0
 LOAD_TIMEOUT_S: Final = 15.0
 PAUSE_S: Final = 0.05
@@ -51,7 +51,7 @@ class _IdleTimer:
     """Measures how long nothing has arrived."""
 
     def __init__(self, seconds: float | None = None) -> None:
-        self.seconds = PATIENCE_S if seconds is None else seconds
+        self.seconds = IDLE_TIMEOUT_S if seconds is None else seconds
         self._now = asyncio.get_running_loop().time
         self._last = self._now()
 
@@ -85,11 +85,11 @@ class ShardClient:
         """Read all rows of a shard, from any replica. `begin` and `head` are called before the first piece, and again
         whenever the dump starts from the beginning. Its revision never goes back then."""
 
-        patience = _IdleTimer()
+        idle_timer = _IdleTimer()
 
         async def taken(rows: bytes) -> None:
             await piece(rows)
-            patience.renew()
+            idle_timer.renew()
 
         async def once(address: str) -> tuple[pb.DumpHead, pb.DumpEnd]:
             await begin()
@@ -100,7 +100,7 @@ class ShardClient:
             finally:
                 call.cancel()
 
-        return await self._with_retries(shard_id, once, patience, replicas=True)
+        return await self._with_retries(shard_id, once, idle_timer, replicas=True)
 
     async def load(self, shard_id: str, rows: bytes, group_time_ms: int, *, group_id: int = 0) -> int:
         """Write rows into a shard; returns how many it did not have before the last attempt. With `group_id`, only the
@@ -122,17 +122,17 @@ class ShardClient:
 
         return await self._with_retries(shard_id, once, _IdleTimer(), replicas=False)
 
-    async def written(self, shard_id: str, *, to_the_end: bool, patience_s: float) -> bool:
+    async def written(self, shard_id: str, *, to_the_end: bool, timeout_s: float) -> bool:
         """Whether anybody has ever written to the shard. `to_the_end`: also count log entries that may not be
         committed."""
         request = pb.WrittenRequest(shard_id=shard_id, to_the_end=to_the_end)
 
         async def once(address: str) -> bool:
             link = self._channels[address]
-            call = BackupsStub(link.grpc).Written(request, metadata=link.metadata, timeout=patience_s)
+            call = BackupsStub(link.grpc).Written(request, metadata=link.metadata, timeout=timeout_s)
             return (await call).written
 
-        return await self._with_retries(shard_id, once, _IdleTimer(patience_s), replicas=False)
+        return await self._with_retries(shard_id, once, _IdleTimer(timeout_s), replicas=False)
 
     async def changes(self, shard_id: str, wanted: pb.ChangesWanted) -> pb.ShardChanges:
         """The leader's answer to one request for changes."""
@@ -157,7 +157,7 @@ class ShardClient:
         return await self._with_retries(shard_id, once, _IdleTimer(), replicas=False)
 
     async def _with_retries(
-        self, shard_id: str, once: Callable[[str], Awaitable[T]], patience: _IdleTimer, *, replicas: bool
+        self, shard_id: str, once: Callable[[str], Awaitable[T]], idle_timer: _IdleTimer, *, replicas: bool
     ) -> T:
         """Call until there is an answer. `replicas`: any replica can answer, the leader is tried first."""
         attempts, hint = 0, ""
@@ -166,8 +166,8 @@ class ShardClient:
                 address = hint or await self._address(shard_id, attempts if replicas else 0)
                 return await _translated(once(address))
             except _AGAIN as error:
-                if patience.over:
-                    text = f"{shard_id}: no response for {patience.seconds:.0f} s: {error.message}"
+                if idle_timer.over:
+                    text = f"{shard_id}: no response for {idle_timer.seconds:.0f} s: {error.message}"
                     raise Unavailable(text, shard_id=shard_id) from error
                 hint = (error.leader_hint or "") if isinstance(error, NotLeader) else ""
                 self._map = None

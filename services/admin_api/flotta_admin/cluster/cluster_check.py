@@ -2,8 +2,9 @@
 wait for their parent's split, and those of tables that are being dropped, are left out.
 
 A digest describes a replica at one index of the log, and only digests at the same index can be compared. So replicas at
-different indexes are asked again after a pause. A shard whose replicas all answer, but do not meet within `TRIES`
-questions, is BUSY, which is no fault. The answer also has the problems of the shard map (`map_checks.py`).
+different indexes are asked again after a pause. A shard whose replicas all answer, but do not reach the same index
+within `TRIES` attempts, is BUSY, which is not an error. The answer also has the problems of the shard map
+(`map_checks.py`).
 """
 
 from __future__ import annotations
@@ -114,8 +115,8 @@ def _judged(shard_id: str, table: str, found: dict[str, storage_pb2.ReplicaDiges
     elif len(compared) > len(dict(compared)):
         state, text = "DIFFER", "replicas at the same log position hold different request ids or index entries"
     elif silent or not digests:
-        told = ", ".join(f"{one.node_id}: {one.wrong}" for one in silent) or "it has no replica"
-        state, text = "SILENT", f"not every replica responded ({told})"
+        reasons = ", ".join(f"{one.node_id}: {one.wrong}" for one in silent) or "it has no replica"
+        state, text = "SILENT", f"not every replica responded ({reasons})"
     elif len(by_index) > 1:
         state, text = (
             "BUSY",

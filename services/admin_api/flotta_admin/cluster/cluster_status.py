@@ -1,4 +1,4 @@
-"""Judges a cluster by its last known map and by what its processes answer. Pure."""
+"""Derives a cluster's status from its last known map and the responses of its processes. Pure."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ ADVICE: Final = AddressAdvice(
 class ProcessAnswers:
     """What the processes of a cluster said about themselves at one moment."""
 
-    told: CoordinatorAnswers
+    coordinators: CoordinatorAnswers
     gateways: Sequence[GatewayAnswer] = ()
     unasked: Sequence[str] = ()
     """Addresses of gateways, if there are too many to ask all."""
@@ -44,7 +44,7 @@ class ProcessAnswers:
     @property
     def has_leader(self) -> bool:
         """Whether a coordinator leads, or reaches the one that does."""
-        return any(answer.map is not None for answer in self.told.answers)
+        return any(answer.map is not None for answer in self.coordinators.answers)
 
     @property
     def is_served(self) -> bool | None:
@@ -59,7 +59,7 @@ def overview_of(view: CountedMap, answers: ProcessAnswers) -> Overview:
     those of the last known map, and nothing is said about its shards."""
     state = with_notices(view, answers)
     findings = findings_of(
-        answers.told,
+        answers.coordinators,
         state if answers.has_leader else None,
         (),
         answers.gateways,
@@ -73,8 +73,8 @@ def overview_of(view: CountedMap, answers: ProcessAnswers) -> Overview:
         mirrors = reports_of_list(answers.mirrors, view.state)
         findings = with_mirrors(findings, mirrors)
     return Overview(
-        gateway_peers(answers.told, (), answers.gateways, answers.unasked),
-        answers.told.peers,
+        gateway_peers(answers.coordinators, (), answers.gateways, answers.unasked),
+        answers.coordinators.peers,
         state.map_version,
         state.cluster_id,
         state.partitioning.num_shards,
@@ -82,7 +82,7 @@ def overview_of(view: CountedMap, answers: ProcessAnswers) -> Overview:
         node_rows(state.nodes.values(), view.survey),
         findings=findings,
         has_map=state.map_version > 0,
-        admins=answers.told.admins,
+        admins=answers.coordinators.admins,
         mirrors=tuple(mirrors),
     )
 
@@ -93,5 +93,5 @@ def with_notices(view: CountedMap, answers: ProcessAnswers) -> pb.ClusterState:
     made = pb.ClusterState(map_version=known.map_version, cluster_id=known.cluster_id, partitioning=known.partitioning)
     for node_id, node in known.nodes.items():
         made.nodes[node_id].CopyFrom(node)
-    add_notices(made, answers.told.answers)
+    add_notices(made, answers.coordinators.answers)
     return made

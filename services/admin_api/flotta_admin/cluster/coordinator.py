@@ -174,10 +174,10 @@ class CoordinatorClient:
         state = await self.state_with_notices(all_tables=True)
         request = cluster_pb2.ListNotesRequest()
         try:
-            told = await self._send(cluster_pb2_grpc.ClusterStub, lambda stub: stub.ListNotes, request)
+            listed = await self._send(cluster_pb2_grpc.ClusterStub, lambda stub: stub.ListNotes, request)
         except PreconditionFailed:  # a coordinator of an earlier release has no notes
-            told = cluster_pb2.ListNotesResponse()
-        found = judge(state, findings_of_notes(told))
+            listed = cluster_pb2.ListNotesResponse()
+        found = judge(state, findings_of_notes(listed))
         return state, with_mirrors(found, reports_of_list(await self.mirrors(), state))
 
     async def probe(self) -> None:

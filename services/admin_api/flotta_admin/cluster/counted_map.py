@@ -1,4 +1,4 @@
-"""One version of the map, counted and sorted for people who look at it. Pure.
+"""One version of the map, counted and sorted for display. Pure.
 
 All pages and requests share it, so its records must not be modified.
 """

@@ -1,5 +1,6 @@
-"""Searches the decisions of the coordinators, newest first. Any coordinator answers with a thousand at most, so older
-ones are read piece by piece."""
+"""Searches the decisions of the coordinators, newest first. A coordinator returns at most a thousand, so older ones are
+read in pages.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reads and writes keys through gateways, with the caller's token. So the gateways decide who may do what.
+"""Reads and writes keys through gateways, with the caller's token. So the gateways enforce permissions.
 
 Invariants:
 - Without a token the gateway gets a request of `anonymous`. The internal token never goes to a gateway.

@@ -25,7 +25,7 @@ from flotta_admin.cluster.map_delta import changed
 
 PAUSE_MS: Final = 250  # between two questions
 SHARE_MAX: Final = 0.1
-PATIENCE_S: Final = 0.15  # after that, the last map is shown
+SHORT_WAIT_S: Final = 0.15  # after that, the last map is shown
 WHOLE_MAX: Final = 500  # shards
 WAIT_S: Final = 1.5  # while there is no map, or an older one than this service has seen
 NOT_YET: Final = "no coordinator has sent the map yet"
@@ -33,11 +33,11 @@ NOT_YET: Final = "no coordinator has sent the map yet"
 
 @dataclass(frozen=True, slots=True)
 class KnownMap:
-    """The map as far as it is known. `told_ms`: when a coordinator last confirmed it; 0: never, and the map is empty.
-    `silence`: why no coordinator confirms it now, in a sentence; empty: one does."""
+    """The map as far as it is known. `confirmed_ms`: when a coordinator last confirmed it; 0: never, and the map is
+    empty. `silence`: why no coordinator confirms it now, in a sentence; empty: one does."""
 
     view: CountedMap
-    told_ms: int
+    confirmed_ms: int
     silence: str
 
     @property
@@ -63,7 +63,7 @@ class MapCache:
     @property
     def is_empty(self) -> bool:
         """Whether no coordinator has sent a map yet, or the first one is still being read."""
-        return not self._known.told_ms
+        return not self._known.confirmed_ms
 
     def prepare(self) -> None:
         """Prefetch the first map, because a request for it is about to arrive."""
@@ -86,13 +86,13 @@ class MapCache:
     def _is_behind(self) -> bool:
         """Whether this service has seen a newer map."""
         state = self._known.state
-        return not self._known.told_ms or state.map_version < self._coordinators.seen_version
+        return not self._known.confirmed_ms or state.map_version < self._coordinators.seen_version
 
     async def _refreshed(self) -> None:
         """Return after a refresh, or when the viewer has waited long enough."""
         refreshing = self._refresh_once()
         is_worth_it = self._is_behind() and self._known.silence in ("", NOT_YET)
-        await asyncio.wait((refreshing,), timeout=WAIT_S if is_worth_it else PATIENCE_S)
+        await asyncio.wait((refreshing,), timeout=WAIT_S if is_worth_it else SHORT_WAIT_S)
         if refreshing.done():
             refreshing.result()  # re-raises unexpected errors
 
@@ -112,7 +112,7 @@ class MapCache:
             pause_ms = max(pause_ms, (self._clock.monotonic_ms() - began_ms) / SHARE_MAX)
         except ServiceError as error:
             self._takes_long = not self._takes_long  # a large map may need more time, or else another coordinator
-            self._known = KnownMap(before.view, before.told_ms, error.message)
+            self._known = KnownMap(before.view, before.confirmed_ms, error.message)
         self._next_ms = self._clock.monotonic_ms() + pause_ms
 
     async def _newer(self, known: pb.ClusterState) -> pb.ClusterState | None:

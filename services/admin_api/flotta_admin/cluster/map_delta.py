@@ -1,4 +1,4 @@
-"""Brings a map up to date with the records that changed, as coordinators send them to watchers. Pure."""
+"""Applies the deltas that coordinators send to watchers to a map. Pure."""
 
 from __future__ import annotations
 

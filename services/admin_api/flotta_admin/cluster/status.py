@@ -1,7 +1,7 @@
-"""Asks the processes of a cluster how they are, for `GET /admin/status` and the console's first page.
+"""Collects the status of a cluster's processes, for `GET /admin/status` and the console's home page.
 
-Each question has a deadline, and processes are asked only on demand. Without a leading coordinator, the storage nodes
-of the last known map say whether data is served.
+Each request has a deadline, and processes are asked only on demand. Without a leading coordinator, the storage nodes of
+the last known map say whether data is served.
 """
 
 from __future__ import annotations
@@ -116,7 +116,7 @@ class StatusReader:
     async def latest(self) -> ClusterStatus | None:
         """None: the answers take long, or the map that a coordinator has does. Ask again in a moment."""
         known, answers = await asyncio.gather(self._keeper.latest(), self._newest.latest(WAIT_S))
-        if answers is None or (answers.has_leader and not known.told_ms):
+        if answers is None or (answers.has_leader and not known.confirmed_ms):
             return None
         return ClusterStatus(known, overview_of(known.view, answers), answers)
 
@@ -135,19 +135,21 @@ class StatusReader:
         await self._channels.close()
 
     async def _ask(self) -> ProcessAnswers:
-        told = collect_answers(await asyncio.gather(*map(self._coordinator, self._addresses)), self._own.cluster_id)
-        has_leader = any(answer.map is not None for answer in told.answers)
+        coordinators = collect_answers(
+            await asyncio.gather(*map(self._coordinator, self._addresses)), self._own.cluster_id
+        )
+        has_leader = any(answer.map is not None for answer in coordinators.answers)
         if has_leader:
-            self._gateways = tuple(sorted(told.gateways))
+            self._gateways = tuple(sorted(coordinators.gateways))
         view = (await self._keeper.latest()).view
         gateways, nodes, mirrors = await asyncio.gather(
             asyncio.gather(*map(self._gateway, self._gateways[:GATEWAYS_MAX])),
             self._nodes({} if has_leader else {name: node.address for name, node in view.state.nodes.items()}),
             self._mirrors(are_expected=has_leader and bool(view.mirrors)),
         )
-        silent = sorted(told.silent - {answer.peer.address for answer in gateways})
+        silent = sorted(coordinators.silent - {answer.peer.address for answer in gateways})
         probed = await of_silent_processes(view.state if has_leader else None, silent, self._tls)
-        return ProcessAnswers(told, gateways, self._gateways[GATEWAYS_MAX:], nodes, probed, mirrors)
+        return ProcessAnswers(coordinators, gateways, self._gateways[GATEWAYS_MAX:], nodes, probed, mirrors)
 
     async def _coordinator(self, address: str) -> CoordinatorAnswer:
         async with self._channels.to(address) as channel:

@@ -1,7 +1,7 @@
-"""Pages of the list of tables. Pure.
+"""Keyset pagination of the table list. Pure.
 
-Pages follow the order of names. A page begins after a name, which need not exist any more, so tables that come and go
-meanwhile do not shift the others.
+Tables are sorted by name. A page begins after a name, which need not exist any more, so tables that are created or
+dropped meanwhile do not shift the others.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The summary tiles and sentences of the console's first page. Pure."""
+"""The summary tiles and sentences of the console's home page. Pure."""
 
 from __future__ import annotations
 
@@ -59,15 +59,15 @@ def summary_tiles(overview: Overview, view: CountedMap) -> list[SummaryTile]:
 
 def still_works(answers: ProcessAnswers) -> str:
     """What still works while the coordinators have no leader, in sentences."""
-    told = []
+    sentences = []
     if answers.nodes:
-        told.append(f"Storage nodes responding: {sum(answers.nodes.values())} of {len(answers.nodes)}.")
+        sentences.append(f"Storage nodes responding: {sum(answers.nodes.values())} of {len(answers.nodes)}.")
     if answers.gateways:
         serving = sum(answer.peer.up for answer in answers.gateways)
-        told.append(f"Gateways serving, as seen from this service: {serving} of {len(answers.gateways)}.")
+        sentences.append(f"Gateways serving, as seen from this service: {serving} of {len(answers.gateways)}.")
     if answers.is_served is False:
-        return " ".join(("Reads and writes may also be unavailable.", *told))
-    return " ".join(("Reads and writes continue wherever storage nodes and gateways are running.", *told))
+        return " ".join(("Reads and writes may also be unavailable.", *sentences))
+    return " ".join(("Reads and writes continue wherever storage nodes and gateways are running.", *sentences))
 
 
 def _by_status(numbers: Mapping[str, int], prefix: str) -> list[StateCount]:

@@ -1,4 +1,4 @@
-"""How people see and type keys and values of any bytes. Pure.
+"""Displays and parses binary keys and values. Pure.
 
 Invariants:
 - `shown` distinguishes text from bytes: each piece is one or the other, whatever characters it has.

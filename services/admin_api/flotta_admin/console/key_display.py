@@ -1,4 +1,4 @@
-"""What the pages about keys share: links with keys of any bytes, and how a value is shown."""
+"""Helpers for the key pages: links that contain binary keys, and value display."""
 
 from __future__ import annotations
 

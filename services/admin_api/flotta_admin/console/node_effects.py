@@ -82,23 +82,23 @@ class DrainForecast:
         """What a drain does, and what is in its way."""
         if not self.held:
             return [f"{self.node_id} has no replicas, so the drain finishes immediately."]
-        told = []
+        messages = []
         if self.leaderships:
-            told.append(f"First {_moves(self.leaderships, 'leader')}.")
+            messages.append(f"First {_moves(self.leaderships, 'leader')}.")
         if self.replicas:
-            told.append(f"{'Then ' if self.leaderships else ''}{_moves(self.replicas, 'replica')}.")
+            messages.append(f"{'Then ' if self.leaderships else ''}{_moves(self.replicas, 'replica')}.")
         if self.without_node:
-            told.append(
+            messages.append(
                 f"Blocked: no other node can take {_replicas_of(self.without_node)}. "
                 "The drain will wait until you add a node or stop draining."
             )
         if self.without_quorum:
-            told.append(
+            messages.append(
                 f"Blocked: {_replicas_of(self.without_quorum)} cannot move, because too many nodes of "
                 f"{'the shard' if len(self.without_quorum) == 1 else 'these shards'} are not responding. "
                 "Start them first."
             )
-        return told
+        return messages
 
 
 def forecast_drain(

@@ -84,16 +84,16 @@ def summaries(
     draining: Mapping[str, Drain],
 ) -> list[NodeSummary]:
     """All nodes by id, those with problems first. `nodes`: the records with the notices of the nodes."""
-    told: dict[str, list[ClusterFinding]] = {}
+    by_subject: dict[str, list[ClusterFinding]] = {}
     for one in findings:
-        told.setdefault(one.subject, []).append(one)
+        by_subject.setdefault(one.subject, []).append(one)
     found = [
         _summary(
             node,
             shards.held.get(node.node_id, 0),
             shards.led.get(node.node_id, 0),
             draining.get(node.node_id, ""),
-            told.get(node.node_id, ()),
+            by_subject.get(node.node_id, ()),
         )
         for node in nodes
     ]

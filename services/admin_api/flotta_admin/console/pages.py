@@ -1,4 +1,4 @@
-"""Makes pages from templates, and turns browsers from one page to another."""
+"""Renders pages from templates, and builds redirects."""
 
 from __future__ import annotations
 
@@ -54,26 +54,26 @@ class Pages:
     ) -> Response:
         """A page. A browser that has the same page already gets 304. An open page that asks for news leaves the notice
         to the next page, which may be on its way in another tab."""
-        told = None if "hx-request" in request.headers else request.cookies.get(self._notice_cookie)
-        notice = None if told is None else self._seals.open("notice", told, NOTICE_S)
+        cookie = None if "hx-request" in request.headers else request.cookies.get(self._notice_cookie)
+        notice = None if cookie is None else self._seals.open("notice", cookie, NOTICE_S)
         body = self._templates.get_template(template).render(
             viewer=viewer, notice=notice, now_ms=self._clock.wall_ms(), query=f"?{request.url.query}", **content
         )
         tag = f'W/"{sha256(body.encode()).hexdigest()[:24]}"'
-        if status == 200 and told is None and request.headers.get("if-none-match") == tag:
+        if status == 200 and cookie is None and request.headers.get("if-none-match") == tag:
             return Response(status_code=304, headers={"etag": tag})
         answer = HTMLResponse(body, status, {"etag": tag})
         if template in SECRET:
             answer.headers["cache-control"] = "no-store"
-        if told is not None:
+        if cookie is not None:
             set_cookie(request, answer, self._notice_cookie, "", 0)
         return answer
 
-    def redirect(self, request: Request, page: str, told: str = "") -> Response:
+    def redirect(self, request: Request, page: str, message: str = "") -> Response:
         """Send the browser to another page, which first says what was done."""
         answer = RedirectResponse(page, 303)
-        if told:
+        if message:
             set_cookie(
-                request, answer, self._notice_cookie, self._seals.seal("notice", told[:NOTICE_CHARS_MAX]), NOTICE_S
+                request, answer, self._notice_cookie, self._seals.seal("notice", message[:NOTICE_CHARS_MAX]), NOTICE_S
             )
         return answer

@@ -11,7 +11,7 @@ from flotta_cluster.text_format import count, name_some
 
 from flotta_admin.models.credentials import Credential, Grant, GrantRequest
 
-RIGHTS: Final = ("none", "read", "write", "admin")
+PERMISSIONS: Final = ("none", "read", "write", "admin")
 ON_TABLES: Final = {
     "none": "not use",
     "read": "read",
@@ -71,7 +71,7 @@ def openness(anonymous: Credential | None, *, is_enforced: bool) -> Openness:
     grants = DEFAULT_GRANTS if anonymous is None else anonymous.grants
     everywhere = next((one.right for one in grants if one.scope == "tables"), "none")
     by_right: dict[str, list[str]] = {}
-    for one in sorted(grants, key=lambda grant: (RIGHTS.index(grant.right), grant.table)):
+    for one in sorted(grants, key=lambda grant: (PERMISSIONS.index(grant.right), grant.table)):
         if one.scope == "table" and one.right != everywhere:
             by_right.setdefault(one.right, []).append(one.table)
     if everywhere != "none":
@@ -79,7 +79,7 @@ def openness(anonymous: Credential | None, *, is_enforced: bool) -> Openness:
         but = "" if not others else f" except {others[0]}" if len(others) == 1 else f" except {len(others)}"
         message = f"Anonymous clients can {IN_SHORT[everywhere]} all tables{but}"
     elif by_right:
-        most = max(by_right, key=RIGHTS.index)
+        most = max(by_right, key=PERMISSIONS.index)
         message = f"Anonymous clients can {IN_SHORT[most]} {name_some(by_right[most])}"
     else:
         message = "All tables require a token"
@@ -96,7 +96,7 @@ def openness(anonymous: Credential | None, *, is_enforced: bool) -> Openness:
     if not is_enforced:
         details.append("No credentials exist yet, so tokens are not checked: any token is accepted.")
     details.append("This console and the admin API always require the admin key or a token with a cluster permission.")
-    writes = any(RIGHTS.index(right) > 1 for right in (everywhere, *by_right))
+    writes = any(PERMISSIONS.index(right) > 1 for right in (everywhere, *by_right))
     return Openness("warn" if writes else "good", message, details)
 
 
@@ -126,12 +126,12 @@ def of_grant(name: str, order: GrantRequest, credentials: Sequence[Credential]) 
     if name != ANONYMOUS and order.scope != "cluster":
         theirs = grants_of_anonymous(credentials)
         given = permission_on(theirs, order.table)
-        if RIGHTS.index(given) > RIGHTS.index(order.right):
+        if PERMISSIONS.index(given) > PERMISSIONS.index(order.right):
             found.append(
                 f"However, anonymous clients can {ON_TABLES[given]} {_what(order)}, so {name} can too. To prevent "
                 f"that, change the permissions of {ANONYMOUS}."
             )
-    if name == ANONYMOUS and order.scope == "table" and RIGHTS.index(order.right) < RIGHTS.index(before):
+    if name == ANONYMOUS and order.scope == "table" and PERMISSIONS.index(order.right) < PERMISSIONS.index(before):
         found.append(_still(order.table, order.right, credentials))
     return found
 
@@ -158,7 +158,7 @@ def _still(table: str, right: str, credentials: Sequence[Credential]) -> str:
     able = [
         one.name
         for one in credentials
-        if one.name != ANONYMOUS and RIGHTS.index(permission_on(one.grants, table)) > RIGHTS.index(right)
+        if one.name != ANONYMOUS and PERMISSIONS.index(permission_on(one.grants, table)) > PERMISSIONS.index(right)
     ]
     if not able:
         return f"Anonymous clients will lose this permission, and no credential has a higher one on {table}."

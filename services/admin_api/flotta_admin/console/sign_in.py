@@ -1,4 +1,4 @@
-"""The pages on which people sign in and out."""
+"""The sign-in and sign-out pages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How numbers, times and sizes read on pages. Pure."""
+"""Template filters that format numbers, times and sizes. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the routes of the console get: the shared context, and the request of a signed-in viewer."""
+"""Inputs of the console's routes: the shared context, and the request of a signed-in viewer."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Bases of the admin API's JSON, and types that several subjects use.
+"""Base models of the admin API's JSON, and types that several subjects use.
 
-Names and types are KvDB's: snake_case, and nulls are written out. Answers that KvDB gives, too, have exactly KvDB's
+Names and types are KvDB's: snake_case, and nulls are written out. Responses that also exist in KvDB have exactly KvDB's
 fields; only `notices`, `problems` and `notes` are added, and left out while they are empty.
 
 Requests refuse unknown fields. A program can send back a node, or the configuration, as it has read it: these two

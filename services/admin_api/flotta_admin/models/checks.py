@@ -1,4 +1,4 @@
-"""The JSON of two questions: do all replicas hold the same rows, and can a process be restarted now?"""
+"""The JSON of the replica consistency check and the restart check."""
 
 from __future__ import annotations
 

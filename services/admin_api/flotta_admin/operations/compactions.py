@@ -1,10 +1,10 @@
-"""Compactions: sends the request to the storage nodes and follows it as an operation.
+"""Compactions: sends the request to the storage nodes and tracks it as an operation.
 
 The nodes queue the work and are then asked how many replicas are left. A DEAD node is included only if the request
 names it. One operation runs at a time, and a request that the same admin service gets meanwhile joins it. If the
 operation is cancelled, the nodes are asked to drop what they have not begun. The operation fails if a node cannot
-compact a replica or restarts before it has finished. It also fails if some node is silent at each of `SILENCES_MAX`
-questions in a row, or if this service stops; then the nodes continue.
+compact a replica or restarts before it has finished. It also fails if some node misses `SILENCES_MAX` polls in a row,
+or if this service stops; then the nodes continue.
 """
 
 from __future__ import annotations

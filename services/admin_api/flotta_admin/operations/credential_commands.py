@@ -1,5 +1,6 @@
-"""Reads and changes credentials. Tokens are made here and shown once; the cluster keeps only their digests. Signed
-tokens are made elsewhere."""
+"""Reads and changes credentials. Tokens are generated here and shown once; the cluster keeps only their digests. Signed
+tokens are issued elsewhere.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Follows the files of the admin keys, so that a key can be replaced without a restart."""
+"""Watches the admin key files, so that a key can be rotated without a restart."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Orders that change mirrors, for the HTTP routes and the console."""
+"""Commands that change mirrors, for the HTTP routes and the console."""
 
 from __future__ import annotations
 

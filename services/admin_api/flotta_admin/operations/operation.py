@@ -1,7 +1,7 @@
 """Reports a backup, restore or compaction to the coordinators, as an operation with progress.
 
 Work is cancelled as soon as the coordinators say that the operation has ended. It continues while they do not answer.
-They end the operation themselves if no report reaches them for long.
+They end the operation themselves if no report reaches them for a long time.
 """
 
 from __future__ import annotations

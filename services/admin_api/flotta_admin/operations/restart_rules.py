@@ -1,7 +1,7 @@
 """Decides whether a process can be restarted now, or should wait. Pure.
 
-A reason is something that passes or can be repaired. What every restart interrupts, such as a table with one replica,
-is a remark.
+A reason is temporary or can be repaired. Anything that every restart interrupts, such as a table with one replica, is a
+remark.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ def of_node(
             f"{name_some(alone)}: with fewer than three replicas, writes and STRONG reads wait while {node_id} is down"
         )
     for job in (job for job in operations if job.status == "RUNNING" and job.kind in DELAYED_BY_RESTART):
-        if job.progress and job.by == PLANNER:  # it may take hours, and nobody is waiting for it
+        if job.progress and job.by == PLANNER:  # it may take hours, and no operator is waiting for it
             verdict.remarks.append(f"operation {job.number}, an automatic split, repeats its copy on a restarted node")
         else:
             verdict.reasons.append(f"operation {job.number} is running: {job.text}")

@@ -1,4 +1,4 @@
-"""Texts that only the admin services of this cluster can make and read: sessions, notices and codes for signing in."""
+"""Encrypted values that only this cluster's admin services can create and read: sessions, notices and sign-in codes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The HTTP routes: a module for each subject, whose `router` makes them over a `Context`."""
+"""The HTTP routes: a module for each subject, whose `router` builds them from a `Context`."""
 
 from __future__ import annotations
 

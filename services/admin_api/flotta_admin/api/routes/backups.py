@@ -1,5 +1,6 @@
-"""/admin/backups and /admin/restores: copies the rows of tables to a directory of this machine and back, and lists the
-backups there."""
+"""/admin/backups and /admin/restores: copies the rows of tables to a local directory and back, and lists the backups
+there.
+"""
 
 from __future__ import annotations
 
@@ -76,13 +77,13 @@ def router(context: Context) -> APIRouter:
             return convert.order(await context.copier.abandon(body.directory))
         if body.credentials_only and (body.tables or body.names or body.num_shards or body.replication_factor):
             raise InvalidArgument("credentials_only: restores no tables; send only directory and until with it")
-        ordered = RestoreSpec(
+        spec = RestoreSpec(
             *(body.tables, body.names or {}, body.num_shards or 0, body.replication_factor or 0),
             credentials=body.credentials,
             credentials_only=body.credentials_only,
             partial=body.partial,
         )
         until = None if body.until is None else parse_restore_point(body.until)
-        return convert.order(await context.copier.begin_restore(body.directory, ordered, until))
+        return convert.order(await context.copier.begin_restore(body.directory, spec, until))
 
     return routes

@@ -51,7 +51,7 @@ def router(context: Context) -> APIRouter:
             raise Unavailable("the cluster map is still loading; retry in a second")
         known, survey = found.known, found.known.view.survey
         from_map = {
-            "map_told_ms": known.told_ms,
+            "map_told_ms": known.confirmed_ms,
             "map_silence": known.silence,
             "num_tables": len(known.view.tables),
             "shards": survey.states,

@@ -1,4 +1,4 @@
-"""/admin/credentials: who may do what."""
+"""/admin/credentials: manages credentials and their permissions."""
 
 from __future__ import annotations
 

@@ -1,5 +1,6 @@
 """/admin/mirrors, and the routes under /admin/ops/mirrors that promote or recopy a mirror. A mirror follows a table of
-another cluster. Gateways have mirrors created."""
+another cluster. Mirrors are created at the request of gateways.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
-"""/admin/ops, and most orders that begin operations, such as drains, moves, compactions and recoveries. Other modules
+"""/admin/ops, and most requests that start operations, such as drains, moves, compactions and recoveries. Other modules
 have those for backups, mirrors, and chosen nodes and leaders.
 
-KvDB's orders are answered with their own body, as KvDB does. If an operation began, its number is in the header
-X-Operation-Id.
+KvDB's routes echo the request body, as KvDB does. If an operation began, its number is in the header X-Operation-Id.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Writes the archive: full backups and all changes between them, for a restore to any moment."""
+"""Writes the archive: full backups and all changes between them, for point-in-time restores."""

@@ -151,7 +151,7 @@ class Archiver:
         changes = ChangeLog(store, cluster_id, run, secrets.token_hex(4))
         following = Following(chains, self._addresses, self._dial, clock, changes.add, lambda: changes.has_room)
         rounds = ArchiveRounds(coordinators, clock, chains, changes, following, report)
-        fulls = FullBackups(store, coordinators, self._dial, clock, chains, run, self._every_ms, report)
+        full_backups = FullBackups(store, coordinators, self._dial, clock, chains, run, self._every_ms, report)
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(following.run(), name="archive changes")
@@ -159,14 +159,14 @@ class Archiver:
                 chains.requested_ms = self.chains.requested_ms
                 self.chains, self._changes = chains, changes
                 tasks.create_task(rounds.run(), name="archive rounds")
-                tasks.create_task(fulls.run(), name="archive full backups")
-                tasks.create_task(self._maintain(changes, fulls), name="archive maintenance")
+                tasks.create_task(full_backups.run(), name="archive full backups")
+                tasks.create_task(self._maintain(changes, full_backups), name="archive maintenance")
         finally:
             self._changes = None
             if following.ready.is_set() and not self._alarmed.is_set():
                 await rounds.end()
 
-    async def _maintain(self, changes: ChangeLog, fulls: FullBackups) -> None:
+    async def _maintain(self, changes: ChangeLog, full_backups: FullBackups) -> None:
         """Surveys the store, deletes what is too old, and joins small files. Joining needs room, so it comes last."""
         due_ms = 0
         while True:
@@ -176,7 +176,7 @@ class Archiver:
                 pause_s = max(SURVEY_S, RESTS * (self._clock.monotonic_ms() - began_ms) / 1000)
                 if began_ms >= due_ms:
                     due_ms = began_ms + MAINTENANCE_MS
-                    await self._apply_retention(coverage, changes, fulls)
+                    await self._apply_retention(coverage, changes, full_backups)
             except (OSError, ValueError, Unavailable) as error:
                 pause_s = SURVEY_S
                 self._log.warning("archive maintenance failed", reason=reason(error))
@@ -185,15 +185,15 @@ class Archiver:
                     await self._alarmed.wait()
             self._alarmed.clear()
 
-    async def _apply_retention(self, coverage: Coverage, changes: ChangeLog, fulls: FullBackups) -> None:
+    async def _apply_retention(self, coverage: Coverage, changes: ChangeLog, full_backups: FullBackups) -> None:
         now_ms = self._clock.wall_ms()
-        if old := outdated_files(coverage, self.chains.wanted.keys(), now_ms, self._keep_ms, fulls.given_up):
+        if old := outdated_files(coverage, self.chains.wanted.keys(), now_ms, self._keep_ms, full_backups.given_up):
             self._log.info("deleted expired files from the archive", files=len(old))
             await asyncio.to_thread(self._store.remove, old)
             coverage = await self._survey()
         await asyncio.to_thread(self._store.remove_unfinished, now_ms - REMAINS_MS)
-        if damage := await asyncio.to_thread(changes.join, coverage, now_ms):
-            self._reader.distrust(*damage)
+        if corruption := await asyncio.to_thread(changes.join, coverage, now_ms):
+            self._reader.distrust(*corruption)
 
 
 def _evaluated(coverage: Coverage) -> Coverage:

@@ -1,4 +1,4 @@
-"""The archiver's time."""
+"""The archiver's clock."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Asks each shard that has a chain for its changes, and decides when, and which node. Pure.
+"""Decides when to poll each shard that has a chain for its changes, and on which node. Pure.
 
 - A shard that answers is asked again `EVERY_MS` later at the earliest, or at once if the answer was full. A node
   answers as soon as something has changed, or after half of `WAIT_MS` to `WAIT_MS`, so that idle shards do not answer

@@ -1,7 +1,7 @@
 """A full backup for an archive: an ordinary backup of some tables, which goes to a `Store`.
 
-It is no operation of the coordinators, so operators can back up and restore meanwhile. A table that cannot be read,
-for example because its shards split, is left out, and the others are saved. If the store fails, none is.
+It is not a coordinator operation, so operators can back up and restore meanwhile. A table that cannot be read, for
+example because its shards split, is left out, and the others are saved. If the store fails, none is.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Which files of an archive are too old. Pure.
 
-Keeps everything that a point-in-time restore after `horizon_ms` needs: for each table that was there since then the
-newest full backup before that moment, all later ones, and all changes since the oldest of them began. A full backup
-that is still being made stays, too, with all changes since it began.
+Keeps everything that a point-in-time restore after `horizon_ms` needs: for each table that has existed since then, the
+newest full backup before that time, all later ones, and all changes since the oldest of them began. A full backup that
+is still being made stays, too, with all changes since it began.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ class Full:
 def outdated_files(
     coverage: Coverage, tables: Collection[str], now_ms: int, keep_ms: int, given_up: Collection[str]
 ) -> list[str]:
-    """`tables`: the ids of those that exist. A damaged full backup replaces no older one."""
-    fulls = [
+    """`tables`: the ids of those that exist. A corrupt full backup replaces no older one."""
+    full_backups = [
         Full(
             name,
             full.begun_ms,
@@ -42,19 +42,19 @@ def outdated_files(
             [
                 table.table_id
                 for table in full.tables
-                if not any(f"{folder}/{shard.file}" in coverage.damaged for shard in table.shards)
+                if not any(f"{folder}/{shard.file}" in coverage.corrupt_files for shard in table.shards)
             ],
         )
-        for folder, full in coverage.fulls.items()
+        for folder, full in coverage.full_backups.items()
         if isinstance(name := parse(folder), FullBackupName)
     ]
     dropped = {table_id: life.gone_ms for table_id, life in coverage.timeline.lives.items() if table_id not in tables}
-    return too_old(coverage.sizes.keys(), fulls, dropped, now_ms, keep_ms, given_up)
+    return too_old(coverage.sizes.keys(), full_backups, dropped, now_ms, keep_ms, given_up)
 
 
 def too_old(
     files: Collection[str],
-    fulls: Collection[Full],
+    full_backups: Collection[Full],
     dropped: Mapping[str, int],
     now_ms: int,
     keep_ms: int,
@@ -63,12 +63,12 @@ def too_old(
     """Names of the files to delete, in this order. `dropped`: when tables were dropped, by id; all others exist.
     `given_up`: folders of full backups that have failed."""
     horizon_ms = now_ms - keep_ms - SLACK_MS
-    kept = _needed(fulls, dropped, horizon_ms)
+    kept = _needed(full_backups, dropped, horizon_ms)
     there = set(files)
     growing = {str(name): name.begun_ms for name in _growing(there, now_ms) if str(name) not in given_up}
-    begun_ms = [one.begun_ms for one in fulls if str(one.name) in kept]
+    begun_ms = [one.begun_ms for one in full_backups if str(one.name) in kept]
     oldest_ms = min([*begun_ms, *growing.values()], default=horizon_ms) - SLACK_MS
-    complete = {str(one.name) for one in fulls}
+    complete = {str(one.name) for one in full_backups}
     found, manifests = list[str](), list[str]()
     for file in files:
         folder, _, inside = file.partition("/")
@@ -76,7 +76,7 @@ def too_old(
         match name:
             case FullBackupName() if inside and folder not in growing:
                 is_whole = name.manifest in there
-                unread_ms = horizon_ms if is_whole else now_ms - ABANDONED_MS  # its manifest may be damaged
+                unread_ms = horizon_ms if is_whole else now_ms - ABANDONED_MS  # its manifest may be corrupt
                 if folder not in kept if folder in complete else name.begun_ms < unread_ms:
                     (manifests if file == name.manifest else found).append(file)
             case ChangesName() if not inside and name.upto_ms < min(oldest_ms, horizon_ms):
@@ -106,10 +106,10 @@ def _stored_ms(name: ChangesName | FullBackupName | StateName) -> int:
             return name.time_ms
 
 
-def _needed(fulls: Iterable[Full], dropped: Mapping[str, int], horizon_ms: int) -> set[str]:
+def _needed(full_backups: Iterable[Full], dropped: Mapping[str, int], horizon_ms: int) -> set[str]:
     kept: set[str] = set()
     older: dict[str, list[Full]] = {}  # before the horizon, by table id
-    for one in fulls:
+    for one in full_backups:
         if one.ended_ms > horizon_ms:
             kept.add(str(one.name))
             continue

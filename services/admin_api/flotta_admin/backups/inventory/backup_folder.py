@@ -1,4 +1,4 @@
-"""Knows the backups in `backup_dir`, also those in folders of folders, by their manifests.
+"""Finds the backups in `backup_dir` and its nested folders by their manifests.
 
 Scans are single-flight and run in a thread, so a hung disk blocks only that thread. Callers get an error after
 `WAIT_S`, along with the backups found earlier.
@@ -124,10 +124,10 @@ class BackupFolder:
         """The backups in a folder, and the folder itself if it is an archive."""
         with os.scandir(folder) as entries:
             names = {entry.name: entry.is_dir(follow_symlinks=False) for entry in entries}
-        told = {name: parse(name) for name in names}
-        if folder != self.root and any(isinstance(one, FullBackupName) for one in told.values()):
-            yield self._archive(folder, [one for one in told.values() if one is not None])
-        for name in (name for name, is_folder in names.items() if is_folder and told[name] is None):
+        parsed = {name: parse(name) for name in names}
+        if folder != self.root and any(isinstance(one, FullBackupName) for one in parsed.values()):
+            yield self._archive(folder, [one for one in parsed.values() if one is not None])
+        for name in (name for name, is_folder in names.items() if is_folder and parsed[name] is None):
             path = folder / name
             if name.endswith(PARTIAL):
                 if name.removesuffix(PARTIAL) not in names:
@@ -154,23 +154,23 @@ class BackupFolder:
             if read is None or read.version != version:
                 document = files.read_document(path)
                 facts = _facts(document, self._clock.wall_ms())
-                if facts.damage:  # the file's own time is the best guess
+                if facts.corruption:  # the file's own time is the best guess
                     facts = replace(facts, ended_ms=found.st_mtime_ns // 1_000_000)
                 facts = replace(facts, is_made=(path / files.MADE_FILE).exists())
                 read = _ReadManifest(version, hashlib.sha256(document).hexdigest(), facts)
         except (FileNotFoundError, NotADirectoryError):
             return None
         except OSError as error:
-            damage = f"{MANIFEST_FILE} cannot be read: {error.strerror}"
-            return _ReadManifest((), "", SavedBackup("", 0, 0, damage=damage))
+            corruption = f"{MANIFEST_FILE} cannot be read: {error.strerror}"
+            return _ReadManifest((), "", SavedBackup("", 0, 0, corruption=corruption))
         self._seen.add(manifest)
         self._known[manifest] = read
         return read
 
     def _archive(self, folder: Path, names: Sequence[ArchiveFile]) -> SavedBackup:
         read = [self._read(folder / str(name)) for name in names if isinstance(name, FullBackupName)]
-        fulls = [found.facts for found in read if found is not None]
-        good = [one for one in fulls if not one.damage]
+        full_backups = [found.facts for found in read if found is not None]
+        good = [one for one in full_backups if not one.corruption]
         ends = [name.upto_ms for name in names if isinstance(name, ChangesName)]
         return SavedBackup(
             directory=self._named(folder),
@@ -179,8 +179,8 @@ class BackupFolder:
             tables=tuple(sorted({name for one in good for name in one.tables})),
             cluster_id=good[0].cluster_id if good else "",
             is_archive=True,
-            is_complete=bool(fulls),
-            damage="" if good else next((one.damage for one in fulls), ""),
+            is_complete=bool(full_backups),
+            corruption="" if good else next((one.corruption for one in full_backups), ""),
             full_ms=max((one.ended_ms for one in good), default=0),
             trial=_trial(folder, ""),
         )
@@ -201,7 +201,7 @@ def _facts(document: bytes, now_ms: int) -> SavedBackup:
     try:
         made = files.understand(document)
     except ValueError as error:
-        return SavedBackup("", 0, 0, damage=str(error))
+        return SavedBackup("", 0, 0, corruption=str(error))
     is_armada, ended_ms = not made.cluster_id, made.ended_ms
     if is_armada:
         ended_ms = armada_manifest.finished_ms(document, now_ms)
@@ -214,7 +214,7 @@ def _facts(document: bytes, now_ms: int) -> SavedBackup:
         rows=None if is_armada else made.rows,
         file_bytes=None if is_armada else made.file_bytes,
         cluster_id=made.cluster_id,
-        is_foreign=is_armada and not made.has_rights,  # only Flotta adds rights to Armada's format
+        is_foreign=is_armada and not made.has_rights,  # only Flotta adds permissions to Armada's format
         full_ms=ended_ms,
     )
 

@@ -46,7 +46,7 @@ class BackupTimes(Collector):
             with suppress(Unavailable):  # the disk does not answer
                 self.take((await self._folder.found()).backups if self._folder is not None else ())
             is_due = rounds or self._backups or self._archiver  # without backups, the start needs no shard map
-            if is_due and (known := await known_map.latest()).told_ms:
+            if is_due and (known := await known_map.latest()).confirmed_ms:
                 self.check_tables(known.state)
             await asyncio.sleep(EVERY_S)
 

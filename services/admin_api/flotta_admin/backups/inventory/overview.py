@@ -1,4 +1,4 @@
-"""Finds out what could be restored today, from the backups, the archive, and the tables that there are."""
+"""Determines what could be restored now, from the backups, the archive, and the existing tables."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ async def backup_overview(
     known = await known_map.latest()  # an open page asks every two seconds, and the map can be large
     if known.silence:
         problem = problem or f"Cannot check for new tables without a backup: {known.silence}"
-    if known.told_ms:
+    if known.confirmed_ms:
         cluster_id, tables = known.state.cluster_id, tuple(table.name for table in chosen_tables(known.state, None))
     else:
         newest = next((one for one in found.backups if one.is_good), None)

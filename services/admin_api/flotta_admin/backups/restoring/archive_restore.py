@@ -34,13 +34,13 @@ MakeRestore = Callable[[str, bool], Restore]
 
 
 class RestoreAsOf:
-    """`goes_on`: some of the tables are there already. `is_shared`: another interrupted restore needs the backup."""
+    """`resumes`: some of the tables are there already. `is_shared`: another interrupted restore needs the backup."""
 
-    def __init__(self, chosen: ChosenBackup, restore: MakeRestore, *, goes_on: bool, is_shared: bool) -> None:
+    def __init__(self, chosen: ChosenBackup, restore: MakeRestore, *, resumes: bool, is_shared: bool) -> None:
         self._chosen = chosen
         self._make_restore = restore
         self._restore: Restore | None = None
-        self._goes_on = goes_on
+        self._resumes = resumes
         self._is_shared = is_shared
 
     async def run(self, client: ShardClient, operation: RunningOperation) -> str:
@@ -57,7 +57,7 @@ class RestoreAsOf:
 
     def undo(self) -> None:
         """The backup stays if an interrupted restore needs it."""
-        is_needed = self._is_shared or self._goes_on or (self._restore is not None and self._restore.has_begun)
+        is_needed = self._is_shared or self._resumes or (self._restore is not None and self._restore.has_begun)
         files.remove(self._chosen.path, completed=not is_needed)
 
     async def _make_backup(self, operation: RunningOperation) -> str:

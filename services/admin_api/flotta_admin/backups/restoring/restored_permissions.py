@@ -18,16 +18,16 @@ from flotta_proto.kvdb.coordinator_pb2 import ClusterState
 def describe_access(manifest: Manifest, wanted: Sequence[Target], state: ClusterState, access: AccessState) -> str:
     """The end of the outcome's sentence, with a remedy for each kind of finding; empty if there is none. A finding is a
     table that clients without a token may not write, a table that they may write though the backup of another cluster
-    does not say who might use it, or a credential with saved rights that this cluster lacks."""
+    does not say who may use it, or a credential with saved permissions that this cluster lacks."""
     ids = {table.name: table.table_id for table in tables_of(state)}
-    rights = {one.name: Right(grant_of_anonymous(access, ids[one.name]).right) for one in wanted}
+    permissions = {one.name: Right(grant_of_anonymous(access, ids[one.name]).right) for one in wanted}
     said = ""
     for right, may in ((Right.NONE, "may not use"), (Right.READ, "may only read")):
-        if names := [name for name, found in rights.items() if found is right]:
+        if names := [name for name, found in permissions.items() if found is right]:
             order = f"flotta credential grant {ANONYMOUS} write --table {shlex.quote(names[0])}"
             said += f"; clients without a token {may} {name_some(names)}, and `{order}` lets them write to {names[0]}"
     is_known = manifest.has_rights or manifest.cluster_id == state.cluster_id
-    if names := [] if is_known else [name for name, found in rights.items() if found > Right.READ]:
+    if names := [] if is_known else [name for name, found in permissions.items() if found > Right.READ]:
         order = f"flotta credential revoke {ANONYMOUS} --table {shlex.quote(names[0])}"
         said += (
             f"; all clients can use {name_some(names)}, because the backup does not record permissions: `{order}` "

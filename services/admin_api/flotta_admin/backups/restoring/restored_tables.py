@@ -1,8 +1,8 @@
-"""The tables of a restore, which accept no writes until every row is there.
+"""The tables of a restore, which accept no writes until every row is loaded.
 
 Each request is idempotent and is retried until it gets a response. `default` may already have shards, as in a new
-cluster of `flotta dev`. They are replaced if they were never written to: first they take no more writes, then each
-shard is asked.
+cluster of `flotta dev`. They are replaced if they were never written to: first they stop accepting writes, then each
+shard is checked.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ async def check_unwritten(client: ShardClient, state: ClusterState, *, to_the_en
     """PreconditionFailed if `default` was written to, or if a shard cannot say. `to_the_end`: also count log entries
     that may not be committed."""
     shards = [shard.shard_id for shard in shards_of(state, DEFAULT_TABLE)]
-    asked = (client.written(shard_id, to_the_end=to_the_end, patience_s=LOOK_S) for shard_id in shards)
+    asked = (client.written(shard_id, to_the_end=to_the_end, timeout_s=LOOK_S) for shard_id in shards)
     answers = await asyncio.gather(*asked, return_exceptions=True)
     text = "directory: the default table already has shards"
     if_lost = f"; if a shard is permanently lost, first {drop_lost_advice(DEFAULT_TABLE)}"
@@ -76,14 +76,14 @@ async def make_tables(
     directory: Path,
 ) -> None:
     state = await coordinators.state(all_tables=True)
-    if state.partitioning.num_shards and any(one.name == DEFAULT_TABLE and not one.goes_on for one in wanted):
+    if state.partitioning.num_shards and any(one.name == DEFAULT_TABLE and not one.resumes for one in wanted):
         await send_with_retries(coordinators.order, "HoldDefault", pb.HoldDefaultRequest(number=number))
         await check_unwritten(client, await coordinators.state(all_tables=True), to_the_end=True)
     here = manifest.cluster_id if manifest.cluster_id == state.cluster_id else ""
     tables = [_table(one, manifest, one.saved.table_id if here else "") for one in wanted]
     for table, target in zip(tables, wanted, strict=True):
         deprecated.write_options(table, encode_options(target.options))
-        if not target.goes_on:  # a resumed table already holds an unknown share of its rows
+        if not target.resumes:  # a resumed table already holds an unknown share of its rows
             table.file_bytes = await asyncio.to_thread(compressed_bytes, directory, target.saved.shards)
     request = pb.RestoreTablesRequest(
         number=number, backup=source.backup, directory=source.directory, tables=tables, revision_base=revision_base

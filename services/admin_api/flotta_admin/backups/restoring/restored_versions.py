@@ -1,7 +1,7 @@
-"""The version above which a restored table continues, so that no version is given twice. Pure.
+"""The version above which a restored table continues, so that no version is reused. Pure.
 
-After the backup the old cluster gave further versions, and so may have a cluster that was restored from it before.
-These are not known, but no shard gives a million versions a second. Example: a backup has versions up to 500 and is
+After the backup the old cluster issued further versions, and so may have a cluster that was restored from it before.
+These are not known, but no shard issues a million versions a second. Example: a backup has versions up to 500 and is
 restored an hour later. The next version is above 500 + 2^32 + 3,600 · 2^20.
 """
 

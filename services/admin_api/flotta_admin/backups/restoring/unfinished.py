@@ -25,23 +25,23 @@ _LOCK_TABLE = table_of_namespace(LOCK_NAMESPACE)
 
 
 def wanted_tables(
-    manifest: Manifest, ordered: RestoreSpec, backup: str, unfinished: Unfinished, state: ClusterState
+    manifest: Manifest, spec: RestoreSpec, backup: str, unfinished: Unfinished, state: ClusterState
 ) -> list[Target]:
     """The tables to make or to continue. A ServiceError for a request that cannot be carried out."""
     there = {table.name: table for table in tables_of(state)}
     ours = [one for one in unfinished if one.backup == backup and one.name in there]
     saved = {table.name: table for table in manifest.tables}
-    if ordered.tables is None and not ordered.names and ours:
+    if spec.tables is None and not spec.names and ours:
         left = [Target(saved[one.saved_name], one.name, 0, 0) for one in ours]
-        return [_resumed_target(one, ordered, there[one.name], alone=len(left) == 1) for one in left]
-    known, wanted = {one.name: one for one in unfinished}, targets(manifest, ordered)
-    if ordered.tables is None and len(wanted) > 1 and _LOCK_TABLE in there.keys() - known.keys():
+        return [_resumed_target(one, spec, there[one.name], alone=len(left) == 1) for one in left]
+    known, wanted = {one.name: one for one in unfinished}, targets(manifest, spec)
+    if spec.tables is None and len(wanted) > 1 and _LOCK_TABLE in there.keys() - known.keys():
         wanted = [one for one in wanted if one.name != _LOCK_TABLE]  # any client.lock creates it, and it holds no data
     found = []
     for one in wanted:
         begun = known.get(one.name)
         if begun is not None and (begun.backup, begun.saved_name) == (backup, one.saved.name) and one.name in there:
-            found.append(_resumed_target(one, ordered, there[one.name], alone=len(wanted) == 1))
+            found.append(_resumed_target(one, spec, there[one.name], alone=len(wanted) == 1))
             continue
         if begun is not None:
             text = f"tables: {one.name} is only partly restored from {begun.directory}"
@@ -56,18 +56,18 @@ def check_names(wanted: Sequence[Target], state: ClusterState) -> None:
     anybody has written to them."""
     there = {table.name for table in tables_of(state)} - {DEFAULT_TABLE}
     for one in wanted:
-        if one.name in there and not one.goes_on:
+        if one.name in there and not one.resumes:
             raise AlreadyExists(
                 f"tables: table {one.name!r:.100} already exists; restore it under another name, or drop it first"
             )
 
 
-def _resumed_target(one: Target, ordered: RestoreSpec, record: TableRecord, *, alone: bool) -> Target:
+def _resumed_target(one: Target, spec: RestoreSpec, record: TableRecord, *, alone: bool) -> Target:
     """The target with the numbers that the unfinished table already has."""
-    asked = ordered.num_shards if alone or one.name == DEFAULT_TABLE else 0
+    asked = spec.num_shards if alone or one.name == DEFAULT_TABLE else 0
     for field, number, has in (
         ("num_shards", asked, record.num_shards),
-        ("replication_factor", ordered.replication_factor, record.replication_factor),
+        ("replication_factor", spec.replication_factor, record.replication_factor),
     ):
         if number not in (0, has):
             text = (
@@ -75,4 +75,4 @@ def _resumed_target(one: Target, ordered: RestoreSpec, record: TableRecord, *, a
                 "restore first"
             )
             raise InvalidArgument(text)
-    return replace(one, num_shards=record.num_shards, replication_factor=record.replication_factor, goes_on=True)
+    return replace(one, num_shards=record.num_shards, replication_factor=record.replication_factor, resumes=True)

@@ -1,6 +1,6 @@
 """A backup saves each shard as of one index of its log, into a directory that appears only once it is complete.
 
-Each shard is consistent in itself; shards are saved at different moments, but transactions across shards are whole
+Each shard is internally consistent; shards are saved at different times, but transactions across shards are atomic
 (`whole_transactions.py`). The map is read before and after: the shards of a table and the keys that they own must be
 the same, or the backup fails. A table that is created or dropped meanwhile is not in the backup. One that is dropped
 and created again makes it fail.

@@ -1,8 +1,8 @@
 """Removes old backups once a new one is complete, if the request asks for it. `retention.py` decides which. Everything
 here blocks.
 
-Only complete backups in Flotta's own format that lie beside the new one are ever removed. An archive, a link, and a
-backup that a restore has made from an archive are none of them.
+Only complete backups in Flotta's own format in the same folder as the new one are ever removed. An archive, a link, and
+a backup that a restore has made from an archive are never removed.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def beside(directory: Path) -> list[OldBackup]:
             continue
         if parse(path.name) is not None:  # a full backup of an archive
             continue
-        with suppress(OSError, ServiceError):  # it is no backup, is damaged, or was removed meanwhile
+        with suppress(OSError, ServiceError):  # it is no backup, is corrupt, or was removed meanwhile
             manifest = files.read_manifest(path)
             if manifest.cluster_id and archive_of(path) is None:
                 found.append(

@@ -1,7 +1,7 @@
 """Decides which old backups a new one replaces. Pure.
 
-Those of other clusters stay, because several clusters may use one folder, and so do those without a known time. Of each
-table that the new backup has, the newest backup whose last trial succeeded stays, too.
+Backups of other clusters are kept, because several clusters may use one folder, and so are those without a known time.
+For each table in the new backup, the newest backup whose last trial succeeded is also kept.
 """
 
 from __future__ import annotations

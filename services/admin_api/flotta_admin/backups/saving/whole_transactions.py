@@ -1,4 +1,4 @@
-"""Adds changes to the dumps of a backup, so that it has each transaction across shards whole or not at all.
+"""Adds changes to the dumps of a backup, so that each cross-shard transaction is saved atomically.
 
 A shard reports its revision once the parts that are open have finished. Asked after the last dump, the revisions cover
 every transaction in a dump, and become the bounds (`bounds.py`). Asked once more, they cover every transaction that

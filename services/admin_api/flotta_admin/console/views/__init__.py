@@ -1,1 +1,1 @@
-"""The pages of the console: a module for each, whose `router` makes its routes."""
+"""The pages of the console: a module for each, whose `router` builds its routes."""

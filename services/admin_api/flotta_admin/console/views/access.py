@@ -1,4 +1,4 @@
-"""Access: who may do what? Credentials, their permissions, and the log of changes."""
+"""The Access page: credentials, their permissions, and the change log."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def _openness(known: KnownCredentials) -> permission_effects.Openness:
 
 
 def find(known: KnownCredentials, name: str) -> Credential:
-    """`anonymous` is always there, with its first rights until they are changed."""
+    """`anonymous` always exists, with its initial permissions until they are changed."""
     found = known.find(name)
     if found is None and name == ANONYMOUS:
         return Credential(name=ANONYMOUS, tokens=0, created_ms=0, grants=permission_effects.DEFAULT_GRANTS)

@@ -1,4 +1,4 @@
-"""Activity: what happened, what is running?"""
+"""The Activity page: past events and running operations."""
 
 from __future__ import annotations
 

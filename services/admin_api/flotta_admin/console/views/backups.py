@@ -1,4 +1,4 @@
-"""Backups: could I restore today?"""
+"""The Backups page: what could be restored now."""
 
 from __future__ import annotations
 

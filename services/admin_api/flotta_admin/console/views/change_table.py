@@ -1,4 +1,4 @@
-"""The pages on which people change and drop a table."""
+"""Pages for changing and dropping a table."""
 
 from __future__ import annotations
 

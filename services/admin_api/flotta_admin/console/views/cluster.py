@@ -1,4 +1,4 @@
-"""Cluster: is anything wrong, and what do I do?"""
+"""The Cluster page: current problems and how to fix them."""
 
 from __future__ import annotations
 
@@ -53,9 +53,9 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
             overview=overview,
             problems=_shown_findings(view, (one for one in overview.findings if one.is_problem)),
             remarks=_shown_findings(view, (one for one in overview.findings if not one.is_problem)),
-            told_ms=known.told_ms,
-            goes_on="" if found.answers.has_leader else still_works(found.answers),
-            figures=summary_tiles(overview, view) if known.told_ms else (),
+            confirmed_ms=known.confirmed_ms,
+            availability="" if found.answers.has_leader else still_works(found.answers),
+            tiles=summary_tiles(overview, view) if known.confirmed_ms else (),
             running=None if running is None else running[:ROWS_MAX],
             more_running=max(0, len(running or ()) - ROWS_MAX),
             decisions=None if decisions is None else with_places(view, decisions),

@@ -1,4 +1,4 @@
-"""The page on which people create a table."""
+"""The page for creating a table."""
 
 from __future__ import annotations
 

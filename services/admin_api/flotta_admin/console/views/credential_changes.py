@@ -1,4 +1,4 @@
-"""Changes of credentials: each page says first what will happen. A new token is shown once."""
+"""Pages for changing credentials. Each previews its effect. A new token is shown only once."""
 
 from __future__ import annotations
 

@@ -162,8 +162,8 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
             if needs_token(viewer, error):
                 text += " Enter a token on the Keys page in another tab, then save again here."
             return form(request, viewer, table, key, typed, problem=text, status=error.http_status)
-        told = f"{key_bytes.name_of(wanted)} was saved."
-        return parts.pages.redirect(request, link("key", table=table, key=wanted), told)
+        notice = f"{key_bytes.name_of(wanted)} was saved."
+        return parts.pages.redirect(request, link("key", table=table, key=wanted), notice)
 
     async def conflict(
         request: Request, viewer: Viewer, table: str, key: bytes, typed: Typed, value: bytes | None

@@ -1,4 +1,4 @@
-"""Keys: what is stored under this key?"""
+"""The Keys page: finds keys and shows their values."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The pages on which people promote a mirror, and cancel that."""
+"""Pages for promoting a mirror and cancelling a promotion."""
 
 from __future__ import annotations
 

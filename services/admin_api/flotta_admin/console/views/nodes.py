@@ -1,4 +1,4 @@
-"""Nodes: which machine is the cause?"""
+"""The Nodes pages: storage nodes and their problems."""
 
 from __future__ import annotations
 
@@ -111,9 +111,9 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         seen = await read_nodes(context)
         every = seen.summaries()
         found = [one for one in every if _matches(one, q)]
-        told: dict[str, list[str]] = {}
+        finding_texts: dict[str, list[str]] = {}
         for one in seen.overview.findings:
-            told.setdefault(one.subject, []).append(one.text)
+            finding_texts.setdefault(one.subject, []).append(one.text)
         return visit.show(
             "nodes.html",
             known=seen.known,
@@ -124,7 +124,7 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
             words=q,
             overview=seen.overview,
             is_early=seen.is_early,
-            told=told,
+            finding_texts=finding_texts,
         )
 
     @routes.get("/node")
@@ -155,7 +155,7 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
             rows=rows,
             total=len(held),
             unwell=sum(not one.is_well for one in held),
-            why={one.shard_id: told for one, told in zip(asked, why, strict=True)},
+            why={one.shard_id: explanation for one, explanation in zip(asked, why, strict=True)},
             decisions=decisions if isinstance(decisions, str) else with_places(seen.known.view, decisions),
         )
 

@@ -1,4 +1,4 @@
-"""What is in a backup, and restoring one table of it. The restore of a whole cluster stays with the command line."""
+"""Pages for viewing a backup and restoring one of its tables. Restoring a whole cluster requires the command line."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     async def backup(visit: MayRead, name: str = "", q: str = "", after: str = "") -> Response:
         found, root = await _find(parts, name)
         sizes = {}
-        if not found.is_archive and found.is_complete and not found.damage:
+        if not found.is_archive and found.is_complete and not found.corruption:
             await check_disk(context)
             manifest = await asyncio.to_thread(read_manifest, context.copier.path(name))
             sizes = {table.name: table for table in manifest.tables}
@@ -80,12 +80,12 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     async def restore(visit: MayAdminister) -> Response:
         given = await form_of(visit.request)
         try:
-            directory, ordered, until = _parse_form(given)
+            directory, spec, until = _parse_form(given)
             await check_disk(context)
-            done = await context.copier.begin_restore(directory, ordered, until)
+            done = await context.copier.begin_restore(directory, spec, until)
         except ServiceError as error:
             return await _form(visit, given, error.message)
-        text = f"{given['table']} is being restored as {ordered.names[given['table']]} (operation {done.job.number})."
+        text = f"{given['table']} is being restored as {spec.names[given['table']]} (operation {done.job.number})."
         return visit.redirect("backups", text)
 
     @routes.get("/continue-restore")

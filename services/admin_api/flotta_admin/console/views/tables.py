@@ -1,4 +1,4 @@
-"""Tables: where is the data, and what is wrong with it?"""
+"""The Tables pages: data placement and problems."""
 
 from __future__ import annotations
 
@@ -117,9 +117,9 @@ async def _explain(
 
     async def explain(shard_id: str) -> None:
         async with slots:
-            told = await parts.explain(shard_id)
-            if not isinstance(told, str):
-                found[shard_id] = [*told.now, *told.next]
+            explanation = await parts.explain(shard_id)
+            if not isinstance(explanation, str):
+                found[shard_id] = [*explanation.now, *explanation.next]
 
     tasks = [asyncio.ensure_future(explain(shard_id)) for shard_id in wanted]
     if tasks:
