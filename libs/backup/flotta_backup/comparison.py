@@ -1,4 +1,4 @@
-"""Compares the rows of a backup with those that a cluster had after a restore, which it has saved again. Blocks."""
+"""Compares the rows of a backup with a second backup, taken after restoring the first. Does blocking I/O."""
 
 from __future__ import annotations
 

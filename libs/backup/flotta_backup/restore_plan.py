@@ -41,7 +41,7 @@ class Target:
     name: str
     num_shards: int
     replication_factor: int
-    goes_on: bool = False  # an interrupted restore has already made it
+    resumes: bool = False  # an interrupted restore has already made it
 
     @property
     def has_tags(self) -> bool:
@@ -52,10 +52,10 @@ class Target:
         return {name: value for name, value in self.saved.options.items() if value and name in OPTIONS}
 
 
-def targets(manifest: Manifest, ordered: RestoreSpec) -> list[Target]:
+def targets(manifest: Manifest, spec: RestoreSpec) -> list[Target]:
     """The tables to create in an empty cluster. Raises ServiceError for a request that is impossible even there."""
     there = {table.name: table for table in manifest.tables}
-    chosen = list(there) if ordered.tables is None else list(dict.fromkeys(ordered.tables))
+    chosen = list(there) if spec.tables is None else list(dict.fromkeys(spec.tables))
     for name in chosen:
         if name not in there:
             raise NotFound(f"tables: the backup has no table {name!r:.100}; it has {name_some(list(there))}")
@@ -64,10 +64,10 @@ def targets(manifest: Manifest, ordered: RestoreSpec) -> list[Target]:
                 text = f"tables: {name} has the option {option}, which this release does not know"
                 raise PreconditionFailed(f"{text}; upgrade it, or restore the other tables")
         _check_permissions(there[name])
-    for name in ordered.names:
+    for name in spec.names:
         if name not in chosen:
             raise InvalidArgument(f"names: {name!r:.100} is not among the tables to restore")
-    named = [ordered.names.get(name, name) for name in chosen]
+    named = [spec.names.get(name, name) for name in chosen]
     for name in named:
         if fault := any_table_name_fault(name):
             raise InvalidArgument(f"names: a name {fault}")
@@ -79,18 +79,18 @@ def targets(manifest: Manifest, ordered: RestoreSpec) -> list[Target]:
     sized = (
         chosen[0]
         if len(chosen) == 1
-        else next((old for old in chosen if ordered.names.get(old, old) == DEFAULT_TABLE), "")
+        else next((old for old in chosen if spec.names.get(old, old) == DEFAULT_TABLE), "")
     )
-    if ordered.num_shards and not sized:
+    if spec.num_shards and not sized:
         raise InvalidArgument("num_shards: it applies to default or to a single table; restore the tables one by one")
-    if ordered.num_shards > 1 and is_of_namespace(ordered.names.get(sized, sized)):
-        raise InvalidArgument(f"num_shards: {ordered.num_shards} is too many, since a namespace has exactly 1 shard")
+    if spec.num_shards > 1 and is_of_namespace(spec.names.get(sized, sized)):
+        raise InvalidArgument(f"num_shards: {spec.num_shards} is too many, since a namespace has exactly 1 shard")
     return [
         Target(
             saved=there[old],
             name=new,
-            num_shards=(ordered.num_shards if old == sized else 0) or there[old].num_shards,
-            replication_factor=ordered.replication_factor or there[old].replication_factor,
+            num_shards=(spec.num_shards if old == sized else 0) or there[old].num_shards,
+            replication_factor=spec.replication_factor or there[old].replication_factor,
         )
         for old, new in zip(chosen, named, strict=True)
     ]

@@ -1,9 +1,8 @@
 """Makes a small backup from a large one, or from the newest state of an archive, so that a restore can be tried within
 seconds. An archive takes longer: its changes since the last full backup are read.
 
-It has every table, each with one shard and one replica. Of a large table it has the rows with the first keys of each
-shard. It lacks the rights of tables, since their credentials exist only in the cluster of the backup. Everything here
-blocks.
+It has every table, each with one shard and one replica. For a large table it has only the first rows of each shard. It
+lacks table permissions, since their credentials exist only in the cluster of the backup. Everything here blocks.
 """
 
 from __future__ import annotations
@@ -64,7 +63,7 @@ def make_sample(directory: Path, into: Path, now_ms: int) -> Sample:
             pass
         files.complete(source, making.document)
         cut, lacking = making.cut, making.lacking
-        damaged = [f"{name}: {why}" for name, why in making.damaged.items()]
+        damaged = [f"{name}: {why}" for name, why in making.corrupt_files.items()]
     manifest = files.read_manifest(source)
     targets(manifest, RestoreSpec())  # it may have options that this release does not know
     rows_max = min(ROWS_MAX, max(1, ROWS_OF_ALL // len(manifest.tables)))

@@ -1,4 +1,4 @@
-"""Remembers whether a sample of a backup could be restored, in a file beside its folder: `monday.tried` for `monday`.
+"""Records whether a sample of a backup could be restored, in a file beside its folder: `monday.tried` for `monday`.
 
 A file in the folder would not belong to the backup. Everything here blocks.
 """
@@ -60,8 +60,10 @@ def read(directory: Path) -> Trial | None:
     """The last trial of a backup of this name, which may have been another one."""
     try:
         with path_of(directory).open("rb") as file:
-            told = json.loads(file.read(BYTES_MAX))
-        return Trial(str(told["backup"]), int(told["ended_ms"]), int(told["tried_ms"]), str(told["problem"]))
+            document = json.loads(file.read(BYTES_MAX))
+        return Trial(
+            str(document["backup"]), int(document["ended_ms"]), int(document["tried_ms"]), str(document["problem"])
+        )
     except (OSError, ValueError, TypeError, KeyError):
         return None
 

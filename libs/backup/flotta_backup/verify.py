@@ -1,5 +1,6 @@
-"""Checks a backup without a cluster: reads every file to its end, or to its first damage, and finds files that do not
-belong there. Blocks."""
+"""Checks a backup without a cluster: reads every file to its end, or to its first corruption, and finds files that do
+not belong there. Does blocking I/O.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +32,7 @@ class StoredBackup:
         self._armada = armada.files_of(directory)
 
     def look_through(self) -> Iterator[FileFound]:
-        """Check one file after the other. After a damaged one, the others are checked as well."""
+        """Check one file after the other. After a corrupt one, the others are checked as well."""
         for saved in self._armada or ():
             path = self._directory / saved.file_name
             size = path.stat().st_size if path.is_file() else 0
@@ -62,6 +63,6 @@ def _read(pieces: Iterator[Sequence[object]], name: str, rows_told: int | None, 
     try:
         for some in pieces:
             rows += len(some)
-    except files.BackupCorrupt as damaged:
-        return FileFound(name, rows, rows_told, file_bytes, damaged.message.rpartition(f"{name}: ")[2])
+    except files.BackupCorrupt as error:
+        return FileFound(name, rows, rows_told, file_bytes, error.message.rpartition(f"{name}: ")[2])
     return FileFound(name, rows, rows_told, file_bytes)

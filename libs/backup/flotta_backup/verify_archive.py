@@ -1,8 +1,8 @@
 """Checks the full backups and changes in an archive without a cluster: reads each file to its end, or to its first
-damage. Blocks.
+corruption. Does blocking I/O.
 
 An archiver may join and delete files at the same time. Then the joined files are read, too, and deleted ones are not
-missed.
+reported as missing.
 """
 
 from __future__ import annotations
@@ -46,21 +46,21 @@ class StoredArchive:
         check_has_backups(store.place, self._coverage)
 
     def look_through(self) -> Iterator[FileFound]:
-        """Check one file after the other. After a damaged one, the others are checked as well. For a file of changes,
+        """Check one file after the other. After a corrupt one, the others are checked as well. For a file of changes,
         `rows` counts the changes."""
         first = self._coverage
-        for name, why in first.damaged.items():
+        for name, why in first.corrupt_files.items():
             if name.endswith(MANIFEST_FILE):
                 yield FileFound(name, 0, None, first.sizes[name], why)
-        for folder, full in first.fulls.items():
+        for folder, full in first.full_backups.items():
             for shard in full.shards:
                 rows, wrong = 0, ""
                 try:
                     for keys, _ in reading.full_rows(self._store, folder, shard):
                         rows += len(keys)
-                except FileCorrupt as damaged:
-                    self._reader.distrust(damaged.file, wrong := damaged.why)
-                    if folder not in self._reader.survey().fulls:
+                except FileCorrupt as error:
+                    self._reader.distrust(error.file, wrong := error.why)
+                    if folder not in self._reader.survey().full_backups:
                         break  # the backup was too old
                 yield FileFound(f"{folder}/{shard.file}", rows, shard.rows, shard.file_bytes, wrong)
         end_ms, read = max((file.name.upto_ms for file in first.changes), default=0), set[ChangesName]()
@@ -68,21 +68,21 @@ class StoredArchive:
             for file in left:
                 read.add(file.name)
                 with suppress(FileNotFoundError):  # it was joined with others, or too old
-                    yield self._check_changes(file.name, file.damage)
+                    yield self._check_changes(file.name, file.corruption)
             self._coverage = self._reader.survey()
         self._coverage = self._reader.survey()
 
     def strangers(self) -> list[str]:
         """Complete files that do not belong to the archive. Unfinished files and backups are left out, because an
         archiver may be writing them."""
-        fulls = self._coverage.fulls
-        known = {f"{folder}/{shard.file}" for folder, full in fulls.items() for shard in full.shards}
+        full_backups = self._coverage.full_backups
+        known = {f"{folder}/{shard.file}" for folder, full in full_backups.items() for shard in full.shards}
         return [
             name
             for name in sorted(self._coverage.sizes)
             if name not in known
             and not name.endswith((PARTIAL, f"/{MANIFEST_FILE}"))
-            and (parse(name.partition("/")[0]) is None or ("/" in name and name.partition("/")[0] in fulls))
+            and (parse(name.partition("/")[0]) is None or ("/" in name and name.partition("/")[0] in full_backups))
         ]
 
     def missing(self) -> list[str]:

@@ -2,7 +2,7 @@
 
 Such a backup is made from a Flotta backup, by merging the rows of a table's shards in the order of their keys. A
 restore first makes a Flotta backup from it. The format lacks the expiry times of rows, so restored rows never expire.
-It also lacks the options of tables, except for the rights that Flotta adds. Everything here blocks; long work is a
+It also lacks the options of tables, except for the permissions that Flotta adds. Everything here blocks; long work is a
 generator, so that it can be cancelled between two steps.
 """
 
@@ -88,7 +88,7 @@ def files_of(directory: Path) -> list[SavedFile] | None:
 
 
 def read_rows(directory: Path, saved: SavedFile) -> Iterator[list[tuple[bytes, bytes]]]:
-    """The rows of a table, some at a time. Trust them only after the end: BackupCorrupt if the file is damaged or has
+    """The rows of a table, some at a time. Trust them only after the end: BackupCorrupt if the file is corrupt or has
     rows that Flotta cannot store."""
     hashed, unpacker, last = hashlib.md5(usedforsecurity=False), Unpacker(), b""
     try:

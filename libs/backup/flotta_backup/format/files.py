@@ -1,8 +1,8 @@
 """The directory of a backup in Flotta's own format: one file of rows for each shard, and the manifest.
 
-A file begins with a line that names its format, followed by rows (`flotta_runtime.saved_rows`). A backup grows in a
-directory beside its place, which is renamed once everything is on disk. So a directory with the backup's name is
-complete, unless its removal was interrupted. Everything here blocks, and holds only a small piece of a file in memory.
+A file begins with a line that names its format, followed by rows (`flotta_runtime.saved_rows`). A backup is written to
+a temporary sibling directory, which is renamed once everything is on disk. So a directory with the backup's name is
+complete, unless its removal was interrupted. Everything here blocks, and holds only a small chunk of a file in memory.
 
 The backup is as readable as the parent folder, whatever the umask of the process. But it has the group of that folder
 only if the folder has the setgid bit, and otherwise that of the process.
@@ -144,7 +144,7 @@ def read_document(directory: Path) -> bytes:
 
 
 def understand(document: bytes) -> Manifest:
-    """The manifest in a document of this format or Armada's. ValueError if it is damaged."""
+    """The manifest in a document of this format or Armada's. ValueError if it is corrupt."""
     if len(document) > MANIFEST_BYTES_MAX:
         raise ValueError(f"{MANIFEST_FILE} has more than {MANIFEST_BYTES_MAX} bytes")
     saved = armada_manifest.decode(document)

@@ -32,7 +32,7 @@ def block_of(frame: bytes) -> Block:
 
 def frames_in(pieces: Iterable[bytes]) -> Iterator[bytes]:
     """The frames of a file that arrives in pieces of any size. A ValueError says what is wrong with the file, after
-    the frames before the damage."""
+    the frames before the corruption."""
     rest, has_begun = bytearray(), False
     for piece in pieces:
         rest += piece

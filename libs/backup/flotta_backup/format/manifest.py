@@ -4,12 +4,12 @@ Pure.
 It is written last. A directory with a manifest is a complete backup, unless its removal was interrupted. The manifest
 names each file with its length and hash, and each shard of each table exactly once. Any other document is a ValueError.
 
-- Format 1 has `default` alone, without options; all releases can read it.
+- Format 1 has only `default`, without options; all releases can read it.
 - Format 2 has options or other tables. The first releases refuse it, since they would restore only a part of it.
 - Format 3 has a table with tags, for releases that know tags.
 
-The options of a table contain its rights, unless everybody may do everything without limits. Releases that do not know
-this option do not restore the table.
+The options of a table contain its permissions, unless access is unrestricted. Releases that do not know this option do
+not restore the table.
 
 Earlier releases refuse every key that they do not know, and `flotta check` every other file. So the credentials are
 the first of two values of the key `has_rights`: those releases read only the last. `transactions` is
@@ -222,8 +222,8 @@ def decode(document: bytes) -> Manifest:
     ):
         raise ValueError(f"{MANIFEST_FILE} does not match its checksum")
     try:
-        rights = {"has_rights": bool(has_rights), "credentials": _check_credentials(credentials)}
-        facts = {**rights, "transactions": _check_transactions(transactions)}
+        permissions = {"has_rights": bool(has_rights), "credentials": _check_credentials(credentials)}
+        facts = {**permissions, "transactions": _check_transactions(transactions)}
         return _manifest(found["flotta_backup"], content).model_copy(update=facts)
     except ValidationError as error:
         first = error.errors()[0]

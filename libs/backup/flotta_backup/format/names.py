@@ -1,10 +1,10 @@
-"""Names of an archive's files. Those of a kind sort by time. Pure.
+"""Names of an archive's files. Names of the same kind sort by time. Pure.
 
     full-20261224T093000Z-1a2b/manifest.json, …                  a full backup, and when it began
     changes-20261224T093000123Z-20261224T093002130Z-1a2b.log     changes from one moment to another
     state-20261224T093002130Z-1a2b.json                          the state of an earlier release
 
-No change in a `.log` file has a group time outside of its name's period. Each start of an archiver draws the suffix.
+No change in a `.log` file has a group time outside of its name's period. An archiver picks a random suffix at startup.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Permissions and credentials as a backup saves them. Of tokens it has only digests. Pure.
+"""Permissions and credentials as a backup saves them. Tokens are saved only as digests. Pure.
 
-A table's: `{"anonymous": {"right": "none"}, "app": {"right": "write", "rate": 100}}`. Only grants for this table are
-saved, not those for all tables. `anonymous` is the exception: its right is always saved, also if it comes from a grant
-for all tables. A table where everybody may do everything, without limits, has no saved rights at all.
+For a table: `{"anonymous": {"right": "none"}, "app": {"right": "write", "rate": 100}}`. Only grants for this table are
+saved, not those for all tables. `anonymous` is the exception: its permission is always saved, even if it comes from a
+grant for all tables. A table with unrestricted access has no saved permissions.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ SCOPES: Final = {ALL_TABLES: access.ALL_TABLES, CLUSTER: access.CLUSTER}
 LIMITS: Final = ("rate", "bytes", "keys")
 LIMIT_MAX: Final = 1 << 50
 
-Rights = Mapping[str, Mapping[str, Any]]
+TablePermissions = Mapping[str, Mapping[str, Any]]
 
 
 def permissions_of(state: access.AccessState, table_id: str) -> dict[str, dict[str, Any]]:
-    """The rights for a table; empty if everybody may do everything, without limits."""
+    """The permissions on a table; empty if access is unrestricted."""
     anonymous = grant_of_anonymous(state, table_id)
     if anonymous.right == access.ADMIN and not _limits(anonymous):
         return {}
@@ -65,10 +65,10 @@ def grant_of_anonymous(state: access.AccessState, table_id: str) -> access.Grant
     return next(iter((*own, *of_all)), access.Grant())
 
 
-def saved_grants(rights: Rights) -> Iterable[pb.SavedGrant]:
-    """The grants for the coordinators. A generator, so damaged rights raise their ValueError or TypeError only while it
-    is read."""
-    for name, one in rights.items():
+def saved_grants(permissions: TablePermissions) -> Iterable[pb.SavedGrant]:
+    """The grants for the coordinators. A generator, so corrupt permissions raise their ValueError or TypeError only
+    while it is read."""
+    for name, one in permissions.items():
         if not isinstance(one, Mapping):
             raise ValueError(f"the saved permission of {name!r:.100} is corrupt")
         right = {known.name.lower(): known for known in Right}.get(one["right"]) if "right" in one else None
@@ -88,10 +88,10 @@ def _limits(grant: access.Grant) -> dict[str, int]:
 
 
 def options_of(table: TableRecord, state: access.AccessState) -> dict[str, Any]:
-    """The options of a table for its backup: those in `OPTIONS`, and its rights unless everybody may do everything
+    """The options of a table for its backup: those in `OPTIONS`, and its permissions unless everybody may do everything
     without limits. A mirror is saved as an ordinary table."""
     ruled = {field.name: value for field, value in table.options.ListFields() if field.name in OPTIONS}
     if not is_read_only(table.options):
         ruled.pop("read_only", None)
-    rights = permissions_of(state, table.table_id)
-    return {**ruled, **({"rights": rights} if rights else {})}
+    permissions = permissions_of(state, table.table_id)
+    return {**ruled, **({"rights": permissions} if permissions else {})}

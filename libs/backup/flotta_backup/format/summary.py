@@ -112,7 +112,7 @@ class Summarizer:
 
 
 class BlockScanner(Summarizer):
-    """Summarizes a file from its blocks, because it has no valid summary: it is damaged, or an earlier release wrote
+    """Summarizes a file from its blocks, because it has no valid summary: it is corrupt, or an earlier release wrote
     or joined it. `from_ms`: the first time in its name. ValueError for a catalog that cannot be read."""
 
     def __init__(self, from_ms: int) -> None:
@@ -137,13 +137,13 @@ class BlockScanner(Summarizer):
                 self._add_round(block.round)
             self._round_ms, self._has_summary = block.round.time_ms, False
 
-    def _add_round(self, told: Round) -> None:
+    def _add_round(self, record: Round) -> None:
         """A joined file omits repeated catalogs, so each round confirms the catalog before it."""
         if self._catalog.tables:
-            self._catalog.until_ms = max(self._catalog.time_ms, told.time_ms)
+            self._catalog.until_ms = max(self._catalog.time_ms, record.time_ms)
             append_catalog(self.catalogs, self._catalog)
-        self.add_behind(told.behind)
-        behind_ms = {shard.table_id: shard.since_ms for shard in sorted(told.behind, key=lambda one: -one.since_ms)}
+        self.add_behind(record.behind)
+        behind_ms = {shard.table_id: shard.since_ms for shard in sorted(record.behind, key=lambda one: -one.since_ms)}
         for table_id, count in self._shard_counts.items():
-            until_ms = min(told.time_ms, behind_ms.get(table_id, told.time_ms))
+            until_ms = min(record.time_ms, behind_ms.get(table_id, record.time_ms))
             self.add_claim(Claim(table_id=table_id, shard_count=count, from_ms=self._round_ms, until_ms=until_ms))

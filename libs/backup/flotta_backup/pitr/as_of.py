@@ -7,7 +7,7 @@
 4. Write the rows of the full backup with these changes, one shard after the other. If a shard has split since, its rows
    are divided by the hashes of their keys.
 
-If a file turns out to be damaged, all this is repeated without it: an older full backup or a second archiver's file may
+If a file turns out to be corrupt, all this is retried without it: an older full backup or a second archiver's file may
 replace it.
 
 Everything here blocks; the work is a generator, so that it can be cancelled between two steps.
@@ -55,8 +55,8 @@ Choose = Callable[[ShardKey, Sequence[Change]], Sequence[Change]]
 
 class BackupAsOf:
     """The backup grows in the folder `growing`. After all steps, `document` is its manifest, `lacking` the end of a
-    sentence with the plan's remarks, and `damaged` what is wrong with files, by name. `written` counts those of the
-    `shards` that are complete. `rows_max`: of tables that were larger in their full backup only about so many rows,
+    sentence with the plan's remarks, and `corrupt_files` what is wrong with files, by name. `written` counts those of
+    the `shards` that are complete. `rows_max`: of tables that were larger in their full backup only about so many rows,
     those with the first keys of each shard; `cut` are the names of these tables."""
 
     def __init__(self, reader: ArchiveReader, growing: Path, wanted: Wanted, rows_max: int | None = None) -> None:
@@ -68,7 +68,7 @@ class BackupAsOf:
         self._has_transactions = False  # across shards
         self.document = b""
         self.lacking = ""
-        self.damaged: Mapping[str, str] = {}
+        self.corrupt_files: Mapping[str, str] = {}
         self.cut: set[str] = set()
         self.shards = self.written = 0
 
@@ -77,7 +77,7 @@ class BackupAsOf:
         while not self.document:
             coverage = self._reader.survey()
             plan = make_plan(coverage, self._wanted)
-            self.damaged, self.lacking = coverage.damaged, "".join(f"; {remark}" for remark in plan.remarks)
+            self.corrupt_files, self.lacking = coverage.corrupt_files, "".join(f"; {remark}" for remark in plan.remarks)
             yield
             try:
                 yield from self._write(plan)
@@ -187,7 +187,7 @@ class BackupAsOf:
         yield from self._sort(shards)
 
     def _check_full_backups(self, plan: Plan) -> Generator[None, None, None]:
-        """Finds all damaged files of rows at once, since each would cost another attempt."""
+        """Finds all corrupt files of rows at once, since each would cost another attempt."""
         for start in plan.starts:
             try:
                 for _ in reading.full_rows(self._store, start.folder, start.shard):
@@ -213,7 +213,7 @@ class BackupAsOf:
         size = held = 0
         shards = {cursor.key: cursor for shard in growing for cursor in shard.cursors}
         while lacking := [key for key, shard in shards.items() if shard.lacks_changes]:
-            goes_on = False
+            has_progress = False
             for file in self._reader.survey().changes:
                 spans = Summary.FromString(file.summary).spans
                 if not sum(shards[key].needs(span) for span in spans if (key := key_of(span)) in shards):
@@ -223,18 +223,18 @@ class BackupAsOf:
                         shard = shards.get(key_of(block.shard))
                         size += len(block.shard.changes)
                         if shard is not None and (added := shard.add(block.shard)) is not None:
-                            goes_on, held = True, held + added
+                            has_progress, held = True, held + added
                             if held > HELD_BYTES_MAX:
                                 held = _free([one.newest for one in growing])
                         if size >= STEP_BYTES:
                             size = 0
                             yield
                 except FileNotFoundError:
-                    goes_on = True  # the next survey has the joined file
+                    has_progress = True  # the next survey has the joined file
                 except FileCorrupt:
-                    if not file.damage:  # otherwise the plan uses only the part before the damage
+                    if not file.corruption:  # otherwise the plan uses only the part before the corruption
                         raise
-            if not goes_on and all(shards[key].lacks_changes for key in lacking):
+            if not has_progress and all(shards[key].lacks_changes for key in lacking):
                 raise Unavailable(f"files in {self._store.place} were deleted meanwhile; start the restore again")
 
 

@@ -1,8 +1,9 @@
-"""Decides how far each shard is restored, so that every transaction across shards is there whole or not at all.
+"""Decides how far each shard is restored, so that every transaction across shards is restored atomically.
 
 A shard's *bound* is the revision up to which it is restored. A transaction is *in* if one of its changes lies within a
 bound. It then raises the bounds of its shards to its votes, which may bring in others. Its changes above the bounds are
-added singly: their keys were locked since the vote. This ends, since it adds only what preceded something that is in.
+added singly: their keys were locked since the vote. This terminates, since it adds only what preceded something that is
+in.
 
 The changes within a dump are unknown, so a transaction is also in if it voted for rows before a dump.
 """

@@ -1,4 +1,6 @@
-"""Finds the backup for a restore request: an existing one, or one that is first made from an archive. Blocks."""
+"""Finds the backup for a restore request: an existing one, or one that is first made from an archive. Does blocking
+I/O.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +52,7 @@ class ChosenBackup:
 
 def choose_backup(
     path: Path,
-    ordered: RestoreSpec,
+    spec: RestoreSpec,
     until: RestorePoint | None,
     state: ClusterState,
     unfinished: Mapping[str, Collection[str]],
@@ -72,14 +74,14 @@ def choose_backup(
             manifest = files.read_manifest(path)
             if until is not None:
                 raise InvalidArgument(f"until: {path.name} is a single backup, not an archive; omit this option")
-            if ordered.partial:
+            if spec.partial:
                 raise InvalidArgument(f"partial: {path.name} is not an archive; name the intact tables instead")
             return ChosenBackup(path, manifest, is_made=archive_of(path) is not None)
-        if until is None and (begun := _begun(path, ordered, unfinished)) is not None:
+        if until is None and (begun := _begun(path, spec, unfinished)) is not None:
             return ChosenBackup(begun, files.read_manifest(begun), is_made=True)
         if until is not None and until.ms > now_ms:
             raise InvalidArgument(f"until: {until} is in the future")
-        return _from_archive(path, ArchiveReader(store, on_corruption), ordered, until, state, waits)
+        return _from_archive(path, ArchiveReader(store, on_corruption), spec, until, state, waits)
     except OSError as error:
         raise Unavailable(f"directory: {store.place} cannot be read: {error.strerror}") from error
 
@@ -102,11 +104,11 @@ def made_backups(path: Path, directories: Collection[Path]) -> list[Path]:
     return [one for one in directories if (archive := archive_of(one)) is not None and path in (one, archive)]
 
 
-def _begun(path: Path, ordered: RestoreSpec, unfinished: Mapping[str, Collection[str]]) -> Path | None:
+def _begun(path: Path, spec: RestoreSpec, unfinished: Mapping[str, Collection[str]]) -> Path | None:
     """The backup of an interrupted restore that this request resumes."""
-    wanted = {ordered.names.get(name, name) for name in ordered.tables or ()}
+    wanted = {spec.names.get(name, name) for name in spec.tables or ()}
     for folder, names in unfinished.items():
-        is_same = wanted <= set(names) if wanted else not ordered.names
+        is_same = wanted <= set(names) if wanted else not spec.names
         begun = path.with_name(folder)
         if is_same and (begun / MANIFEST_FILE).exists() and archive_of(begun) == path:
             return begun
@@ -116,24 +118,24 @@ def _begun(path: Path, ordered: RestoreSpec, unfinished: Mapping[str, Collection
 def _from_archive(
     path: Path,
     reader: ArchiveReader,
-    ordered: RestoreSpec,
+    spec: RestoreSpec,
     until: RestorePoint | None,
     state: ClusterState,
     waits: bool,
 ) -> ChosenBackup:
     coverage, wanted = survey_for(reader, until, waits=waits)
-    wanted = replace(wanted, tables=ordered.tables, partial=ordered.partial)
+    wanted = replace(wanted, tables=spec.tables, partial=spec.partial)
     tables, then = tables_at(coverage, wanted.until_ms)
-    check_tables(ordered.tables or (), tables, wanted, coverage, state)
-    tables = [table for table in tables if ordered.tables is None or table.name in ordered.tables]
-    ids = None if ordered.tables is None else [table.table_id for table in tables]
+    check_tables(spec.tables or (), tables, wanted, coverage, state)
+    tables = [table for table in tables if spec.tables is None or table.name in spec.tables]
+    ids = None if spec.tables is None else [table.table_id for table in tables]
     made = path.with_name(folder_name(path.name, wanted.named, ids))
     if (made / MANIFEST_FILE).exists():
         if archive_of(made) is None:
             raise AlreadyExists(f"directory: {made} is in the way: the restore makes a backup of that name; rename it")
         return ChosenBackup(made, files.read_manifest(made), is_made=True)
     plan = Plan(coverage.cluster_id, then.map_version, then.credentials)
-    if plan.credentials is None and (ordered.credentials or ordered.credentials_only):
+    if plan.credentials is None and (spec.credentials or spec.credentials_only):
         why = "they changed several times around then" if then.is_dated else "an earlier release wrote that part"
         raise PreconditionFailed(f"credentials: the archive lacks those of {wanted.named}: {why}; choose another time")
     if not reader.has_skipped:  # otherwise the proof takes long, and the restore makes it
@@ -152,9 +154,9 @@ def survey_for(reader: ArchiveReader, until: RestorePoint | None, *, waits: bool
     """For all tables at a time; None: the newest state. NotYet if it `waits`, and their list is about to be stored."""
     coverage = reader.survey(near_ms=NEVER if until is None else until.ms)
     check_has_backups(reader.store.place, coverage)
-    begun_ms = min(coverage.timeline.first_ms, *(full.begun_ms for full in coverage.fulls.values()))
+    begun_ms = min(coverage.timeline.first_ms, *(full.begun_ms for full in coverage.full_backups.values()))
     if until is not None and until.ms < begun_ms:
-        first = until.beside(coverage.from_ms or max(full.ended_ms for full in coverage.fulls.values()), up=True)
+        first = until.beside(coverage.from_ms or max(full.ended_ms for full in coverage.full_backups.values()), up=True)
         raise PreconditionFailed(f"until: the archive has nothing from before {first}; choose that time or a later one")
     end_ms = max(newest_ms(coverage), coverage.timeline.last_ms - LATE_MS if reader.has_skipped else 0)
     wanted = Wanted(until, until or RestorePoint(end_ms), waits=waits)
@@ -194,8 +196,8 @@ def archive_name(folder: str) -> str | None:
 
 
 def check_has_backups(place: str, coverage: Coverage) -> None:
-    if not coverage.fulls:
-        why = "".join(f"; {name} is corrupt: {wrong}" for name, wrong in list(coverage.damaged.items())[-1:])
+    if not coverage.full_backups:
+        why = "".join(f"; {name} is corrupt: {wrong}" for name, wrong in list(coverage.corrupt_files.items())[-1:])
         raise PreconditionFailed(f"directory: the archive in {place} has no complete full backup{why}")
 
 

@@ -1,4 +1,4 @@
-"""Ranges of keys that were deleted at once. A range deletes what is older than itself. Pure."""
+"""Range tombstones. Each deletes the rows in its range that are older than itself. Pure."""
 
 from __future__ import annotations
 

@@ -32,13 +32,13 @@ Period = tuple[int, int]
 
 
 class ChangesFile(NamedTuple):
-    """`summary`: serialised, without the catalogs. `damage`: why only a part of the file counts."""
+    """`summary`: serialised, without the catalogs. `corruption`: why only a part of the file counts."""
 
     name: ChangesName
     cluster_id: str
     summary: bytes
     listings: Sequence[Listing]
-    damage: str
+    corruption: str
 
 
 class Segment(NamedTuple):
@@ -93,27 +93,33 @@ class Gap(NamedTuple):
 
 
 class Coverage:
-    """`sizes`: of all files. `fulls`: by folder. `damaged`: what is wrong, by the name of the file.
+    """`sizes`: of all files. `full_backups`: by folder. `corrupt_files`: what is wrong, by the name of the file.
     `summaries`: those of `changes`, perhaps merged."""
 
     def __init__(
         self,
         cluster_id: str,
         sizes: Mapping[str, int],
-        fulls: Mapping[str, Manifest],
+        full_backups: Mapping[str, Manifest],
         changes: Sequence[ChangesFile],
-        damaged: Mapping[str, str],
+        corrupt_files: Mapping[str, str],
         summaries: Iterable[bytes] = (),
     ) -> None:
-        self.cluster_id, self.sizes, self.fulls, self.changes, self.damaged = cluster_id, sizes, fulls, changes, damaged
-        self.timeline = Timeline((listing for file in changes for listing in file.listings), fulls.values())
+        self.cluster_id, self.sizes, self.full_backups, self.changes, self.corrupt_files = (
+            cluster_id,
+            sizes,
+            full_backups,
+            changes,
+            corrupt_files,
+        )
+        self.timeline = Timeline((listing for file in changes for listing in file.listings), full_backups.values())
         self._chains: dict[ShardKey, list[Span]] = {}
         self._claims: dict[tuple[str, int], list[Period]] = {}
         self._behind: dict[str, list[Behind]] = {}
         self.round_ms = 0  # by the archiver's clock, its last round
         self._read_summaries(summaries)
         self._saved: dict[ShardKey, list[tuple[str, ShardFile]]] = {}
-        for folder, full in fulls.items():
+        for folder, full in full_backups.items():
             for table in full.tables:
                 for shard in table.shards:
                     key = ShardKey(table.table_id, shard.shard_index, shard.shard_count)
@@ -141,9 +147,9 @@ class Coverage:
     def _starts_of(self, key: ShardKey) -> list[ChainStart]:
         starts = []
         for folder, shard in self._saved[key]:
-            if f"{folder}/{shard.file}" in self.damaged:
+            if f"{folder}/{shard.file}" in self.corrupt_files:
                 continue
-            full = self.fulls[folder]
+            full = self.full_backups[folder]
             saved_ms = max(full.begun_ms - CLOCKS_DIFFER_MS, shard.group_time_ms + 1)
             segments = self._segments(key, shard.revision, saved_ms)
             complete_ms = min(segment.complete_ms for segment in segments if not segment.split_count)
@@ -238,9 +244,9 @@ class Coverage:
                 if end is not None and not end.split_count and self._has_later(key, end.checked):
                     return True
         times = [chain.complete_ms for key in others for chain in self._chains.get(key, ())]
-        times += [self.fulls[folder].begun_ms for key in others for folder, _ in self._saved.get(key, ())]
+        times += [self.full_backups[folder].begun_ms for key in others for folder, _ in self._saved.get(key, ())]
         return any(time_ms > max(start.period[1] for start in starts) for time_ms in times) or any(
-            file.damage and file.name.upto_ms > complete_ms for file in self.changes
+            file.corruption and file.name.upto_ms > complete_ms for file in self.changes
         )
 
     def ended_ms(self, table_id: str) -> int:
@@ -250,15 +256,15 @@ class Coverage:
 
     def why(self, table_id: str, from_ms: int, until_ms: int) -> str:
         """The reason for a gap."""
-        for name, damage in self.damaged.items():
+        for name, corruption in self.corrupt_files.items():
             folder, _, inside = name.partition("/")
             if inside.startswith(("shard-" if table_id == DEFAULT_TABLE else f"{table_id}-", "manifest")) and (
-                folder not in self.fulls or self.fulls[folder].begun_ms < until_ms
+                folder not in self.full_backups or self.full_backups[folder].begun_ms < until_ms
             ):
-                return f"{name} is corrupt: {damage}"
+                return f"{name} is corrupt: {corruption}"
         for file in self.changes:
-            if file.damage and file.name.upto_ms > from_ms and file.name.from_ms < until_ms:
-                return f"{file.name} is corrupt: {file.damage}"
+            if file.corruption and file.name.upto_ms > from_ms and file.name.from_ms < until_ms:
+                return f"{file.name} is corrupt: {file.corruption}"
         periods, keys = self.periods(table_id), self._keys.get(table_id, ())
         if not periods or from_ms < periods[0][0]:
             return "the archive has no earlier full backup of it"
@@ -288,7 +294,9 @@ class Coverage:
     @cached_property
     def from_ms(self) -> int:
         """The first time to which all tables can be restored, except in gaps; 0: there is no full backup."""
-        ends = [_first_ms(full) for full in self.fulls.values() if any(self.layouts(t.table_id) for t in full.tables)]
+        ends = [
+            _first_ms(full) for full in self.full_backups.values() if any(self.layouts(t.table_id) for t in full.tables)
+        ]
         return max(min(ends), self.timeline.first_ms) if ends and self.timeline.last_ms else 0
 
     @cached_property

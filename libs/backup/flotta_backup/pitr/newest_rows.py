@@ -1,8 +1,7 @@
 """Keeps the newest change of each key of a shard, and of the shards that it has split into, in memory and in files.
 
 The changes of a key come in the order of their revisions. The caller bounds the memory: `write_run` moves the changes
-there to a file, a *run*, in the order of the keys. At the end all runs are read side by side; a later one replaces what
-earlier ones say of a key.
+there to a file, a *run*, in the order of the keys. At the end all runs are merged; for each key, the latest run wins.
 
 A held change is its revision, followed by the encoded row; a deleted key has no row. The runs are private to this
 process.
@@ -104,8 +103,8 @@ class NewestRows:
         """The encoded rows after the changes, in the order of their keys. `rows`: those from before."""
         for old, new in self._side_by_side(rows, self._held_chunks()):
             self._delete_cleared(old, lambda _: 0)
-            self._delete_cleared(new, lambda told: int(_REVISION.unpack_from(told)[0]))
-            old.update(zip(new, [told[_REVISION.size :] for told in new.values()], strict=True))
+            self._delete_cleared(new, lambda encoded: int(_REVISION.unpack_from(encoded)[0]))
+            old.update(zip(new, [encoded[_REVISION.size :] for encoded in new.values()], strict=True))
             keys = [key for key in sorted(old) if old[key]]
             yield keys, [old[key] for key in keys]
 
@@ -162,22 +161,22 @@ class _Side:
         self._chunks = chunks
         self._at = 0
         self.keys: list[bytes] = []
-        self._told: list[bytes] = []
+        self._encoded: list[bytes] = []
 
     def fill(self) -> bool:
         """Whether anything is left."""
         while self._at >= len(self.keys):
             chunk = next(self._chunks, None)
             if chunk is None:
-                self.keys, self._told, self._at = [], [], 0
+                self.keys, self._encoded, self._at = [], [], 0
                 return False
-            (self.keys, self._told), self._at = chunk, 0
+            (self.keys, self._encoded), self._at = chunk, 0
         return True
 
     def take(self, last: bytes) -> Iterable[tuple[bytes, bytes]]:
         """Everything up to a key."""
         begin, self._at = self._at, bisect_right(self.keys, last, self._at)
-        return zip(self.keys[begin : self._at], self._told[begin : self._at], strict=True)
+        return zip(self.keys[begin : self._at], self._encoded[begin : self._at], strict=True)
 
 
 def _sorted(changes: dict[bytes, bytes]) -> Chunk:

@@ -1,7 +1,7 @@
-"""What the rule of bounds (`bounds.py`) remembers of single transactions.
+"""Per-transaction state for `bounds.py`.
 
-Their number has no limit: one shard may be read hours ahead of another. So they are kept in a database of this process,
-which moves to a file once it exceeds `CACHE_BYTES`.
+The number of open transactions is unbounded: one shard may be read hours ahead of another. So they are kept in a
+database of this process, which moves to a file once it exceeds `CACHE_BYTES`.
 """
 
 from __future__ import annotations

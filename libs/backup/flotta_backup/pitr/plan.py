@@ -182,7 +182,7 @@ def _unsettled(coverage: Coverage, wanted: Wanted, plan: Plan, lacking: Sequence
 def _is_too_young(coverage: Coverage, table_id: str, end_ms: int) -> bool:
     """Whether the table was created just before the archive's changes end, and has no full backup."""
     is_recent = coverage.timeline.lives[table_id].born_ms > max(0, end_ms - UNLISTED_MS)
-    return is_recent and not coverage.newest(table_id) and not coverage.damaged
+    return is_recent and not coverage.newest(table_id) and not coverage.corrupt_files
 
 
 def starts_of(
@@ -237,7 +237,7 @@ def catalog_fault(coverage: Coverage, wanted: Wanted) -> PreconditionFailed | No
     if wanted.moment is not None:
         kind = NotYet if wanted.waits and last_ms > wanted.until_ms - WAIT_MS_MAX else PreconditionFailed
         return kind(text) if last_ms < wanted.until_ms else None
-    later = [full for full in coverage.fulls.values() if full.map_version >= coverage.timeline.last_version]
+    later = [full for full in coverage.full_backups.values() if full.map_version >= coverage.timeline.last_version]
     is_lost = not last_ms or any(full.begun_ms > last_ms + UNLISTED_MS for full in later)
     return PreconditionFailed(f"{text}, so files of changes are missing") if is_lost else None
 
@@ -297,6 +297,6 @@ def _remarks(coverage: Coverage, wanted: Wanted, plan: Plan, state: TablesAt) ->
             remarks.append(text.format(name_some(affected)))
     if wanted.tables is None and state.unlisted_ms > LATE_MS:
         remarks.append(f"a table that existed only within {duration(state.unlisted_ms)} around then would be unknown")
-    if coverage.damaged:
-        remarks.append(f"these files are corrupt or missing: {name_some(list(coverage.damaged))}")
+    if coverage.corrupt_files:
+        remarks.append(f"these files are corrupt or missing: {name_some(list(coverage.corrupt_files))}")
     return remarks

@@ -1,4 +1,4 @@
-"""Moments as people write and read them. Pure."""
+"""Parses and formats the times of point-in-time restores. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Until when a restore needs the changes of each shard, to complete the transactions that are in its dumps. Pure.
+"""How far a restore must read each shard's changes to complete the transactions that are in its dumps. Pure.
 
 A dump does not say which transactions across shards it has a part of. But each of them has prepared all its parts
 before the dump. So its other changes precede the end of a full backup that has waited for the open parts afterwards
@@ -31,15 +31,15 @@ def settlings(coverage: Coverage, starts: Sequence[ChainStart]) -> Iterator[Sett
     """For shards that are restored together."""
     folders = {start.folder for start in starts if start.table_id in (start.full.transactions or ())}
     for folder in sorted(folders) if len(starts) > 1 else ():
-        involved = coverage.fulls[folder].transactions or ()
+        involved = coverage.full_backups[folder].transactions or ()
         times_ms = {table_id: _settled_ms(coverage, folder, table_id) for table_id in involved}
         yield from (Settling(folder, start, times_ms[start.table_id]) for start in starts if start.table_id in times_ms)
 
 
 def _settled_ms(coverage: Coverage, folder: str, table_id: str) -> int:
     """If the table did not answer this full backup, a later one may have waited for it."""
-    dumped = coverage.fulls[folder]
-    later = [full for full in coverage.fulls.values() if full.begun_ms > dumped.ended_ms + CLOCKS_DIFFER_MS]
+    dumped = coverage.full_backups[folder]
+    later = [full for full in coverage.full_backups.values() if full.begun_ms > dumped.ended_ms + CLOCKS_DIFFER_MS]
     ends_ms = [
         full.ended_ms for full in (dumped, *later) if full.transactions and full.transactions.get(table_id, True)
     ]

@@ -54,7 +54,9 @@ class TablesAt:
     def close(self, table: ListedTable) -> ListedTable:
         """Revokes all access, also that by grants for all tables."""
         self.closed.add(table.table_id)
-        return _with_permissions(table, {name: {"right": "none"} for name in sorted({*self.holders, *_rights(table)})})
+        return _with_permissions(
+            table, {name: {"right": "none"} for name in sorted({*self.holders, *_permissions(table)})}
+        )
 
 
 @dataclass(slots=True)
@@ -67,9 +69,9 @@ class Life:
 
 
 class Timeline:
-    def __init__(self, listings: Iterable[Listing], fulls: Iterable[Manifest]) -> None:
+    def __init__(self, listings: Iterable[Listing], full_backups: Iterable[Manifest]) -> None:
         self._listings = sorted(listings, key=lambda listing: listing[:3])
-        self._fulls = sorted(fulls, key=lambda full: (full.map_version, full.begun_ms))
+        self._full_backups = sorted(full_backups, key=lambda full: (full.map_version, full.begun_ms))
         self.first_ms = min((listing.time_ms for listing in self._listings), default=NEVER)
         self.last_ms = self._listings[-1].until_ms if self._listings else 0
         self.last_version = self._listings[-1].map_version if self._listings else 0
@@ -85,15 +87,15 @@ class Timeline:
             credentials = json.loads(before.credentials or "null")
             return TablesAt(before.map_version, list(before.tables), credentials=credentials, is_dated=before.dated)
         after = self._listings[count] if count < len(self._listings) else None
-        fulls = self._fulls_between(before, after)
+        full_backups = self._full_backups_between(before, after)
         sides = [side for side in (before, after) if side is not None]
         earlier, later = ({table.table_id: table for table in side.tables} if side else {} for side in (before, after))
-        saved = {table.table_id: ListedTable.of(table) for full in fulls for table in full.tables}
-        started = {table.table_id for full in fulls if full.begun_ms < time_ms for table in full.tables}
+        saved = {table.table_id: ListedTable.of(table) for full in full_backups for table in full.tables}
+        started = {table.table_id for full in full_backups if full.begun_ms < time_ms for table in full.tables}
         # A manifest has the permissions from the end of its backup, which may be newer than the last catalog.
-        newer = [full for full in fulls if after is None and full.ended_ms > self.last_ms]
+        newer = [full for full in full_backups if after is None and full.ended_ms > self.last_ms]
         newest = {table.table_id: ListedTable.of(table) for full in newer for table in full.tables}
-        versions = [side.map_version for side in sides[:1]] + [full.map_version for full in fulls]
+        versions = [side.map_version for side in sides[:1]] + [full.map_version for full in full_backups]
         state = TablesAt(max(versions, default=0), is_dated=all(side.dated for side in sides))
         if before is not None and after is not None and before.map_version < after.map_version:
             state.unlisted_ms = after.time_ms - before.until_ms
@@ -108,23 +110,25 @@ class Timeline:
             if table_id in newest:
                 source = newest[table_id]
             elif len(valid) == len(sides):  # nothing changed, as far as the catalogs can tell
-                agree = state.is_dated or all(_rights(one) == _rights(table) for one in records[: len(sides)])
+                agree = state.is_dated or all(_permissions(one) == _permissions(table) for one in records[: len(sides)])
                 source = table if agree else None
             else:
                 source = (earlier if valid == [before] else later).get(table_id) if valid else None
-            state.holders.update(name for one in records for name in _rights(one))
-            state.tables.append(state.close(table) if source is None else _with_permissions(table, _rights(source)))
+            state.holders.update(name for one in records for name in _permissions(one))
+            state.tables.append(
+                state.close(table) if source is None else _with_permissions(table, _permissions(source))
+            )
             if table_id not in earlier and table_id not in started:
                 state.later.add(table_id)
             if table_id in earlier and table_id in later and _settings(table) != _settings(later[table_id]):
                 state.changing.add(table_id)
         return state
 
-    def _fulls_between(self, before: Listing | None, after: Listing | None) -> list[Manifest]:
+    def _full_backups_between(self, before: Listing | None, after: Listing | None) -> list[Manifest]:
         """Catalogs of earlier releases keep the first version of their period, so times count for them too."""
         return [
             full
-            for full in self._fulls
+            for full in self._full_backups
             if before is None
             or (full.map_version >= before.map_version and (before.dated or full.begun_ms >= before.until_ms))
             if after is None or full.map_version <= after.map_version
@@ -136,7 +140,7 @@ class Timeline:
         for listing in (*self._listings, None):
             since_ms, until_ms = before.until_ms if before else 0, listing.time_ms if listing else NEVER
             if before is None or listing is None or listing.tables is not before.tables or listing.time_ms > since_ms:
-                for full in self._fulls_between(before, listing):
+                for full in self._full_backups_between(before, listing):
                     for saved in full.tables:
                         lives.setdefault(saved.table_id, Life(ListedTable.of(saved), since_ms, 0)).gone_ms = until_ms
                 for table in before.tables if before else ():  # where periods overlap, the first counts, as in `at`
@@ -161,13 +165,13 @@ def _permissions_from(before: Listing | None, after: Listing | None, time_ms: in
     return [before] if before is not None and before.access_version + 1 == after.access_version else []
 
 
-def _rights(table: ListedTable) -> Any:
+def _permissions(table: ListedTable) -> Any:
     return table.options.get("rights", {})
 
 
-def _with_permissions(table: ListedTable, rights: object) -> ListedTable:
+def _with_permissions(table: ListedTable, permissions: object) -> ListedTable:
     options = {name: value for name, value in table.options.items() if name != "rights"}
-    return table.model_copy(update={"options": options | ({"rights": rights} if rights else {})})
+    return table.model_copy(update={"options": options | ({"rights": permissions} if permissions else {})})
 
 
 def _settings(table: ListedTable) -> tuple[object, ...]:

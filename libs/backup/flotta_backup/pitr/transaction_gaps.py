@@ -20,16 +20,18 @@ UNSETTLED: Final = "the archive may lack parts of the transactions across shards
 
 def all_gaps(coverage: Coverage) -> list[Gap]:
     """`Coverage.gaps` and these, for a restore of all tables, in the order of their beginnings."""
-    involved = {table_id for full in coverage.fulls.values() for table_id in full.transactions or ()}
+    involved = {table_id for full in coverage.full_backups.values() for table_id in full.transactions or ()}
     shards = [starts for table_id in involved for layout in coverage.layouts(table_id) for starts in layout]
     edges = {time_ms for starts in shards for start in starts for time_ms in start.period}
-    edges |= {full.ended_ms + CLOCKS_DIFFER_MS - 1 for full in coverage.fulls.values()}  # until then, older ones win
+    edges |= {
+        full.ended_ms + CLOCKS_DIFFER_MS - 1 for full in coverage.full_backups.values()
+    }  # until then, older ones win
     for table_id in involved & coverage.timeline.lives.keys():
         life = coverage.timeline.lives[table_id]
         edges |= {life.born_ms, life.gone_ms - 1}
     periods = list(_doubtful_periods(coverage, shards))
     inside = sorted(time_ms for time_ms in edges if any(low < time_ms < high for low, high in periods))
-    work = len(inside) * sum(len(full.shards) for full in coverage.fulls.values())
+    work = len(inside) * sum(len(full.shards) for full in coverage.full_backups.values())
     times = set(inside[:: 1 + work // WORK_MAX]).union(*periods)
     gaps, since = list(coverage.gaps), dict[str, int]()
     for low, high in pairwise(sorted(times)):

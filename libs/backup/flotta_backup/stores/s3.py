@@ -1,4 +1,4 @@
-"""Opens archives in S3. The library for it comes with an extra of the package."""
+"""Opens archives in S3. The S3 library is an optional extra of the package."""
 
 from __future__ import annotations
 

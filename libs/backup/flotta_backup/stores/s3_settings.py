@@ -1,4 +1,4 @@
-"""How the admin service reaches an S3 store: settings, which are also the usual AWS variables."""
+"""The admin service's S3 settings, which can also come from the standard AWS variables."""
 
 from __future__ import annotations
 

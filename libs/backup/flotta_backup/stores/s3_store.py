@@ -1,7 +1,7 @@
-"""An archive in a bucket of an S3 store. Nothing of it goes through a disk of this machine.
+"""An archive in a bucket of an S3 store. Nothing is written to local disk.
 
-A large file is uploaded in parts, and appears with the last one. If the link breaks, its parts may stay in the store,
-where no list of files has them; a rule of the bucket can delete them.
+A large file is uploaded in parts, and appears with the last one. If the connection breaks, its parts may stay in the
+store, where listings do not show them; a bucket lifecycle rule can delete them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Where an archive is stored: named files that appear whole and durable, or not at all.
+"""Where an archive is stored: named files that are created atomically and durably.
 
 A name may have one folder, such as `full-1/manifest.json`. Every method blocks, and raises an OSError if the store
 fails: FileNotFoundError for a missing file, FileExistsError for a name that is taken.
