@@ -25,7 +25,7 @@ class Refusing(KVServiceServicer):
 @pytest.mark.parametrize(
     ("code", "who"), [(grpc.StatusCode.RESOURCE_EXHAUSTED, None), (grpc.StatusCode.UNIMPLEMENTED, PingAnswer("", ""))]
 )
-async def test_a_flooded_node_is_not_taken_for_something_else(code: grpc.StatusCode, who: PingAnswer | None) -> None:
+async def test_flooded_node_is_not_mistaken_for_another_process(code: grpc.StatusCode, who: PingAnswer | None) -> None:
     server = grpc.aio.server()
     add_KVServiceServicer_to_server(Refusing(code), server)
     port = server.add_insecure_port("127.0.0.1:0")

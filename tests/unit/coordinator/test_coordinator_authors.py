@@ -1,5 +1,6 @@
-"""Who ordered a change: in its log entry, its decisions and its operation, and only if every coordinator knows the
-field."""
+"""The author of a change is in its log entry, decisions and operation, but only if every coordinator supports the
+field.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +22,7 @@ from test_coordinator_splits import world_of
 ANN = "credential ann"
 
 
-def test_decisions_and_the_operation_of_an_order_name_its_author() -> None:
+def test_decisions_and_operation_record_the_request_author() -> None:
     world = world_of()
     before = len(world.state.decisions)
     world.do(DrainNode(next(iter(world.state.nodes)), draining=True, author=ANN))
@@ -31,7 +32,7 @@ def test_decisions_and_the_operation_of_an_order_name_its_author() -> None:
     assert [operation.by for operation in world.state.operations.values()] == [ANN]
 
 
-def test_what_nobody_ordered_has_no_author_and_the_end_of_an_operation_is_not_an_order() -> None:
+def test_automatic_decisions_and_operation_completion_have_no_author() -> None:
     world = World()
     for name in "abcd":
         world.join(name)
@@ -45,13 +46,13 @@ def test_what_nobody_ordered_has_no_author_and_the_end_of_an_operation_is_not_an
     assert [operation.by for operation in world.state.operations.values()] == [ANN], "it keeps its author"
 
 
-def test_the_log_of_credentials_has_the_author_too() -> None:
+def test_access_log_records_the_author() -> None:
     world = world_of()
     world.do(CreateCredential("billing", "", ANN, author=ANN))
     assert [(entry.reason, entry.by) for entry in world.state.access_log] == [(f"{ANN} created it", ANN)]
 
 
-def test_a_coordinator_that_does_not_know_authors_reads_none() -> None:
+def test_coordinator_without_author_support_reads_none() -> None:
     plain = RegisterNode("node-1", "h:1", "")
     ordered = replace(plain, author=ANN)
     assert with_known_author(ordered, AUTHORS_LEVEL - 1) == plain
@@ -61,7 +62,7 @@ def test_a_coordinator_that_does_not_know_authors_reads_none() -> None:
     assert to_plain(plain) == {"node_id": "node-1", "address": "h:1", "zone": ""}
 
 
-def test_a_row_without_an_author_is_that_of_earlier_releases() -> None:
+def test_row_without_author_matches_earlier_releases() -> None:
     decision = Decision(1, 2, 3, "node-added", "node-1", "an operator registered it")
     assert "by" not in to_plain(decision)
     named = replace(decision, by=ANN)
@@ -93,7 +94,7 @@ def test_the_name_in_a_request_is_short_and_printable(sent: str | bytes, by: str
     assert author_of((("x-other", "bob"), (HEADER, sent))) == by
 
 
-def test_a_request_names_whom_its_task_serves() -> None:
+def test_request_carries_the_author_of_its_task() -> None:
     assert author_of(None) == author_of(()) == ""
     before = REQUESTED_BY.set(ANN)
     assert author_metadata() == ((HEADER, ANN),)

@@ -1,4 +1,4 @@
-"""Invalid orders: each is refused with a sentence that names the fault, and the state does not change."""
+"""Invalid commands: each is refused with a message that names the fault, and the state does not change."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ NOT_FOUND, UNMET, BAD = RejectCode.NOT_FOUND, RejectCode.FAILED_PRECONDITION, Re
 @pytest.mark.parametrize(
     ("command", "code", "words"),
     [
-        # nodes that nobody knows, or not any more
+        # unknown or removed nodes
         (DrainNode("n9", True), NOT_FOUND, "no node is registered as 'n9'"),
         (DrainNode("n6", True), NOT_FOUND, "no node is registered as 'n6'"),
         (RemoveNode("n9"), NOT_FOUND, "no node is registered as 'n9'"),
@@ -69,7 +69,7 @@ NOT_FOUND, UNMET, BAD = RejectCode.NOT_FOUND, RejectCode.FAILED_PRECONDITION, Re
         (RemoveNode("n5"), UNMET, "n5 is ALIVE; drain it first, or stop it"),
     ],
 )
-def test_what_cannot_be_is_refused_and_leaves_no_trace(
+def test_invalid_command_is_refused_and_leaves_no_trace(
     world: World, command: ClusterCommand, code: RejectCode, words: str
 ) -> None:
     before = world.state
@@ -79,7 +79,7 @@ def test_what_cannot_be_is_refused_and_leaves_no_trace(
     assert world.state is before
 
 
-def test_a_leader_that_is_being_drained_is_not_asked_to_lead(world: World) -> None:
+def test_draining_node_is_not_asked_to_lead(world: World) -> None:
     world.do(DrainNode("n2", True))
     before = world.state
     result = world.submit(SetShardLeader("shard-0", 1, "n2"))
@@ -87,7 +87,7 @@ def test_a_leader_that_is_being_drained_is_not_asked_to_lead(world: World) -> No
     assert world.state is before
 
 
-def test_a_replication_factor_above_the_number_of_nodes_is_taken_and_says_what_was_done(world: World) -> None:
+def test_replication_factor_above_node_count_is_accepted_and_explained(world: World) -> None:
     result = world.submit(SetReplicationFactor(5))
     assert isinstance(result, Applied)
     assert "only 4 nodes can take replicas, so shards get 4 until there are more" in result.reply.message
@@ -96,7 +96,7 @@ def test_a_replication_factor_above_the_number_of_nodes_is_taken_and_says_what_w
     assert "is already 5; only 4 nodes can take replicas" in again.reply.message
 
 
-def test_ordering_a_drain_twice_is_one_operation_and_it_is_cancelled_once(world: World) -> None:
+def test_duplicate_drain_is_one_operation_and_is_cancelled_once(world: World) -> None:
     first = world.submit(DrainNode("n1", True))
     again = world.submit(DrainNode("n1", True))
     assert isinstance(first, Applied) and isinstance(again, Applied)

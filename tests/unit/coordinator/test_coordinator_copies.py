@@ -58,7 +58,7 @@ def begin(world: World, restore: bool = False) -> Operation:
     return world.state.operations[number]
 
 
-def test_a_backup_is_as_far_as_it_was_reported(world: World) -> None:
+def test_backup_progress_follows_reports(world: World) -> None:
     version = world.state.map_version
     operation = begin(world)
     assert (operation.kind, operation.status, operation.subject) == (
@@ -90,7 +90,7 @@ def test_one_copy_at_a_time(world: World) -> None:
     begin(world)
 
 
-def test_what_was_cancelled_takes_no_more_reports_and_is_not_cancelled_twice(world: World) -> None:
+def test_cancelled_copy_refuses_reports_and_a_second_cancel(world: World) -> None:
     operation = begin(world)
     accepted(world, ReportCopy(operation.number, 4, 3))
     accepted(world, CancelOperation(operation.number))
@@ -101,7 +101,7 @@ def test_what_was_cancelled_takes_no_more_reports_and_is_not_cancelled_twice(wor
     assert refused(world, CancelOperation(operation.number)) == ended
 
 
-def test_one_that_nobody_reports_on_has_failed(world: World) -> None:
+def test_copy_without_reports_fails(world: World) -> None:
     operation = begin(world)
     for _ in range(3):
         world.tick(POLICY.copy_silent_ms // 2)
@@ -117,7 +117,7 @@ def test_one_that_nobody_reports_on_has_failed(world: World) -> None:
     )
 
 
-def test_a_restore_needs_a_cluster_without_shards_and_makes_them_itself(empty: World) -> None:
+def test_restore_needs_a_cluster_without_shards_and_creates_them(empty: World) -> None:
     operation = begin(empty, restore=True)
     assert (operation.kind, operation.text) == (OperationKind.RESTORE, "the restore from /b/1")
     create = CreateForRestore(operation.number, 8, 3, 5_000)
@@ -130,7 +130,7 @@ def test_a_restore_needs_a_cluster_without_shards_and_makes_them_itself(empty: W
     assert "has shards already" in refused(empty, BeginCopy(True, "/b/1"))
 
 
-def test_shards_that_appeared_meanwhile_are_not_restored_into(empty: World) -> None:
+def test_restore_refuses_shards_created_concurrently(empty: World) -> None:
     operation = begin(empty, restore=True)
     accepted(empty, InitShards(8, 3))
     message = refused(empty, CreateForRestore(operation.number, 8, 3, 5_000))
@@ -142,7 +142,7 @@ def of_restore(operation: Operation, *names: str, above: int = 5_000) -> CreateT
     return CreateTablesForRestore(operation.number, tables, above)
 
 
-def test_a_restore_makes_all_of_its_tables_or_none(empty: World) -> None:
+def test_restore_creates_all_its_tables_or_none(empty: World) -> None:
     accepted(empty, CreateTable("taken", 1, 3, ""))
     operation = begin(empty, restore=True)
     assert "'taken' already" in refused(empty, of_restore(operation, "default", "orders", "taken"))
@@ -155,7 +155,7 @@ def test_a_restore_makes_all_of_its_tables_or_none(empty: World) -> None:
     assert not accepted(empty, create).changed, "the answer to the first one was lost"
 
 
-def test_tables_besides_default_are_restored_into_a_cluster_that_is_in_use(world: World) -> None:
+def test_non_default_tables_restore_into_a_live_cluster(world: World) -> None:
     assert "has shards already" in refused(world, BeginCopy(True, "/b/1"))
     number = accepted(world, BeginCopy(True, "/b/1", beside=True)).reply.operation
     operation = world.state.operations[number]
@@ -164,7 +164,7 @@ def test_tables_besides_default_are_restored_into_a_cluster_that_is_in_use(world
     assert world.state.table_named("orders") is not None
 
 
-def test_what_cannot_be_is_refused(empty: World) -> None:
+def test_invalid_commands_are_refused(empty: World) -> None:
     assert "nothing to back up" in refused(empty, BeginCopy(False, "/b/1"))
     assert "must have 1 to 4096" in refused(empty, BeginCopy(True, ""))
     assert "printable" in refused(empty, BeginCopy(True, "a\nb"))
@@ -172,7 +172,7 @@ def test_what_cannot_be_is_refused(empty: World) -> None:
     assert "no node can take replicas" in refused(World(), BeginCopy(True, "/b/1"))
 
 
-def test_a_copy_is_no_other_operation(world: World) -> None:
+def test_copy_is_not_confused_with_other_operations(world: World) -> None:
     drain = accepted(world, DrainNode("n1", True)).reply.operation
     assert "neither a backup, a restore nor a compaction" in refused(world, ReportCopy(drain, 1, 1))
     backup = begin(world)
@@ -193,7 +193,7 @@ def test_tables_can_be_compacted_and_balanced_without_default(empty: World) -> N
         assert (empty.state.operations[number].text, accepted(empty, command).reply.operation) == (text, number)
 
 
-def test_a_compaction_is_on_record_once_and_ends_as_whoever_follows_it_says(empty: World) -> None:
+def test_compaction_is_recorded_once_and_ends_as_reported(empty: World) -> None:
     assert "no shards yet" in refused(empty, BeginCompaction(3))
     empty.create(2, 3)
     number = accepted(empty, BeginCompaction(6)).reply.operation
@@ -205,7 +205,7 @@ def test_a_compaction_is_on_record_once_and_ends_as_whoever_follows_it_says(empt
     )
     again = accepted(empty, BeginCompaction(2))
     assert not again.changed and again.reply.operation == number
-    accepted(empty, BeginCopy(False, "/backups/beside"))  # they are in nobody's way
+    accepted(empty, BeginCopy(False, "/backups/beside"))  # they block nothing
     accepted(empty, ReportCopy(number, 6, 2))
     assert left(empty.state, empty.state.operations[number]) == 2
     accepted(empty, EndCopy(number, False, "6 replicas are compacted", 6, 0))
@@ -216,7 +216,7 @@ def test_a_compaction_is_on_record_once_and_ends_as_whoever_follows_it_says(empt
     assert "has already finished" in refused(empty, ReportCopy(second, 6, 2))
 
 
-def test_a_compaction_that_nobody_reports_on_has_failed(world: World) -> None:
+def test_compaction_without_reports_fails(world: World) -> None:
     number = accepted(world, BeginCompaction(6)).reply.operation
     world.tick(POLICY.copy_silent_ms)
     world.round()

@@ -1,4 +1,4 @@
-"""Credentials: their rights, when a table is closed, and which limits hold for a new table with an old name."""
+"""Credentials: their permissions, when a table is closed, and which limits hold for a new table with an old name."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def grant(world: World, name: str, scope: str, right: int, **limits: int) -> App
     return result
 
 
-def test_a_credential_may_do_what_it_was_granted_and_its_own_grant_on_a_table_counts(world: World) -> None:
+def test_grants_apply_and_table_grants_take_precedence(world: World) -> None:
     orders, lines = make(world, "orders"), make(world, "lines")
     create(world, "billing")
     assert [world.state.credentials["billing"].permission_on(credential) for credential in ("default", CLUSTER)] == [
@@ -65,10 +65,10 @@ def test_a_credential_may_do_what_it_was_granted_and_its_own_grant_on_a_table_co
     assert logged[-1].reason.startswith("ann ruled that it may read table orders")
     before = world.state
     grant(world, "billing", orders.table_id, Right.READ, rate=50, keys=9)
-    assert world.state == before, "a repeat leaves no trace"
+    assert world.state == before, "a retry leaves no trace"
 
 
-def test_a_table_is_closed_once_strangers_may_not_write_it(world: World) -> None:
+def test_table_is_closed_once_anonymous_cannot_write(world: World) -> None:
     orders = make(world, "orders")
     assert ANONYMOUS not in world.state.credentials
     version = world.state.map_version
@@ -86,7 +86,7 @@ def test_a_table_is_closed_once_strangers_may_not_write_it(world: World) -> None
     assert not any(table.options.closed for table in world.state.tables.values())
 
 
-def test_a_table_that_is_made_anew_stays_closed_without_grants_and_a_restored_one_keeps_them(world: World) -> None:
+def test_recreated_table_stays_closed_and_restored_table_keeps_grants(world: World) -> None:
     orders = make(world, "orders", 1)
     create(world, "billing")
     grant(world, "billing", orders.table_id, Right.ADMIN)
@@ -108,9 +108,9 @@ def test_a_table_that_is_made_anew_stays_closed_without_grants_and_a_restored_on
     )
     world.do(DropTable(restored.table_id))
     seal(world, restored, 0)
-    anew = make(world, "orders", 1)
-    assert world.state.credentials["billing"].permission_on(anew.table_id) == Right.NONE
-    assert anew.options.closed and not make(world, "lines").options.closed
+    recreated = make(world, "orders", 1)
+    assert world.state.credentials["billing"].permission_on(recreated.table_id) == Right.NONE
+    assert recreated.options.closed and not make(world, "lines").options.closed
     assert world.state.credentials[ANONYMOUS].former == ()
     grant(world, "billing", CLUSTER, Right.READ)
     assert [credential.scope for credential in world.state.credentials["billing"].grants] == [CLUSTER], (
@@ -118,19 +118,19 @@ def test_a_table_that_is_made_anew_stays_closed_without_grants_and_a_restored_on
     )
 
 
-def test_what_a_credential_may_not_do_with_a_table_it_may_not_do_with_the_next_one_of_its_name(world: World) -> None:
+def test_restrictions_carry_over_to_a_recreated_table(world: World) -> None:
     orders = make(world, "orders", 1)
     create(world, "search")
     grant(world, "search", ALL_TABLES, Right.READ)
     grant(world, "search", orders.table_id, Right.NONE)
     world.do(DropTable(orders.table_id))
     seal(world, orders, 0)
-    anew, other = make(world, "orders", 1), make(world, "lines", 1)
+    recreated, other = make(world, "orders", 1), make(world, "lines", 1)
     search = world.state.credentials["search"]
-    assert (search.permission_on(anew.table_id), search.permission_on(other.table_id)) == (Right.NONE, Right.READ)
+    assert (search.permission_on(recreated.table_id), search.permission_on(other.table_id)) == (Right.NONE, Right.READ)
 
 
-def test_tokens_of_before_count_for_as_long_as_was_said(world: World) -> None:
+def test_old_tokens_stay_valid_for_the_grace_period(world: World) -> None:
     create(world, "billing")
     world.do(RotateCredential("billing", OTHER, 60_000, ""))
     old, new = world.state.credentials["billing"].tokens
@@ -139,7 +139,7 @@ def test_tokens_of_before_count_for_as_long_as_was_said(world: World) -> None:
     assert world.state.credentials["billing"].tokens == (Token(DIGEST),)
 
 
-def test_a_node_of_an_earlier_release_is_not_heard_while_a_table_is_closed(world: World) -> None:
+def test_earlier_release_node_is_refused_while_a_table_is_closed(world: World) -> None:
     old, new = NodeHeartbeatRequest(level=LEVEL - 1), NodeHeartbeatRequest(level=LEVEL)
     make(world, "orders")
     assert not too_old(old, world.state)
@@ -168,13 +168,13 @@ def test_a_node_of_an_earlier_release_is_not_heard_while_a_table_is_closed(world
     ],
     ids=str,
 )
-def test_bad_orders_change_nothing(world: World, command: ClusterCommand, code: RejectCode, text: str) -> None:
+def test_invalid_commands_change_nothing(world: World, command: ClusterCommand, code: RejectCode, text: str) -> None:
     create(world, "billing")
     rejection = refused(world, command)
     assert rejection.code is code and text in rejection.message, rejection
 
 
-def test_a_table_that_was_opened_again_before_it_was_dropped_is_made_anew_open(world: World) -> None:
+def test_table_reopened_before_its_drop_is_recreated_open(world: World) -> None:
     for right, closed in ((Right.NONE, True), (Right.ADMIN, False)):
         orders = make(world, "orders", 1)
         grant(world, ANONYMOUS, orders.table_id, right)
@@ -195,36 +195,36 @@ def test_a_table_that_was_opened_again_before_it_was_dropped_is_made_anew_open(w
         assert len(world.state.credentials[ANONYMOUS].grants) <= 4, "those of dropped tables are let go"
 
 
-def test_a_table_that_was_closed_twice_stays_closed_when_the_others_are_opened(world: World) -> None:
+def test_twice_closed_table_stays_closed_when_others_are_opened(world: World) -> None:
     orders = make(world, "orders", 1)
     grant(world, ANONYMOUS, orders.table_id, Right.READ)
     grant(world, ANONYMOUS, ALL_TABLES, Right.NONE)
     world.do(DropTable(orders.table_id))
     seal(world, orders, 0)
-    anew = make(world, "orders", 1)
-    assert world.state.credentials[ANONYMOUS].permission_on(anew.table_id) == Right.NONE, (
+    recreated = make(world, "orders", 1)
+    assert world.state.credentials[ANONYMOUS].permission_on(recreated.table_id) == Right.NONE, (
         "no more than with any new one"
     )
     grant(world, ANONYMOUS, ALL_TABLES, Right.WRITE)
-    assert world.state.tables[anew.table_id].options.closed and not world.state.tables["default"].options.closed
+    assert world.state.tables[recreated.table_id].options.closed and not world.state.tables["default"].options.closed
 
 
-def test_names_that_sign_ons_give_to_people_are_names_of_credentials(world: World) -> None:
+def test_sso_user_names_are_valid_credential_names(world: World) -> None:
     for name in ("ann@example.com", "auth0|5f7c", "system:serviceaccount:ns:app", "a" * 128):
         create(world, name)
     for name in ("", "a" * 129, "a/b", "@ann", "ann\n"):
         assert "name may contain up to 128" in refused(world, CreateCredential(name, "", "")).message
 
 
-def test_anonymous_is_dropped_once_and_for_all(world: World) -> None:
-    """The order may come again, when its answer was lost."""
+def test_dropping_anonymous_is_idempotent(world: World) -> None:
+    """The command may be retried if its reply was lost."""
     grant(world, ANONYMOUS, "default", Right.READ)
     for _ in range(2):
         done = world.submit(DropCredential(ANONYMOUS, ""))
         assert isinstance(done, Applied) and done.reply.message == "anonymous is gone"
 
 
-def test_their_number_is_bounded(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_number_of_credentials_is_bounded(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(access_transitions, "CREDENTIALS_MAX", 1)
     monkeypatch.setattr(access_transitions, "GRANTS_MAX", 1)
     create(world, "billing")

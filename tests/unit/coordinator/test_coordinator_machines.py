@@ -72,7 +72,7 @@ def test_equal_machines_get_equal_shares_from_the_start():
     assert not world.moves
 
 
-def test_an_upgraded_cluster_separates_replicas_once_all_nodes_report_their_machines():
+def test_upgraded_cluster_spreads_replicas_once_all_machines_are_reported():
     world = world_of("------")
     for number, machine in enumerate("aabbc", 1):
         report(world, f"n{number}", machine)
@@ -86,7 +86,7 @@ def test_an_upgraded_cluster_separates_replicas_once_all_nodes_report_their_mach
     assert "has replicas that share a machine" in world.moves[0].reason
 
 
-def test_one_host_and_host_names_that_change_move_nothing():
+def test_single_host_and_changing_host_names_move_nothing():
     alone, containers = world_of("aaaaaa"), world_of("abcdef")
     assert alone.state.shards == containers.state.shards == world_of("------").state.shards
     for node_id in containers.state.nodes:
@@ -97,7 +97,7 @@ def test_one_host_and_host_names_that_change_move_nothing():
         assert not judge(map_of(world))
 
 
-def test_a_dead_node_is_replaced_on_its_own_machine_if_the_others_have_replicas():
+def test_replacement_stays_on_the_machine_if_others_have_replicas():
     world = world_of("aabbcc")
     world.observe("n1", NodeStatus.DEAD)
     world.converge(200)
@@ -105,7 +105,7 @@ def test_a_dead_node_is_replaced_on_its_own_machine_if_the_others_have_replicas(
 
 
 @pytest.mark.parametrize(("flaps", "is_awaited"), [(0, True), (1, True), (3, False)])
-def test_a_drain_waits_for_a_new_node_on_a_better_machine_unless_it_flaps(flaps, is_awaited):
+def test_drain_waits_for_better_placed_new_node_unless_it_flaps(flaps, is_awaited):
     world = world_of("abbcc")
     world.converge(200)
     world.join("n6", machine="a")
@@ -145,7 +145,7 @@ def test_status_advises_a_third_machine_until_there_is_one():
     assert not world.state.notes, "earlier command lines would count an unknown note as a problem"
 
 
-def test_the_log_has_no_machine_until_all_coordinators_know_the_field():
+def test_machine_is_not_logged_until_all_coordinators_support_it():
     heartbeat = NodeHeartbeatRequest(address="n1:1", machine="a")
     assert wire.place(heartbeat, MACHINES_LEVEL - 1).machine == ""
     assert wire.place(heartbeat, MACHINES_LEVEL).machine == "a"
@@ -179,7 +179,7 @@ def test_a_machine_with_a_wrong_clock_has_one_vote(machines):
         assert (stamps.now_ms(), bool(stamps.problem)) == (NOW_MS, wall_ms != NOW_MS)
 
 
-def test_nodes_that_all_name_the_same_machine_still_outvote_a_wrong_clock():
+def test_nodes_on_a_single_machine_still_outvote_a_wrong_clock():
     peers = PeerClocks()
     peers.heard(2, NOW_MS, 0)
     peers.heard(3, NOW_MS, 0)

@@ -1,4 +1,4 @@
-"""Merges of shards: the map at each step, refused orders, and cancelling."""
+"""Merges of shards: the map at each step, refused commands, and cancelling."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def seal(world: World, target: str, operation: Operation) -> None:
     world.report(target, caught_up=operation.number)
 
 
-def test_each_target_takes_the_keys_of_its_sources_and_they_are_gone_when_it_has(world: World) -> None:
+def test_sources_are_removed_once_their_target_owns_the_keys(world: World) -> None:
     groups = [world.state.shards[name].group_id for name in ("shard-2", "shard-4")]
     operation = begin(world, 2)
     assert (operation.steps, left(world.state, operation), num_shards(world)) == (4, 4, 2)
@@ -80,7 +80,7 @@ def test_each_target_takes_the_keys_of_its_sources_and_they_are_gone_when_it_has
     assert decode(Shard, encode(kept)) == kept
 
 
-def test_the_way_to_any_other_number_goes_over_a_multiple(world: World) -> None:
+def test_other_shard_counts_are_reached_through_a_common_multiple(world: World) -> None:
     operation = begin(world, 4)
     assert (operation.steps, left(world.state, operation), num_shards(world)) == (12 + 8, 12 + 8, 6)
     for index in range(6):
@@ -104,8 +104,8 @@ def test_the_way_to_any_other_number_goes_over_a_multiple(world: World) -> None:
     assert begin(world, 8).steps == 8
 
 
-def test_the_sources_of_a_shard_are_named_on_after_it_was_merged_itself(world: World) -> None:
-    """Or a node that was away meanwhile would ask leaders that are no more about its replicas, for good."""
+def test_absorbed_groups_carry_over_to_the_next_merge(world: World) -> None:
+    """Otherwise a node that was down meanwhile would forever ask nonexistent leaders about its replicas."""
     groups = {name: world.state.shards[name].group_id for name in names(world)}
     for count in (3, 1):
         operation = begin(world, count)
@@ -117,7 +117,7 @@ def test_the_sources_of_a_shard_are_named_on_after_it_was_merged_itself(world: W
     assert {*world.state.shards["shard-0"].absorbed} == {*groups.values()} - {groups["shard-0"]}
 
 
-def test_it_is_cancelled_only_before_anything_is_sealed(world: World) -> None:
+def test_merge_can_be_cancelled_only_before_sealing(world: World) -> None:
     operation = begin(world, 3)
     world.do(CancelOperation(operation.number))
     assert world.state.operations[operation.number].status is OperationStatus.CANCELLED
@@ -125,7 +125,7 @@ def test_it_is_cancelled_only_before_anything_is_sealed(world: World) -> None:
     assert not any(shard.into or shard.order or shard.caught_up for shard in world.state.shards.values())
     again = begin(world, 3)
     seal(world, "shard-1", operation)
-    assert not any(shard.sealing for shard in world.state.shards.values()), "said for the order that was cancelled"
+    assert not any(shard.sealing for shard in world.state.shards.values()), "reported for the cancelled merge"
     seal(world, "shard-1", again)
     assert world.state.shards["shard-4"].sealing
     assert "can no longer be cancelled" in refused(world, CancelOperation(again.number)).message
@@ -133,8 +133,8 @@ def test_it_is_cancelled_only_before_anything_is_sealed(world: World) -> None:
     assert "can no longer be cancelled" in refused(world, CancelOperation(again.number)).message
 
 
-def test_what_coordinators_lost_is_learned_again_from_what_is_sealed_and_merged(world: World) -> None:
-    """The last of them may go on from before it had anything sealed."""
+def test_coordinators_relearn_lost_merge_state_from_shard_reports(world: World) -> None:
+    """The surviving coordinator may resume from a state in which nothing was sealed."""
     operation = begin(world, 3)
     world.report("shard-4", sealed=True)
     assert world.state.shards["shard-4"].sealing
@@ -143,12 +143,12 @@ def test_what_coordinators_lost_is_learned_again_from_what_is_sealed_and_merged(
     assert "shard-4" not in world.state.shards
 
 
-def test_while_they_split_on_the_way_it_cannot_be_cancelled(world: World) -> None:
+def test_reshard_cannot_be_cancelled_during_its_intermediate_split(world: World) -> None:
     operation = begin(world, 4)
     assert "can no longer be cancelled" in refused(world, CancelOperation(operation.number)).message
 
 
-def test_one_order_at_a_time_and_nothing_else_beside_it(world: World) -> None:
+def test_merge_excludes_other_operations(world: World) -> None:
     operation = begin(world, 2)
     again = world.submit(SetShardCount("default", 2))
     assert isinstance(again, Applied) and not again.changed and again.reply.operation == operation.number
@@ -156,7 +156,7 @@ def test_one_order_at_a_time_and_nothing_else_beside_it(world: World) -> None:
     assert "the number of shards is being changed" in refused(world, BeginCopy(False, "b")).message
 
 
-def test_a_shard_without_a_quorum_is_recovered_only_after_the_merge_is_cancelled(world: World) -> None:
+def test_shard_recovery_requires_cancelling_the_merge_first(world: World) -> None:
     operation = begin(world, 2)
     shard = world.state.shards["shard-2"]
     lost = [member.node_id for member in shard.members][:2]
@@ -178,7 +178,7 @@ def test_a_shard_without_a_quorum_is_recovered_only_after_the_merge_is_cancelled
     assert isinstance(world.submit(order), Applied)
 
 
-def test_what_was_under_way_for_a_shard_ends_with_it(world: World) -> None:
+def test_pending_work_ends_with_its_shard(world: World) -> None:
     operation = begin(world, 2)
     shard = world.state.shards["shard-4"]
     here = [member.node_id for member in shard.members]
@@ -192,7 +192,7 @@ def test_what_was_under_way_for_a_shard_ends_with_it(world: World) -> None:
     world.round()
 
 
-def test_a_count_that_nobody_ordered_changes_nothing(world: World) -> None:
+def test_unrequested_shard_count_changes_nothing(world: World) -> None:
     world.report("shard-0", shard_count=2, caught_up=1)
     assert world.state.shards["shard-0"].shard_count == 6 and names(world) == shards_to(6)
 
@@ -202,7 +202,7 @@ def test_a_count_that_nobody_ordered_changes_nothing(world: World) -> None:
     st.lists(st.tuples(st.integers(0, 11), st.sampled_from(["split", "led", "whole", "caught", "merge", "round"]))),
     st.sampled_from([(2, 3), (3, 2), (4, 6), (6, 4), (4, 2), (3, 1)]),
 )
-def test_in_whatever_order_it_is_heard_of_every_key_has_one_home_and_it_ends(steps: Any, counts: Any) -> None:
+def test_merge_completes_with_one_owner_per_key_in_any_order(steps: Any, counts: Any) -> None:
     had, goal = counts
     world = world_of(shards=had, factor=2)
     operation = begin(world, goal)
@@ -247,7 +247,7 @@ def test_in_whatever_order_it_is_heard_of_every_key_has_one_home_and_it_ends(ste
     assert homes(world, most) == shards_to(goal) * (most // goal)
 
 
-def test_a_table_of_one_shard_and_the_greatest_number(world: World) -> None:
+def test_reshard_handles_min_and_max_shard_counts(world: World) -> None:
     result = world.submit(SetShardCount("default", 1))
     assert isinstance(result, Applied)
     assert result.reply.message == "6 shards merge into 1"

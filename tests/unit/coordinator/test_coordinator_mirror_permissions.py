@@ -11,7 +11,7 @@ from flotta_coordinator.core.commands.access_commands import SetGrant
 from flotta_coordinator.core.commands.mirror_commands import CommitMirror, FinishMirror, LimitMirror, PromoteMirror
 from flotta_coordinator.core.commands.table_commands import CreateNamespace
 from flotta_coordinator.core.credentials import OPEN, Grant
-from test_coordinator_mirrors import APP, BAD, DEFAULT, ORDERS, UNMET, mirror, now, repeat, shown
+from test_coordinator_mirrors import APP, BAD, DEFAULT, ORDERS, UNMET, mirror, now, retry, shown
 from test_coordinator_splits import refused, world_of
 
 
@@ -36,7 +36,7 @@ def test_a_mirror_of_an_open_table_creates_no_credential():
     assert not world.state.credentials
 
 
-def test_a_mirror_is_no_more_open_than_other_tables_and_keeps_their_rate_limit():
+def test_mirror_inherits_the_restrictions_and_rate_limit_of_other_tables():
     world = world_of()
     world.do(SetGrant(ANONYMOUS, ALL_TABLES, 2, 10, 0, 0, "ann"))
     table = shown(world, replace(ORDERS, anonymous=3))
@@ -45,7 +45,7 @@ def test_a_mirror_is_no_more_open_than_other_tables_and_keeps_their_rate_limit()
     assert Grant(table.table_id, Right.READ, rate=10) in world.state.credentials[ANONYMOUS].grants
 
 
-def test_a_mirror_is_closed_with_its_source_but_not_opened_with_it():
+def test_mirror_closes_with_its_source_but_does_not_reopen():
     world = world_of()
     table_id = shown(world, replace(ORDERS, anonymous=3)).table_id
     world.do(LimitMirror(table_id, 0))
@@ -57,16 +57,16 @@ def test_a_mirror_is_closed_with_its_source_but_not_opened_with_it():
     assert permission(world) == Right.READ
 
 
-def test_a_repeat_leaves_the_grant_of_an_operator_alone():
+def test_retry_preserves_an_operator_grant():
     world = world_of()
     table_id = shown(world, replace(ORDERS, anonymous=0)).table_id
     world.do(SetGrant(ANONYMOUS, table_id, 1, 0, 0, 0, "ann"))
-    repeat(world, LimitMirror(table_id, 0))
-    repeat(world, replace(ORDERS, anonymous=0))
+    retry(world, LimitMirror(table_id, 0))
+    retry(world, replace(ORDERS, anonymous=0))
     assert permission(world) == Right.READ
 
 
-def test_the_limits_of_mirrors_that_are_gone_do_not_pile_up():
+def test_limits_of_dropped_mirrors_do_not_accumulate():
     world = world_of()
     anonymous = replace(OPEN, grants=(*OPEN.grants, Grant("t99999", Right.NONE)))
     world.state = replace(world.state, credentials={ANONYMOUS: anonymous})

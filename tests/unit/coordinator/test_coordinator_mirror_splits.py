@@ -26,7 +26,7 @@ def test_a_split_keeps_the_copy_and_guards_it():
     assert not world.submit(SplitMirror(table_id, 4, 1)).changed
 
 
-def test_a_split_is_only_for_its_copy_and_not_during_an_unsafe_promotion():
+def test_split_requires_matching_copy_and_no_unsafe_promotion():
     world = world_of()
     table_id = shown(world).table_id
     assert [refused(world, SplitMirror(table_id, count, 1)).field for count in (0, 1, 3)] == ["num_shards"] * 3
@@ -50,7 +50,7 @@ def test_a_promotion_cancels_a_split_that_is_being_prepared(is_planned):
     assert not any(shard.splits_to for shard in world.state.shards.values())
 
 
-def test_an_unsafe_promotion_begins_after_the_switch_but_not_during_a_merge():
+def test_unsafe_promotion_may_follow_the_switch_but_not_interrupt_merges():
     promote = PromoteMirror("orders", True, during_split=True)
     world = world_of()
     table_id = shown(world).table_id

@@ -1,4 +1,4 @@
-"""Mirrors: how a table becomes one, is copied anew, and is promoted; who may use it; and what is refused."""
+"""Mirrors: how a table becomes one, is copied again, and is promoted; who may use it; and what is refused."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def world() -> World:
 
 
 def mirror(world: World, order: CreateMirror = ORDERS) -> Table:
-    """The mirror after this order, with leaders."""
+    """The mirror after this command, with leaders."""
     result = world.submit(order)
     assert isinstance(result, Applied), result
     table = now(world, order)
@@ -82,7 +82,7 @@ def now(world: World, order: CreateMirror = ORDERS) -> Table:
     return table
 
 
-def repeat(world: World, command: Any) -> str:
+def retry(world: World, command: Any) -> str:
     """The answer to a command that changes nothing."""
     before = world.state
     result = world.submit(command)
@@ -101,21 +101,21 @@ def test_a_mirror_is_hidden_until_all_rows_are_copied(world: World) -> None:
     expected = MirrorOf(cluster_id=ROME, table_id=SOURCE, copy=1, name="orders")
     options = wire.table_options(table)
     assert options is not None and (options.read_only, options.restoring, options.mirror) == (True, False, expected)
-    assert repeat(world, ORDERS) == f"{table.name} is already a mirror of this table"
+    assert retry(world, ORDERS) == f"{table.name} is already a mirror of this table"
 
     world.do(ShowMirror(table.table_id))
     assert world.state.table_named("orders") == replace(table, name="orders", stands_for="")
     options = wire.table_options(now(world))
     assert options is not None and (options.read_only, options.mirror.name) == (True, "")
-    assert repeat(world, ShowMirror(table.table_id)) == f"{table.table_id} is already named orders"
-    assert repeat(world, ORDERS) == "orders is already a mirror of this table"
+    assert retry(world, ShowMirror(table.table_id)) == f"{table.table_id} is already named orders"
+    assert retry(world, ORDERS) == "orders is already a mirror of this table"
 
 
 def test_a_mirror_of_a_table_with_tags_has_tags(world: World) -> None:
     assert mirror(world, replace(ORDERS, source_id="g10007")).table_id.startswith("g")
 
 
-def test_versions_are_above_all_that_the_name_has_had(world: World) -> None:
+def test_versions_exceed_all_earlier_versions_under_that_name(world: World) -> None:
     old = make(world, "orders", 1)
     world.do(DropTable(old.table_id))
     rejection = refused(world, ORDERS)
@@ -130,7 +130,7 @@ def test_a_new_copy_has_the_next_number(world: World) -> None:
     table = shown(world)
     world.do(CopyMirror(table.table_id, "", 0, 0))
     assert now(world).mirror == MirrorRecord(ROME, SOURCE, copy=2)
-    assert repeat(world, CopyMirror(table.table_id, "", 0, 1)) == "copy 2 of orders is already in progress"
+    assert retry(world, CopyMirror(table.table_id, "", 0, 1)) == "copy 2 of orders is already in progress"
     world.do(CopyMirror(table.table_id, "t10020", 2, 2))
     assert world.state.tables[table.table_id].mirror == MirrorRecord(ROME, "t10020", copy=3)
     assert running(world.state, (OperationKind.SHARD_COUNT,), table.table_id) is None, "it has 2 shards already"
@@ -158,7 +158,7 @@ def test_a_mirror_gets_as_many_shards_as_its_source(world: World, wanted: int) -
     assert (now(world).num_shards, now(world).mirror) == (wanted, MirrorRecord(ROME, SOURCE, copy=2))
 
 
-def test_operators_do_not_change_the_number_of_a_mirrors_shards(world: World) -> None:
+def test_operators_cannot_reshard_a_mirror(world: World) -> None:
     shown(world)
     rejection = refused(world, SetShardCount("orders", 4))
     text = "table: orders is a mirror, which always has as many shards as its source: change their number there"
@@ -173,26 +173,26 @@ def test_a_promoted_mirror_is_an_ordinary_table(world: World) -> None:
     assert now(world).mirror == MirrorRecord(ROME, SOURCE, promotion=Promotion.PLANNED, began=began)
     options = wire.table_options(now(world))
     assert options is not None and options.mirror.promotion == MirrorOf.PLANNED
-    assert repeat(world, PromoteMirror("orders", False)) == "orders is already being promoted"
+    assert retry(world, PromoteMirror("orders", False)) == "orders is already being promoted"
     world.do(CopyMirror(table.table_id, "", 0, 0))
     world.do(PromoteMirror("orders", True))
     assert now(world).mirror == MirrorRecord(ROME, SOURCE, copy=2, promotion=Promotion.UNSAFE, began=began), (
         "the source was lost meanwhile"
     )
-    assert repeat(world, PromoteMirror("orders", False)) == "orders is already being promoted"
+    assert retry(world, PromoteMirror("orders", False)) == "orders is already being promoted"
     assert "is being promoted with the rows" in refused(world, CopyMirror(table.table_id, "", 0, 0)).message
     world.do(FinishMirror(table.table_id))
     promoted = world.state.table_named("orders")
     assert promoted == replace(table, mirror=None) and wire.table_options(promoted) is None
-    assert repeat(world, FinishMirror(table.table_id)) == "orders is no longer a mirror"
+    assert retry(world, FinishMirror(table.table_id)) == "orders is no longer a mirror"
     for unsafe in (False, True):
-        assert repeat(world, PromoteMirror("orders", unsafe)) == "orders is already an ordinary table"
+        assert retry(world, PromoteMirror("orders", unsafe)) == "orders is already an ordinary table"
     assert refused(world, ORDERS).code is EXISTS
 
 
-def test_a_planned_promotion_can_be_cancelled_until_the_shards_end_their_mirror(world: World) -> None:
+def test_planned_promotion_is_cancellable_until_shards_stop_mirroring(world: World) -> None:
     table_id, before = shown(world).table_id, now(world)
-    assert "orders follows its source" in repeat(world, CancelMirror(table_id))
+    assert "orders follows its source" in retry(world, CancelMirror(table_id))
     world.do(PromoteMirror("orders", False, cancellable=True))
     first = now(world).mirror.began
     world.do(CancelMirror(table_id))
@@ -203,12 +203,12 @@ def test_a_planned_promotion_can_be_cancelled_until_the_shards_end_their_mirror(
     assert refused(world, CommitMirror(table_id, first)).message == text, "a gateway that missed the cancellation"
     world.do(CommitMirror(table_id, now(world).mirror.began))
     assert now(world).mirror.promotion is Promotion.UNSAFE
-    repeat(world, CommitMirror(table_id, now(world).mirror.began))
+    retry(world, CommitMirror(table_id, now(world).mirror.began))
     rejection = refused(world, CancelMirror(table_id))
     assert rejection.code is UNMET and "it is too late to cancel the promotion of orders" in rejection.message
 
 
-def test_a_promotion_of_an_earlier_release_goes_on_as_it_did(world: World) -> None:
+def test_promotion_from_an_earlier_release_continues_unchanged(world: World) -> None:
     """Its shards may end their mirror at any time, so there is no way back."""
     table_id = shown(world).table_id
     world.do(PromoteMirror("orders", False))
@@ -219,8 +219,8 @@ def test_a_promotion_of_an_earlier_release_goes_on_as_it_did(world: World) -> No
     assert promoted is not None and promoted.mirror is None
 
 
-def test_a_mirror_is_dropped_only_while_it_follows_the_source_that_was(world: World) -> None:
-    """A gateway that was cut off from the coordinators may not have heard of its promotion."""
+def test_mirror_is_dropped_only_while_following_the_dropped_source(world: World) -> None:
+    """A gateway that was cut off from the coordinators may not have learned of its promotion."""
     table_id = shown(world).table_id
     assert "now follows a different table" in refused(world, DropMirror(table_id, ROME, "t9")).message
     world.do(PromoteMirror("orders", False))
@@ -234,7 +234,7 @@ def test_a_mirror_is_dropped_after_its_source(world: World) -> None:
     table_id = shown(world).table_id
     world.do(DropMirror(table_id, ROME, SOURCE))
     assert world.state.table_named("orders") is None and world.state.tables[table_id].dropping
-    assert repeat(world, DropMirror(table_id, ROME, SOURCE)) == "orders is already being dropped"
+    assert retry(world, DropMirror(table_id, ROME, SOURCE)) == "orders is already being dropped"
 
 
 def test_an_unsafe_promotion_is_not_cancelled(world: World) -> None:
@@ -244,7 +244,7 @@ def test_an_unsafe_promotion_is_not_cancelled(world: World) -> None:
 
 
 @pytest.mark.parametrize("unsafe", [False, True])
-def test_operators_order_no_copy_during_a_promotion(world: World, unsafe: bool) -> None:
+def test_operators_cannot_request_a_copy_during_promotion(world: World, unsafe: bool) -> None:
     """It would delete rows that the promotion is to keep. A gateway may need one to end a planned promotion."""
     table = shown(world)
     world.do(PromoteMirror("orders", unsafe))
@@ -280,26 +280,26 @@ def test_default_becomes_a_mirror_in_place(world: World) -> None:
     assert world.state.shards == shards
     config = wire.cluster_state(world.state, wire.MapScope.DEFAULT).partitioning
     assert config.options.read_only and config.options.mirror.table_id == "default"
-    assert repeat(world, DEFAULT) == "default is already a mirror of this table"
+    assert retry(world, DEFAULT) == "default is already a mirror of this table"
     rejection = refused(world, replace(DEFAULT, cluster_id="paris"))
     text = "name: table 'default' already exists, a mirror of table default of cluster rome"
     assert (rejection.code, rejection.message) == (EXISTS, text)
 
 
-def test_default_becomes_no_mirror_with_another_number_of_shards(world: World) -> None:
+def test_default_cannot_mirror_a_different_shard_count(world: World) -> None:
     text = "num_shards: default has 2 shards here and 3 at the source, so it cannot be a mirror"
     assert refused(world, replace(DEFAULT, num_shards=3)).message == text
     world.do(SetShardCount("default", 4))
     assert "is in progress; wait for it" in refused(world, DEFAULT).message
 
 
-def test_default_is_made_if_it_is_missing() -> None:
+def test_default_is_created_if_missing() -> None:
     world = World()
     world.join("n1")
     assert refused(World(), DEFAULT).message.startswith("replication_factor: no node can take replicas")
     table = mirror(world, DEFAULT)
     assert (table.name, table.stands_for, table.mirror) == ("default", "", MirrorRecord(ROME, "default"))
-    assert repeat(world, ShowMirror("default")) == "default is already named default"
+    assert retry(world, ShowMirror("default")) == "default is already named default"
 
 
 def test_a_namespace_becomes_a_mirror_in_place(world: World) -> None:
@@ -320,12 +320,12 @@ def test_a_mirrored_namespace_is_closed_to_clients_without_a_token(world: World,
     if exists:
         world.do(CreateNamespace("app", ""))
     table = shown(world, APP)
-    rights = [world.state.credentials[name].permission_on(table.table_id) for name in (ANONYMOUS, "billing")]
-    assert rights == [Right.NONE, Right.WRITE] and table.options.closed
+    permissions = [world.state.credentials[name].permission_on(table.table_id) for name in (ANONYMOUS, "billing")]
+    assert permissions == [Right.NONE, Right.WRITE] and table.options.closed
     assert world.state.credentials[ANONYMOUS].permission_on("default") == Right.ADMIN, "all else stays open"
 
 
-def test_a_grant_of_its_own_for_a_namespace_stays(world: World) -> None:
+def test_explicit_namespace_grant_is_preserved(world: World) -> None:
     create(world, "billing")
     world.do(CreateNamespace("app", ""))
     table = world.state.table_named("ns/app")
@@ -335,11 +335,11 @@ def test_a_grant_of_its_own_for_a_namespace_stays(world: World) -> None:
     assert world.state.credentials[ANONYMOUS].permission_on(table.table_id) == Right.READ
 
 
-def test_without_credentials_a_mirrored_namespace_is_everybodys(world: World) -> None:
+def test_without_credentials_a_mirrored_namespace_is_public(world: World) -> None:
     assert not shown(world, APP).options.closed and not world.state.credentials
 
 
-def test_limits_of_a_name_hold_for_its_mirror(world: World) -> None:
+def test_limits_on_a_name_apply_to_its_mirror(world: World) -> None:
     create(world, "billing")
     grant(world, "billing", ALL_TABLES, Right.WRITE)
     old = make(world, "orders", 1)
@@ -348,15 +348,15 @@ def test_limits_of_a_name_hold_for_its_mirror(world: World) -> None:
     world.do(DropTable(old.table_id))
     seal(world, old, 0)
     table = shown(world)
-    rights = [world.state.credentials[name].permission_on(table.table_id) for name in (ANONYMOUS, "billing")]
-    assert rights == [Right.NONE, Right.READ] and table.options.closed
+    permissions = [world.state.credentials[name].permission_on(table.table_id) for name in (ANONYMOUS, "billing")]
+    assert permissions == [Right.NONE, Right.READ] and table.options.closed
     assert world.state.credentials["billing"].permission_on(CLUSTER) == Right.NONE
 
 
 # --- beside other tables ----------------------------------------------------------------------------------------------
 
 
-def test_a_name_belongs_to_the_mirror_that_will_get_it(world: World) -> None:
+def test_name_is_reserved_for_its_hidden_mirror(world: World) -> None:
     table = mirror(world)
     rejection = refused(world, CreateTable("orders", 1, 3, ""))
     text = f"name: 'orders' is being copied from another cluster, into the table {table.name}"
@@ -395,7 +395,7 @@ def test_a_restore_from_armada_drops_the_hidden_mirror_of_its_name(world: World)
     assert table.table_id not in world.state.tables
 
 
-def test_a_mirror_does_not_make_way_for_a_staged_table_of_its_name(world: World) -> None:
+def test_mirror_is_refused_while_its_name_has_a_staged_table(world: World) -> None:
     new = stage(world, "orders")
     assert refused(world, ORDERS).code is EXISTS and staged(world.state, "orders") == new
 
@@ -407,14 +407,14 @@ def test_a_restore_into_default_waits_until_it_is_promoted(world: World) -> None
     assert refused(world, HoldDefault(begun.reply.operation)).message == "number: default is a mirror: promote it first"
 
 
-def test_default_becomes_no_mirror_while_it_is_restored(world: World) -> None:
+def test_default_cannot_become_a_mirror_during_a_restore(world: World) -> None:
     begun = world.submit(BeginCopy(True, "/b/monday", beside=True))
     assert isinstance(begun, Applied)
     world.do(HoldDefault(begun.reply.operation))
     assert refused(world, DEFAULT).message == "name: default is being restored"
 
 
-def test_a_mirror_is_dropped_as_any_table_and_made_anew(world: World) -> None:
+def test_mirror_can_be_dropped_and_recreated(world: World) -> None:
     table = shown(world)
     world.do(DropTable(table.table_id))
     for command in (ShowMirror, CancelMirror, FinishMirror):
@@ -426,7 +426,7 @@ def test_a_mirror_is_dropped_as_any_table_and_made_anew(world: World) -> None:
     assert mirror(world).table_id != table.table_id
 
 
-def test_nothing_is_ordered_for_a_mirror_that_is_replaced(world: World) -> None:
+def test_replaced_mirror_accepts_no_commands(world: World) -> None:
     table = shown(world)
     world.do(ReplaceTable(stage(world, "orders").table_id))
     orders = (ORDERS, ShowMirror(table.table_id), CopyMirror(table.table_id, "", 0, 0), PromoteMirror("orders", True))
@@ -434,13 +434,13 @@ def test_nothing_is_ordered_for_a_mirror_that_is_replaced(world: World) -> None:
         assert refused(world, command).message == "name: 'orders' is being replaced; try again later"
 
 
-def test_a_mirror_is_no_staged_table_of_a_restore(world: World) -> None:
+def test_mirror_is_not_treated_as_a_staged_table(world: World) -> None:
     table = mirror(world)
     text = f"table_id: {table.name} is a mirror, which gets its name once all rows are copied"
     assert refused(world, ReplaceTable(table.table_id)).message == text
 
 
-def test_what_an_operator_rules_about_a_mirror_outlives_it(world: World) -> None:
+def test_operator_options_on_a_mirror_survive_promotion(world: World) -> None:
     table = shown(world)
     world.do(SetTableOptions(table.table_id, None, 5_000))
     assert now(world).options == TableOptions(value_bytes_max=5_000), "it is the mirror that takes no writes"
@@ -458,7 +458,7 @@ def test_what_an_operator_rules_about_a_mirror_outlives_it(world: World) -> None
     assert world.sentences[-1] == "orders follows its source no more, and is read-only"
 
 
-def test_shards_of_mirrors_are_moved_as_any_others(world: World) -> None:
+def test_mirror_shards_move_like_any_others(world: World) -> None:
     mirror(world)
     world.do(DEFAULT)
     world.join("n5")
@@ -499,12 +499,12 @@ def test_shards_of_mirrors_are_moved_as_any_others(world: World) -> None:
         (FinishMirror("t1"), NOT_FOUND, "table_id: there is no table 't1'"),
     ],
 )
-def test_what_cannot_be_is_refused(world: World, command: Any, code: RejectCode, words: str) -> None:
+def test_invalid_commands_are_refused(world: World, command: Any, code: RejectCode, words: str) -> None:
     rejection = refused(world, command)
     assert (rejection.code, words in rejection.message) == (code, True), rejection
 
 
-def test_a_mirror_takes_no_source_that_does_not_fit(world: World) -> None:
+def test_mirror_refuses_an_incompatible_source(world: World) -> None:
     table = shown(world)
     mirror(world, replace(ORDERS, name="lines", source_id="t10009"))
     for source_id, code, words in (
@@ -520,14 +520,14 @@ def test_a_mirror_takes_no_source_that_does_not_fit(world: World) -> None:
 # --- earlier releases -------------------------------------------------------------------------------------------------
 
 
-def test_a_table_that_is_no_mirror_is_stored_as_before(world: World) -> None:
+def test_ordinary_table_keeps_its_stored_format(world: World) -> None:
     table = make(world, "orders")
     assert "mirror" not in to_plain(table)
     promoted = replace(table, mirror=MirrorRecord(ROME, SOURCE, 3, Promotion.UNSAFE))
     assert decode(Table, encode(promoted)) == promoted and encode(replace(promoted, mirror=None)) == encode(table)
 
 
-def test_a_node_of_an_earlier_release_is_not_heard_while_there_are_mirrors(world: World) -> None:
+def test_earlier_release_node_is_refused_while_mirrors_exist(world: World) -> None:
     old, new = NodeHeartbeatRequest(level=LEVEL - 1), NodeHeartbeatRequest(level=LEVEL)
     assert not too_old(old, world.state)
     mirror(world)
@@ -588,6 +588,6 @@ def test_each_rejoin_begins_with_a_later_copy(world: World) -> None:
         assert refused(world, replace(rejoin, cluster_id="berlin")).field == "moved_at"
         assert refused(world, replace(rejoin, source_id="g10007")).field == "source_id"
         world.do(rejoin)
-        repeat(world, rejoin)
+        retry(world, rejoin)
         copies.append(now(world).mirror.first_copy)
     assert copies == sorted(set(copies))

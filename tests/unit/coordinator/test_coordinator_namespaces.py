@@ -22,7 +22,7 @@ def make(world: World, name: str, owner: str = "") -> str:
     return result.reply.message
 
 
-def test_a_namespace_belongs_to_the_credential_that_made_it(world: World) -> None:
+def test_namespace_belongs_to_the_credential_that_created_it(world: World) -> None:
     create(world, "billing")
     create(world, "search", "b" * 64)
     grant(world, ANONYMOUS, ALL_TABLES, Right.READ)
@@ -38,15 +38,17 @@ def test_a_namespace_belongs_to_the_credential_that_made_it(world: World) -> Non
     ]
     table = world.state.table_named("ns/app")
     assert table is not None and (table.num_shards, table.options.closed) == (1, True)
-    rights = [world.state.credentials[name].permission_on(table.table_id) for name in ("billing", "search", ANONYMOUS)]
-    assert rights == [Right.ADMIN, Right.NONE, Right.NONE]
+    permissions = [
+        world.state.credentials[name].permission_on(table.table_id) for name in ("billing", "search", ANONYMOUS)
+    ]
+    assert permissions == [Right.ADMIN, Right.NONE, Right.NONE]
     rejection = refused(world, CreateNamespace("app", "search"))
     assert rejection.code is RejectCode.ALREADY_EXISTS and "belongs to another credential" in rejection.message
     grant(world, "search", table.table_id, Right.WRITE)
     assert make(world, "app", "search") == "namespace app already exists"
 
 
-def test_which_namespaces_there_are_is_told_to_whoever_may_create_or_read_them(world: World) -> None:
+def test_namespace_existence_is_revealed_only_to_creators_and_readers(world: World) -> None:
     create(world, "billing")
     create(world, "search", "b" * 64)
     grant(world, ANONYMOUS, ALL_TABLES, Right.NONE)
@@ -61,13 +63,13 @@ def test_which_namespaces_there_are_is_told_to_whoever_may_create_or_read_them(w
     assert refused(world, CreateNamespace("app", "search")).code is RejectCode.ALREADY_EXISTS
 
 
-def test_without_credentials_a_namespace_is_everybodys(world: World) -> None:
+def test_without_credentials_a_namespace_is_public(world: World) -> None:
     make(world, "app")
     table = world.state.table_named("ns/app")
     assert table is not None and not table.options.closed and not world.state.credentials
 
 
 @pytest.mark.parametrize("name", ["", "a/b", " a", "x" * 201])
-def test_a_name_that_no_table_can_have_is_refused(world: World, name: str) -> None:
+def test_invalid_table_name_is_refused(world: World, name: str) -> None:
     rejection = refused(world, CreateNamespace(name, ""))
     assert rejection.code is RejectCode.INVALID_ARGUMENT and rejection.message.startswith("namespace must")

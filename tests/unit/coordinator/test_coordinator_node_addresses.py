@@ -1,4 +1,4 @@
-"""Addresses that nodes report, and orders that are refused while an address is in doubt."""
+"""Addresses that nodes report, and commands that are refused while an address is in doubt."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ HOME, AWAY = ClaimedAddress("h:1", "a"), ClaimedAddress("h:2", "a")
 RECORDS = {"n": Node("n", "h:1", "a", NodeStatus.ALIVE)}
 
 
-def test_a_node_is_looked_for_at_once_and_then_now_and_then() -> None:
+def test_node_is_probed_immediately_and_then_periodically() -> None:
     known = NodeAddresses()
     assert known.heard("n", HOME, 0)
     assert not known.heard("n", HOME, 10)
@@ -54,7 +54,7 @@ def test_a_node_is_looked_for_at_once_and_then_now_and_then() -> None:
     assert known.due(RECORDS, soon_ms) == [("n", HOME)]
 
 
-def test_a_node_that_is_not_found_is_doubted_after_a_while() -> None:
+def test_unreachable_node_is_flagged_after_a_delay() -> None:
     known = NodeAddresses()
     known.heard("n", HOME, 0)
     known.probed("n", HOME, "nothing responds there", 0)
@@ -67,13 +67,13 @@ def test_a_node_that_is_not_found_is_doubted_after_a_while() -> None:
     assert known.found("n") and not known.doubt("n", 2 * GRACE_MS)
 
 
-def test_nothing_is_doubted_of_a_node_that_does_not_say_where_it_is() -> None:
+def test_node_that_reports_no_address_is_never_flagged() -> None:
     known = NodeAddresses()
     assert not known.heard("old", None, 0)
     assert known.found("old") and known.due(RECORDS, 1) == [] and not known.doubt("old", 9**9)
 
 
-def test_what_a_silent_node_said_is_forgotten() -> None:
+def test_address_reported_by_a_silent_node_is_forgotten() -> None:
     known = NodeAddresses()
     known.heard("n", HOME, 0)
     assert known.due(RECORDS, SILENT_MS) == []
@@ -89,11 +89,11 @@ def test_what_a_silent_node_said_is_forgotten() -> None:
         (PingAnswer("", ""), "something else responds there"),
     ],
 )
-def test_who_answers_decides(who: PingAnswer | None, problem: str) -> None:
+def test_probe_result_depends_on_which_process_responds(who: PingAnswer | None, problem: str) -> None:
     assert problem_of("n", "store", who) == problem
 
 
-def test_a_wildcard_is_nobodys_address() -> None:
+def test_wildcard_is_not_a_node_address() -> None:
     assert unusable("0.0.0.0:8001") and unusable("[::]:8001")
     assert not unusable("10.0.0.0:8001") and not unusable("[::1]:8001")
 
@@ -101,7 +101,7 @@ def test_a_wildcard_is_nobodys_address() -> None:
 @pytest.mark.parametrize(
     ("status", "zone"), [(NodeStatus.ALIVE, "a"), (NodeStatus.SUSPECT, "z"), (NodeStatus.DEAD, "z")]
 )
-def test_a_registration_never_changes_the_address_of_a_node_that_has_joined(status: NodeStatus, zone: str) -> None:
+def test_registration_never_changes_the_address_of_a_joined_node(status: NodeStatus, zone: str) -> None:
     world, command, invalid = World(), RegisterNode("n", "h:9", "z"), RegisterNode("n", "nowhere", "z")
     assert with_own_address(world.state, command) == command
     world.do(RegisterNode("n", "h:8", ""))
@@ -112,7 +112,7 @@ def test_a_registration_never_changes_the_address_of_a_node_that_has_joined(stat
     assert with_own_address(world.state, invalid) == invalid, "it is refused as it came"
 
 
-def test_a_node_that_was_found_is_not_in_doubt_while_it_is_too_busy_to_answer() -> None:
+def test_verified_node_is_not_flagged_while_too_busy_to_respond() -> None:
     known = NodeAddresses()
     known.heard("n", HOME, 0)
     known.probed("n", HOME, "", 0)
@@ -127,7 +127,7 @@ def in_doubt(name: str) -> Callable[[str], str]:
     return lambda node_id: f"{name} is nowhere" if node_id == name else ""
 
 
-def test_new_tables_avoid_a_node_that_is_not_found() -> None:
+def test_new_tables_avoid_an_unreachable_node() -> None:
     world = World()
     for name in ("a", "b", "c"):
         world.join(name)
@@ -178,7 +178,7 @@ def test_new_shards_avoid_a_full_disk() -> None:
     assert prepared(CreateTable("more", 1, 1, ""), full="ab", lost="c").avoid == ("c",)
 
 
-def test_orders_give_nothing_to_a_node_that_is_not_found() -> None:
+def test_commands_assign_nothing_to_an_unreachable_node() -> None:
     world = World()
     for name in ("a", "b", "c"):
         world.join(name)

@@ -1,4 +1,4 @@
-"""Operations that operators order: their progress, their end, and cancelling."""
+"""Operations: progress, completion and cancellation."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def operation(world: World, number: int) -> Operation:
     return world.state.operations[number]
 
 
-def test_a_drain_is_followed_until_the_node_is_empty(world: World) -> None:
+def test_drain_is_tracked_until_the_node_is_empty(world: World) -> None:
     begun = begin(world, DrainNode("n2", True))
     assert (begun.kind, begun.steps, begun.status) == (OperationKind.DRAIN, 6, OperationStatus.RUNNING)
     again = world.submit(DrainNode("n2", True))
@@ -62,7 +62,7 @@ def test_a_drain_is_followed_until_the_node_is_empty(world: World) -> None:
 
 
 @pytest.mark.parametrize("remove", [False, True])
-def test_a_drain_says_at_once_what_it_waits_for(world: World, remove: bool) -> None:
+def test_drain_immediately_reports_what_blocks_it(world: World, remove: bool) -> None:
     free = world.submit(DrainNode("n1", True, remove))
     assert isinstance(free, Applied) and free.reply.message.endswith(" and holds 6")
     world.run(60)
@@ -77,7 +77,7 @@ def test_a_drain_says_at_once_what_it_waits_for(world: World, remove: bool) -> N
     assert isinstance(again, Applied) and "waits" not in again.reply.message
 
 
-def test_an_operation_does_not_end_by_running_on(world: World) -> None:
+def test_operation_cannot_end_with_status_running(world: World) -> None:
     """A command that names no end changes nothing, however often it is repeated."""
     begun = begin(world, DrainNode("n2", True))
     refused = world.submit(EndOperation(begun.number, OperationStatus.RUNNING, "so it ended"))
@@ -85,7 +85,7 @@ def test_an_operation_does_not_end_by_running_on(world: World) -> None:
     assert operation(world, begun.number) == begun
 
 
-def test_a_decommissioned_node_is_off_the_map_at_the_end(world: World) -> None:
+def test_decommissioned_node_is_removed_from_the_map(world: World) -> None:
     begun = begin(world, DrainNode("n2", True, remove=True))
     world.run(60)
     assert operation(world, begun.number).status is OperationStatus.DONE
@@ -101,7 +101,7 @@ def test_a_drain_that_becomes_a_decommission_is_another_operation(world: World) 
     assert decommission.number == drain.number + 1
 
 
-def test_a_cancelled_drain_leaves_the_node_where_it_is_and_cannot_be_cancelled_twice(world: World) -> None:
+def test_cancelled_drain_keeps_the_node_and_refuses_second_cancel(world: World) -> None:
     begun = begin(world, DrainNode("n2", True))
     world.run(2)
     assert isinstance(world.submit(CancelOperation(begun.number)), Applied)
@@ -118,7 +118,7 @@ def test_a_cancelled_drain_leaves_the_node_where_it_is_and_cannot_be_cancelled_t
     assert max(world.held().values()) - min(world.held().values()) <= 1
 
 
-def test_the_replication_factor_goes_up_and_down_and_back_when_it_is_cancelled(world: World) -> None:
+def test_replication_factor_changes_both_ways_and_reverts_on_cancel(world: World) -> None:
     up = begin(world, SetReplicationFactor(4))
     world.run(60)
     assert operation(world, up.number).status is OperationStatus.DONE
@@ -136,7 +136,7 @@ def test_the_replication_factor_goes_up_and_down_and_back_when_it_is_cancelled(w
     assert {len(shard.members) for shard in world.state.shards.values()} == {2}
 
 
-def test_more_replicas_than_nodes_stay_under_way_until_there_is_one_more(world: World) -> None:
+def test_factor_above_node_count_waits_for_another_node(world: World) -> None:
     result = world.submit(SetReplicationFactor(5))
     assert isinstance(result, Applied)
     assert "only 4 nodes can take replicas" in result.reply.message
@@ -149,7 +149,7 @@ def test_more_replicas_than_nodes_stay_under_way_until_there_is_one_more(world: 
     assert operation(world, result.reply.operation).status is OperationStatus.DONE
 
 
-def test_a_rebalance_takes_what_was_placed_by_hand_and_ends_when_all_is_level(world: World) -> None:
+def test_rebalance_overrides_manual_placement_and_ends_when_balanced(world: World) -> None:
     for number in range(8):
         world.do(SetShardReplicas(f"shard-{number}", ("n1", "n2", "n3")))
     world.run(60)
@@ -162,7 +162,7 @@ def test_a_rebalance_takes_what_was_placed_by_hand_and_ends_when_all_is_level(wo
     assert set(world.held().values()) == {6}
 
 
-def test_a_rebalance_of_a_new_cluster_that_is_level_ends_at_once() -> None:
+def test_rebalance_of_a_balanced_new_cluster_ends_immediately() -> None:
     """Nodes that are to get nothing need not settle first."""
     world = World()
     for node_id in ("n1", "n2", "n3"):
@@ -175,7 +175,7 @@ def test_a_rebalance_of_a_new_cluster_that_is_level_ends_at_once() -> None:
     assert operation(world, begun.number).status is OperationStatus.DONE
 
 
-def test_a_rebalance_waits_for_a_new_node_that_is_to_get_its_share(world: World) -> None:
+def test_rebalance_waits_to_give_a_new_node_its_share(world: World) -> None:
     world.join("n5")
     begun = begin(world, Rebalance())
     world.round()
@@ -198,7 +198,7 @@ def test_a_cancelled_rebalance_leaves_its_shards_alone_for_a_while(world: World)
     assert moving and not any(world.state.shards[name].moving for name in moving)
 
 
-def test_a_move_by_hand_is_done_or_says_that_it_was_not(world: World) -> None:
+def test_manual_move_completes_or_reports_failure(world: World) -> None:
     shard = world.state.shards["shard-0"]
     names = [member.node_id for member in shard.members]
     (other,) = {"n1", "n2", "n3", "n4"} - set(names)
@@ -216,7 +216,7 @@ def test_a_move_by_hand_is_done_or_says_that_it_was_not(world: World) -> None:
     assert operation(world, third.number).status is OperationStatus.CANCELLED
 
 
-def test_a_move_by_hand_amid_a_change_of_the_factor_does_not_hold_it_up(world: World) -> None:
+def test_manual_move_does_not_block_a_replication_factor_change(world: World) -> None:
     begun = begin(world, SetReplicationFactor(4))
     shard = world.state.shards["shard-0"]
     names = [member.node_id for member in shard.members]
@@ -242,7 +242,7 @@ def holders(world: World) -> list[str]:
 
 
 @pytest.mark.parametrize("cancels", [CancelMove("shard-0"), CancelOperation(1)])
-def test_a_move_by_hand_that_is_cancelled_half_way_leaves_no_replica_too_many(cancels: ClusterCommand) -> None:
+def test_manual_move_cancelled_halfway_leaves_no_extra_replica(cancels: ClusterCommand) -> None:
     """Where the only voter moves, the new one is a voter for a moment beside the old one."""
     world = alone_on_n1()
     begin(world, MoveReplica("shard-0", "n1", "n2"))
@@ -254,7 +254,7 @@ def test_a_move_by_hand_that_is_cancelled_half_way_leaves_no_replica_too_many(ca
     assert len(holders(world)) == 1
 
 
-def test_a_move_by_hand_that_was_half_way_when_it_was_cancelled_leaves_no_replica_too_many() -> None:
+def test_late_report_of_cancelled_move_leaves_no_extra_replica() -> None:
     """The news of that came a moment later."""
     world = alone_on_n1()
     begin(world, MoveReplica("shard-0", "n1", "n2"))
@@ -270,7 +270,7 @@ def test_a_move_by_hand_that_was_half_way_when_it_was_cancelled_leaves_no_replic
     assert len(holders(world)) == 1
 
 
-def test_a_shard_placed_by_hand_keeps_no_replica_of_a_drain_that_ended_half_way() -> None:
+def test_pinned_shard_keeps_no_replica_from_an_interrupted_drain() -> None:
     world = alone_on_n1()
     begin(world, SetShardReplicas("shard-0", ("n2",)))
     world.run(3)
@@ -285,7 +285,7 @@ def test_a_shard_placed_by_hand_keeps_no_replica_of_a_drain_that_ended_half_way(
     assert len(holders(world)) == 1
 
 
-def test_a_move_of_the_planner_that_is_cancelled_leaves_a_placement_by_hand_as_it_was(world: World) -> None:
+def test_cancelled_planner_move_preserves_manual_placement(world: World) -> None:
     names = holders(world)
     world.do(SetShardReplicas("shard-0", tuple(names)))
     begin(world, DrainNode(names[-1], True))
@@ -299,7 +299,7 @@ def test_a_move_of_the_planner_that_is_cancelled_leaves_a_placement_by_hand_as_i
     assert world.state.shards["shard-0"].replicas_pinned
 
 
-def test_a_placement_by_hand_is_followed_and_cancelled_and_gives_way_to_another(world: World) -> None:
+def test_manual_placement_is_tracked_cancelled_and_superseded(world: World) -> None:
     shard = world.state.shards["shard-0"]
     names = [member.node_id for member in shard.members]
     (other,) = {"n1", "n2", "n3", "n4"} - set(names)
@@ -327,7 +327,7 @@ def test_a_placement_by_hand_is_followed_and_cancelled_and_gives_way_to_another(
     assert ended.status is OperationStatus.FAILED and "see `flotta why shard-0`" in ended.outcome
 
 
-def test_a_leadership_by_hand_is_followed_and_cancelled(world: World) -> None:
+def test_manual_leader_transfer_is_tracked_and_cancelled(world: World) -> None:
     shard = world.state.shards["shard-0"]
     follower = next(member.node_id for member in shard.members if member.node_id != shard.leader)
     begun = begin(world, SetShardLeader("shard-0", shard.epoch, follower))
@@ -349,7 +349,7 @@ def test_a_leadership_by_hand_is_followed_and_cancelled(world: World) -> None:
 
 
 @pytest.mark.parametrize("zones", [("", "", ""), ("a", "a", "b")])
-def test_balancing_takes_no_replica_from_a_leader_that_was_chosen(zones: tuple[str, ...]) -> None:
+def test_balancing_keeps_the_replica_of_a_pinned_leader(zones: tuple[str, ...]) -> None:
     """Neither to level the nodes, nor to spread replicas over zones."""
     world = World()
     world.join("n1", zones[0])
@@ -384,14 +384,14 @@ def test_a_dead_node_can_be_drained_without_waiting_for_it(world: World) -> None
     assert operation(world, begun.number).status is OperationStatus.DONE
 
 
-def test_a_planner_that_may_move_nothing_says_so(world: World) -> None:
+def test_planner_reports_that_moves_are_disabled(world: World) -> None:
     world.policy = POLICY.__class__(moves_max=0)
     begun = begin(world, Rebalance())
     world.round()
     assert operation(world, begun.number).outcome == "automatic moves are disabled: moves_max is 0"
 
 
-def test_the_record_of_operations_is_bounded_and_those_under_way_are_kept(world: World) -> None:
+def test_operation_history_is_bounded_and_keeps_running_operations(world: World) -> None:
     drain = begin(world, DrainNode("n1", True))
     for _ in range(OPERATIONS_MAX + 5):
         begun = begin(world, Rebalance())
@@ -401,7 +401,7 @@ def test_the_record_of_operations_is_bounded_and_those_under_way_are_kept(world:
     assert max(world.state.operations) == begun.number
 
 
-def test_a_choice_by_hand_is_taken_though_there_is_no_room_for_its_record(world: World) -> None:
+def test_manual_choice_is_accepted_when_operation_history_is_full(world: World) -> None:
     running = {
         number: Operation(number, OperationKind.DRAIN, "n1", "a drain", 1, 1) for number in range(1, OPERATIONS_MAX + 1)
     }

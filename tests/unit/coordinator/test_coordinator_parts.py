@@ -16,7 +16,7 @@ from flotta_proto.kvdb.coordinator_pb2 import KeyRange
 from flotta_replica.codec import encode_value
 
 
-def test_key_ranges_cut_the_positive_int32_space() -> None:
+def test_key_ranges_partition_the_positive_int32_space() -> None:
     assert key_range(0, 8) == KeyRange(start_key=bytes(4), end_key=(268435455).to_bytes(4, "big"))
     assert key_range(7, 8) == KeyRange(
         start_key=(7 * 268435455).to_bytes(4, "big"), end_key=(2147483647).to_bytes(4, "big")
@@ -32,7 +32,7 @@ def node(name: str, status: NodeStatus = NodeStatus.ALIVE, *, pinned: bool = Fal
     return Node(name, "h:1", "", status, status_pinned=pinned, node_num=1, store_id="s", placeable=True)
 
 
-def test_silence_makes_suspect_then_dead_and_only_once() -> None:
+def test_silent_node_becomes_suspect_then_dead_once_each() -> None:
     detector = FailureDetector(Timeouts(3000, 10_000, 1500), 0)
     results = []
     status = NodeStatus.ALIVE
@@ -50,7 +50,7 @@ def test_a_pinned_status_is_left_alone() -> None:
     assert [detector.due_changes([node("a", pinned=True)], now) for now in range(1000, 20_000, 1000)] == [()] * 19
 
 
-def test_a_late_check_blames_nobody() -> None:
+def test_late_check_changes_no_node_status() -> None:
     detector = FailureDetector(Timeouts(3000, 10_000, 1500), 0)
     detector.heard("a", 0)
     assert detector.due_changes([node("a")], 20_000) == ()
@@ -59,7 +59,7 @@ def test_a_late_check_blames_nobody() -> None:
     assert detector.due_changes([node("a")], 23_000) != ()
 
 
-def test_the_time_of_the_last_heartbeat_is_not_that_of_a_new_timeout() -> None:
+def test_timeout_reset_does_not_change_last_heartbeat_time() -> None:
     dead, alive = node("dead", NodeStatus.DEAD), node("alive")
     detector = FailureDetector(Timeouts(3000, 10_000, 1500), 0)
     detector.due_changes([dead, alive], 500)
@@ -71,7 +71,7 @@ def test_the_time_of_the_last_heartbeat_is_not_that_of_a_new_timeout() -> None:
     assert detector.silent_ms(node("unknown"), 21_000) is None
 
 
-def test_notices_are_those_of_the_last_heartbeat_while_the_node_is_alive() -> None:
+def test_live_node_has_the_notices_of_its_last_heartbeat() -> None:
     detector = FailureDetector(Timeouts(3000, 10_000, 3000), 0)
     full = (ReportedNotice("disk", "a: it is full"),)
     assert detector.notices(node("a")) == ()
@@ -84,7 +84,7 @@ def test_notices_are_those_of_the_last_heartbeat_while_the_node_is_alive() -> No
 
 
 @pytest.mark.parametrize("pinned", [False, True])
-def test_the_notices_of_a_silent_node_do_not_come_back_with_its_status(pinned: bool) -> None:
+def test_stale_notices_do_not_return_with_node_status(pinned: bool) -> None:
     detector = FailureDetector(Timeouts(3000, 10_000, 3000), 0)
     detector.heard("a", 0, (ReportedNotice("disk", "a: it is full"),))
     for now in (1000, 2000):
@@ -101,7 +101,7 @@ def test_timeouts_must_be_in_order(bad: tuple[int, int, int]) -> None:
         Timeouts(*bad)
 
 
-def test_a_heartbeat_is_news_only_when_it_changes_the_record() -> None:
+def test_heartbeat_is_recorded_only_if_it_changes_the_record() -> None:
     assert not changes_record(node("a"))
     assert changes_record(node("a", NodeStatus.SUSPECT))
     assert not changes_record(node("a", NodeStatus.DEAD, pinned=True))
@@ -122,7 +122,7 @@ def test_history_forgets_before_a_gap_and_bounds_its_ids() -> None:
     assert small.since(1) is not None
 
 
-def test_a_field_too_many_or_too_few_is_refused() -> None:
+def test_extra_or_missing_field_is_refused() -> None:
     good = {"name": "default", "num_shards": 1, "replication_factor": 1}
     assert decode(Table, encode_value(good)) == Table("default", 1, 1)
     wrong: list[object] = [{**good, "more": 1}, {"name": "x"}, {**good, "num_shards": True}, {**good, "name": 3}, []]
@@ -149,7 +149,7 @@ class Since:
     size: int = later(0)
 
 
-def test_a_field_of_a_later_release_is_there_only_when_it_says_something() -> None:
+def test_newer_field_is_encoded_only_when_set() -> None:
     assert encode(Since("a")) == encode(Before("a"))
     assert decode(Since, encode(Before("a"))) == Since("a", 0)
     assert decode(Since, encode(Since("a", 3))) == Since("a", 3)

@@ -120,18 +120,18 @@ def register(number: int) -> RegisterNode:
     return RegisterNode(f"node-{number}", f"h:{number}", "")
 
 
-async def test_what_waits_together_is_one_entry_validated_in_order() -> None:
+async def test_queued_commands_form_one_entry_validated_in_order() -> None:
     async with running() as bench:
         submits = [register(1), register(1), SetNodeStatus("node-1", 3), SetNodeStatus("node-2", 3)]
         results = await asyncio.gather(*(bench.pipeline.submit(command) for command in submits))
-        # The repeat and the refusal never reach the log; the third sees what the first did.
+        # The retry and the refusal never reach the log; the third sees what the first did.
         assert bench.group.logged() == [[submits[0], submits[2]]]
         assert [isinstance(result, Applied) for result in results] == [True, True, True, False]
         assert isinstance(results[3], CommandRejection) and results[3].code is RejectCode.NOT_FOUND
         assert bench.store.state().map_version == 2
 
 
-async def test_a_refusal_and_a_repeat_wait_for_a_barrier_and_log_nothing() -> None:
+async def test_refusal_and_retry_await_a_barrier_and_log_nothing() -> None:
     async with running() as bench:
         await bench.pipeline.submit(register(1))
         entries, barriers = len(bench.group.payloads), bench.group.barriers
@@ -147,8 +147,8 @@ async def test_a_refusal_and_a_repeat_wait_for_a_barrier_and_log_nothing() -> No
             await bench.pipeline.submit(register(1))
 
 
-async def test_time_goes_on_after_a_clock_that_was_ahead_is_set_right() -> None:
-    """If the stamps stood still, a restore that reports would look silent."""
+async def test_time_advances_after_a_fast_clock_is_corrected() -> None:
+    """If the timestamps stalled, a restore that reports would look silent."""
     async with running() as bench:
         clock, memory, operation = bench.clock, PlanMemory(), 0
         clock.jump_wall(7_200_000)
@@ -183,7 +183,7 @@ async def test_each_term_begins_with_a_barrier() -> None:
         assert bench.group.barriers == 2
 
 
-async def test_after_an_unknown_outcome_a_fence_decides_what_was_in_front() -> None:
+async def test_fence_resolves_an_unknown_outcome() -> None:
     async with running() as bench:
         bench.group.next_outcomes = [Unknown("deadline")]
         with pytest.raises(Timeout, match="not confirmed by a quorum"):
@@ -196,7 +196,7 @@ async def test_after_an_unknown_outcome_a_fence_decides_what_was_in_front() -> N
         assert bench.group.logged() == [[register(1)], []]
 
 
-async def test_a_follower_takes_nothing_and_names_the_leader() -> None:
+async def test_follower_refuses_commands_and_names_the_leader() -> None:
     async with running() as bench:
         bench.follow(3, 2)
         with pytest.raises(NotLeader, match=r"Leader hint: h:2$"):
@@ -207,7 +207,7 @@ async def test_a_follower_takes_nothing_and_names_the_leader() -> None:
         assert bench.group.payloads == []
 
 
-async def test_a_leader_deposed_while_proposing_says_that_nothing_happened() -> None:
+async def test_leader_deposed_while_proposing_reports_no_effect() -> None:
     async with running() as bench:
         bench.group.next_outcomes = [Rejected(RejectReason.LOST)]
         with pytest.raises(NotLeader):
@@ -218,7 +218,7 @@ async def test_a_leader_deposed_while_proposing_says_that_nothing_happened() -> 
         assert bench.store.state().map_version == 0
 
 
-async def test_a_caller_that_gave_up_while_waiting_is_withdrawn() -> None:
+async def test_queued_command_is_withdrawn_if_its_caller_cancels() -> None:
     async with running() as bench:
         opened = asyncio.Event()
         bench.group.gate = opened.wait
@@ -235,7 +235,7 @@ async def test_a_caller_that_gave_up_while_waiting_is_withdrawn() -> None:
         assert bench.group.logged() == [[register(1)], [register(3)]]
 
 
-async def test_stopping_answers_everybody() -> None:
+async def test_shutdown_answers_every_caller() -> None:
     bench = Bench()
     never = asyncio.Event()
     bench.group.gate = never.wait

@@ -20,7 +20,7 @@ def prepare(world, num_shards):
 
 
 @pytest.mark.parametrize("num_shards", [6, 3])
-def test_the_switch_makes_the_map_that_an_unprepared_split_makes(num_shards):
+def test_switch_produces_the_same_map_as_an_unprepared_split(num_shards):
     world, other = world_of(), world_of()
     number = prepare(world, num_shards)
     assert [shard.splits_to for shard in world.state.shards.values()] == [6, 6]
@@ -36,7 +36,7 @@ def test_the_switch_makes_the_map_that_an_unprepared_split_makes(num_shards):
 
 
 @pytest.mark.parametrize("end", [CancelOperation, lambda number: EndOperation(number, OperationStatus.FAILED, "no")])
-def test_an_ended_preparation_leaves_nothing_and_its_groups_are_not_used_again(end):
+def test_ended_preparation_leaves_nothing_and_never_reuses_its_groups(end):
     world = world_of()
     before = world.state.shards
     number = prepare(world, 4)

@@ -207,7 +207,7 @@ def check_step(before: ClusterState, result: Applied, command: ClusterCommand) -
         now_node = after.nodes.get(name) or after.gone[name]
         assert node.node_num in (0, now_node.node_num)
         assert node.store_id in ("", now_node.store_id)
-    # A repeat of an operator's command has nothing to log.
+    # A retry of an operator's command has nothing to log.
     if not isinstance(command, ObserveNodes | ReportShardLeader | MoveReplica):
         again = apply(after, command, 9)
         assert isinstance(again, CommandRejection) or not again.changed or isinstance(command, ReportShards)
@@ -240,18 +240,18 @@ def encode_state(state: ClusterState) -> list[bytes]:
 
 
 @given(st.lists(any_command, max_size=5))
-def test_commands_survive_the_log(script: list[ClusterCommand]) -> None:
+def test_commands_round_trip_through_the_log(script: list[ClusterCommand]) -> None:
     assert decode_commands(encode_commands(script)) == script
 
 
-def test_records_survive_a_row() -> None:
+def test_records_round_trip_through_rows() -> None:
     notes = {"a/b": Note("a", "b", "so it is.", 7)}
     for kind, records in ((Node, READY.nodes), (Shard, READY.shards), (Table, READY.tables), (Note, notes)):
         for record in records.values():
             assert decode(kind, encode(record)) == record
 
 
-def test_records_of_before_a_field_was_added_are_read() -> None:
+def test_records_without_newer_fields_are_readable() -> None:
     shard, node = READY.shards["shard-0"], READY.nodes["node-1"]
     added = ("purpose", "replicas_pinned", "leader_pinned", "cancelled_ms", "parent", "sequence", "birth_shard_count")
     old = {name: value for name, value in to_plain(shard).items() if name not in added}
@@ -312,7 +312,7 @@ def test_placement_uses_as_many_zones_as_there_are(where: list[str], num_shards:
         assert max(shares) - min(shares) <= 1, (zone, held)
 
 
-def test_a_rejected_command_leaves_the_very_same_state() -> None:
+def test_rejected_command_leaves_the_state_unchanged() -> None:
     result = apply(READY, SetShardLeader("shard-0", 7, "node-1"), 1)
     assert isinstance(result, CommandRejection)
     assert READY.nodes["node-1"].status is NodeStatus.ALIVE

@@ -77,7 +77,7 @@ def report(shard: Shard, leader: int, voters: tuple[int, ...], epoch: int, term:
     return ShardReport("shard-0", shard.group_id, epoch, term, leader, voters, conf, False)
 
 
-def went_on(world: World, record: ShardSurvivor) -> None:
+def report_recovered(world: World, record: ShardSurvivor) -> None:
     reported = report(
         world.state.shards["shard-0"], record.replica_id, (record.replica_id,), record.epoch_min, record.term_min + 2, 3
     )
@@ -85,14 +85,14 @@ def went_on(world: World, record: ShardSurvivor) -> None:
 
 
 @pytest.mark.parametrize("status", [NodeStatus.ALIVE, NodeStatus.SUSPECT])
-def test_it_is_refused_while_a_quorum_could_come_back(world: World, status: NodeStatus) -> None:
+def test_recovery_is_refused_while_a_quorum_could_return(world: World, status: NodeStatus) -> None:
     world.observe("n2", NodeStatus.ALIVE)
     if status is NodeStatus.SUSPECT:
         world.observe("n2", NodeStatus.SUSPECT)
     assert f"n2 is {status.name}, n3 is ALIVE" in refusal(world, order(world))
 
 
-def test_it_is_refused_while_a_node_is_dead_for_a_short_time_only(world: World) -> None:
+def test_recovery_is_refused_while_a_node_is_only_briefly_dead(world: World) -> None:
     world.observe("n2", NodeStatus.ALIVE)
     world.observe("n2", NodeStatus.DEAD)
     world.tick(LOST_AFTER_MS - 1)
@@ -101,13 +101,13 @@ def test_it_is_refused_while_a_node_is_dead_for_a_short_time_only(world: World) 
     recover(world)
 
 
-def test_a_wall_clock_that_jumped_makes_nobody_lost(world: World) -> None:
+def test_wall_clock_jump_does_not_mark_nodes_lost(world: World) -> None:
     """The leader's own clock says that n2 has been DEAD for a moment only."""
     assert "n2 is DEAD for less than 60 s" in refusal(world, order(world, unsure=("n2",)))
     recover(world, order(world, unsure=("n3", "n4")))
 
 
-def test_a_drain_makes_no_node_less_lost(world: World) -> None:
+def test_drained_node_still_counts_as_lost(world: World) -> None:
     """The view is that of the leader's own clock."""
     assert world.view().nodes["n2"].age_ms == LOST_AFTER_MS
     world.do(DrainNode("n2", draining=True))
@@ -120,7 +120,7 @@ def test_a_drain_makes_no_node_less_lost(world: World) -> None:
     assert world.view().nodes["n2"].age_ms == 0
 
 
-def test_what_does_not_fit_the_shard_is_refused(world: World) -> None:
+def test_request_that_does_not_match_the_shard_is_refused(world: World) -> None:
     assert "no shard" in refusal(world, order(world, shard_id="shard-9"))
     assert "no node" in refusal(world, order(world, node_id="n9"))
     assert "n1 is DEAD" in refusal(world, order(world, "n1"))
@@ -139,7 +139,7 @@ def test_a_shard_that_is_being_created_has_nothing_to_recover() -> None:
     assert "still being created" in refusal(world, order(world, "n1", lost_after_ms=0))
 
 
-def test_the_survivor_gets_an_id_and_figures_that_nobody_has_met(world: World) -> None:
+def test_survivor_gets_a_fresh_id_term_and_epoch(world: World) -> None:
     before = world.state
     record, operation = recover(world)
     shard = world.state.shards["shard-0"]
@@ -155,7 +155,7 @@ def test_the_survivor_gets_an_id_and_figures_that_nobody_has_met(world: World) -
         assert words in sentence.reason
 
 
-def test_rows_carry_it_and_rows_of_before_are_read(world: World) -> None:
+def test_recovery_is_stored_and_older_rows_are_readable(world: World) -> None:
     recover(world)
     shard = world.state.shards["shard-0"]
     assert codec.decode(Shard, codec.encode(shard)) == shard
@@ -164,7 +164,7 @@ def test_rows_carry_it_and_rows_of_before_are_read(world: World) -> None:
     assert codec.from_plain(Shard, plain) == replace(shard, heir=None, replica_floor=0)
 
 
-def test_ordering_it_twice_is_refused_until_the_survivor_is_lost_too(world: World) -> None:
+def test_second_recovery_is_refused_until_the_survivor_is_lost(world: World) -> None:
     world.do(SetShardReplicas("shard-0", ("n1", "n2", "n3")))
     record, operation = recover(world)
     assert "already being recovered from n3" in refusal(world, order(world))
@@ -180,7 +180,7 @@ def test_ordering_it_twice_is_refused_until_the_survivor_is_lost_too(world: Worl
 
 def test_a_recovered_shard_with_a_living_survivor_is_not_recovered_again(world: World) -> None:
     record, _ = recover(world)
-    went_on(world, record)
+    report_recovered(world, record)
     assert "can still have them" in refusal(world, order(world))
 
 
@@ -201,13 +201,13 @@ def test_nothing_else_is_decided_before_the_survivor_has_reported(world: World) 
         world.tick(10_000)
 
 
-def test_the_survivors_report_makes_it_the_only_member_even_with_a_shorter_log(world: World) -> None:
+def test_survivor_becomes_sole_member_even_with_a_shorter_log(world: World) -> None:
     shard = world.state.shards["shard-0"]
     members = tuple(member.replica_id for member in shard.members)
     world.do(ReportShards("n1", (report(shard, members[0], members, 1, 5, 400),)))
     assert world.state.shards["shard-0"].conf_index == 400
     record, operation = recover(world)
-    went_on(world, record)
+    report_recovered(world, record)
     shard = world.state.shards["shard-0"]
     assert [(member.node_id, member.replica_id) for member in shard.members] == [("n3", record.replica_id)]
     assert (shard.leader, shard.epoch, shard.conf_index, shard.heir) == ("n3", record.epoch_min, 3, None)
@@ -221,7 +221,7 @@ def test_the_survivors_report_makes_it_the_only_member_even_with_a_shorter_log(w
     assert len(world.state.shards["shard-0"].members) == 3
 
 
-def test_those_that_were_given_up_are_never_believed_again(world: World) -> None:
+def test_reports_from_abandoned_replicas_are_ignored_permanently(world: World) -> None:
     old = world.state.shards["shard-0"]
     members = tuple(member.replica_id for member in old.members)
     record, _ = recover(world)
@@ -235,14 +235,14 @@ def test_those_that_were_given_up_are_never_believed_again(world: World) -> None
         assert world.state.shards["shard-0"] == before
 
     claim()
-    went_on(world, record)
+    report_recovered(world, record)
     claim()
     world.observe("n1", NodeStatus.ALIVE)
     world.do(MoveReplica("shard-0", "n3", "n1"))
     claim()
 
 
-def test_a_survivor_that_is_not_above_all_that_was_seen_is_not_believed(world: World) -> None:
+def test_survivor_report_with_stale_term_or_epoch_is_ignored(world: World) -> None:
     record, _ = recover(world)
     shard = world.state.shards["shard-0"]
     alone = (record.replica_id,)
@@ -251,7 +251,7 @@ def test_a_survivor_that_is_not_above_all_that_was_seen_is_not_believed(world: W
     assert world.state.shards["shard-0"] == shard
 
 
-def test_it_is_explained(world: World) -> None:
+def test_recovery_is_explained(world: World) -> None:
     explanation = explain(world.view(), world.policy, "shard-0", "", None)
     assert explanation.health == "QUORUM_LOST"
     assert any("flotta recover --unsafe shard-0" in sentence for sentence in explanation.next)
@@ -259,11 +259,11 @@ def test_it_is_explained(world: World) -> None:
     explanation = explain(world.view(), world.policy, "shard-0", "", None)
     assert any("it will continue from the replica on n3 alone" in sentence for sentence in explanation.now)
     assert any("once n3 has begun to serve" in sentence for sentence in explanation.next)
-    went_on(world, record)
+    report_recovered(world, record)
     assert explain(world.view(), world.policy, "shard-0", "", None).health == "TOO_FEW"
 
 
-def test_a_shard_that_is_splitting_is_left_to_its_rows() -> None:
+def test_splitting_shard_cannot_be_recovered() -> None:
     world = World(policy=replace(POLICY, replace_after_ms=10**9))
     for node_id in ("n1", "n2", "n3"):
         world.join(node_id)

@@ -45,7 +45,7 @@ def begin(world: World) -> int:
 
 
 def table(name: str, shards: int = 2, *, source: str = "", saved: str = "", **grants: int) -> RestoredTable:
-    """`grants`: none for a backup that says who may do what, and names nobody."""
+    """`grants`: none for a backup that records permissions, but has no grants."""
     saved_grants = tuple(SavedGrant(name, right) for name, right in grants.items())
     return RestoredTable(name, shards, 3, saved or name, source, saved_grants)
 
@@ -74,7 +74,7 @@ def fail(world: World, number: int) -> None:
     world.do(EndCopy(number, True, "the admin service that copied was stopped", 8, 3))
 
 
-def test_tables_take_no_writes_until_they_have_all_rows(world: World) -> None:
+def test_tables_refuse_writes_until_fully_restored(world: World) -> None:
     number = restore(world, table("default"), table("orders"))
     for name in ("default", "orders"):
         options = wire.table_options(found(world, name))
@@ -89,7 +89,7 @@ def test_tables_take_no_writes_until_they_have_all_rows(world: World) -> None:
     assert world.state.operations[number].status is OperationStatus.DONE
 
 
-def test_an_interrupted_restore_is_gone_on_with_by_the_same_backup_alone(world: World) -> None:
+def test_only_the_same_backup_resumes_an_interrupted_restore(world: World) -> None:
     first = restore(world, table("default"), table("copy", saved="orders"))
     fail(world, first)
     shards = world.state.shards
@@ -109,7 +109,7 @@ def notes(world: World) -> list[str]:
     return [note.text for note in world.state.notes.values() if note.kind.startswith("restore-")]
 
 
-def test_that_tables_lack_rows_stands_until_somebody_has_seen_to_it(world: World) -> None:
+def test_missing_rows_are_reported_until_resolved(world: World) -> None:
     number = restore(world, table("orders"), table("people"))
     assert notes(world) == [
         f"orders, people lack rows and cannot be written to until operation {number} has restored them from monday"
@@ -121,14 +121,14 @@ def test_that_tables_lack_rows_stands_until_somebody_has_seen_to_it(world: World
     assert notes(world) == []
 
 
-def test_nobody_is_told_that_rows_are_missing_once_all_are_there(world: World) -> None:
+def test_missing_rows_are_not_reported_once_restore_completes(world: World) -> None:
     number = restore(world, table("orders"))
     assert len(notes(world)) == 1 == len(standing(world.state, {}))
     world.do(FinishRestore(number, "10 keys"))
     assert world.state.notes and standing(world.state, {}) == [], "though the planner has not looked yet"
 
 
-def test_a_restore_after_an_abandoned_one_gives_no_version_that_could_be_read_before(world: World) -> None:
+def test_restore_after_an_abandoned_one_reuses_no_visible_version(world: World) -> None:
     restore(world, table("default"))
     world.do(AbandonRestore(("default",)))
     before = max(shard.revision_base for shard in world.state.shards.values())
@@ -137,12 +137,12 @@ def test_a_restore_after_an_abandoned_one_gives_no_version_that_could_be_read_be
     assert min(shard.revision_base for shard in world.state.shards.values()) >= before
 
 
-def test_a_saved_right_that_there_is_not_is_refused(world: World) -> None:
+def test_unknown_saved_permission_is_refused(world: World) -> None:
     wrong = RestoreTables(begin(world), "b1", "monday", (table("orders", app=9),), BASE)
     assert refused(world, wrong).startswith("right")
 
 
-def test_a_restore_is_done_though_its_service_ended_before_it_could_say_so(world: World) -> None:
+def test_restore_completes_even_if_its_service_exits_before_reporting(world: World) -> None:
     number = restore(world, table("orders"))
     world.do(FinishRestore(number, "10 keys"))
     world.run(1)
@@ -152,7 +152,7 @@ def test_a_restore_is_done_though_its_service_ended_before_it_could_say_so(world
     assert (ended.status, ended.outcome) == (OperationStatus.DONE, "10 keys")
 
 
-def test_shards_of_default_make_way_only_while_they_are_held_for_this_very_restore(world: World) -> None:
+def test_default_shards_are_replaced_only_while_held_for_this_restore(world: World) -> None:
     world.create(4, 3)
     groups = {shard.group_id for shard in world.state.shards.values()}
     number = begin(world)
@@ -175,7 +175,7 @@ def test_shards_of_default_make_way_only_while_they_are_held_for_this_very_resto
 
 
 @pytest.mark.parametrize("how", ["failed", "cancelled", "silent"])
-def test_default_takes_writes_again_when_a_restore_ends_that_only_held_it(world: World, how: str) -> None:
+def test_default_accepts_writes_once_a_restore_releases_its_hold(world: World, how: str) -> None:
     world.create(4, 3)
     number = begin(world)
     world.do(HoldDefault(number))
@@ -217,7 +217,7 @@ def credential(world: World, name: str, scope: str, right: int) -> None:
     world.do(SetGrant(name, scope, right, 0, 0, 0, "test"))
 
 
-def test_a_copy_is_as_closed_as_the_table_that_was_saved(world: World) -> None:
+def test_copy_keeps_the_restrictions_of_the_saved_table(world: World) -> None:
     credential(world, "app", ALL_TABLES, Right.NONE)
     credential(world, "search", ALL_TABLES, Right.READ)
     restore(world, table("secrets", anonymous=0, app=2, search=0), table("open"), table("read", anonymous=1))
@@ -228,7 +228,7 @@ def test_a_copy_is_as_closed_as_the_table_that_was_saved(world: World) -> None:
     assert closed == {"secrets": True, "open": False, "read": True}
 
 
-def test_a_copy_is_never_more_open_than_its_source_is_now_or_was_when_it_was_dropped(world: World) -> None:
+def test_copy_is_never_more_open_than_its_source_last_was(world: World) -> None:
     world.do(CreateTable("secrets", 1, 3, ""))
     world.converge(100)
     source = found(world, "secrets").table_id
@@ -242,7 +242,7 @@ def test_a_copy_is_never_more_open_than_its_source_is_now_or_was_when_it_was_dro
     assert may(world, "later")[ANONYMOUS] == 0
 
 
-def test_names_that_were_closed_stay_so_when_several_tables_get_them_at_once(world: World) -> None:
+def test_closed_names_stay_closed_in_a_multi_table_restore(world: World) -> None:
     for name in ("orders", "people"):
         world.do(CreateTable(name, 1, 3, ""))
         credential(world, ANONYMOUS, found(world, name).table_id, Right.NONE)
@@ -255,13 +255,13 @@ def test_names_that_were_closed_stay_so_when_several_tables_get_them_at_once(wor
     assert may(world, "orders") == may(world, "people") == {ANONYMOUS: 0}
 
 
-def test_a_cluster_that_is_closed_opens_nothing_that_was_open_elsewhere(world: World) -> None:
+def test_closed_cluster_stays_closed_when_restoring_open_tables(world: World) -> None:
     credential(world, ANONYMOUS, ALL_TABLES, Right.NONE)
     restore(world, table("orders", anonymous=3))
     assert may(world, "orders") == {ANONYMOUS: 0}
 
 
-def test_where_nobody_knows_the_rights_a_cluster_with_credentials_stays_closed(world: World) -> None:
+def test_unknown_permissions_close_the_table_if_credentials_exist(world: World) -> None:
     silent = RestoredTable("orders", 1, 3, "orders", "", None)
     first = restore(world, silent)
     assert may(world, "orders") == {ANONYMOUS: 3}, "there is no token with which it could be read"

@@ -1,4 +1,4 @@
-"""When a coordinator may go on alone or be replaced, and which numbers are given out afterwards."""
+"""When a coordinator may continue alone or be replaced, and which numbers are issued afterwards."""
 
 from __future__ import annotations
 
@@ -74,14 +74,14 @@ def directory(cluster: str, number: int, store: str, generation: int = 0, recove
         ({"c2": changed(MINE, leader_id="c3"), "c3": SILENT}, ("c3",), ("c2",), "in contact with the leader, c3"),
     ],
 )
-def test_alone_only_when_no_quorum_can_come_back(
+def test_coordinator_continues_alone_only_if_no_quorum_can_return(
     heard: dict[str, Answer], gone: tuple[str, ...], given_up: tuple[str, ...], words: str
 ) -> None:
     objection = why_not_alone("c1", MINE, heard, gone, given_up)
     assert (words in objection) if words else not objection
 
 
-def test_two_of_five_are_no_quorum_and_whoever_is_led_does_not_go_alone() -> None:
+def test_two_of_five_may_recover_unless_they_have_a_leader() -> None:
     mine = changed(MINE, voters=("c1", "c2", "c3", "c4", "c5"))
     answers: dict[str, Answer] = {"c2": changed(mine, last_index=90), "c3": SILENT, "c4": SILENT, "c5": SILENT}
     assert not why_not_alone("c1", mine, answers, ("c3", "c4", "c5"), ("c2",))
@@ -95,7 +95,7 @@ def test_two_of_five_are_no_quorum_and_whoever_is_led_does_not_go_alone() -> Non
     assert "the leader, c4" in why_not_alone("c1", changed(mine, leader_id="c4"), answers, (), ())
 
 
-def test_a_quorum_that_nodes_have_overtaken_may_be_recovered() -> None:
+def test_quorum_that_is_behind_its_nodes_may_be_recovered() -> None:
     answers: dict[str, Answer] = {"c2": MINE, "c3": SILENT}
     assert "form a quorum" in why_not_alone("c1", MINE, answers, ("c3",), ("c2",))
     assert not why_not_alone("c1", changed(MINE, outdated=True), answers, ("c3",), ("c2",))
@@ -115,7 +115,7 @@ def grown() -> ClusterState:
     return made(FoundCluster("x"), HelloNode("n1", "n1:1", "", "store-1", ""), alive, InitShards(2, 1))
 
 
-def test_nothing_is_given_out_that_the_lost_ones_may_have_given() -> None:
+def test_numbers_possibly_issued_by_lost_coordinators_are_not_reused() -> None:
     before = grown()
     after = made(replace(RECOVER, seen_map_version=before.map_version + 7), state=before)
     assert after.map_version == before.map_version + 7 + VERSION_LEAP
@@ -130,7 +130,7 @@ def test_nothing_is_given_out_that_the_lost_ones_may_have_given() -> None:
     assert all(history.since(version) is None for version in (before.map_version, before.map_version + 7))
 
 
-def test_a_node_that_only_the_lost_ones_had_welcomed_keeps_its_number() -> None:
+def test_node_known_only_to_lost_coordinators_keeps_its_number() -> None:
     before = grown()
     number = before.counters.node_num + 3
     hello = HelloNode("n7", "n7:1", "", "store-7", "x", number)
@@ -146,7 +146,7 @@ def test_a_node_that_only_the_lost_ones_had_welcomed_keeps_its_number() -> None:
     assert isinstance(other, CommandRejection) and "never registered" in other.message
 
 
-def test_each_directory_gets_a_number_of_its_own_in_its_place() -> None:
+def test_each_directory_gets_a_unique_number_for_its_slot() -> None:
     state = made(RECOVER, AdmitCoordinator("c3", 3, "new"), AdmitCoordinator("c3", 3, "new"), state=grown())
     number = state.recoveries.seats[-1].node_num
     assert place_of(number) == 3 and not is_founder(number) and is_founder(3)
@@ -161,7 +161,7 @@ def test_each_directory_gets_a_number_of_its_own_in_its_place() -> None:
     assert (members.name(number), members.address(later), members.address(PLACES)) == ("c3", "h:1", None)
 
 
-def test_nobody_is_admitted_where_nothing_was_lost() -> None:
+def test_admission_is_refused_if_no_coordinator_was_lost() -> None:
     refused = apply(grown(), AdmitCoordinator("c3", 3, "new"), 2_000)
     assert isinstance(refused, CommandRejection) and "recover coordinators --replace c3" in refused.message
 
@@ -189,12 +189,12 @@ FIVE = frozenset({"c1", "c2", "c3", "c4", "c5"})
         (replace(STANDING, voters=5, staying=FIVE - {"c5"}, in_touch=frozenset({"c1", "c2", "c4"})), ""),
     ],
 )
-def test_one_is_given_up_only_when_the_others_go_on(standing: CoordinatorsSeen, words: str) -> None:
+def test_coordinator_is_replaced_only_if_the_others_can_continue(standing: CoordinatorsSeen, words: str) -> None:
     objection = why_not_replaced("c3", standing)
     assert (words in objection) if words else not objection
 
 
-def test_a_place_is_open_once_its_directory_is_given_up() -> None:
+def test_slot_opens_once_its_directory_is_abandoned() -> None:
     before = grown()
     assert holder_of(before.recoveries, "c3", 3) == 3
     give_up = ReplaceCoordinator("c3", 3, 3)
@@ -236,20 +236,20 @@ def test_a_recovery_and_a_replacement_may_follow_each_other() -> None:
     assert not is_given_up(recoveries, "x", directory("x", 2 + PLACES, "s2", 2, at_ms))
 
 
-def test_whoever_was_replaced_is_told_and_nobody_else() -> None:
+def test_only_the_replaced_coordinator_counts_as_removed() -> None:
     recoveries = made(ReplaceCoordinator("c3", 3, 3), AdmitCoordinator("c3", 3, "new"), state=grown()).recoveries
     assert is_given_up(recoveries, "x", directory("x", 3, "s3"))
     for number, store in ((1, "s1"), (2, "s2"), (3 + PLACES, "new")):
         assert not is_given_up(recoveries, "x", directory("x", number, store))
 
 
-def test_a_record_of_before_is_read_as_it_was() -> None:
+def test_older_record_is_read_unchanged() -> None:
     plain = to_plain(Recoveries(1, 500, 0, (Seat("c1", 1, "s1"),)))
     del plain["replaced"]
     assert from_plain(Recoveries, plain) == Recoveries(1, 500, 0, (Seat("c1", 1, "s1"),))
 
 
-def test_whoever_was_given_up_is_told_by_the_later_recovery_only() -> None:
+def test_only_a_later_recovery_marks_a_coordinator_removed() -> None:
     recoveries = Recoveries(2, 500, 1, (Seat("c1", 1, "s1"), Seat("c2", 18, "s2")))
     for old in (
         directory("x", 3, "s3"),
@@ -269,7 +269,7 @@ def test_whoever_was_given_up_is_told_by_the_later_recovery_only() -> None:
     assert not is_given_up(Recoveries(), "x", directory("x", 3, "s3"))
 
 
-def test_the_admitted_come_in_one_after_the_other() -> None:
+def test_admitted_coordinators_join_one_at_a_time() -> None:
     recoveries = Recoveries(1, 0, 2, (Seat("c1", 1, "s1"), Seat("c2", 18, "s2"), Seat("c3", 35, "s3")))
     survivor, second, third = replica_id(1, 2), replica_id(18, 1), replica_id(35, 1)
     alone = Members((survivor,))
@@ -281,7 +281,7 @@ def test_the_admitted_come_in_one_after_the_other() -> None:
     assert missing(recoveries, Members((survivor, second, third))) == []
 
 
-def test_the_replaced_go_before_anybody_comes() -> None:
+def test_replaced_coordinators_leave_before_new_ones_join() -> None:
     recoveries = Recoveries(seats=(Seat("c3", 35, "s"),), replaced=(3, 19))
     first, second, three, lost, new = (replica_id(number, 1) for number in (1, 2, 3, 19, 35))
     members = Members((first, second, three), (lost,))

@@ -1,4 +1,4 @@
-"""Changes of the number of shards: which orders are accepted, the map meanwhile, and the end."""
+"""Changes of the number of shards: which commands are accepted, the intermediate maps, and completion."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def num_shards(world: World) -> int:
     return table.num_shards
 
 
-def test_the_children_are_awaited_until_their_parent_has_split_and_they_are_led(world: World) -> None:
+def test_children_are_awaited_until_split_off_and_led(world: World) -> None:
     operation = begin(world, 6)
     assert (operation.kind, operation.steps, left(world.state, operation)) == (OperationKind.SHARD_COUNT, 6, 6)
     parent, child = world.state.shards["shard-1"], world.state.shards["shard-5"]
@@ -96,7 +96,7 @@ def test_the_children_are_awaited_until_their_parent_has_split_and_they_are_led(
         assert sentence in world.sentences
 
 
-def test_what_cannot_be_is_refused_with_what_can(world: World) -> None:
+def test_invalid_shard_count_is_refused_with_valid_alternatives(world: World) -> None:
     other = refused(world, SetShardCount("default", 4095))
     assert (other.field, other.message) == (
         "num_shards",
@@ -111,7 +111,7 @@ def test_what_cannot_be_is_refused_with_what_can(world: World) -> None:
     assert refused(World(), SetShardCount("default", 4)).field == "table"
 
 
-def test_one_at_a_time_and_not_beside_what_else_moves_or_copies(world: World) -> None:
+def test_split_excludes_other_splits_moves_and_copies(world: World) -> None:
     assert isinstance(world.submit(BeginCopy(False, "backup")), Applied)
     assert "the backup to backup, is in progress" in refused(world, SetShardCount("default", 4)).message
     world.do(CancelOperation(1))
@@ -139,7 +139,7 @@ def split_until_children_lead(world: World) -> int:
     return number
 
 
-def test_the_next_reshard_is_accepted_as_soon_as_a_split_is_done() -> None:
+def test_next_reshard_is_accepted_right_after_a_split() -> None:
     world = world_of(factor=len(NODES))  # the planner has no replica to move
     number = split_until_children_lead(world)
     for child in ("shard-2", "shard-3"):
@@ -152,7 +152,7 @@ def test_the_next_reshard_is_accepted_as_soon_as_a_split_is_done() -> None:
 
 
 @pytest.mark.parametrize("is_node_down", [True, False])
-def test_a_split_ends_without_a_replica_that_does_not_come(is_node_down: bool) -> None:
+def test_split_completes_despite_a_missing_replica(is_node_down: bool) -> None:
     """A running split blocks backups."""
     world = world_of(factor=len(NODES))
     number = split_until_children_lead(world)
@@ -175,7 +175,7 @@ def test_a_shard_without_a_quorum_is_not_asked_to_split(world: World) -> None:
     assert "has lost quorum" in refused(world, SetShardCount("default", 4)).message
 
 
-def test_the_voters_of_a_shard_stay_until_its_children_are_whole(world: World) -> None:
+def test_parent_keeps_its_voters_until_its_children_are_complete(world: World) -> None:
     begin(world, 4)
     shard = world.state.shards["shard-0"]
     here = [member.node_id for member in shard.members]
@@ -199,7 +199,7 @@ def test_the_voters_of_a_shard_stay_until_its_children_are_whole(world: World) -
     assert isinstance(world.submit(requests[0]), Applied)
 
 
-def test_a_child_is_where_it_says_and_not_where_it_was_expected(world: World) -> None:
+def test_reported_child_placement_overrides_the_expected_one(world: World) -> None:
     begin(world, 4)
     shard = world.state.shards["shard-2"]
     here = [member.node_id for member in shard.members]
@@ -211,12 +211,12 @@ def test_a_child_is_where_it_says_and_not_where_it_was_expected(world: World) ->
     assert [member.node_id for member in world.state.shards["shard-2"].members] == [here[0], elsewhere]
 
 
-def test_a_count_that_nobody_ordered_is_not_taken(world: World) -> None:
+def test_unrequested_shard_count_is_ignored(world: World) -> None:
     world.report("shard-0", shard_count=4)
     assert world.state.shards["shard-0"].shard_count == 2
 
 
-def test_a_node_that_dies_in_the_middle_is_replaced_in_the_children_first_and_then_in_their_parent() -> None:
+def test_dead_node_is_replaced_in_children_before_their_parent() -> None:
     world = world_of(factor=3)
     lost = world.state.shards["shard-0"].members[0].node_id
     operation = begin(world, 4)
@@ -244,11 +244,11 @@ STEPS = st.lists(st.tuples(st.integers(0, 11), st.sampled_from(["split", "led", 
 
 @examples(25)
 @given(STEPS, st.sampled_from([4, 6]))
-def test_in_whatever_order_it_is_heard_of_every_key_has_one_home_and_it_ends(steps: Any, count: int) -> None:
+def test_split_completes_with_one_owner_per_key_in_any_order(steps: Any, count: int) -> None:
     world = world_of(factor=2)
     operation = begin(world, count)
     parents, children = ["shard-0", "shard-1"], [f"shard-{index}" for index in range(2, count)]
-    # What is true of the shards, which reports only tell sooner or later.
+    # The true state of the shards, which reports reflect only eventually.
     split: set[str] = set()
     led: set[str] = set()
 

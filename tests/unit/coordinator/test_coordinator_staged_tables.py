@@ -45,7 +45,7 @@ def stage(world: World, name: str, revision: int = 0, token: str = "") -> Table:
     return table
 
 
-def test_a_staged_table_is_like_the_one_that_it_replaces(world: World) -> None:
+def test_staged_table_matches_the_table_it_replaces(world: World) -> None:
     old = make(world, "orders", 3)
     world.do(SetTableOptions(old.table_id, None, 5_000))
     new = stage(world, "orders", revision=900)
@@ -75,7 +75,7 @@ def test_a_staged_table_is_like_the_one_that_it_replaces(world: World) -> None:
         assert world.state == before, "its answer may have been lost: asked for again, it is a success"
 
 
-def test_an_operation_on_a_replaced_table_says_how_it_ended(world: World) -> None:
+def test_operation_on_a_replaced_table_reports_its_outcome(world: World) -> None:
     old = make(world, "orders", 3)
     begun = world.submit(SetReplicationFactor(1, "orders"))
     assert isinstance(begun, Applied)
@@ -85,7 +85,7 @@ def test_an_operation_on_a_replaced_table_says_how_it_ended(world: World) -> Non
     assert (shown.status, shown.outcome) == ("FAILED", "orders was dropped or replaced")
 
 
-def test_a_missing_table_begins_above_all_that_its_name_has_had(world: World) -> None:
+def test_missing_table_starts_above_earlier_versions_of_its_name(world: World) -> None:
     old = make(world, "orders", 1)
     world.do(DropTable(old.table_id))
     assert refused(world, StageTable("orders", "", 0)).passing
@@ -99,7 +99,7 @@ def test_a_missing_table_begins_above_all_that_its_name_has_had(world: World) ->
     assert world.state.tables[other.table_id].dropping
 
 
-def test_one_table_at_a_time_stands_for_a_name(world: World) -> None:
+def test_name_has_at_most_one_staged_table(world: World) -> None:
     first = stage(world, "orders", token="a")
     assert stage(world, "orders", token="a") == first
     second = stage(world, "orders", token="b")
@@ -109,7 +109,7 @@ def test_one_table_at_a_time_stands_for_a_name(world: World) -> None:
     assert (rejection.code, rejection.message) == (RejectCode.NOT_FOUND, text)
 
 
-def test_what_cannot_be_replaced(world: World) -> None:
+def test_invalid_replacements_are_refused(world: World) -> None:
     rejection = refused(world, StageTable("default", "", 0))
     assert rejection.message == "name: default cannot be replaced: KvDB's clients need it"
     assert refused(world, StageTable("a/b", "", 0)).code is RejectCode.INVALID_ARGUMENT
@@ -134,7 +134,7 @@ def test_a_gateway_is_remembered_for_a_while() -> None:
     assert len(roster.there(HEARD_MS)) == GATEWAYS_MAX
 
 
-def test_a_gateway_that_fell_silent_may_run_on_unless_it_has_said_that_it_stops() -> None:
+def test_silent_gateway_may_still_run_unless_it_announced_shutdown() -> None:
     roster = KnownGateways[Gateway]()
     here, there = Gateway(address="a:1"), Gateway(address="b:1")
     roster.hear("one", here, 0)

@@ -27,7 +27,7 @@ def load(*argv: str) -> CoordinatorSettings:
     return load_settings(CoordinatorSettings, argv, {"KVDB_INTERNAL_GRPC_TOKEN": "t"})
 
 
-def test_the_port_of_its_own_address_is_bound() -> None:
+def test_coordinator_binds_the_port_of_its_own_address() -> None:
     assert load("--node-id", "c2", "--peers", PEERS).listen == "0.0.0.0:9002"
     assert load("--node-id", "c2", "--peers", PEERS, "--listen", "127.0.0.1:0").listen == "127.0.0.1:0"
     assert load().listen == "0.0.0.0:9001"
@@ -49,7 +49,7 @@ def test_the_port_of_its_own_address_is_bound() -> None:
         (("--raft-heartbeat-ms", "900"), "must be at most a third of election_timeout_ms"),
     ],
 )
-def test_wrong_settings_are_one_sentence(argv: tuple[str, ...], sentence: str) -> None:
+def test_invalid_settings_give_a_one_sentence_error(argv: tuple[str, ...], sentence: str) -> None:
     with pytest.raises(SettingsError, match=sentence) as caught:
         load(*argv)
     assert "\n" not in str(caught.value)
@@ -72,7 +72,7 @@ def test_the_first_of_all_new_members_names_the_cluster() -> None:
     assert ask("c2", {1: answer("c1", cluster="fresh"), 3: answer("c3")}) == "fresh"
 
 
-def test_a_name_once_given_is_taken_over_by_the_first_too() -> None:
+def test_first_member_adopts_an_existing_cluster_id() -> None:
     assert ask("c1", {2: answer("c2", cluster="x"), 3: answer("c3")}) == "x"
     assert ask("c1", {2: answer("c2", cluster="x", knows="s-c1"), 3: answer("c3")}) == "x"
 
@@ -89,7 +89,7 @@ def test_a_name_once_given_is_taken_over_by_the_first_too() -> None:
         ({2: answer("c2", store="s-c1"), 3: answer("c3")}, "runs with a copy of this data directory"),
     ],
 )
-def test_impostors_and_strangers_are_refused(answers: dict[int, PeerAnswer], sentence: str) -> None:
+def test_impostors_and_foreign_members_are_refused(answers: dict[int, PeerAnswer], sentence: str) -> None:
     with pytest.raises(StartupError, match=sentence):
         ask("c1", answers)
 
@@ -108,7 +108,7 @@ MINE = Identity("c1", "s-c1", "ours", 1)
         {2: answer("c2", cluster="ours", knows="s-c1"), 3: answer("c3", cluster="ours", knows="another")},
     ],
 )
-def test_a_known_directory_starts_while_somebody_knows_it_or_nobody_objects(answers: dict[int, PeerAnswer]) -> None:
+def test_known_directory_starts_if_recognised_or_unopposed(answers: dict[int, PeerAnswer]) -> None:
     check_recalled(MINE, answers)
 
 
@@ -131,17 +131,17 @@ def test_a_new_directory_does_not_start_between_two_clusters() -> None:
         ({3: answer("c3", cluster="ours", knows="another")}, "c3 knows c1 with another data directory"),
     ],
 )
-def test_a_known_directory_that_all_others_object_to_is_refused(answers: dict[int, PeerAnswer], sentence: str) -> None:
+def test_known_directory_is_refused_if_all_others_object(answers: dict[int, PeerAnswer], sentence: str) -> None:
     with pytest.raises(StartupError, match=sentence):
         check_recalled(MINE, answers)
 
 
-async def test_a_first_start_says_what_it_waits_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_first_start_reports_what_it_waits_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     new = {"h:1": answer("c1"), "h:3": answer("c3")}
     named = {"h:1": answer("c1", cluster="x"), "h:3": answer("c3")}
     rounds = [{"h:3": answer("c3")}, new, named, named]
     admissions = iter([AdmissionDelayed(), None])
-    told: list[str] = []
+    messages: list[str] = []
 
     class Target:
         def __init__(self, address: str) -> None:
@@ -151,7 +151,7 @@ async def test_a_first_start_says_what_it_waits_for(tmp_path: Path, monkeypatch:
             """Nothing is open."""
 
     async def asked(target: Target, *_: object) -> PeerAnswer | None:
-        return rounds[len(told)].get(target.address)
+        return rounds[len(messages)].get(target.address)
 
     async def admission(*_: object) -> AdmissionDelayed | None:
         return next(admissions)
@@ -160,10 +160,10 @@ async def test_a_first_start_says_what_it_waits_for(tmp_path: Path, monkeypatch:
     monkeypatch.setattr(formation, "_ASK_AGAIN_MS", 1)
     directory, kind = DataDirectory.open(tmp_path, "c2"), NodeKind("coordinator", admission, str)
     dial = cast("Dial", Target)
-    found = await formation.join(directory, Coordinators(MEMBERS, "c2"), kind, dial, lambda: "fresh", told.append)
+    found = await formation.join(directory, Coordinators(MEMBERS, "c2"), kind, dial, lambda: "fresh", messages.append)
     directory.close()
     assert (found.cluster_id, found.node_num) == ("x", 2)
-    assert told == [
+    assert messages == [
         "waiting for c1 to answer",
         "waiting for c1 to name the cluster",
         "waiting for the other coordinators to admit c2",

@@ -44,7 +44,7 @@ def restore_of(world: World, name: str) -> CreateTablesForRestore:
     return CreateTablesForRestore(begun.reply.operation, (TableForRestore(name, 1, 3),), 5)
 
 
-def test_a_name_is_free_once_every_shard_has_said_its_greatest_version(world: World) -> None:
+def test_name_is_free_once_every_shard_reports_its_max_version(world: World) -> None:
     table = make(world, "orders")
     world.do(DropTable(table.table_id))
     world.report(f"{table.table_id}-0", sealed=True, revision=70)
@@ -78,7 +78,7 @@ def test_the_whole_map_fits_into_a_message(world: World) -> None:
     assert wire.cluster_state(world.state, wire.MapScope.ALL).ByteSize() < MESSAGE_BYTES_MAX
 
 
-def test_a_report_of_default_has_nothing_that_earlier_releases_do_not_know(world: World) -> None:
+def test_report_for_default_is_compatible_with_earlier_releases(world: World) -> None:
     """The source of a merge is sealed too; a coordinator of an earlier release ends on a revision in its log."""
     operation = begin(world, 1)
     world.report("shard-0", caught_up=operation.number)
@@ -126,7 +126,7 @@ def test_options_change_one_by_one(world: World) -> None:
     assert not message.tables
 
 
-def test_a_table_that_has_moved_away_says_so_until_it_takes_writes_again(world: World) -> None:
+def test_moved_table_is_marked_until_it_accepts_writes_again(world: World) -> None:
     table_id = make(world, "orders").table_id
     for command, options in (
         (SetTableOptions(table_id, True, None, "paris"), TableOptions(True, moved_to="paris")),
@@ -139,7 +139,7 @@ def test_a_table_that_has_moved_away_says_so_until_it_takes_writes_again(world: 
     assert refused(world, SetTableOptions(table_id, True, None, "no id!")).field == "moved_to"
 
 
-def test_options_that_cannot_be(world: World) -> None:
+def test_invalid_options_are_refused(world: World) -> None:
     table_id = make(world, "orders").table_id
     too_much = refused(world, SetTableOptions(table_id, None, (16 << 20) + 1))
     assert (too_much.code, too_much.field) == (RejectCode.INVALID_ARGUMENT, "value_bytes_max")
@@ -148,14 +148,14 @@ def test_options_that_cannot_be(world: World) -> None:
     assert refused(world, SetTableOptions(table_id, True, None)).code is RejectCode.NOT_FOUND
 
 
-def test_a_table_without_options_is_written_as_earlier_releases_know_it() -> None:
+def test_table_without_options_keeps_the_earlier_stored_format() -> None:
     table = Table("orders", 1, 3, number=10_001)
     assert "options" not in codec.to_plain(table)
     ruled = replace(table, options=TableOptions(True, 7))
     assert codec.decode(Table, codec.encode(ruled)) == ruled
 
 
-def test_tables_with_tags_are_shown_to_those_who_know_tags(world: World) -> None:
+def test_tagged_tables_are_visible_only_to_tag_aware_callers(world: World) -> None:
     """An earlier release would look for a key in the shard of its whole hash, and a storage node would take it."""
     plain = make(world, "plain", 1)
     before = world.state.map_version

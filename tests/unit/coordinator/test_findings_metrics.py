@@ -23,7 +23,7 @@ def samples(text: bytes) -> list[str]:
     return [line for line in text.decode().splitlines() if line.startswith("flotta_coordinator_")]
 
 
-def test_problems_and_notes_are_counted_by_kind_when_they_are_scraped() -> None:
+def test_problems_and_notes_are_counted_by_kind_on_scrape() -> None:
     metrics, findings = Metrics("coordinator"), list[ClusterFinding]()
     FindingsMetrics(metrics, lambda: (STATE, findings))
     assert samples(metrics.render()) == []
@@ -35,7 +35,7 @@ def test_problems_and_notes_are_counted_by_kind_when_they_are_scraped() -> None:
     ]
 
 
-async def test_the_cluster_is_judged_beside_the_loop_and_only_when_something_is_new() -> None:
+async def test_findings_are_computed_off_the_loop_only_after_changes() -> None:
     metrics, notes, threads = Metrics("coordinator"), tuple[ClusterFinding, ...](), list[threading.Thread]()
     FindingsMetrics(metrics, lambda: (STATE, notes))
 
@@ -52,7 +52,7 @@ async def test_the_cluster_is_judged_beside_the_loop_and_only_when_something_is_
     assert len(threads) == 2 and threading.main_thread() not in threads
 
 
-async def test_two_scrapes_at_once_are_judged_beside_the_loop_and_once() -> None:
+async def test_concurrent_scrapes_share_one_computation_off_the_loop() -> None:
     metrics, threads = Metrics("coordinator"), list[threading.Thread]()
     FindingsMetrics(metrics, lambda: (STATE, (finding_of_notice("drain-stuck", "node-1", "…"),)))
     both = asyncio.Barrier(2)

@@ -8,7 +8,7 @@ from flotta_proto.flotta.gateways_pb2 import Gateway
 PLACE = Gateway(address="db1:7000")
 
 
-def test_a_gateway_that_falls_silent_is_named_until_it_lets_nobody_in() -> None:
+def test_silent_gateway_is_reported_until_its_cached_credentials_expire() -> None:
     roster = KnownGateways[Gateway]()
     roster.hear("g", PLACE, 0)
     assert (roster.there(HEARD_MS - 1), roster.silent(HEARD_MS - 1)) == ([PLACE], [])
@@ -16,7 +16,7 @@ def test_a_gateway_that_falls_silent_is_named_until_it_lets_nobody_in() -> None:
     assert roster.silent(SILENT_MS_MAX - 1) and not roster.silent(SILENT_MS_MAX)
 
 
-def test_one_that_is_heard_again_is_there_and_one_that_stops_is_forgotten() -> None:
+def test_returning_gateway_is_listed_and_stopped_gateway_is_forgotten() -> None:
     roster = KnownGateways[Gateway]()
     roster.hear("g", PLACE, 0)
     assert roster.silent(HEARD_MS)

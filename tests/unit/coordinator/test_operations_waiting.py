@@ -1,4 +1,4 @@
-"""Operations that cannot go on: each tells why, and what an operator can do."""
+"""Blocked operations report the reason, and what an operator can do."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def why(world: World, number: int) -> str:
     return waits(world.state, world.view(), world.memory.progress).get(number, "")
 
 
-def test_a_drain_without_another_node_is_told_once_among_the_notes(world: World) -> None:
+def test_drain_without_a_spare_node_is_noted_once(world: World) -> None:
     number = begin(world, DrainNode("n3", draining=True))
     world.run(5)
     reason = why(world, number)
@@ -47,7 +47,7 @@ def test_a_drain_without_another_node_is_told_once_among_the_notes(world: World)
     assert [(note.kind, note.text) for note in notes] == [("drain-stuck", reason)]
     world.join("n4")
     world.run(10)
-    assert why(world, number) == "", "it goes on"
+    assert why(world, number) == "", "it is not blocked"
 
 
 @pytest.mark.parametrize(
@@ -55,7 +55,7 @@ def test_a_drain_without_another_node_is_told_once_among_the_notes(world: World)
     [DrainNode("n3", draining=True), Rebalance(), SetReplicationFactor(2)],
     ids=lambda command: type(command).__name__,
 )
-def test_nothing_goes_on_in_a_shard_without_a_quorum(world: World, command: ClusterCommand) -> None:
+def test_shard_without_a_quorum_blocks_operations(world: World, command: ClusterCommand) -> None:
     world.join("n4")
     number = begin(world, command)
     for node_id in ("n1", "n2"):
@@ -69,7 +69,7 @@ def test_nothing_goes_on_in_a_shard_without_a_quorum(world: World, command: Clus
     assert (note.subject, note.text.endswith(f" is blocked: {reason}")) == (str(number), True)
 
 
-def test_a_move_that_comes_no_closer_names_who_does_not_answer(world: World) -> None:
+def test_stalled_move_names_the_unresponsive_node(world: World) -> None:
     world.join("n4")
     world.run(1)
     number = begin(world, MoveReplica("shard-1", "n1", "n4"))
@@ -82,7 +82,7 @@ def test_a_move_that_comes_no_closer_names_who_does_not_answer(world: World) -> 
     assert why(world, number) == f"shard-1 is moving to n4: n4 does not respond{more}"
 
 
-def test_a_rebalance_waits_for_whoever_may_come_back(world: World) -> None:
+def test_rebalance_waits_for_nodes_that_may_return(world: World) -> None:
     number = begin(world, Rebalance())
     world.observe("n2", NodeStatus.SUSPECT)
     assert why(world, number).startswith("n2 does not respond: restart n2")

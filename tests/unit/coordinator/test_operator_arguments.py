@@ -16,7 +16,7 @@ class Leaderless:
         raise NotLeader(None)
 
 
-def test_a_replication_factor_needs_a_table_also_while_nobody_leads() -> None:
+def test_replication_factor_requires_a_table_even_without_a_leader() -> None:
     member: Any = Leaderless()
     service = OperatorService(member, 0)
     with pytest.raises(InvalidArgument, match="table must not be empty"):

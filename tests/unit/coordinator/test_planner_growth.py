@@ -96,7 +96,7 @@ class Measured(World):
         return f"{note.kind}: {note.text}"
 
 
-def test_a_table_splits_once_a_shard_has_been_too_large_for_long_enough():
+def test_table_splits_once_a_shard_stays_too_large():
     world = Measured()
     assert world.next_of()[-1] == "shard-0 is larger than 2GiB: if that lasts for another 10 s, default is due to split"
     world.tick(9_000)
@@ -107,7 +107,7 @@ def test_a_table_splits_once_a_shard_has_been_too_large_for_long_enough():
     assert world.next_of() == (reason,)
 
 
-def test_an_unfinished_count_chooses_the_factor_once_it_exceeds_the_limit():
+def test_unfinished_count_chooses_the_factor_once_over_the_limit():
     """Under fast inserts no count finishes. The last one that did was of an empty shard, or of a parent."""
     for has_older_count in (False, True):
         world = Measured()
@@ -122,7 +122,7 @@ def test_an_unfinished_count_chooses_the_factor_once_it_exceeds_the_limit():
     assert hot.waits().endswith("its rows are still being counted")
 
 
-def test_a_hot_shard_splits_its_table_only_while_there_are_more_nodes_than_shards():
+def test_hot_shard_splits_only_while_nodes_outnumber_shards():
     few, enough, idle = Measured(2), Measured(3), Measured(2)
     for world in (few, enough, idle):
         world.bytes, world.reads, world.busy = {0: 1_000}, {0: 500}, 0.6 if world is idle else 0.8
@@ -147,13 +147,13 @@ def test_a_hot_shard_splits_its_table_only_while_there_are_more_nodes_than_shard
         (lambda world: setattr(world, "policy", replace(world.policy, shards_max=5)), "waits: .* `shards_max`"),
     ],
 )
-def test_each_reason_to_wait_has_its_sentence(change, words):
+def test_each_reason_to_wait_has_a_message(change, words):
     world = Measured(stall_ms=60_000)
     change(world)
     assert re.match(f"growth-{words}", world.waits())
 
 
-def test_growth_waits_for_a_new_node_and_a_new_leader_keeps_the_note():
+def test_growth_waits_for_new_node_and_its_note_survives_failover():
     world = Measured(settle_ms=30_000)
     world.join("d")
     assert world.waits().endswith("nodes or leaders have changed recently, or repairs are due")
@@ -180,7 +180,7 @@ def test_the_factor_follows_the_keys(shards, factor_max, factor):
     assert choose_factor(strained, factor_max) == factor
 
 
-def test_a_new_node_gets_the_large_shard_unless_that_would_fill_its_disk():
+def test_new_node_gets_the_large_shard_if_it_fits():
     world = Measured(4, grow=False, shard_bytes=100 * GIB)
     world.bytes = {0: GIB, 1: GIB, 2: 10 * GIB, 3: 10 * GIB}
     world.join("d")
@@ -192,7 +192,7 @@ def test_a_new_node_gets_the_large_shard_unless_that_would_fill_its_disk():
     assert world.next_of("shard-2")[0].startswith("skipped, because it would fill a disk beyond 80%: by size")
 
 
-def test_nodes_that_share_a_full_disk_still_get_their_share_of_tiny_shards():
+def test_nodes_sharing_a_full_disk_still_get_tiny_shards():
     world = Measured(4, grow=False)
     world.bytes, world.used_gib = dict.fromkeys(range(4), 1_000), dict.fromkeys("abcd", 90)
     world.join("d")
@@ -260,7 +260,7 @@ def test_a_repair_prefers_a_node_with_disk_space():
     assert world.later()[0].nodes == ("a", "b", "e")
 
 
-def test_a_replica_that_catches_up_does_not_make_its_shard_heavier():
+def test_catching_up_replica_adds_no_shard_weight():
     world = Measured(1, grow=False)
     world.bytes, world.writes = {}, {"a": 2_000, "b": 2_000, "c": 30_000}
     assert world.view().loads.of("shard-0").replica_weight == 3
@@ -289,7 +289,7 @@ def test_mirrors_and_namespaces_refuse_the_option_by_name():
         world.do(SetTableOptions(table.table_id, None, None, grow=False))
 
 
-def test_a_split_that_was_decided_for_another_table_state_changes_nothing():
+def test_stale_split_decision_changes_nothing():
     world = Measured()
     assert "has 3 shards, not 1" in refused(world, GrowTable("default", 1, 2, "it is large")).message
     world.do(SetTableOptions("default", True, None))
@@ -298,7 +298,7 @@ def test_a_split_that_was_decided_for_another_table_state_changes_nothing():
     assert "does not have the option" in refused(world, GrowTable("default", 3, 2, "it is large")).message
 
 
-def test_a_restored_table_keeps_the_option_and_cannot_grow_before_it_is_complete():
+def test_restored_table_keeps_grow_but_waits_until_complete():
     world = Measured()
     world.do(BeginCopy(True, "/backup", beside=True))
     world.do(RestoreTables(1, "id", "/backup", (RestoredTable("orders", 3, 3, "orders", "", None, grow=True),), 0))
@@ -308,7 +308,7 @@ def test_a_restored_table_keeps_the_option_and_cannot_grow_before_it_is_complete
 
 
 @pytest.mark.parametrize("author", [AUTHOR, "credential ann"])
-def test_only_an_automatic_split_gives_way_and_only_to_requests_that_it_blocks(author):
+def test_only_automatic_splits_yield_and_only_to_blocked_requests(author):
     world = Measured()
     world.join("d")
     world.do(CreateTable("orders", 1, 3, "", grow=True))

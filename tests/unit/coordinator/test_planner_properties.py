@@ -79,7 +79,7 @@ def happen(world: World, event: tuple[str, object], zones: dict[str, str], broke
     st.lists(st.sampled_from(ZONES), min_size=len(NODES), max_size=len(NODES)),
     st.lists(st.tuples(events, st.integers(0, 8), st.integers(0, 2)), max_size=25),
 )
-def test_nothing_is_broken_on_the_way_and_all_is_well_in_the_end(
+def test_invariants_hold_throughout_and_the_cluster_converges(
     nodes: int, shards: int, factor: int, zone_list: list[str], script: list[tuple[tuple[str, object], int, int]]
 ) -> None:
     world, zones, broken = World(), dict(zip(NODES, zone_list, strict=True)), set[str]()
@@ -94,7 +94,7 @@ def test_nothing_is_broken_on_the_way_and_all_is_well_in_the_end(
             world.progress(lambda shard_id, node_id, lucky=lucky: lucky and node_id not in broken)
             world.tick()
     for node in world.state.nodes.values():
-        if node.status is NodeStatus.SUSPECT:  # nobody stays so
+        if node.status is NodeStatus.SUSPECT:  # no node stays SUSPECT
             world.observe(node.node_id, NodeStatus.DEAD)
     world.submit(Rebalance())
     for shard_id in world.state.shards:  # what an operator asked for may be impossible; that is his
@@ -118,7 +118,7 @@ def at_the_end(world: World) -> None:
         spare = takers - names
         if not all(state.nodes[name].status is NodeStatus.ALIVE for name in names):
             whole = False
-            assert not spare, f"{shard.shard_id} on {names} is not mended, though {spare} could take it"
+            assert not spare, f"{shard.shard_id} on {names} is not repaired, though {spare} could take it"
             continue
         assert len(names) == replicas_wanted or (len(names) < replicas_wanted and not spare), (
             names,
@@ -192,7 +192,7 @@ def test_adding_nodes_moves_no_more_than_needed(nodes: int, shards: int, factor:
 
 @examples(12)
 @given(st.integers(4, 6), st.integers(1, 20), st.integers(0, 5))
-def test_a_dead_node_is_replaced_once_and_only_what_it_held_moves(nodes: int, shards: int, victim: int) -> None:
+def test_dead_node_is_replaced_once_and_only_its_replicas_move(nodes: int, shards: int, victim: int) -> None:
     world = World()
     for number in range(nodes):
         world.join(f"m{number}")
@@ -212,9 +212,7 @@ def test_a_dead_node_is_replaced_once_and_only_what_it_held_moves(nodes: int, sh
 
 @examples(15)
 @given(st.integers(4, 7), st.integers(1, 20), st.integers(1, 3), st.integers(1, 2))
-def test_a_drained_node_is_left_by_its_leaderships_then_by_its_replicas(
-    nodes: int, shards: int, factor: int, victims: int
-) -> None:
+def test_drain_moves_leaderships_before_replicas(nodes: int, shards: int, factor: int, victims: int) -> None:
     world = World()
     for number in range(nodes):
         world.join(f"m{number}")
@@ -241,7 +239,7 @@ def test_a_drained_node_is_left_by_its_leaderships_then_by_its_replicas(
 
 @examples(20)
 @given(st.integers(2, 5), st.lists(st.integers(0, 4), min_size=1, max_size=30))
-def test_leaderships_are_levelled_by_no_more_hand_overs_than_needed(nodes: int, leaders: list[int]) -> None:
+def test_leaders_are_balanced_with_minimal_transfers(nodes: int, leaders: list[int]) -> None:
     world = World()
     names = [f"m{number}" for number in range(nodes)]
     for node_id in names:
@@ -259,7 +257,7 @@ def test_leaderships_are_levelled_by_no_more_hand_overs_than_needed(nodes: int, 
     assert len(world.hand_overs) == needed
 
 
-def test_no_decision_before_every_node_could_be_heard() -> None:
+def test_no_decision_before_every_node_could_send_a_heartbeat() -> None:
     world = World()
     for number in range(4):
         world.join(f"m{number}")
@@ -273,7 +271,7 @@ def test_no_decision_before_every_node_could_be_heard() -> None:
 
 @examples(15)
 @given(st.integers(2, 6), st.integers(1, 12), st.data())
-def test_fewer_replicas_leave_every_node_its_share_at_once(nodes: int, shards: int, data: st.DataObject) -> None:
+def test_lowering_the_factor_keeps_nodes_balanced(nodes: int, shards: int, data: st.DataObject) -> None:
     """Whose replica goes is chosen so that hardly anything needs to be levelled afterwards."""
     world = World()
     for node_id in NODES[:nodes]:

@@ -48,7 +48,7 @@ def three_nodes(led_by: str) -> World:
 
 
 @pytest.mark.parametrize("against", [SLOW, FULL, FAILING, DAMAGED, AWAY])
-def test_a_node_that_should_not_lead_is_offered_no_leadership(against: NodeRestrictions) -> None:
+def test_restricted_node_is_offered_no_leadership(against: NodeRestrictions) -> None:
     offered = {command.leader_node_id for command in decided(three_nodes("a")) if isinstance(command, HandOver)}
     assert offered == {"b", "c"}
     offered = {
@@ -57,7 +57,7 @@ def test_a_node_that_should_not_lead_is_offered_no_leadership(against: NodeRestr
     assert offered == {"b"}
 
 
-def test_a_wish_for_such_a_leader_is_given_up() -> None:
+def test_transfer_to_a_restricted_node_is_abandoned() -> None:
     world = three_nodes("a")
     world.do(SetShardLeader("shard-0", 1, "c"))
     assert not any(isinstance(command, GiveUp) for command in decided(world))
@@ -71,7 +71,7 @@ def test_a_wish_for_such_a_leader_is_given_up() -> None:
 @pytest.mark.parametrize(
     ("against", "moves"), [(NONE, True), (SLOW, True), (DAMAGED, True), (FULL, False), (FAILING, False), (AWAY, False)]
 )
-def test_replicas_go_where_there_is_room_and_a_way(against: NodeRestrictions, moves: bool) -> None:
+def test_replicas_go_to_reachable_nodes_with_free_space(against: NodeRestrictions, moves: bool) -> None:
     world = World()
     world.join("a")
     world.create(4, 1)
@@ -79,7 +79,7 @@ def test_replicas_go_where_there_is_room_and_a_way(against: NodeRestrictions, mo
     assert any(isinstance(command, MoveShard) for command in decided(world, b=against)) is moves
 
 
-def test_leaderships_leave_a_node_that_takes_no_puts_as_long_as_another_does() -> None:
+def test_leaders_leave_a_node_refusing_puts_if_another_accepts_them() -> None:
     commands = decided(three_nodes("a"), a=FULL)
     assert commands and all(isinstance(one, HandOver) for one in commands)
     assert "a has a disk that is nearly full, so b will lead shard-0 instead" in str(commands)

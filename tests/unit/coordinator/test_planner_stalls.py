@@ -1,4 +1,4 @@
-"""A move without progress is given up, but never while its snapshot still makes progress."""
+"""A stalled move is abandoned, but never while its snapshot is making progress."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def moving() -> tuple[World, int]:
     return world, replica
 
 
-def test_a_large_snapshot_has_the_time_it_takes_as_long_as_it_comes_on() -> None:
+def test_large_snapshot_never_times_out_while_it_progresses() -> None:
     world, replica = moving()
     for steps in range(1, 4 * SNAPSHOT_STALL_FACTOR):
         look(world, replica, steps)
@@ -46,7 +46,7 @@ def test_a_large_snapshot_has_the_time_it_takes_as_long_as_it_comes_on() -> None
     assert not world.state.shards["shard-0"].targets
 
 
-def test_the_lag_may_grow_during_an_install_and_must_shrink_after_it() -> None:
+def test_lag_may_grow_during_install_but_must_shrink_afterwards() -> None:
     world, replica = moving()
     for number in range(1, 2 * SNAPSHOT_STALL_FACTOR):
         look(world, replica, 0, entries=number * 1_000, installing=True)

@@ -50,7 +50,7 @@ def test_a_drain_needs_a_node_that_is_still_drained(world: World) -> None:
     assert move(world, "n1", "n2", "n4", purpose=Purpose.DRAIN) == ""
 
 
-def test_balancing_needs_healthy_shards_that_nobody_placed(world: World) -> None:
+def test_balancing_needs_healthy_unpinned_shards(world: World) -> None:
     world.observe("n2", NodeStatus.SUSPECT)
     assert "(balance) is gone" in move(world, "n1", "n2", "n4", purpose=Purpose.BALANCE)
     world.observe("n2", NodeStatus.ALIVE)
@@ -60,7 +60,7 @@ def test_balancing_needs_healthy_shards_that_nobody_placed(world: World) -> None
     assert move(world, "n1", "n2", "n4", purpose=Purpose.BALANCE) == ""
 
 
-def test_the_number_of_replicas_only_comes_closer_to_the_factor(world: World) -> None:
+def test_replica_count_only_moves_towards_the_factor(world: World) -> None:
     assert "(missing) is gone" in move(world, "n1", "n2", "n3", "n4", purpose=Purpose.MISSING)
     assert "(surplus) is gone" in move(world, "n1", "n2", purpose=Purpose.SURPLUS)
     world.do(SetReplicationFactor(2))
@@ -68,7 +68,7 @@ def test_the_number_of_replicas_only_comes_closer_to_the_factor(world: World) ->
     assert move(world, "n1", "n2", purpose=Purpose.SURPLUS) == ""
 
 
-def test_no_node_gets_a_replica_that_cannot_take_one(world: World) -> None:
+def test_ineligible_node_gets_no_replica(world: World) -> None:
     world.observe("n3", NodeStatus.DEAD)
     world.observe("n4", NodeStatus.SUSPECT)
     assert "n4 cannot take a replica now" in move(world, "n1", "n2", "n4", purpose=Purpose.DEAD)
@@ -86,14 +86,14 @@ def test_nothing_moves_below_or_without_a_quorum(world: World) -> None:
     assert "only 1 of the 3 replicas before the move" in move(world, "n1", "n2", "n4", purpose=Purpose.DEAD)
 
 
-def test_another_epoch_or_a_move_in_flight_refuses(world: World) -> None:
+def test_move_is_refused_on_epoch_mismatch_or_pending_move(world: World) -> None:
     world.observe("n3", NodeStatus.DEAD)
     assert "at epoch 1, not 2" in move(world, "n1", "n2", "n4", purpose=Purpose.DEAD, epoch=2)
     assert move(world, "n1", "n2", "n4", purpose=Purpose.DEAD) == ""
     assert "is already moving" in move(world, "n1", "n2", "n5", purpose=Purpose.DEAD)
 
 
-def test_a_hand_over_needs_a_member_that_may_lead(world: World) -> None:
+def test_leader_transfer_needs_an_eligible_member(world: World) -> None:
     def refused(node_id: str, epoch: int = 1) -> str:
         result = world.submit(HandOver("shard-0", epoch, node_id, "shard-0 is handed over"))
         return result.message if isinstance(result, CommandRejection) else ""
@@ -107,7 +107,7 @@ def test_a_hand_over_needs_a_member_that_may_lead(world: World) -> None:
     assert "a leadership transfer is in progress" in refused("n3")
 
 
-def test_only_the_very_intent_is_given_up(world: World) -> None:
+def test_only_the_matching_intent_is_abandoned(world: World) -> None:
     world.observe("n3", NodeStatus.DEAD)
     assert move(world, "n1", "n2", "n4", purpose=Purpose.DEAD) == ""
     targets = tuple(target.replica_id for target in world.state.shards["shard-0"].targets)
@@ -118,7 +118,7 @@ def test_only_the_very_intent_is_given_up(world: World) -> None:
     assert (shard.targets, shard.purpose) == ((), Purpose.NONE)
 
 
-def test_a_move_that_had_just_committed_when_it_was_cancelled_brings_its_node_back(world: World) -> None:
+def test_move_committed_during_cancel_restores_its_removed_node(world: World) -> None:
     world.do(DrainNode("n3", True))
     assert move(world, "n1", "n2", "n5", purpose=Purpose.DRAIN) == ""
     (fresh,) = (target for target in world.state.shards["shard-0"].targets if target.node_id == "n5")
@@ -137,7 +137,7 @@ def test_a_move_that_had_just_committed_when_it_was_cancelled_brings_its_node_ba
     world.do(RemoveNode("n5"))
 
 
-def test_a_move_that_was_committed_as_it_was_given_up_gives_the_next_one_its_replicas(world: World) -> None:
+def test_move_committed_while_abandoned_passes_replicas_to_the_next(world: World) -> None:
     """Its news comes when another one has been asked for: no node is to have a second replica."""
     world.do(SetReplicationFactor(5))
     assert move(world, "n1", "n2", "n3", "n4", "n5", purpose=Purpose.MISSING) == ""
@@ -155,7 +155,7 @@ def test_a_move_that_was_committed_as_it_was_given_up_gives_the_next_one_its_rep
     assert {target.node_id for target in shard.targets} == {"n1", "n2", "n3", "n4", "n6"}
 
 
-def test_a_move_that_was_committed_as_it_was_given_up_and_asked_for_again_is_done(world: World) -> None:
+def test_move_committed_while_abandoned_completes_an_identical_request(world: World) -> None:
     world.do(SetReplicationFactor(4))
     assert move(world, "n1", "n2", "n3", "n4", purpose=Purpose.MISSING) == ""
     shard = world.state.shards["shard-0"]
@@ -167,7 +167,7 @@ def test_a_move_that_was_committed_as_it_was_given_up_and_asked_for_again_is_don
     assert not world.state.shards["shard-0"].moving
 
 
-def test_the_state_is_in_the_order_in_which_a_member_that_restarts_reads_it() -> None:
+def test_state_has_the_same_ordering_after_a_restart() -> None:
     """Transitions go through it, and what they decide must be the same on every member."""
     world = World()
     for number in (10, 9, 2, 1):

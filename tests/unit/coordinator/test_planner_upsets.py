@@ -1,4 +1,4 @@
-"""Leaderships that move by themselves show that nodes are too busy: nothing is balanced until that ends."""
+"""Unplanned leader changes indicate overload, so balancing pauses until they stop."""
 
 import pytest
 from flotta_coordinator.core.commands.shard_commands import MoveReplica
@@ -29,7 +29,7 @@ def elect(world, leader):
             world.report(shard_id, leader=leader)
 
 
-def test_an_overloaded_cluster_is_not_levelled_and_settles_afterwards(level):
+def test_overloaded_cluster_is_not_balanced_and_settles_afterwards(level):
     for leader in NODES * 2:
         elect(level, leader)
         for _ in range(3):  # less than settle_ms between the elections
@@ -42,7 +42,7 @@ def test_an_overloaded_cluster_is_not_levelled_and_settles_afterwards(level):
     assert len(level.hand_overs) == 4
 
 
-def test_what_was_asked_for_holds_nothing_up(level):
+def test_planned_transfers_do_not_delay_balancing(level):
     """Four leaderships are to move and three may at once: the fourth follows at the next look."""
     elect(level, "n1")
     level.round()
@@ -53,7 +53,7 @@ def test_what_was_asked_for_holds_nothing_up(level):
     assert sorted(level.leads().values()) == [2, 2, 2]
 
 
-def test_a_leader_that_makes_room_for_another_replica_holds_nothing_up(level):
+def test_leader_change_during_a_move_does_not_delay_balancing(level):
     level.join("n4")
     leader = level.state.shards["shard-0"].leader
     level.do(MoveReplica("shard-0", leader, "n4"))
@@ -67,7 +67,7 @@ def test_a_leader_that_makes_room_for_another_replica_holds_nothing_up(level):
     assert level.view().upset_ms == NEVER_MS
 
 
-def test_it_is_told_what_is_waited_for(level):
+def test_reason_for_waiting_is_reported(level):
     elect(level, "n1")
     level.round()
     level.tick(1_000)

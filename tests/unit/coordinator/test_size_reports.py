@@ -46,7 +46,7 @@ def report(*replicas, node="a", base=0, **fields):
 ONE = shard(1)
 
 
-def test_a_mean_weighs_time_and_not_reports():
+def test_mean_is_weighted_by_time_not_by_reports():
     sizes = SizeReports()
     sizes.take(report(replica(reads=100)), 0)
     assert sizes.replica(ONE, "a", 0).reads == sizes.replica(ONE, "a", 5_000).reads == 100
@@ -78,7 +78,7 @@ def test_a_count_ages_from_the_last_report_that_confirmed_it(later):
     assert (sizes.shard(ONE, 25_000).rows, sizes.shard(ONE, 25_000).age_ms) == (5, 10_000)
 
 
-def test_a_new_leaders_count_replaces_the_old_one_once_it_is_larger_or_finished():
+def test_new_leader_count_wins_once_larger_or_finished():
     sizes, seen = SizeReports(), []
     sizes.take(report(replica(count=rows(50))), 0)
     for now_ms, count in enumerate((rows(10, partial=True), rows(60, partial=True), rows(61), rows(7, age_ms=99)), 1):
@@ -87,7 +87,7 @@ def test_a_new_leaders_count_replaces_the_old_one_once_it_is_larger_or_finished(
     assert seen == [50, 60, 61, 61]
 
 
-def test_a_returning_leaders_old_count_does_not_hide_the_growth_since():
+def test_stale_count_from_returning_leader_does_not_hide_growth():
     sizes = SizeReports()
     sizes.take(report(replica(count=rows(900, partial=True, age_ms=1_000)), node="b"), 0)
     sizes.take(report(replica(count=rows(5, age_ms=60_000))), 1)
@@ -95,7 +95,7 @@ def test_a_returning_leaders_old_count_does_not_hide_the_growth_since():
 
 
 @pytest.mark.parametrize("is_overtaken", [False, True])
-async def test_other_tasks_run_while_a_large_report_is_taken(is_overtaken):
+async def test_other_tasks_run_while_a_large_report_is_processed(is_overtaken):
     sizes, groups = SizeReports(), range(1, 2 * REPLICAS_AT_ONCE + 2)
     state = SimpleNamespace(nodes={"a": SimpleNamespace(store_id="s")}, map_version=0)
     session = mock.AsyncMock(return_value=SimpleNamespace(sizes=sizes))
@@ -123,7 +123,7 @@ def test_nothing_from_before_a_split_counts_after_it():
     assert (sizes.shard(halved, 6_000).rows, load.reads, load.observed_ms) == (2, 10, 1_000)
 
 
-def test_a_report_after_a_lost_one_changes_nothing_and_dropped_shards_are_forgotten():
+def test_reports_after_a_gap_are_ignored_and_dropped_shards_forgotten():
     sizes = SizeReports()
     assert not sizes.take(report(base=1), 0)
     assert sizes.take(report(replica(count=rows(1)), replica(2, count=rows(2))), 0)
@@ -146,7 +146,7 @@ async def test_a_malformed_report_is_refused(bad, field):
         await SizesService(None).Report(bad, None)
 
 
-async def test_totals_tell_unknown_from_zero():
+async def test_totals_distinguish_unknown_from_zero():
     shards = [ONE, shard(2), shard(3, phase=ShardPhase.AWAITED), shard(4, "t2"), shard(5, "t3")]
     state, sizes = ClusterState(shards={one.shard_id: one for one in shards}), SizeReports()
 
@@ -172,7 +172,7 @@ async def test_totals_tell_unknown_from_zero():
     assert (tables["t1"].disk_bytes, tables["t1"].largest_shard_bytes) == (12, 10_000)
 
 
-async def test_metrics_have_the_largest_and_the_busiest_tables_at_the_leader():
+async def test_leader_exports_metrics_for_largest_and_busiest_tables():
     numbers, sizes = range(1, 3 * TABLES_SHOWN + 1), SizeReports()
     state = ClusterState(
         tables={f"t{n}": Table(f"table{n}", 1, 2, number=n) for n in numbers},
