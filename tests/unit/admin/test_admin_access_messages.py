@@ -1,4 +1,4 @@
-"""What pages say about rights."""
+"""How the console describes permissions."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ ALL = "Anonymous clients can fully access all tables"
         ),
     ],
 )
-def test_what_everybody_may_do(grants: list[Grant] | None, state: str, message: str, detail: str) -> None:
+def test_anonymous_permissions_are_described(grants: list[Grant] | None, state: str, message: str, detail: str) -> None:
     anonymous = None if grants is None else credential("anonymous", *grants)
     found = permission_effects.openness(anonymous, is_enforced=anonymous is not None)
     assert (found.state, found.message) == (state, message)
@@ -94,10 +94,10 @@ CLOSED = credential("anonymous", grant("tables", "none"))
         ),
     ],
 )
-def test_what_a_change_does(
+def test_effects_of_a_change_are_described(
     name: str, order: GrantRequest, known: list[Credential], title: str, effects: list[str]
 ) -> None:
     assert permission_effects.title_of(name, order) == title
-    told = permission_effects.of_grant(name, order, known)
-    assert len(told) == len(effects), told
-    assert all(wanted in text for wanted, text in zip(effects, told, strict=True)), told
+    messages = permission_effects.of_grant(name, order, known)
+    assert len(messages) == len(effects), messages
+    assert all(wanted in text for wanted, text in zip(effects, messages, strict=True)), messages

@@ -19,18 +19,18 @@ def rooted():
     return chains
 
 
-def test_a_full_backup_counts_only_with_the_changes_since():
+def test_full_backup_counts_only_with_subsequent_changes():
     chains = Chains()
     chains.tables_are({"t1": ("orders", [ONE, TWO])}, 0)
     chains.begin(ONE, 10, 100)
-    assert not chains.take_root("t1", 100, {ONE: 10, TWO: 10})  # nobody follows the other shard
+    assert not chains.take_root("t1", 100, {ONE: 10, TWO: 10})  # the other shard is not followed
     chains.begin(TWO, 11, 100)
     assert not chains.take_root("t1", 100, {ONE: 10, TWO: 10})  # revision 11 is missing
     assert not chains.take_root("t1", 100, {ONE: 10})
     assert chains.take_root("t1", 100, {ONE: 10, TWO: 11})
 
 
-def test_a_loss_is_recorded_even_if_a_full_backup_ends_it_within_the_round():
+def test_loss_is_recorded_even_if_repaired_within_the_round():
     chains = rooted()
     chains.lose(ONE, "they are forgotten")
     assert chains.due(500, DAY, []) == {"t1"}
@@ -40,7 +40,7 @@ def test_a_loss_is_recorded_even_if_a_full_backup_ends_it_within_the_round():
     assert (chains.end_round(0)[1], chains.due(700, DAY, [])) == ([], set())
 
 
-def test_full_backups_come_together_or_on_request():
+def test_full_backups_run_together_or_on_request():
     chains = rooted()
     keys = {name: ShardKey(name, 0, 1) for name in ("t2", "t3")}
     chains.tables_are({"t1": ("orders", [ONE, TWO])} | {name: (name, [key]) for name, key in keys.items()}, 0)
@@ -54,7 +54,7 @@ def test_full_backups_come_together_or_on_request():
     assert chains.due(1_099, DAY, ["t1"]) == {"t2"}
 
 
-def test_a_dropped_table_is_followed_until_it_is_sealed_or_forgotten():
+def test_dropped_table_is_followed_until_sealed_or_forgotten():
     chains = rooted()
     chains.tables_are({}, 0)
     chains.shards[ONE].sealed = True
@@ -64,7 +64,7 @@ def test_a_dropped_table_is_followed_until_it_is_sealed_or_forgotten():
     assert not chains.shards
 
 
-def test_an_archiver_resumes_where_the_files_end_and_needs_a_full_backup_if_one_is_missing(tmp_path):
+def test_archiver_resumes_from_its_files_unless_one_is_missing(tmp_path):
     table, key = MadeTable("orders", "t1"), ShardKey("t1", 0, 1)
     archive, paths = MadeArchive(tmp_path, [table]), []
     archive.save(1_000, 1_001)
@@ -83,7 +83,7 @@ def test_an_archiver_resumes_where_the_files_end_and_needs_a_full_backup_if_one_
     assert (chains.shards[key].saved, chains.roots) == (13, {})
 
 
-def test_a_slower_full_backup_of_another_archiver_is_no_loss(tmp_path):
+def test_slower_backup_by_another_archiver_is_not_a_loss(tmp_path):
     """It began earlier, and has later revisions."""
     table = MadeTable("orders", "t1")
     archive = MadeArchive(tmp_path, [table])

@@ -9,7 +9,7 @@ from manual_clock import ManualClock
     ("skew_ms", "taken_ms", "error_ms"),
     [(0, 5, 0), (0, 1_400, 0), (-300, 1_400, 0), (-60_000, 5, 0), (60_000, 5, 5), (60_000, 1_400, None)],
 )
-def test_a_reading_at_the_start_of_a_request(skew_ms, taken_ms, error_ms):
+def test_slow_reply_does_not_shift_the_confirmation_time(skew_ms, taken_ms, error_ms):
     machine = ManualClock(wall_ms=1_000_000, monotonic_ms=7)
     clock = ArchiveClock(machine)
     clock.compare("nodes", 1_000_000)

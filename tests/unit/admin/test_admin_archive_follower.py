@@ -1,4 +1,4 @@
-"""Which shard an archiver asks, when, and what it makes of the answers."""
+"""Which shard an archiver polls, when, and how it handles the responses."""
 
 from __future__ import annotations
 
@@ -51,8 +51,8 @@ class FollowerHarness:
 
 def changes(*revisions: int, upto: int = 0, size: int = 1, **fields: object) -> bytes:
     rows = [Row(key=b"k", value=b"v" * size)]
-    told = [Change(revision=revision, time_ms=WALL_MS + revision, rows=rows) for revision in revisions]
-    return ShardChanges(changes=told, upto=upto or revisions[-1], **fields).SerializeToString()  # type: ignore[arg-type]
+    entries = [Change(revision=revision, time_ms=WALL_MS + revision, rows=rows) for revision in revisions]
+    return ShardChanges(changes=entries, upto=upto or revisions[-1], **fields).SerializeToString()  # type: ignore[arg-type]
 
 
 @pytest.fixture
@@ -60,7 +60,7 @@ def world() -> FollowerHarness:
     return FollowerHarness()
 
 
-def test_blocks_follow_each_other_over_answers_without_changes(world: FollowerHarness) -> None:
+def test_blocks_stay_contiguous_across_empty_responses(world: FollowerHarness) -> None:
     ((address, first),) = world.tick()
     assert (address, first.shard_id, first.changes.after) == ("a:1", "shard-0", 10)
     value = changes(11, 12)
@@ -80,13 +80,13 @@ def test_blocks_follow_each_other_over_answers_without_changes(world: FollowerHa
     assert world.blocks[0].changes == value
 
 
-def test_a_full_answer_is_followed_by_the_next_request_at_once(world: FollowerHarness) -> None:
+def test_full_response_triggers_the_next_request_immediately(world: FollowerHarness) -> None:
     ((_, first),) = world.tick()
     world.reply(first, value=changes(11, size=ANSWER_BYTES_MAX))
     assert [request.changes.after for _, request in world.sent] == [11]
 
 
-def test_the_write_rate_is_blamed_only_after_the_shard_has_answered(world: FollowerHarness) -> None:
+def test_write_rate_is_blamed_only_after_the_shard_responds(world: FollowerHarness) -> None:
     def reasons() -> list[str]:
         return [shard.why for shard in world.follower.covered(WALL_MS + 2 * BEHIND_MS)[1]]
 
@@ -97,7 +97,7 @@ def test_the_write_rate_is_blamed_only_after_the_shard_has_answered(world: Follo
     assert reasons() == ["its changes arrive faster than they can be archived"]
 
 
-def test_while_there_is_no_room_answers_are_dropped_and_nobody_is_asked(world: FollowerHarness) -> None:
+def test_full_buffer_drops_responses_and_pauses_requests(world: FollowerHarness) -> None:
     ((_, first),) = world.tick()
     world.has_room = False
     world.reply(first, value=changes(11))
@@ -106,7 +106,7 @@ def test_while_there_is_no_room_answers_are_dropped_and_nobody_is_asked(world: F
     assert [request.changes.after for _, request in world.tick()] == [10]
 
 
-def test_a_new_leader_is_asked_by_hint_or_by_map(world: FollowerHarness) -> None:
+def test_new_leader_is_found_by_hint_or_map(world: FollowerHarness) -> None:
     ((_, first),) = world.tick()
     world.reply(first, code=Status.NOT_LEADER, leader_hint="b:1", message="no")
     ((address, _),) = world.tick(EVERY_MS)
@@ -115,7 +115,7 @@ def test_a_new_leader_is_asked_by_hint_or_by_map(world: FollowerHarness) -> None
     assert [address for address, _ in world.tick()] == ["c:1"]
 
 
-def test_a_broken_stream_is_asked_again_later_and_its_shards_are_behind(world: FollowerHarness) -> None:
+def test_broken_stream_is_retried_and_its_shards_lag(world: FollowerHarness) -> None:
     world.tick()
     world.follower.broken("a:1", "the node is gone", world.now_ms)
     assert not world.tick()
@@ -143,7 +143,7 @@ def test_a_slow_node_has_time_to_answer_a_probe(world: FollowerHarness) -> None:
     assert len(world.tick(probes=True)) == 1
 
 
-def test_a_node_that_does_not_lead_any_more_covers_nothing(world: FollowerHarness) -> None:
+def test_former_leader_covers_nothing(world: FollowerHarness) -> None:
     world.tick()
     ((_, probe),) = world.tick(5_000, probes=True)
     world.reply(probe, code=Status.NOT_LEADER, leader_hint="b:1", message="no")
@@ -151,7 +151,7 @@ def test_a_node_that_does_not_lead_any_more_covers_nothing(world: FollowerHarnes
     assert ("b:1", 10) in [(address, request.changes.after) for address, request in world.tick(EVERY_MS)]
 
 
-def test_lost_changes_end_the_chain_until_a_full_backup_begins_another(world: FollowerHarness) -> None:
+def test_lost_changes_break_the_chain_until_a_full_backup(world: FollowerHarness) -> None:
     ((_, first),) = world.tick()
     world.reply(first, value=changes(upto=99, compacted="they are forgotten"))
     assert not world.tick(EVERY_MS)
@@ -160,7 +160,7 @@ def test_lost_changes_end_the_chain_until_a_full_backup_begins_another(world: Fo
     assert [request.changes.after for _, request in world.tick()] == [120]
 
 
-def test_a_small_answer_before_a_large_change_does_not_count_as_complete(world: FollowerHarness) -> None:
+def test_small_response_before_a_large_change_is_not_complete(world: FollowerHarness) -> None:
     ((_, first),) = world.tick(30_000)
     world.reply(first, value=changes(11, newest=12))
     assert world.chains.shards[ONE].covered_ms == WALL_MS

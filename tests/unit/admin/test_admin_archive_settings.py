@@ -24,7 +24,7 @@ def test_durations_have_units() -> None:
 
 
 @pytest.mark.parametrize("keep", ["12m", 604_800])
-def test_a_retention_that_may_have_the_wrong_unit_keeps_everything_until_it_is_confirmed(keep: str | int) -> None:
+def test_retention_with_suspicious_unit_keeps_everything_until_confirmed(keep: str | int) -> None:
     doubted = settings(archive="a", archive_keep=keep)
     assert doubted.archive_keep_ms() == 36_500 * DAY_MS and "set archive_confirm_keep" in doubted.archive_keep_warning()
     for meant in (settings(archive="a", archive_keep=keep, archive_confirm_keep=True), settings(archive="a")):
@@ -51,7 +51,7 @@ def test_a_retention_that_may_have_the_wrong_unit_keeps_everything_until_it_is_c
         ({"archive_keep": -1}, "archive_keep"),
     ],
 )
-def test_bad_settings_are_named(given: dict[str, Any], words: str) -> None:
+def test_invalid_settings_are_reported(given: dict[str, Any], words: str) -> None:
     with pytest.raises(ValidationError) as caught:
         settings(**given)
     assert words in str(caught.value)

@@ -20,7 +20,7 @@ def asked(requests):
     return [(address, one.shard_id, one.changes.after, one.changes.shard_count) for address, one in requests]
 
 
-def test_each_part_is_asked_from_the_split_once_it_has_a_leader():
+def test_each_child_is_followed_from_the_split_once_led():
     world = FollowerHarness()
     ((_, first),) = world.tick()
     world.reply(first, value=changes(11, 12, newest=99, split=SPLIT))
@@ -31,7 +31,7 @@ def test_each_part_is_asked_from_the_split_once_it_has_a_leader():
     assert spans == [(0, 2, 12, 4), (0, 4, 13, 0), (2, 4, 13, 0)]
 
 
-def test_a_split_keeps_the_root_whether_the_map_is_ahead_or_behind():
+def test_split_keeps_the_root_whether_map_leads_or_lags():
     chains, parts = rooted(), [*ONE.parts(4), *TWO.parts(4)]
     chains.split(ONE, SPLIT)
     chains.tables_are({"t1": ("orders", [ONE, TWO])}, 0)
@@ -40,7 +40,7 @@ def test_a_split_keeps_the_root_whether_the_map_is_ahead_or_behind():
     assert (set(chains.shards), chains.due(500, DAY, [])) == ({*ONE.parts(4), TWO}, set())
 
 
-def test_a_chain_from_the_split_replaces_a_later_one_whose_answer_is_then_ignored():
+def test_chain_from_the_split_supersedes_a_later_chain():
     world, part = FollowerHarness(), ShardKey("default", 2, 4)
     world.chains.tables_are({"default": ("default", [part])}, 0)
     world.chains.begin(part, 50, WALL_MS)
@@ -51,7 +51,7 @@ def test_a_chain_from_the_split_replaces_a_later_one_whose_answer_is_then_ignore
     assert (world.blocks, asked(world.tick())[-1]) == ([], ("a:1", "shard-2", 14, 4))
 
 
-def test_a_restarted_archiver_follows_the_parts_and_earlier_releases_still_see_a_gap(tmp_path):
+def test_restarted_archiver_follows_children_but_earlier_releases_see_gap(tmp_path):
     table = MadeTable("orders", "t1", 2)
     archive = MadeArchive(tmp_path, [table])
     archive.save(1_000, 1_001)
@@ -66,7 +66,7 @@ def test_a_restarted_archiver_follows_the_parts_and_earlier_releases_still_see_a
     assert chains.split_parents() == []
 
 
-def test_a_merged_shard_that_never_answers_is_dropped_with_the_next_root():
+def test_silent_merged_shard_is_dropped_with_the_next_root():
     chains, merged = rooted(), ShardKey("t1", 0, 1)
     chains.tables_are({"t1": ("orders", [merged])}, 0)
     chains.lose(ONE, "it has merged")
@@ -98,7 +98,7 @@ def test_another_replica_continues_the_chain_but_proves_no_time():
     assert (address, fourth.changes.after, fourth.changes.strong) == ("a:1", 12, True)
 
 
-def test_the_chain_is_given_up_if_the_other_replicas_keep_failing_or_are_behind():
+def test_chain_is_abandoned_if_other_replicas_fail_or_lag():
     world = without_history_at_the_leader()
     for _ in range(REPLICA_TRIES):
         for answer in ({"code": Status.RATE_LIMITED}, {"value": changes(upto=10)}):

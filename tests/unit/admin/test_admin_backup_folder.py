@@ -1,4 +1,4 @@
-"""Which backups are found, and whether they would do for a restore today."""
+"""Which backups are found, and whether they are sufficient for a restore."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def made(root: Path, name: str, ended_ms: int, *tables: str) -> Path:
     return path
 
 
-def test_backups_are_found_in_folders_of_folders(tmp_path: Path) -> None:
+def test_backups_are_found_in_nested_folders(tmp_path: Path) -> None:
     monday = made(tmp_path, "daily/monday", 5_000, "orders")
     made(tmp_path, "a/b/c/deep", 4_000, "orders")
     made(tmp_path, "a/b/c/d/too-deep", 9_000, "orders")
@@ -49,7 +49,7 @@ def test_backups_are_found_in_folders_of_folders(tmp_path: Path) -> None:
         assert found.keys() == {"daily/monday", "a/b/c/deep", "damaged", "daily/tuesday"}
         assert found["daily/monday"].trial == LastRestoreTest(NOW_MS, 5_000, "")
         assert (found["daily/monday"].tables, found["daily/monday"].is_good) == (("orders",), True)
-        assert "its format is 99" in found["damaged"].damage
+        assert "its format is 99" in found["damaged"].corruption
         assert found["damaged"].trial is None
         assert not found["daily/tuesday"].is_complete
 
@@ -73,15 +73,13 @@ async def test_a_backup_is_found_as_soon_as_it_is_complete(tmp_path: Path) -> No
     assert await folder.find("tuesday") is None
 
 
-async def test_a_missing_folder_is_named(tmp_path: Path) -> None:
+async def test_missing_folder_is_reported(tmp_path: Path) -> None:
     found = await BackupFolder(tmp_path / "gone", ManualClock(NOW_MS)).found()
     assert found.backups == []
     assert found.problem.startswith(f"{tmp_path / 'gone'} does not exist")
 
 
-async def test_a_disk_that_does_not_answer_is_named_and_waited_for_only_once(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_hung_disk_is_reported_and_awaited_only_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A pipe without a writer is such a disk."""
     made(tmp_path, "monday", 5_000, "orders")
     monkeypatch.setattr(backup_folder, "FRESH_MS", 0)
@@ -102,16 +100,16 @@ async def test_a_disk_that_does_not_answer_is_named_and_waited_for_only_once(
         with pytest.raises(Unavailable, match="the backups cannot be listed"):
             await BackupFolder(tmp_path, SYSTEM_CLOCK).found()
     finally:
-        writer = os.open(pipe, os.O_RDWR)  # threads that wait go on, and later ones find no file
+        writer = os.open(pipe, os.O_RDWR)  # waiting threads resume, and later ones find no file
         pipe.unlink()
         os.close(writer)
 
 
 def backup(
-    name: str, ended_ms: int, *tables: str, trial: LastRestoreTest | None = None, damage: str = ""
+    name: str, ended_ms: int, *tables: str, trial: LastRestoreTest | None = None, corruption: str = ""
 ) -> SavedBackup:
-    found = SavedBackup(name, 1, ended_ms, tables, cluster_id="c", full_ms=ended_ms, damage=damage, trial=trial)
-    assert found.is_good == (not damage and (trial is None or not trial.problem))
+    found = SavedBackup(name, 1, ended_ms, tables, cluster_id="c", full_ms=ended_ms, corruption=corruption, trial=trial)
+    assert found.is_good == (not corruption and (trial is None or not trial.problem))
     return found
 
 
@@ -128,7 +126,7 @@ BOTH = ("orders", "users")
         ([backup("my b", NOW_MS - 5 * HOUR_MS, *BOTH)], None, "warn", "5 h ago", "flotta check '/b/my b' --restore"),
         ([backup("b", NOW_MS - 99 * HOUR_MS, *BOTH, trial=TRIED)], None, "warn", "4 days ago", "Back up now"),
         ([backup("b", NOW_MS - 5 * HOUR_MS, "orders")], None, "bad", "no usable backup contains users", "5 h ago"),
-        ([backup("b", NOW_MS, *BOTH, damage="torn")], None, "bad", "Nothing can be restored", "b is corrupt: torn"),
+        ([backup("b", NOW_MS, *BOTH, corruption="torn")], None, "bad", "Nothing can be restored", "b is corrupt: torn"),
         (
             [backup("c", NOW_MS, *BOTH, trial=FAILED), backup("b", NOW_MS - 5 * HOUR_MS, *BOTH)],
             *(None, "warn", "5 h ago", "c failed its restore test: orders: 1 of 20"),
@@ -154,7 +152,7 @@ BOTH = ("orders", "users")
         ),
     ],
 )
-def test_what_could_be_restored_today(
+def test_restorability_is_assessed(
     backups: list[SavedBackup], archive: ArchiveWindow | None, state: str, message: str, advice: str
 ) -> None:
     found = judge(NOW_MS, "c", BOTH, backups, archive, "/b")
@@ -162,7 +160,7 @@ def test_what_could_be_restored_today(
     assert advice in found.advice and bool(advice) == bool(found.advice), found
 
 
-def test_pages_of_backups() -> None:
+def test_backups_are_paginated() -> None:
     found = [backup(f"b{n}", 9 - n, "orders" if n % 2 else "users") for n in range(5)]
     first, following = page_of(found, limit=2)
     second, last = page_of(found, after=following, limit=3)

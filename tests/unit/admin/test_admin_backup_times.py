@@ -1,4 +1,4 @@
-"""The age of the newest backup, as metrics tell it."""
+"""Metrics for the age of the newest backup."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ DAY_MS = 86_400_000
 
 
 @pytest.mark.parametrize(("rights", "newest_ms"), [({}, NOW_MS - 1_000), (None, NOW_MS - 5 * DAY_MS)])
-def test_a_backup_for_armada_counts_and_one_that_armada_has_made_does_not(
+def test_armada_format_backup_counts_only_if_flotta_made_it(
     tmp_path: Path, rights: dict[str, dict[str, object]] | None, newest_ms: int
 ) -> None:
     clock = ManualClock(NOW_MS)
@@ -53,6 +53,6 @@ def test_backup_of_one_table_does_not_cover_others() -> None:
 
     assert gauges() == [1, NOW_MS / 1000] and not times.notice()
     clock.advance(NOTICE_AFTER_MS)
-    assert gauges(backup("orders", cluster_id="other"), backup("orders", damage="truncated"))[0] == 1
+    assert gauges(backup("orders", cluster_id="other"), backup("orders", corruption="truncated"))[0] == 1
     assert "no usable backup contains orders" in times.notice()
     assert gauges(backup("orders", NOW_MS - DAY_MS)) == [0, (NOW_MS - DAY_MS) / 1000] and not times.notice()

@@ -55,7 +55,7 @@ def test_an_empty_cluster_gets_its_nodes_and_shards():
     assert not cluster.orders
 
 
-def test_shards_wait_for_so_many_nodes_that_register_themselves():
+def test_bootstrap_waits_for_enough_nodes_to_register_themselves():
     cluster = FakeAdminClient(nodes=[node("node-1", "a:8001"), node("node-2", "a:8002", heard_ms=0)])
     with pytest.raises(UnavailableError, match="1 of 2 nodes have sent a heartbeat"):
         run(cluster, nodes=2)
@@ -115,7 +115,7 @@ def test_the_key_is_trimmed_and_never_printed(monkeypatch, tmp_path):
     assert not admin.asked
 
 
-def test_what_may_succeed_later_is_repeated_and_nothing_else():
+def test_only_transient_errors_are_retried():
     with FakeAdmin() as admin:
         early = (412, {"error": "FAILED_PRECONDITION", "message": "no heartbeat yet"})
         admin.answers = {
@@ -132,7 +132,7 @@ def test_what_may_succeed_later_is_repeated_and_nothing_else():
             run(AdminApi(admin.url, KEY, 10_000, TlsFiles()))
 
 
-def test_a_certificate_needs_no_authority_and_its_file_may_hold_the_key(monkeypatch, tmp_path):
+def test_certificate_needs_no_ca_and_may_include_its_key(monkeypatch, tmp_path):
     pair = Authority(tmp_path).sign("client")
     both = tmp_path / "both.pem"
     both.write_bytes(pair.cert.read_bytes() + pair.key.read_bytes())

@@ -1,4 +1,4 @@
-"""How many wrong keys and tokens an address may try, also in the form of the console."""
+"""How many wrong keys and tokens an address may try, including in the console's sign-in form."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def callers() -> Callers:
     return Callers("key", cast("Credentials", Known()), ManualClock())
 
 
-async def test_a_wrong_sign_in_counts_once(callers: Callers) -> None:
+async def test_failed_sign_in_counts_once(callers: Callers) -> None:
     for _ in range(WRONG_KEYS_AT_ONCE):
         assert await callers.sign_in(HOST, "wrong") == RefusedCaller(401, "invalid_api_key")
     refused = await callers.sign_in(HOST, "key")
@@ -39,14 +39,14 @@ async def test_a_wrong_sign_in_counts_once(callers: Callers) -> None:
     assert await callers.sign_in("10.0.0.2", "key") is THE_ADMIN_KEY
 
 
-async def test_right_ones_and_sessions_do_not_count(callers: Callers) -> None:
+async def test_valid_secrets_and_sessions_do_not_count_as_failures(callers: Callers) -> None:
     for _ in range(WRONG_KEYS_AT_ONCE + 1):
         assert await callers.sign_in(HOST, "ann's") == ANN
         assert await callers.holder("Bearer revoked") == RefusedCaller(401, "invalid_api_key")
     assert await callers.sign_in(HOST, "key") is THE_ADMIN_KEY
 
 
-async def test_without_credentials_only_the_key_lets_in() -> None:
+async def test_without_credentials_only_the_key_grants_access() -> None:
     callers = Callers("key", Credentials.unenforced(), ManualClock())
     assert await callers.sign_in(HOST, "ann's") == RefusedCaller(401, "invalid_api_key")
     assert await callers.sign_in(HOST, "key") is THE_ADMIN_KEY

@@ -48,7 +48,7 @@ async def store_round(log: ChangeLog, time_ms: int, name: str = "orders") -> Non
     await log.write()
 
 
-async def test_changes_and_catalogs_wait_until_the_store_takes_them(tmp_path: Path) -> None:
+async def test_changes_and_catalogs_are_buffered_until_stored(tmp_path: Path) -> None:
     store = FullStore(tmp_path)
     log = ChangeLog(store, "c", "1a2b", "77aa")
     log.add(block(500))
@@ -63,7 +63,7 @@ async def test_changes_and_catalogs_wait_until_the_store_takes_them(tmp_path: Pa
     assert list(read(store)[0].summary.catalogs) == [catalog(1_000, "before"), catalog(2_000, "orders")]
 
 
-async def test_a_joined_file_has_all_blocks_each_catalog_once_and_one_summary(tmp_path: Path) -> None:
+async def test_joined_file_has_all_blocks_unique_catalogs_and_one_summary(tmp_path: Path) -> None:
     store = FolderStore(tmp_path)
     log = ChangeLog(store, "c", "1a2b", "77aa")
     for number, name in enumerate("aaba", 1):
@@ -80,15 +80,15 @@ async def test_a_joined_file_has_all_blocks_each_catalog_once_and_one_summary(tm
     assert [one.until_ms for one in first.summary.catalogs] == [2_000, 3_000, 4_000]
 
 
-async def test_what_others_have_left_is_joined_later_and_corrupt_files_stay(tmp_path: Path) -> None:
+async def test_leftover_files_are_joined_later_and_corrupt_files_kept(tmp_path: Path) -> None:
     store, corrupt = FolderStore(tmp_path), str(ChangesName(1_000, 1_000, "bbbb"))
     for run in ("aaaa", "bbbb", "cccc"):
         await store_round(ChangeLog(store, "c", run, "77aa"), 1_000)
     (tmp_path / corrupt).write_bytes((tmp_path / corrupt).read_bytes()[:-1] + b"x")
     log, reader = ChangeLog(store, "c", "dddd", "77aa"), ArchiveReader(store)
     assert log.join(reader.survey(), now_ms=2_000) is None
-    damage = log.join(reader.survey(), now_ms=10_000_000)
-    assert (damage, len(names(store))) == ((corrupt, "a block does not match its checksum"), 3)
-    reader.distrust(*damage)
+    corruption = log.join(reader.survey(), now_ms=10_000_000)
+    assert (corruption, len(names(store))) == ((corrupt, "a block does not match its checksum"), 3)
+    reader.distrust(*corruption)
     log.join(reader.survey(), now_ms=10_000_000)
     assert [name.run for name in names(store)] == ["77aa", "bbbb"]

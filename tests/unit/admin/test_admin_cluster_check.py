@@ -29,7 +29,7 @@ class Orders:
         return ReplicaDigest(shard_id=shard_id, replica_id=1 << 32 | 1, applied_index=7, sha256=b"rows")
 
 
-async def test_the_digest_of_another_node_at_the_address_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_digest_from_the_wrong_node_is_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flotta_admin.cluster.cluster_check.PAUSE_S", 0)
     report = await check(cast(Any, Coordinators()), cast(Any, Orders()))
     (shard,) = report.shards

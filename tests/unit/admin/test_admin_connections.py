@@ -1,4 +1,4 @@
-"""Connections to more nodes than are kept: those in use stay open."""
+"""Connections in use stay open when the pool is over its limit."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ async def test_a_silent_node_does_not_delay_the_answers_of_others() -> None:
     assert not nodes.open
 
 
-async def test_only_unused_connections_are_closed_to_make_room() -> None:
+async def test_only_idle_connections_are_evicted() -> None:
     nodes = Nodes(0)
     connections = Channels(nodes.dial, 2)
     async with connections.to("a"), connections.to("b"), connections.to("c"):

@@ -12,7 +12,7 @@ from flotta_cluster.errors import Unavailable
 from manual_clock import ManualClock
 
 
-async def test_everybody_shares_an_answer_until_it_is_old() -> None:
+async def test_response_is_shared_until_it_expires() -> None:
     clock, asked = ManualClock(), 0
     answers = AnswerCache(clock)
 
@@ -28,7 +28,7 @@ async def test_everybody_shares_an_answer_until_it_is_old() -> None:
     assert await answers.get("y", ask) == 3
 
 
-async def test_a_process_that_hangs_holds_nobody_up() -> None:
+async def test_hung_process_does_not_block_callers() -> None:
     clock, hangs = ManualClock(), asyncio.Event()
     answers = AnswerCache(clock)
 
@@ -50,14 +50,14 @@ async def test_a_process_that_hangs_holds_nobody_up() -> None:
     assert await answers.get("x", ask) == 1
 
 
-async def test_a_refusal_is_an_answer_and_a_bug_is_an_error() -> None:
+async def test_refusal_is_returned_and_a_bug_is_raised() -> None:
     answers = AnswerCache(ManualClock())
     assert await answers.get("x", mock.AsyncMock(side_effect=Unavailable("nobody leads"))) == "nobody leads"
     with pytest.raises(ZeroDivisionError):
         await answers.get("y", mock.AsyncMock(side_effect=ZeroDivisionError))
 
 
-async def test_no_question_outlives_the_console() -> None:
+async def test_no_request_outlives_the_console() -> None:
     answers, ended = AnswerCache(ManualClock()), asyncio.Event()
 
     async def ask() -> None:

@@ -1,4 +1,4 @@
-"""What somebody orders in the console is ordered in their name."""
+"""Console actions are attributed to the signed-in user."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from flotta_runtime.security.requested_by import REQUESTED_BY
 from starlette.responses import Response
 
 
-async def test_an_action_of_the_console_has_the_name_of_the_viewer() -> None:
+async def test_console_action_is_attributed_to_the_viewer() -> None:
     seals = Seals("key", "token", SYSTEM_CLOCK)
     sessions = Sessions(Callers("key", Credentials.unenforced(), SYSTEM_CLOCK), seals)
     console = FastAPI()
@@ -36,6 +36,6 @@ async def test_an_action_of_the_console_has_the_name_of_the_viewer() -> None:
         return {"viewer": visit.viewer.name, "by": REQUESTED_BY.get()}
 
     async with httpx.AsyncClient(transport=httpx.ASGITransport(console), base_url="http://console") as browser:
-        assert (await browser.post("/do")).status_code == 401, "nobody has signed in"
+        assert (await browser.post("/do")).status_code == 401, "no user has signed in"
         assert (await browser.post("/sign-in", data={"secret": "key"})).status_code == 303
         assert (await browser.post("/do")).json() == {"viewer": "the admin key", "by": "the admin key"}

@@ -1,4 +1,4 @@
-"""Pages of the console while releases mix, tokens cannot be checked, and several tabs or people look."""
+"""Console pages with mixed releases, unverifiable tokens, and several tabs or viewers."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ async def browser(context: mock.MagicMock, callers: Callers) -> AsyncIterator[ht
     await answers.close()
 
 
-async def test_a_notice_is_shown_once_and_not_lost_to_an_open_page(
+async def test_notice_is_shown_once_and_survives_background_refresh(
     browser: httpx.AsyncClient, context: mock.MagicMock
 ) -> None:
     context.keys.delete, context.keys.page = mock.AsyncMock(), mock.AsyncMock(return_value=([], b""))
@@ -86,7 +86,7 @@ async def test_an_open_page_stays_while_tokens_cannot_be_checked(browser: httpx.
         assert (answer.status_code, answer.headers["hx-refresh"]) == (401, "true")
 
 
-async def test_an_order_without_a_session_is_said_to_have_done_nothing(
+async def test_request_without_a_session_reports_that_nothing_changed(
     browser: httpx.AsyncClient, callers: Callers, context: mock.MagicMock
 ) -> None:
     drop = {"name": "orders", "typed": "orders", "table_id": "t1"}
@@ -103,9 +103,7 @@ async def test_an_order_without_a_session_is_said_to_have_done_nothing(
     assert context.coordinators.mock_calls == []
 
 
-async def test_a_token_that_may_have_been_made_is_made_again(
-    browser: httpx.AsyncClient, context: mock.MagicMock
-) -> None:
+async def test_unknown_outcome_advises_rotating_the_token(browser: httpx.AsyncClient, context: mock.MagicMock) -> None:
     context.coordinators.change_credential = mock.AsyncMock(side_effect=Timeout("no answer"))
     await browser.post("/sign-in", data={"secret": "key"})
     page = (await browser.post("/rotate-token", data={"name": "ann"})).text
@@ -116,7 +114,7 @@ async def test_a_token_that_may_have_been_made_is_made_again(
     )
 
 
-async def test_a_browser_keeps_a_file_only_for_pages_of_the_same_release(browser: httpx.AsyncClient) -> None:
+async def test_static_files_are_cached_per_release(browser: httpx.AsyncClient) -> None:
     link = re.search(r'"(static/console\.css)(\?v=\w+)"', (await browser.get("/sign-in")).text)
     assert link is not None
     kept = {end: (await browser.get(link[1] + end)).headers["cache-control"] for end in (link[2], "", "?v=0", "?v=")}

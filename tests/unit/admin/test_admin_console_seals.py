@@ -1,4 +1,4 @@
-"""Codes for signing in to the console, and the texts that browsers keep for it."""
+"""Console sign-in codes, and the encrypted values that browsers store."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def codes(leader: Leader, clock: ManualClock) -> SignInCodes:
     return service(leader, clock)
 
 
-async def test_a_code_works_once_and_for_a_minute(codes: SignInCodes, clock: ManualClock) -> None:
+async def test_code_is_single_use_and_expires_after_a_minute(codes: SignInCodes, clock: ManualClock) -> None:
     first, second, third = [await codes.issue() for _ in range(3)]
     assert await codes.redeem(first) == ""
     assert await codes.redeem(first) is None
@@ -68,13 +68,13 @@ async def test_a_code_works_once_and_for_a_minute(codes: SignInCodes, clock: Man
     assert await codes.redeem(third) is None
 
 
-async def test_a_code_can_be_for_the_holder_of_a_token(codes: SignInCodes) -> None:
+async def test_code_can_be_issued_for_a_token_holder(codes: SignInCodes) -> None:
     code = await codes.issue("flotta_x")
     assert "flotta_x" not in code
     assert [await codes.redeem(code), await codes.redeem(code)] == ["flotta_x", None]
 
 
-async def test_a_changed_code_is_invalid(codes: SignInCodes) -> None:
+async def test_tampered_code_is_invalid(codes: SignInCodes) -> None:
     for code in (await codes.issue(), await codes.issue("flotta_x")):
         for place in range(0, len(code), 7):
             other = "0" if code[place] != "0" else "1"
@@ -84,7 +84,7 @@ async def test_a_changed_code_is_invalid(codes: SignInCodes) -> None:
         assert await codes.redeem(code) is not None
 
 
-async def test_a_clock_that_is_set_does_not_make_codes_last(codes: SignInCodes, clock: ManualClock) -> None:
+async def test_clock_change_does_not_extend_code_lifetime(codes: SignInCodes, clock: ManualClock) -> None:
     used, unused = await codes.issue(), await codes.issue()
     assert await codes.redeem(used) == ""
     clock.jump_wall(2 * MINUTE_MS)
@@ -102,7 +102,7 @@ async def test_services_with_other_secrets_refuse_a_code(leader: Leader, clock: 
     assert await service(leader, clock).redeem(code) == ""
 
 
-async def test_without_a_leader_a_code_works_only_where_it_was_issued(
+async def test_without_a_leader_codes_work_only_at_their_issuer(
     codes: SignInCodes, leader: Leader, clock: ManualClock
 ) -> None:
     earlier, other = await codes.issue(), service(leader, clock)
@@ -121,7 +121,7 @@ async def test_only_the_newest_codes_are_kept(codes: SignInCodes) -> None:
     assert [await codes.redeem(code) for code in issued] == [None] + [""] * CODES_MAX
 
 
-def test_a_sealed_text_is_for_one_use_and_one_cluster(seals: Seals, clock: ManualClock) -> None:
+def test_sealed_text_is_bound_to_its_purpose_and_cluster(seals: Seals, clock: ManualClock) -> None:
     notice = seals.seal("notice", '[true, ""]')
     assert seals.open("notice", notice, 60) == '[true, ""]'
     assert seals.open("session", notice, 60) is None

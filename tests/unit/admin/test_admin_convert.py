@@ -38,7 +38,7 @@ def test_an_unknown_status_of_a_newer_coordinator_is_unspecified() -> None:
     assert convert.node(record).status == "NODE_STATUS_UNSPECIFIED"
 
 
-def test_key_ranges_are_base64_and_big_numbers_stay_whole() -> None:
+def test_key_ranges_are_base64_and_large_numbers_stay_exact() -> None:
     converted = convert.shard(
         pb.ShardRecord(
             epoch=2**64 - 1,
@@ -52,7 +52,7 @@ def test_key_ranges_are_base64_and_big_numbers_stay_whole() -> None:
 
 
 @given(st.permutations([f"shard-{i}" for i in range(25)]))
-def test_shards_come_in_the_order_of_their_index(ids: list[str]) -> None:
+def test_shards_are_sorted_by_index(ids: list[str]) -> None:
     state = pb.ClusterState(shards={shard_id: pb.ShardRecord(shard_id=shard_id) for shard_id in ids})
     assert [shard.shard_id for shard in convert.shards(state)] == [f"shard-{i}" for i in range(25)]
 
@@ -82,7 +82,7 @@ def test_summary_counts_and_strings() -> None:
     assert [summary[f"{name}_shards"] for name in ("total", "stable", "moving")] == [2, 1, 1]
 
 
-def test_requests_refuse_unknown_fields_and_ignore_what_callers_cannot_set() -> None:
+def test_requests_refuse_unknown_fields_and_ignore_read_only_ones() -> None:
     known = {"rack": "r", "status": "DEAD", "last_heartbeat_ms": 5, "capacity_hints": {"disk": "1"}}
     RegisterNodeRequest.model_validate({"node_id": "n", "address": "h:1", **known})
     with pytest.raises(ValidationError, match="extra_forbidden"):

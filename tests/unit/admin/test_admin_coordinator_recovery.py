@@ -1,4 +1,4 @@
-"""The choice of the coordinator that goes on alone."""
+"""The choice of the coordinator that continues alone."""
 
 from __future__ import annotations
 
@@ -57,13 +57,11 @@ def test_the_most_complete_log_wins(first: RosterSurvey, second: RosterSurvey, b
         (held(replica=0), GONE, "has the cluster's data"),
     ],
 )
-def test_no_coordinator_is_chosen_for_an_order_that_cannot_be_right(
-    second: RosterSurvey, gone: tuple[str, ...], words: str
-) -> None:
+def test_invalid_request_chooses_no_coordinator(second: RosterSurvey, gone: tuple[str, ...], words: str) -> None:
     with pytest.raises(PreconditionFailed, match=words):
         choose_coordinator({"c1": held(replica=0), "c2": second}, LOST, gone)
 
 
-def test_the_leader_is_that_of_the_latest_term() -> None:
+def test_leader_of_the_latest_term_is_used() -> None:
     behind, ahead, unsure = held(term=4, leader_id="c5"), held(term=7, leader_id="c3"), held(term=9)
     assert known_leader([behind, ahead, unsure]) == "c3" and known_leader([unsure]) == "" and known_leader([]) == ""

@@ -1,4 +1,4 @@
-"""A backup exists if and only if its operation is DONE, whatever answers are lost, and whoever stops or cancels it."""
+"""A backup exists if and only if its operation is DONE, despite lost replies, shutdowns and cancellations."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ ROW = SavedRow(b"key", b"value", 1, 1, 1, 0)
 
 
 class Coordinators:
-    """They remember operations. `lost`: how the next answers get lost, by method; the orders are carried out all the
+    """They remember operations. `lost`: how the next answers get lost, by method; requests are carried out all the
     same."""
 
     def __init__(self, **lost: list[Exception]) -> None:
@@ -87,7 +87,7 @@ def under_way(number: int) -> bool:
 
 async def until(condition: Callable[[], object]) -> None:
     async with asyncio.timeout(60):
-        while not condition():  # noqa: ASYNC110 - any state at all, which nobody signals
+        while not condition():  # noqa: ASYNC110 - an arbitrary condition has no event to await
             await asyncio.sleep(0.001)
 
 
@@ -105,7 +105,7 @@ def quickly(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(operation, "STOP_S", 0.05)
 
 
-async def test_a_backup_stays_if_the_answer_that_it_is_done_is_lost(tmp_path: Path) -> None:
+async def test_backup_is_kept_if_the_completion_reply_is_lost(tmp_path: Path) -> None:
     coordinators = Coordinators(EndCopy=[Timeout("slow")], ListJobs=[Unavailable("an election")])
     await copier_of(coordinators, tmp_path).begin_backup("b")
     await until(lambda: not under_way(1))
@@ -113,7 +113,7 @@ async def test_a_backup_stays_if_the_answer_that_it_is_done_is_lost(tmp_path: Pa
     assert read(tmp_path / "b") == [ROW]
 
 
-async def test_a_backup_stays_when_the_service_stops_before_the_answer_that_it_is_done(tmp_path: Path) -> None:
+async def test_backup_is_kept_if_service_stops_before_completion_reply(tmp_path: Path) -> None:
     coordinators = Coordinators()
     coordinators.answering.clear()
     stopping = copier_of(coordinators, tmp_path)
@@ -124,7 +124,7 @@ async def test_a_backup_stays_when_the_service_stops_before_the_answer_that_it_i
     assert read(tmp_path / "b") == [ROW]
 
 
-async def test_a_complete_backup_is_deleted_if_it_was_cancelled_at_the_last_moment(
+async def test_complete_backup_is_deleted_after_a_last_moment_cancel(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     coordinators = Coordinators()
@@ -140,7 +140,7 @@ async def test_a_complete_backup_is_deleted_if_it_was_cancelled_at_the_last_mome
     assert os.listdir(tmp_path) == []
 
 
-async def test_a_backup_ordered_again_right_after_its_cancel_is_complete(
+async def test_backup_requested_again_right_after_cancel_completes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     coordinators, begun = Coordinators(), asyncio.Event()

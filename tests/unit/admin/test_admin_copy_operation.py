@@ -49,7 +49,7 @@ def made(**answers: list[Any]) -> tuple[RunningOperation, Any]:
 
 async def until(condition: Callable[[], object]) -> None:
     async with asyncio.timeout(60):
-        while not condition():  # noqa: ASYNC110 - any state at all, which nobody signals
+        while not condition():  # noqa: ASYNC110 - an arbitrary condition has no event to await
             await asyncio.sleep(0.001)
 
 
@@ -64,7 +64,7 @@ async def test_work_continues_while_reports_are_accepted_or_lost() -> None:
     assert await operation.while_wanted(work()) == "all"
     last = coordinators.orders[-1]
     assert (last.number, last.steps, last.left) == (7, 5, 3)
-    assert asyncio.all_tasks() == {asyncio.current_task()}  # nobody reports any more
+    assert asyncio.all_tasks() == {asyncio.current_task()}  # reporting has stopped
 
 
 async def test_work_is_cancelled_when_its_operation_ends() -> None:
@@ -83,7 +83,7 @@ async def test_work_is_cancelled_when_its_operation_ends() -> None:
     assert cancelled.is_set()
 
 
-async def test_an_error_of_the_work_is_raised() -> None:
+async def test_error_in_the_work_propagates() -> None:
     operation, _ = made(ReportCopy=[ACCEPTED])
 
     async def work() -> str:
@@ -93,27 +93,27 @@ async def test_an_error_of_the_work_is_raised() -> None:
         await operation.while_wanted(work())
 
 
-async def test_the_end_is_reported_until_it_is_accepted() -> None:
+async def test_outcome_is_reported_until_accepted() -> None:
     operation, coordinators = made(EndCopy=[Unavailable("down"), Timeout("slow"), ACCEPTED])
     await operation.end("x" * 5_000, failed=True)
     assert len(coordinators.orders) == 3
     assert (coordinators.orders[-1].failed, coordinators.orders[-1].outcome) == (True, "x" * 1024)
 
 
-async def test_an_end_counts_though_its_answer_was_lost() -> None:
+async def test_outcome_counts_even_if_the_reply_is_lost() -> None:
     operation, coordinators = made(EndCopy=[Timeout("slow"), REFUSED])
     coordinators.outcome = "10 keys"
     await operation.end("10 keys", failed=False)
 
 
-async def test_an_end_after_a_cancel_is_refused() -> None:
+async def test_outcome_after_a_cancel_is_refused() -> None:
     operation, coordinators = made(EndCopy=[REFUSED])
     coordinators.outcome = "an operator cancelled it"
     with pytest.raises(OperationEnded):
         await operation.end("10 keys", failed=False)
 
 
-async def test_an_end_that_no_coordinator_accepts_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_outcome_that_no_coordinator_accepts_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(operation_module, "END_TRIES", 3)
     operation, coordinators = made(EndCopy=[Unavailable("down")])
     with pytest.raises(Unavailable):
@@ -122,18 +122,18 @@ async def test_an_end_that_no_coordinator_accepts_is_an_error(monkeypatch: pytes
 
 
 async def test_a_cancel_waits_for_work_in_a_thread() -> None:
-    begun, go_on, ended = asyncio.Event(), threading.Event(), threading.Event()
+    begun, resume, ended = asyncio.Event(), threading.Event(), threading.Event()
     loop = asyncio.get_running_loop()
 
     def work() -> None:
         loop.call_soon_threadsafe(begun.set)
-        go_on.wait(60)
+        resume.wait(60)
         ended.set()
 
     task = asyncio.create_task(run_to_completion(asyncio.to_thread(work)))
     await begun.wait()
     task.cancel()
-    loop.call_later(0.05, go_on.set)
+    loop.call_later(0.05, resume.set)
     with pytest.raises(asyncio.CancelledError):
         await task
     assert ended.is_set()

@@ -48,7 +48,7 @@ async def test_older_pages_of_many_decisions_have_no_gap(before: int) -> None:
     assert found == list(range(before - 1, max(1, before - 101), -1))
 
 
-async def test_words_fit_in_any_order_and_case() -> None:
+async def test_search_words_match_in_any_order_and_case() -> None:
     assert await numbers(Coordinators(4_500), text="17 REASON", limit=2) == [4_417, 4_317]
     assert await numbers(Coordinators(4_500), text="reason 1234") == [1_234]
     assert await numbers(Coordinators(4_500), text="nothing") == []
@@ -62,7 +62,7 @@ async def test_decisions_about_one_node_are_all_found() -> None:
     ]
 
 
-async def test_an_operation_has_the_decisions_that_name_its_subject_meanwhile() -> None:
+async def test_operation_lists_concurrent_decisions_about_its_subject() -> None:
     coordinators = Coordinators(0)
     reasons = ["node-1 is early", "node-10 is full", "t1 moves", "shard-3 leaves node-1", "node-1 is late"]
     coordinators.known = [
@@ -74,7 +74,7 @@ async def test_an_operation_has_the_decisions_that_name_its_subject_meanwhile() 
     assert [one.number for one in await steps_of(coordinators, drain, 9)] == [5, 4]  # type: ignore[arg-type]
 
 
-async def test_a_long_search_ends() -> None:
+async def test_long_search_is_bounded() -> None:
     coordinators = Coordinators(1_000_000, first=990_001)
     assert await numbers(coordinators, text="nothing") == []
     assert coordinators.asked <= 11

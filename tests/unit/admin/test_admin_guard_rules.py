@@ -58,7 +58,7 @@ def test_paths_with_a_key(path: str) -> None:
     assert needs_key(path)
 
 
-async def test_an_address_that_tries_many_keys_has_to_wait() -> None:
+async def test_address_that_tries_many_keys_is_throttled() -> None:
     async def app(scope: Any, receive: Any, send: Any) -> None:
         await send({"type": "http.response.start", "status": 200, "headers": []})
         await send({"type": "http.response.body"})
@@ -87,7 +87,7 @@ async def test_an_address_that_tries_many_keys_has_to_wait() -> None:
         assert (await ask(""))[0] == 401, "who sends no key tries none"
     assert {(await ask(str(number)))[0] for number in range(WRONG_KEYS_AT_ONCE)} == {401}
     status, headers = await ask("right")
-    assert (status, headers[b"retry-after"]) == (429, b"1"), "the answer to a try must not tell whether it was right"
+    assert (status, headers[b"retry-after"]) == (429, b"1"), "the response must not reveal whether the key is valid"
     assert (await ask("right", "10.0.0.2"))[0] == 200
     clock.advance(1_000)
     tried = [(await ask("wrong"))[0] for _ in range(WRONG_KEYS_AT_ONCE)]
@@ -97,7 +97,7 @@ async def test_an_address_that_tries_many_keys_has_to_wait() -> None:
 
 
 @pytest.mark.parametrize(("method", "right"), [("GET", "read"), ("HEAD", "read"), ("POST", "admin")])
-async def test_a_credential_without_the_right_gets_a_described_refusal(method: str, right: str) -> None:
+async def test_credential_without_permission_gets_a_documented_refusal(method: str, right: str) -> None:
     class Known:
         """Credentials that have arrived, all without any right."""
 
@@ -107,7 +107,7 @@ async def test_a_credential_without_the_right_gets_a_described_refusal(method: s
             return KnownCredential("billing", {})
 
     async def app(scope: Any, receive: Any, send: Any) -> None:
-        raise AssertionError("the guard lets nobody in")
+        raise AssertionError("the guard must refuse every request")
 
     networks = (ipaddress.ip_network("10.0.0.0/8"),)
     callers = Callers("right", cast("Credentials", Known()), ManualClock())
@@ -124,7 +124,7 @@ async def test_a_credential_without_the_right_gets_a_described_refusal(method: s
     assert (body.error, body.path) == (f"credential_lacks_{right}_on_the_cluster", "/admin/nodes")
 
 
-async def test_a_refusal_for_now_has_the_body_of_errors_and_the_path() -> None:
+async def test_temporary_refusal_has_the_error_body_and_path() -> None:
     class Unknown:
         """Credentials that have not arrived."""
 
@@ -134,7 +134,7 @@ async def test_a_refusal_for_now_has_the_body_of_errors_and_the_path() -> None:
             return None
 
     async def app(scope: Any, receive: Any, send: Any) -> None:
-        raise AssertionError("the guard lets nobody in")
+        raise AssertionError("the guard must refuse every request")
 
     networks = (ipaddress.ip_network("10.0.0.0/8"),)
     callers = Callers("right", cast("Credentials", Unknown()), ManualClock())
@@ -162,7 +162,7 @@ async def test_a_refusal_for_now_has_the_body_of_errors_and_the_path() -> None:
         assert ErrorBody.model_validate(body).message.endswith("retry in a second")
 
 
-def test_kvdbs_names_of_settings_work() -> None:
+def test_kvdb_setting_names_work() -> None:
     settings = load_settings(
         AdminSettings,
         [],
@@ -187,7 +187,7 @@ def test_kvdbs_names_of_settings_work() -> None:
         ({}, "api_key is missing"),
     ],
 )
-def test_a_missing_key_or_a_bad_allowlist_stops_the_start(environ: dict[str, str], words: str) -> None:
+def test_missing_key_or_invalid_allowlist_fails_startup(environ: dict[str, str], words: str) -> None:
     with pytest.raises(SettingsError, match=words):
         load_settings(AdminSettings, [], {"KVDB_INTERNAL_GRPC_TOKEN": "t", **environ})
 

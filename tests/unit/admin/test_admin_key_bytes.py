@@ -1,4 +1,4 @@
-"""Keys and values of any bytes, as people see and type them."""
+"""Displaying and parsing binary keys and values."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def joined(lines: list[str], ends: list[str]) -> str:
         ("a\u202eb".encode(), [Piece("a", False), Piece("\\xe2\\x80\\xae", True), Piece("b", False)]),
     ],
 )
-def test_bytes_are_told_from_text(data: bytes, pieces: list[Piece]) -> None:
+def test_bytes_are_distinguished_from_text(data: bytes, pieces: list[Piece]) -> None:
     assert shown(data) == pieces
 
 
@@ -55,13 +55,13 @@ def test_each_byte_is_shown(data: bytes) -> None:
         ("٣٣", "'٣' at position 1"),
     ],
 )
-def test_wrong_hex_is_named(typed: str, problem: str) -> None:
+def test_invalid_hex_is_reported(typed: str, problem: str) -> None:
     with pytest.raises(InvalidArgument, match=problem):
         from_hex(typed, "Value")
 
 
 @given(LINES, ENDS)
-def test_a_text_that_nobody_changed_has_the_same_bytes(lines: list[str], ends: list[str]) -> None:
+def test_unedited_text_keeps_its_bytes(lines: list[str], ends: list[str]) -> None:
     old = joined(lines, ends)
     from_browser = "\r\n".join(old.replace("\r\n", "\n").replace("\r", "\n").split("\n"))
     assert with_line_ends_of(from_browser, old) == old
@@ -85,11 +85,11 @@ def test_an_edited_text_has_the_lines_that_were_typed(lines: list[str], ends: li
         ("a\r\n\r\n\r\nb", "a\r\rc\nb", "a\n\n\nb"),
     ],
 )
-def test_line_ends_stay(typed: str, old: str, text: str) -> None:
+def test_line_endings_are_preserved(typed: str, old: str, text: str) -> None:
     assert with_line_ends_of(typed, old) == text
 
 
-def test_text_may_end_within_a_character_only_where_it_is_cut() -> None:
+def test_only_truncated_text_may_end_mid_character() -> None:
     cut = "é".encode()[:1]
     assert key_bytes.as_text(b"a" + cut) is None
     assert key_bytes.as_text(b"a" + cut, is_cut=True) == "a"
@@ -123,7 +123,7 @@ JSON = st.recursive(
 
 
 @given(JSON)
-def test_indented_json_means_the_same(value: object) -> None:
+def test_indented_json_is_equivalent(value: object) -> None:
     assert json.loads(indented(json.dumps(value, ensure_ascii=False))) == value
 
 
@@ -138,7 +138,7 @@ def test_indented_json_means_the_same(value: object) -> None:
         ("[" * 60_000 + "]" * 60_000, "nested"),
     ],
 )
-def test_what_is_no_json_is_explained(text: str, problem: str) -> None:
+def test_invalid_json_is_explained(text: str, problem: str) -> None:
     with pytest.raises(NotJson, match=problem):
         indented(text)
 
@@ -153,7 +153,7 @@ def test_what_is_no_json_is_explained(text: str, problem: str) -> None:
         ("after", " 3 ", "minutes", 0, 180_000),
     ],
 )
-def test_life_spans(choice: str, number: str, unit: str, expires_ms: int, ttl_ms: int) -> None:
+def test_ttls_are_parsed(choice: str, number: str, unit: str, expires_ms: int, ttl_ms: int) -> None:
     assert ttl_of(choice, number, unit, expires_ms, now_ms=2_000) == ttl_ms
 
 
@@ -169,11 +169,11 @@ def test_life_spans(choice: str, number: str, unit: str, expires_ms: int, ttl_ms
         ("", "", "", "Choose"),
     ],
 )
-def test_wrong_life_spans_are_named(choice: str, number: str, unit: str, problem: str) -> None:
+def test_invalid_ttls_are_reported(choice: str, number: str, unit: str, problem: str) -> None:
     with pytest.raises(InvalidArgument, match=problem):
         ttl_of(choice, number, unit, 0, 0)
 
 
-def test_a_new_value_is_not_saved_for_a_moment_that_has_passed() -> None:
+def test_new_value_with_past_expiry_is_refused() -> None:
     with pytest.raises(InvalidArgument, match="has already passed"):
         ttl_of("keep", "", "hours", expires_ms=2_000, now_ms=2_000)

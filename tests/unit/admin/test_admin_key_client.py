@@ -61,7 +61,7 @@ async def _running(gateway: FakeGateway) -> AsyncIterator[None]:
     await gateway.kill()
 
 
-async def test_a_write_is_done_once_though_its_answer_is_lost(site: Site) -> None:
+async def test_write_is_applied_once_despite_a_lost_reply(site: Site) -> None:
     site.rows.script = [grpc.StatusCode.UNAVAILABLE]
     await site.client.put("", "t", b"k", b"v", 0, 0)
     assert [site.rows.version, len(site.rows.seen)] == [1, 2]
@@ -70,14 +70,14 @@ async def test_a_write_is_done_once_though_its_answer_is_lost(site: Site) -> Non
     assert (row.value, row.version) == (b"v", 1)
 
 
-async def test_a_write_whose_fate_is_unknown_says_so(site: Site) -> None:
+async def test_write_with_unknown_outcome_is_reported_as_such(site: Site) -> None:
     for later in (grpc.StatusCode.UNAVAILABLE, Status(code=Status.PERMISSION_DENIED, message="revoked meanwhile")):
         site.rows.script = [grpc.StatusCode.UNAVAILABLE, later]
         with pytest.raises(Timeout, match="Check the key before you retry"):
             await site.client.put("", "t", b"k", b"v", 0, site.rows.version)
 
 
-async def test_a_gateway_that_hangs_is_asked_last_afterwards(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_hung_gateway_is_tried_last_afterwards(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(key_client, "ATTEMPT_S", 2.0)
     site.rows.script = ["hang"]
     assert await site.client.get("", "t", b"k") is None
@@ -86,7 +86,7 @@ async def test_a_gateway_that_hangs_is_asked_last_afterwards(site: Site, monkeyp
     assert await site.client.get("", "t", b"k") is None
 
 
-async def test_nobody_answers(site: Site) -> None:
+async def test_request_fails_if_no_gateway_responds(site: Site) -> None:
     for gateway in site.gateways:
         await gateway.kill()
     with pytest.raises(Unavailable, match="No gateway is responding"):
@@ -106,7 +106,7 @@ async def test_nobody_answers(site: Site) -> None:
         (Status(code=Status.TIMEOUT, message="late"), Timeout),
     ],
 )
-async def test_refusals_are_told_apart(site: Site, said: Any, error: type[Exception]) -> None:
+async def test_refusals_are_distinguished(site: Site, said: Any, error: type[Exception]) -> None:
     site.rows.script = [said]
     with pytest.raises(error):
         await site.client.delete("", "t", b"k", 7)

@@ -1,4 +1,4 @@
-"""Each inconsistency of a map, and each trouble of a cluster, has a sentence."""
+"""Each map inconsistency and each cluster problem has a message."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def healthy() -> pb.ClusterState:
     return state
 
 
-def test_nothing_is_wrong_with_a_healthy_cluster() -> None:
+def test_healthy_cluster_has_no_findings() -> None:
     assert [*inconsistencies(healthy()), *troubles(healthy())] == []
 
 
@@ -37,7 +37,7 @@ def shard(state: pb.ClusterState) -> pb.ShardRecord:
 
 
 @pytest.mark.parametrize(
-    ("damage", "words"),
+    ("corrupt", "words"),
     [
         (lambda state: state.shards.pop("shard-1"), "do not own every key exactly once"),
         (lambda state: setattr(shard(state).detail, "shard_index", 1), "do not own every key exactly once"),
@@ -53,9 +53,9 @@ def shard(state: pb.ClusterState) -> pb.ShardRecord:
         (lambda state: setattr(shard(state), "leader", "node-3"), "is led by node-3, which has no replica"),
     ],
 )
-def test_inconsistencies_are_named(damage: Callable[[pb.ClusterState], object], words: str) -> None:
+def test_inconsistencies_are_reported(corrupt: Callable[[pb.ClusterState], object], words: str) -> None:
     state = healthy()
-    damage(state)
+    corrupt(state)
     assert any(words in sentence for sentence in inconsistencies(state)), list(inconsistencies(state))
 
 
@@ -68,7 +68,7 @@ def test_inconsistencies_are_named(damage: Callable[[pb.ClusterState], object], 
         (lambda state: shard(state).detail.heir.CopyFrom(pb.Heir(node_id="node-2")), "being recovered from node-2"),
     ],
 )
-def test_troubles_are_named(change: Callable[[pb.ClusterState], object], words: str) -> None:
+def test_problems_are_reported(change: Callable[[pb.ClusterState], object], words: str) -> None:
     state = healthy()
     change(state)
     assert any(words in sentence for sentence in troubles(state))

@@ -1,4 +1,4 @@
-"""A map that is brought up to date with the changes alone."""
+"""Applying deltas to a map."""
 
 from __future__ import annotations
 

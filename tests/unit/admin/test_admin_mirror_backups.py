@@ -29,7 +29,7 @@ OWN = pb.TableRecord(table_id="t3", name="own", options=pb.TableOptions(read_onl
 STATE = pb.ClusterState(tables=[ORDERS, USERS, OWN])
 
 
-def test_a_mirror_is_saved_as_a_table_that_takes_writes() -> None:
+def test_mirror_is_saved_as_a_writable_table() -> None:
     """Unless an operator made it read-only."""
     assert options_of(ORDERS, AccessState()) == {"value_bytes_max": 100}
     assert options_of(record("t1", "orders", read_only=True), AccessState()) == {"read_only": True}
@@ -40,7 +40,7 @@ def test_a_first_copy_is_not_saved() -> None:
     assert [table.name for table in chosen_tables(STATE, None)] == ["orders", "own"]
 
 
-def test_a_mirror_is_found_by_the_name_that_it_gets() -> None:
+def test_mirror_is_found_by_its_final_name() -> None:
     assert [table_or_mirror(STATE, name).table_id for name in ("orders", "users", "own")] == ["t1", "t2", "t3"]
     for name in ("", "nothing"):
         with pytest.raises(NotFound, match=f"there is no table '{name}'"):
@@ -53,8 +53,11 @@ async def test_the_outcome_names_mirrors_that_were_being_copied(tmp_path: Path) 
 
         async def mirrors(self) -> ListMirrorsResponse:
             self.asked += 1
-            told = [MirrorStatus(name="orders", table_id="t1"), MirrorStatus(name="users", table_id="t2", whole=True)]
-            return ListMirrorsResponse(mirrors=[*told, MirrorStatus(name="own", problem="there is a table")])
+            reports = [
+                MirrorStatus(name="orders", table_id="t1"),
+                MirrorStatus(name="users", table_id="t2", whole=True),
+            ]
+            return ListMirrorsResponse(mirrors=[*reports, MirrorStatus(name="own", problem="there is a table")])
 
     coordinators: Any = Coordinators()
     backup = Backup(coordinators, ManualClock(), tmp_path)

@@ -1,4 +1,4 @@
-"""One question for all who look at the same time, and none while nobody looks."""
+"""Single-flight: concurrent callers share one request, and none is sent without a caller."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from flotta_cluster.errors import Unavailable
 from manual_clock import ManualClock
 
 
-async def test_all_who_look_share_an_answer_and_keep_the_last_one() -> None:
+async def test_callers_share_one_response_and_keep_the_last() -> None:
     clock, asked, is_broken = ManualClock(), 0, False
 
     async def ask() -> int:
@@ -31,7 +31,7 @@ async def test_all_who_look_share_an_answer_and_keep_the_last_one() -> None:
     await newest.close()
 
 
-async def test_nobody_waits_for_ever() -> None:
+async def test_every_wait_is_bounded() -> None:
     newest: NewestAnswer[None] = NewestAnswer(asyncio.Event().wait, ManualClock())  # type: ignore[arg-type]
     assert await newest.latest(0.01) is None
     await newest.close()

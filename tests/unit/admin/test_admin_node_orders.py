@@ -1,4 +1,4 @@
-"""What pages say before somebody drains, removes or judges a node, or cancels an operation."""
+"""Confirmation texts for draining or removing a node, setting its status, and cancelling an operation."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def forecast(state: pb.ClusterState, node_id: str, draining: Sequence[str]) -> D
     return forecast_drain(state, state.nodes, node_id, draining)
 
 
-def test_replicas_go_to_the_emptiest_nodes_and_leaderships_to_other_replicas() -> None:
+def test_replicas_go_to_emptiest_nodes_and_leaderships_to_followers() -> None:
     found = forecast(state_of("abc", "abd", "bcd"), "a", ())
     assert (found.held, found.led) == (2, 2)
     assert found.replicas == {"d": 1, "c": 1}
@@ -40,13 +40,13 @@ def test_replicas_go_to_the_emptiest_nodes_and_leaderships_to_other_replicas() -
     ]
 
 
-def test_a_replica_goes_to_another_zone_even_if_a_fuller_node_is_there() -> None:
+def test_replica_prefers_another_zone_over_an_emptier_node() -> None:
     state = state_of("ab", "cb", "cb", nodes="abcd", zones="xyxy")
     assert forecast(state, "a", ()).replicas == {"c": 1}
 
 
 @pytest.mark.parametrize("obstacle", ["draining", "disk-nearly-full", "disk-failing", "not-reached", "DEAD", "new"])
-def test_a_node_that_takes_nothing_is_in_the_way(obstacle: str) -> None:
+def test_drain_is_blocked_without_an_eligible_node(obstacle: str) -> None:
     state = state_of("abc")
     if obstacle == "DEAD":
         state.nodes["d"].status = pb.DEAD
@@ -72,7 +72,7 @@ def test_an_empty_node_is_drained_at_once() -> None:
     assert forecast(state_of("abc"), "d", ()).sentences() == ["d has no replicas, so the drain finishes immediately."]
 
 
-def test_only_an_empty_node_that_is_dead_or_drained_is_removed_at_once() -> None:
+def test_only_empty_dead_or_drained_nodes_are_removed_immediately() -> None:
     state = state_of("abc")
     assert not removed_at_once(state, "d", "")
     assert removed_at_once(state, "d", "drained")
@@ -83,13 +83,13 @@ def test_only_an_empty_node_that_is_dead_or_drained_is_removed_at_once() -> None
     assert not removed_at_once(state, "d", "")
 
 
-def test_a_status_set_by_hand_says_which_shards_it_stops() -> None:
+def test_manual_status_change_lists_the_shards_it_stops() -> None:
     state = state_of("abc", "abd")
     state.nodes["b"].status = pb.DEAD
-    told = status_effects(state, "a")
-    assert list(told) == ["ALIVE", "SUSPECT", "DEAD"]
-    assert "Its 2 replicas are replaced" in told["DEAD"]
-    assert "2 shards will be treated as having no quorum" in told["DEAD"]
+    effects = status_effects(state, "a")
+    assert list(effects) == ["ALIVE", "SUSPECT", "DEAD"]
+    assert "Its 2 replicas are replaced" in effects["DEAD"]
+    assert "2 shards will be treated as having no quorum" in effects["DEAD"]
     assert "1 shard will be treated as having no quorum" in status_effects(state, "d")["DEAD"]
 
 
@@ -105,7 +105,7 @@ def test_cancelling_a_drain_keeps_what_is_left() -> None:
     )
 
 
-def test_cancelling_a_restore_names_the_orders_that_follow() -> None:
+def test_cancelling_a_restore_names_the_next_commands() -> None:
     effects, _ = cancelling(state_of("abc"), job("restore", subject="last monday"))
     assert "flotta restore 'last monday' --abandon" in effects[1]
 
@@ -116,7 +116,7 @@ def test_other_operations_can_be_cancelled(kind: str) -> None:
     assert effects[0].endswith(".") and not refusal
 
 
-def test_what_has_ended_or_is_unsafe_cannot_be_cancelled() -> None:
+def test_finished_or_unsafe_operations_cannot_be_cancelled() -> None:
     assert "DONE" in cancelling(state_of("abc"), job("drain", status="DONE")).refusal
     assert "unsafe recovery" in cancelling(state_of("abc"), job("recover")).refusal
 
@@ -127,7 +127,7 @@ def test_a_split_can_be_cancelled_while_it_is_being_prepared() -> None:
     assert "split stops" in cancelling(state, job("shard-count", subject="default")).effects[0]
 
 
-def test_a_merge_can_be_cancelled_until_its_first_source_is_sealed() -> None:
+def test_merge_can_be_cancelled_until_a_source_is_sealed() -> None:
     state, change = state_of("abc", "abc"), job("shard-count", subject="default")
     assert cancelling(state, change).refusal == TOO_LATE  # it splits
     state.shards["shard-1"].detail.into = "shard-0"

@@ -34,14 +34,14 @@ def test_a_shard_without_a_quorum_has_no_leader() -> None:
     assert (held.table, held.state, held.leader) == ("default", "QUORUM_LOST", "")
 
 
-def test_a_node_has_its_shards_and_those_on_their_way_the_worst_first() -> None:
+def test_node_lists_current_and_incoming_shards_worst_first() -> None:
     state = state_of("abc", "bcd", "bcd", "acd")
     state.shards["shard-2"].detail.targets.add(node_id="a")
     state.shards["shard-3"].leader = ""
     assert [one.shard_id for one in held_shards(CountedMap(state), "a")] == ["shard-3", "shard-0", "shard-2"]
 
 
-def test_a_drain_is_known_by_its_operation_and_then_by_its_finding() -> None:
+def test_drain_is_detected_by_operation_and_then_by_finding() -> None:
     jobs = [Job(kind="drain", subject=name, status=status) for name, status in {"a": "RUNNING", "b": "DONE"}.items()]
     jobs.append(Job(kind="decommission", subject="c", status="RUNNING"))
     findings = [ClusterFinding("node-drained", "b", ""), ClusterFinding("drain-stuck", "c", "")]

@@ -39,7 +39,7 @@ def old(name: str, days: int, *tables: str, is_good: bool = False, cluster_id: s
         ([old("a", 9, is_good=True), old("b", 2, is_good=True)], ["a"]),
         ([old("a", 9, is_good=True), old("b", 8, "orders", is_good=True)], []),
         ([old("a", 9, "dropped", is_good=True)], ["a"]),
-        ([OldBackup("a", "a", "c", 1, frozenset(["default"]))], []),  # nobody knows its time
+        ([OldBackup("a", "a", "c", 1, frozenset(["default"]))], []),  # its time is unknown
     ],
 )
 def test_which_backups_a_new_one_replaces(found: list[OldBackup], removed: list[str]) -> None:
@@ -47,7 +47,7 @@ def test_which_backups_a_new_one_replaces(found: list[OldBackup], removed: list[
     assert [one.name for one in chosen] == removed
 
 
-def test_a_backup_of_some_tables_replaces_none_that_has_others() -> None:
+def test_partial_backup_does_not_replace_one_with_other_tables() -> None:
     found = [old("all", 9), old("orders", 9, "orders")]
     chosen = outdated(found, "c", ["orders"], [], NOW_MS - 7 * DAY_MS, has_all=False)
     assert [one.name for one in chosen] == ["orders"]
@@ -87,7 +87,7 @@ async def backed_up(coordinators: Coordinators, root: Path, name: str = "new", k
 
 
 @pytest.mark.usefixtures("now")
-async def test_only_old_backups_are_removed_and_named(tmp_path: Path) -> None:
+async def test_only_old_backups_are_removed_and_reported(tmp_path: Path) -> None:
     week_ago = NOW_MS - 7 * DAY_MS
     for name, before_ms in (("monday", 3), ("tuesday", 2), ("tried", 1), ("unfinished", 4)):
         made(tmp_path / name, week_ago - before_ms)
@@ -115,7 +115,7 @@ async def test_only_old_backups_are_removed_and_named(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("minutes", "confirmed", "removes"), [(12, False, False), (120, False, False), (12, True, True), (180, False, True)]
 )
-async def test_a_retention_that_may_be_meant_as_months_removes_nothing_until_it_is_confirmed(
+async def test_retention_that_might_mean_months_removes_nothing_until_confirmed(
     tmp_path: Path, minutes: int, confirmed: bool, removes: bool
 ) -> None:
     made(tmp_path / "november", NOW_MS - 30 * DAY_MS)
@@ -128,7 +128,7 @@ async def test_a_retention_that_may_be_meant_as_months_removes_nothing_until_it_
 
 
 @pytest.mark.usefixtures("now")
-async def test_a_backup_inside_an_archive_removes_nothing_of_it(tmp_path: Path) -> None:
+async def test_backup_inside_an_archive_removes_no_archive_files(tmp_path: Path) -> None:
     archive = MadeArchive(tmp_path / "archive", [MadeTable("orders", "t10009")])
     full = archive.save(1_000, 2_000)
     assert (await backed_up(Remembering(), tmp_path, "archive/new")).status == "DONE"
@@ -136,7 +136,7 @@ async def test_a_backup_inside_an_archive_removes_nothing_of_it(tmp_path: Path) 
 
 
 @pytest.mark.usefixtures("now")
-async def test_a_backup_that_was_cancelled_at_the_last_moment_removes_nothing(
+async def test_backup_cancelled_at_the_last_moment_removes_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     coordinators, complete = Remembering(), files.complete
@@ -152,7 +152,7 @@ async def test_a_backup_that_was_cancelled_at_the_last_moment_removes_nothing(
 
 
 @pytest.mark.usefixtures("now")
-async def test_a_backup_that_has_replaced_others_stays_even_if_it_is_cancelled(
+async def test_backup_that_replaced_others_is_kept_even_if_cancelled(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     coordinators, remove = Remembering(), old_backups.remove
@@ -168,7 +168,7 @@ async def test_a_backup_that_has_replaced_others_stays_even_if_it_is_cancelled(
 
 
 @pytest.mark.usefixtures("now")
-async def test_a_folder_that_cannot_be_removed_is_told_and_the_backup_is_done(
+async def test_failed_folder_removal_is_reported_and_the_backup_succeeds(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refused(directory: Path) -> None:
@@ -177,12 +177,12 @@ async def test_a_folder_that_cannot_be_removed_is_told_and_the_backup_is_done(
     made(tmp_path / "old", 5)
     monkeypatch.setattr(old_backups, "remove", refused)
     operation = await backed_up(Remembering(), tmp_path)
-    told = f"old backups could not be removed: Permission denied: {tmp_path / 'old'}"
-    assert (operation.status, operation.outcome.partition("; ")[2]) == ("DONE", told)
+    expected = f"old backups could not be removed: Permission denied: {tmp_path / 'old'}"
+    assert (operation.status, operation.outcome.partition("; ")[2]) == ("DONE", expected)
 
 
 @pytest.mark.usefixtures("now")
-async def test_without_an_answer_about_interrupted_restores_nothing_is_removed(tmp_path: Path) -> None:
+async def test_nothing_is_removed_while_interrupted_restores_are_unknown(tmp_path: Path) -> None:
     class Silent(Remembering):
         async def unfinished(self) -> pb.ListUnfinishedResponse:
             raise Unavailable("an election")
@@ -208,6 +208,6 @@ def test_a_trial_counts_for_the_backup_that_was_tried(tmp_path: Path) -> None:
     made(tmp_path / "b", 6)
     remember(backup, Trial("of another", 5, NOW_MS))
     assert trials.last_trial(backup) is None
-    for damaged in ("", "[]", '{"backup": ""}', "\0"):
-        trials.path_of(backup).write_text(damaged)
+    for corrupt in ("", "[]", '{"backup": ""}', "\0"):
+        trials.path_of(backup).write_text(corrupt)
         assert trials.last_trial(backup) is None

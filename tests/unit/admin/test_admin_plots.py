@@ -1,4 +1,4 @@
-"""How the figures of several processes become the lines of a plot."""
+"""How the metrics of several processes become the lines of a plot."""
 
 from __future__ import annotations
 
@@ -14,23 +14,23 @@ def steady(values: list[float], figure: str = "gets", newest_age_ms: int = 1_000
     return Measured(ages_ms, {figure: values})
 
 
-def test_rates_of_gateways_are_added_up_though_they_measure_at_other_moments() -> None:
+def test_gateway_rates_are_summed_despite_different_sample_times() -> None:
     merged = Merged([steady([10, 20, 30], newest_age_ms=5_000), steady([1, 2, 3], newest_age_ms=9_000)], NOW_MS)
     assert merged.values("gets")[-3:] == [11, 22, 33]
     assert merged.times_ms[-1] == NOW_MS - 4_000
 
 
-def test_of_durations_the_greatest_counts() -> None:
+def test_durations_are_aggregated_by_max() -> None:
     processes = [steady([1, 9], "put_p99_ms", 5_000), steady([4, nan], "put_p99_ms", 5_000)]
     assert Merged(processes, NOW_MS).values("put_p99_ms")[-2:] == [4, 9]
 
 
-def test_a_process_that_has_ended_leaves_a_gap() -> None:
+def test_exited_process_leaves_a_gap() -> None:
     merged = Merged([steady([5, 6], newest_age_ms=13_000 + 3 * PERIOD_MS)], NOW_MS)
     assert merged.values("gets")[-5:] == [5, 6, None, None, None]
 
 
-def test_a_value_that_is_not_known_yet_does_not_count_as_the_one_before() -> None:
+def test_unknown_value_is_not_filled_with_the_previous_one() -> None:
     assert Merged([steady([7, nan], newest_age_ms=5_000)], NOW_MS).values("gets")[-2:] == [7, None]
 
 
@@ -40,7 +40,7 @@ def test_a_young_cluster_shows_the_time_since_its_start() -> None:
         assert (len(merged.times_ms), len(merged.values("gets"))) == (shown, shown)
 
 
-def test_a_line_knows_its_extremes() -> None:
+def test_line_has_its_min_and_max() -> None:
     failed, refused = Merged([steady([3, 1, 2], "failed", 5_000)], NOW_MS).drawn(ERRORS)
     assert (failed.now, failed.least, failed.greatest) == (2, 1, 3)
     assert (refused.now, refused.least, refused.greatest) == (None, None, None)

@@ -1,4 +1,4 @@
-"""The choice of the replica from which a shard without a quorum goes on."""
+"""The choice of the replica from which a shard without a quorum is recovered."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def test_the_longest_log_wins_as_in_an_election(survivors: list[SurvivingReplica
     assert isinstance(choice, ReplicaChoice) and choice.best.node_id == best
 
 
-def test_the_order_has_the_greatest_term_and_epoch_of_all_survivors() -> None:
+def test_request_has_max_term_and_epoch_of_all_survivors() -> None:
     choice = choose_replica("shard-0", [survivor(1, term=5, epoch=4), survivor(2, last_index=200, term=4)], ())
     assert isinstance(choice, ReplicaChoice)
     assert (choice.best.node_id, choice.seen_term, choice.seen_epoch) == ("node-2", 5, 4)
@@ -74,7 +74,7 @@ def test_both_halves_of_a_joint_change_need_a_quorum() -> None:
     assert isinstance(choice, ReplicaChoice) and choice.best.node_id == "node-1"
 
 
-def test_replicas_removed_by_an_earlier_recovery_are_no_quorum() -> None:
+def test_replicas_removed_by_earlier_recovery_do_not_form_quorum() -> None:
     old = [survivor(1, voters=(1, 2, 3), given_up=True), survivor(2, voters=(1, 2, 3), given_up=True, leader_replica=1)]
     choice = choose_replica("shard-0", old, ())
     assert isinstance(choice, ReplicaChoice) and choice.best.node_id == "node-1"
@@ -106,12 +106,12 @@ class Coordinators:
 
 class Orders:
     async def survey_or_mismatch(self, address: str, shard_id: str) -> SurveyResponse | str:
-        figures = {"term": 3, "last_term": 3, "last_index": 9, "applied_index": 9, "epoch": 1, "shard_count": 1}
-        answer = SurveyResponse(replica_id=REPLICAS[3], group_id=1, voters=REPLICAS.values(), **figures)
+        fields = {"term": 3, "last_term": 3, "last_index": 9, "applied_index": 9, "epoch": 1, "shard_count": 1}
+        answer = SurveyResponse(replica_id=REPLICAS[3], group_id=1, voters=REPLICAS.values(), **fields)
         return answer if address == "h:1" else ""
 
 
-async def test_another_node_at_the_address_of_a_lost_one_does_not_answer_for_it() -> None:
+async def test_lost_node_is_not_confused_with_another_at_its_address() -> None:
     outcome = await recover(cast(Any, Coordinators()), cast(Any, Orders()), "shard-0", dry_run=False)
     assert (outcome.message, [survivor.node_id for survivor in outcome.survivors]) == (
         "RecoverShard node-3 True",

@@ -22,7 +22,7 @@ def state_of(replicas: int, nodes: int = 3, **detail: object) -> pb.ClusterState
     return state
 
 
-def test_a_machine_may_restart_if_its_nodes_are_a_minority_of_each_shard() -> None:
+def test_machine_may_restart_if_it_holds_only_shard_minorities() -> None:
     state, machine = state_of(5, nodes=5), ["node-1", "node-2"]
     others = neighbours(state, *machine)
     assert others.keys() == {"node-3", "node-4", "node-5"}
@@ -32,7 +32,7 @@ def test_a_machine_may_restart_if_its_nodes_are_a_minority_of_each_shard() -> No
     assert of_machine(state, machine, behind, []).reasons == ["shard-0: node-5 is catching up"]
 
 
-def test_a_machine_may_not_restart_while_another_node_may_be_on_it() -> None:
+def test_machine_cannot_restart_while_it_might_host_another_node() -> None:
     state, behind = state_of(3, nodes=4), {"node-2": {}, "node-3": {}}
     state.nodes["node-4"].detail.machine, state.nodes["node-4"].status = "", pb.DEAD
     assert of_machine(state, ["node-1"], behind, []).reasons == []
@@ -42,7 +42,7 @@ def test_a_machine_may_not_restart_while_another_node_may_be_on_it() -> None:
     ]
 
 
-def test_a_node_may_restart_if_the_others_are_up_to_date() -> None:
+def test_node_may_restart_if_the_others_are_caught_up() -> None:
     state = state_of(3)
     assert neighbours(state, "node-1") == {"node-2": ["shard-0"], "node-3": ["shard-0"]}
     assert of_node(state, "node-1", {"node-2": {}, "node-3": {}}, []) == Verdict()

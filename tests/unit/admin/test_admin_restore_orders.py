@@ -1,4 +1,4 @@
-"""Orders to restore: rights, versions, and tables that an earlier restore has left unfinished."""
+"""Restore requests: permissions, versions, and tables that an earlier restore has left unfinished."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def state_of(*names: str) -> kvdb.ClusterState:
     return kvdb.ClusterState(cluster_id="here", tables=records)
 
 
-def test_no_version_is_given_twice_however_often_a_backup_is_restored() -> None:
+def test_repeated_restores_never_reuse_a_version() -> None:
     """Each cluster gives a million versions a second until it is lost. Then the backup is restored again."""
     saved_ms, newest = 1_000_000, 500
     now_ms, base = saved_ms, newest
@@ -64,7 +64,7 @@ def credentials(*grants: tuple[str, str, int]) -> access.AccessState:
     return access.AccessState(credentials=credentials.values())
 
 
-def test_the_options_of_a_table_have_rights_but_no_tokens() -> None:
+def test_table_options_contain_permissions_but_no_tokens() -> None:
     state = credentials(("anonymous", "", 3), ("anonymous", "t1", 0), ("app", "t1", 2), ("search", "t1", 1))
     rights = permissions_of(state, "t1")
     assert rights == {
@@ -90,7 +90,7 @@ def test_the_options_of_a_table_have_rights_but_no_tokens() -> None:
     [{"a": {}}, {"a": {"right": "all"}}, {"a": {"right": []}}, {"a": {"right": "read", "rate": "x"}}]
     + [{"a": one} for one in (1, [], "right", None)],
 )
-def test_inconsistent_rights_are_damage(wrong: dict[str, Any]) -> None:
+def test_inconsistent_permissions_count_as_corruption(wrong: dict[str, Any]) -> None:
     with pytest.raises(PreconditionFailed, match="the backup is corrupt: secrets"):
         targets(manifest(saved("secrets", "t1", rights=wrong)), RestoreSpec())
 
@@ -106,12 +106,12 @@ def test_a_backup_of_an_open_default_keeps_the_first_format() -> None:
         decode(json.dumps({**written, "has_right3": True}).encode())
 
 
-def test_a_backup_for_armada_keeps_rights_and_the_time_of_its_rows() -> None:
+def test_armada_backup_keeps_permissions_and_the_time_of_its_rows() -> None:
     files = [SavedFile(name="t", file_name="t.bak", md5="0" * 32, rights={"anonymous": {"right": "read"}})]
     document = armada_manifest.encode(files, 1_000, 2_500)
     assert armada_manifest.decode(document) == files
     assert armada_manifest.finished_ms(document, 9_000) == 2_500
-    assert armada_manifest.finished_ms(document, 2_000) == 2_500, "a restore that goes on later gets the same time"
+    assert armada_manifest.finished_ms(document, 2_000) == 2_500, "a restore that resumes later gets the same time"
     far = armada_manifest.encode(files, 1_000, 2_500 + armada_manifest.AHEAD_MS_MAX)
     assert armada_manifest.finished_ms(far, 2_000) == 1
     of_go = b'{"finished":"2024-02-03T04:05:06.123456789+01:00","tables":[]}'
@@ -123,7 +123,7 @@ def test_a_backup_for_armada_keeps_rights_and_the_time_of_its_rows() -> None:
 
 
 @pytest.mark.parametrize("name", ["ns/my-app", "a\\b", "n" * 241])
-def test_a_table_for_armada_gets_a_file_whatever_its_name_is(name: str) -> None:
+def test_armada_backup_has_a_file_for_any_table_name(name: str) -> None:
     assert armada_manifest.file_of(name, 3) == "table-3.rows"
     assert SavedFile(name=name, file_name=armada_manifest.file_of(name, 3), md5="0" * 32)
 
@@ -132,13 +132,13 @@ def left(name: str, saved_name: str, backup: str = "b") -> ListUnfinishedRespons
     return ListUnfinishedResponse.Table(name=name, saved_name=saved_name, backup=backup, directory="monday")
 
 
-def test_an_order_continues_an_interrupted_restore() -> None:
+def test_request_resumes_an_interrupted_restore() -> None:
     both, state = manifest(saved("a", "t1"), saved("b", "t2")), state_of("a", "copy", "used")
     unfinished = [left("a", "a"), left("copy", "b")]
 
     def made(ordered: RestoreSpec, backup: str = "b") -> list[tuple[str, str, int, bool]]:
         planned = wanted_tables(both, ordered, backup, unfinished, state)
-        return [(shard.saved.name, shard.name, shard.num_shards, shard.goes_on) for shard in planned]
+        return [(shard.saved.name, shard.name, shard.num_shards, shard.resumes) for shard in planned]
 
     assert made(RestoreSpec()) == [("a", "a", 4, True), ("b", "copy", 4, True)]
     assert made(RestoreSpec(["b"], {"b": "copy"}, num_shards=4)) == [("b", "copy", 4, True)]
@@ -156,7 +156,7 @@ def test_an_order_continues_an_interrupted_restore() -> None:
         check_names(wanted_tables(both, RestoreSpec(["a"], {"a": "used"}), "b", [], state), state)
 
 
-def test_a_lock_that_was_taken_on_the_new_cluster_does_not_block_a_restore() -> None:
+def test_lock_on_the_new_cluster_does_not_block_restore() -> None:
     backup, locks = manifest(saved("a", "t1"), saved("ns/flotta-locks", "t2")), "ns/flotta-locks"
 
     def names(ordered: RestoreSpec, state: kvdb.ClusterState) -> list[str]:
@@ -167,7 +167,7 @@ def test_a_lock_that_was_taken_on_the_new_cluster_does_not_block_a_restore() -> 
     assert names(RestoreSpec([locks]), state_of(locks)) == [locks], "asked for by name, it is refused later"
 
 
-def test_the_outcome_names_closed_tables_and_unknown_rights() -> None:
+def test_outcome_reports_closed_tables_and_unknown_permissions() -> None:
     state = state_of("secrets", "my orders")
     ruled = {"anonymous": {"right": "none"}, "app": {"right": "write"}, "search": {"right": "none"}}
     planned_tables = [

@@ -32,7 +32,7 @@ class Coordinators:
 
 
 @pytest.fixture(autouse=True)
-def no_patience(monkeypatch: pytest.MonkeyPatch) -> None:
+def short_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(restore, "LEADERS_S", 0.0)
     monkeypatch.setattr(restore, "LOOK_EVERY_S", 0.001)
 

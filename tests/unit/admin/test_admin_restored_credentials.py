@@ -110,7 +110,7 @@ def new_cluster() -> Cluster:
     return Cluster("secrets", "orders")
 
 
-def test_a_restore_that_is_interrupted_anywhere_grants_no_more_and_is_completed_by_the_next(lost: Cluster) -> None:
+def test_interrupted_restore_grants_nothing_extra_and_can_be_completed(lost: Cluster) -> None:
     backup = lost.backup()
     changes, outcome = new_cluster().plan(backup)
     assert outcome == "3 credentials restored"
@@ -127,7 +127,7 @@ def test_a_restore_that_is_interrupted_anywhere_grants_no_more_and_is_completed_
 
 @pytest.mark.parametrize("sent", [0, 1])
 @pytest.mark.parametrize(("hours", "valid"), [(1, {SECOND, NEWEST}), (2, {NEWEST})])
-def test_tokens_expire_when_they_would_have(lost: Cluster, sent: int, hours: int, valid: set[str]) -> None:
+def test_tokens_keep_their_original_expiry(lost: Cluster, sent: int, hours: int, valid: set[str]) -> None:
     new = new_cluster()
     new.send([change for change in new.plan(lost.backup())[0] if change[1].name == "app"][:sent])
     new.now_ms += hours * HOUR_MS
@@ -179,7 +179,7 @@ def test_credentials_are_refused_where_they_could_do_harm(lost: Cluster) -> None
             saved_ids(backup.model_copy(update=changed), (), state)
 
 
-def test_without_the_request_the_outcome_says_what_is_missing(lost: Cluster) -> None:
+def test_outcome_reports_missing_credentials_if_they_were_not_requested(lost: Cluster) -> None:
     backup, new = lost.backup(), new_cluster()
     assert missing_credentials(backup, new.map(), new.access()) == (
         "; clients without a token may create tables again; this cluster lacks the credentials app, has_rights; app "
@@ -190,7 +190,7 @@ def test_without_the_request_the_outcome_says_what_is_missing(lost: Cluster) -> 
     assert missing_credentials(backup, new.map(), new.access()) == ""
 
 
-def test_earlier_releases_see_the_manifest_that_they_would_have_written(lost: Cluster) -> None:
+def test_manifest_looks_unchanged_to_earlier_releases(lost: Cluster) -> None:
     """They parse it with a plain `json.loads`."""
     backup = lost.backup()
     assert backup.has_rights and backup.credentials == credentials_of(lost.access(), lost.now_ms)

@@ -121,7 +121,7 @@ async def test_an_interrupted_dump_starts_again_at_the_next_replica(first: Any) 
         assert (leader.calls, other.calls) == (1, 1)
 
 
-async def test_a_load_goes_where_the_hint_says_and_is_repeated() -> None:
+async def test_load_follows_the_leader_hint_and_is_retried() -> None:
     async with serving(2) as setup:
         first, second = setup.nodes
         first.script = [NotLeader(second.address)]
@@ -132,7 +132,7 @@ async def test_a_load_goes_where_the_hint_says_and_is_repeated() -> None:
         assert await setup.links.load("shard-0", b"rows", 77) == 4
 
 
-async def test_permanent_errors_are_not_repeated() -> None:
+async def test_permanent_errors_are_not_retried() -> None:
     async with serving(1) as setup:
         setup.nodes[0].script = [AlreadyExists("rows: the key 'k' has another row already")]
         with pytest.raises(AlreadyExists, match="another row"):
@@ -141,8 +141,8 @@ async def test_permanent_errors_are_not_repeated() -> None:
 
 
 @pytest.mark.parametrize("what", ["dump", "load"])
-async def test_a_copy_without_answers_fails_with_the_last_reason(what: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(nodes_module, "PATIENCE_S", 0.0)
+async def test_unanswered_copy_fails_with_the_last_error(what: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(nodes_module, "IDLE_TIMEOUT_S", 0.0)
     async with serving(1) as setup:
         setup.nodes[0].script = [Unavailable("no quorum")]
         work: Callable[[], Any] = setup.dump if what == "dump" else lambda: setup.links.load("shard-0", b"r", 1)

@@ -1,4 +1,4 @@
-"""Asking processes for their figures: one hangs, one is of an earlier release, one is asked twice."""
+"""Collecting statistics from processes: one hangs, one runs an earlier release, one is queried twice."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Hanging(StatsRecorder):
 
 
 class Coordinators:
-    """Tells these gateways and nodes, or fails."""
+    """Returns these gateways and nodes, or fails."""
 
     addresses = ("127.0.0.1:1",)
 
@@ -75,9 +75,7 @@ def recorder(requests: int) -> StatsRecorder:
     return made
 
 
-async def test_the_cluster_is_shown_without_those_that_do_not_answer(
-    serve: Serve, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_cluster_statistics_omit_unresponsive_processes(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stats, "ANSWER_S", 1.0)
     twice = recorder(2)
     first, second, again = await serve(recorder(1)), await serve(twice), await serve(twice)
@@ -102,7 +100,7 @@ async def test_each_kind_of_process_has_plots_of_its_own(serve: Serve) -> None:
             await reading.read(unknown)
 
 
-async def test_plots_go_on_while_no_coordinator_leads(serve: Serve) -> None:
+async def test_plots_continue_while_no_coordinator_leads(serve: Serve) -> None:
     coordinators = Coordinators([await serve(recorder(5))])
     coordinators.is_there = False
     reading = reader(coordinators)
@@ -114,7 +112,7 @@ async def test_plots_go_on_while_no_coordinator_leads(serve: Serve) -> None:
     assert len((await reading.read(CLUSTER)).processes) == 1
 
 
-async def test_a_node_that_was_only_registered_does_not_get_the_token(serve: Serve) -> None:
+async def test_node_that_never_joined_is_sent_no_token(serve: Serve) -> None:
     coordinators = Coordinators([await serve(recorder(6))], stranger=await serve(recorder(7)))
     coordinators.records[0].detail.node_num = 0
     with pytest.raises(NotFound):

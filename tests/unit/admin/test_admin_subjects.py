@@ -34,5 +34,5 @@ def view() -> CountedMap:
         ("", "no-shards", None),
     ],
 )
-def test_the_page_about_a_subject(view: CountedMap, subject: str, kind: str, place: Place | None) -> None:
+def test_subject_links_to_its_page(view: CountedMap, subject: str, kind: str, place: Place | None) -> None:
     assert place_of(view, subject, kind) == place

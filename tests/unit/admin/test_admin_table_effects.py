@@ -1,4 +1,4 @@
-"""What people read before they change a table, and the numbers that they type."""
+"""Confirmation texts for table changes, and parsing of numeric input."""
 
 from __future__ import annotations
 
@@ -20,15 +20,15 @@ TABLE = pb.TableRecord(table_id="t1", name="orders", num_shards=4, replication_f
         (6, "4 shards split into 12, which merge into 6", 18, True, True),
     ],
 )
-def test_a_change_of_shards_is_told(wanted: int, way: str, replicas: int, splits: bool, merges: bool) -> None:
-    told = of_shard_count(TABLE, SHARDS, wanted)
-    assert told[0] == f"{way}. Reads and writes continue during the change."
-    assert told[-1] == f"The table has 12 replicas now and will have {replicas}."
-    assert any("A split can be cancelled only" in one for one in told) is splits
-    assert any("For the merge" in one for one in told) is merges
+def test_shard_count_change_is_described(wanted: int, way: str, replicas: int, splits: bool, merges: bool) -> None:
+    effects = of_shard_count(TABLE, SHARDS, wanted)
+    assert effects[0] == f"{way}. Reads and writes continue during the change."
+    assert effects[-1] == f"The table has 12 replicas now and will have {replicas}."
+    assert any("A split can be cancelled only" in one for one in effects) is splits
+    assert any("For the merge" in one for one in effects) is merges
 
 
-def test_a_change_of_replicas_is_told() -> None:
+def test_replica_count_change_is_described() -> None:
     assert of_replicas(5, SHARDS, 5) == [
         "8 replicas will be added by copying the rows of their shards.",
         "Reads and writes continue during the change.",
@@ -44,7 +44,7 @@ def test_a_change_of_replicas_is_told() -> None:
     ]
 
 
-def test_a_drop_tells_what_is_lost() -> None:
+def test_drop_describes_what_is_lost() -> None:
     size = "It has 4 shards with 12 replicas on 3 nodes."
     backup = "They can be recovered only from a backup or an archive."
     assert of_drop(SHARDS, 1234, all_counted=True) == [
@@ -58,18 +58,18 @@ def test_a_drop_tells_what_is_lost() -> None:
 
 
 @pytest.mark.parametrize(("typed", "number"), [("1", 1), (" 4,096 ", 4096), ("1 000", 1000), ("1\u202f000", 1000)])
-def test_numbers_are_read_as_people_write_them(typed: str, number: int) -> None:
+def test_human_formatted_numbers_are_parsed(typed: str, number: int) -> None:
     assert whole_number(typed, 1, 4096) == (number, "")
 
 
 @pytest.mark.parametrize(
     "typed", ["", "0", "4097", "-1", "1.5", "1,5", "1 2", "1,0000", ",100", "x", "²", "٣", "9" * 5000, "1e3"]
 )
-def test_what_is_no_number_in_the_limits_is_refused(typed: str) -> None:
+def test_invalid_or_out_of_range_numbers_are_refused(typed: str) -> None:
     assert whole_number(typed, 1, 4096)[1].startswith("Enter a whole number from 1 to 4096")
 
 
-def test_pages_lead_to_those_before_and_after() -> None:
+def test_pages_link_to_previous_and_next() -> None:
     tables = [pb.TableRecord(name=name) for name in "abcdefg"]
 
     def page(after: str) -> tuple[str, str | None, str | None]:
@@ -94,5 +94,5 @@ def test_pages_lead_to_those_before_and_after() -> None:
         ("", ("", "")),
     ],
 )
-def test_refusals_are_told_without_the_field(message: str, expected: tuple[str, str]) -> None:
+def test_refusals_are_shown_without_the_field_name(message: str, expected: tuple[str, str]) -> None:
     assert field_and_reason(message) == expected
