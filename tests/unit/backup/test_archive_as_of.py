@@ -1,4 +1,4 @@
-"""An archive brings back what each table had at a moment, or says what it lacks."""
+"""An archive restores each table to a point in time, or reports what is missing."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def written_at_random(folder: Path, seed: int) -> tuple[MadeArchive, MadeTable]:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_every_moment_comes_back(tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_point_in_time_is_restored(tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Also if memory has room for some changes only, and runs are joined."""
     monkeypatch.setattr(as_of, "HELD_BYTES_MAX", 4_000)
     monkeypatch.setattr(newest_rows, "RUNS_MAX", 3)
@@ -133,7 +133,7 @@ def test_a_time_before_the_oldest_full_backup_is_refused(tmp_path: Path) -> None
     )
 
 
-def test_a_shard_that_was_behind_for_a_while_lacks_nothing(tmp_path: Path) -> None:
+def test_temporarily_lagging_shard_loses_nothing(tmp_path: Path) -> None:
     """Its changes come in a later file; also a moment when it was behind can be restored."""
     archive, table, _ = archived_minute(tmp_path / "archive")
     archive.end_round(T0 + 30_000, {"t10009": (T0 + 18_500, "node-1 was unreachable")})
@@ -167,7 +167,7 @@ def make_foreign(path: Path) -> None:
         (Path.unlink, None),
     ],
 )
-def test_a_harmed_file_is_a_gap(tmp_path: Path, harm: Callable[[Path], object], why: str | None) -> None:
+def test_corrupt_file_leaves_a_gap(tmp_path: Path, harm: Callable[[Path], object], why: str | None) -> None:
     archive, table, paths = archived_minute(tmp_path / "archive")
     assert restored(archive, T0 + 11_000) == ({"orders": table.at(T0 + 11_000)}, "")
     harm(paths[3])  # with the changes of the seconds 7 and 8
@@ -204,7 +204,7 @@ def test_two_archivers_and_joined_files_do_no_harm(tmp_path: Path) -> None:
         assert restored(archive, until_ms) == ({"orders": table.at(until_ms or T0 + 18_500)}, "")
 
 
-def test_only_the_asked_tables_are_needed(tmp_path: Path) -> None:
+def test_only_requested_tables_are_needed(tmp_path: Path) -> None:
     archive, table, _ = archived_minute(tmp_path / "archive")
     young = MadeTable("young", "t10011", 2)
     archive.tables.append(young)
@@ -223,7 +223,7 @@ def test_only_the_asked_tables_are_needed(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("harm", [flip, cut_off, Path.unlink])
-def test_an_older_full_backup_replaces_a_damaged_one(tmp_path: Path, harm: Callable[[Path], object]) -> None:
+def test_older_full_backup_replaces_a_corrupt_one(tmp_path: Path, harm: Callable[[Path], object]) -> None:
     archive, table, _ = archived_minute(tmp_path / "archive")
     archive.end_round(T0 + 20_000)
     newer = archive.save(T0 + 21_000, T0 + 21_010)
@@ -249,7 +249,7 @@ def test_any_file_of_another_cluster_is_refused(tmp_path: Path) -> None:
         restored(archive, None)
 
 
-def test_a_table_that_was_dropped_before_its_last_changes_were_archived(tmp_path: Path) -> None:
+def test_table_dropped_before_its_last_changes_were_archived(tmp_path: Path) -> None:
     archive, table, _ = archived_minute(tmp_path / "archive")
     archive.tables = []
     archive.end_round(T0 + 20_000)
@@ -257,7 +257,7 @@ def test_a_table_that_was_dropped_before_its_last_changes_were_archived(tmp_path
     assert "it was dropped before its last changes were archived" in refusal(archive, T0 + 19_500)
 
 
-def test_a_file_that_ends_between_two_blocks_is_damaged(tmp_path: Path) -> None:
+def test_file_truncated_between_blocks_is_corrupt(tmp_path: Path) -> None:
     archive, _, paths = archived_minute(tmp_path / "archive")
     paths[-1].write_bytes(FIRST_LINE + next(frames_in([paths[-1].read_bytes()])))
     assert f"{paths[-1].name} is corrupt: it ends too early" in refusal(archive, None)
@@ -267,7 +267,7 @@ def test_a_file_that_ends_between_two_blocks_is_damaged(tmp_path: Path) -> None:
     ("changes", "until_ms", "right"),
     [(1, 20_000, None), (1, 21_001, "read"), (2, 20_000, "none"), (2, 21_001, "read"), (2, 18_500, None)],
 )
-def test_permissions_are_those_of_that_time_or_the_table_is_closed(tmp_path: Path, changes, until_ms, right) -> None:
+def test_table_gets_its_historical_permissions_or_is_closed(tmp_path: Path, changes, until_ms, right) -> None:
     """The last change is at 21 s, between two rounds."""
     archive, table, _ = archived_minute(tmp_path / "archive")
     archive.access_version, archive.access_changed_ms = changes, T0 + 21_000
@@ -291,7 +291,7 @@ def test_unknown_permissions_revoke_every_credential(tmp_path: Path) -> None:
     assert planned.listed.options["rights"] == {name: {"right": "none"} for name in ("anonymous", "app", "everywhere")}
 
 
-def test_a_full_backup_after_the_last_catalog_brings_its_own_permissions(tmp_path: Path) -> None:
+def test_backup_after_the_last_catalog_supplies_its_own_permissions(tmp_path: Path) -> None:
     archive, table, _ = archived_minute(tmp_path / "archive")
     table.options = {"rights": {"anonymous": {"right": "none"}}}
     archive.save(T0 + 20_000, T0 + 20_010)
@@ -300,9 +300,7 @@ def test_a_full_backup_after_the_last_catalog_brings_its_own_permissions(tmp_pat
 
 
 @pytest.mark.parametrize(("round_ms", "is_closed"), [(19_000, False), (60_000, True)])
-def test_rows_from_long_after_the_last_catalog_are_closed_unless_only_their_clock_is_ahead(
-    tmp_path, round_ms, is_closed
-):
+def test_rows_long_after_last_catalog_are_closed_unless_clock_skewed(tmp_path, round_ms, is_closed):
     archive, table, _ = archived_minute(tmp_path / "archive")
     table.put(T0 + 59_000, b"secret", b"value")
     archive.end_round(T0 + round_ms, lag_ms=19_000 - round_ms)

@@ -20,12 +20,12 @@ def read(document: bytes, piece_bytes: int) -> list[Block]:
 
 
 @pytest.mark.parametrize("piece_bytes", [1, 7, 1000])
-def test_blocks_come_back_from_pieces_of_any_size(piece_bytes: int) -> None:
+def test_blocks_are_decoded_from_chunks_of_any_size(piece_bytes: int) -> None:
     assert read(FILE, piece_bytes) == BLOCKS
     assert read(FIRST_LINE, piece_bytes) == []
 
 
-def test_the_format_stays() -> None:
+def test_format_is_stable() -> None:
     assert frame_of(Block(round=Round(time_ms=6))) == bytes.fromhex("00000004 3cde93b4 1a020806")
 
 
@@ -40,6 +40,6 @@ def test_the_format_stays() -> None:
         (FIRST_LINE + bytes.fromhex("00000001 ff000000 ff"), "a block cannot be read"),
     ],
 )
-def test_damage_is_named(document: bytes, why: str) -> None:
+def test_corruption_is_reported(document: bytes, why: str) -> None:
     with pytest.raises(ValueError, match=why):
         read(document, 1000)

@@ -16,12 +16,12 @@ MS = 1_798_104_600_123  # 2026-12-24 09:30:00.123
         (StateName(MS, "00ff"), "state-20261224T093000123Z-00ff.json"),
     ],
 )
-def test_names_say_when_and_come_back(name: ChangesName | FullBackupName | StateName, text: str) -> None:
+def test_names_encode_their_time_and_round_trip(name: ChangesName | FullBackupName | StateName, text: str) -> None:
     assert (str(name), parse(text)) == (text, name)
 
 
 @pytest.mark.parametrize(
     "text", ["", "monday", "full-20261224T093000Z", "full-20261324T093000Z-1a2b", "full-20261224T093000Z-1a2b.partial"]
 )
-def test_other_names_are_left_alone(text: str) -> None:
+def test_other_names_are_ignored(text: str) -> None:
     assert parse(text) is None

@@ -49,7 +49,7 @@ def archive(tmp_path: Path) -> MadeArchive:
 
 
 @pytest.mark.parametrize("has_empty_list", [True, False])
-def test_a_new_archive_restores_the_times_before_it_first_lists_tables(tmp_path: Path, has_empty_list: bool) -> None:
+def test_new_archive_restores_times_before_its_first_catalog(tmp_path: Path, has_empty_list: bool) -> None:
     archive = MadeArchive(tmp_path / "archive", [])
     if has_empty_list:
         archive.end_round(T0 - 100)
@@ -79,7 +79,7 @@ def test_a_new_table_replaces_the_dropped_table_of_its_name(archive: MadeArchive
     assert (table_ids(archive, T0 + 1_000), table_ids(archive, T0 + 1_500)) == (["t1"], ["t2"])
 
 
-def test_a_table_that_no_round_listed_stays_dropped_after_files_are_joined(archive: MadeArchive) -> None:
+def test_unlisted_table_stays_dropped_after_files_are_joined(archive: MadeArchive) -> None:
     """A joined file keeps only the first of equal lists, which is older than the table's full backup."""
     drop(archive, create(archive, "scratch", "t2", T0 + 1_100))
     archive.end_round(T0 + 3_000)
@@ -90,14 +90,14 @@ def test_a_table_that_no_round_listed_stays_dropped_after_files_are_joined(archi
     assert table_ids(archive, T0 + 4_000) == table_ids(archive, None) == ["t1"]
 
 
-def test_a_full_backup_dated_by_a_wrong_clock_does_not_revive_a_dropped_table(archive: MadeArchive) -> None:
+def test_misdated_full_backup_does_not_revive_a_dropped_table(archive: MadeArchive) -> None:
     drop(archive, create(archive, "scratch", "t2", T0 + 600_000))
     archive.end_round(T0 + 3_000)
     assert table_ids(archive, None) == ["t1"]
 
 
 @pytest.mark.parametrize("lose", [Path.unlink, lambda log: log.write_bytes(b"garbage")], ids=["missing", "corrupt"])
-def test_without_lists_of_tables_older_full_backups_do_not_revive_a_dropped_table(archive: MadeArchive, lose) -> None:
+def test_older_backups_without_catalogs_do_not_revive_dropped_tables(archive: MadeArchive, lose) -> None:
     drop(archive, create(archive, "secrets", "t2", T0 + 1_100))
     archive.end_round(T0 + 3_000)
     archive.save(T0 + 3_600_000, T0 + 3_600_200)

@@ -1,4 +1,4 @@
-"""Orders to restore from an archive: moments, tables, and the backup that is made for them."""
+"""Requests to restore from an archive: times, tables, and the intermediate backup."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def chosen(
     return choose_backup(archive.folder, ordered, until, HERE, unfinished or {}, NOW)
 
 
-def test_tables_have_the_names_of_that_moment(archive: MadeArchive) -> None:
+def test_tables_have_their_names_as_of_the_restore_time(archive: MadeArchive) -> None:
     then = chosen(archive, T0 + 5_000)
     assert [(table.name, table.table_id) for table in then.manifest.tables] == [("sales", "t10009"), ("old", "t10010")]
     assert then.path.name == "archive-20261224T093005Z"
@@ -82,7 +82,7 @@ def test_tables_have_the_names_of_that_moment(archive: MadeArchive) -> None:
         (T0 + 5_000, ("x",), NotFound, "no table 'x' at 2026-12-24 09:30:05 UTC; there were sales, old"),
     ],
 )
-def test_an_impossible_order_is_refused_in_a_sentence(
+def test_impossible_request_gives_a_clear_error(
     archive: MadeArchive, until_ms: int, tables: tuple[str, ...], kind: type[ServiceError], words: str
 ) -> None:
     before = sorted(archive.folder.parent.rglob("*"))
@@ -92,7 +92,7 @@ def test_an_impossible_order_is_refused_in_a_sentence(
     assert sorted(archive.folder.parent.rglob("*")) == before
 
 
-def test_an_ordinary_backup_has_no_other_moment(archive: MadeArchive) -> None:
+def test_ordinary_backup_refuses_point_in_time_restore(archive: MadeArchive) -> None:
     full = min(archive.folder.glob("full-*"))
     order = RestoreSpec()
     assert choose_backup(full, order, None, HERE, {}, NOW).wanted is None
@@ -102,7 +102,7 @@ def test_an_ordinary_backup_has_no_other_moment(archive: MadeArchive) -> None:
         choose_backup(archive.folder.with_name("none"), order, RestorePoint(T0), HERE, {}, NOW)
 
 
-def test_an_interrupted_restore_goes_on_with_its_backup(archive: MadeArchive) -> None:
+def test_interrupted_restore_resumes_with_its_backup(archive: MadeArchive) -> None:
     full = min(archive.folder.glob("full-*"))
     made = archive.folder.with_name("archive-20261224T093005Z")
     full.rename(made)
@@ -123,7 +123,7 @@ def test_an_interrupted_restore_goes_on_with_its_backup(archive: MadeArchive) ->
     assert made_backups(archive.folder.with_name("monday"), others) == []
 
 
-def test_a_backup_of_an_operator_is_never_taken_for_one_that_a_restore_has_made(archive: MadeArchive) -> None:
+def test_operator_backup_is_never_mistaken_for_a_generated_one(archive: MadeArchive) -> None:
     """A restore deletes what it has made."""
     full = min(archive.folder.glob("full-*"))
     named = archive.folder.with_name("archive-20261224T093005Z")
@@ -145,7 +145,7 @@ def test_a_backup_of_an_operator_is_never_taken_for_one_that_a_restore_has_made(
         ("2026-12-24 09:30Z", "2026-12-24 09:30:00 UTC"),
     ],
 )
-def test_a_moment_is_shown_in_the_zone_in_which_it_was_given(text: str, shown: str) -> None:
+def test_time_is_shown_in_the_given_time_zone(text: str, shown: str) -> None:
     moment = parse_restore_point(text)
     assert (str(moment), moment.ms - moment.ms % 1000) == (shown, T0)
     assert parse_restore_point(shown) == moment
@@ -166,6 +166,6 @@ def test_a_moment_is_shown_in_the_zone_in_which_it_was_given(text: str, shown: s
         ("9999-12-31T23:59:59-23:59", "is not between the years 1970 and 9000"),
     ],
 )
-def test_an_unreadable_moment_is_refused(text: str, words: str, archive: MadeArchive) -> None:
+def test_unparsable_time_is_refused(text: str, words: str, archive: MadeArchive) -> None:
     with pytest.raises(InvalidArgument, match=words):
         choose_backup(archive.folder, RestoreSpec(), parse_restore_point(text), HERE, {}, NOW)

@@ -1,6 +1,7 @@
-"""Whatever an archive lacks: a restore brings back exactly what was there at a moment, or is refused.
+"""Whatever an archive lacks, a point-in-time restore is either exact or refused.
 
-Shards are behind for a while, lose their history, and split. Archivers stop, and files are damaged or deleted."""
+Shards are behind for a while, lose their history, and split. Archivers stop, and files are corrupted or deleted.
+"""
 
 from __future__ import annotations
 
@@ -72,7 +73,7 @@ class Outages:
 
 @pytest.mark.parametrize("has_summaries", [True, False], ids=["proven", "earlier release"])
 @pytest.mark.parametrize("seed", range(3))
-def test_every_moment_is_exact_or_refused(tmp_path: Path, seed: int, has_summaries: bool) -> None:
+def test_every_point_in_time_is_exact_or_refused(tmp_path: Path, seed: int, has_summaries: bool) -> None:
     world = Outages(tmp_path / "archive", seed, has_summaries)
     for _ in range(12):
         until_ms = world.random.randrange(T0 + 2, world._covered_ms + 1)
@@ -86,7 +87,7 @@ def test_every_moment_is_exact_or_refused(tmp_path: Path, seed: int, has_summari
 
 @pytest.mark.parametrize("has_summaries", [True, False], ids=["proven", "earlier release"])
 @pytest.mark.parametrize("seed", range(3))
-def test_a_lost_file_is_never_passed_over_in_silence(tmp_path: Path, seed: int, has_summaries: bool) -> None:
+def test_lost_file_is_never_silently_skipped(tmp_path: Path, seed: int, has_summaries: bool) -> None:
     world = Outages(tmp_path / "archive", seed, has_summaries)
     harmed = world.random.choice(world.files)
     if world.random.random() < 0.5:

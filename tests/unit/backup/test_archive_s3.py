@@ -20,7 +20,7 @@ PLACE = S3Place("bucket", "of/orders")
 GIVEN = {"s3_region": "eu-central-1", "s3_access_key_id": "key", "s3_secret_access_key": SecretStr("secret")}
 
 
-def test_a_place_has_a_bucket_and_a_folder() -> None:
+def test_location_has_a_bucket_and_a_folder() -> None:
     assert parse_s3("s3://bucket/of/orders") == parse_s3("S3://bucket/of/orders/") == PLACE
     assert str(PLACE) == "s3://bucket/of/orders"
 
@@ -30,12 +30,12 @@ def test_a_place_has_a_bucket_and_a_folder() -> None:
     ["s3:/bucket/a", "s3://", "s3:///a", "s3://b/a", "s3://bucket", "s3://bucket/", "s3://bucket/../a", "s3://bucket/a//b",
      "s3://bucket/a b", "s3://bucket/a?b=c", "s3://user:secret@bucket/a", "s3://bucket/a+b", "s3://bucket/" + "a" * 81],
 )  # fmt: skip
-def test_other_places_are_refused(text: str) -> None:
+def test_invalid_locations_are_refused(text: str) -> None:
     with pytest.raises(ValueError, match=r"must be like s3://bucket/folder|must name a folder in the bucket"):
         parse_s3(text)
 
 
-def test_what_is_made_from_an_archive_is_known_by_its_name(tmp_path: Path) -> None:
+def test_backup_made_from_an_archive_is_identified_by_name(tmp_path: Path) -> None:
     assert len({S3Place(*names).stand_in for names in (("one", "two/a"), ("one", "two-a"), ("one-two", "a"))}) == 3
     made = tmp_path / f"{PLACE.stand_in}-20261224T093000Z-t10009.partial"
     assert archive_of(made) is None
@@ -44,7 +44,7 @@ def test_what_is_made_from_an_archive_is_known_by_its_name(tmp_path: Path) -> No
     assert archive_of(made) == tmp_path / PLACE.stand_in
 
 
-def test_the_usual_variables_count(tmp_path: Path) -> None:
+def test_standard_aws_variables_are_used(tmp_path: Path) -> None:
     file, authorities = tmp_path / "secret", tmp_path / "ca.pem"
     file.write_text("from a file\n")
     authorities.write_text("PEM")
@@ -75,13 +75,13 @@ def test_the_usual_variables_count(tmp_path: Path) -> None:
         ({"s3_endpoint": "https://s3.example.com", "s3_ca_file": Path("/none")}, "s3_ca_file /none cannot be read"),
     ],
 )
-def test_a_missing_or_wrong_setting_is_named(given: dict[str, Any], words: str) -> None:
+def test_missing_or_invalid_setting_is_reported(given: dict[str, Any], words: str) -> None:
     with pytest.raises(PreconditionFailed) as caught:
         open_s3(PLACE, S3Settings(**{**GIVEN, **given}))
     assert caught.value.message.startswith("s3://bucket/of/orders cannot be used: ") and words in caught.value.message
 
 
-def test_a_missing_library_is_told_in_a_sentence(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_library_gives_a_clear_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delitem(sys.modules, "flotta_backup.stores.s3_store", raising=False)
     monkeypatch.setitem(sys.modules, "obstore", None)
     with pytest.raises(PreconditionFailed, match=r"an archive in S3 needs the package obstore.*; install "):

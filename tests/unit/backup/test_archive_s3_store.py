@@ -52,7 +52,7 @@ def test_a_join_between_any_two_pages_hides_nothing(bucket: FakeS3, joined_befor
     assert names == sorted(set(names))
 
 
-def test_a_new_file_takes_one_request_and_a_listed_file_is_not_replaced(bucket: FakeS3) -> None:
+def test_create_takes_one_request_and_never_replaces_listed_files(bucket: FakeS3) -> None:
     store = store_of(bucket)
     put(store, "changes-1")
     assert [request.method for request in bucket.requests] == ["PUT"]
@@ -64,7 +64,7 @@ def test_a_new_file_takes_one_request_and_a_listed_file_is_not_replaced(bucket: 
     assert b"".join(store.read("changes-1")) == b"again"
 
 
-def test_files_are_deleted_in_order_without_bulk_deletes_and_past_a_missing_one(bucket: FakeS3) -> None:
+def test_files_are_deleted_singly_in_order_skipping_missing_ones(bucket: FakeS3) -> None:
     bucket.files = {"a/1": b"", "a/2": b"", "a/3": b""}
     store_of(bucket).remove(["3", "missing", "1"])
     assert [request.path for request in bucket.requests] == ["/bucket/a/3", "/bucket/a/missing", "/bucket/a/1"]
@@ -96,7 +96,7 @@ def test_an_upload_that_times_out_is_retried(bucket: FakeS3, monkeypatch: pytest
     assert retried.is_set()
 
 
-def test_checksums_are_sent_once_a_bucket_with_object_lock_asks_for_them(bucket: FakeS3) -> None:
+def test_checksums_are_sent_once_object_lock_requires_them(bucket: FakeS3) -> None:
     def locked(request: S3Request) -> Refusal | None:
         message = "Content-MD5 OR x-amz-checksum- HTTP header is required for Put Object requests with Object Lock"
         return None if "x-amz-checksum-sha256" in request.headers else (400, "InvalidRequest", message)
@@ -127,7 +127,7 @@ def test_variables_for_other_programs_do_not_redirect_requests(bucket: FakeS3, m
     assert (request.path, "authorization" in request.headers, other.requests) == ("/bucket/a/changes-1", True, [])
 
 
-def test_a_key_that_is_replaced_in_its_files_is_used_even_within_an_upload(
+def test_rotated_key_is_used_even_during_an_upload(
     bucket: FakeS3, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(s3_store, "PART_BYTES", 4)

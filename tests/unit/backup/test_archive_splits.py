@@ -45,7 +45,7 @@ def test_every_time_is_restored(tmp_path, monkeypatch, table_id):
     assert restored(archive, None) == ({"orders": table.at(T0 + 99_000)}, "")
 
 
-def test_the_changes_of_a_parent_come_first_whatever_its_file_is_called(tmp_path):
+def test_parent_changes_come_first_regardless_of_file_name(tmp_path):
     archive, table, paths = split_thrice(tmp_path / "archive")
     paths[4_000].rename(paths[16_000].with_name(paths[16_000].name.replace("1a2b", "ffff")))
     assert restored(archive, None)[0] == {"orders": table.at(T0 + 99_000)}
@@ -61,7 +61,7 @@ def test_a_missing_file_is_noticed(tmp_path, lost_ms):
     assert restored(archive, before_ms)[0] == {"orders": table.at(before_ms)}
 
 
-def test_a_lost_split_of_one_shard_is_noticed_while_the_other_continues(tmp_path):
+def test_lost_split_is_detected_while_the_other_shard_continues(tmp_path):
     table = MadeTable("orders", "t10009", 2)
     archive = MadeArchive(tmp_path / "archive", [table])
     archive.save(T0, T0 + 1)
@@ -72,7 +72,7 @@ def test_a_lost_split_of_one_shard_is_noticed_while_the_other_continues(tmp_path
     assert "its newest state" in refusal(archive, None)
 
 
-def test_a_corrupt_full_backup_is_replaced_by_one_from_before_the_splits(tmp_path):
+def test_corrupt_full_backup_falls_back_to_a_pre_split_one(tmp_path):
     archive, table, _ = split_thrice(tmp_path / "archive")
     next(archive.save(T0 + 17_000, T0 + 17_001).glob("*.rows")).unlink()
     archive.end_round(T0 + 18_000)

@@ -18,7 +18,7 @@ def put(store: FolderStore, name: str, content: bytes) -> None:
         file.finish()
 
 
-def test_files_appear_only_when_they_are_whole(tmp_path: Path) -> None:
+def test_files_appear_only_when_complete(tmp_path: Path) -> None:
     store = FolderStore(tmp_path / "made" / "archive")
     assert store.files() == []
     with store.new("full-1/manifest.json") as file:
@@ -59,7 +59,7 @@ def test_a_file_is_never_replaced(tmp_path: Path) -> None:
         next(store.read("changes-2.log"))
 
 
-def test_a_folder_goes_with_its_last_file(tmp_path: Path) -> None:
+def test_folder_is_deleted_with_its_last_file(tmp_path: Path) -> None:
     store = FolderStore(tmp_path)
     for name in ("full-1/manifest.json", "full-1/a.rows", "full-1/b.rows"):
         put(store, name, b"it")
@@ -69,7 +69,7 @@ def test_a_folder_goes_with_its_last_file(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_old_remains_of_interrupted_writes_are_deleted(tmp_path: Path) -> None:
+def test_old_leftovers_of_interrupted_writes_are_deleted(tmp_path: Path) -> None:
     for name in ("old.log.partial", "young.log.partial", "whole.log"):
         (tmp_path / name).write_bytes(b"it")
         os.utime(tmp_path / name, (1000, 1000) if name != "young.log.partial" else (3000, 3000))
@@ -77,7 +77,7 @@ def test_old_remains_of_interrupted_writes_are_deleted(tmp_path: Path) -> None:
     assert sorted(path.name for path in tmp_path.iterdir()) == ["whole.log", "young.log.partial"]
 
 
-def test_files_of_a_new_folder_can_be_made_at_the_same_time(tmp_path: Path) -> None:
+def test_files_in_a_new_folder_can_be_created_concurrently(tmp_path: Path) -> None:
     store = FolderStore(tmp_path / "archive")
     names = [f"full-{n % 4}/{n}.rows" for n in range(64)]
     with ThreadPoolExecutor(8) as threads:

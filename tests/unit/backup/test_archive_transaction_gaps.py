@@ -21,7 +21,7 @@ def survey(archive):
     return ArchiveReader(FolderStore(archive.folder)).survey()
 
 
-def test_a_table_that_did_not_answer_leaves_a_gap_until_a_later_backup_reaches_it(tmp_path):
+def test_unresponsive_table_leaves_a_gap_until_a_later_backup(tmp_path):
     story = Story(tmp_path, ["stock"])
     story.decide(T0 + 20_000, b"t")(T0 + 20_001)
     story.save(20_001, 21_000, story.orders, stock_answers=False)

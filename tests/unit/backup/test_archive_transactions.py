@@ -1,4 +1,4 @@
-"""Restores have each transaction across shards whole or not at all."""
+"""Cross-shard transactions are restored atomically."""
 
 import tracemalloc
 from itertools import count
@@ -86,7 +86,7 @@ def check_rule(kind, seed, folder):
     assert not halves
 
 
-def test_the_rule_chooses_the_least_set_of_whole_transactions(tmp_path):
+def test_rule_chooses_the_minimal_set_of_complete_transactions(tmp_path):
     for seed in range(400):
         check_rule(Bounds, seed, tmp_path)
 
@@ -147,7 +147,7 @@ def test_the_rule_keeps_transactions_out_of_memory(tmp_path, monkeypatch):
     bounds.remove()
 
 
-def test_a_vote_before_a_merge_is_in_the_dump_although_the_shard_has_split_again(tmp_path):
+def test_pre_merge_vote_is_in_the_dump_despite_another_split(tmp_path):
     home, merged, child = ShardKey("t1", 0, 1), ShardKey("t2", 0, 1), ShardKey("t2", 1, 2)
     bounds = Bounds({home: 0, merged: 50}, dict.fromkeys(merged.parts(2), (merged, 60)), tmp_path / "transactions")
     decision = Decision(attempt={"id": b"1"}, home=vote_of(home, 1), votes=[vote_of(child, 20)])
@@ -243,7 +243,7 @@ def test_a_dump_needs_the_changes_until_its_backup_ended(tmp_path):
     assert story.keys(30_000) == story.keys(None) == [b"t", b"t"]
 
 
-def test_a_table_that_did_not_answer_a_full_backup_needs_a_later_one(tmp_path):
+def test_table_unresponsive_during_full_backup_needs_a_later_one(tmp_path):
     story = Story(tmp_path, ["stock"])
     finish = story.decide(T0 + 20_000, b"t")
     story.save(20_001, 21_000, story.orders, stock_answers=False)
@@ -271,7 +271,7 @@ def test_an_older_full_backup_shows_which_transactions_are_half_done(tmp_path):
         assert f"t10002-0 at {RestorePoint(T0 + 20_000)}" in story.remarks
 
 
-def test_a_later_full_backup_of_the_same_rows_is_no_obstacle(tmp_path):
+def test_later_backup_of_the_same_rows_does_not_interfere(tmp_path):
     story = Story(tmp_path, ["stock"])
     story.decide(T0 + 20_000, b"t")(T0 + 20_001)
     story.save(20_002, 21_000, story.orders)

@@ -1,4 +1,4 @@
-"""`flotta check ARCHIVE` while an archiver works there."""
+"""`flotta check ARCHIVE` while an archiver is writing to it."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def archive(tmp_path: Path) -> MadeArchive:
     return made
 
 
-def test_changes_that_are_joined_meanwhile_are_read(archive: MadeArchive) -> None:
+def test_concurrently_joined_changes_are_read(archive: MadeArchive) -> None:
     checked = StoredArchive(FolderStore(archive.folder))
     files = checked.look_through()
     found = [next(files) for _ in range(4)]  # two full backups and two rounds
@@ -37,7 +37,7 @@ def test_changes_that_are_joined_meanwhile_are_read(archive: MadeArchive) -> Non
     assert [one.wrong for one in found if one.wrong] == checked.missing() == checked.strangers() == []
 
 
-def test_what_is_deleted_meanwhile_as_too_old_is_not_missed(archive: MadeArchive) -> None:
+def test_concurrently_expired_files_are_not_reported_missing(archive: MadeArchive) -> None:
     checked = StoredArchive(FolderStore(archive.folder))
     shutil.rmtree(min(archive.folder.glob("full-*")))
     for path in sorted(archive.folder.glob("*.log"))[:4]:
@@ -47,7 +47,7 @@ def test_what_is_deleted_meanwhile_as_too_old_is_not_missed(archive: MadeArchive
     assert [one.wrong for one in found if one.wrong] == checked.missing() == checked.strangers() == []
 
 
-def test_a_missing_file_is_named_by_its_period(archive: MadeArchive) -> None:
+def test_missing_file_is_reported_with_its_period(archive: MadeArchive) -> None:
     sorted(archive.folder.glob("*.log"))[7].unlink()
     checked = StoredArchive(FolderStore(archive.folder))
     assert not [one.wrong for one in checked.look_through() if one.wrong]

@@ -71,7 +71,7 @@ def backup(tmp_path: Path) -> Path:
 @pytest.mark.parametrize(
     ("folder", "made", "file"), [(0o700, 0o700, 0o600), (0o750, 0o750, 0o640), (0o1777, 0o775, 0o664)]
 )
-def test_a_backup_has_the_read_rights_of_its_folder(tmp_path: Path, folder: int, made: int, file: int) -> None:
+def test_backup_inherits_the_read_permissions_of_its_folder(tmp_path: Path, folder: int, made: int, file: int) -> None:
     """Whatever the umask is. But the right of everybody to write into the folder is not passed on."""
     tmp_path.chmod(folder)
     for umask in (0o077, 0o000):
@@ -129,13 +129,13 @@ def grow(path: Path) -> None:
 
 
 @pytest.mark.parametrize("harm", [cut, grow, Path.unlink, lambda path: path.write_bytes(b"")])
-def test_a_file_of_another_length_or_a_missing_one_is_damage(backup: Path, harm: Callable[[Path], object]) -> None:
+def test_wrong_length_or_missing_file_counts_as_corruption(backup: Path, harm: Callable[[Path], object]) -> None:
     harm(backup / "shard-00001.rows")
     with pytest.raises(BackupCorrupt, match=r"shard-00001\.rows"):
         read(backup)
 
 
-def test_swapped_files_are_damage(backup: Path) -> None:
+def test_swapped_files_count_as_corruption(backup: Path) -> None:
     first, second = backup / "shard-00000.rows", backup / "shard-00001.rows"
     content = first.read_bytes()
     first.write_bytes(second.read_bytes())
@@ -162,7 +162,7 @@ def test_an_inconsistent_manifest_is_refused(backup: Path, change: dict[str, obj
         files.read_manifest(backup)
 
 
-def test_later_formats_and_other_documents_have_errors_of_their_own(backup: Path) -> None:
+def test_newer_formats_and_other_documents_have_distinct_errors(backup: Path) -> None:
     later = json.loads((backup / MANIFEST_FILE).read_bytes())
     later["flotta_backup"] = 4
     for text, complaint in (
@@ -175,7 +175,7 @@ def test_later_formats_and_other_documents_have_errors_of_their_own(backup: Path
             decode(text.encode())
 
 
-def test_the_outcome_names_times_ahead_of_this_clock(tmp_path: Path) -> None:
+def test_outcome_reports_timestamps_in_the_future(tmp_path: Path) -> None:
     manifest = write(tmp_path / "b")
     planned_tables, newest_ms = targets(manifest, RestoreSpec()), 1_000
     assert "ahead" not in outcome(manifest, planned_tables, newest_ms - 60_000)
@@ -259,7 +259,7 @@ def test_a_backup_of_other_tables_has_the_second_format() -> None:
     assert [shard.file for shard in decoded.shards] == [f"t10002-{index:05}.rows" for index in range(3)]
     tagged = saved("people", "g10004", 2)
     written = encode(of(default, tagged))
-    assert json.loads(written)["flotta_backup"] == 3, "or releases without tags would call it damaged"
+    assert json.loads(written)["flotta_backup"] == 3, "or releases without tags would call it corrupt"
     assert decode(written).tables == [default, tagged]
 
 
@@ -279,7 +279,7 @@ def test_an_inconsistent_table_is_refused(change: dict[str, object], complaint: 
         decode(document(content))
 
 
-def test_an_order_chooses_names_and_sizes_of_restored_tables() -> None:
+def test_request_chooses_names_and_sizes_of_restored_tables() -> None:
     both = of(saved("default", "default", 4), saved("orders", "t10002", 2))
 
     def made(ordered: RestoreSpec) -> list[tuple[str, int, int]]:

@@ -1,4 +1,4 @@
-"""The small backup for the trial of a restore: every table, of large ones the first rows, as they were saved."""
+"""The sample backup for a trial restore: every table as it was saved, but only the first rows of large ones."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def test_large_values_count(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
     assert [one.rows for one in found.tables] == [2, 3, 0]  # one of each shard
 
 
-def test_the_newest_state_of_an_archive(tmp_path: Path) -> None:
+def test_archive_is_sampled_at_its_latest_state(tmp_path: Path) -> None:
     made = tables()
     archive = MadeArchive(tmp_path / "archive", made)
     for table in made:
@@ -90,7 +90,7 @@ def test_the_newest_state_of_an_archive(tmp_path: Path) -> None:
     assert (found.backup, found.ended_ms) == ("", NOW_MS + 4_000)
 
 
-def test_a_backup_for_armada(tmp_path: Path) -> None:
+def test_armada_backup_can_be_sampled(tmp_path: Path) -> None:
     made = MadeTable("users", "t10001", 2), MadeTable("orders", "t10009")
     for n in range(30):
         made[0].put(NOW_MS, b"%03d" % n, b"value")
@@ -107,7 +107,7 @@ def test_a_backup_for_armada(tmp_path: Path) -> None:
     assert rows_of(tmp_path / "small", "users") == expected
 
 
-def test_what_cannot_be_restored_is_named(tmp_path: Path) -> None:
+def test_unrestorable_backup_is_reported(tmp_path: Path) -> None:
     with pytest.raises(NotFound, match="there is no complete backup"):
         make_sample(tmp_path, tmp_path / "small", NOW_MS)
     directory = backup(tmp_path, tables())
@@ -128,7 +128,7 @@ def newest_tried_ms(folder: Path) -> int:
     return times.newest_tried_ms
 
 
-def test_the_newest_backup_that_could_be_restored_is_told(tmp_path: Path) -> None:
+def test_newest_successfully_tried_backup_is_reported(tmp_path: Path) -> None:
     assert newest_tried_ms(tmp_path) == 0
     directory = backup(tmp_path, tables())
     remember(directory, Trial(identity(directory), 5, NOW_MS))
