@@ -19,7 +19,7 @@ def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
 async def one(tmp_path: Path) -> AsyncIterator[Coordinators]:
     cluster = Coordinators(tmp_path, 1)
     await cluster.start()
-    await cluster.leader()  # who asks at once may be told that there is none yet
+    await cluster.leader()  # an immediate request might find no leader yet
     yield cluster
     await cluster.close()
 
@@ -28,6 +28,6 @@ async def one(tmp_path: Path) -> AsyncIterator[Coordinators]:
 async def three(tmp_path: Path) -> AsyncIterator[Coordinators]:
     cluster = Coordinators(tmp_path, 3)
     await cluster.start()
-    await cluster.leader()  # who asks at once may be told that there is none yet
+    await cluster.leader()  # an immediate request might find no leader yet
     yield cluster
     await cluster.close()

@@ -123,7 +123,7 @@ class Coordinators:
 
     def __init__(self, root: Path, count: int, **overrides: Any) -> None:
         self.root = root
-        self.patience = WaitLimits(election_ms=10_000, nodes_ms=200)
+        self.wait_limits = WaitLimits(election_ms=10_000, nodes_ms=200)
         self.peers = tuple((f"c{number}", free_address()) for number in range(1, count + 1))
         self.apps: dict[str, CoordinatorApp] = {}
         self._clients: dict[str, Client] = {}
@@ -148,7 +148,7 @@ class Coordinators:
 
     async def start(self, *names: str) -> None:
         for name in names or [name for name, _ in self.peers]:
-            self.apps[name] = await launch(self.settings(name), patience=self.patience)
+            self.apps[name] = await launch(self.settings(name), wait_limits=self.wait_limits)
         for name in names or list(self.apps):
             async with asyncio.timeout(WAIT_S):
                 await self.apps[name].formed()
@@ -156,14 +156,14 @@ class Coordinators:
             self._elect()
 
     def _elect(self) -> None:
-        """Any of them leads, as after an election timeout, which nobody need wait for where all begin together."""
+        """Elect any member, without waiting for an election timeout when all start together."""
         if not any(app._role.leader_num for app in self.apps.values()):
             host = random.choice(list(self.apps.values())).node.host
             assert host is not None
             host.campaign(GROUP)
 
     async def stop(self, *names: str) -> None:
-        """These, one after the other; or all at once: whoever leads would wait for another to take over, and nobody
+        """Stop these in turn, or all at once: the leader would wait for another member to take over, and none
         stays that could."""
         for name in names:
             await self.apps.pop(name).stop()

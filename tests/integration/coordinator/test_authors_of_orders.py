@@ -1,5 +1,6 @@
-"""The name of whoever ordered a change: on every coordinator, after a restart, and never while one of them may not know
-the field."""
+"""The author of a change is on every coordinator and survives a restart, but is logged only if all support
+the field.
+"""
 
 from __future__ import annotations
 
@@ -25,9 +26,9 @@ async def authors(client: Client) -> dict[str, str]:
     return {decision.subject: decision.by for decision in reply.decisions if decision.kind != "cluster-founded"}
 
 
-async def test_all_coordinators_know_the_author_of_an_order_that_came_to_a_follower(three: Coordinators) -> None:
+async def test_author_of_a_forwarded_request_reaches_all_coordinators(three: Coordinators) -> None:
     nodes = [app.node for app in three.apps.values()]
-    await eventually(lambda: all(node.level() >= AUTHORS_LEVEL for node in nodes), "some have not told their level")
+    await eventually(lambda: all(node.level() >= AUTHORS_LEVEL for node in nodes), "some levels are not reported")
     follower = three.client((await three.followers())[0])
     await register(follower, "node-1")
     await follower.register("node-2", "node-2:1")
@@ -39,7 +40,7 @@ async def test_all_coordinators_know_the_author_of_an_order_that_came_to_a_follo
     assert [await authors(three.client(name)) for name in three.apps] == [named] * 3
 
 
-async def test_while_a_coordinator_runs_an_earlier_release_orders_are_done_without_an_author(one: Coordinators) -> None:
+async def test_author_is_omitted_while_a_coordinator_runs_an_earlier_release(one: Coordinators) -> None:
     level = AUTHORS_LEVEL - 1
     one.apps["c1"]._leadership._level = lambda: level
     client = one.client("c1")

@@ -44,14 +44,14 @@ async def test_a_cluster_is_bootstrapped_and_survives_a_restart(one: Coordinator
     assert [before.shards[f"shard-{index}"].leader for index in range(4)] == ["node-1", "node-2", "node-3", "node-1"]
     assert before.cluster_id
 
-    repeat = await client.init(4, 3)
-    assert repeat.success and repeat.map_version == before.map_version
+    retry = await client.init(4, 3)
+    assert retry.success and retry.map_version == before.map_version
     await one.stop()
     await one.start()
     assert await client.map() == before
 
 
-async def test_bad_numbers_are_refused_before_anything_is_waited_for(one: Coordinators) -> None:
+async def test_invalid_numbers_are_refused_without_waiting(one: Coordinators) -> None:
     client = one.client("c1")
     assert (await client.register("node-1", "node-1:8001")).success  # announced, and never heard
     with mock.patch.object(MetadataStore, "changed", side_effect=AssertionError("it waits for nodes")):
@@ -61,10 +61,10 @@ async def test_bad_numbers_are_refused_before_anything_is_waited_for(one: Coordi
             assert caught.value.code() is grpc.StatusCode.INVALID_ARGUMENT
 
 
-async def test_shards_are_created_on_every_announced_node_that_comes_in_time(one: Coordinators) -> None:
+async def test_shards_use_every_announced_node_that_joins_in_time(one: Coordinators) -> None:
     """Three of four would do for three replicas; the fourth would get its share only by moves."""
     await one.stop()
-    one.patience = replace(one.patience, nodes_ms=20_000)
+    one.wait_limits = replace(one.wait_limits, nodes_ms=20_000)
     await one.start()
     client = one.client("c1")
     for number in range(1, 5):
@@ -83,7 +83,7 @@ async def test_shards_are_created_on_every_announced_node_that_comes_in_time(one
 async def test_the_shards_of_a_restore_wait_for_announced_nodes_too(one: Coordinators) -> None:
     """It would fail at once, though nothing is wrong with a cluster that has just been started."""
     await one.stop()
-    one.patience = replace(one.patience, nodes_ms=20_000)
+    one.wait_limits = replace(one.wait_limits, nodes_ms=20_000)
     await one.start()
     client = one.client("c1")
     orders, call = OperatorStub(client.grpc), {"metadata": client.metadata, "timeout": CALL_S}
@@ -110,7 +110,7 @@ async def test_the_shards_of_a_restore_wait_for_announced_nodes_too(one: Coordin
     assert all(len(shard.replicas) == 3 for shard in (await client.map()).shards.values())
 
 
-async def test_shards_are_created_without_an_announced_node_that_does_not_come(one: Coordinators) -> None:
+async def test_shards_are_created_without_a_node_that_never_joins(one: Coordinators) -> None:
     client = one.client("c1")
     await join_nodes(client, 2)
     assert (await client.hello("node-3", "store-3")).accepted
@@ -180,7 +180,7 @@ async def set_leader(client: Client, shard_id: str, epoch: int, node_id: str) ->
     return await client.coordinator.SetShardLeader(request, metadata=client.metadata, timeout=CALL_S)
 
 
-async def test_bad_arguments_are_statuses_that_name_the_field_and_change_nothing(one: Coordinators) -> None:
+async def test_invalid_arguments_name_the_field_and_change_nothing(one: Coordinators) -> None:
     client = one.client("c1")
     await join_nodes(client, 2)
     await client.init(2, 2)
@@ -195,7 +195,7 @@ async def test_bad_arguments_are_statuses_that_name_the_field_and_change_nothing
     assert one.apps["c1"].member.group.applied_index() == applied, "something reached the log"
 
 
-async def test_what_the_state_refuses_is_said_precisely_and_never_logged(one: Coordinators) -> None:
+async def test_rejected_commands_are_explained_and_never_logged(one: Coordinators) -> None:
     client = one.client("c1")
     await join_nodes(client, 3)
     await client.init(2, 2)
@@ -263,7 +263,7 @@ async def test_decisions_can_be_read_page_by_page(one: Coordinators) -> None:
     assert found == list(range(2, found[-1] + 1))
 
 
-async def test_a_node_that_lost_its_directory_is_refused_and_nothing_is_logged(one: Coordinators) -> None:
+async def test_node_that_lost_its_directory_is_refused_without_logging(one: Coordinators) -> None:
     client = one.client("c1")
     hello = await client.hello("node-1", "store-1")
     assert hello.accepted and hello.node_num == 1 and hello.cluster_id
@@ -274,13 +274,13 @@ async def test_a_node_that_lost_its_directory_is_refused_and_nothing_is_logged(o
     assert not amnesia.accepted and "is registered with a different data directory (store store-1" in amnesia.message
     foreign = await client.hello("node-2", "store-9", "another-cluster")
     assert not foreign.accepted and "belongs to cluster another-cluster" in foreign.message
-    stranger = await client.heartbeat("node-1", "store-2")
-    assert not stranger.accepted and "is registered with data directory store-1" in stranger.message
+    impostor = await client.heartbeat("node-1", "store-2")
+    assert not impostor.accepted and "is registered with data directory store-1" in impostor.message
     assert not (await client.heartbeat("node-7", "store-7")).accepted
     assert one.apps["c1"].member.group.applied_index() == applied
 
 
-async def test_heartbeats_are_not_logged_and_are_seen(one: Coordinators) -> None:
+async def test_heartbeats_are_visible_but_not_logged(one: Coordinators) -> None:
     client = one.client("c1")
     await join_nodes(client, 1)
     applied = one.apps["c1"].member.group.applied_index()
@@ -332,7 +332,7 @@ async def test_the_failure_detector_writes_its_verdicts_into_the_map(tmp_path: P
     try:
         client = cluster.client("c1")
         watch = client.watch(records=True)
-        assert not (await anext(watch)).full_state.nodes, "whoever looks later may miss the first of it"
+        assert not (await anext(watch)).full_state.nodes, "a later watcher may miss the first change"
         await join_nodes(client, 1)
         levels: list[int] = []
         while not levels or levels[-1] != pb.DEAD:
@@ -346,7 +346,7 @@ async def test_the_failure_detector_writes_its_verdicts_into_the_map(tmp_path: P
         await cluster.close()
 
 
-async def test_a_taken_port_and_a_foreign_directory_stop_the_start_with_a_sentence(one: Coordinators) -> None:
+async def test_busy_port_or_foreign_directory_fails_startup_clearly(one: Coordinators) -> None:
     with pytest.raises(StartupError, match="already in use by this process"):
         await launch(one.settings("c1"))
     with pytest.raises(StartupError, match="cannot listen on"):

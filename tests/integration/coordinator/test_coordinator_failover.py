@@ -40,7 +40,7 @@ async def test_bootstrap_through_any_member(three: Coordinators) -> None:
     assert len((await c3.map()).shards) == 8
 
 
-async def test_what_a_node_says_at_any_member_is_told_by_every_member(three: Coordinators) -> None:
+async def test_node_report_to_one_member_is_visible_on_all(three: Coordinators) -> None:
     clients = [three.client(name) for name in (*await three.followers(), await three.leader())]
     await join_nodes(clients[0], 2)
     applied = max(app.member.group.applied_index() for app in three.apps.values())
@@ -77,7 +77,7 @@ async def test_grpc_health_follows_readiness(three: Coordinators) -> None:
     assert (await health.Check(HealthCheckRequest(service=""))).status == HealthCheckResponse.SERVING
 
 
-async def test_a_stop_waits_for_no_stream_of_another_member(
+async def test_shutdown_does_not_wait_for_streams_of_other_members(
     three: Coordinators, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("flotta_replica.node.group_node.GRACE_MS_MAX", 600_000)  # longer than any test may take
@@ -94,7 +94,7 @@ async def test_a_stop_waits_for_no_stream_of_another_member(
         await three.stop(follower)
 
 
-async def test_all_members_know_the_one_leader_and_the_releases_of_all(three: Coordinators) -> None:
+async def test_members_agree_on_the_leader_and_all_releases(three: Coordinators) -> None:
     async def agreed() -> bool:
         leader = await three.leader()  # on a busy machine it may be another one by now
         calls = [
@@ -111,7 +111,7 @@ async def test_all_members_know_the_one_leader_and_the_releases_of_all(three: Co
     assert await eventually(agreed, "the members disagree about who leads")
     # Each knows the releases of all: the next leader must know them also if one member is away by then.
     nodes = [app.node for app in three.apps.values()]
-    await eventually(lambda: {node.level() for node in nodes} == {LEVEL}, "some have never told each other their level")
+    await eventually(lambda: {node.level() for node in nodes} == {LEVEL}, "some members never exchanged their levels")
 
 
 async def known_leader(three: Coordinators) -> str:
@@ -185,7 +185,7 @@ async def test_a_new_leader_serves_the_same_map_and_resumes_watches(three: Coord
     assert (await three.client(leader).map()).map_version == before.map_version + 1
 
 
-async def test_a_rejected_call_then_a_restart_of_all_leaves_the_map_unchanged(three: Coordinators) -> None:
+async def test_map_is_unchanged_after_rejected_call_and_full_restart(three: Coordinators) -> None:
     client = three.client(await three.leader())
     await join_nodes(client, 3)
     await client.init(8, 3)
@@ -199,7 +199,7 @@ async def test_a_rejected_call_then_a_restart_of_all_leaves_the_map_unchanged(th
         assert await three.client(name).map() == before
 
 
-async def test_without_a_quorum_nobody_pretends(three: Coordinators) -> None:
+async def test_requests_fail_without_a_quorum(three: Coordinators) -> None:
     leader = await three.leader()
     await three.client(leader).register("node-1", "node-1:8001")
     client = three.client(leader)
@@ -226,7 +226,7 @@ async def test_without_a_quorum_nobody_pretends(three: Coordinators) -> None:
     assert status.map_version >= 1
 
 
-async def test_a_coordinator_that_lost_its_directory_may_not_come_back(three: Coordinators) -> None:
+async def test_coordinator_that_lost_its_directory_cannot_rejoin(three: Coordinators) -> None:
     client = three.client(await three.leader())
     await client.register("node-1", "node-1:8001")
     lost = (await three.followers())[0]
@@ -246,7 +246,7 @@ async def test_the_order_of_the_coordinators_is_fixed(three: Coordinators) -> No
         await launch(three.settings("c2", peers=swapped))
 
 
-async def test_changes_from_all_sides_at_once_are_applied_once_each(three: Coordinators) -> None:
+async def test_concurrent_changes_are_each_applied_once(three: Coordinators) -> None:
     names = list(three.apps)
     calls = [three.client(names[number % 3]).register(f"node-{number}", f"node-{number}:8001") for number in range(60)]
     replies = await asyncio.gather(*calls)
@@ -282,7 +282,7 @@ async def test_a_verdict_is_one_decision_on_every_member(tmp_path: Path) -> None
         async def both_dead() -> bool:
             return {node.status for node in (await follower.map()).nodes.values()} == {pb.DEAD}
 
-        await eventually(both_dead, "nobody missed the nodes")
+        await eventually(both_dead, "the nodes were not declared dead")
         assert await eventually(lambda: same_everywhere(three), "the members disagree")
         log = await decisions(three, next(iter(three.apps)))
         for node_id in ("node-1", "node-2"):

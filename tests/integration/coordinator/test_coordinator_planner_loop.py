@@ -34,7 +34,7 @@ HASTE = {
 
 
 class Nodes:
-    """Storage nodes as the coordinator sees them; the leader of shard-0 tells what `lag` and `voters` say."""
+    """Storage nodes as the coordinator sees them; the leader of shard-0 reports `lag` and `voters`."""
 
     def __init__(self, cluster: Coordinators, count: int) -> None:
         self.client = cluster.client("c1")
@@ -138,17 +138,17 @@ async def living(root: Path, count: int, **settings: int) -> AsyncIterator[Nodes
         await cluster.close()
 
 
-async def test_a_move_that_comes_no_closer_goes_elsewhere_and_is_told_of_on_the_way(tmp_path: Path) -> None:
+async def test_stalled_move_is_reported_and_redirected(tmp_path: Path) -> None:
     async with living(tmp_path, 5) as nodes:
         nodes.lag = 500
         nodes.silence("node-2")
         first = await eventually(nodes.targets, "node-2 is replaced")
         (coming,) = {target.node_id for target in first} - {"node-1", "node-3"}
 
-        async def told() -> list[str]:
+        async def reported() -> list[str]:
             return [line for line in (await nodes.explained()).now if "is 500 log entries behind" in line]
 
-        assert await eventually(told, "the new replica's lag is known") == [
+        assert await eventually(reported, "the new replica's lag is known") == [
             f"the new replica on {coming} is 500 log entries behind"
         ]
         assert (await nodes.explained()).health == "MOVING"
@@ -173,7 +173,7 @@ async def test_a_move_that_comes_no_closer_goes_elsewhere_and_is_told_of_on_the_
         }
 
 
-async def test_a_replacement_goes_to_the_zone_that_has_none(tmp_path: Path) -> None:
+async def test_replacement_goes_to_the_zone_without_a_replica(tmp_path: Path) -> None:
     async with living(tmp_path, 5) as nodes:
         for node_id, zone in (("node-1", "a"), ("node-2", "b"), ("node-3", "c"), ("node-4", "a"), ("node-5", "b")):
             assert (await nodes.client.register(node_id, f"{node_id}:8001", zone)).success
@@ -184,7 +184,7 @@ async def test_a_replacement_goes_to_the_zone_that_has_none(tmp_path: Path) -> N
         assert "node-5 (zone b)" in reason
 
 
-async def test_a_node_that_comes_and_goes_is_given_nothing_new_for_a_while(tmp_path: Path) -> None:
+async def test_flapping_node_temporarily_gets_nothing_new(tmp_path: Path) -> None:
     # A node that is DEAD comes back with other words, and on a busy machine that is soon.
     async with living(tmp_path, 4, settle_ms=25_000, dead_after_ms=120_000) as nodes:
         for times in (1, 2):
@@ -211,7 +211,7 @@ async def test_a_shard_that_lost_its_quorum_is_only_reported(tmp_path: Path) -> 
         assert await nodes.targets() == []
         nodes.revive("node-3")
         await eventually(lambda: nodes.decided("resolved: 1 shard of default"), "it has its quorum again")
-        assert await eventually(nodes.targets, "and is mended")
+        assert await eventually(nodes.targets, "and is repaired")
 
 
 async def test_a_drain_does_not_delay_the_recovery_from_lost_disks(tmp_path: Path) -> None:
@@ -246,7 +246,7 @@ async def test_a_drain_does_not_delay_the_recovery_from_lost_disks(tmp_path: Pat
 
 
 @mock.patch("flotta_coordinator.planner_loop.REST_PERIODS", 1_000)
-async def test_a_change_right_after_a_run_of_the_planner_does_not_wait_for_the_next_one(one: Coordinators) -> None:
+async def test_change_right_after_a_planner_run_is_handled_promptly(one: Coordinators) -> None:
     member = one.apps["c1"].member
     for _ in range(2):  # the second change comes while the planner pauses
         looks = member.planner_loop.looks
@@ -254,7 +254,7 @@ async def test_a_change_right_after_a_run_of_the_planner_does_not_wait_for_the_n
         await eventually(lambda before=looks: member.planner_loop.looks > before, "the planner runs again")
 
 
-async def test_orders_are_answered_with_their_operation_and_what_is_wrong_with_them(tmp_path: Path) -> None:
+async def test_requests_return_their_operation_or_an_error(tmp_path: Path) -> None:
     async with living(tmp_path, 4) as nodes:
         client = nodes.client
         orders = OperatorStub(client.grpc)

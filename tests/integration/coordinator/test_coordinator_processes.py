@@ -1,4 +1,4 @@
-"""Real coordinator processes: kill -9 of the leader and of everybody."""
+"""Real coordinator processes: kill -9 of the leader and of all members."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ SETTINGS = {
 }
 
 
-async def test_the_map_survives_kill_minus_nine(tmp_path: Path) -> None:
+async def test_map_survives_sigkill(tmp_path: Path) -> None:
     cluster = ProcessCluster(tmp_path, settings=SETTINGS)
     cluster.environment["KVDB_INTERNAL_GRPC_TOKEN"] = TOKEN
     names = [f"coordinator-{number}" for number in (1, 2, 3)]

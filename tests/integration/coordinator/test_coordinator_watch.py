@@ -78,7 +78,7 @@ async def test_a_watcher_resumes_or_resyncs(one: Coordinators) -> None:
     await one.stop()
     await one.start()
     await one.leader()
-    # After a restart the history is gone; only what came since can be told as a delta.
+    # After a restart the history is gone; only what came since can be sent as a delta.
     behind = await anext(client.watch(3))
     assert behind.HasField("full_state") and len(behind.full_state.nodes) == 5
 
@@ -132,7 +132,7 @@ async def test_idle_streams_carry_heartbeats_while_entries_change_nothing(tmp_pa
         await cluster.close()
 
 
-async def test_watchers_are_capped_and_a_cancelled_one_makes_room(quick: Coordinators) -> None:
+async def test_watchers_are_capped_and_cancelling_frees_a_slot(quick: Coordinators) -> None:
     client = quick.client("c1")
     first, second = client.watch(), client.watch()
     await anext(first)
@@ -149,7 +149,7 @@ async def test_watchers_are_capped_and_a_cancelled_one_makes_room(quick: Coordin
     await eventually(lambda: len(second_stream) == 0, "a cancelled watcher was never forgotten")
 
 
-async def test_a_node_that_was_dead_and_comes_back_elsewhere_is_news_to_every_watcher(one: Coordinators) -> None:
+async def test_watchers_see_a_dead_node_return_at_another_address(one: Coordinators) -> None:
     client = one.client("c1")
     await join_nodes(client, 2)
     dead = pb.SetNodeStatusRequest(node_id="node-1", status=pb.DEAD)

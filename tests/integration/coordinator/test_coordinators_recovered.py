@@ -1,5 +1,6 @@
-"""Coordinators that lost their quorum for good: one goes on alone, empty directories take the places of the lost ones,
-and coordinators that were given up end."""
+"""Permanent loss of the coordinators' quorum: one continues alone, empty directories replace the lost ones, and removed
+coordinators exit.
+"""
 
 from __future__ import annotations
 
@@ -45,13 +46,13 @@ class RecoveryClient:
         return str(reply.message)
 
     async def given_up(self, name: str) -> str:
-        """The same, once nobody has heard of it for a while, and the others follow the leader."""
+        """The same, once it has been silent for a while, and the others follow the leader."""
 
         async def done() -> str:
             objection = await self.replace(name)
             return "" if "a moment ago" in objection or "do not form a quorum" in objection else objection
 
-        text: str = await eventually(done, f"{name} is still heard of, or others are not")
+        text: str = await eventually(done, f"{name} is still seen, or others are not")
         return text
 
     async def refused(self, survey: roster_pb2.RosterSurvey, *gone: str, **more: Any) -> str:
@@ -62,7 +63,7 @@ class RecoveryClient:
 
 
 async def leaderless(client: RecoveryClient) -> roster_pb2.RosterSurvey:
-    """What it holds, once it knows that nobody leads."""
+    """What it holds, once it knows that there is no leader."""
 
     async def look() -> roster_pb2.RosterSurvey | None:
         survey = await client.survey()
@@ -85,7 +86,7 @@ async def test_a_survey_names_only_nodes_that_have_joined(tmp_path: Path) -> Non
         await coordinators.close()
 
 
-async def test_one_goes_on_alone_and_others_take_the_places_of_the_lost(tmp_path: Path) -> None:
+async def test_survivor_continues_alone_and_lost_coordinators_are_replaced(tmp_path: Path) -> None:
     cluster = Coordinators(tmp_path, 3)
     try:
         await cluster.start()
@@ -97,7 +98,7 @@ async def test_one_goes_on_alone_and_others_take_the_places_of_the_lost(tmp_path
         recovery = RecoveryClient(cluster.client("c1"))
         assert "is in contact with" in await recovery.refused(await recovery.survey(), "c2", "c3")
         await cluster.stop("c1")
-        unseen = await cluster.client(await cluster.leader()).hello("node-7", "store-7")  # by the one that goes on
+        unseen = await cluster.client(await cluster.leader()).hello("node-7", "store-7")  # by the survivor
         await cluster.stop("c2", "c3")
         await cluster.start("c1")
         survey = await leaderless(recovery)
@@ -138,8 +139,8 @@ async def test_one_goes_on_alone_and_others_take_the_places_of_the_lost(tmp_path
         await cluster.close()
 
 
-@mock.patch("flotta_coordinator.recovery.coordinator_recovery.GO_ON_MS", 0)
-async def test_one_that_goes_on_alone_and_does_not_lead_in_time_says_so(tmp_path: Path) -> None:
+@mock.patch("flotta_coordinator.recovery.coordinator_recovery.SELF_ELECTION_MS", 0)
+async def test_survivor_reports_failing_to_become_leader_in_time(tmp_path: Path) -> None:
     """The error must not promise that nothing was changed."""
     cluster = Coordinators(tmp_path, 3)
     try:
@@ -155,7 +156,7 @@ async def test_one_that_goes_on_alone_and_does_not_lead_in_time_says_so(tmp_path
 
 
 @mock.patch("flotta_coordinator.recovery.coordinator_recovery.OBJECTIONS_MS", 200)
-async def test_given_up_ones_that_lead_each_other_end_once_they_hear_of_it(tmp_path: Path) -> None:
+async def test_removed_coordinators_with_their_own_leader_exit_once_notified(tmp_path: Path) -> None:
     cluster = Coordinators(tmp_path, 3)
     try:
         await cluster.start()

@@ -1,5 +1,6 @@
 """Replacement of one lost coordinator while the others have a quorum: an empty directory takes its place, and the lost
-one ends if it returns."""
+one exits if it returns.
+"""
 
 from __future__ import annotations
 
@@ -80,7 +81,7 @@ async def test_two_of_three_are_replaced_one_after_the_other(tmp_path: Path) -> 
 
 
 @mock.patch("flotta_coordinator.recovery.coordinator_recovery.OBJECTIONS_MS", 200)
-async def test_the_next_leader_goes_on_where_the_last_one_died(tmp_path: Path) -> None:
+async def test_next_leader_resumes_an_interrupted_replacement(tmp_path: Path) -> None:
     """Five coordinators; the leader puts it on record, and dies before the group has changed."""
     cluster = Coordinators(tmp_path, 5)
     busy = asyncio.Event()
@@ -97,10 +98,10 @@ async def test_the_next_leader_goes_on_where_the_last_one_died(tmp_path: Path) -
             lost = (await cluster.followers())[0]
             await cluster.stop(lost)
             await RecoveryClient(cluster.client(first)).given_up(lost)
-            with mock.patch.object(QuorumRecovery, "check_objections"):  # as if it reached nobody who knows
+            with mock.patch.object(QuorumRecovery, "check_objections"):  # as if it reached no peer that knows
                 await cluster.start(lost)
             await ends(cluster, lost)
-            await eventually(lambda: vote(cluster, 1, 2, 3, 4, 5), "somebody leads, and nothing has changed")
+            await eventually(lambda: vote(cluster, 1, 2, 3, 4, 5), "there is a leader, and nothing has changed")
             first = await cluster.leader()
             await cluster.stop(lost)
             shutil.rmtree(tmp_path / lost)

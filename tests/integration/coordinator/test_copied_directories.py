@@ -23,7 +23,7 @@ async def nodes(one: Coordinators) -> AsyncIterator[Nodes]:
     await all_nodes.close()
 
 
-async def told_of(client: Client, node_id: str) -> str:
+async def notes_about(client: Client, node_id: str) -> str:
     notices = (await listed(client))[node_id].detail.notices
     return next((notice.text for notice in notices if notice.kind == "copy-refused"), "")
 
@@ -33,19 +33,19 @@ def copied(one: Coordinators, name: str, to: str) -> Path:
     return one.root / to
 
 
-async def test_a_copy_of_a_node_is_refused_and_its_original_serves_on(one: Coordinators, nodes: Nodes) -> None:
+async def test_copied_node_is_refused_and_the_original_keeps_serving(one: Coordinators, nodes: Nodes) -> None:
     client, original = one.client("c1"), await nodes.start("node-1")
     copy = copied(one, "node-1", "copy")
     runs = f"node-1 already runs at {original.address} from a copy of this data directory: stop one of them"
     for _ in range(2):
         with pytest.raises(StartupError, match=runs):
             await nodes.start("node-1", data_dir=copy)
-    assert runs in await told_of(client, "node-1")
+    assert runs in await notes_about(client, "node-1")
     assert (await client.map()).nodes["node-1"].address == original.address
     await original.stop()
     moved = await nodes.start("node-1")
     await eventually(lambda: _at(client, moved.address), "the node is on the map with its new address")
-    assert await told_of(client, "node-1") == ""
+    assert await notes_about(client, "node-1") == ""
 
 
 async def test_a_node_that_only_asks_leaves_no_trace(one: Coordinators, nodes: Nodes) -> None:
@@ -63,9 +63,7 @@ async def test_a_node_that_only_asks_leaves_no_trace(one: Coordinators, nodes: N
     await eventually(lambda: again.backend.heartbeats.accepted > 1, "the original is let in again")
 
 
-async def test_an_older_state_of_a_node_is_refused_after_a_restart_of_the_coordinator(
-    one: Coordinators, nodes: Nodes
-) -> None:
+async def test_stale_node_directory_is_refused_after_coordinator_restart(one: Coordinators, nodes: Nodes) -> None:
     await nodes.start("node-1")
     await nodes.stop("node-1")
     copy = copied(one, "node-1", "copy")
@@ -79,7 +77,7 @@ async def test_an_older_state_of_a_node_is_refused_after_a_restart_of_the_coordi
     await nodes.start("node-1")
 
 
-async def test_a_coordinator_without_what_its_nodes_know_serves_nothing(one: Coordinators, nodes: Nodes) -> None:
+async def test_coordinator_that_is_behind_its_nodes_serves_nothing(one: Coordinators, nodes: Nodes) -> None:
     """A table and a credential that were made since would be gone without a word."""
     known = await nodes.start("node-1")
     await one.stop("c1")
@@ -102,7 +100,7 @@ async def test_a_coordinator_without_what_its_nodes_know_serves_nothing(one: Coo
     assert survey.outdated and not survey.leader_id
     newest = node.model.version
     answer = await recovery.recover(survey, seen_term=survey.term, seen_map_version=newest)
-    assert answer.map_version > newest, "operators who have nothing newer can go on from it"
+    assert answer.map_version > newest, "operators who have nothing newer can continue from it"
     await eventually(lambda: one.apps["c1"].readiness()[0], "it serves again")
 
 
@@ -110,7 +108,7 @@ async def _at(client: Client, address: str) -> bool:
     return (await client.map()).nodes["node-1"].address == address
 
 
-async def test_a_node_that_the_log_knows_by_an_earlier_start_alone_is_heard(one: Coordinators, nodes: Nodes) -> None:
+async def test_heartbeats_are_accepted_if_only_an_earlier_start_was_logged(one: Coordinators, nodes: Nodes) -> None:
     """The coordinators may have gone on without the end of their log, and a node says hello only as it starts."""
     port = free_port()
     await nodes.start("node-1", listen=f"127.0.0.1:{port}")

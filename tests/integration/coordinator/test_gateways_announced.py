@@ -1,4 +1,4 @@
-"""Gateways announce to a coordinator that they run, and that they stop."""
+"""Gateways announce their presence and their shutdown to a coordinator."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ async def test_a_gateway_is_listed_until_it_leaves(one: Coordinators) -> None:
     assert [gateway.gateway_id for gateway in (await stub.List(pb.ListGatewaysRequest(), **how)).gateways] == ["g2"]
 
 
-async def test_gateways_and_admin_services_are_listed_with_their_release_and_what_is_wrong_with_them(
+async def test_gateways_and_admin_services_list_their_release_and_notices(
     one: Coordinators,
 ) -> None:
     client = one.client("c1")

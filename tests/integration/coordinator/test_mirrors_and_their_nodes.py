@@ -101,7 +101,7 @@ class Mirrors:
         return caught.value.code().name, caught.value.details() or ""
 
 
-async def test_a_mirror_is_made_once_every_node_knows_mirrors(one: Coordinators) -> None:
+async def test_mirror_is_created_once_every_node_supports_mirrors(one: Coordinators) -> None:
     client = one.client("c1")
     mirrors = Mirrors(client)
     await join_nodes(client, 1)
@@ -113,7 +113,7 @@ async def test_a_mirror_is_made_once_every_node_knows_mirrors(one: Coordinators)
     assert not (await whole_map(client)).tables
 
 
-async def test_the_life_of_a_mirror(one: Coordinators) -> None:
+async def test_mirror_lifecycle(one: Coordinators) -> None:
     client = one.client("c1")
     mirrors = Mirrors(client)
     async with running(client):
@@ -128,8 +128,8 @@ async def test_the_life_of_a_mirror(one: Coordinators) -> None:
         await mirrors("Show", this)
         copied = await mirrors("Copy", pb.CopyMirrorRequest(table_id=made.table_id, copy=1))
         assert copied.message == "all rows of orders will be copied again"
-        repeated = await mirrors("Copy", pb.CopyMirrorRequest(table_id=made.table_id, copy=1))
-        assert (repeated.map_version, repeated.message) == (
+        retried = await mirrors("Copy", pb.CopyMirrorRequest(table_id=made.table_id, copy=1))
+        assert (retried.map_version, retried.message) == (
             copied.map_version,
             "copy 2 of orders is already in progress",
         )
@@ -140,7 +140,7 @@ async def test_the_life_of_a_mirror(one: Coordinators) -> None:
         assert (table.name, table.HasField("options")) == ("orders", False)
 
 
-async def test_who_asks_hears_once_nodes_take_no_writes_of_clients(one: Coordinators) -> None:
+async def test_create_succeeds_only_once_nodes_refuse_client_writes(one: Coordinators) -> None:
     client = one.client("c1")
     mirrors = Mirrors(client)
     # The coordinator waits for 100 ms, and keeps the rest of the call's time for its answer.
@@ -169,19 +169,19 @@ async def _is_led(client: Client) -> bool:
 
 
 @pytest.mark.parametrize("is_whole", [True, False])
-async def test_default_is_promoted_with_all_rows_of_its_first_copy_or_none(one: Coordinators, is_whole: bool) -> None:
+async def test_default_is_promoted_with_complete_first_copy_or_none(one: Coordinators, is_whole: bool) -> None:
     client = one.client("c1")
     mirrors = Mirrors(client)
     async with running(client):
         await mirrors("Create", DEFAULT)
         order = pb.PromoteMirrorRequest(name="default", unsafe=True)
-        told = pb.MirrorStatus(name="default", table_id="default", rows=7)
-        await announce(client, told)
+        report = pb.MirrorStatus(name="default", table_id="default", rows=7)
+        await announce(client, report)
         text = "name: default does not have all rows of its source yet, so it cannot be promoted"
         assert await mirrors.refused("Promote", order) == ("FAILED_PRECONDITION", text)
-        told.whole = is_whole
-        told.rows = 7 if is_whole else 0
-        await announce(client, told)
+        report.whole = is_whole
+        report.rows = 7 if is_whole else 0
+        await announce(client, report)
         assert (await mirrors("Promote", order)).message == "default is promoted with the rows that it has"
 
 
@@ -210,7 +210,7 @@ async def test_a_second_copy_does_not_make_default_complete(one: Coordinators) -
         assert (await mirrors("Promote", unsafe)).message == "default is promoted with the rows that it has"
 
 
-async def test_default_is_promoted_once_somebody_knows_how_far_it_is(
+async def test_default_is_promoted_once_its_copy_progress_is_known(
     one: Coordinators, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client = one.client("c1")
@@ -244,8 +244,8 @@ async def test_a_planned_promotion_without_its_source_is_refused(one: Coordinato
         assert (await mirrors("Promote", planned)).message == "orders is already being promoted"
 
 
-async def announce(client: Client, *told: pb.MirrorStatus) -> list[Gateway]:
-    gateway = Gateway(gateway_id="g", address="g:7000", mirror_source="rome:7000", mirrors=told)
+async def announce(client: Client, *reports: pb.MirrorStatus) -> list[Gateway]:
+    gateway = Gateway(gateway_id="g", address="g:7000", mirror_source="rome:7000", mirrors=reports)
     request = AnnounceRequest(gateway=gateway)
     answer = await GatewaysStub(client.grpc).Announce(request, metadata=client.metadata, timeout=CALL_S)
     return list(answer.gateways)
@@ -260,10 +260,10 @@ async def test_mirrors_are_listed_as_gateways_report_them(one: Coordinators, mon
         assert await mirrors("List", pb.ListMirrorsRequest()) == pb.ListMirrorsResponse(), "it is new"
         monkeypatch.setattr(mirrors_service, "REPORTED_MS", 0)
         assert await mirrors("List", pb.ListMirrorsRequest()) == pb.ListMirrorsResponse(silent=["orders"])
-        told = pb.MirrorStatus(name="orders", table_id=made.table_id, source="rome:7000", lag_changes=3)
-        [gateway] = await announce(client, told)
+        report = pb.MirrorStatus(name="orders", table_id=made.table_id, source="rome:7000", lag_changes=3)
+        [gateway] = await announce(client, report)
         assert (gateway.mirror_source, len(gateway.mirrors)) == ("rome:7000", 0)
-        assert await mirrors("List", pb.ListMirrorsRequest()) == pb.ListMirrorsResponse(mirrors=[told])
+        assert await mirrors("List", pb.ListMirrorsRequest()) == pb.ListMirrorsResponse(mirrors=[report])
         [gateway] = (await GatewaysStub(client.grpc).List(ListGatewaysRequest(), timeout=CALL_S)).gateways
         assert (gateway.mirror_source, len(gateway.mirrors)) == ("", 0), "anybody may ask this"
         request = DropTableRequest(table_id=made.table_id)
@@ -280,7 +280,7 @@ async def test_a_report_that_is_too_long_is_refused(one: Coordinators) -> None:
         await announce(client, *[pb.MirrorStatus()] * 10_001)
 
 
-async def test_only_processes_of_the_cluster_may_ask(one: Coordinators) -> None:
+async def test_only_cluster_processes_may_call(one: Coordinators) -> None:
     stub = MirrorsStub(one.client("c1").grpc)
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await stub.List(pb.ListMirrorsRequest(), timeout=CALL_S)

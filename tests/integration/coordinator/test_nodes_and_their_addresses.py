@@ -69,7 +69,7 @@ async def notice(client: Client, node_id: str) -> str:
     return next((candidate.text for candidate in notices if candidate.kind == "not-reached"), "")
 
 
-async def test_what_a_living_node_says_of_itself_stands(one: Coordinators, nodes: Nodes) -> None:
+async def test_registration_does_not_override_a_live_node(one: Coordinators, nodes: Nodes) -> None:
     """An old address that is registered again would cut the node off from all others."""
     client, elsewhere = one.client("c1"), free_port()
     node = await nodes.start("node-1", zone="a")
@@ -81,9 +81,7 @@ async def test_what_a_living_node_says_of_itself_stands(one: Coordinators, nodes
     assert (before.nodes["node-1"].address, before.nodes["node-1"].zone) == (node.address, "a")
 
 
-async def test_a_node_that_comes_back_elsewhere_is_found_there_whatever_was_registered(
-    one: Coordinators, nodes: Nodes
-) -> None:
+async def test_returning_node_is_found_at_its_new_address_despite_registration(one: Coordinators, nodes: Nodes) -> None:
     client = one.client("c1")
     node = await nodes.start("node-1")
     await eventually(lambda: placeable(client, "node-1"), "it is found")
@@ -115,16 +113,14 @@ async def test_an_address_belongs_to_the_node_that_answers_there(one: Coordinato
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "0.0.0.0"])
-async def test_a_node_that_nobody_finds_gets_no_replicas_and_is_told_of(
-    one: Coordinators, nodes: Nodes, host: str
-) -> None:
+async def test_unreachable_node_gets_no_replicas_and_is_reported(one: Coordinators, nodes: Nodes, host: str) -> None:
     client, port, nobodys = one.client("c1"), free_port(), free_port()
     listen = f"127.0.0.1:{port}"
     wrong = f"{host}:{nobodys if host == '127.0.0.1' else port}"
     await nodes.start("node-1")
     await nodes.start("node-2", listen=listen, advertise=wrong)
     await eventually(lambda: placeable(client, "node-1"), "it is found")
-    text = await eventually(lambda: notice(client, "node-2"), "the coordinator tells of it")
+    text = await eventually(lambda: notice(client, "node-2"), "the coordinator reports it")
     assert text.startswith(f"node-2 advertises {wrong}, but ") and "--advertise" in text
     assert not await placeable(client, "node-2")
     assert (await client.init(2, 1)).success
@@ -135,7 +131,7 @@ async def test_a_node_that_nobody_finds_gets_no_replicas_and_is_told_of(
     assert not await notice(client, "node-2")
 
 
-async def test_a_node_that_is_removed_while_it_runs_is_not_ready(one: Coordinators, nodes: Nodes) -> None:
+async def test_running_node_is_not_ready_once_removed(one: Coordinators, nodes: Nodes) -> None:
     client = one.client("c1")
     node = await nodes.start("node-1")
     await eventually(lambda: node._readiness()[0], "it is ready")

@@ -26,7 +26,7 @@ from flotta_proto.flotta.tables_pb2_grpc import NamespacesStub, StagedTablesStub
 
 
 async def create(client: Client) -> tuple[str, str]:
-    """Nobody leads the shards of these nodes, so it is never a success."""
+    """The shards of these nodes have no leader, so it never succeeds."""
     request = CreateTableRequest(name="orders", token="once")
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await TablesStub(client.grpc).Create(request, metadata=client.metadata, timeout=1)
@@ -38,7 +38,7 @@ async def tables(client: Client) -> list[str]:
     return [table.name for table in response.tables]
 
 
-async def test_a_node_whose_release_is_old_or_not_known_gets_no_table(one: Coordinators) -> None:
+async def test_node_with_old_or_unknown_release_gets_no_table(one: Coordinators) -> None:
     client = one.client("c1")
     await join_nodes(client, 2)
     code, text = await create(client)
@@ -93,7 +93,7 @@ async def say(client: Client, number: int, *reports: cluster_pb2.ShardReport, le
     assert (await client.cluster.NodeHeartbeat(request, metadata=client.metadata, timeout=5)).accepted
 
 
-async def test_a_repeated_order_for_a_table_is_answered_before_all_releases_are_known(one: Coordinators) -> None:
+async def test_retried_create_is_answered_before_all_releases_are_known(one: Coordinators) -> None:
     """The first answer was lost with the leader that had made the table."""
     client = one.client("c1")
     stub = TablesStub(client.grpc)
@@ -116,9 +116,9 @@ async def test_a_repeated_order_for_a_table_is_answered_before_all_releases_are_
     assert again.table.table_id == made.table.table_id == table.table_id
 
 
-async def test_a_table_waits_for_the_end_of_the_one_that_had_its_name(one: Coordinators) -> None:
+async def test_create_waits_until_its_namesake_is_fully_dropped(one: Coordinators) -> None:
     client = one.client("c1")
-    one.apps["c1"].member.patience = WaitLimits()
+    one.apps["c1"].member.wait_limits = WaitLimits()
     await join_nodes(client, 1)
     await say(client, 1)
     await create(client)
