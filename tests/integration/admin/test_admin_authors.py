@@ -1,4 +1,4 @@
-"""Who ordered what, as the admin API tells it: orders over HTTP and over a gateway, with the tokens of credentials."""
+"""The admin API reports the author of each request made with a credential, over HTTP or through a gateway."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ async def authors(cluster: WholeCluster, subject: str) -> list[tuple[str, str]]:
     return [(decision["kind"], decision["by"]) for decision in answer.json()["decisions"]]
 
 
-async def test_the_log_names_who_ordered_a_change(tmp_path: Path) -> None:
+async def test_log_records_who_requested_a_change(tmp_path: Path) -> None:
     async with running(tmp_path, nodes=1, backup_dir=tmp_path / "backups") as cluster:
         await cluster.create(1, 1)
         ann = {"X-Admin-Api-Key": "", "Authorization": f"Bearer {await token_of(cluster, 'ann', scope='cluster')}"}
@@ -48,13 +48,15 @@ async def test_the_log_names_who_ordered_a_change(tmp_path: Path) -> None:
         tables = {one["name"]: one["table_id"] for one in (await cluster.web.get("/admin/tables")).json()}
         assert await authors(cluster, tables["orders"]) == [("table-created", "credential ann")]
         assert await authors(cluster, tables["lines"]) == [("table-created", "credential bob")]
-        assert await authors(cluster, tables["notes"]) == [("table-created", "")], "who shows no token has no name"
+        assert await authors(cluster, tables["notes"]) == [("table-created", "")], (
+            "a client without a token has no name"
+        )
         assert await authors(cluster, tables["forged"]) == [("table-created", "")], "a client cannot choose its name"
 
         begun = (await cluster.web.post("/admin/backups", json={"directory": "monday"}, headers=ann)).json()
         ended = await cluster.ended(begun["operation"])
         assert (ended["status"], ended["by"]) == ("DONE", "credential ann")
         first, *_, last = await authors(cluster, ended["subject"])
-        assert (first[1], last) == ("credential ann", ("operation-done", "")), "nobody ordered its end"
+        assert (first[1], last) == ("credential ann", ("operation-done", "")), "its completion has no author"
         await cluster.web.post("/admin/nodes/node-1/drain")
         assert (await authors(cluster, "node-1"))[-1][1] == "the admin key"

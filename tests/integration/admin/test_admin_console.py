@@ -1,4 +1,4 @@
-"""Who gets into the console: real requests to real admin services, as browsers and proxies send them."""
+"""Console authentication: real requests to real admin services, as browsers and proxies send them."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ async def is_in(web: httpx.AsyncClient) -> bool:
     return answer.status_code not in (303, 401) and "sign-out" in answer.text
 
 
-async def test_a_code_lets_in_once(cluster: Cluster) -> None:
+async def test_code_signs_in_only_once(cluster: Cluster) -> None:
     async with admin(cluster.addresses) as service, client(service) as api, browser(service) as web:
         assert (await web.post(CODES)).status_code == 401
         made = (await api.post(CODES)).json()
@@ -87,7 +87,7 @@ async def test_a_code_works_once_in_the_cluster(tmp_path: Path) -> None:
             await first.stop()
 
 
-async def test_services_with_the_same_secrets_share_sessions_and_others_do_not(cluster: Cluster) -> None:
+async def test_only_services_with_the_same_secrets_share_sessions(cluster: Cluster) -> None:
     async with admin(cluster.addresses) as one, admin(cluster.addresses) as other, browser(one) as web:
         assert (await sign_in(web)).status_code == 303
         async with browser(other) as behind_the_same_name:
@@ -111,7 +111,7 @@ FORMS = [
 ]
 
 
-async def test_forms_of_other_sites_are_refused(cluster: Cluster) -> None:
+async def test_cross_site_forms_are_refused(cluster: Cluster) -> None:
     async with admin(cluster.addresses) as service:
         for headers, status in FORMS:
             async with browser(service, **headers) as web:
@@ -121,7 +121,7 @@ async def test_forms_of_other_sites_are_refused(cluster: Cluster) -> None:
                 assert "make the proxy forward the Host header" in answer.text and "set-cookie" not in answer.headers
 
 
-async def test_a_cookie_is_for_the_console_alone_and_secure_under_tls(cluster: Cluster, tmp_path: Path) -> None:
+async def test_cookie_is_scoped_to_console_and_secure_under_tls(cluster: Cluster, tmp_path: Path) -> None:
     authority = certificates.Authority(tmp_path)
     files = certificates.settings(authority.files(authority.sign("admin")))
     async with admin(cluster.addresses) as plain, browser(plain) as web:
@@ -137,7 +137,7 @@ async def test_a_cookie_is_for_the_console_alone_and_secure_under_tls(cluster: C
         assert await is_in(web)
 
 
-async def test_every_link_is_relative_also_below_a_path(cluster: Cluster) -> None:
+async def test_links_are_relative_even_under_a_path_prefix(cluster: Cluster) -> None:
     async with admin(cluster.addresses, root_path="/flotta") as service, browser(service) as web:
         locations = {"/": "console/", "/console": "console/", "/flotta": "flotta/console/", "/flotta/": "console/"}
         locations |= {"/flotta/console": "console/", "/flotta/console/": "sign-in"}
@@ -152,14 +152,14 @@ async def test_every_link_is_relative_also_below_a_path(cluster: Cluster) -> Non
                 assert (file.status_code, "immutable" in file.headers["cache-control"]) == (200, True)
 
 
-async def test_signing_in_leads_to_pages_of_the_console_alone(cluster: Cluster) -> None:
+async def test_sign_in_redirects_only_to_console_pages(cluster: Cluster) -> None:
     async with admin(cluster.addresses) as service, browser(service) as web:
         for to in ("//evil.example", "https://evil.example", "/admin", "a\r\nb", "../x", "sign in"):
             assert (await sign_in(web, to=to)).headers["location"] == ".", to
         assert (await sign_in(web, to="table?name=a%20b")).headers["location"] == "table?name=a%20b"
 
 
-async def test_bad_input_of_the_form(cluster: Cluster) -> None:
+async def test_invalid_form_input_is_rejected(cluster: Cluster) -> None:
     async with admin(cluster.addresses) as service, browser(service) as web:
         for secret, status in (("", 400), (" ", 400), ("é", 401), ("x" * 9_000, 401), ("<b>", 401)):
             answer = await sign_in(web, secret)
@@ -172,7 +172,7 @@ async def test_bad_input_of_the_form(cluster: Cluster) -> None:
             assert (await web.get("/console/", headers=headers)).status_code == 303
 
 
-async def test_a_token_lets_in_until_it_is_revoked(tmp_path: Path) -> None:
+async def test_token_grants_access_until_revoked(tmp_path: Path) -> None:
     async with running(tmp_path, nodes=1, backup_dir=None) as cluster:
         await cluster.create(1, 1)
         api = cluster.web
@@ -208,7 +208,7 @@ async def test_a_token_lets_in_until_it_is_revoked(tmp_path: Path) -> None:
             assert (await sign_in(typed, token)).status_code == 401
 
 
-async def test_who_reads_the_console_does_not_use_up_the_rate_of_a_proxy(cluster: Cluster) -> None:
+async def test_console_reads_do_not_count_against_the_rate_limit(cluster: Cluster) -> None:
     limits = {"rate_limit_enabled": True, "rate_limit_per_minute": 3}
     async with admin(cluster.addresses, **limits) as service, client(service) as api, browser(service) as web:
         assert (await sign_in(web)).status_code == 303
@@ -221,7 +221,7 @@ async def test_who_reads_the_console_does_not_use_up_the_rate_of_a_proxy(cluster
         assert (await api.get("/admin/nodes")).text == "Rate limit exceeded"
 
 
-async def test_an_address_that_is_not_allowed_is_told_what_to_do(cluster: Cluster) -> None:
+async def test_disallowed_address_gets_instructions(cluster: Cluster) -> None:
     async with admin(cluster.addresses, allowed_ips=("10.0.0.0/8",)) as service, browser(service) as web:
         for path in ("/", "/console/", "/console/static/console.css"):
             answer = await web.get(path)

@@ -1,4 +1,4 @@
-"""/admin/credentials on a whole cluster, and the rights of credentials in the admin API itself."""
+"""/admin/credentials on a whole cluster, and the permissions of credentials in the admin API itself."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ async def test_credentials_are_created_granted_rotated_and_dropped(tmp_path: Pat
         assert replaced["token"] not in ("", credential["token"]) and (await web.get(AT)).json()[0]["tokens"] == 2
 
         await check_bad_input(web)
-        await check_rights_on_the_cluster(web, replaced["token"])
+        await check_cluster_permissions(web, replaced["token"])
 
         await check_wrong_tokens(web)
 
@@ -64,8 +64,8 @@ async def check_bad_input(web: httpx.AsyncClient) -> None:
         assert (await web.post(AT + path, json=body)).status_code == 404
 
 
-async def check_rights_on_the_cluster(web: httpx.AsyncClient, token: str) -> None:
-    """The rights of the credential in the admin API, without the admin key."""
+async def check_cluster_permissions(web: httpx.AsyncClient, token: str) -> None:
+    """The permissions of the credential in the admin API, without the admin key."""
 
     async def asked(method: str, path: str, body: Any = None) -> int:
         headers = {"X-Admin-Api-Key": "", "Authorization": f"Bearer {token}"}

@@ -57,7 +57,7 @@ async def test_a_request_waits_for_an_election(cluster: Cluster, web: httpx.Asyn
     assert (await request).status_code == 200
 
 
-async def test_no_leader_for_too_long_is_503_and_changes_nothing(cluster: Cluster) -> None:
+async def test_prolonged_lack_of_leader_is_503_and_changes_nothing(cluster: Cluster) -> None:
     async with admin(cluster.addresses, request_timeout_ms=1_000) as service, client(service) as web:
         assert (await web.get("/admin/nodes")).status_code == 200  # connected
         cluster.follow(-1)
@@ -98,7 +98,7 @@ async def test_a_read_that_times_out_names_the_last_error(cluster: Cluster) -> N
         assert "no leader" in answer.json()["message"]
 
 
-async def test_a_write_with_an_unknown_outcome_is_504_and_not_repeated(cluster: Cluster) -> None:
+async def test_write_with_unknown_outcome_is_504_and_not_retried(cluster: Cluster) -> None:
     async with admin(cluster.addresses, request_timeout_ms=1_000) as service, client(service) as web:
         assert (await web.get("/admin/nodes")).status_code == 200  # connected
         cluster.members[0].hang_after_write = True
@@ -109,9 +109,9 @@ async def test_a_write_with_an_unknown_outcome_is_504_and_not_repeated(cluster: 
         assert cluster.writes == ["RegisterNode"]
 
 
-async def test_a_change_that_an_earlier_attempt_may_have_made_is_504(cluster: Cluster) -> None:
+async def test_change_possibly_applied_by_an_earlier_attempt_is_504(cluster: Cluster) -> None:
     class Tables(tables_pb2_grpc.TablesServicer):
-        """The first answer is lost, and nobody leads from then on."""
+        """The first answer is lost, and there is no leader from then on."""
 
         asked = 0
 
@@ -141,7 +141,7 @@ async def test_a_lagging_coordinator_never_hides_a_write(cluster: Cluster, web: 
         assert len((await web.get("/admin/nodes")).json()) == 2
 
 
-async def test_two_clusters_in_the_list_stop_the_start(cluster: Cluster) -> None:
+async def test_coordinators_of_two_clusters_fail_startup(cluster: Cluster) -> None:
     async with coordinators(1) as other:
         other.state.cluster_id = "c-2"
         (foreign,) = other.addresses
@@ -163,7 +163,7 @@ async def test_a_redirect_to_another_cluster_changes_nothing_there(cluster: Clus
         cluster.members.pop()
 
 
-async def test_a_new_cluster_is_not_taken_for_a_lagging_coordinator(
+async def test_new_cluster_is_not_mistaken_for_a_lagging_coordinator(
     cluster: Cluster, web: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(coordinator_list, "LOOK_S", 0.1)
@@ -173,9 +173,7 @@ async def test_a_new_cluster_is_not_taken_for_a_lagging_coordinator(
     assert len((await web.get("/admin/nodes")).json()) == 1
 
 
-async def test_an_unexpected_error_of_a_coordinator_is_a_500_with_its_text(
-    cluster: Cluster, web: httpx.AsyncClient
-) -> None:
+async def test_unexpected_coordinator_error_is_500_with_its_message(cluster: Cluster, web: httpx.AsyncClient) -> None:
     cluster.members[0].broken = True
     answer = await web.get("/admin/nodes")
     assert answer.status_code == 500

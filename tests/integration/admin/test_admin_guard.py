@@ -20,10 +20,10 @@ OPEN = ["/livez", "/metrics", "/openapi.json", "/admin/actuator/info"]
 
 
 async def test_a_missing_or_wrong_key_is_401(web: httpx.AsyncClient) -> None:
-    async with httpx.AsyncClient(base_url=web.base_url, trust_env=False) as stranger:
+    async with httpx.AsyncClient(base_url=web.base_url, trust_env=False) as anonymous:
         for path in CLOSED:
             for key in (None, "", "wrong", "ADMIN-KEY", "admin-key-"):
-                answer = await stranger.get(path, headers={} if key is None else {"X-Admin-Api-Key": key})
+                answer = await anonymous.get(path, headers={} if key is None else {"X-Admin-Api-Key": key})
                 assert answer.status_code == 401, (path, key)
                 assert answer.json() == {"error": "invalid_api_key", "path": path}
 
@@ -36,28 +36,28 @@ async def test_a_key_can_have_non_ascii_letters(cluster: Cluster) -> None:
 
 
 async def test_probes_and_description_need_no_key(web: httpx.AsyncClient) -> None:
-    async with httpx.AsyncClient(base_url=web.base_url, trust_env=False) as stranger:
+    async with httpx.AsyncClient(base_url=web.base_url, trust_env=False) as anonymous:
         for path in OPEN:
-            assert (await stranger.get(path)).status_code == 200, path
+            assert (await anonymous.get(path)).status_code == 200, path
 
 
 async def test_the_docs_page_loads_only_files_of_this_service(web: httpx.AsyncClient) -> None:
     """People type the admin key there, and the page must work without the internet."""
-    async with httpx.AsyncClient(base_url=web.base_url, trust_env=False) as stranger:
-        page = await stranger.get("/docs")
+    async with httpx.AsyncClient(base_url=web.base_url, trust_env=False) as anonymous:
+        page = await anonymous.get("/docs")
         assert page.headers["content-security-policy"].startswith("default-src 'self';")
         named = re.findall(r"""(?:src|href)=["']([^"']+)|url['"]?: ['"]([^'"]+)""", page.text)
         files = {first or second for first, second in named}
         assert files == {"openapi.json", "docs/swagger-ui-bundle.js", "docs/swagger-ui.css", "docs/favicon.png"}
         assert "//" not in page.text.replace("<!--", "").replace("// ", "")
         for file in files:
-            answer = await stranger.get(f"/{file}")
+            answer = await anonymous.get(f"/{file}")
             assert (answer.status_code, len(answer.content) > 1_000) == (200, True), file
-        assert b"SwaggerUIBundle" in (await stranger.get("/docs/swagger-ui-bundle.js")).content
-        assert (await stranger.get("/docs/other.js")).status_code == 401
+        assert b"SwaggerUIBundle" in (await anonymous.get("/docs/swagger-ui-bundle.js")).content
+        assert (await anonymous.get("/docs/other.js")).status_code == 401
 
 
-async def test_the_allowlist_is_checked_first_and_only_for_the_socket(cluster: Cluster) -> None:
+async def test_allowlist_is_checked_first_against_the_socket_address_only(cluster: Cluster) -> None:
     forwarded = {"X-Forwarded-For": "10.1.2.3"}
     async with (
         admin(cluster.addresses, allowed_ips=("10.0.0.0/8",)) as service,
@@ -70,7 +70,7 @@ async def test_the_allowlist_is_checked_first_and_only_for_the_socket(cluster: C
 
 
 async def test_requests_may_contain_the_path_of_a_proxy(cluster: Cluster) -> None:
-    """The rights stay the same, and requests without the path work as before."""
+    """The permissions stay the same, and requests without the path work as before."""
     async with admin(cluster.addresses, root_path="/flotta/") as service, client(service) as web:
         for path in ("/flotta/admin/nodes", "/admin/nodes", "/flotta/livez", "/flotta/docs", "/flotta/openapi.json"):
             assert (await web.get(path)).status_code == 200, path
@@ -82,7 +82,7 @@ async def test_requests_may_contain_the_path_of_a_proxy(cluster: Cluster) -> Non
 
 
 @pytest.mark.parametrize("path", ["flotta", "/admin", "/docs/x", "/a//b", "/a b"])
-def test_a_root_path_that_could_be_a_path_of_the_service_is_refused(path: str) -> None:
+def test_root_path_that_could_clash_with_routes_is_refused(path: str) -> None:
     with pytest.raises(ValueError, match="must be a path such as /flotta"):
         check_root_path(path)
 
@@ -102,7 +102,7 @@ async def test_an_address_can_have_a_rate_limit(cluster: Cluster) -> None:
         assert [(await web.get("/admin/nodes")).status_code for _ in range(9)] == [200] * 9, "off unless asked for"
 
 
-async def test_the_correlation_id_is_the_callers_or_a_new_one(web: httpx.AsyncClient) -> None:
+async def test_correlation_id_is_propagated_or_generated(web: httpx.AsyncClient) -> None:
     echoed = await web.get("/admin/nodes", headers={"X-Correlation-ID": "job-7"})
     assert echoed.headers["x-correlation-id"] == "job-7"
     for bad in ("x" * 200, "a b", "é"):

@@ -16,7 +16,7 @@ def paths(tmp_path):
     return {"api_key": None, "api_key_file": tmp_path / "key", "api_key_also_file": tmp_path / "new"}
 
 
-async def test_both_keys_work_during_the_change_and_sessions_end_with_the_old_one(cluster, paths, monkeypatch):
+async def test_rotation_accepts_both_keys_then_ends_old_sessions(cluster, paths, monkeypatch):
     monkeypatch.setattr(key_files, "POLL_S", 0.01)
     async with admin(cluster.addresses, **paths) as service, client(service) as web:
 
@@ -41,7 +41,7 @@ async def test_both_keys_work_during_the_change_and_sessions_end_with_the_old_on
 
 
 @pytest.mark.parametrize("content", [b"", b"two\nlines", b"\xff"])
-def test_an_unusable_file_keeps_its_key_and_the_other_file_still_counts(paths, content, capsys):
+def test_unusable_file_keeps_its_key_while_the_other_reloads(paths, content, capsys):
     paths["api_key_also_file"].write_text(NEW)
     keys = key_files.AdminKeys(AdminSettings(internal_token=TOKEN, **paths))
     assert keys.accepted == {KEY, NEW}
@@ -66,7 +66,7 @@ def test_a_file_that_is_being_written_changes_nothing(paths, setting, part):
     assert "third key" in keys.accepted and len(keys.accepted) == 2
 
 
-async def test_a_key_file_that_cannot_be_used_is_a_notice_until_it_is_fixed(cluster, paths, monkeypatch):
+async def test_unusable_key_file_raises_a_notice_until_fixed(cluster, paths, monkeypatch):
     monkeypatch.setattr(key_files, "POLL_S", 0.01)
     async with admin(cluster.addresses, **paths) as service:
 
@@ -79,7 +79,7 @@ async def test_a_key_file_that_cannot_be_used_is_a_notice_until_it_is_fixed(clus
         await until(notice, lambda text: not text)
 
 
-def test_an_unusable_second_key_stops_the_start(paths):
+def test_unusable_second_key_fails_startup(paths):
     paths["api_key_also_file"].write_text("two\nlines")
     with pytest.raises(ValueError, match="api_key_also_file cannot be sent in a header: it has several lines"):
         AdminSettings(internal_token=TOKEN, **paths)

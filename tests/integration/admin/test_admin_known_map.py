@@ -1,4 +1,4 @@
-"""The map that the admin service keeps for people who look."""
+"""The admin service's cached shard map."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ async def service(cluster: Cluster) -> AsyncIterator[AdminService]:
         yield running
 
 
-async def test_a_change_of_this_service_is_seen_at_once(cluster: Cluster, service: AdminService) -> None:
+async def test_own_changes_are_visible_immediately(cluster: Cluster, service: AdminService) -> None:
     keeper: MapCache = service.context.known_map
     first = await keeper.latest()
     assert (first.state.map_version, first.silence, first.view.tables[0].name) == (5, "", "default")
@@ -29,12 +29,12 @@ async def test_a_change_of_this_service_is_seen_at_once(cluster: Cluster, servic
     assert list((await keeper.latest()).state.nodes) == ["node-1"]
 
 
-async def test_the_last_map_stays_while_nobody_leads(cluster: Cluster, service: AdminService) -> None:
+async def test_last_map_is_kept_while_there_is_no_leader(cluster: Cluster, service: AdminService) -> None:
     keeper: MapCache = service.context.known_map
     first = await keeper.latest()
     cluster.follow(-1)
     found = await until(keeper.latest, lambda known: known.silence)
-    assert (found.view, found.told_ms >= first.told_ms) == (first.view, True)
+    assert (found.view, found.confirmed_ms >= first.confirmed_ms) == (first.view, True)
     assert "the coordinators have no leader" in found.silence
     cluster.follow(1)
     await until(keeper.latest, lambda known: not known.silence)
@@ -43,5 +43,5 @@ async def test_the_last_map_stays_while_nobody_leads(cluster: Cluster, service: 
 async def test_there_is_no_map_before_a_coordinator_has_led(cluster: Cluster, service: AdminService) -> None:
     cluster.follow(-1)
     found = await service.context.known_map.latest()
-    assert (found.told_ms, found.state.map_version, found.view.tables) == (0, 0, [])
+    assert (found.confirmed_ms, found.state.map_version, found.view.tables) == (0, 0, [])
     assert found.silence != NOT_YET

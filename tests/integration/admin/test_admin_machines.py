@@ -5,7 +5,7 @@ from __future__ import annotations
 from whole_cluster import running, until
 
 
-async def test_a_machine_may_restart_only_if_the_others_have_a_quorum(tmp_path):
+async def test_machine_may_restart_only_if_the_others_keep_quorum(tmp_path):
     async with running(tmp_path, nodes=0, backup_dir=None) as cluster:
         for number, machine in enumerate(("db1", "db1", "rack/db2"), 1):
             cluster.of_nodes["machine"] = machine

@@ -1,4 +1,4 @@
-"""Pages of ten thousand tables: GET /admin/tables, and the console's list."""
+"""Pagination of ten thousand tables: GET /admin/tables, and the console's list."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ async def names(web: httpx.AsyncClient, **query: str | int) -> list[str]:
     return [table["name"] for table in answer.json()]
 
 
-async def test_tables_come_in_pages(web: httpx.AsyncClient, cluster: Cluster) -> None:
+async def test_tables_are_paginated(web: httpx.AsyncClient, cluster: Cluster) -> None:
     fill(cluster)
     assert len(await names(web)) == COUNT
     found = await names(web, limit=1000)

@@ -1,4 +1,4 @@
-"""/admin/mirrors and the orders for mirrors, over coordinators whose answers are made up here."""
+"""/admin/mirrors and the mirror commands, against fake coordinators."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ async def web(coordinator: Coordinator) -> AsyncIterator[httpx.AsyncClient]:
         await server.stop(0)
 
 
-async def test_mirrors_are_listed_with_what_gateways_tell(web: httpx.AsyncClient, coordinator: Coordinator) -> None:
+async def test_mirror_list_includes_gateway_reports(web: httpx.AsyncClient, coordinator: Coordinator) -> None:
     orders = {
         "name": "orders",
         "table_id": "t2",
@@ -144,7 +144,7 @@ async def test_a_promotion_begins(web: httpx.AsyncClient, coordinator: Coordinat
     assert [(one.name, one.unsafe) for one in coordinator.asked] == [("orders", False), ("orders", True)]
 
 
-async def test_a_repeated_promotion_is_a_success(web: httpx.AsyncClient, coordinator: Coordinator) -> None:
+async def test_retried_promotion_succeeds(web: httpx.AsyncClient, coordinator: Coordinator) -> None:
     answer = await web.post(PROMOTE, json={"name": "own"})
     message = "own is already an ordinary table"
     assert answer.json() == {"name": "own", "message": message, "map_version": 7, "read_only": False, "silent_ms": None}
@@ -156,8 +156,8 @@ async def test_a_promotion_is_cancelled(web: httpx.AsyncClient, coordinator: Coo
     assert coordinator.asked == [mirror_pb2.MirrorRequest(table_id="t2")]
 
 
-async def test_a_copy_names_the_one_before_it(web: httpx.AsyncClient, coordinator: Coordinator) -> None:
-    """Then a repeat orders no second one."""
+async def test_copy_request_identifies_the_previous_copy(web: httpx.AsyncClient, coordinator: Coordinator) -> None:
+    """So a retry does not start a second copy."""
     for name in ("orders", "users"):
         assert (await web.post(COPY, json={"name": name})).json()["message"] == "it begins"
     assert [(one.table_id, one.copy, one.by_operator) for one in coordinator.asked] == [
@@ -182,7 +182,7 @@ async def test_a_copy_names_the_one_before_it(web: httpx.AsyncClient, coordinato
         (COPY, {"name": "own"}, 412, "name: own is an ordinary table, not a mirror"),
     ],
 )
-async def test_wrong_orders_change_nothing(
+async def test_invalid_requests_change_nothing(
     web: httpx.AsyncClient, coordinator: Coordinator, path: str, body: Any, status: int, words: str
 ) -> None:
     answer = await web.post(path, json=body)
@@ -190,7 +190,7 @@ async def test_wrong_orders_change_nothing(
     assert coordinator.asked == []
 
 
-async def test_a_refusal_of_the_coordinators_is_passed_on(web: httpx.AsyncClient, coordinator: Coordinator) -> None:
+async def test_coordinator_refusal_reaches_the_caller(web: httpx.AsyncClient, coordinator: Coordinator) -> None:
     coordinator.refusal = errors.PreconditionFailed("name: users does not have all rows yet")
     answer = await web.post(PROMOTE, json={"name": "users"})
     assert (answer.status_code, answer.json()["message"]) == (412, "name: users does not have all rows yet")
@@ -201,7 +201,7 @@ async def test_coordinators_of_earlier_releases_have_no_mirrors(web: httpx.Async
         assert (await api.get(AT)).json() == []
 
 
-async def test_the_console_promotes_a_mirror_and_asks_before(web: httpx.AsyncClient, coordinator: Coordinator) -> None:
+async def test_console_promotes_a_mirror_after_confirmation(web: httpx.AsyncClient, coordinator: Coordinator) -> None:
     coordinator.mirrors.mirrors.add(name="orders", table_id="t2", source="rome:7000", whole=True, lag_changes=3)
     await sign_in(web)
     for page in ("table?name=orders", "promote-mirror?name=orders"):

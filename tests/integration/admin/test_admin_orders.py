@@ -1,4 +1,4 @@
-"""KvDB's orders: changes of the configuration, and compactions."""
+"""KvDB's admin commands: configuration changes and compactions."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def orders(nodes: dict[str, FakeShards]) -> list[list[list[str]]]:
     return [shards.orders for shards in nodes.values()]
 
 
-async def test_changing_the_replication_factor_answers_with_the_request(
+async def test_replication_factor_change_echoes_the_request(
     web: httpx.AsyncClient, cluster: Cluster, nodes: dict[str, FakeShards]
 ) -> None:
     answer = await web.post(CONFIG, json={"replication_factor": 3})
@@ -74,7 +74,7 @@ async def test_an_impossible_configuration_is_refused(
         assert (cluster.state.SerializeToString(deterministic=True), cluster.writes) == (before, writes), sent
 
 
-async def test_the_number_of_shards_is_changed_by_its_own_route_and_by_the_configuration(
+async def test_shard_count_changes_via_its_route_or_the_configuration(
     web: httpx.AsyncClient, cluster: Cluster, nodes: dict[str, FakeShards]
 ) -> None:
     answer = await web.post("/admin/tables/default/shards", json={"num_shards": 8})
@@ -111,19 +111,17 @@ async def test_a_compaction_goes_to_every_node_that_is_not_dead(
         assert (answer.status_code, answer.headers["x-replicas"]) == (200, "10")
 
 
-async def test_a_node_that_never_joined_is_shown_no_token(
+async def test_node_that_never_joined_is_sent_no_token(
     web: httpx.AsyncClient, cluster: Cluster, nodes: dict[str, FakeShards]
 ) -> None:
-    """Whoever registered it chose its address."""
+    """Its address was chosen by the caller that registered it."""
     cluster.state.nodes["node-3"].detail.node_num = 0
     for body in ({}, {"target_nodes": ["node-1", "node-3"]}):
         assert (await web.post("/admin/ops/compact", json=body)).status_code == 200
     assert orders(nodes) == [[[], []], [[]], []]
 
 
-async def test_an_order_for_one_shard_never_becomes_one_for_all(
-    web: httpx.AsyncClient, nodes: dict[str, FakeShards]
-) -> None:
+async def test_request_for_one_shard_never_expands_to_all(web: httpx.AsyncClient, nodes: dict[str, FakeShards]) -> None:
     body, offer = {"target_shards": ["shard-1"]}, {"Connection": "Upgrade, HTTP2-Settings", "Upgrade": "h2c"}
     answer = await web.post("/admin/ops/compact", json=body, headers=offer)  # as Java's client sends it
     assert (answer.status_code, answer.json()["target_shards"]) == (200, ["shard-1"])
@@ -136,12 +134,12 @@ async def test_an_order_for_one_shard_never_becomes_one_for_all(
 
 async def followed(cluster: Cluster, number: int, check: Callable[[Job], bool]) -> Job:
     async with asyncio.timeout(60):
-        while not check(cluster.operations[number]):  # noqa: ASYNC110 - nobody signals it
+        while not check(cluster.operations[number]):  # noqa: ASYNC110 - there is no event to await
             await asyncio.sleep(0.02)
     return cluster.operations[number]
 
 
-async def test_a_compaction_is_followed_to_its_end(
+async def test_compaction_is_tracked_to_completion(
     web: httpx.AsyncClient, cluster: Cluster, nodes: dict[str, FakeShards], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(compactions, "LOOK_EVERY_S", 0.02)
@@ -156,7 +154,7 @@ async def test_a_compaction_is_followed_to_its_end(
     assert not any(node.dropped for node in nodes.values())
 
 
-async def test_nodes_drop_an_order_for_which_no_operation_can_begin(
+async def test_nodes_drop_a_request_whose_operation_cannot_start(
     web: httpx.AsyncClient, nodes: dict[str, FakeShards], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def refuse(_: object, method: str, request: object) -> None:
@@ -168,7 +166,7 @@ async def test_nodes_drop_an_order_for_which_no_operation_can_begin(
     assert all(node.dropped for node in nodes.values())
 
 
-async def test_an_order_joins_the_compaction_that_is_running(
+async def test_request_joins_the_running_compaction(
     web: httpx.AsyncClient, cluster: Cluster, nodes: dict[str, FakeShards], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(compactions, "LOOK_EVERY_S", 0.02)
@@ -204,14 +202,14 @@ async def test_a_compaction_fails_if_a_node_could_not_finish_it(
     nodes["node-3"].run = 2  # it was done
     nodes["node-1"].left, nodes["node-1"].failure = 0, "no room"
     await followed(cluster, number, lambda operation: operation.left == 5)
-    assert cluster.operations[number].status == "RUNNING", "the others go on"
+    assert cluster.operations[number].status == "RUNNING", "the others continue"
     nodes["node-2"].left, nodes["node-2"].run = 0, 2
     ended = await followed(cluster, number, lambda operation: operation.status != "RUNNING")
     assert ended.status == "FAILED"
     assert ended.outcome == "node-1: no room; node-2: it restarted before it had finished"
 
 
-async def test_a_compaction_that_is_cancelled_is_dropped_by_the_nodes(
+async def test_nodes_drop_a_cancelled_compaction(
     web: httpx.AsyncClient, cluster: Cluster, nodes: dict[str, FakeShards], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(operation, "REPORT_EVERY_S", 0.02)
@@ -224,7 +222,7 @@ async def test_a_compaction_that_is_cancelled_is_dropped_by_the_nodes(
             await asyncio.sleep(0.02)
 
 
-async def test_a_compaction_fails_if_nodes_do_not_answer_for_long(
+async def test_compaction_fails_if_nodes_stay_unresponsive(
     web: httpx.AsyncClient, cluster: Cluster, nodes: dict[str, FakeShards], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(compactions, "LOOK_EVERY_S", 0.02)
@@ -246,7 +244,7 @@ async def test_a_compaction_of_some_shards_goes_to_their_nodes(
     assert orders(nodes) == [[["shard-0", "shard-1"]], [["shard-0", "shard-1"], ["shard-1"]], []]
 
 
-async def test_unknown_targets_are_named_and_no_node_gets_the_order(
+async def test_unknown_targets_are_reported_and_nothing_is_sent(
     web: httpx.AsyncClient, nodes: dict[str, FakeShards]
 ) -> None:
     for path, body, status, words in (
@@ -261,7 +259,7 @@ async def test_unknown_targets_are_named_and_no_node_gets_the_order(
     assert orders(nodes) == [[], [], []]
 
 
-async def test_a_node_that_does_not_answer_is_named(
+async def test_unresponsive_node_is_reported(
     web: httpx.AsyncClient, cluster: Cluster, nodes: dict[str, FakeShards]
 ) -> None:
     cluster.state.nodes["node-2"].address = "127.0.0.1:1"

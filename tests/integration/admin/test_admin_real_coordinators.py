@@ -57,10 +57,10 @@ class Trio:
         await asyncio.gather(*(app.formed() for app in self.running.values()))
         host = random.choice(list(self.running.values())).node.host
         assert host is not None
-        host.campaign(GROUP)  # any of them leads, and nobody need wait for an election timeout
+        host.campaign(GROUP)  # any leader will do; this skips the election timeout
 
     async def stop(self) -> None:
-        with mock.patch("flotta_replica.node.group_node.HAND_OVER_MS", 50):  # nobody stays that could take over
+        with mock.patch("flotta_replica.node.group_node.HAND_OVER_MS", 50):  # no member remains to take over
             await asyncio.gather(*(app.stop() for app in self.running.values()))
         self.running.clear()
 
@@ -192,7 +192,7 @@ async def test_bootstrap_refusals_a_restart_and_a_replacement(stack: AsyncExitSt
     await give_one_up(cluster, web)
 
 
-async def test_a_large_map_is_kept_current_by_its_changes(stack: AsyncExitStack, tmp_path: Path) -> None:
+async def test_large_map_is_updated_by_deltas(stack: AsyncExitStack, tmp_path: Path) -> None:
     cluster = await stack.enter_async_context(trio(tmp_path))
     service = await stack.enter_async_context(
         admin(cluster.addresses, call_timeout_ms=20_000, request_timeout_ms=60_000)
@@ -203,7 +203,7 @@ async def test_a_large_map_is_kept_current_by_its_changes(stack: AsyncExitStack,
         assert (await init_when_nodes_beat(web, 4, 2)).status_code == 200
         await all_led(web)
     keeper = MapCache(coordinators, OwnCluster(), SYSTEM_CLOCK, whole_max=0)
-    first = await until(keeper.latest, lambda known: known.told_ms)
+    first = await until(keeper.latest, lambda known: known.confirmed_ms)
     assert await coordinators.map_changes(first.state.map_version) is None
     assert (await web.post("/admin/nodes/node-2/status", content="DEAD")).status_code == 200
     assert (await web.post("/admin/nodes", json={"node_id": "node-7", "address": "localhost:8007"})).status_code == 200
@@ -248,7 +248,7 @@ async def test_many_callers_at_once(stack: AsyncExitStack, tmp_path: Path) -> No
 
 
 async def give_one_up(cluster: Trio, web: httpx.AsyncClient) -> None:
-    """One of three coordinators is lost for good. The service knows only some of them, and finds the leader."""
+    """One of three coordinators is permanently lost. The service knows only some of them, and finds the leader."""
 
     async def asked(name: str, **more: Any) -> tuple[int, dict[str, Any]]:
         await asyncio.sleep(0.05)
@@ -268,7 +268,7 @@ async def give_one_up(cluster: Trio, web: httpx.AsyncClient) -> None:
     await cluster.running.pop(lost).stop()
     for dry_run in (True, False):
         status, survey = await asked(lost, dry_run=dry_run)
-        while status == 412 or survey.get("refused"):  # it was heard of a moment ago
+        while status == 412 or survey.get("refused"):  # it was last seen a moment ago
             status, survey = await asked(lost, dry_run=dry_run)
         assert (status, survey["dry_run"], survey["refused"]) == (200, dry_run, ""), survey
         assert f"{lost} is marked as lost: " in survey["message"] and lost in survey["voters"]

@@ -124,7 +124,7 @@ async def test_nodes_show_their_last_heartbeats(web: httpx.AsyncClient, cluster:
         assert [node["last_heartbeat_ms"] for node in nodes] == [99, 0, 77]
 
 
-async def test_a_lost_quorum_is_shown_in_every_answer_with_the_shard(web: httpx.AsyncClient, cluster: Cluster) -> None:
+async def test_every_response_about_a_shard_shows_its_lost_quorum(web: httpx.AsyncClient, cluster: Cluster) -> None:
     """These coordinators belong to a release without notes, so the service judges by the map alone."""
     await bootstrap(web)
     assert (await web.get("/admin/cluster/findings")).json() == {"findings": []}
@@ -273,9 +273,7 @@ BAD: list[tuple[str, bytes, str, int, str]] = [
 FIELDS = {"error", "message", "code", "timestamp_ms", "shard_id", "leader_hint", "new_node_hint"}
 
 
-async def test_bad_input_is_a_4xx_that_names_the_field_and_changes_nothing(
-    web: httpx.AsyncClient, cluster: Cluster
-) -> None:
+async def test_bad_input_is_4xx_naming_the_field_without_effect(web: httpx.AsyncClient, cluster: Cluster) -> None:
     await bootstrap(web)
     before = cluster.state.SerializeToString(deterministic=True)
     writes = list(cluster.writes)

@@ -25,7 +25,7 @@ async def flotta(cluster, *words):
     return result
 
 
-async def test_sizes_are_shown_everywhere_and_follow_a_split_and_a_merge(tmp_path):
+async def test_sizes_are_shown_everywhere_and_track_splits_and_merges(tmp_path):
     async with running(tmp_path, nodes=1, backup_dir=None, of_nodes={"report_ms": 250}, dead_after_ms=8_000) as cluster:
         web, gateway = cluster.web, ("--gateway", f"127.0.0.1:{cluster.gateway.port}")
         (tmp_path / "config.toml").touch()
@@ -84,7 +84,7 @@ async def test_sizes_are_shown_everywhere_and_follow_a_split_and_a_merge(tmp_pat
             await until(lambda shards=shards: counted(shards))
 
 
-async def test_options_are_set_in_the_command_line_the_api_and_the_console(tmp_path):
+async def test_options_can_be_set_by_cli_api_and_console(tmp_path):
     async with running(tmp_path, nodes=1, backup_dir=None) as cluster:
         web, gateway = cluster.web, ("--gateway", f"127.0.0.1:{cluster.gateway.port}")
         (tmp_path / "config.toml").touch()

@@ -1,4 +1,4 @@
-"""`GET /admin/status` and the console's first page, while something is wrong."""
+"""`GET /admin/status` and the console's home page, while something is wrong."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ async def test_the_last_map_is_shown_while_no_coordinator_leads(cluster: Cluster
         cluster.state.nodes["node-1"].address = address
         assert (await status(web))["healthy"]
         cluster.follow(-1)
-        found = await until(lambda: status(web), lambda told: told["problems"] and told["map_silence"])
+        found = await until(lambda: status(web), lambda report: report["problems"] and report["map_silence"])
         (problem,) = found["problems"]
         assert (
             "the coordinators have no leader, although 3 of 3 respond; running storage nodes still serve data"
@@ -114,7 +114,7 @@ async def test_no_coordinator_runs(cluster: Cluster) -> None:
     assert found["problems"][0].startswith("the coordinators lost quorum: 0 of 3 respond")
 
 
-async def test_names_with_markup_stay_text(cluster: Cluster, web: httpx.AsyncClient) -> None:
+async def test_markup_in_names_is_escaped(cluster: Cluster, web: httpx.AsyncClient) -> None:
     cluster.state.tables.add(table_id="t7", name=MARKUP, num_shards=1, replication_factor=2)
     cluster.state.shards["t7-0"].CopyFrom(pb.ShardRecord(shard_id="t7-0", replicas=["node-1", "node-2"]))
     cluster.changed("shard-leader", "t7-0")
@@ -124,7 +124,7 @@ async def test_names_with_markup_stay_text(cluster: Cluster, web: httpx.AsyncCli
     assert MARKUP not in text
 
 
-async def test_a_page_of_ten_thousand_tables_is_as_short_as_any(cluster: Cluster, web: httpx.AsyncClient) -> None:
+async def test_page_stays_short_with_ten_thousand_tables(cluster: Cluster, web: httpx.AsyncClient) -> None:
     short = await page(web)
     fill(cluster, tables=10_000)
     cluster.changed("tables", "")

@@ -124,8 +124,10 @@ async def refusals(web: httpx.AsyncClient) -> None:
     assert await names(web) == before
 
 
-async def test_coordinators_without_tables_refuse_orders_about_tables(web: httpx.AsyncClient, cluster: Cluster) -> None:
-    """They ignore unknown fields, so an order about another table must not reach them: it would change `default`."""
+async def test_coordinators_without_table_support_refuse_table_requests(
+    web: httpx.AsyncClient, cluster: Cluster
+) -> None:
+    """They ignore unknown fields, so a request for another table must not reach them: it would change `default`."""
     await add_nodes(web)
     await web.post("/admin/config/shard-init", json=SIZES)
     assert await names(web) == ["default"]

@@ -62,7 +62,7 @@ async def port(files, mode="require", transport="native", services=(), token=TOK
         ("other name", "ours", "not valid for '127.0.0.1'"),
     ],
 )
-async def test_the_mismatch_is_named(files, server, caller, why, transport):
+async def test_mismatch_is_reported(files, server, caller, why, transport):
     async with port(files[server], transport=transport) as address:
         overview = await gather([address], [address, free_address(), free_address()], 10_000, files[caller])
     assert [peer.state for peer in overview.coordinators] == ["other TLS settings", UNREACHABLE, UNREACHABLE]
@@ -74,14 +74,14 @@ async def test_the_mismatch_is_named(files, server, caller, why, transport):
 @pytest.mark.parametrize(
     ("server", "mode", "caller"), [(None, "", None), ("ours", "require", "ours"), ("ours", "allow", None)]
 )
-async def test_fitting_settings_are_no_mismatch(files, server, mode, caller):
+async def test_compatible_settings_report_no_mismatch(files, server, mode, caller):
     tls = files[caller] and Tls(files[caller])
     async with port(files[server], mode) as address:
         assert await asyncio.to_thread(probe_port, tls, address) == PortProbe(True, "")
     assert await asyncio.to_thread(probe_port, tls, address) == PortProbe(False, "")
 
 
-async def test_the_admin_service_reports_it_and_refuses_a_recovery(files):
+async def test_admin_service_reports_mismatch_and_refuses_recovery(files):
     async with (
         port(files["ours"]) as address,
         admin((address,), request_timeout_ms=200) as service,
@@ -94,7 +94,7 @@ async def test_the_admin_service_reports_it_and_refuses_a_recovery(files):
 
 
 @pytest.mark.parametrize(("server", "how"), [("ours", "answers only with TLS"), (None, "answers")])
-async def test_dead_nodes_that_run_are_not_to_be_recovered(cluster, files, server, how):
+async def test_recovery_is_not_advised_while_dead_nodes_still_run(cluster, files, server, how):
     fill(cluster)
     cluster.state.nodes["node-2"].status = pb.DEAD
     async with port(files[server]) as address:
@@ -106,7 +106,7 @@ async def test_dead_nodes_that_run_are_not_to_be_recovered(cluster, files, serve
     assert "flotta recover" in "\n".join((await gather([], cluster.addresses, 10_000)).problems)
 
 
-async def test_a_new_node_at_the_address_of_a_dead_one_is_not_taken_for_it():
+async def test_new_node_is_not_mistaken_for_its_dead_predecessor():
     """As on Kubernetes, where a pod that has lost its volume returns as another node."""
     async with port(None) as address:
         state = pb.ClusterState(nodes={"old": pb.NodeRecord(node_id="old", address=address, status=pb.DEAD)})
@@ -119,7 +119,7 @@ async def test_a_new_node_at_the_address_of_a_dead_one_is_not_taken_for_it():
     ("server", "token", "how"),
     [("ours", TOKEN, "answers only with TLS"), (None, "other", "refuses our internal token")],
 )
-async def test_a_shard_is_not_recovered_while_a_member_runs_with_other_settings(cluster, files, server, token, how):
+async def test_recovery_is_refused_while_a_mismatched_member_runs(cluster, files, server, token, how):
     fill(cluster)
     node = cluster.state.nodes["node-2"]
     node.status = pb.DEAD
@@ -144,7 +144,7 @@ async def test_a_shard_is_not_recovered_while_a_member_runs_with_other_settings(
         ("prefer", None, "require", "answers without TLS, but other nodes have tls_mode prefer"),
     ],
 )
-async def test_a_live_node_that_does_not_fit_the_rollout_is_reported(files, others, server, mode, problem):
+async def test_live_node_incompatible_with_the_rollout_is_reported(files, others, server, mode, problem):
     state = pb.ClusterState()
     async with port(files["ours"], others) as first, port(files[server], mode) as second:
         for name, address, its_mode in (("node-1", first, others), ("node-2", second, mode)):
@@ -163,7 +163,7 @@ async def test_a_live_node_that_does_not_fit_the_rollout_is_reported(files, othe
         Peer("b:1", UNREACHABLE, why="the certificate of b:1 expired on 2020-01-01 00:00 UTC"),
     ],
 )
-def test_other_failures_are_no_lost_quorum_either(peer):
+def test_other_failures_are_not_mistaken_for_lost_quorum(peer):
     answers = [CoordinatorAnswer(one) for one in (Peer("a:1", "follower"), peer, Peer("c:1", UNREACHABLE))]
     summary, reason = findings_of(collect_answers(answers), None, (), (), ADVICE, is_served=True)
     assert "b:1 may be running" in summary.text and "restart c:1" in summary.text and "recover" not in summary.text
@@ -178,5 +178,5 @@ async def test_a_service_logs_that_its_coordinator_has_no_tls(files):
         await link.close()
 
 
-def test_a_name_without_an_address_is_recognised():
+def test_unresolvable_name_is_recognised():
     assert diagnose(None, "db1:9001", "the name db1 cannot be resolved: Name or service not known").state == UNRESOLVED
