@@ -1,4 +1,4 @@
-"""The archive of a real cluster has exactly what the cluster did."""
+"""The archive of a real cluster matches its history exactly."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ def contents(cluster: WholeCluster) -> ArchiveContents:
     return ArchiveContents(cluster.backup_dir / "archive")
 
 
-async def test_the_archive_has_exactly_what_the_cluster_did(tmp_path: Path) -> None:
+async def test_archive_matches_the_cluster_history_exactly(tmp_path: Path) -> None:
     async with running(tmp_path / "c", nodes=3, backup_dir=tmp_path / "b", of_admin=ARCHIVING) as cluster:
         await cluster.create(2, 3)
         await cluster.client.create_table("orders", shards=1, replicas=3)
@@ -127,7 +127,7 @@ async def test_the_archive_has_exactly_what_the_cluster_did(tmp_path: Path) -> N
         assert len(archive.fulls) <= 2  # the restarted archiver needed no other
 
 
-async def test_after_a_merge_a_new_full_backup_begins_and_the_gap_is_named(tmp_path: Path) -> None:
+async def test_merge_starts_a_full_backup_and_reports_the_gap(tmp_path: Path) -> None:
     async with running(tmp_path / "c", nodes=1, backup_dir=tmp_path / "b", of_admin=ARCHIVING) as cluster:
         await cluster.create(2, 1)
         await archived(cluster)
@@ -148,7 +148,7 @@ async def test_after_a_merge_a_new_full_backup_begins_and_the_gap_is_named(tmp_p
         assert (0, 2) in {(one.shard_index, one.shard_count) for one in archive.behind}
 
 
-async def test_lost_history_is_named_and_a_new_full_backup_ends_the_gap(tmp_path: Path) -> None:
+async def test_lost_history_is_reported_and_triggers_a_full_backup(tmp_path: Path) -> None:
     small = {"history_bytes": 20_000}
     async with running(
         tmp_path / "c", nodes=1, backup_dir=tmp_path / "b", of_nodes=small, of_admin=ARCHIVING
@@ -177,7 +177,7 @@ async def test_lost_history_is_named_and_a_new_full_backup_ends_the_gap(tmp_path
         assert shown["gaps"] == found["gaps"]
 
 
-async def test_an_archive_that_cannot_be_written_is_named_and_goes_on_later(
+async def test_unwritable_archive_is_reported_and_resumes_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(archiver, "AGAIN_S", 0.2)
@@ -188,20 +188,20 @@ async def test_an_archive_that_cannot_be_written_is_named_and_goes_on_later(
     async with running(tmp_path / "c", nodes=1, backup_dir=tmp_path / "b", of_admin=ARCHIVING) as cluster:
         await cluster.create(1, 1)
 
-        def told(words: str) -> Callable[[], Awaitable[bool]]:
-            async def is_told() -> bool:
+        def reports(words: str) -> Callable[[], Awaitable[bool]]:
+            async def is_reported() -> bool:
                 found = (await cluster.web.get("/admin/cluster/findings")).json()["findings"]
                 return any(one["kind"] == "archive-failing" and words in one["text"] for one in found)
 
-            return is_told
+            return is_reported
 
-        await until(told(f"the archive in {folder} does not work: Not a directory"))
+        await until(reports(f"the archive in {folder} does not work: Not a directory"))
         assert (await cluster.web.get("/admin/archive")).status_code == 503
         await cluster.client.put("key", "value")  # the cluster does not wait for it
         folder.unlink()
         folder.mkdir()
         foreign = MadeArchive(folder, [], cluster_id="another").end_round(1_000)
-        await until(told("it belongs to cluster another, but this is cluster "))
+        await until(reports("it belongs to cluster another, but this is cluster "))
         assert "does not work: it belongs to cluster" in (await flotta(cluster, "archive", code=1))["problem"]
         foreign.unlink()
         found = await archived(cluster)
@@ -216,7 +216,7 @@ async def test_without_the_setting_there_is_no_archive(tmp_path: Path) -> None:
         assert "set `archive` on the admin service" in await flotta(cluster, "archive", code=3)
 
 
-async def test_a_full_backup_that_finds_no_room_or_is_lost_is_named_and_repeated(
+async def test_failed_or_lost_full_backup_is_reported_and_retried(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(backup_schedule, "LOOK_S", 0.1)
@@ -255,7 +255,7 @@ async def test_a_full_backup_that_finds_no_room_or_is_lost_is_named_and_repeated
         assert contents(cluster).restored("default")[0] == writer.rows
 
 
-async def test_a_restored_table_is_archived_once_it_is_whole(tmp_path: Path) -> None:
+async def test_restored_table_is_archived_once_complete(tmp_path: Path) -> None:
     async with running(tmp_path / "c", nodes=1, backup_dir=tmp_path / "b", of_admin=ARCHIVING) as cluster:
         await cluster.create(1, 1)
         writer = Writer(cluster)

@@ -1,4 +1,4 @@
-"""Archives in a real S3 store: it may refuse, be slow, or lose the link."""
+"""Archives in a real S3 store: it may refuse, be slow, or drop the connection."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def put(store: Store, name: str, *pieces: bytes) -> None:
         file.finish()
 
 
-def test_files_appear_only_when_they_are_whole(s3: S3Server) -> None:
+def test_files_appear_only_when_complete(s3: S3Server) -> None:
     store = s3.store("whole")
     assert store.files() == []
     with store.new("full-1/manifest.json") as file:
@@ -69,7 +69,7 @@ def test_files_appear_only_when_they_are_whole(s3: S3Server) -> None:
 
 
 @pytest.mark.parametrize("checksums", [False, True])
-def test_a_large_file_goes_there_in_parts(s3: S3Server, monkeypatch: pytest.MonkeyPatch, checksums: bool) -> None:
+def test_large_file_uses_multipart_upload(s3: S3Server, monkeypatch: pytest.MonkeyPatch, checksums: bool) -> None:
     monkeypatch.setattr(s3_store, "PART_BYTES", 5 << 20)
     store, pieces = s3.store(f"large-{checksums}"), [bytes([n]) * (1 << 20) for n in range(12)]
     store._s3 = store._client(checksums=checksums)
@@ -90,24 +90,26 @@ def test_a_large_file_goes_there_in_parts(s3: S3Server, monkeypatch: pytest.Monk
         ({"key": READER}, "refuses: "),
     ],
 )
-def test_a_refusal_is_told_in_a_sentence(s3: S3Server, given: dict[str, str], words: str) -> None:
+def test_refusal_gives_a_clear_error(s3: S3Server, given: dict[str, str], words: str) -> None:
     store = s3.store("refused", **given)
     with pytest.raises(StoreFailed) as caught:
         put(store, "changes-1.log", b"one")
         store.files()
-    told = str(caught.value.strerror)
-    assert told.startswith(f"http://{s3.address} refuses: ") and "\n" not in told and SECRET not in told
+    error_text = str(caught.value.strerror)
+    assert (
+        error_text.startswith(f"http://{s3.address} refuses: ") and "\n" not in error_text and SECRET not in error_text
+    )
     if given != {"key": READER}:
         with pytest.raises(StoreFailed, match=words):
             store.files()
 
 
-def test_a_missing_bucket_is_named(s3: S3Server) -> None:
+def test_missing_bucket_is_reported(s3: S3Server) -> None:
     with pytest.raises(StoreFailed, match=f"there is no bucket nowhere at http://{s3.address}"):
         s3.store("a", bucket="nowhere").files()
 
 
-def test_nobody_else_is_asked_for_a_key(s3: S3Server, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_other_credential_provider_is_consulted(s3: S3Server, monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         other.setblocking(False)
         url = f"http://127.0.0.1:{other.getsockname()[1]}"
@@ -118,9 +120,7 @@ def test_nobody_else_is_asked_for_a_key(s3: S3Server, monkeypatch: pytest.Monkey
             other.accept()
 
 
-async def test_a_store_that_is_slow_or_lost_is_told_in_a_sentence(
-    s3: S3Server, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_slow_or_unreachable_store_gives_a_clear_error(s3: S3Server, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(s3_store, "PART_BYTES", 5 << 20)
     monkeypatch.setattr(s3_store, "RETRIES", 0)
     proxy = await StallingProxy(s3.address).start()
@@ -145,9 +145,7 @@ async def test_a_store_that_is_slow_or_lost_is_told_in_a_sentence(
     assert await asyncio.to_thread(s3.store("stalled").files) == []
 
 
-async def test_a_range_deleted_by_mistake_comes_back_from_s3_also_in_a_new_cluster(
-    s3: S3Server, tmp_path: Path
-) -> None:
+async def test_deleted_range_is_restored_from_s3_into_either_cluster(s3: S3Server, tmp_path: Path) -> None:
     place, backups = "s3://backups/of/orders", tmp_path / "b"
     backups.mkdir()
     reaches = s3.settings()
@@ -176,19 +174,19 @@ async def test_a_range_deleted_by_mistake_comes_back_from_s3_also_in_a_new_clust
         assert "supported only for archives" in await flotta(new, "backup", place, code=2)
 
 
-def told(cluster: WholeCluster, words: str) -> Callable[[], Awaitable[bool]]:
-    async def is_told() -> bool:
+def reports(cluster: WholeCluster, words: str) -> Callable[[], Awaitable[bool]]:
+    async def is_reported() -> bool:
         found = (await cluster.web.get("/admin/cluster/findings")).json()["findings"]
         return any(one["kind"] == "archive-failing" and words in one["text"] for one in found)
 
-    return is_told
+    return is_reported
 
 
 async def broken(*_: object, **__: object) -> int:
     raise Unavailable("the node is away")
 
 
-async def test_a_cluster_goes_on_without_its_store_and_archives_the_changes_later(
+async def test_cluster_survives_store_outage_and_archives_changes_later(
     s3: S3Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(s3_store, "RETRIES", 0)
@@ -211,7 +209,7 @@ async def test_a_cluster_goes_on_without_its_store_and_archives_the_changes_late
         await archived(cluster)
         proxy.stall()
         await fill(cluster, "orders", KEYS[100:])
-        await until(told(cluster, "the archive in s3://backups/lost does not work: http://127.0.0.1:"))
+        await until(reports(cluster, "the archive in s3://backups/lost does not work: http://127.0.0.1:"))
         with monkeypatch.context() as patched:
             patched.setattr(archiver, "ANSWER_S", 0.5)
             assert "the archive in s3://backups/lost does not work" in await flotta(cluster, "archive", code=4)
@@ -231,7 +229,7 @@ async def test_a_cluster_goes_on_without_its_store_and_archives_the_changes_late
         assert (answer.status_code, "cannot be reached, or the link broke" in answer.text) == (503, True)
 
 
-async def test_an_archive_in_s3_can_be_checked_with_the_usual_variables(
+async def test_s3_archive_can_be_checked_with_standard_aws_variables(
     s3: S3Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     place = "s3://backups/checked"

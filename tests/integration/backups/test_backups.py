@@ -43,7 +43,7 @@ async def write_all(client: AsyncClient) -> None:
     await client.put("large", b"\x00\xff" * (1 << 20))
 
 
-async def test_a_restored_cluster_of_another_size_is_equal_key_for_key(tmp_path: Path) -> None:
+async def test_restore_into_a_different_cluster_size_preserves_every_key(tmp_path: Path) -> None:
     backups = tmp_path / "backups"
     async with running(tmp_path / "old", nodes=1, backup_dir=backups) as old:
         await old.create(4, 1)
@@ -54,7 +54,7 @@ async def test_a_restored_cluster_of_another_size_is_equal_key_for_key(tmp_path:
         assert f"{sum(entry is not None for entry in before.values())} keys of 4 shards" in over["outcome"]
     async with running(tmp_path / "new", nodes=2, backup_dir=backups) as new:
         await until(new.takes_a_restore)
-        await new.create(2, 1)  # as `flotta dev` does: nobody has written into them, so they make way
+        await new.create(2, 1)  # as `flotta dev` does: they were never written to, so they are replaced
         live = await new.client.table("default").live()
         sizes = {"num_shards": 5, "replication_factor": 2}
         over = await new.ended(await new.order("/admin/restores", directory="first", **sizes))
@@ -86,7 +86,7 @@ async def test_a_restored_cluster_of_another_size_is_equal_key_for_key(tmp_path:
         assert (refused.status_code, "already has shards" in refused.text) == (412, True)
 
 
-async def test_a_backup_under_load_has_all_that_was_acknowledged_before_it(tmp_path: Path) -> None:
+async def test_backup_under_load_contains_all_previously_acknowledged_writes(tmp_path: Path) -> None:
     backups = tmp_path / "backups"
     keys = [f"k{n}" for n in range(12)]
     history: dict[str, list[int]] = {key: [] for key in keys}  # versions in the order they were acknowledged
@@ -135,7 +135,7 @@ def without_heartbeats(found: dict[str, Any]) -> dict[str, Any]:
     return found | {"nodes": {name: node | {"last_heartbeat_ms": 0} for name, node in found["nodes"].items()}}
 
 
-async def test_a_damaged_backup_changes_nothing_and_a_whole_one_can_still_be_restored(tmp_path: Path) -> None:
+async def test_corrupt_backup_changes_nothing_and_intact_one_still_restores(tmp_path: Path) -> None:
     backups = tmp_path / "backups"
     await small_backup(tmp_path / "old", backups)
     good = {path.name: path.read_bytes() for path in (backups / "good").iterdir()}
@@ -166,7 +166,7 @@ async def test_a_damaged_backup_changes_nothing_and_a_whole_one_can_still_be_res
         assert None not in (await all_of(new.client, KEYS[:300])).values()
 
 
-async def test_orders_that_cannot_be_are_refused(tmp_path: Path) -> None:
+async def test_invalid_requests_are_refused(tmp_path: Path) -> None:
     backups = tmp_path / "backups"
     backups.mkdir()
     (backups / "taken").mkdir()
@@ -196,7 +196,7 @@ async def test_orders_that_cannot_be_are_refused(tmp_path: Path) -> None:
         assert [path.name for path in backups.iterdir()] == ["taken"]
 
 
-async def test_without_a_place_for_backups_there_are_none(tmp_path: Path) -> None:
+async def test_backups_require_a_backup_directory(tmp_path: Path) -> None:
     async with running(tmp_path / "c", nodes=0, backup_dir=None) as cluster:
         for path in ("backups", "restores"):
             answer = await cluster.web.post(f"/admin/{path}", json={"directory": "b"})
@@ -213,7 +213,7 @@ async def stuck_backup(cluster: WholeCluster) -> dict[str, Any]:
     return begun
 
 
-async def test_a_backup_that_is_cancelled_or_whose_service_stops_leaves_nothing_behind(tmp_path: Path) -> None:
+async def test_cancelled_or_interrupted_backup_leaves_nothing_behind(tmp_path: Path) -> None:
     backups = tmp_path / "backups"
     async with running(tmp_path / "c", nodes=2, backup_dir=backups) as cluster:
         await cluster.create(2, 2)

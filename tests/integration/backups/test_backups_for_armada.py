@@ -1,4 +1,4 @@
-"""Backups in the format of Armada and Regatta: made, looked through, and restored."""
+"""Backups in the format of Armada and Regatta: created, verified, and restored."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def values(rows: dict[bytes, tuple[bytes, int]]) -> dict[bytes, bytes]:
     return {key: value for key, (value, _) in rows.items()}
 
 
-async def test_a_backup_goes_to_armada_and_comes_back(tmp_path: Path) -> None:
+async def test_backup_round_trips_through_armada_format(tmp_path: Path) -> None:
     backups = tmp_path / "backups"
     async with running(tmp_path / "c", nodes=1, backup_dir=backups) as cluster:
         await cluster.create(1, 1)
@@ -73,7 +73,7 @@ async def test_a_backup_goes_to_armada_and_comes_back(tmp_path: Path) -> None:
         assert values(await rows(cluster, "my app")) == {b"foo": b"bar"}
 
 
-async def test_the_grant_of_the_manual_opens_a_restored_table(tmp_path: Path) -> None:
+async def test_documented_grant_opens_a_restored_table(tmp_path: Path) -> None:
     (grant,) = re.findall(r"^ *flotta (credential grant .*)", MANUAL, re.MULTILINE)
     async with running(tmp_path / "c", nodes=1, backup_dir=tmp_path / "backups") as cluster:
         await cluster.create(1, 1)
@@ -102,7 +102,7 @@ async def test_the_grant_of_the_manual_opens_a_restored_table(tmp_path: Path) ->
         await until(is_open)
 
 
-async def test_what_is_damaged_is_refused_before_anything_changes(tmp_path: Path) -> None:
+async def test_corrupt_backup_is_refused_before_anything_changes(tmp_path: Path) -> None:
     backups = tmp_path / "backups"
     async with running(tmp_path / "c", nodes=1, backup_dir=backups) as cluster:
         await cluster.create(1, 1)

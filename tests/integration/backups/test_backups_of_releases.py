@@ -1,4 +1,4 @@
-"""Backups and an archive that earlier releases wrote are restored whole.
+"""Backups and an archive that earlier releases wrote are restored completely.
 
 Each has `k1` to `k10` in `default`, with the values `v1` to `v10`. In the archive, `orders` had 8 keys and was open
 at `BEFORE`. Then it got 4 more, and was closed to clients without a token.
@@ -16,7 +16,7 @@ STORED = Path(__file__).parents[2] / "releases" / "backups"
 BEFORE = "2026-12-26T05:55:30.672Z"
 
 
-async def test_they_are_restored(tmp_path):
+async def test_backups_of_earlier_releases_are_restored(tmp_path):
     shutil.copytree(STORED, tmp_path / "b")
     async with running(tmp_path / "c", nodes=1, backup_dir=tmp_path / "b") as cluster:
         await until(cluster.takes_a_restore)

@@ -77,7 +77,7 @@ async def done(cluster: WholeCluster, path: str, **body: Any) -> str:
     return str(over["outcome"])
 
 
-async def test_all_tables_or_some_come_back_also_beside_what_there_is(tmp_path: Path) -> None:
+async def test_all_or_selected_tables_restore_alongside_existing_ones(tmp_path: Path) -> None:
     backups = tmp_path / "backups"
     async with running(tmp_path / "old", nodes=1, backup_dir=backups) as old:
         await old.create(2, 1)
@@ -165,12 +165,14 @@ async def beside(cluster: WholeCluster, orders: Rows) -> None:
     assert await rows(cluster, "default before") == await rows(cluster, "default")
 
 
-async def test_tables_that_come_and_go_do_not_disturb_a_backup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    backups, begun, go_on = tmp_path / "backups", asyncio.Event(), asyncio.Event()
+async def test_creating_and_dropping_tables_does_not_disturb_a_backup(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    backups, begun, resume = tmp_path / "backups", asyncio.Event(), asyncio.Event()
 
     async def slowly(*arguments: Any) -> Any:
         begun.set()
-        await go_on.wait()
+        await resume.wait()
         return await save_one(*arguments)
 
     save_one = backup._save
@@ -183,7 +185,7 @@ async def test_tables_that_come_and_go_do_not_disturb_a_backup(tmp_path: Path, m
         await begun.wait()
         assert (await cluster.web.delete("/admin/tables/goes")).status_code == 200
         await create(cluster, "comes", 1)
-        go_on.set()
+        resume.set()
         over = await cluster.ended(order)
         assert (over["status"], over["steps_done"]) == ("DONE", 3), over
         assert over["outcome"].startswith("200 keys of 1 shards, ")
@@ -191,7 +193,7 @@ async def test_tables_that_come_and_go_do_not_disturb_a_backup(tmp_path: Path, m
         assert not (await flotta(cluster, "check", str(backups / "b")))["problems"]
 
 
-async def test_while_coordinators_are_upgraded_default_alone_is_restored(
+async def test_only_default_is_restored_during_a_coordinator_upgrade(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One that does not know the command for tables would end on it, so it is not logged, and nothing is made."""
@@ -226,7 +228,7 @@ async def test_while_coordinators_are_upgraded_default_alone_is_restored(
         assert await sizes(new) == {"default": 2}
 
 
-async def test_options_are_restored_and_saved_unless_the_coordinators_would_ignore_them(tmp_path: Path) -> None:
+async def test_options_round_trip_unless_coordinators_would_ignore_them(tmp_path: Path) -> None:
     backups, table = tmp_path / "b", MadeTable("orders", "t10009")
     table.options = {"grow": True, "leader_zone": "without-nodes"}
     saved = MadeArchive(backups, [table]).save(1_000, 1_001).rename(backups / "saved")

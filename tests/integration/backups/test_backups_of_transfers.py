@@ -1,4 +1,4 @@
-"""Backups and archives of a real cluster have each transaction across shards whole or not at all."""
+"""Cross-shard transactions are atomic in the backups and archives of a real cluster."""
 
 import asyncio
 import time
@@ -114,9 +114,9 @@ async def test_transfers_keep_their_sum(tmp_path, monkeypatch):
         settled_ms = time.time() * 1000 + CLOCKS_DIFFER_MS  # all full backups have ended
         await archived(cluster, lambda found: found["until_ms"] > settled_ms)
     archive = tmp_path / "b" / "archive"
-    fulls = ArchiveReader(FolderStore(archive)).survey().fulls.values()
-    dumped_ms = max(one.group_time_ms for full in fulls for one in full.shards)
-    (of_default,) = (full for full in fulls if full.tables[0].name == "default")
+    full_backups = ArchiveReader(FolderStore(archive)).survey().full_backups.values()
+    dumped_ms = max(one.group_time_ms for full in full_backups for one in full.shards)
+    (of_default,) = (full for full in full_backups if full.tables[0].name == "default")
     assert of_default.transactions == {"default": True, ids["involved"]: True, ids["silent"]: False}
     with pytest.raises(PreconditionFailed, match="silent did not answer that backup"):
         total_at(archive, dumped_ms + 1)
@@ -124,7 +124,7 @@ async def test_transfers_keep_their_sum(tmp_path, monkeypatch):
         assert total_at(archive, time_ms, ["default", "involved", "idle"]) == 400
 
 
-async def test_a_full_backup_waits_for_the_transactions_of_a_shard_that_has_merged(tmp_path):
+async def test_full_backup_waits_for_transactions_of_a_merged_shard(tmp_path):
     async def involve(t):
         t.put("k", "0")
         t.table("default").put(key, "0")
@@ -148,9 +148,7 @@ async def test_a_full_backup_waits_for_the_transactions_of_a_shard_that_has_merg
 
 
 @pytest.mark.parametrize(("skew_ms", "delay_ms"), [(0, 3_000), (-3_600_000, 0), (3_600_000, 0)])
-async def test_a_full_backup_ends_after_its_transactions_despite_a_wrong_clock_or_a_late_reply(
-    tmp_path, skew_ms, delay_ms
-):
+async def test_full_backup_ends_after_its_transactions_despite_skew_or_delay(tmp_path, skew_ms, delay_ms):
     """A restore looks for their other parts only up to that time."""
 
     class Skewed(SystemClock):

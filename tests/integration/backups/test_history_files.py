@@ -20,7 +20,7 @@ async def restart_all_nodes(cluster: WholeCluster) -> None:
     await asyncio.gather(*(cluster.start_node(node_id) for node_id in cluster.nodes))
 
 
-async def test_a_watch_and_the_archive_resume_after_a_restart_of_all_nodes(tmp_path: Path) -> None:
+async def test_watch_and_archive_resume_after_all_nodes_restart(tmp_path: Path) -> None:
     of_nodes = {"history_disk_bytes": "16MiB", "history_bytes": 20_000}
     async with running(
         tmp_path / "c", nodes=3, backup_dir=tmp_path / "b", of_nodes=of_nodes, of_admin=ARCHIVING

@@ -1,4 +1,4 @@
-"""A restore meets what clusters meet: a node that goes away in the middle, and an operator who changes his mind."""
+"""Restores that are interrupted by failures or cancelled by an operator."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ async def restoring(
             yield new, begun, resumed.set
 
 
-async def test_a_leader_that_goes_away_in_the_middle_costs_nothing(tmp_path: Path, backup: Saved) -> None:
+async def test_restore_survives_losing_a_leader(tmp_path: Path, backup: Saved) -> None:
     async with restoring(tmp_path, backup, nodes=3) as (cluster, begun, resume):
         leader = (await cluster.web.get("/admin/shards/shard-0")).json()["leader"]
         assert (await cluster.web.get(f"/admin/ops/{begun['id']}")).json()["status"] == "RUNNING"
@@ -80,9 +80,7 @@ async def test_a_leader_that_goes_away_in_the_middle_costs_nothing(tmp_path: Pat
         assert await cluster.client.batch([Get(key) for key in KEYS]) == backup.entries
 
 
-async def test_a_restore_that_is_cancelled_in_the_middle_stops_until_it_is_ordered_again(
-    tmp_path: Path, backup: Saved
-) -> None:
+async def test_cancelled_restore_stops_until_requested_again(tmp_path: Path, backup: Saved) -> None:
     # Coordinators note nothing before a silent node would be suspected.
     async with restoring(tmp_path, backup, dead_after_ms=4_000) as (cluster, begun, resume):
         assert (await cluster.web.post(f"/admin/ops/{begun['id']}/cancel")).status_code == 200
@@ -95,11 +93,11 @@ async def test_a_restore_that_is_cancelled_in_the_middle_stops_until_it_is_order
         checked = (await cluster.web.get("/admin/check")).json()
         assert any("default is only partly restored" in problem for problem in checked["problems"])
 
-        async def told() -> bool:
+        async def is_reported() -> bool:
             problems = (await cluster.web.get("/admin/cluster/summary")).json().get("problems", [])
             return any("default lacks rows and cannot be written to" in problem for problem in problems)
 
-        await until(told)
+        await until(is_reported)
         wrong = await cluster.web.post("/admin/restores", json={"directory": "b", "num_shards": 4})
         assert (wrong.status_code, "unfinished restore of default has 2" in wrong.text) == (400, True)
         resume()
@@ -118,7 +116,7 @@ async def killed(admin: AdminService) -> None:
         await asyncio.wait(tasks)
 
 
-async def test_a_restore_whose_service_is_killed_goes_on_with_the_next_order(tmp_path: Path, backup: Saved) -> None:
+async def test_killed_restore_resumes_on_the_next_request(tmp_path: Path, backup: Saved) -> None:
     async with restoring(tmp_path, backup) as (cluster, begun, resume):
         await killed(cluster.admin)
         await cluster.stop_admin()
@@ -134,7 +132,7 @@ async def test_a_restore_whose_service_is_killed_goes_on_with_the_next_order(tmp
         assert await cluster.client.batch([Get(key) for key in KEYS]) == backup.entries
 
 
-async def test_a_restore_that_nobody_wants_leaves_shards_for_another_one(tmp_path: Path, backup: Saved) -> None:
+async def test_abandoned_restore_leaves_shards_ready_for_another(tmp_path: Path, backup: Saved) -> None:
     async with restoring(tmp_path, backup) as (cluster, begun, resume):
         none = await cluster.web.post("/admin/restores", json={"directory": "c", "abandon": True})
         assert (none.status_code, "there is one from b" in none.text) == (404, True)

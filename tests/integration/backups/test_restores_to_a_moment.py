@@ -1,4 +1,4 @@
-"""A running cluster with an archive: a table comes back as it was before a mistake."""
+"""Point-in-time restores from the archive of a running cluster."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ async def newest_change_ms(cluster: WholeCluster, table: str) -> int:
     return max(entry.update_time_ms for entry in entries)
 
 
-async def test_a_range_deleted_by_mistake_comes_back_beside_the_running_table(tmp_path: Path) -> None:
+async def test_deleted_range_is_restored_alongside_the_live_table(tmp_path: Path) -> None:
     backups = tmp_path / "b"
     async with running(tmp_path / "c", nodes=1, backup_dir=backups, of_admin=ARCHIVING) as cluster:
         await cluster.create(2, 1)
@@ -59,7 +59,7 @@ async def test_a_range_deleted_by_mistake_comes_back_beside_the_running_table(tm
         assert not (await flotta(cluster, "check", str(backups / "archive")))["problems"]
 
 
-async def test_what_cannot_be_restored_is_told_and_changes_nothing(
+async def test_impossible_restore_is_reported_and_changes_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     backups = tmp_path / "b"
@@ -102,7 +102,7 @@ async def test_what_cannot_be_restored_is_told_and_changes_nothing(
         assert "200 keys" in (await flotta(cluster, "restore", "archive", *beside, "--wait"))["outcome"]
 
 
-async def test_an_interrupted_restore_goes_on_or_is_abandoned(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_interrupted_restore_can_be_resumed_or_abandoned(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     backups = tmp_path / "b"
     async with running(tmp_path / "c", nodes=1, backup_dir=backups, of_admin=ARCHIVING) as cluster:
         await cluster.create(1, 1)
@@ -149,7 +149,7 @@ async def test_a_new_cluster_gets_everything_that_the_archive_has(tmp_path: Path
         assert {name: await rows(new, name) for name in before} == before
 
 
-async def test_every_time_around_two_splits_is_restored_from_one_full_backup(tmp_path: Path) -> None:
+async def test_one_full_backup_restores_any_time_across_two_splits(tmp_path: Path) -> None:
     """The archiver follows the first split as it happens, and is stopped during the second."""
     backups, states = tmp_path / "b", []
     async with running(tmp_path / "c", nodes=1, backup_dir=backups, of_admin=ARCHIVING, dead_after_ms=4_000) as cluster:

@@ -47,7 +47,7 @@ def made(folder: Path) -> Path:
 
 
 @pytest.mark.timeout(300)
-async def test_a_backup_is_restored_where_nobody_else_can_read_it_and_then_kept(
+async def test_trial_restores_privately_and_the_backup_is_then_retained(
     tmp_path: Path, temporary: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     backups, start, checked = tmp_path / "b", ScratchCluster.start, []
@@ -94,7 +94,7 @@ async def test_a_backup_is_restored_where_nobody_else_can_read_it_and_then_kept(
     assert os.listdir(temporary) == []
 
 
-def test_a_difference_is_told_and_remembered(tmp_path: Path, temporary: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_difference_is_reported_and_recorded(tmp_path: Path, temporary: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The cluster is played by a copy of the sample in which a value is another one."""
 
     def run_operation(self: ScratchCluster, order: str, directory: str) -> Any:
@@ -118,7 +118,7 @@ def test_a_difference_is_told_and_remembered(tmp_path: Path, temporary: Path, mo
     assert os.listdir(temporary) == []
 
 
-def test_each_kind_of_difference_has_its_words(tmp_path: Path) -> None:
+def test_each_kind_of_difference_has_a_message(tmp_path: Path) -> None:
     saved = {row.key: row for row in _rows(made(tmp_path))}
     assert differences("orders", saved, dict(saved), 0) == []
     row = saved[b"5"]
@@ -131,8 +131,8 @@ def test_each_kind_of_difference_has_its_words(tmp_path: Path) -> None:
         (None, "is missing"),
     ):
         restored = {key: one for key, one in (saved | {b"5": changed}).items() if one is not None}
-        (told,) = differences("orders", saved, restored, 0)
-        assert told == f"orders: 1 of 20 rows differ after the restore; the first, '5', {words}"
+        (difference,) = differences("orders", saved, restored, 0)
+        assert difference == f"orders: 1 of 20 rows differ after the restore; the first, '5', {words}"
     assert "'x', was not in the backup" in differences("orders", saved, saved | {b"x": row}, 0)[0]
     expiring = saved | {b"5": row._replace(expire_ms=9)}
     del saved[b"5"]
@@ -154,7 +154,7 @@ def _rows(directory: Path) -> list[Any]:
         (["monday", "--restore", "--timeout", "1ms"], 4, "did not start in time"),
     ],
 )
-def test_a_trial_that_cannot_be_made_leaves_no_result(
+def test_trial_that_cannot_run_records_no_result(
     tmp_path: Path, temporary: Path, monkeypatch: pytest.MonkeyPatch, arguments: list[str], code: int, words: str
 ) -> None:
     made(tmp_path)
@@ -165,7 +165,7 @@ def test_a_trial_that_cannot_be_made_leaves_no_result(
 
 
 @pytest.mark.parametrize(("free_bytes", "code"), [(600 << 20, 4), (10 << 30, 1)])
-def test_a_full_disk_of_the_trial_says_nothing_about_the_backup(
+def test_full_disk_during_trial_is_not_blamed_on_backup(
     tmp_path: Path, temporary: Path, monkeypatch: pytest.MonkeyPatch, free_bytes: int, code: int
 ) -> None:
     assert StorageSettings.model_fields["disk_reserve_bytes"].default == RESERVE_BYTES
