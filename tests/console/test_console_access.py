@@ -1,4 +1,4 @@
-"""Credentials in the console: people create one, sign in with its token, and lose it again."""
+"""Credentials in the console: creating one, signing in with its token, and dropping it."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def follow(page: Page, name: str, heading: str) -> None:
 
 
 @pytest.mark.system
-def test_a_credential_sees_what_it_may_until_it_is_dropped(console: Console, browser: Browser) -> None:
+def test_credential_sees_only_permitted_pages_until_dropped(console: Console, browser: Browser) -> None:
     """All of it with the keyboard alone."""
     page = console.sign_in()
     follow(page, "Access", "Credentials")
@@ -81,7 +81,7 @@ def test_a_credential_sees_what_it_may_until_it_is_dropped(console: Console, bro
     other.check()
 
 
-def test_bad_input_is_named_and_changes_nothing(signed_in: httpx.Client) -> None:
+def test_bad_input_is_reported_and_changes_nothing(signed_in: httpx.Client) -> None:
     made = signed_in.post("create-credential", data={"name": "browser-bad"})
     assert (made.status_code, made.headers["cache-control"]) == (200, "no-store")
     assert "etag" not in made.headers

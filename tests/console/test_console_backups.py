@@ -1,4 +1,4 @@
-"""Backups in the console: one is made, and one of its tables restored beside the running one."""
+"""Backups in the console: taking one, and restoring a table alongside the live one."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ KEY_BY_HEADER = "X-Admin-Api-Key"
 
 @pytest.fixture(scope="module")
 def web(cluster: Dev) -> Iterator[httpx.Client]:
-    """Somebody with the admin key, who has signed in to the console, too."""
+    """A client with the admin key that is also signed in to the console."""
     address = cluster.endpoints()["admin"]
     key = (Path(cluster.data) / "admin-api-key").read_text().strip()
     headers = {KEY_BY_HEADER: key, "sec-fetch-site": "same-origin"}
@@ -59,9 +59,9 @@ def test_a_table_is_saved_and_restored_under_another_name(console: Console, clus
     assert "restore it under another name" in page.get_by_role("alert").inner_text()
     page.get_by_label("New table name").fill(f"{orders}-restored")
     page.get_by_role("button", name="Review").click()
-    told = page.get_by_role("main").inner_text()
-    assert f"3 keys are copied from {orders} in browser/orders." in told
-    assert "2 shards with 1 replica each: 2 replicas on 1 node." in told
+    preview = page.get_by_role("main").inner_text()
+    assert f"3 keys are copied from {orders} in browser/orders." in preview
+    assert "2 shards with 1 replica each: 2 replicas on 1 node." in preview
     assert console.faults() == []
     page.get_by_role("button", name="Restore").click()
     page.get_by_text("3 keys of 2 shards into 2").wait_for()
@@ -69,7 +69,7 @@ def test_a_table_is_saved_and_restored_under_another_name(console: Console, clus
     assert found.stdout.strip() == b"paid", found.stderr
 
 
-def test_the_list_of_backups_is_for_everybody(web: httpx.Client, orders: str) -> None:
+def test_backup_list_reports_status_and_validates_its_query(web: httpx.Client, orders: str) -> None:
     found = web.get("/admin/backups").json()
     assert (found["problem"], found["directory"].endswith("/backups")) == (None, True)
     assert found["state"] in ("warn", "bad") and found["message"] and found["advice"]
@@ -83,7 +83,7 @@ def test_the_list_of_backups_is_for_everybody(web: httpx.Client, orders: str) ->
         assert (answer.status_code, message in answer.json()["message"]) == (400, True), answer.text
 
 
-def test_bad_input_is_named_and_changes_nothing(web: httpx.Client, orders: str) -> None:
+def test_bad_input_is_reported_and_changes_nothing(web: httpx.Client, orders: str) -> None:
     before = web.get("/admin/ops").json()
     for order, fields, message in (
         ("back-up-now", {"name": " "}, "Give the backup a name"),
@@ -106,7 +106,7 @@ def test_bad_input_is_named_and_changes_nothing(web: httpx.Client, orders: str) 
     assert web.get("/admin/ops").json() == before
 
 
-def test_bad_input_of_a_restore_comes_back_with_its_form(web: httpx.Client, orders: str) -> None:
+def test_invalid_restore_input_redisplays_the_form(web: httpx.Client, orders: str) -> None:
     order = {"directory": "for-forms", "tables": [orders]}
     number = web.post("/admin/backups", json=order).json()["operation"]["id"]
     while web.get(f"/admin/ops/{number}").json()["status"] == "RUNNING":

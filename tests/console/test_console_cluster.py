@@ -1,4 +1,4 @@
-"""The first page."""
+"""The console's home page."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from console_browser import Console
 pytestmark = pytest.mark.system
 
 
-def test_the_first_page_says_whether_something_is_wrong_and_updates_itself(console: Console) -> None:
+def test_home_page_shows_problems_and_refreshes_itself(console: Console) -> None:
     page = console.sign_in()
     verdict = page.get_by_role("heading", level=1, name=re.compile("problem"))
     verdict.wait_for()

@@ -1,4 +1,4 @@
-"""The pages about keys by HTTP: keys and values of any bytes, wrong input, tokens, and tables that take no writes."""
+"""The key pages over HTTP: binary keys and values, invalid input, tokens, and read-only tables."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ LARGE_BYTES = 3 << 20  # more than other forms may have, and quick on a busy mac
 
 
 class Visitor:
-    """Somebody who has signed in, and uses the forms as a browser does."""
+    """A signed-in user who submits forms as a browser does."""
 
     def __init__(self, cluster: Dev, secret: str = "") -> None:
         address = f"{cluster.endpoints()['admin']}/console/"
@@ -110,7 +110,7 @@ def test_a_key_of_any_bytes_is_created_found_and_deleted(
 
 
 @pytest.mark.parametrize("value", ["\na\r\nb\n\n", "\r\n", "a\rb\nc", "<b> &amp; </textarea>é\t", "\ufeffx"])
-def test_a_text_stays_as_it_is(admin: Visitor, client: Client, table: str, value: str) -> None:
+def test_text_is_stored_unchanged(admin: Visitor, client: Client, table: str, value: str) -> None:
     client.table(table).put("text", value, ttl_ms=3_600_000)
     before = client.table(table).get("text")
     admin.save(f"edit-key?{place(table, b'text')}")
@@ -122,7 +122,7 @@ def test_a_text_stays_as_it_is(admin: Visitor, client: Client, table: str, value
     assert abs(after.expire_time_ms - before.expire_time_ms) < 60_000
 
 
-def test_a_life_span_is_changed_without_the_value(admin: Visitor, client: Client, table: str) -> None:
+def test_ttl_can_be_changed_without_changing_the_value(admin: Visitor, client: Client, table: str) -> None:
     rows = client.table(table)
     rows.put("span", b"\x00")
     page = f"edit-key?{place(table, b'span')}&written=file"
@@ -136,7 +136,7 @@ def test_a_life_span_is_changed_without_the_value(admin: Visitor, client: Client
     assert (changed.value, changed.expire_time_ms) == (b"\x00", 0)
 
 
-def test_wrong_input_is_named_and_kept(admin: Visitor, client: Client, table: str) -> None:
+def test_invalid_input_is_reported_and_stays_in_the_form(admin: Visitor, client: Client, table: str) -> None:
     new = f"edit-key?table={table}"
     for typed, problem in (
         ({"key": "", "value": "mine"}, "Enter a key"),
@@ -172,7 +172,7 @@ def test_a_table_can_refuse_a_value(admin: Visitor, client: Client, cluster: Dev
     assert fields_of(page)["value"] == "new"
 
 
-def test_a_large_value_comes_and_goes(admin: Visitor, client: Client, table: str) -> None:
+def test_large_value_can_be_uploaded_and_downloaded(admin: Visitor, client: Client, table: str) -> None:
     value = bytes(LARGE_BYTES)
     page = f"edit-key?{place(table, b'large')}&written=file"
     admin.save(page, file=value)
@@ -185,7 +185,7 @@ def test_a_large_value_comes_and_goes(admin: Visitor, client: Client, table: str
     client.table(table).delete("large")
 
 
-def test_pages_have_each_key_once(admin: Visitor, client: Client, table: str) -> None:
+def test_pagination_lists_each_key_once(admin: Visitor, client: Client, table: str) -> None:
     names = [f"many:{number:03}" for number in range(250)]
     client.table(table).put_many(dict.fromkeys(names, "12345"))
     found, page = [], f"keys?table={table}&prefix=many:"
@@ -198,7 +198,7 @@ def test_pages_have_each_key_once(admin: Visitor, client: Client, table: str) ->
     assert found == names
 
 
-def test_gateways_decide_by_the_viewers_token(client: Client, cluster: Dev) -> None:
+def test_gateways_authorize_with_the_viewers_token(client: Client, cluster: Dev) -> None:
     name = client.create_table("key-pages-secret").name
     client.table(name).put("k", "hidden")
     key = place(name, b"k")
@@ -216,7 +216,7 @@ def test_gateways_decide_by_the_viewers_token(client: Client, cluster: Dev) -> N
         answer = operator.http.post("key-token", data={"token": token, "to": f"key?{key}"})
         assert answer.headers["location"] == f"key?{key}"
         assert "hidden</pre>" in operator.see(f"key?{key}")
-        assert "Activity" in operator.see("keys")  # the rights of the admin key remain
+        assert "Activity" in operator.see("keys")  # the permissions of the admin key remain
 
         reader = at_the_end.enter_context(visitor(cluster, token))
         for page, opened in ((f"key?{key}", f"key?{key}"), ("nodes", "keys")):
@@ -235,7 +235,7 @@ def test_gateways_decide_by_the_viewers_token(client: Client, cluster: Dev) -> N
         assert (page.status_code, fields_of(page.text)["value"]) == (401, "typed before")
 
 
-def test_browsers_keep_no_values(admin: Visitor, client: Client, table: str) -> None:
+def test_browsers_do_not_cache_values(admin: Visitor, client: Client, table: str) -> None:
     client.table(table).put("secret", "of the last user")
     for page in ("keys", "key", "edit-key", "key-value"):
         answer = admin.http.get(f"{page}?{place(table, b'secret')}")

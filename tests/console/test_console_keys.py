@@ -1,4 +1,4 @@
-"""Developers find a key and edit it, with the keyboard alone, and two of them edit the same one."""
+"""Finding and editing keys by keyboard, and edit conflicts."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def test_a_key_is_found_and_edited_with_the_keyboard(console: Console, client: C
     assert stored(table, "user_2") == "\nBob and\nEve\n"
 
 
-def test_a_browser_leaves_line_ends_as_they_are(console: Console, client: Client) -> None:
+def test_browser_preserves_line_endings(console: Console, client: Client) -> None:
     table = table_of(client, "keys-lines", {"k": "\r\none\r\ntwo\nthree\r\n"})
     page = console.sign_in("edit-key?table=keys-lines&key=k")
     box = page.get_by_role("textbox", name="Value")
@@ -70,9 +70,7 @@ def test_a_browser_leaves_line_ends_as_they_are(console: Console, client: Client
     assert stored(table, "k") == "\r\none\r\n2\nthree\r\n"
 
 
-def test_the_second_of_two_editors_sees_both_versions_and_decides(
-    console: Console, browser: Browser, client: Client
-) -> None:
+def test_edit_conflict_shows_both_versions_to_choose_from(console: Console, browser: Browser, client: Client) -> None:
     table = table_of(client, "keys-shared", {"k": "first"})
     other = Console(browser, console.run)
     for one in (console, other):

@@ -1,4 +1,4 @@
-"""The pages about nodes, and what is ordered there."""
+"""The node pages and their actions."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def test_a_node_is_drained_by_keyboard_and_then_removed(two_nodes: Console) -> N
 
 
 @pytest.mark.system
-def test_a_drain_that_waits_is_cancelled(console: Console) -> None:
+def test_blocked_drain_can_be_cancelled(console: Console) -> None:
     page = console.sign_in(f"node?id={NODE_ID}")
     page.get_by_role("link", name="Drain").click()
     page.get_by_text("Blocked: no other node can take").wait_for()
@@ -116,7 +116,7 @@ def test_a_node_that_hangs_is_shown_and_removed(console: Console) -> None:
         page.get_by_text("hangs is removed.").wait_for()
 
 
-def test_what_is_not_there_is_said(signed_in: httpx.Client) -> None:
+def test_unknown_targets_are_reported(signed_in: httpx.Client) -> None:
     for address, text in {
         "node?id=%3Cb%3Enode": "Node '<b>node' not found",
         "drain?id=other": "Node 'other' not found",

@@ -11,7 +11,7 @@ from path_proxy import path_proxy
 
 
 @pytest.mark.system
-def test_a_wrong_key_is_refused_and_the_right_one_lets_in(console: Console) -> None:
+def test_sign_in_requires_the_correct_key(console: Console) -> None:
     page = console.page
     page.goto(console.address)
     page.get_by_label("Admin key").fill("wrong")
@@ -26,21 +26,21 @@ def test_a_wrong_key_is_refused_and_the_right_one_lets_in(console: Console) -> N
     assert page.get_by_label("Admin key").is_visible()
 
 
-def test_the_admin_api_does_not_take_the_cookie(signed_in: httpx.Client) -> None:
+def test_admin_api_rejects_the_session_cookie(signed_in: httpx.Client) -> None:
     cookies = dict(signed_in.cookies)
     assert len(cookies) == 1
     assert httpx.get(signed_in.base_url, cookies=cookies).status_code == 200
     assert httpx.get(signed_in.base_url.join("/admin/nodes"), cookies=cookies).status_code == 401
 
 
-def test_a_form_of_another_site_does_nothing(signed_in: httpx.Client) -> None:
+def test_cross_site_form_has_no_effect(signed_in: httpx.Client) -> None:
     for headers in ({"origin": "https://evil.example"}, {"sec-fetch-site": "cross-site"}, {}):
         answer = httpx.post(signed_in.base_url.join("sign-out"), cookies=dict(signed_in.cookies), headers=headers)
         assert (answer.status_code, "set-cookie" in answer.headers) == (403, False)
 
 
 @pytest.mark.system
-def test_an_address_with_a_code_signs_in(console: Console) -> None:
+def test_url_with_a_code_signs_in(console: Console) -> None:
     printed = console.run.cli("console").stdout.decode().strip()
     assert printed.startswith(f"{console.address}sign-in?code=")
     console.page.goto(printed)
@@ -49,7 +49,7 @@ def test_an_address_with_a_code_signs_in(console: Console) -> None:
 
 
 @pytest.mark.system
-def test_behind_a_proxy_with_a_path_and_plain_http_to_another_machine(console: Console) -> None:
+def test_sign_in_works_behind_a_proxy_over_plain_http(console: Console) -> None:
     """Browsers then send no `Sec-Fetch-Site`, and take no `Secure` cookie."""
     with path_proxy(console.address.removesuffix("/console/"), "/ops/flotta") as port:
         address = f"http://{ANOTHER_MACHINE}:{port}/ops/flotta"
@@ -81,14 +81,14 @@ def test_a_link_from_another_site_opens_the_page(console: Console) -> None:
 
 
 @pytest.mark.system
-def test_an_open_page_leads_to_the_form_once_its_session_has_ended(console: Console) -> None:
+def test_open_page_redirects_to_sign_in_after_session_ends(console: Console) -> None:
     page = console.sign_in()
     console.context.clear_cookies()
     page.get_by_label("Admin key").wait_for()
 
 
 @pytest.mark.system
-def test_a_page_without_answers_keeps_what_it_shows_and_says_since_when(console: Console) -> None:
+def test_disconnected_page_keeps_its_data_and_shows_its_age(console: Console) -> None:
     page = console.sign_in()
     title, notice = page.locator("#live h1"), page.get_by_text("No response since")
     shown = title.inner_text()

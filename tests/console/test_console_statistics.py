@@ -1,4 +1,4 @@
-"""Plots of the last hour, and the same figures as text."""
+"""Plots of the last hour, and the same statistics as text."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ PAGE_BYTES_MAX = 100_000
 
 
 @pytest.mark.system
-def test_plots_have_titles_lines_and_no_faults(console: Console) -> None:
+def test_plots_render_titles_and_lines_without_errors(console: Console) -> None:
     page = console.page
     loaded: list[Response] = []
     page.on("response", loaded.append)
@@ -30,12 +30,12 @@ def test_plots_have_titles_lines_and_no_faults(console: Console) -> None:
 
 
 @pytest.mark.parametrize(("subject", "figure"), [("node-1", "Disk: Free"), ("admin", "Memory: Process")])
-def test_figures_are_there_without_scripts(signed_in: httpx.Client, subject: str, figure: str) -> None:
+def test_statistics_are_shown_without_scripts(signed_in: httpx.Client, subject: str, figure: str) -> None:
     page = signed_in.get("plots", params={"of": subject}).text
     assert figure in re.findall(r'<th scope="row">(.*?)</th>', page), page
 
 
-def test_an_unknown_process_is_named_in_plain_text(signed_in: httpx.Client) -> None:
+def test_unknown_process_is_reported_in_plain_text(signed_in: httpx.Client) -> None:
     assert "there is no storage node '<b>node'" in alert_of(signed_in.get("plots?of=%3Cb%3Enode").text)
     answer = signed_in.get("figures?of=nobody")
     assert (answer.status_code, answer.json()["plots"]) == (404, [])

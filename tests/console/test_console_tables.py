@@ -1,4 +1,4 @@
-"""The pages about tables, as people use them."""
+"""The table pages in a browser."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def follow(page: Page, text: str, heading: str) -> None:
 
 
 @pytest.mark.system
-def test_a_table_is_created_found_and_dropped_with_the_keyboard_alone(console: Console) -> None:
+def test_table_is_created_found_and_dropped_by_keyboard(console: Console) -> None:
     page = console.sign_in()
     follow(page, "Tables", "Tables")
     follow(page, "Create table", "Create table")
@@ -87,7 +87,7 @@ def test_a_viewer_finds_out_why_a_shard_has_no_leader(console: Console) -> None:
 
 
 @pytest.mark.system
-def test_options_and_numbers_change_after_the_page_has_said_what_will_happen(console: Console) -> None:
+def test_table_changes_are_previewed_and_then_applied(console: Console) -> None:
     name = "console changes"
     with admin(console) as web:
         web.post("tables", json={"name": name}).raise_for_status()
@@ -112,7 +112,7 @@ def test_options_and_numbers_change_after_the_page_has_said_what_will_happen(con
 
 
 @pytest.mark.system
-def test_an_option_that_somebody_else_sets_meanwhile_stays(console: Console) -> None:
+def test_concurrent_change_to_another_option_is_preserved(console: Console) -> None:
     name = "console-two-editors"
     with admin(console) as web:
         web.post("tables", json={"name": name}).raise_for_status()
@@ -123,7 +123,7 @@ def test_an_option_that_somebody_else_sets_meanwhile_stays(console: Console) -> 
     expect(page.get_by_text("read-only, values up to 1000 bytes")).to_be_visible()
 
 
-def test_default_cannot_be_dropped_and_a_table_that_is_gone_says_so(signed_in: httpx.Client) -> None:
+def test_dropping_default_or_a_missing_table_is_reported(signed_in: httpx.Client) -> None:
     page = signed_in.get("table?name=default").text
     assert 'href="table-shards?' in page and "drop-table" not in page
     assert "default table cannot be dropped" in alert_of(signed_in.get("drop-table?name=default").text)
