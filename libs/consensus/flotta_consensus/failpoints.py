@@ -1,11 +1,11 @@
-"""Named points at which a test can end, delay or fail the process.
+"""Named points at which a test can abort, delay or fail the process.
 
 Example: `FLOTTA_FAILPOINTS="consensus.before_flush=abort@3,consensus.after_apply=sleep:200"` ends the process when it
 passes the first point for the third time, without any cleanup, and sleeps 200 ms at each pass of the second one. The
 action `error` raises `FailpointError`.
 
 The native host reads the same variable for names that start with `raft.`. It has no action `error`. An unknown name
-stops the start, so that a typo does not look like a passed test. Processes without a Raft log ignore the variable.
+prevents startup, so that a typo does not look like a passed test. Processes without a Raft log ignore the variable.
 """
 
 from __future__ import annotations

@@ -1,12 +1,12 @@
-"""Levels of releases, so that nodes of two releases can work in one cluster while it is upgraded.
+"""Release levels, so that nodes of two releases can work in one cluster while it is upgraded.
 
-A process ends at a log entry that it does not know. So a release that adds a kind of entry, or a field in one, raises
+A process exits at a log entry that it does not know. So a release that adds a kind of entry, or a field in one, raises
 `LEVEL`. A leader writes such entries only while every member has reported at least that level, learners included.
 
 Example: an entry comes with level 2. With the members 1, 2 and 3 the leader writes it once `least((1, 2, 3))` is 2 or
 more.
 
-The reported levels are on disk, so that a restarted leader knows the level of a member that is away.
+The reported levels are on disk, so that a restarted leader knows the level of a member that is offline.
 """
 
 from __future__ import annotations
@@ -53,13 +53,13 @@ _DIGITS_MAX = 9
 class PeerLevels:
     def __init__(self, directory: DataDirectory) -> None:
         self._directory = directory
-        self._told: dict[int, tuple[str, int]] = {}
+        self._reported: dict[int, tuple[str, int]] = {}
 
-    def heard(self, node_num: int, node_id: str, told: str) -> int:
+    def heard(self, node_num: int, node_id: str, reported: str) -> int:
         """Take the level that a peer reports, and return it. The caller stores it in the `PeerBook`, where `least`
         finds it. A peer of a release without levels has level 0."""
-        level = int(told) if told.isascii() and told.isdigit() and len(told) <= _DIGITS_MAX else 0
-        self._told[node_num] = (node_id, level)
+        level = int(reported) if reported.isascii() and reported.isdigit() and len(reported) <= _DIGITS_MAX else 0
+        self._reported[node_num] = (node_id, level)
         return level
 
     def least(self, node_nums: Iterable[int]) -> int:
@@ -71,5 +71,5 @@ class PeerLevels:
     def by_name(self) -> dict[str, int]:
         """The level of this node, and of each node that has connected since the start, by node id."""
         mine = self._directory.identity
-        heard = {**self._told, mine.node_num: (mine.node_id, LEVEL)}
+        heard = {**self._reported, mine.node_num: (mine.node_id, LEVEL)}
         return dict(heard[node_num] for node_num in sorted(heard))

@@ -1,8 +1,8 @@
 """How processes of a cluster identify themselves to each other, and why one refuses another.
 
 Each link and snapshot stream names its sender and its receiver. The receiver accepts it only if the cluster is its own,
-if it is meant for this node, if the sender has the recorded store id, and if the sender's data directory is no copy as
-far as this node can tell (`start_guard.py`). A new sender is recorded durably first.
+if it is meant for this node, if the sender has the recorded store id, and if the sender's data directory is not a copy
+as far as this node can tell (`start_guard.py`). A new sender is recorded durably first.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 The peer sends its identity when it accepts the link. After that is checked the link is *bound*: the Raft host's frames
 go to it without Python. Earlier frames wait here in a bounded queue, which drops the oldest first. After a failed
-attempt to connect, and at the end of a link, all are dropped, since Raft repeats what still matters. Each time the host
+attempt to connect, and at the end of a link, all are dropped, since Raft resends what still matters. Each time the host
 is notified that the peer is unreachable.
 """
 

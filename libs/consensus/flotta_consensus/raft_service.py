@@ -1,5 +1,5 @@
 """`flotta.raft.v1.RaftTransport`: the gRPC service for peers. It answers `Identify` even before `attach`, but begins to
-take snapshots only between `attach` and `detach`. Each call must show the internal token."""
+accept snapshots only between `attach` and `detach`. Each call must present the internal token."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Does the slow work of a turn as `core/effects.py` describes it, most of it in worker threads.
 
-Each piece is a coroutine in the event loop. An exception out of it must end the process.
+Each job is a coroutine in the event loop. An exception from it must end the process.
 """
 
 from __future__ import annotations
@@ -89,7 +89,7 @@ class SlowWork:
             is_full = error.errno in (errno.ENOSPC, errno.EDQUOT)
             if not (is_full or (isinstance(error, StateCorrupt) and self._driver.renews)):
                 raise  # the disk fails: trust nothing more to it
-            # The disk is full, or the state is damaged and will be renewed. Nothing is lost, and the host asks again.
+            # The disk is full, or the state is corrupt and will be renewed. Nothing is lost, and the host asks again.
             self._driver.snapshot_build_failed(build.group)
             self._report(HostEvent(build.group, "snapshot_build_failed", build.index, str(error)))
             return

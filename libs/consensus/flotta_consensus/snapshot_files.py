@@ -28,7 +28,7 @@ _PART = ".part"
 
 
 class SnapshotCorrupt(RuntimeError):
-    """A received snapshot that the log relies on is missing, cannot be read, or is damaged."""
+    """A received snapshot that the log relies on is missing, cannot be read, or is corrupt."""
 
 
 class SnapshotFiles:

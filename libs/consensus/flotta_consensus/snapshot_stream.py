@@ -1,6 +1,6 @@
 """The stream that carries a snapshot file to another process: a header, slices, and receipts.
 
-The receiver checks length and SHA-256 and makes the file durable. Only then its Raft host gets the message of the
+The receiver checks length and SHA-256 and makes the file durable. Only then does its Raft host get the message of the
 header, so a log never relies on a missing file. After a failure the sender's Raft host tries again while it leads. By
 then the receiver has either no file, or a complete one that the next attempt makes durable.
 """

@@ -1,15 +1,15 @@
-"""Ends one of two processes that work with copies of the same data directory, since disks and machines get copied.
+"""Stops one of two processes that run on copies of the same data directory, since disks and machines get copied.
 Their peers find out once they hear from both.
 
 A process asks its peers whether it may work (`check`), announces that it does (`announce`), and repeats that every
-minute (`keep`). As a peer it lets others in (`admit`).
+minute (`keep`). As a peer it admits others (`admit`).
 
 Invariants:
 - The new start of a peer is on disk before any message of the started process counts.
 - Peers do not record the start of a process that only asks. So a refused copy does its original no harm.
-- One lasting objection ends a process that asks. Silence is no objection, so a process can start while its peers are
-  down.
-- If two processes already work with copies of a directory, one of them ends once their peers hear from both
+- One lasting objection stops a process that asks. Silence is not an objection, so a process can start while its peers
+  are down.
+- If two processes already work with copies of a directory, one of them exits once their peers hear from both
   (`core/starts.py`, `outlasts`).
 """
 

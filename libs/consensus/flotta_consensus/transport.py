@@ -1,6 +1,6 @@
 """The interface of transports, which carry Raft frames and snapshots between processes.
 
-- Frames to a node may be lost, and a few may overtake others. Snapshots travel apart from them.
+- Frames to a node may be lost, and a few may overtake others. Snapshots travel separately.
 - A transport never blocks its caller. Its queues are bounded: the oldest frames are dropped, and the host is notified
   that the node is unreachable.
 - A transport delivers frames of a peer only after it has checked and recorded the peer's identity.

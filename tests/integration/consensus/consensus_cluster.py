@@ -184,7 +184,7 @@ class Cluster:
         for process in processes:
             machine = process.new_machine(first_voters=voters)
             await process.host.create_group(GROUP, replica(process.node_num), voters, machine)
-        processes[0].host.campaign(GROUP)  # nobody need wait for an election timeout
+        processes[0].host.campaign(GROUP)  # avoids waiting for an election timeout
         return processes
 
     async def leader(self, among: list[Process] | None = None) -> Process:

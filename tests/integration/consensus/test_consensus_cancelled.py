@@ -1,4 +1,4 @@
-"""`GroupHost.run` ends its threads even if its task is cancelled, and `close` always returns."""
+"""`GroupHost.run` stops its threads even if its task is cancelled, and `close` always returns."""
 
 from __future__ import annotations
 

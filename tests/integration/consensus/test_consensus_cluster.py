@@ -62,7 +62,7 @@ async def test_elect_write_read_and_restart(cluster: Cluster) -> None:
     assert await equal(processes) == [*rows, "after"]
 
 
-async def test_a_follower_that_was_away_catches_up_and_leadership_moves_to_it(cluster: Cluster) -> None:
+async def test_returning_follower_catches_up_and_takes_over_leadership(cluster: Cluster) -> None:
     processes = await cluster.form(3)
     await write(cluster, ["a"])
     leader = await cluster.leader()
@@ -253,7 +253,7 @@ async def test_barriers_see_every_write_that_ended_before_they_began(cluster: Cl
     assert seen > 10
 
 
-async def test_closing_answers_everybody_at_once(cluster: Cluster) -> None:
+async def test_close_answers_all_pending_requests_at_once(cluster: Cluster) -> None:
     processes = await cluster.form(3)
     await write(cluster, ["x"])
     leader = await cluster.leader()
@@ -271,7 +271,7 @@ async def test_closing_answers_everybody_at_once(cluster: Cluster) -> None:
     assert len(processes) == 3
 
 
-async def test_a_failing_state_machine_ends_the_host_after_everybody_was_answered(tmp_path: Path) -> None:
+async def test_failing_state_machine_stops_the_host_after_answering_all_requests(tmp_path: Path) -> None:
     class Broken(DiskMachine):
         def apply_many(self, entries: object) -> list[object]:  # type: ignore[override]
             raise RuntimeError("disk on fire")
@@ -288,7 +288,7 @@ async def test_a_failing_state_machine_ends_the_host_after_everybody_was_answere
     await process.stop()
 
 
-async def test_a_log_without_its_state_stops_the_start(cluster: Cluster) -> None:
+async def test_log_without_its_state_prevents_startup(cluster: Cluster) -> None:
     (process,) = await cluster.form(1)
     await write(cluster, ["x"])
     await process.stop()
@@ -314,8 +314,8 @@ async def test_interrupted_creation_can_be_retried(cluster: Cluster) -> None:
     assert outcome.result == 1
 
 
-async def test_a_host_that_is_gone_ends_the_run_and_leaves_nobody_waiting(cluster: Cluster) -> None:
-    """Later requests are told why the host failed, so that the last log line of a node names the cause."""
+async def test_losing_the_host_ends_the_run_and_releases_all_waiters(cluster: Cluster) -> None:
+    """Later requests learn why the host failed, so that the last log line of a node names the cause."""
     (process,) = await cluster.form(1)
     await write(cluster, ["x"])
     process.host._host.stop()  # as if its thread had met a failed fsync
@@ -343,7 +343,7 @@ async def test_a_lone_voter_serves_alone(cluster: Cluster) -> None:
     assert isinstance(await process.host.read_barrier(GROUP, STEP_MS), ReadReady)
 
 
-async def test_a_learner_catches_up_from_one_snapshot_however_much_is_written_meanwhile(cluster: Cluster) -> None:
+async def test_learner_catches_up_from_one_snapshot_despite_concurrent_writes(cluster: Cluster) -> None:
     options = replace(OPTIONS, limits=DriverLimits(log=replace(SMALL_LOG, spill_bytes_max=1 << 30)))
     (leader,) = await cluster.form(1, options)
     await write(cluster, ["first"])

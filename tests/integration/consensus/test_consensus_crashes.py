@@ -1,4 +1,4 @@
-"""A process that ends at any failpoint can start again, and no acknowledged write is lost or applied twice."""
+"""A process that crashes at any failpoint can start again, and no acknowledged write is lost or applied twice."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
 
 
 async def keep_writing(cluster: Cluster, acknowledged: set[str], attempted: set[str]) -> None:
-    """Unique rows, one batch after the other, through whoever leads and still runs; for ever."""
+    """Unique rows, one batch after the other, through the current leader, forever."""
     number = len(attempted)
     while True:
         leader = await cluster.leader()
@@ -45,7 +45,7 @@ async def keep_writing(cluster: Cluster, acknowledged: set[str], attempted: set[
         "consensus.before_compact=error@2",
     ],
 )
-async def test_dying_at_a_step_of_replication(cluster: Cluster, failpoint: str) -> None:
+async def test_crash_during_replication_is_recoverable(cluster: Cluster, failpoint: str) -> None:
     processes = await cluster.form(3)
     await write(cluster, ["first"])
     victim = processes[0]
@@ -58,10 +58,10 @@ async def test_dying_at_a_step_of_replication(cluster: Cluster, failpoint: str) 
     with pytest.raises(FailpointError):
         await victim.ended()
     before = len(acknowledged)
-    await until(lambda: len(acknowledged) > before + 40 or writing.done(), "the others go on")
+    await until(lambda: len(acknowledged) > before + 40 or writing.done(), "the others continue")
     await victim.start()
     before = len(acknowledged)
-    await until(lambda: len(acknowledged) > before + 40 or writing.done(), "writes go on with the victim back")
+    await until(lambda: len(acknowledged) > before + 40 or writing.done(), "writes continue with the victim back")
     writing.cancel()
     with pytest.raises(asyncio.CancelledError):
         await writing
@@ -96,7 +96,7 @@ async def left_behind(cluster: Cluster) -> tuple[Process, list[Process]]:
         "consensus.after_install_delete=error@1",
     ],
 )
-async def test_dying_at_a_step_of_an_install(cluster: Cluster, failpoint: str) -> None:
+async def test_crash_during_a_snapshot_install_is_recoverable(cluster: Cluster, failpoint: str) -> None:
     victim, others = await left_behind(cluster)
     await victim.start(failpoints=failpoint)
     await until(victim.has_ended, f"{failpoint} is reached")
@@ -116,7 +116,7 @@ async def test_dying_at_a_step_of_an_install(cluster: Cluster, failpoint: str) -
 @pytest.mark.parametrize(
     "failpoint", ["consensus.before_incoming_sync=error@1", "consensus.after_incoming_sync=error@1"]
 )
-async def test_a_snapshot_that_is_not_taken_comes_again(cluster: Cluster, failpoint: str) -> None:
+async def test_rejected_snapshot_is_sent_again(cluster: Cluster, failpoint: str) -> None:
     victim, others = await left_behind(cluster)
     await victim.start(failpoints=failpoint)
     await equal([victim, *others])
@@ -132,7 +132,7 @@ async def test_a_snapshot_that_is_not_taken_comes_again(cluster: Cluster, failpo
         "consensus.before_snapshot_send=error@1",
     ],
 )
-async def test_dying_while_a_snapshot_is_made_or_sent(cluster: Cluster, failpoint: str) -> None:
+async def test_crash_while_building_or_sending_a_snapshot_is_recoverable(cluster: Cluster, failpoint: str) -> None:
     victim, others = await left_behind(cluster)
     for process in others:
         await process.stop()
@@ -153,7 +153,7 @@ async def test_dying_while_a_snapshot_is_made_or_sent(cluster: Cluster, failpoin
 
 
 @pytest.mark.parametrize("failpoint", ["consensus.before_destroy=error@1", "consensus.after_destroy=error@1"])
-async def test_dying_while_a_removed_replica_is_destroyed(cluster: Cluster, failpoint: str) -> None:
+async def test_crash_while_destroying_a_removed_replica_is_recoverable(cluster: Cluster, failpoint: str) -> None:
     processes = await cluster.form(3)
     await write(cluster, ["first"])
     leader = await cluster.leader()
@@ -175,7 +175,7 @@ async def test_dying_while_a_removed_replica_is_destroyed(cluster: Cluster, fail
     assert not (victim.root / "state" / str(GROUP)).exists()
 
 
-async def test_all_dying_at_once_lose_nothing_acknowledged(cluster: Cluster) -> None:
+async def test_simultaneous_crashes_lose_no_acknowledged_write(cluster: Cluster) -> None:
     processes = await cluster.form(3)
     acknowledged: set[str] = set()
     attempted: set[str] = set()
@@ -196,7 +196,7 @@ async def test_all_dying_at_once_lose_nothing_acknowledged(cluster: Cluster) -> 
     assert acknowledged <= set(rows) <= attempted | {"last"}
 
 
-async def test_a_deadline_that_passes_is_unknown_and_may_still_commit(cluster: Cluster) -> None:
+async def test_timed_out_proposal_is_unknown_and_may_still_commit(cluster: Cluster) -> None:
     processes = await cluster.form(3)
     await write(cluster, ["first"])
     leader = await cluster.leader()

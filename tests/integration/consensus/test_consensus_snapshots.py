@@ -86,7 +86,7 @@ async def make(tmp_path: Path) -> AsyncIterator[MakePeer]:
         await peer.stop()
 
 
-async def test_who_is_refused(make: MakePeer, tmp_path: Path) -> None:
+async def test_invalid_peers_are_refused(make: MakePeer, tmp_path: Path) -> None:
     path = tmp_path / "s"
     first, second = await make(1), await make(2, attach=False)
     assert not await sending(first, offer_of(path, b"x"), path)
@@ -100,9 +100,9 @@ async def test_who_is_refused(make: MakePeer, tmp_path: Path) -> None:
         (3, {"token": "guess"}, "UNAUTHENTICATED"),
         (4, {"cluster": "other"}, "cluster 'other'"),
     ):
-        stranger = await make(number, **wrong)
-        assert not await sending(stranger, offer_of(path, b"x"), path)
-        assert words in stranger.reports[-1]
+        impostor = await make(number, **wrong)
+        assert not await sending(impostor, offer_of(path, b"x"), path)
+        assert words in impostor.reports[-1]
     first.addresses[5] = first.addresses[2]
     assert not await sending(first, offer_of(path, b"x", to_node=5, address=5), path)
     assert "was meant for '5'" in first.reports[-1]
@@ -126,9 +126,7 @@ def offer_of(path: Path, data: bytes, *, group: int = 7, to_node: int = 2, addre
 
 
 @pytest.mark.usefixtures("behind_a_web_proxy")
-async def test_peers_connect_where_a_handshake_takes_long_and_past_a_proxy_for_the_web(
-    make: MakePeer, tmp_path: Path
-) -> None:
+async def test_peers_connect_despite_slow_handshakes_and_http_proxy_settings(make: MakePeer, tmp_path: Path) -> None:
     first, second = await make(1), await make(2)
     host, port = second.addresses[2].split(":")
     sockets: list[asyncio.StreamWriter] = []
@@ -172,7 +170,7 @@ async def test_a_snapshot_is_durable_before_its_message_is_stepped(make: MakePee
     assert await sending(first, empty, tmp_path / "empty")
 
 
-async def test_damaged_missing_and_misdirected_snapshots_are_refused(make: MakePeer, tmp_path: Path) -> None:
+async def test_corrupt_missing_and_misdirected_snapshots_are_refused(make: MakePeer, tmp_path: Path) -> None:
     first, second = await make(1), await make(2)
     path = tmp_path / "s"
     offer = offer_of(path, b"good" * 100_000)

@@ -15,7 +15,7 @@ GROUPS = 3
 
 
 class Lazy(Barriers):
-    """In which order groups have their turn is nobody's promise; here it is the same."""
+    """The order of groups in a turn is unspecified; here it is the same."""
 
     def requests(self, now_ms: int) -> list[tuple[int, int]]:
         self._asking = dict(sorted(self._asking.items()))
@@ -42,7 +42,7 @@ class BarrierHarness:
         self.barriers = kind(1_000, lambda: next(numbers))
         self.reads = [GroupReads(RETRY) for _ in range(GROUPS)]
         self.flights: list[tuple[int, int]] = []
-        self.told: list[Any] = []
+        self.outcomes: list[Any] = []
         self.now_ms = 0
         self.added = 0
 
@@ -52,7 +52,7 @@ class BarrierHarness:
             number = self.added
 
             def done(outcome: ReadOutcome) -> None:
-                self.told.append((self.now_ms, number, outcome))
+                self.outcomes.append((self.now_ms, number, outcome))
 
             self.barriers.add(group, self.reads[group], done, self.now_ms + value)
         elif what == "pass":
@@ -72,8 +72,8 @@ class BarrierHarness:
         self.flights += self.barriers.requests(self.now_ms)
 
 
-def _moment(told: tuple[int, int, ReadOutcome]) -> tuple[int, int]:
-    return told[:2]
+def _moment(entry: tuple[int, int, ReadOutcome]) -> tuple[int, int]:
+    return entry[:2]
 
 
 @given(
@@ -92,19 +92,19 @@ def test_nothing_that_is_due_is_overlooked(steps: list[tuple[str, int, int]]) ->
         lazy.step(*step)
         busy.step(*step)
         assert lazy.flights == busy.flights
-        assert sorted(lazy.told, key=_moment) == sorted(busy.told, key=_moment)
+        assert sorted(lazy.outcomes, key=_moment) == sorted(busy.outcomes, key=_moment)
         assert lazy.barriers.waiting == busy.barriers.waiting
     assert lazy.barriers.waiting == 0
-    assert sorted(number for _, number, _ in lazy.told) == list(range(1, lazy.added + 1))
+    assert sorted(number for _, number, _ in lazy.outcomes) == list(range(1, lazy.added + 1))
 
 
 def test_a_barrier_that_a_callback_adds_is_counted() -> None:
     barriers, reads = Barriers(2, itertools.count(1).__next__), GroupReads(RETRY)
-    told: list[ReadOutcome] = []
-    barriers.add(1, reads, lambda _: barriers.add(1, reads, told.append, 1_000), 1_000)
+    outcomes: list[ReadOutcome] = []
+    barriers.add(1, reads, lambda _: barriers.add(1, reads, outcomes.append, 1_000), 1_000)
     ((_, read_id),) = barriers.requests(0)
     barriers.answered(reads, read_id, 5, 5)
     assert barriers.waiting == 1
-    barriers.add(1, reads, told.append, 1_000)
-    barriers.add(1, reads, told.append, 1_000)
-    assert told == [Rejected(RejectReason.OVERLOADED)], "two barriers wait, the limit"
+    barriers.add(1, reads, outcomes.append, 1_000)
+    barriers.add(1, reads, outcomes.append, 1_000)
+    assert outcomes == [Rejected(RejectReason.OVERLOADED)], "two barriers wait, the limit"

@@ -1,4 +1,4 @@
-"""Estimates of the peers' clocks, and when the own clock is out of bounds."""
+"""Estimates of the peers' clocks, and when the local clock is out of bounds."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ WALL_MS = 1_700_000_000_000
 @pytest.mark.parametrize(
     ("ahead_ms", "expected"),
     [
-        ((), False),  # nobody to compare with
+        ((), False),  # no peer to compare with
         ((500,), False),
         ((501,), True),
         ((-500,), False),
@@ -31,13 +31,13 @@ def test_a_clock_is_out_of_bounds_when_most_peers_disagree(ahead_ms: tuple[int, 
 def test_a_late_frame_makes_no_clock_look_slow() -> None:
     clocks = PeerClocks(window_ms=1_000)
     clocks.heard(2, WALL_MS + 100, 100)
-    clocks.heard(2, WALL_MS + 200, 900)  # 700 ms on its way, or in a loop that stood still
+    clocks.heard(2, WALL_MS + 200, 900)  # 700 ms on its way, or in a loop that stalled
     assert clocks.walls_ms(900) == [WALL_MS + 900]
     clocks.heard(2, WALL_MS + 5_950, 950)  # set forward
     assert clocks.walls_ms(950) == [WALL_MS + 5_950]
 
 
-def test_a_clock_set_back_is_believed_within_the_window() -> None:
+def test_clock_set_back_is_accepted_within_the_window() -> None:
     clocks = PeerClocks(window_ms=1_000)
     clocks.heard(2, WALL_MS, 0)
     shown = []
@@ -48,7 +48,7 @@ def test_a_clock_set_back_is_believed_within_the_window() -> None:
     assert shown == [0] * 9 + [-60_000] * 3
 
 
-def test_the_silent_drop_out() -> None:
+def test_silent_peers_are_forgotten() -> None:
     clocks = PeerClocks(window_ms=1_000)
     clocks.heard(2, WALL_MS, 0)
     clocks.heard(3, WALL_MS, 499)

@@ -25,7 +25,7 @@ def fail(bench: Bench) -> None:
     bench.machine.apply_many = apply_many  # type: ignore[method-assign]
 
 
-def test_damage_met_by_an_entry_leaves_its_outcome_open_and_a_snapshot_mends_it() -> None:
+def test_corruption_leaves_the_outcome_unknown_and_a_snapshot_repairs_it() -> None:
     bench = Bench(DriverLimits(renews=True))
     bench.propose(b"a")
     bench.driver.turn(0)
@@ -54,7 +54,7 @@ def test_damage_met_by_an_entry_leaves_its_outcome_open_and_a_snapshot_mends_it(
     assert not bench.driver.is_corrupt(bench.group)
 
 
-def test_a_snapshot_of_the_very_index_that_was_applied_counts() -> None:
+def test_snapshot_at_exactly_the_applied_index_is_accepted() -> None:
     bench = Bench(DriverLimits(renews=True))
     bench.machine.index = 9
     bench.driver.renew(bench.group)
@@ -63,7 +63,7 @@ def test_a_snapshot_of_the_very_index_that_was_applied_counts() -> None:
     assert len(bench.driver.turn(1).installs) == 1
 
 
-def test_damage_ends_a_process_in_which_nobody_renews() -> None:
+def test_corruption_is_fatal_unless_replicas_are_renewed() -> None:
     bench = Bench()
     fail(bench)
     bench.commit((0, b"a"))

@@ -21,7 +21,7 @@ from flotta_consensus.core.driver import DriverLimits
 from flotta_consensus.core.group import GroupError
 
 
-def test_proposals_of_a_turn_cross_in_one_call_and_answer_after_apply() -> None:
+def test_proposals_are_submitted_together_and_answered_after_apply() -> None:
     bench = Bench()
     bench.propose(b"a")
     bench.propose(b"b")
@@ -40,7 +40,7 @@ def test_proposals_of_a_turn_cross_in_one_call_and_answer_after_apply() -> None:
     assert bench.driver.waiting() == 0
 
 
-def test_what_the_host_has_answered_is_told_apart() -> None:
+def test_proposals_answered_by_the_host_have_a_distinct_outcome() -> None:
     bench, outcomes = Bench(), list[Outcome]()
     plan = AnswerPlan(3, 1, 0, 0, 9, b"shard", [7, 0], 1)
     bench.driver.propose_many(bench.group, [b"a", b"b"], outcomes.extend, 1_000, plan)
@@ -57,7 +57,7 @@ def test_what_the_host_has_answered_is_told_apart() -> None:
     assert (bench.machine.rows, bench.driver.waiting()) == ([b"a", b"b"], 0)
 
 
-def test_proposals_made_together_are_answered_once_in_their_order() -> None:
+def test_batched_proposals_are_answered_once_in_order() -> None:
     bench = Bench()
     answers: list[object] = []
     bench.driver.propose_many(bench.group, [b"a", b"b", b"c"], answers.append, 1_000)
@@ -72,7 +72,7 @@ def test_proposals_made_together_are_answered_once_in_their_order() -> None:
     assert answers == [[Committed(2, 1, (2, b"a")), Rejected(RejectReason.LOST, 9), Committed(3, 1, (3, b"c"))]]
 
 
-def test_no_proposals_are_answered_at_once() -> None:
+def test_empty_batch_is_answered_at_once() -> None:
     bench = Bench()
     answers: list[object] = []
     bench.driver.propose_many(bench.group, [], answers.append, 1_000)
@@ -91,7 +91,7 @@ def test_no_proposals_are_answered_at_once() -> None:
         (flotta_native.DROP_INVALID, RejectReason.INVALID),
     ],
 )
-def test_what_the_host_drops_is_a_certain_rejection_with_a_hint(code: int, reason: RejectReason) -> None:
+def test_dropped_proposal_is_rejected_with_a_hint(code: int, reason: RejectReason) -> None:
     bench = Bench()
     bench.propose()
     bench.driver.turn(0)
@@ -100,7 +100,7 @@ def test_what_the_host_drops_is_a_certain_rejection_with_a_hint(code: int, reaso
     assert bench.outcomes == [Rejected(reason, 33)]
 
 
-def test_a_deadline_makes_it_unknown_and_a_later_commit_is_not_answered_again() -> None:
+def test_timeout_is_unknown_and_a_late_commit_is_not_reported() -> None:
     bench = Bench()
     bench.propose(b"late", deadline_ms=100)
     bench.driver.turn(0)
@@ -114,7 +114,7 @@ def test_a_deadline_makes_it_unknown_and_a_later_commit_is_not_answered_again() 
     assert len(bench.outcomes) == 1
 
 
-def test_news_count_before_the_deadline_so_a_stall_makes_nothing_unknown() -> None:
+def test_commits_are_handled_before_deadlines_after_a_stall() -> None:
     bench = Bench()
     bench.propose(b"x", deadline_ms=100)
     bench.driver.turn(0)
@@ -151,7 +151,7 @@ def test_unknown_groups_are_refused_at_once() -> None:
     assert bench.host.calls == []
 
 
-def test_payloads_the_host_would_not_take_never_reach_it() -> None:
+def test_invalid_payloads_never_reach_the_host() -> None:
     bench = Bench(DriverLimits(entry_bytes_max=3))
     bench.propose(b"")
     bench.propose(b"four")
@@ -164,7 +164,7 @@ def test_payloads_the_host_would_not_take_never_reach_it() -> None:
     assert len(bench.proposed_ids()) == 1
 
 
-def test_closing_tells_what_is_certain() -> None:
+def test_close_reports_only_what_is_certain() -> None:
     bench = Bench()
     bench.propose(b"submitted")
     bench.driver.turn(0)
@@ -204,7 +204,7 @@ def test_replayed_entries_are_skipped_and_gaps_are_fatal() -> None:
         bench.driver.turn(2)
 
 
-def test_entries_that_are_alike_come_and_are_applied_as_one() -> None:
+def test_similar_entries_are_delivered_and_applied_as_one_run() -> None:
     bench, events = Bench(DriverLimits(apply_entries_max=2)), list[tuple[list[int], list[object]]]()
     bench.driver.on_fast_path(lambda revisions, results: events.append((list(revisions), list(results))))
 
@@ -228,7 +228,7 @@ def test_entries_that_are_alike_come_and_are_applied_as_one() -> None:
         come((10, 0, [b"i"]))
 
 
-def test_undecided_writes_are_answered_with_their_results_or_with_none_if_they_were_not_applied() -> None:
+def test_undecided_writes_get_results_only_if_they_were_applied() -> None:
     bench, seen, sent = Bench(DriverLimits(apply_entries_max=2)), list[object](), list[object]()
     bench.driver.on_undecided(lambda group, frame, results: seen.append((group, list(results.items()))) or frame)
     bench.driver.on_answer = lambda *answer: sent.append(answer)
@@ -261,7 +261,7 @@ def test_apply_runs_are_bounded() -> None:
     assert [outcome.index for outcome in bench.outcomes[0]] == [2, 3, 4, 5, 6]
 
 
-def test_membership_changes_are_applied_in_order_and_answer_with_the_members() -> None:
+def test_membership_changes_apply_in_order_and_return_the_members() -> None:
     bench = Bench()
     bench.driver.change_membership(bench.group, [("learner", 5)], bench.outcomes.append, 1_000)
     ((group, request_id, changes),) = bench.host.called("change_membership")
@@ -288,7 +288,7 @@ def test_membership_changes_that_the_host_refuses_are_invalid() -> None:
     assert bench.driver.waiting() == 0
 
 
-def test_roles_are_told_after_what_came_with_them() -> None:
+def test_role_changes_are_reported_after_their_entries_are_applied() -> None:
     bench = Bench()
     bench.commit((0, b"x"))
     bench.host.polled.roles.append((bench.group, flotta_native.ROLE_LEADER, 4, 1))
@@ -332,7 +332,7 @@ def test_a_barrier_waits_for_apply() -> None:
     assert bench.driver.last_barrier_ms(bench.group) == 0  # when it was issued, not when it was answered
 
 
-def test_a_vanished_barrier_travels_again_under_a_fresh_id() -> None:
+def test_lost_barrier_is_retried_with_a_new_id() -> None:
     bench = Bench()
     bench.driver.read_barrier(bench.group, bench.outcomes.append, 3_000)
     bench.driver.turn(0)
@@ -351,7 +351,7 @@ def test_a_vanished_barrier_travels_again_under_a_fresh_id() -> None:
     assert bench.outcomes == [ReadReady(1)]
 
 
-def test_a_barrier_without_a_leader_waits_for_one_until_its_deadline() -> None:
+def test_barrier_waits_for_a_leader_until_its_deadline() -> None:
     bench = Bench()
     bench.driver.read_barrier(bench.group, bench.outcomes.append, 500)
     bench.driver.turn(0)
@@ -368,7 +368,7 @@ def test_a_barrier_without_a_leader_waits_for_one_until_its_deadline() -> None:
     assert bench.driver.waiting() == 0
 
 
-def test_a_barrier_that_is_refused_for_good_is_answered_at_once() -> None:
+def test_permanently_refused_barrier_is_answered_at_once() -> None:
     bench = Bench()
     bench.driver.read_barrier(bench.group, bench.outcomes.append, 500)
     bench.driver.turn(0)
@@ -377,7 +377,7 @@ def test_a_barrier_that_is_refused_for_good_is_answered_at_once() -> None:
     assert bench.outcomes == [Rejected(RejectReason.OVERLOADED)]
 
 
-def test_a_barrier_that_nobody_answers_is_unknown_at_its_deadline() -> None:
+def test_unanswered_barrier_is_unknown_at_its_deadline() -> None:
     bench = Bench()
     bench.driver.read_barrier(bench.group, bench.outcomes.append, 100)
     bench.driver.turn(0)
@@ -385,7 +385,7 @@ def test_a_barrier_that_nobody_answers_is_unknown_at_its_deadline() -> None:
     assert bench.outcomes == [Unknown("deadline")]
 
 
-def test_callbacks_may_call_back_in() -> None:
+def test_callbacks_may_reenter_the_driver() -> None:
     bench = Bench()
     chained: list[object] = []
 

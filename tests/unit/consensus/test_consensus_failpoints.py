@@ -1,4 +1,4 @@
-"""Failpoints act at the right pass, and a typo in their setting stops the start."""
+"""Failpoints act at the right pass, and a typo in their setting prevents startup."""
 
 from __future__ import annotations
 
@@ -48,6 +48,6 @@ def test_extra_names_and_native_ones() -> None:
 @pytest.mark.parametrize(
     "text", ["a", "a=explode", "a=abort@0", "a=abort@x", "a=sleep", "A B=abort", "consensus.before_flish=abort"]
 )
-def test_typos_stop_the_start(text: str) -> None:
+def test_typos_prevent_startup(text: str) -> None:
     with pytest.raises(ValueError, match=VARIABLE):
         ArmedFailpoints(text, ["a", *CONSENSUS_FAILPOINTS])

@@ -38,7 +38,7 @@ def test_a_store_id_is_made_once_and_kept(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["lock", "identity.json.new"])
-def test_a_directory_that_cannot_be_written_to_is_one_sentence(tmp_path: Path, name: str) -> None:
+def test_unwritable_directory_gives_a_one_sentence_error(tmp_path: Path, name: str) -> None:
     """As one of another user is, and one on a read-only disk."""
     (tmp_path / name).mkdir()
     with pytest.raises(IdentityError) as refused:
@@ -80,7 +80,7 @@ def test_two_processes_never_share_a_directory(tmp_path: Path) -> None:
     assert free.stdout == ""
 
 
-def test_a_client_that_looks_whether_the_directory_is_in_use_hinders_no_start(tmp_path: Path) -> None:
+def test_probing_the_directory_lock_does_not_block_startup(tmp_path: Path) -> None:
     """It holds a shared lock for a moment."""
     DataDirectory.open(tmp_path, "node-1").close()
     with (tmp_path / "lock").open() as looking:
@@ -101,13 +101,13 @@ def test_files_without_an_identity_are_not_taken_over(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"{", b"[]", b'{"format": 9}', b'{"format": 1, "node_id": "node-1"}'])
-def test_a_damaged_identity_stops_the_start(tmp_path: Path, content: bytes) -> None:
+def test_corrupt_identity_prevents_startup(tmp_path: Path, content: bytes) -> None:
     (tmp_path / "identity.json").write_bytes(content)
     with pytest.raises(IdentityError, match=r"identity\.json"):
         DataDirectory.open(tmp_path, "node-1")
 
 
-def test_a_missing_log_stops_the_start_once_groups_were_created(tmp_path: Path) -> None:
+def test_missing_log_prevents_startup_once_groups_exist(tmp_path: Path) -> None:
     directory = DataDirectory.open(tmp_path, "node-1")
     directory.adopt("c1", 1)
     directory.require_log(0)
@@ -147,19 +147,19 @@ def test_the_levels_of_peers_outlive_a_restart(tmp_path: Path) -> None:
     directory.adopt("c1", 1)
     directory.peers.record(2, "node-2", "store-a")
     directory.peers.update(2, level=4)
-    directory.peers.record(3, "node-3", "store-b")  # it has told none
+    directory.peers.record(3, "node-3", "store-b")  # it has reported none
     directory.close()
     again = DataDirectory.open(tmp_path, "node-1")
     levels = PeerLevels(again)
     assert (again.peers.level_of(2), again.peers.store_of_node("node-2")) == (4, "store-a")
     assert (levels.least((1, 2)), levels.least((1, 2, 3))) == (4, NOT_HEARD)
-    assert levels.by_name() == {"node-1": LEVEL}, "node-2 may be gone for good: no difference is shown because of it"
+    assert levels.by_name() == {"node-1": LEVEL}, "node-2 may be permanently gone: no difference is shown because of it"
     again.peers.update(2, level=3)  # an earlier release was started there
     assert levels.least((1, 2)) == 3
     again.close()
 
 
-def test_a_file_is_replaced_whole(tmp_path: Path) -> None:
+def test_file_is_replaced_atomically(tmp_path: Path) -> None:
     path = tmp_path / "f"
     replace_file(path, b"one")
     (tmp_path / "f.new").write_bytes(b"torn")
@@ -189,7 +189,7 @@ def test_threads_record_peers_at_once_and_lose_none(tmp_path: Path) -> None:
     assert {known.level_of(number) for number in numbers} == {9}
 
 
-def test_a_file_is_no_data_directory(tmp_path: Path) -> None:
+def test_regular_file_is_refused_as_data_directory(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with pytest.raises(IdentityError, match="file is a file; name a directory"):
         DataDirectory.open(tmp_path / "file", "n")

@@ -93,7 +93,7 @@ def test_a_queue_drops_the_oldest() -> None:
 # Links made here
 
 
-async def test_what_waited_goes_before_the_host_is_bound(setup: Setup) -> None:
+async def test_queued_frames_are_sent_before_the_host_is_bound(setup: Setup) -> None:
     setup.transport.send(2, b"one")
     link = await setup.connecting()
     _, address, purpose, hello = setup.hub.connects[0]
@@ -121,9 +121,7 @@ async def test_what_waited_goes_before_the_host_is_bound(setup: Setup) -> None:
         (None, "an unreadable identity"),
     ],
 )
-async def test_whoever_else_answers_is_sent_nothing(
-    setup: Setup, greeting: raft_pb2.Identity | None, complaint: str
-) -> None:
+async def test_wrong_peer_is_sent_nothing(setup: Setup, greeting: raft_pb2.Identity | None, complaint: str) -> None:
     setup.transport.send(2, b"secret")
     link = await setup.connecting()
     setup.hub.up(link, greeting.SerializeToString() if greeting is not None else b"\xff\xff")
@@ -151,7 +149,7 @@ async def test_idle_link_is_checked_without_backoff(setup: Setup, monkeypatch: p
     assert setup.transport.unreachable_addresses() == ["b:2"]
 
 
-async def test_a_problem_is_reported_once_and_tried_again(setup: Setup) -> None:
+async def test_failure_is_reported_once_and_retried(setup: Setup) -> None:
     for attempt in range(1, 4):
         setup.transport.send(2, b"x")
         setup.hub.refusal(await setup.connecting(attempt), "another cluster")
@@ -165,7 +163,7 @@ async def test_a_problem_is_reported_once_and_tried_again(setup: Setup) -> None:
     await wait_until(lambda: len(setup.reports) == 2)
 
 
-async def test_a_link_that_dies_is_made_again_when_there_is_something_to_send(setup: Setup) -> None:
+async def test_dead_link_reconnects_when_there_is_something_to_send(setup: Setup) -> None:
     setup.transport.send(2, b"x")
     link = await setup.connecting()
     setup.hub.up(link, setup.greeting())
@@ -178,7 +176,7 @@ async def test_a_link_that_dies_is_made_again_when_there_is_something_to_send(se
     await wait_until(lambda: setup.hub.sent(link) == [b"again"])
 
 
-async def test_a_link_that_dies_while_its_peer_is_put_on_record_is_not_bound(setup: Setup) -> None:
+async def test_link_lost_while_recording_its_peer_is_not_bound(setup: Setup) -> None:
     setup.transport.send(2, b"x")
     link = await setup.connecting()
     setup.hub.up(link, setup.greeting())
@@ -187,9 +185,7 @@ async def test_a_link_that_dies_while_its_peer_is_put_on_record_is_not_bound(set
     assert setup.hub.raft == [ATTACHED] and setup.hub.sends == []
 
 
-async def test_a_peer_that_cannot_be_put_on_record_is_sent_nothing_and_tried_again(
-    setup: Setup, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_unrecordable_peer_is_sent_nothing_and_retried(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
     """The disk is full: that ends the connection, and no more."""
 
     def full(*_: object) -> None:
@@ -214,7 +210,7 @@ async def test_a_peer_that_cannot_be_put_on_record_is_sent_nothing_and_tried_aga
 # Links of peers
 
 
-async def test_a_peer_is_let_in_and_its_first_frames_are_delivered(setup: Setup) -> None:
+async def test_peer_is_accepted_and_its_first_frames_are_delivered(setup: Setup) -> None:
     setup.hub.hello(7, PURPOSE, setup.hello())
     await wait_until(lambda: 7 in setup.hub.accepted)
     assert setup.hub.raft == [ATTACHED, ("accept", (7, 2))]
@@ -224,17 +220,17 @@ async def test_a_peer_is_let_in_and_its_first_frames_are_delivered(setup: Setup)
     await wait_until(lambda: setup.inbox.frames == [b"frame"])
 
 
-async def test_peers_say_what_their_release_knows(setup: Setup) -> None:
+async def test_peers_report_their_release_level(setup: Setup) -> None:
     levels = setup.transport.levels
     assert (levels.by_name(), levels.least((1, 2))) == ({"node-1": LEVEL}, NOT_HEARD), "of node-2 nothing is known"
     setup.hub.hello(7, PURPOSE, setup.hello())
     await wait_until(lambda: 7 in setup.hub.accepted)
     assert (levels.by_name(), levels.least((1, 2))) == ({"node-1": LEVEL, "node-2": LEVEL}, LEVEL)
-    for link, told in enumerate(({}, {"x-flotta-release-level": "many"}, {"x-flotta-release-level": "3"}), 8):
+    for link, level_header in enumerate(({}, {"x-flotta-release-level": "many"}, {"x-flotta-release-level": "3"}), 8):
         says = {name: value for name, value in stream_metadata(TWO, 1, "t") if name != "x-flotta-release-level"}
-        setup.hub.hello(link, PURPOSE, hello_of((says | told).items()))
+        setup.hub.hello(link, PURPOSE, hello_of((says | level_header).items()))
         await wait_until(lambda link=link: link in setup.hub.accepted)
-        assert levels.by_name()["node-2"] == (3 if told.get("x-flotta-release-level") == "3" else 0)
+        assert levels.by_name()["node-2"] == (3 if level_header.get("x-flotta-release-level") == "3" else 0)
     assert levels.least((1, 2)) == 3
     assert setup.directory.peers.level_of(2) == 3
 
@@ -249,14 +245,14 @@ async def test_peers_say_what_their_release_knows(setup: Setup) -> None:
         (hello_of(stream_metadata(Identity("node-2", "s", "other", 2), 1, "t")), "node-2 belongs to cluster 'other'"),
     ],
 )
-async def test_who_is_not_let_in(setup: Setup, hello: bytes, reason: str) -> None:
+async def test_invalid_peers_are_refused(setup: Setup, hello: bytes, reason: str) -> None:
     setup.hub.hello(7, PURPOSE, hello)
     await wait_until(lambda: 7 in setup.hub.refused)
     assert reason in setup.hub.refused[7]
     assert setup.hub.accepted == {} and setup.hub.raft == [ATTACHED]
 
 
-async def test_a_wiped_node_that_comes_back_is_not_let_in(setup: Setup) -> None:
+async def test_wiped_node_is_refused_on_return(setup: Setup) -> None:
     setup.hub.hello(7, PURPOSE, setup.hello())
     await wait_until(lambda: 7 in setup.hub.accepted)
     setup.hub.hello(8, PURPOSE, setup.hello(Identity("node-2", "new-store", "c", 2)))
@@ -264,7 +260,7 @@ async def test_a_wiped_node_that_comes_back_is_not_let_in(setup: Setup) -> None:
     assert "store" in setup.hub.refused[8]
 
 
-async def test_peers_are_told_to_come_back_before_attach_and_after_the_end(setup: Setup, tmp_path: Path) -> None:
+async def test_peers_must_retry_before_attach_and_after_shutdown(setup: Setup, tmp_path: Path) -> None:
     setup.hub.hello(7, PURPOSE, setup.hello())
     await wait_until(lambda: 7 in setup.hub.accepted)
     setup.transport.end_streams()
@@ -280,7 +276,7 @@ async def test_peers_are_told_to_come_back_before_attach_and_after_the_end(setup
     assert setup.hub.raft[-1] == ("detach", None)
 
 
-async def test_a_link_that_goes_while_its_peer_is_put_on_record_is_forgotten(setup: Setup) -> None:
+async def test_link_lost_while_recording_its_peer_is_forgotten(setup: Setup) -> None:
     setup.hub.hello(7, PURPOSE, setup.hello())
     setup.hub.down(7, "impatient")
     await wait_until(lambda: setup.directory.peers.store_of_node("node-2") == "store-2")
@@ -289,7 +285,7 @@ async def test_a_link_that_goes_while_its_peer_is_put_on_record_is_forgotten(set
     assert setup.hub.raft == [ATTACHED, ("accept", (8, 2))]
 
 
-async def test_the_clocks_of_peers_are_heard_on_our_own_monotonic_clock(tmp_path: Path) -> None:
+async def test_peer_clocks_are_measured_against_the_local_monotonic_clock(tmp_path: Path) -> None:
     """A new leader knows them before its first stamp: if its own clock is ahead, keys do not expire early."""
     setup = Setup(tmp_path)
     now_ms = setup.transport._monotonic_ms()
@@ -305,15 +301,15 @@ async def test_the_clocks_of_peers_are_heard_on_our_own_monotonic_clock(tmp_path
     setup.hub.release()
 
 
-async def test_peers_are_told_the_clock_that_was_handed_in(setup: Setup) -> None:
+async def test_peers_receive_the_injected_clock(setup: Setup) -> None:
     now_ms = setup.transport._monotonic_ms
     setup.transport._wall_ms = lambda: now_ms() + 5_000_000
     await wait_until(lambda: abs(setup.hub.told_ahead_ms - 5_000_000) <= 1)
-    setup.transport._wall_ms = lambda: -7  # before 1970 there is nothing to tell
+    setup.transport._wall_ms = lambda: -7  # before 1970 there is nothing to report
     await wait_until(lambda: setup.hub.told_ahead_ms == 0)
 
 
-async def test_a_link_that_comes_as_the_transport_ends_is_refused(setup: Setup) -> None:
+async def test_link_arriving_during_shutdown_is_refused(setup: Setup) -> None:
     """The task group of `run` takes nothing more once its tasks have ended, a turn of the loop before `run` has."""
     ended = asyncio.TaskGroup()
     async with ended:
@@ -322,4 +318,4 @@ async def test_a_link_that_comes_as_the_transport_ends_is_refused(setup: Setup) 
     setup.hub.hello(7, PURPOSE, setup.hello())
     await wait_until(lambda: bool(setup.hub.refused))
     assert setup.hub.refused == {7: STOPPING}
-    assert not setup.tasks[0].done(), "the links of the process go on"
+    assert not setup.tasks[0].done(), "the links of the process keep running"

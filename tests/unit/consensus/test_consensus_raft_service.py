@@ -81,7 +81,7 @@ async def test_a_stream_that_is_being_written_to_ends_with_its_status(tmp_path: 
     directory.close()
 
 
-async def test_a_process_that_cannot_record_a_peer_says_so_and_does_not_object(tmp_path: Path) -> None:
+async def test_failure_to_record_a_peer_is_reported_without_objecting(tmp_path: Path) -> None:
     """Its disk is full: an answer would name an earlier start of the peer, which would be an objection."""
     directory = DataDirectory.open(tmp_path / "n1", "node-1")
     directory.adopt("c", 1)

@@ -25,21 +25,21 @@ class FailingFiles:
 
 
 class SlowFiles:
-    """A snapshot is written once somebody has been told three times that it still is."""
+    """A snapshot finishes only after three progress reports."""
 
     def __init__(self) -> None:
-        self.told = threading.Semaphore(0)
+        self.progress_reports = threading.Semaphore(0)
 
     def build(self, group: int, source: Any) -> Any:
-        assert all(self.told.acquire(timeout=30) for _ in range(3))
+        assert all(self.progress_reports.acquire(timeout=30) for _ in range(3))
         return "manifest"
 
 
-def jobs_on(files: Any, told: list[HostEvent], **driven: Callable[..., Any]) -> SlowWork:
+def jobs_on(files: Any, progress_reports: list[HostEvent], **driven: Callable[..., Any]) -> SlowWork:
     driver = SimpleNamespace(**driven)
     opened: Any = SimpleNamespace(host=None, driver=driver, files=files)
     transport: Any = None
-    return SlowWork(opened, transport, NoFailpoints(), told.append)
+    return SlowWork(opened, transport, NoFailpoints(), progress_reports.append)
 
 
 def one_build() -> Effects:
@@ -50,7 +50,7 @@ def one_build() -> Effects:
 
 
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EDQUOT])
-async def test_a_full_disk_is_told_and_tried_again(number: int) -> None:
+async def test_full_disk_is_reported_and_retried(number: int) -> None:
     failed: list[int] = []
     events: list[HostEvent] = []
     for job in jobs_on(FailingFiles(number), events, snapshot_build_failed=failed.append).start(one_build()):
@@ -59,7 +59,7 @@ async def test_a_full_disk_is_told_and_tried_again(number: int) -> None:
     assert [event.name for event in events] == ["snapshot_build_failed"]
 
 
-async def test_a_failing_disk_ends_the_process() -> None:
+async def test_failing_disk_is_fatal() -> None:
     """Only a full disk is worth another attempt: after an I/O error the snapshot would fail for ever."""
     failed: list[int] = []
     with pytest.raises(OSError, match="the disk said no"):
@@ -69,26 +69,26 @@ async def test_a_failing_disk_ends_the_process() -> None:
 
 
 @pytest.mark.parametrize("renews", [False, True])
-async def test_damaged_rows_end_a_process_unless_their_replica_is_made_anew(renews: bool) -> None:
-    class Damaged:
+async def test_corrupt_rows_are_fatal_unless_the_replica_is_renewed(renews: bool) -> None:
+    class CorruptState:
         def build(self, group: int, source: Any) -> Any:
             raise StateCorrupt(errno.EIO, "a bad block")
 
     failed: list[int] = []
     events: list[HostEvent] = []
-    (job,) = jobs_on(Damaged(), events, snapshot_build_failed=failed.append, renews=renews).start(one_build())
+    (job,) = jobs_on(CorruptState(), events, snapshot_build_failed=failed.append, renews=renews).start(one_build())
     with nullcontext() if renews else pytest.raises(StateCorrupt):
         await job
     assert (failed, len(events)) == (([7], 1) if renews else ([], 0))
 
 
-async def test_a_snapshot_that_takes_long_to_write_is_known_to_come_on(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_slow_snapshot_build_reports_progress(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(slow_work, "BUILD_PROGRESS_SECONDS", 0.001)
     files, built = SlowFiles(), []
 
     def progress(group: int) -> None:
         assert group == 7
-        files.told.release()
+        files.progress_reports.release()
 
     driven = {"snapshot_build_progress": progress, "snapshot_built": lambda group, made: built.append((group, made))}
     for job in jobs_on(files, [], **driven).start(one_build()):

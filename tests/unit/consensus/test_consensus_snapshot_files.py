@@ -66,7 +66,7 @@ def test_a_failed_build_leaves_nothing(tmp_path: Path) -> None:
     assert source.closed
 
 
-def test_a_build_that_dies_before_its_sync_is_cleaned_at_the_next_start(tmp_path: Path) -> None:
+def test_unsynced_build_is_cleaned_up_at_the_next_start(tmp_path: Path) -> None:
     points = ArmedFailpoints("consensus.before_snapshot_sync=error", ["consensus.before_snapshot_sync"])
     snapshots = SnapshotFiles(tmp_path / "snapshots", tmp_path / "incoming", points)
     snapshots.prepare([])
@@ -105,7 +105,7 @@ def test_a_disk_that_fills_up_is_not_blamed_on_the_file(tmp_path: Path) -> None:
     assert sink.aborted
 
 
-def test_only_pending_files_survive_a_start_and_must_be_there(tmp_path: Path) -> None:
+def test_only_pending_files_survive_startup_and_they_must_exist(tmp_path: Path) -> None:
     snapshots = files(tmp_path)
     keep = received(snapshots, 7, 9)
     received(snapshots, 7, 5)
@@ -173,9 +173,7 @@ async def test_a_snapshot_that_does_not_fit_is_refused(tmp_path: Path, monkeypat
     assert receipts[-1].accepted
 
 
-async def test_what_has_come_of_a_snapshot_needs_no_room_any_more(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_received_bytes_need_no_further_free_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     receiver = snapshot_stream.SnapshotReceiver(NoFailpoints(), streams_max=2)
     written, rest = asyncio.Event(), asyncio.Event()
 
@@ -200,7 +198,7 @@ async def test_what_has_come_of_a_snapshot_needs_no_room_any_more(
     assert first.result()[-1].accepted
 
 
-def test_a_build_ends_before_the_disk_is_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_build_stops_before_the_disk_is_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     snapshots = files(tmp_path)
     source = ListSource(9, [b"one", b"two"])
     leave_free(monkeypatch, len(DATA))
@@ -211,7 +209,7 @@ def test_a_build_ends_before_the_disk_is_full(tmp_path: Path, monkeypatch: pytes
     assert source.closed
 
 
-def test_rows_that_can_be_compressed_need_less_room(tmp_path: Path) -> None:
+def test_compressible_rows_need_less_space(tmp_path: Path) -> None:
     path = tmp_path / "s"
     for data, least, most in ((bytes(1 << 20), 0, 1 << 17), (os.urandom(1 << 20), 1 << 20, 1 << 20), (b"", 0, 0)):
         path.write_bytes(data)

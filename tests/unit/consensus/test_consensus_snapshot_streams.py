@@ -24,19 +24,19 @@ def offer_install(bench: Bench, index: int) -> None:
     bench.host.polled.applies.append((bench.group, index, 3, 0, flotta_native.APPLY_SNAPSHOT, payload))
 
 
-def test_a_manifest_survives_its_bytes_and_nothing_else_does() -> None:
+def test_manifest_round_trips_and_rejects_corrupt_bytes() -> None:
     original = SnapshotManifest(7, 9, 1 << 40, bytes(range(32)), "7-9.snap")
     data = original.encode()
     assert SnapshotManifest.decode(data) == original
-    for damaged in (data[:-1], data + b"x", b"", b"XXXX" + data[4:], data[:-1] + b"\xff"):
+    for corrupt in (data[:-1], data + b"x", b"", b"XXXX" + data[4:], data[:-1] + b"\xff"):
         with pytest.raises(ManifestError):
-            SnapshotManifest.decode(damaged)
+            SnapshotManifest.decode(corrupt)
     with pytest.raises(ManifestError):
         SnapshotManifest(7, 9, 1, b"short", "x").encode()
     assert incoming_name(7, 9, bytes(32)).startswith("7-9-")
 
 
-def test_a_wanted_snapshot_is_built_once_and_handed_out_again() -> None:
+def test_requested_snapshot_is_built_once_and_reused() -> None:
     bench = Bench()
     bench.commit((0, b"a"))
     bench.host.polled.snapshots_wanted.append((bench.group, 1, 22))
@@ -55,7 +55,7 @@ def test_a_wanted_snapshot_is_built_once_and_handed_out_again() -> None:
     assert newer.index == 3
 
 
-def test_a_snapshot_waits_until_the_machine_is_there() -> None:
+def test_snapshot_waits_for_the_machine_to_catch_up() -> None:
     bench = Bench()
     bench.host.polled.snapshots_wanted.append((bench.group, 3, 22))
     assert bench.driver.turn(0).builds == []
@@ -63,7 +63,7 @@ def test_a_snapshot_waits_until_the_machine_is_there() -> None:
     assert [build.index for build in bench.driver.turn(1).builds] == [3]
 
 
-def test_a_stale_snapshot_is_built_anew_and_a_failed_one_on_demand() -> None:
+def test_stale_snapshot_is_rebuilt_and_a_failed_one_on_demand() -> None:
     bench = Bench()
     bench.host.polled.snapshots_wanted.append((bench.group, 1, 22))
     bench.driver.turn(0)
@@ -88,7 +88,7 @@ def test_sent_snapshots_are_reported() -> None:
     assert bench.host.called("report_snapshot") == [(bench.group, 30, False)]
 
 
-def test_it_is_known_how_far_the_snapshots_under_way_have_come() -> None:
+def test_progress_of_running_snapshots_is_tracked() -> None:
     bench = Bench()
     bench.host.polled.snapshots_wanted.append((bench.group, 1, 30))
     bench.driver.turn(0)
@@ -104,7 +104,7 @@ def test_it_is_known_how_far_the_snapshots_under_way_have_come() -> None:
     assert bench.driver.snapshot_steps(99) == {}
 
 
-def test_a_snapshot_whose_file_is_gone_is_built_anew() -> None:
+def test_snapshot_with_a_missing_file_is_rebuilt() -> None:
     bench = Bench()
     offer = SendSnapshot(3, bench.group, 30, 10, 1, 1, manifest(bench.group, 1).encode(), b"message")
     for lost, built_again in ((False, 0), (True, 1)):
@@ -117,7 +117,7 @@ def test_a_snapshot_whose_file_is_gone_is_built_anew() -> None:
         assert len(bench.driver.turn(1).builds) == built_again
 
 
-def test_a_snapshot_goes_once_nobody_waits_for_it() -> None:
+def test_snapshot_is_dropped_once_no_follower_waits_for_it() -> None:
     bench = Bench()
     bench.host.polled.snapshots_wanted.append((bench.group, 1, 30))
     assert len(bench.driver.turn(0).builds) == 1
@@ -134,7 +134,7 @@ def test_a_snapshot_goes_once_nobody_waits_for_it() -> None:
     assert len(bench.driver.turn(4).builds) == 1
 
 
-def test_a_snapshot_that_was_never_sent_goes_with_the_log_behind_it() -> None:
+def test_unsent_snapshot_is_dropped_with_the_log_after_it() -> None:
     bench = Bench(DriverLimits(log=POLICY))
     bench.host.polled.snapshots_wanted.append((bench.group, 1, 30))
     assert len(bench.driver.turn(0).builds) == 1
@@ -191,7 +191,7 @@ def test_two_snapshots_in_a_row_are_installed_in_order() -> None:
     assert bench.machine.index == 20
 
 
-def test_an_install_waits_for_a_running_flush_and_voids_a_running_build() -> None:
+def test_install_waits_for_a_flush_and_invalidates_a_running_build() -> None:
     bench = Bench(DriverLimits(log=POLICY))
     bench.commit(*((0, b"x" * 30) for _ in range(40)))
     bench.host.polled.snapshots_wanted.append((bench.group, 1, 22))
@@ -209,7 +209,7 @@ def test_an_install_waits_for_a_running_flush_and_voids_a_running_build() -> Non
     assert (bench.group, 0) in bench.driver.turn(4).superseded
 
 
-def test_a_pending_install_is_taken_up_at_open() -> None:
+def test_pending_install_resumes_at_open() -> None:
     host = FakeHost()
     host.known = [7]
     host.installs[7] = (10, 3, FakeMembership([1, 2]), manifest(7, 10).encode())
@@ -227,7 +227,7 @@ def test_a_pending_install_is_taken_up_at_open() -> None:
     assert again.turn(0).installs == []
 
 
-def test_a_removed_replica_is_destroyed_only_when_nothing_runs_beside_it() -> None:
+def test_removed_replica_is_destroyed_only_after_its_work_finishes() -> None:
     bench = Bench()
     offer_install(bench, 10)
     (install,) = bench.driver.turn(0).installs
@@ -242,7 +242,7 @@ def test_a_removed_replica_is_destroyed_only_when_nothing_runs_beside_it() -> No
     assert bench.machine.destroyed and removed == [True] and sink.aborted  # type: ignore[attr-defined]
 
 
-def test_an_install_nobody_asked_for_is_fatal() -> None:
+def test_unrequested_install_is_fatal() -> None:
     bench = Bench()
     with pytest.raises(GroupError):
         bench.driver.install(bench.group, bench.machine.restore())
@@ -266,7 +266,7 @@ def test_compaction_only_below_a_completed_flush() -> None:
     assert group == bench.group and index <= bench.machine.durable == 61
 
 
-def test_a_flush_that_covers_less_than_it_says_is_fatal() -> None:
+def test_flush_that_covers_less_than_it_claims_is_fatal() -> None:
     bench = Bench()
     with pytest.raises(GroupError):
         bench.driver.flushed(bench.group, 50)
@@ -310,7 +310,7 @@ def test_a_pinned_cold_group_is_flushed_and_compacted() -> None:
         (LogView(60, 59, 0, applied=59, durable=59, pinned=50), LogDecision()),
     ],
 )
-def test_decisions_about_a_log(view: LogView, decision: LogDecision) -> None:
+def test_log_compaction_decisions(view: LogView, decision: LogDecision) -> None:
     assert decide(view, POLICY) == decision
 
 

@@ -38,7 +38,7 @@ VIEW = SpillView(floor=40, compacted=60, compact_to=100, entry_bytes=10, spill_b
         ({9: SpillFollower(50, silent_ms=None)}, [], SpillDecision()),
     ],
 )
-def test_decisions(followers: dict[int, SpillFollower], snapshots: list[int], decision: SpillDecision) -> None:
+def test_spill_decisions(followers: dict[int, SpillFollower], snapshots: list[int], decision: SpillDecision) -> None:
     assert decide_spill(replace(VIEW, followers=followers, snapshots=snapshots), 600) == decision
 
 
@@ -82,7 +82,7 @@ def leading(group: int, needs_after: int, *, spill_bytes: int = 0, silent_ms: in
     )
 
 
-def test_the_log_is_cut_whatever_followers_need() -> None:
+def test_log_is_compacted_regardless_of_follower_needs() -> None:
     driver, host = driver_of(7)
     driver.checked([7], [leading(7, 50)], free_bytes=GIB)
     assert host.called("compact") == [(7, 91, 50)]
@@ -111,7 +111,7 @@ def test_a_spill_is_checked_while_nothing_is_written() -> None:
 
 
 @pytest.mark.parametrize("end", [leading(7, 101), leading(7, 50, silent_ms=60_000), FakeStatus(7)])
-def test_a_follower_is_starved_from_the_second_drop_until_it_catches_up_or_goes(end: FakeStatus) -> None:
+def test_follower_is_starved_from_second_drop_until_current_or_removed(end: FakeStatus) -> None:
     driver, _ = driver_of(7)
     driver.checked([7], [leading(7, 50)], free_bytes=100)
     assert driver.starved_followers() == {}

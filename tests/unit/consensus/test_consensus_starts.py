@@ -38,13 +38,13 @@ SEVEN = Start(7, "a", "n:1")
         (SEVEN, Start(2, "b", "n:1"), Judgement.OUTDATED),
     ],
 )
-def test_a_peer_judges_a_start_by_the_newest_that_it_knows(
+def test_peer_compares_a_start_with_the_newest_known_one(
     known: Start | None, shown: Start | None, judgement: Judgement
 ) -> None:
     assert judge(known, shown) is judgement
 
 
-def test_a_start_travels_as_text() -> None:
+def test_start_round_trips_as_text() -> None:
     for start in (SEVEN, Start(1, "b"), Start(3, "c", "[::1]:7000")):
         assert parse_start(start.encode()) == start
     assert parse_start("") is None and make_start(0, "") is None
@@ -53,7 +53,7 @@ def test_a_start_travels_as_text() -> None:
             parse_start(text)
 
 
-def test_each_start_has_a_greater_number_on_disk_before_it_is_shown(tmp_path: Path) -> None:
+def test_each_start_persists_a_higher_number_before_announcing_it(tmp_path: Path) -> None:
     first = DataDirectory.open(tmp_path / "n", "node-1")
     first.start.listen_at("n:1")
     first.start.settle()
@@ -67,20 +67,20 @@ def test_each_start_has_a_greater_number_on_disk_before_it_is_shown(tmp_path: Pa
 
 
 @pytest.mark.parametrize("content", ["{", "[]", '{"format": 1}', '{"format": 1, "number": 0, "start_id": "a b"}'])
-def test_a_start_that_cannot_be_read_says_what_is_safe(tmp_path: Path, content: str) -> None:
+def test_unreadable_start_file_gives_safe_advice(tmp_path: Path, content: str) -> None:
     DataDirectory.open(tmp_path / "n", "node-1").close()
     (tmp_path / "n" / "start.json").write_text(content)
     with pytest.raises(
         IdentityError, match=r"start\.json cannot be read: .*; make it readable, or recover the node"
-    ) as told:
+    ) as caught:
         DataDirectory.open(tmp_path / "n", "node-1")
-    assert "do not delete the file" in str(told.value)
+    assert "do not delete the file" in str(caught.value)
     (tmp_path / "n" / "start.json").write_text('{"format": 2}')
     with pytest.raises(IdentityError, match=r"start\.json has a format that this release does not know"):
         DataDirectory.open(tmp_path / "n", "node-1")
 
 
-def test_a_start_counts_once_others_hear_of_it(tmp_path: Path) -> None:
+def test_start_counts_only_once_peers_can_see_it(tmp_path: Path) -> None:
     """A copy beside its original cannot bind their port, and is started again and again."""
     for _ in range(5):
         directory = DataDirectory.open(tmp_path / "n", "node-1")
@@ -100,7 +100,7 @@ def test_a_start_counts_once_others_hear_of_it(tmp_path: Path) -> None:
     again.close()
 
 
-def test_peers_that_say_who_they_are_at_once_are_all_on_record(tmp_path: Path) -> None:
+def test_peers_that_identify_concurrently_are_all_recorded(tmp_path: Path) -> None:
     numbers = range(1, 9)
     peers = PeerBook(tmp_path / "peers.json")
     for number in numbers:
@@ -196,7 +196,7 @@ async def test_restarts_are_never_refused(cluster: GuardedDirectories) -> None:
     await begin(cluster.start("node-2", 2, "elsewhere:1"), (1, 3))
 
 
-async def test_copies_of_all_disks_accept_each_other_if_they_were_made_within_a_minute(
+async def test_disk_copies_made_within_a_minute_accept_each_other(
     cluster: GuardedDirectories,
 ) -> None:
     await started(cluster)
@@ -222,7 +222,7 @@ async def test_a_copy_is_refused_while_its_original_runs(cluster: GuardedDirecto
         await cluster.start("node-3", 3, "m:1", "copy").check((1, 2))
 
 
-async def test_a_clone_with_the_settings_of_its_original_hears_that_this_runs(cluster: GuardedDirectories) -> None:
+async def test_clone_with_identical_settings_learns_that_its_original_runs(cluster: GuardedDirectories) -> None:
     """Not that its data is old, and that the original has to be replaced."""
     await started(cluster)
     cluster.copy("node-3", "clone")
@@ -235,7 +235,7 @@ async def test_a_clone_with_the_settings_of_its_original_hears_that_this_runs(cl
     clone.close()
 
 
-async def test_an_older_copy_is_refused_once_the_original_has_gone_on(cluster: GuardedDirectories) -> None:
+async def test_older_copy_is_refused_once_the_original_has_advanced(cluster: GuardedDirectories) -> None:
     await started(cluster)
     cluster.stop("n3:1")
     cluster.copy("node-3", "copy")
@@ -253,7 +253,7 @@ async def test_an_older_copy_is_refused_once_the_original_has_gone_on(cluster: G
         cluster.stop("n3:1")
 
 
-async def test_an_original_that_is_paused_for_a_moment_still_runs_while_its_link_is_there(
+async def test_briefly_paused_original_counts_as_running_while_linked(
     cluster: GuardedDirectories,
 ) -> None:
     await started(cluster)
@@ -266,7 +266,7 @@ async def test_an_original_that_is_paused_for_a_moment_still_runs_while_its_link
     paused[0].close()
 
 
-async def test_an_original_that_was_paused_ends_when_its_copy_has_taken_over(
+async def test_paused_original_exits_after_its_copy_takes_over(
     cluster: GuardedDirectories, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await started(cluster)
@@ -285,7 +285,7 @@ async def test_an_original_that_was_paused_ends_when_its_copy_has_taken_over(
     paused[0].close()
 
 
-async def goes_on(cluster: GuardedDirectories, address: str, peers: tuple[int, ...]) -> None:
+async def keeps_running(cluster: GuardedDirectories, address: str, peers: tuple[int, ...]) -> None:
     """A process that works hears what its peers say of it, twice, and does not end."""
     guard = cluster.at[address][1]
     before = cluster.asked[address]
@@ -300,7 +300,7 @@ async def goes_on(cluster: GuardedDirectories, address: str, peers: tuple[int, .
     await asyncio.wait([keeping])
 
 
-async def test_a_refused_clone_does_not_end_its_original(
+async def test_refused_clone_does_not_stop_its_original(
     cluster: GuardedDirectories, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Nor does it keep the original from starting again: only one of its peers reaches it at first."""
@@ -312,7 +312,7 @@ async def test_a_refused_clone_does_not_end_its_original(
         await cluster.start("node-3", 3, "m:1", "copy").check((1, 2))
     cluster.stop("m:1")
     cluster.cut = set()
-    await goes_on(cluster, "n3:1", (1, 2))
+    await keeps_running(cluster, "n3:1", (1, 2))
     cluster.stop("n3:1")
     await begin(cluster.start("node-3", 3, "n3:1"), (1, 2))
 
@@ -326,7 +326,7 @@ async def test_a_refused_clone_does_not_end_its_original(
         ((1, 2, 4, 5), (1, 2, 4, 5), "m:1"),
     ],
 )
-async def test_a_clone_and_its_original_never_both_end(
+async def test_clone_and_original_never_both_exit(
     cluster: GuardedDirectories,
     monkeypatch: pytest.MonkeyPatch,
     peers: tuple[int, ...],
@@ -354,12 +354,12 @@ async def test_a_clone_and_its_original_never_both_end(
     working[stays].cancel()
     await asyncio.wait([working[stays]])
     cluster.stop(ends)
-    await goes_on(cluster, stays, peers)
+    await keeps_running(cluster, stays, peers)
     known = [cluster.at[f"n{number}:1"][0].peers.start_of(3) for number in peers]
     assert known == [cluster.at[stays][0].start.now] * len(peers)
 
 
-async def test_a_full_disk_ends_no_process_and_cuts_off_no_peer(
+async def test_full_disk_stops_no_process_and_disconnects_no_peer(
     cluster: GuardedDirectories, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await started(cluster)

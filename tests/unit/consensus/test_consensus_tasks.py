@@ -8,7 +8,7 @@ import pytest
 from flotta_consensus.tasks import start_in
 
 
-async def test_a_group_that_is_ending_takes_nothing_more_and_the_work_is_closed() -> None:
+async def test_closing_group_refuses_and_closes_new_work() -> None:
     work = asyncio.Event().wait()
     async with asyncio.TaskGroup() as group:
         started = start_in(group, asyncio.sleep(0, "done"))

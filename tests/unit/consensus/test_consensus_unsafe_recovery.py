@@ -10,7 +10,7 @@ from flotta_consensus.api import EntryKind, Members, Rejected, RejectReason, Unk
 RECOVERY = UnsafeRecovery(from_replica=1, replica=9, term_min=7, payloads=(b"one", b"two"))
 
 
-def test_it_is_done_once_the_host_has_it_durably_and_its_log_goes_on() -> None:
+def test_recovery_completes_once_durable_and_the_log_continues() -> None:
     bench = Bench()
     done: list[str] = []
     bench.host.polled = FakePolled(roles=[(bench.group, flotta_native.ROLE_LEADER, 3, 1)])
@@ -36,7 +36,7 @@ def test_it_is_done_once_the_host_has_it_durably_and_its_log_goes_on() -> None:
     assert role is not None and (role.is_leader, role.term) == (False, 8)
 
 
-def test_what_was_proposed_before_it_is_unknown_and_what_is_proposed_after_it_goes_through() -> None:
+def test_earlier_proposals_are_unknown_and_later_ones_succeed() -> None:
     bench = Bench()
     bench.propose(b"before")
     bench.driver.turn(0)

@@ -1,1 +1,1 @@
-"""Decisions of replicated groups: no clock, socket, disk, asyncio or gRPC in here."""
+"""The logic of replicated groups, without clocks, sockets, disks, asyncio or gRPC."""

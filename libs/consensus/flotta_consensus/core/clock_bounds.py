@@ -1,11 +1,12 @@
-"""Estimates of the peers' wall clocks, and whether the own clock is too far from them.
+"""Estimates of the peers' wall clocks, and whether the local clock is too far from them.
 
-Peers send their clock with each frame, and a few frames per second are looked at. A frame can only be late, which makes
-the sender's clock look slow. So the greatest estimate of the last seconds is the best one, and frames that were late do
-no harm beside a timely one.
+Peers send their clock with each frame, and a few frames per second are sampled. A frame can only be late, which makes
+the sender's clock look slow. So the highest estimate of the last few seconds is the best one, and late frames do no
+harm as long as one is on time.
 
-Estimates are kept as offsets from the local monotonic clock, so a jump of the own wall clock shows at once. An estimate
-counts for `window_ms` at most. After that a peer that has set its clock back is believed, and a silent one forgotten.
+Estimates are kept as offsets from the local monotonic clock, so a jump of the local wall clock shows at once. An
+estimate counts for `window_ms` at most. After that a peer that has set its clock back is believed, and a silent one
+forgotten.
 
 Nodes on one machine read the same clock, so it has one vote. Otherwise a machine with most of the nodes would outvote
 the others.

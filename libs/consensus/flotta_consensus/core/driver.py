@@ -1,6 +1,6 @@
 """Requests to replicas, and the turns that carry them out, without clock, I/O or threads.
 
-The way of a request:
+The path of a request:
 1. `propose` or `read_barrier` queues it, with a callback.
 2. `submit` hands the queued requests to the Raft host together.
 3. `turn` takes from the host what was committed, applies it to the state machines, and calls the callbacks.
@@ -11,7 +11,7 @@ snapshots.
 
 All methods are called from one thread. Callbacks may call them too, except `turn` and `result_now`. A ValueError, or a
 KeyError for an unknown group, is an error of the caller and changes nothing. After any other exception the process must
-end; a restart recovers.
+exit; a restart recovers.
 """
 
 from __future__ import annotations
@@ -111,7 +111,7 @@ class Driver(GroupSnapshots):
 
     def read_barrier(self, group: int, done: ReadDone, deadline_ms: int) -> None:
         """`done` gets `ReadReady` once the local state has everything that was committed when this was called. Works on
-        any undamaged replica that can reach a leader. All barriers of a group and turn share one request to it."""
+        any intact replica that can reach a leader. All barriers of a group and turn share one request to it."""
         rejected = self._refusal(group)
         if rejected is not None:
             done(rejected)

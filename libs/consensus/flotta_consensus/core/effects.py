@@ -1,4 +1,4 @@
-"""The slow work and the news that a turn of the driver returns to its caller.
+"""The slow work and the events that a turn of the driver returns to its caller.
 
 The caller does each piece of work. If the description of the piece names a driver method, the caller then calls it
 exactly once. Until then the driver starts no conflicting work on the group. These methods also take failures that do no
@@ -26,7 +26,7 @@ class Flush:
 @dataclass(frozen=True, slots=True)
 class BuildSnapshot:
     """Write `source` to a durable file and close it, then call `driver.snapshot_built(group, manifest)`. If the disk is
-    full, call `driver.snapshot_build_failed(group)` instead; also if the state is damaged and the driver `renews`."""
+    full, call `driver.snapshot_build_failed(group)` instead; also if the state is corrupt and the driver `renews`."""
 
     group: int
     index: int

@@ -1,6 +1,6 @@
 """Callbacks of proposals by request id: each is called exactly once, and their number is bounded.
 
-Request ids are never reused while the process runs. Proposals that were made together have consecutive ids.
+Request ids are never reused while the process runs. Proposals of one batch have consecutive ids.
 
 Deadlines are kept in buckets of 32 ms. That is cheaper than a heap, since nearly all proposals are answered before
 their deadline. A proposal times out in the first turn after the bucket of its deadline has ended.

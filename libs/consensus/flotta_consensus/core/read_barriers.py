@@ -1,7 +1,7 @@
-"""Read barriers (Raft's ReadIndex), which make STRONG reads linearizable. The native half makes those of most plain
+"""Read barriers (Raft's ReadIndex), which make STRONG reads linearizable. The native code handles those of most plain
 gets (`raft/reads.rs`).
 
-The way of a barrier:
+The steps of a barrier:
 1. It waits for the next ReadIndex request of its group, which all barriers of a turn share.
 2. The leader answers the request with its commit index.
 3. Once the state machine has applied that index, the barrier is done.
@@ -117,8 +117,8 @@ class GroupReads:
 
     def take_back_late(self, now_ms: int) -> None:
         """Barriers of requests that are probably lost wait for the next one."""
-        patience_ms = min(self.retry.first_ms << min(self._attempts, 16), self.retry.longest_ms)
-        late = [number for number, request in self._requests.items() if now_ms - request.issued_ms >= patience_ms]
+        timeout_ms = min(self.retry.first_ms << min(self._attempts, 16), self.retry.longest_ms)
+        late = [number for number, request in self._requests.items() if now_ms - request.issued_ms >= timeout_ms]
         if late:
             self._attempts += 1
         for number in reversed(late):

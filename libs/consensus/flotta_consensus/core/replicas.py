@@ -1,4 +1,4 @@
-"""The life of the replicas of a process: creating, opening, recovering, renewing and removing them.
+"""The lifecycle of a process's replicas: creating, opening, recovering, renewing and removing them.
 
 A replica is a Raft group of the host together with a state machine. Committed entries reach the machine in `_apply`, or
 in `Driver.result_now`.
@@ -39,7 +39,7 @@ class DriverLimits:
     apply_entries_max: int = 4_096  # in one call of `apply_many`
     read_retry: ReadRetry = field(default_factory=ReadRetry)
     log: LogPolicy = field(default_factory=LogPolicy)
-    renews: bool = False  # the caller renews damaged replicas; else an entry that needs damaged rows ends the process
+    renews: bool = False  # the caller renews corrupt replicas; else an entry that needs corrupt rows ends the process
 
 
 class Replicas:
@@ -188,12 +188,12 @@ class Replicas:
         self._touch(group)
         try:
             self._applier.apply(group, items)
-        except StateCorrupt as damage:
+        except StateCorrupt as corruption:
             if not self.renews:
                 raise
             self._give_up_state(group)
             index = group.machine.applied_index()
-            self._effects.events.append(HostEvent(group.number, "state_damaged", index, str(damage)))
+            self._effects.events.append(HostEvent(group.number, "state_damaged", index, str(corruption)))
         self._barriers.applied(group.reads, group.machine.applied_index())
 
     def _give_up_state(self, group: Group) -> None:

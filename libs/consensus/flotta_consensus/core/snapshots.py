@@ -1,11 +1,11 @@
-"""The way of a snapshot from one replica to another.
+"""How a snapshot gets from one replica to another.
 
-1. A follower is new, needs entries that the leader's log no longer has, or has a damaged state. So the leader's host
+1. A follower is new, needs entries that the leader's log no longer has, or has a corrupt state. So the leader's host
    asks for a snapshot. `_offer_snapshot` hands it the newest file, or has one written (`BuildSnapshot`).
 2. `snapshot_built` gives the file to the host if it is still of use. The host's Raft message makes a turn return
    `SendSnapshot`.
 3. The receiver stores the file. Then its host takes the message. A turn returns `InstallSnapshot` if the log lacks
-   entries of the snapshot, or if the replica has asked for it because its state is damaged.
+   entries of the snapshot, or if the replica has asked for it because its state is corrupt.
 4. `install` replaces the receiver's state, and continues with the entries that came meanwhile. The host accepts only a
    limited amount of them; the others wait in the leader's spill (`spill.py`).
 

@@ -1,13 +1,13 @@
-"""Starts of a data directory, and how a peer tells a copy of the directory from the original.
+"""Starts of a data directory, and how a peer distinguishes a copy of the directory from the original.
 
 A data directory has a number. It grows by `STEP` with each start that peers do not refuse, and by 1 each minute while
-the process runs and its disk has room. It is stored before peers see it. So a process that starts from the newest state
-of its directory always shows a greater number than its peers remember. A copy or an older state does not, once the
-original has run for two more minutes or has started again. Before that, peers refuse a copy only while the original
+the process runs and its disk has free space. It is stored before peers see it. So a process that starts from the newest
+state of its directory always presents a higher number than its peers remember. A copy or an older state does not, once
+the original has run for two more minutes or has started again. Before that, peers refuse a copy only while the original
 runs.
 
-Example: peers remember the number 7 of node-3. A restart shows 9. A copy that was made at the number 4 shows 6, and is
-refused."""
+Example: peers remember the number 7 of node-3. A restart presents 9. A copy that was made at the number 4 presents 6,
+and is refused."""
 
 from __future__ import annotations
 
