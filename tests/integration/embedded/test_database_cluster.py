@@ -45,7 +45,7 @@ async def until(condition: Any, text: str) -> None:
     raise AssertionError(f"not in time: {text}")
 
 
-async def test_a_command_is_done_from_any_node_and_can_be_read_there(three: Nodes) -> None:
+async def test_any_node_accepts_a_command_and_reads_its_writes(three: Nodes) -> None:
     for number, db in enumerate(three.running.values(), start=1):
         assert await db.command("count", b"n") == number
         async with db.read() as now:
@@ -58,7 +58,7 @@ async def test_a_command_is_done_from_any_node_and_can_be_read_there(three: Node
             assert now.get(b"n") == b"3"
 
 
-async def test_arguments_that_cannot_be_read_fail_their_own_command_alone(three: Nodes) -> None:
+async def test_unreadable_arguments_fail_only_their_own_command(three: Nodes) -> None:
     """MessagePack packs a tuple as a key, and cannot unpack it."""
     for number, db in enumerate(three.running.values(), start=1):
         wrong, right = db.command("count", {(1, 2): 3}), db.command("count", b"n")
@@ -67,7 +67,7 @@ async def test_arguments_that_cannot_be_read_fail_their_own_command_alone(three:
         assert counted == number
 
 
-async def test_the_others_go_on_without_the_leader_and_nothing_is_done_twice(three: Nodes) -> None:
+async def test_cluster_survives_leader_loss_without_running_commands_twice(three: Nodes) -> None:
     first = three.leader()
     callers = [three.running[name] for name in three.followers()]
     counting = [
@@ -106,7 +106,7 @@ async def test_a_node_joins_takes_over_and_another_one_leaves(three: Nodes) -> N
         assert now.get(b"k") is not None
 
 
-async def test_a_state_that_is_sent_while_it_changes_is_exact(three: Nodes) -> None:
+async def test_state_transfer_is_exact_despite_concurrent_writes(three: Nodes) -> None:
     """A newcomer gets all of it at once, and what came meanwhile."""
     db, done = three.running["a"], asyncio.Event()
 
@@ -127,11 +127,11 @@ async def test_a_state_that_is_sent_while_it_changes_is_exact(three: Nodes) -> N
             assert now.get(b"n") == b"%d" % last
 
 
-async def test_a_barrier_decides_what_was_asked_for_before(three: Nodes) -> None:
+async def test_each_barrier_returns_a_later_readable_revision(three: Nodes) -> None:
     follower = three.running[three.followers()[0]]
     revision = await follower.barrier()
     later = await three.running[three.leader()].barrier()
-    assert later > revision  # by one, unless somebody else began to lead in between
+    assert later > revision  # by one, unless the leader changed in between
     async with follower.read(after=later) as now:
         assert now.revision >= later
 
@@ -151,11 +151,11 @@ async def test_one_node_grows_to_three_and_keeps_what_it_had(tmp_path: Path) -> 
     await nodes.close()
 
 
-async def test_an_unknown_node_and_one_that_lost_its_directory_wait_outside(three: Nodes) -> None:
-    stranger = three.make("d", "abd")
-    stranger._start_timeout_ms = 3_000
+async def test_unknown_and_wiped_nodes_are_not_admitted(three: Nodes) -> None:
+    outsider = three.make("d", "abd")
+    outsider._start_timeout_ms = 3_000
     with pytest.raises(Unavailable, match=r"d is no member yet: call add_member\('d', …\)"):
-        await stranger.start()
+        await outsider.start()
     await three.stop("c")
     (three.folder / "c").rename(three.folder / "lost")
     again = three.make("c", "abc")
@@ -172,14 +172,14 @@ async def test_a_directory_of_another_database_is_refused(three: Nodes, tmp_path
         await foreign.start()
 
 
-async def test_a_taken_port_is_named(tmp_path: Path) -> None:
+async def test_error_names_the_port_in_use(tmp_path: Path) -> None:
     address = free_address()
     async with AsyncDatabase(tmp_path / "a", node="a", peers={"a": address}):
         with pytest.raises(CannotStart, match=address.rpartition(":")[2]):
             await AsyncDatabase(tmp_path / "other", node="other", peers={"other": address}).start()
 
 
-async def test_without_most_of_the_nodes_nothing_is_done_and_callers_are_told(three: Nodes) -> None:
+async def test_calls_fail_without_a_quorum(three: Nodes) -> None:
     left = three.running[three.followers()[0]]
     for name in [name for name, db in three.running.items() if db is not left]:
         await three.stop(name)
@@ -191,7 +191,7 @@ async def test_without_most_of_the_nodes_nothing_is_done_and_callers_are_told(th
         assert now.get(b"n") is None
 
 
-async def test_the_last_node_goes_on_alone_and_others_join_it(three: Nodes) -> None:
+async def test_last_node_recovers_alone_and_others_join_it(three: Nodes) -> None:
     """The directories of the two others are lost."""
     db = three.running[three.leader()]
     assert await db.command("count", b"n") == 1
@@ -219,7 +219,7 @@ async def test_the_last_node_goes_on_alone_and_others_join_it(three: Nodes) -> N
     await until(lambda: all(member.votes for member in survivor.members()), "the new node votes")
 
 
-async def test_a_node_whose_state_differs_from_most_takes_itself_out(three: Nodes) -> None:
+async def test_node_that_diverges_from_the_majority_takes_itself_out(three: Nodes) -> None:
     """A row that its disk changed, and that the next write replaces."""
     await three.running["a"].put(b"row", b"right")
     wrong = three.followers()[0]
@@ -238,7 +238,7 @@ async def test_a_node_whose_state_differs_from_most_takes_itself_out(three: Node
         await three.make(wrong, "abc").start()
 
 
-def test_without_a_majority_nobody_is_wrong() -> None:
+def test_only_a_majority_can_declare_a_node_diverged() -> None:
     first, second = {64: b"a", 128: b"b"}, {64: b"a", 128: b"c"}
     assert compare_digests(first, [first, first], 3) == ("", False)
     assert compare_digests(first, [{}, {}], 3) == ("", False)
@@ -250,7 +250,7 @@ def test_without_a_majority_nobody_is_wrong() -> None:
     assert not compare_digests(first, [second, second], 5).is_out
 
 
-async def test_one_port_has_tls_the_database_and_services_of_the_program(tmp_path: Path) -> None:
+async def test_database_and_program_services_share_one_tls_port(tmp_path: Path) -> None:
     class Greeter(kvstore_pb2_grpc.KVServiceServicer):
         async def Ping(self, request: kvstore_pb2.PingRequest, context: Any) -> kvstore_pb2.PingResponse:
             return kvstore_pb2.PingResponse(node_id="mine")

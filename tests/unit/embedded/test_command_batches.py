@@ -1,4 +1,4 @@
-"""Many commands in one call: each is done once, even if the program repeats some of them one by one."""
+"""Many commands in one call: each runs once, even if the program retries some of them one by one."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ ALL = new_request_id(1_000, b"a-caller", 7)
 FIRST, SECOND, THIRD = (ALL + PLACE.pack(place) for place in range(3))
 
 
-def test_what_was_done_together_is_not_done_again_alone():
+def test_batched_command_is_not_rerun_when_retried_alone():
     leader = Leader()
     done, refused, again = leader.many(ALL, ("count", b"n"), ("spend", b"n"), ("count", b"n"))
     assert (done, refused.code, again) == (1, "POOR", 2)
@@ -91,13 +91,13 @@ def test_what_was_done_together_is_not_done_again_alone():
     assert leader.outcome(ALL + PLACE.pack(3)) is None
 
 
-def test_what_was_done_alone_is_not_done_again_together():
+def test_single_command_is_not_rerun_when_retried_in_a_batch():
     leader = Leader()
     assert unpack(leader.call(SECOND, "count", b"n", 10).value) == 10
     assert leader.many(ALL, ("count", b"n"), ("count", b"n", 10), ("count", b"n")) == [11, 10, 12]
 
 
-def test_the_id_of_one_of_many_survives_as_text():
+def test_id_of_a_batched_command_round_trips_as_text():
     assert [request_id_of(text_of(request_id)) for request_id in (ALL, SECOND)] == [ALL, SECOND]
     with pytest.raises(ValueError, match="was not issued by a database"):
         request_id_of(text_of(SECOND) + "zz")
@@ -109,19 +109,19 @@ def test_a_round_that_is_full_leaves_the_rest():
     assert leader.outcome(ALL + PLACE.pack(4)) is None
 
 
-def test_large_commands_are_sent_apart():
+def test_large_commands_are_sent_separately():
     large = checked_commands([("fill", bytes(3 << 20))] * 3)
     assert [len(next_batch(large, start)) for start in range(3)] == [1, 1, 1]
     assert len(next_batch(checked_commands([("count", b"n")] * 1_500), 1_000)) == 500
 
 
 @pytest.mark.parametrize("call", ["count", (), ("count", object()), (b"count",), None])
-def test_what_is_no_command_is_said_before_anything_is_done(call: Any):
+def test_invalid_command_is_reported_before_anything_runs(call: Any):
     with pytest.raises(TypeError):
         checked_commands([("count", b"n"), call])
 
 
-def test_a_leader_survives_what_no_caller_sends():
+def test_leader_survives_malformed_batches():
     leader = Leader()
     requests: list[Any] = [5, [], [["count"]], b"\xc1", ["db.many", []], ["count", b"n"]]
     ran = leader.call(ALL, "db.many", requests)

@@ -48,21 +48,21 @@ async def sell(leaders: Leaders, request_id: str = "") -> Any:
 
 
 @pytest.mark.parametrize("leaders", [Leaders(None, LACKS), Leaders(None, then_here=True)], ids=["there", "here"])
-async def test_a_leader_without_the_command_does_not_end_doubt(leaders: Leaders) -> None:
+async def test_outcome_stays_unknown_if_the_new_leader_lacks_the_command(leaders: Leaders) -> None:
     """The leader before it may have had the command, and may have run it."""
     with pytest.raises(OutcomeUnknown, match=r"may have been done.* has no command 'sell'") as caught:
         await sell(leaders)
     assert caught.value.request_id.startswith("~")
 
 
-async def test_without_doubt_the_command_is_unavailable() -> None:
+async def test_command_that_certainly_never_ran_is_unavailable() -> None:
     for request_id in ("", "order 17"):
         with pytest.raises(CommandUnavailable, match="has no command 'sell'"):
             await sell(Leaders(LACKS), request_id)
 
 
-async def test_a_repeat_after_an_unknown_outcome_stays_in_doubt() -> None:
-    """Until a leader tells what became of the first call."""
+async def test_retry_after_an_unknown_outcome_stays_unknown() -> None:
+    """Until a leader reports the outcome of the first call."""
     with pytest.raises(OutcomeUnknown) as first:
         await sell(Leaders(None, LACKS))
     request_id = first.value.request_id

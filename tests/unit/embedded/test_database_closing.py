@@ -19,7 +19,7 @@ def slow(txn: CommandTxn) -> None:
     txn.put(b"k", b"v")
 
 
-async def test_a_command_that_runs_when_its_database_is_closed_has_an_answer(tmp_path: Path) -> None:
+async def test_command_running_during_close_gets_an_answer(tmp_path: Path) -> None:
     async with AsyncDatabase(tmp_path, registry=registry) as db:
         running = asyncio.create_task(db.command("slow"))
         await asyncio.sleep(0.1)
@@ -27,7 +27,7 @@ async def test_a_command_that_runs_when_its_database_is_closed_has_an_answer(tmp
         await running
 
 
-def test_threads_that_use_a_database_end_with_it(tmp_path: Path) -> None:
+def test_close_releases_threads_that_use_the_database(tmp_path: Path) -> None:
     events: list[BaseException] = []
 
     def use(db: Database) -> None:
@@ -49,7 +49,7 @@ def test_threads_that_use_a_database_end_with_it(tmp_path: Path) -> None:
     assert len(events) == len(threads)
 
 
-def test_a_thread_that_watches_ends_with_its_database(tmp_path: Path) -> None:
+def test_close_releases_a_watching_thread(tmp_path: Path) -> None:
     events: list[BaseException] = []
     waits = threading.Event()
 
@@ -71,7 +71,7 @@ def test_a_thread_that_watches_ends_with_its_database(tmp_path: Path) -> None:
     assert len(events) == 1
 
 
-def test_the_threads_of_a_database_end_with_it(tmp_path: Path) -> None:
+def test_close_stops_the_database_threads(tmp_path: Path) -> None:
     before = set(threading.enumerate())
     with Database(tmp_path, registry=registry) as db:
         db.command("slow")

@@ -102,7 +102,7 @@ async def test_an_unqualified_name_is_the_newest_version(db: AsyncDatabase) -> N
 
 
 @together
-async def test_a_command_that_refuses_says_why_and_leaves_nothing(db: AsyncDatabase) -> None:
+async def test_refused_command_reports_why_and_writes_nothing(db: AsyncDatabase) -> None:
     with pytest.raises(CommandError, match="POOR: nobody lacks 7") as caught:
         await db.command("transfer", b"nobody", b"bea", 7)
     assert (caught.value.code, caught.value.detail) == ("POOR", {"lacks": 7})
@@ -126,7 +126,7 @@ async def test_a_command_that_refuses_says_why_and_leaves_nothing(db: AsyncDatab
     ],
 )
 @together
-async def test_a_command_that_fails_harms_its_own_call_alone(
+async def test_failing_command_affects_only_its_own_call(
     db: AsyncDatabase, name: str, arguments: tuple[object, ...], sentence: str
 ) -> None:
     failing = asyncio.create_task(db.command(name, *arguments))
@@ -140,7 +140,7 @@ async def test_a_command_that_fails_harms_its_own_call_alone(
 
 
 @together
-async def test_one_that_hangs_outside_of_python_is_given_up(db: AsyncDatabase) -> None:
+async def test_command_that_hangs_outside_python_is_abandoned(db: AsyncDatabase) -> None:
     hanging = asyncio.create_task(db.command("hangs"))
     await asyncio.sleep(0.05)
     assert await db.command("count", b"while it hangs") == 1
@@ -149,7 +149,7 @@ async def test_one_that_hangs_outside_of_python_is_given_up(db: AsyncDatabase) -
 
 
 @together
-async def test_what_the_leader_lacks_is_told_before_anything_is_logged(db: AsyncDatabase) -> None:
+async def test_invalid_call_fails_before_anything_is_logged(db: AsyncDatabase) -> None:
     revision = db.revision
     with pytest.raises(CommandUnavailable, match="the leader has no command 'transfer@3'; it has count@1"):
         await db.command("transfer@3", b"a", b"b", 1)
@@ -161,7 +161,7 @@ async def test_what_the_leader_lacks_is_told_before_anything_is_logged(db: Async
 
 
 @together
-async def test_a_transaction_is_dead_once_its_command_has_ended(db: AsyncDatabase) -> None:
+async def test_transaction_is_unusable_after_its_command_ends(db: AsyncDatabase) -> None:
     await db.command("leaks")
     for use in (lambda txn: txn.get(b"k"), lambda txn: txn.put(b"k", b"v"), lambda txn: txn.table("t").get(b"k")):
         with pytest.raises(RuntimeError, match="after its command had ended"):
@@ -169,7 +169,7 @@ async def test_a_transaction_is_dead_once_its_command_has_ended(db: AsyncDatabas
 
 
 @together
-async def test_the_same_request_id_is_done_once(db: AsyncDatabase) -> None:
+async def test_same_request_id_runs_once(db: AsyncDatabase) -> None:
     assert await db.command("count", b"orders", request_id="order 17") == 1
     assert await db.command("count", b"orders", request_id="order 17") == 1
     assert await db.command("count", b"orders") == 2
@@ -195,13 +195,13 @@ async def test_many_commands_in_one_call_have_an_answer_each(db: AsyncDatabase) 
 
 
 @together
-async def test_many_at_once_run_one_after_the_other(db: AsyncDatabase) -> None:
+async def test_concurrent_commands_run_serially(db: AsyncDatabase) -> None:
     counts = await asyncio.gather(*(db.command("count", b"many") for _ in range(2_000)))
     assert sorted(counts) == list(range(1, 2_001))
 
 
 @together
-async def test_the_commands_that_every_database_has(db: AsyncDatabase) -> None:
+async def test_built_in_commands_work(db: AsyncDatabase) -> None:
     """Each does what its name says, also where there is nothing yet."""
     key = b"builtin"
     assert not await db.remove(key)
@@ -234,7 +234,7 @@ def test_a_name_is_registered_once() -> None:
             AsyncDatabase("unused", registry=taken)
 
 
-async def test_no_command_takes_the_place_of_put(tmp_path: Path) -> None:
+async def test_no_command_can_override_put(tmp_path: Path) -> None:
     registry = Registry()
     async with AsyncDatabase(tmp_path, registry=registry) as db:
         registry.command("db.put", version=2)(lambda txn, *given: None)
@@ -242,12 +242,12 @@ async def test_no_command_takes_the_place_of_put(tmp_path: Path) -> None:
         assert await value(db, b"k") == b"v"
 
 
-def test_a_function_is_no_registry() -> None:
+def test_function_is_refused_as_a_registry() -> None:
     with pytest.raises(TypeError, match="registry is of type function; it must be a Registry"):
         AsyncDatabase("unused", registry=shop)  # type: ignore[arg-type]
 
 
-async def test_state_and_outcomes_are_there_after_a_restart(tmp_path: Path) -> None:
+async def test_state_and_outcomes_survive_a_restart(tmp_path: Path) -> None:
     async with AsyncDatabase(tmp_path, registry=shop()) as first:
         assert await first.command("count", b"n", request_id="once") == 1
         with pytest.raises(CannotStart, match="is already in use by this process"):
@@ -273,7 +273,7 @@ async def test_state_and_outcomes_are_there_after_a_restart(tmp_path: Path) -> N
         ({"listen": "127.0.0.1:0"}, "name this node's address in `peers`"),
     ],
 )
-def test_wrong_options_are_told_at_once(tmp_path: Path, options: dict[str, object], sentence: str) -> None:
+def test_invalid_options_are_reported_at_once(tmp_path: Path, options: dict[str, object], sentence: str) -> None:
     with pytest.raises(ValueError, match=sentence):
         AsyncDatabase(tmp_path, **options)  # type: ignore[arg-type]
     assert not list(tmp_path.iterdir())

@@ -1,4 +1,4 @@
-"""Embedded databases in real programs: forks, interrupts, and databases that nobody closes."""
+"""Embedded databases in real programs: forks, interrupts, and databases that are never closed."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from flotta_embedded import AsyncDatabase, CannotStart, CommandError, CommandTxn
 from scripts.free_ports import free_address
 
 
-def test_a_forked_process_is_told_to_open_its_own(tmp_path: Path) -> None:
+def test_forked_process_must_open_its_own_database(tmp_path: Path) -> None:
     program = """
         import os
         from flotta_embedded import Database, DatabaseClosed
@@ -38,7 +38,7 @@ def test_a_forked_process_is_told_to_open_its_own(tmp_path: Path) -> None:
     assert run(tmp_path, program) == "True\nTrue\nTrue\nb'v'\n"
 
 
-def test_a_fork_by_c_code_is_refused_before_it_reads_or_starts_a_thread(tmp_path: Path) -> None:
+def test_native_fork_is_refused_before_reading_or_starting_a_thread(tmp_path: Path) -> None:
     """In such a child, a second thread can deadlock on the GIL that it inherited."""
     program = """
         import asyncio, os, threading
@@ -69,7 +69,7 @@ def test_a_fork_by_c_code_is_refused_before_it_reads_or_starts_a_thread(tmp_path
     assert run(tmp_path, program) == "True\nTrue\nb'v'\n"
 
 
-def test_a_database_that_was_made_before_a_fork_can_be_started_after_it(tmp_path: Path) -> None:
+def test_database_created_before_a_fork_can_start_after_it(tmp_path: Path) -> None:
     program = """
         import asyncio, os
         from flotta_embedded import AsyncDatabase
@@ -87,7 +87,7 @@ def test_a_database_that_was_made_before_a_fork_can_be_started_after_it(tmp_path
     assert run(tmp_path, program) == "True\n"
 
 
-def test_a_forked_process_ends_as_it_wants_to(tmp_path: Path) -> None:
+def test_forked_process_keeps_its_exit_code_and_output(tmp_path: Path) -> None:
     program = """
         import gc, os, sys
         from flotta_embedded import Database
@@ -108,7 +108,7 @@ def test_a_forked_process_ends_as_it_wants_to(tmp_path: Path) -> None:
     assert run(tmp_path, program) == "child 0\n0\nchild 3\n3\n"
 
 
-def test_a_program_that_forgets_to_close_loses_nothing_and_prints_nothing(tmp_path: Path) -> None:
+def test_exit_without_close_loses_nothing_and_prints_nothing(tmp_path: Path) -> None:
     program = """
         from flotta_embedded import Database
         db = Database("db")
@@ -125,7 +125,7 @@ def test_a_program_that_forgets_to_close_loses_nothing_and_prints_nothing(tmp_pa
         assert now.get(b"k") == b"w"
 
 
-def test_an_interrupted_start_lets_go_of_the_directory(tmp_path: Path) -> None:
+def test_interrupted_start_releases_the_directory(tmp_path: Path) -> None:
     peers = {"a": "127.0.0.1:1", "b": "127.0.0.1:2"}
     program = f"""
         import os, signal, threading
@@ -146,19 +146,19 @@ def test_an_interrupted_start_lets_go_of_the_directory(tmp_path: Path) -> None:
     assert run(tmp_path, program) == "interrupted\nUnavailable True\n"
 
 
-def test_a_directory_that_this_process_has_open_is_said_to_be_that(tmp_path: Path) -> None:
+def test_error_says_that_this_process_has_the_directory_open(tmp_path: Path) -> None:
     with Database(tmp_path / "db"), pytest.raises(CannotStart, match="in use by this process: close it there"):
         Database(tmp_path / "db")
 
 
-def test_a_folder_with_a_file_named_lock_is_left_as_it_is(tmp_path: Path) -> None:
+def test_folder_with_a_file_named_lock_is_left_untouched(tmp_path: Path) -> None:
     (tmp_path / "lock").write_text("my own notes")
     with pytest.raises(CannotStart, match="has a file 'lock' that is not Flotta's"):
         Database(tmp_path)
     assert (tmp_path / "lock").read_text() == "my own notes"
 
 
-def test_a_command_that_calls_its_database_is_told_to_use_its_transaction(tmp_path: Path) -> None:
+def test_command_must_use_its_transaction_instead_of_the_database(tmp_path: Path) -> None:
     registry = shop()
     results: list[Database] = []
 
@@ -176,7 +176,7 @@ def test_a_command_that_calls_its_database_is_told_to_use_its_transaction(tmp_pa
             assert now.get(b"inner") is None
 
 
-def test_values_arrive_as_they_were(tmp_path: Path) -> None:
+def test_values_arrive_unchanged(tmp_path: Path) -> None:
     registry = shop()
     registry.command("echo")(lambda txn, value: txn.put(b"k", b"v") or value)
     row = {"sku": "S1", "price": 9.5, "name": "Tee", "stock": {3: [True, None, b"\x00"]}, "a": -(1 << 63)}
@@ -188,7 +188,7 @@ def test_values_arrive_as_they_were(tmp_path: Path) -> None:
             db.command("echo", [bytes(1 << 19)] * 2)
 
 
-def test_a_request_id_is_of_one_call(tmp_path: Path) -> None:
+def test_request_id_cannot_be_reused_for_another_call(tmp_path: Path) -> None:
     with Database(tmp_path, registry=shop()) as db:
         assert db.command("count", b"a", request_id="order 1") == 1
         with pytest.raises(CommandError, match="REQUEST_ID_USED: request id 'order 1' was used for another call"):
@@ -196,7 +196,7 @@ def test_a_request_id_is_of_one_call(tmp_path: Path) -> None:
         assert db.command("count", b"a", request_id="order 1") == 1
 
 
-def test_many_rows_are_stored_at_once_or_not_at_all(tmp_path: Path) -> None:
+def test_many_rows_are_stored_atomically(tmp_path: Path) -> None:
     with Database(tmp_path) as db:
         db.put_many({b"%05d" % number: b"v" for number in range(5_000)}, table="imported")
         with pytest.raises(CommandError, match="wrote more than"):
@@ -207,7 +207,7 @@ def test_many_rows_are_stored_at_once_or_not_at_all(tmp_path: Path) -> None:
             assert sum(1 for _ in now.table("imported").scan()) == 5_000
 
 
-def test_reads_go_on_after_commands_that_write_nothing(tmp_path: Path) -> None:
+def test_reads_continue_after_commands_that_write_nothing(tmp_path: Path) -> None:
     registry = shop()
     registry.command("look")(lambda txn: txn.get(b"k"))
     with Database(tmp_path, registry=registry) as db:
@@ -218,7 +218,7 @@ def test_reads_go_on_after_commands_that_write_nothing(tmp_path: Path) -> None:
                 assert now.get(b"k") == b"%d" % number
 
 
-async def test_a_loop_that_ended_without_a_close_can_still_be_cleaned_up(tmp_path: Path) -> None:
+async def test_loop_that_ended_without_close_can_be_cleaned_up(tmp_path: Path) -> None:
     client: list[AsyncDatabase] = []
 
     async def careless() -> None:
@@ -235,7 +235,7 @@ async def test_a_loop_that_ended_without_a_close_can_still_be_cleaned_up(tmp_pat
 
 
 @pytest.mark.parametrize(("lost", "text"), [("raft", "has the log of another state, or none"), ("state", "is gone")])
-def test_a_directory_that_has_lost_a_part_is_refused(tmp_path: Path, lost: str, text: str) -> None:
+def test_incomplete_directory_is_refused(tmp_path: Path, lost: str, text: str) -> None:
     with Database(tmp_path / "data") as db:
         db.put(b"a", b"1")
     shutil.rmtree(tmp_path / "data" / lost)
@@ -243,9 +243,7 @@ def test_a_directory_that_has_lost_a_part_is_refused(tmp_path: Path, lost: str, 
         raise AssertionError("it has started")
 
 
-def test_a_snapshot_that_is_gone_stops_the_start_with_a_sentence(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_missing_snapshot_prevents_startup_with_a_clear_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def prepare(files: SnapshotFiles, pending: object) -> None:
         raise SnapshotCorrupt("the log needs the snapshot at index 9, but its file is missing")
 
@@ -254,7 +252,7 @@ def test_a_snapshot_that_is_gone_stops_the_start_with_a_sentence(
         raise AssertionError("it has started")
 
 
-def test_a_fork_of_a_process_that_had_a_database_is_told_that_it_cannot_open_one(tmp_path: Path) -> None:
+def test_fork_cannot_open_a_database_if_its_parent_had_one(tmp_path: Path) -> None:
     program = """
         import os
         from flotta_embedded import CannotStart, Database

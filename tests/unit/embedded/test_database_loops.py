@@ -26,7 +26,7 @@ async def call(name: str, db: AsyncDatabase) -> None:
 
 
 @pytest.mark.parametrize("name", CALLS)
-async def test_a_loop_in_another_thread_is_refused_before_anything_is_done(name: str, tmp_path: Path) -> None:
+async def test_loop_in_another_thread_is_refused_without_effect(name: str, tmp_path: Path) -> None:
     async with AsyncDatabase(tmp_path) as db:
         await db.put(b"k", b"old")
         with pytest.raises(WrongLoop, match="was started on another event loop"):
@@ -36,7 +36,7 @@ async def test_a_loop_in_another_thread_is_refused_before_anything_is_done(name:
             assert now.get(b"k") == b"old"
 
 
-def test_a_loop_that_takes_turns_with_that_of_the_database_is_refused(tmp_path: Path) -> None:
+def test_loop_that_alternates_with_the_database_loop_is_refused(tmp_path: Path) -> None:
     with asyncio.Runner() as home, asyncio.Runner() as other:
         db = AsyncDatabase(tmp_path)
         home.run(db.start())
@@ -47,7 +47,7 @@ def test_a_loop_that_takes_turns_with_that_of_the_database_is_refused(tmp_path: 
         home.run(db.close())
 
 
-def test_a_loop_may_go_on_in_another_thread(tmp_path: Path) -> None:
+def test_loop_may_resume_in_another_thread(tmp_path: Path) -> None:
     loop, db = asyncio.new_event_loop(), AsyncDatabase(tmp_path)
     loop.run_until_complete(db.start())
 

@@ -10,7 +10,7 @@ from flotta_embedded.database.members import MemberList, founder_rows
 from flotta_replica.node.group import Founders
 
 
-def test_a_removed_member_is_reached_until_the_group_no_longer_needs_its_vote() -> None:
+def test_removed_member_stays_reachable_while_its_vote_is_needed() -> None:
     founders = Founders((("a", "h:1"), ("b", "h:2")), "a")
     rows, number = founder_rows(founders), FOUNDERS_MAX + 1
     record = {"row": encode_members({**rows, "c": MemberRow(number, "h:3", "store")}, number)}

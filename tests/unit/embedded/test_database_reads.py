@@ -39,7 +39,7 @@ def db(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Database]:
         yield database
 
 
-def test_a_snapshot_shows_one_moment_to_any_thread(db: Database) -> None:
+def test_snapshot_shows_the_same_state_to_any_thread(db: Database) -> None:
     db.put(b"s1", b"old")
     db.put(b"s2", b"old", table="other")
     with db.read() as now:
@@ -57,7 +57,7 @@ def test_a_snapshot_shows_one_moment_to_any_thread(db: Database) -> None:
         assert now.get(b"s1") == b"new"
 
 
-def test_scans_go_by_prefix_bounds_and_pages_in_both_directions(db: Database) -> None:
+def test_scans_support_prefixes_bounds_and_pages_in_both_directions(db: Database) -> None:
     rows = {b"t%02d" % number: b"%d" % number for number in range(20)}
     for key, value in rows.items():
         db.put(key, value, table="scans")
@@ -79,7 +79,7 @@ def test_scans_go_by_prefix_bounds_and_pages_in_both_directions(db: Database) ->
                 write()
 
 
-def test_each_consistency_shows_what_it_promises(db: Database) -> None:
+def test_each_consistency_level_keeps_its_guarantee(db: Database) -> None:
     db.put(b"c", b"1")
     for consistency in ("session", "linearizable", "stale"):
         with db.read(consistency) as now:  # type: ignore[arg-type]
@@ -106,10 +106,10 @@ def test_a_watch_gives_all_changes_after_a_snapshot(db: Database) -> None:
     assert (second.rows, second.cleared) == ([(b"w3", b"new")], [(b"w", b"w2")])
     assert third.rows == [(b"w3", None)]
     assert first.revision < second.revision < third.revision
-    assert next(db.watch(b"w", after=first.revision)) == second, "it goes on where another one stopped"
+    assert next(db.watch(b"w", after=first.revision)) == second, "it resumes where another one stopped"
 
 
-def test_a_watch_that_asks_for_too_much_is_told_from_where_it_can_begin(tmp_path: Path) -> None:
+def test_watch_from_too_far_back_reports_where_it_can_begin(tmp_path: Path) -> None:
     with Database(tmp_path) as db:
         db.put(b"u1", b"a")
         with pytest.raises(Compacted, match="no longer in the history, which begins after revision") as caught:
@@ -120,7 +120,7 @@ def test_a_watch_that_asks_for_too_much_is_told_from_where_it_can_begin(tmp_path
         assert isinstance(next(db.watch(b"u", after=before)), Change)
 
 
-def test_the_history_and_old_outcomes_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_history_and_old_outcomes_expire(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """As upkeep finds it an hour later, or after many megabytes."""
     with Database(tmp_path, registry=shop()) as db:
         db.keep_history()

@@ -38,7 +38,7 @@ def test_a_cell_that_opens_a_database_can_run_again(tmp_path: Path) -> None:
             use()
 
 
-def test_a_snapshot_that_was_left_open_does_not_hinder_the_next_run(tmp_path: Path) -> None:
+def test_snapshot_left_open_does_not_block_the_next_run(tmp_path: Path) -> None:
     names: dict[str, Any] = {"folder": str(tmp_path)}
     exec(OPEN, names)
     names["db"].put(b"k", b"v")
@@ -88,7 +88,7 @@ def test_threads_that_notice_a_new_definition_together_both_run_it() -> None:
     assert [name.run for name in results] == [names["greet"]] * 2
 
 
-def test_other_code_that_takes_a_name_again_is_refused() -> None:
+def test_other_code_cannot_reuse_a_name() -> None:
     names: dict[str, Any] = {"commands": Registry()}
     exec(DEFINE, names)
     for other in (DEFINE.replace("def greet", "def other"), "commands.command('greet')(lambda txn: None)"):
@@ -108,7 +108,7 @@ def test_a_definition_that_is_refused_leaves_the_earlier_one() -> None:
     assert names["commands"].functions() == {"greet@1": earlier}
 
 
-def test_two_names_for_one_directory_are_a_mistake_anywhere_else(tmp_path: Path) -> None:
+def test_opening_a_directory_twice_fails_outside_a_rerun(tmp_path: Path) -> None:
     names: dict[str, Any] = {"folder": str(tmp_path)}
     exec(OPEN, names)
     with names["db"] as db:

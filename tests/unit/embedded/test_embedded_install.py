@@ -24,13 +24,13 @@ print(*names)
 """
 
 
-def test_the_packages_of_servers_are_not_needed() -> None:
+def test_server_packages_are_not_needed() -> None:
     imported = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, timeout=60, text=True)
     assert imported.returncode == 0, imported.stderr
     assert {"flotta_consensus.group_host", "flotta_embedded.database.async_database"} <= {*imported.stdout.split()}
 
 
-def test_the_sdk_alone_says_what_the_database_needs() -> None:
+def test_sdk_only_install_names_the_missing_dependencies() -> None:
     code = PROGRAM.partition("names = []")[0].replace('"httptools"', '"httptools", "rocksdict", "flotta_native"')
     ended = subprocess.run(
         [sys.executable, "-c", f"{code}\nfrom flotta_embedded import Database"],

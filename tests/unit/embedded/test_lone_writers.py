@@ -47,7 +47,9 @@ class Answers:
         monkeypatch.setattr(GroupHost, "propose_alone", counted)
 
 
-async def test_what_one_task_does_after_the_other(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_sequential_commands_of_one_task_are_applied_in_order(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(command_queue, "SYNC_WAIT_US", 10_000_000)  # as on a quick disk
     answers, turns, done = Answers(monkeypatch), 0, 0
 
@@ -86,7 +88,7 @@ async def test_what_one_task_does_after_the_other(tmp_path: Path, monkeypatch: p
         assert await db.command("count", 0) == done
 
 
-async def test_a_log_that_breaks_under_a_lone_writer_ends_the_database(
+async def test_log_failure_under_a_lone_writer_stops_the_database(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def breaks(*_: object) -> None:
@@ -101,7 +103,7 @@ async def test_a_log_that_breaks_under_a_lone_writer_ends_the_database(
             while True:  # until the disk has been quick enough for it
                 await db.command("count", 1)
         async with asyncio.timeout(10):
-            while not db.trouble:  # noqa: ASYNC110 - nobody tells
+            while not db.trouble:  # noqa: ASYNC110 - there is no event to wait for
                 await asyncio.sleep(0.01)
         with pytest.raises(DatabaseClosed, match="the disk is gone"):
             await db.command("count", 1)
@@ -149,7 +151,7 @@ async def main():
         except OutcomeUnknown:
             print("unknown")
         await asyncio.sleep(0.12)
-        time.sleep(1.3)  # the disk is back, and nobody has looked
+        time.sleep(1.3)  # the disk is back, and nothing has polled yet
         await db.put(b"second", b"2")
         async with db.read("linearizable") as now:
             print(now.get(b"first"), now.get(b"second"))
@@ -158,5 +160,5 @@ asyncio.run(main())
 """
 
 
-def test_an_entry_whose_caller_has_given_up_is_not_taken_for_the_next_one(tmp_path: Path) -> None:
+def test_abandoned_entry_is_not_mistaken_for_the_next_one(tmp_path: Path) -> None:
     assert run(tmp_path, OVERTAKEN, FLOTTA_FAILPOINTS="raft.before_sync=sleep:400") == "unknown\nb'1' b'2'\n"

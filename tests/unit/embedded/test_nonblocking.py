@@ -147,7 +147,7 @@ def enclosing(value: object) -> Callable[..., Any]:
 
 
 @pytest.mark.parametrize("command", [puts, counts, calls_others, refuses, calls_itself, enclosing(3)])
-def test_plain_commands(command: Callable[..., Any]) -> None:
+def test_plain_commands_are_nonblocking(command: Callable[..., Any]) -> None:
     assert never_waits(command)
 
 
@@ -175,7 +175,7 @@ def test_plain_commands(command: Callable[..., Any]) -> None:
         NUMBER.pack,
     ],
 )
-def test_others_are_not(command: Callable[..., Any]) -> None:
+def test_other_commands_count_as_blocking(command: Callable[..., Any]) -> None:
     assert not never_waits(command)
 
 
@@ -190,7 +190,7 @@ def computes(txn: CommandTxn, steps: int) -> int:
     return count
 
 
-async def test_a_plain_command_that_takes_long_goes_on_elsewhere(tmp_path: Path) -> None:
+async def test_slow_plain_command_leaves_the_event_loop(tmp_path: Path) -> None:
     registry, turns = Registry(), 0
     registry.command("computes")(computes)
     assert never_waits(computes)
@@ -205,7 +205,7 @@ async def test_a_plain_command_that_takes_long_goes_on_elsewhere(tmp_path: Path)
     assert turns > 10  # of the event loop, while it computed
 
 
-async def test_what_a_command_does_after_its_time_was_up_does_not_count(tmp_path: Path) -> None:
+async def test_work_after_a_command_times_out_is_discarded(tmp_path: Path) -> None:
     def gives_up(txn: CommandTxn, steps: int) -> str:
         try:
             return str(computes(txn, steps))

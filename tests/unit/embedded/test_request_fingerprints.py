@@ -1,4 +1,4 @@
-"""Which calls repeat an earlier one under a request id that the program chose."""
+"""Which calls retry an earlier one under a request id that the program chose."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def count(txn: CommandTxn, given: Any) -> list[Any]:
 
 
 @pytest.mark.parametrize(("first", "second"), [(A_B, B_A), (B_A, A_B)])
-def test_a_repeat_may_have_its_dicts_in_another_order(first: dict[Any, Any], second: dict[Any, Any]) -> None:
+def test_retry_may_reorder_its_dicts(first: dict[Any, Any], second: dict[Any, Any]) -> None:
     with Cluster(registry, seed=1) as cluster:
 
         async def scenario() -> None:
@@ -47,7 +47,7 @@ def stored(time_ms: int, given: Any) -> dict[bytes, bytes]:
 
 
 @pytest.mark.parametrize("given", [A_B, B_A, 5])
-def test_nodes_of_two_releases_recognise_the_same_repeat(given: Any) -> None:
+def test_nodes_of_two_releases_recognise_the_same_retry(given: Any) -> None:
     """Release 0.2 compares the first row with this fingerprint, and stores no other row."""
     plain = blake2b(pack([given]), key=b"count", digest_size=8).digest()
     key, row = next(iter(stored(1_000, given).items()))
@@ -55,7 +55,7 @@ def test_nodes_of_two_releases_recognise_the_same_repeat(given: Any) -> None:
     assert is_retry({key: row}.get, ORDER_17, fingerprint_of(ORDER_17, "count", pack([given])), row)
 
 
-def test_a_row_that_is_left_from_an_earlier_call_does_not_count() -> None:
+def test_row_left_by_an_earlier_call_is_ignored() -> None:
     rows = stored(1_000, B_A) | stored(900_000, 5)
     assert len(rows) == 2
     (outcome,) = stored(900_000, 5).values()

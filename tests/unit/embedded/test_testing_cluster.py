@@ -64,7 +64,7 @@ def test_the_example_runs_as_it_is() -> None:
     names["test_no_money_is_lost"]()
 
 
-def test_the_same_seed_gives_the_same_run_and_another_one_another() -> None:
+def test_seed_determines_the_run() -> None:
     def run(seed: int) -> tuple[list[object], str]:
         events: list[object] = []
 
@@ -111,7 +111,7 @@ def test_a_machine_that_stalls_changes_nothing() -> None:
     assert run(0.3) == run(0) and run(0)[0] == 1
 
 
-def test_a_node_has_the_calls_of_a_database() -> None:
+def test_node_offers_the_database_api() -> None:
     async def scenario(cluster: Cluster) -> None:
         here, elsewhere = cluster["a"], cluster["b"]
         await here.put(b"k", b"1")
@@ -133,7 +133,7 @@ def test_a_node_has_the_calls_of_a_database() -> None:
         cluster.run(scenario(cluster))
 
 
-def test_a_watch_goes_on_however_long_each_change_takes() -> None:
+def test_watch_continues_however_long_each_change_takes() -> None:
     async def scenario(cluster: Cluster) -> None:
         database = cluster["a"]
         changes = database.watch(b"k", after=await database.keep_history())
@@ -148,7 +148,7 @@ def test_a_watch_goes_on_however_long_each_change_takes() -> None:
         cluster.run(scenario(cluster))
 
 
-def test_what_was_acknowledged_survives_when_all_lose_their_power() -> None:
+def test_acknowledged_writes_survive_a_total_power_loss() -> None:
     async def scenario(cluster: Cluster) -> None:
         for number in range(100):
             await cluster[cluster.names[number % 3]].command("add", b"k", 1)
@@ -162,7 +162,7 @@ def test_what_was_acknowledged_survives_when_all_lose_their_power() -> None:
         cluster.run(scenario(cluster))
 
 
-def test_a_call_to_a_node_that_stands_still_waits_and_others_go_on() -> None:
+def test_call_to_a_stalled_node_waits_while_others_continue() -> None:
     async def scenario(cluster: Cluster) -> None:
         cluster.pause("a")
         waiting = asyncio.create_task(cluster["a"].command("add", b"k", 1))
@@ -176,7 +176,7 @@ def test_a_call_to_a_node_that_stands_still_waits_and_others_go_on() -> None:
         cluster.run(scenario(cluster))
 
 
-def test_only_the_larger_side_of_a_partition_goes_on() -> None:
+def test_only_the_majority_side_of_a_partition_makes_progress() -> None:
     async def scenario(cluster: Cluster) -> None:
         cluster.partition(["one", "two"], ["three", "four", "five"])
         assert await cluster["five"].command("add", b"k", 1) == 1
@@ -205,7 +205,7 @@ def test_commands_see_the_clock_of_the_cluster() -> None:
         cluster.run(scenario(cluster))
 
 
-def test_what_a_command_raised_is_the_cause_of_the_error_with_its_place() -> None:
+def test_command_exception_becomes_the_cause_with_its_traceback() -> None:
     async def scenario(cluster: Cluster) -> None:
         leader = await cluster.leader()
         await cluster[next(name for name in cluster.names if name != leader)].command("broken", "b")
@@ -217,12 +217,12 @@ def test_what_a_command_raised_is_the_cause_of_the_error_with_its_place() -> Non
     assert traceback.extract_tb(cause.__traceback__)[-1].name == "broken"
 
 
-def test_what_ends_a_test_ends_it_in_a_command_too() -> None:
+def test_exceptions_that_end_a_test_propagate_out_of_commands() -> None:
     with cluster_of() as cluster, pytest.raises(KeyboardInterrupt):
         cluster.run(cluster["a"].command("interrupted"))
 
 
-def test_a_node_that_is_down_says_so_and_since_when() -> None:
+def test_stopped_node_reports_since_when_it_is_down() -> None:
     async def down(cluster: Cluster) -> None:
         cluster.crash("b")
         await cluster["b"].put(b"k", b"v")
@@ -241,7 +241,7 @@ def test_a_node_that_is_down_says_so_and_since_when() -> None:
             cluster.run(goes_down(cluster))
 
 
-def test_a_scenario_that_never_ends_shows_where_it_is_and_what_the_cluster_did() -> None:
+def test_hanging_scenario_shows_its_position_and_the_cluster_transcript() -> None:
     async def waits_for_godot() -> None:
         await asyncio.Event().wait()
 
@@ -256,7 +256,7 @@ def test_a_scenario_that_never_ends_shows_where_it_is_and_what_the_cluster_did()
     assert "The cluster with seed 5" in shown and "partition: a | b c" in shown
 
 
-def test_an_error_of_a_task_that_nobody_awaits_is_not_lost() -> None:
+def test_error_of_an_unawaited_task_is_not_lost() -> None:
     async def client() -> None:
         raise ValueError("in the background")
 
@@ -287,12 +287,12 @@ async def test_a_cluster_in_an_async_test_says_what_to_do() -> None:
     ("nodes", "text"),
     [(0, "nodes is 0; there can be 1 to 9"), (10, "1 to 9"), (["a", "a"], "the same name twice"), (["a b"], "a b")],
 )
-def test_nodes_that_cannot_be_are_refused(nodes: Any, text: str) -> None:
+def test_invalid_nodes_are_refused(nodes: Any, text: str) -> None:
     with pytest.raises(ValueError, match=text):
         cluster_of(nodes)
 
 
-def test_wrong_names_are_told_with_the_right_ones() -> None:
+def test_error_for_a_wrong_name_lists_the_valid_ones() -> None:
     with cluster_of() as cluster:
         for wrong in (cluster.crash, cluster.partition, cluster.__getitem__):
             with pytest.raises(KeyError, match="there is no node 'x'; there are a, b, c"):

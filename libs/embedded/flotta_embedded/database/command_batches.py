@@ -2,7 +2,7 @@
 
 Each command still runs in its own transaction. If they take long or write much, the `Runner` stops in the middle. Then
 it returns fewer outcomes than commands, and the caller sends the rest again. If a command has written, all outcomes are
-stored together, under the request id of the batch. Otherwise a repeated batch runs again. The request id of a single
+stored together, under the request id of the batch. Otherwise a retried batch runs again. The request id of a single
 command is that of the batch followed by its position.
 """
 

@@ -1,7 +1,7 @@
 """Sends the commands of this process to the leader, and waits for their answers.
 
-The leader may change while a command is on its way. Then the command is sent again, if there is time. It has the same
-request id, so it is never done twice.
+The leader may change while a command is in flight. Then the command is retried, if there is time. It has the same
+request id, so it never takes effect twice.
 """
 
 from __future__ import annotations

@@ -220,8 +220,8 @@ class CommandQueue:
                 await self._wanted.wait()
                 self.is_idle = False
                 before, self._handed = self._handed, None
-            goes_on = before is None or not before.settled.done() or before.settled.result()
-            begun = await self._begin(before) if self._waiting and goes_on else None
+            may_continue = before is None or not before.settled.done() or before.settled.result()
+            begun = await self._begin(before) if self._waiting and may_continue else None
             if before is not None:
                 is_done = await before.settled and self._holds(before.state, begun)
                 self._finish(before, is_done=is_done)

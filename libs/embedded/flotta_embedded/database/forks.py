@@ -1,7 +1,7 @@
 """Detects that this process is a fork of another one. Each call asks this, so it takes no system call.
 
 RocksDB starts its threads once for a process, and a fork has none of them. So if the parent had opened a database, one
-that the fork opens would wait for these threads for ever. At the end of a process RocksDB joins its threads, which
+that the fork opens would wait for these threads forever. At process exit RocksDB joins its threads, which
 would crash a fork. So a fork that this module has noticed exits before that, if its C library is glibc.
 
 Servers written in C, such as uWSGI, fork without notifying Python. Therefore this module has a page of memory that

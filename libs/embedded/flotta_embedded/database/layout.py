@@ -1,4 +1,4 @@
-"""The database's own rows, beside the tables of its users.
+"""The database's own rows, next to the tables of its users.
 
 The head row has the revision, the name of the last round, and the number of bytes and a digest of all rounds so far.
 While a history is kept, it has a row for each revision, without a gap. Outcomes of commands that wrote are kept for at

@@ -1,8 +1,8 @@
 """The members of a database and their addresses.
 
 The database has its members on record, and the addresses of those that were added later. An address in the program's
-`peers` counts more. Before the state begins, `peers` count, and for a new node also the members that another node has
-on record.
+`peers` takes precedence. Before the state begins, `peers` applies, and for a new node also the members that another
+node has on record.
 """
 
 from __future__ import annotations

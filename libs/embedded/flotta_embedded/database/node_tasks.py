@@ -177,7 +177,7 @@ async def admission(target: Channel, mine: Identity) -> Admitted | AdmissionDela
 
 StateDigests = Mapping[int, bytes]
 """Digests of the state, by revision. They cover what was written, and some of the rows that this replaced or deleted.
-So a row that a disk has damaged is not found before it is written again."""
+So a row that a disk has corrupted is not found before it is written again."""
 
 
 class Comparison(NamedTuple):

@@ -1,7 +1,7 @@
 """Finds the commands that never wait, except for the disk when they read rows, so that they may run in the event loop.
 
 Such a command uses only its transaction, its arguments, and plain values and functions of Python: no file, no lock, no
-other thread. At worst it computes for long. That can be interrupted outside native code
+other thread. At worst it computes for a long time. That can be interrupted outside native code
 (`flotta_replica/function_watchdog.py`).
 
 Everything that is not understood here counts as waiting. Global names are looked up when commands are registered with

@@ -1,7 +1,7 @@
 """Distinguishes a retry from a different call under the same request id, if the program chose that id.
 
 The row of an outcome has the fingerprint of the packed arguments, in which a dict keeps its order. If a dict is out of
-order, a second row has the fingerprint of the same arguments with sorted dicts. So a repeat may have its dicts in any
+order, a second row has the fingerprint of the same arguments with sorted dicts. So a retry may have its dicts in any
 order. Nodes of release 0.2 use only the first row, which is the same there.
 """
 

@@ -1,4 +1,4 @@
-"""Request ids identify a call and its repeats.
+"""Request ids identify a call and its retries.
 
 An id consists of the time of the first attempt, eight bytes for the process, and a number. Commands that are sent as
 one batch share an id; a single command of it has this id followed by its position. A program can also choose a name as

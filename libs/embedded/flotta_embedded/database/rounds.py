@@ -7,7 +7,7 @@ A round runs in the event loop if each of its commands was registered as `quick`
 waits (`nonblocking.py`), and none has blocked the loop for too long lately. Any other round runs in a thread.
 
 Invariants: a command that fails leaves no writes. A command that wrote stores its outcome in the same round, under its
-request id, so that any later leader recognises a repeat within ten minutes.
+request id, so that any later leader recognises a retry within ten minutes.
 """
 
 from __future__ import annotations

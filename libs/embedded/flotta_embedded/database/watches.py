@@ -1,10 +1,10 @@
 """Lets programs follow all changes, revision by revision.
 
-A watch has the history kept for some time, and asks for more long before that time ends. It cannot ask while the
+A watch holds a lease on the history, and renews it long before it expires. It cannot renew while the
 program is busy with a change, so a program that is slow for over a minute may get `Compacted`. So may one that falls
 behind the limits of `keep_history`. After an interruption the watch can continue on any node from the last revision
-that it gave, unless the history begins later by then. After a start with `unsafe_survivor` it must start from scratch,
-because later changes may get the revisions of lost ones.
+that it delivered, unless the history begins later by then. After a start with `unsafe_survivor` it must start from
+scratch, because later changes may get the revisions of lost ones.
 """
 
 from __future__ import annotations

@@ -210,8 +210,10 @@ class Cluster:
             raise ValueError("partition names a node twice")
         others = [node.number for node in self._nodes.values() if node.number not in every]
         self.world.network.divide([*named, others])
-        told = (" ".join(name for name in self._nodes if self._nodes[name].number in side) for side in (*named, others))
-        self.world.transcript.note("network", f"partition: {' | '.join(side for side in told if side)}")
+        side_names = (
+            " ".join(name for name in self._nodes if self._nodes[name].number in side) for side in (*named, others)
+        )
+        self.world.transcript.note("network", f"partition: {' | '.join(side for side in side_names if side)}")
 
     def heal(self) -> None:
         """End the partition."""
@@ -255,8 +257,10 @@ class Cluster:
 
     def _add_events(self, error: BaseException) -> None:
         """Add the last events of the cluster to an error."""
-        told = "\n".join(self.world.transcript.tail())
-        error.add_note(f"The cluster with seed {self.world.seed}, until {self.time:.3f} s after its start:\n{told}")
+        transcript = "\n".join(self.world.transcript.tail())
+        error.add_note(
+            f"The cluster with seed {self.world.seed}, until {self.time:.3f} s after its start:\n{transcript}"
+        )
 
 
 def _where(task: asyncio.Task[Any]) -> BaseException | None:

@@ -81,7 +81,7 @@ class DatabaseNode(ClusterNode):
             raise DatabaseClosed(f"{self.name} is down: {self.reason}")
         answer: asyncio.Future[T] = asyncio.get_running_loop().create_future()
 
-        def tell(task: asyncio.Future[Any]) -> None:
+        def forward_result(task: asyncio.Future[Any]) -> None:
             if answer.done():
                 return
             if (error := task.exception()) is not None:
@@ -90,7 +90,7 @@ class DatabaseNode(ClusterNode):
                 answer.set_result(task.result())
 
         task = self.loop.create_task(self._once_open(work))
-        task.add_done_callback(tell)
+        task.add_done_callback(forward_result)
         self._asked[answer] = None
         try:
             return await answer
