@@ -1,7 +1,7 @@
 """Idempotency keys: retried writes take effect once. Each write with a request id stores a row: (table, key, request
 id) with the outcome of its first run.
 
-A row answers repeats for `window_ms` of group time. After that it counts as absent, even while it is still stored.
+A row answers retries for `window_ms` of group time. After that it counts as absent, even while it is still stored.
 Later writes with request ids remove a few such outdated rows each, and `sweep` removes many; an index ordered by time
 finds them. On storage nodes the native code does all this for most runs of writes (docs/adr/0045), so a change is made
 in both places.
@@ -51,7 +51,7 @@ CONFLICT: Final = _Verdict.CONFLICT
 
 @dataclass(frozen=True, slots=True)
 class Duplicate:
-    """The outcome of the first run, which answers the repeat."""
+    """The outcome of the first run, which answers the retry."""
 
     outcome: bytes
     recorded_ms: int

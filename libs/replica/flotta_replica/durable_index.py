@@ -1,7 +1,7 @@
 """Tracks up to which log entry a machine's state is on disk.
 
 Small spaces share files, so the flush of one replica also covers others. Counting these flushes spares a thousand small
-replicas a flush of their own, each of which would write a file of next to nothing.
+replicas a flush of their own, each of which would write a nearly empty file.
 
 Invariant: the index rises only to entries that were written before a completed flush began.
 """

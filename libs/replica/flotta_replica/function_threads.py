@@ -1,5 +1,5 @@
-"""Threads that run functions of users for an event loop: operators' functions on storage nodes, and commands of
-embedded databases. A function that hangs does not keep the process from ending, as it would in a standard pool.
+"""Threads that run user functions for an event loop: operators' functions on storage nodes, and commands of
+embedded databases. A function that hangs does not keep the process from exiting, as it would in a standard pool.
 
 The event loop may block for a moment after it hands over a function, because most functions end sooner than a loop can
 be woken. A loop with much other work should not do that.

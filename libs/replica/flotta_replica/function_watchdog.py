@@ -1,4 +1,4 @@
-"""Ends functions that take too long, by raising an exception in the middle of their Python code.
+"""Interrupts functions that take too long, by raising an exception in the middle of their Python code.
 
 A function that catches the exception gets another one half a second later. Native code cannot be interrupted: there the
 function ends once it is back in Python.

@@ -1,6 +1,6 @@
 """Names the engine space that holds a replica's state: `<name>@<generation>`.
 
-A restore builds the next generation beside the current one. The machine's own row is written last, and its flush makes
+A restore builds the next generation next to the current one. The machine's own row is written last, and its flush makes
 the new generation current. So the highest generation with such a row is the current one. When a machine is opened,
 lower generations and those without the row are left over from a crash.
 

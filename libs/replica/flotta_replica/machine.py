@@ -6,8 +6,8 @@ Invariants:
 - Entries are applied in index order, each once. Any other entry changes no row, and counts as a failed apply.
 - Revisions only grow. The command `flotta.revisions` raises the revision base.
 - Group time is the greatest stamp so far. It never goes back, and no clock is read here.
-- After a failed apply the machine applies nothing more. The node ends, and its next start replays the log from the
-  durable state. If rows could not be read, a storage node runs on instead, and a restore repairs the machine.
+- After a failed apply the machine applies nothing more. The node exits, and its next start replays the log from the
+  durable state. If rows could not be read, a storage node keeps running instead, and a restore repairs the machine.
 - An unreadable row is never treated as absent, unless the registry allows it and no other replica has the row.
 - A restore takes effect as a whole and durably, or not at all (`generations.py`).
 
@@ -80,7 +80,7 @@ class Machine:
         self._durable = DurableIndex(engine.writes(self._space), header.index)
         self._sink: MachineSink | None = None
         self._dead: str | None = None
-        self._is_corrupt = False  # whether damaged rows are the reason
+        self._is_corrupt = False  # whether corrupt rows are the reason
         self._prepared: PreparedEntry | None = None
         self._on_kept: Callable[[], None] | None = None
         self._row_watchers: dict[bytes, Callable[[], None]] = {}

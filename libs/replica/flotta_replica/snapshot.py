@@ -188,7 +188,7 @@ class MachineSink:
     """A `SnapshotSink`: builds a replica's state from a snapshot, beside the state that it replaces. The steps, and
     what a crash leaves after each: create the next generation (an empty space); write rows (an incomplete space); write
     the machine's own rows and flush them (the new state is current); drop the old generations. `commit` reports a
-    damaged stream; nothing of it ever becomes visible."""
+    corrupt stream; nothing of it ever becomes visible."""
 
     def __init__(
         self,
@@ -232,14 +232,14 @@ class MachineSink:
         if not self._open:
             raise MachineError("a snapshot sink was committed after its end")
         header = self._parser.header
-        damage = self._corruption
-        if damage is None and (header is None or not self._parser.finished):
-            damage = "the snapshot ends early"
-        if damage is None and header is not None:
-            damage = _difference(header, index, term, members)
-        if damage is not None or header is None:
+        corruption = self._corruption
+        if corruption is None and (header is None or not self._parser.finished):
+            corruption = "the snapshot ends early"
+        if corruption is None and header is not None:
+            corruption = _difference(header, index, term, members)
+        if corruption is not None or header is None:
             self.abort()
-            raise ValueError(damage)
+            raise ValueError(corruption)
         if header.index < self._applied_index():
             raise MachineError(f"a machine at index {self._applied_index()} was to be restored to {header.index}")
         self._open = False

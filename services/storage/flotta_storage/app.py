@@ -1,10 +1,10 @@
-"""A storage node from its start to its end: `await start(settings)` serves until `stop()`.
+"""A storage node from startup to shutdown: `await start(settings)` serves until `stop()`.
 
 The coordinators are asked once for their cluster. Then the ports are bound, so that probes and peers get an answer. A
 node with a new data directory then waits until a coordinator has admitted it and numbered it. A known node first asks
-coordinators and peers whether it is a copy. Then it goes to work, whether they answer or not, and says hello to the
-coordinators meanwhile. Before a node stops, it tries to hand its leaderships to other nodes, unless a part of it has
-failed.
+coordinators and peers whether it is a copy. Then it starts serving, whether they answer or not, and says hello to the
+coordinators meanwhile. Before a node stops, it tries to hand its leaderships to other nodes, unless one of its
+components has failed.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 tasks.
 
 `open_backend` opens the records of replicas, then their state machines, then the Raft log, and refuses what does not
-fit together. If there are replicas, `Backend.run` first waits for the coordinators to say what has become of their
+fit together. If there are replicas, `Backend.run` first waits for the coordinators to say what has happened to their
 shards, and continues without an answer after two seconds. It starts the Raft host, and finishes what a crash has
 interrupted. Invariant: requests are taken only while the host runs.
 """

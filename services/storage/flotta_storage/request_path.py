@@ -1,4 +1,4 @@
-"""The parts of a storage node that serve requests: all between its sockets and its replicas.
+"""The parts of a storage node that serve requests: everything between its sockets and its replicas.
 
 They exist before the node belongs to a cluster, so that gateways get an answer. Until `open`, that is UNAVAILABLE.
 """

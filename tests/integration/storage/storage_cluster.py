@@ -257,7 +257,7 @@ class Cluster:
         await self.nodes.pop(node_id).stop()
 
     async def stop_all(self) -> None:
-        """At once: whoever leads would wait for another to take over, and nobody stays that could."""
+        """At once: a leader would wait for another to take over, and no node remains that could."""
         nodes = list(self.nodes.values())
         self.nodes.clear()
         with mock.patch.object(LeaderDuties, "hand_over", return_value=0):
@@ -346,7 +346,7 @@ class Cluster:
 
     async def split_done(self, count: int, *, pruned: bool = True) -> None:
         """Wait until every child is whole, and (`pruned`) nothing of the split remains to be done; then all is routed
-        anew."""
+        again."""
         shards = self.coordinator.state.shards
         await self.until(lambda: all(not shard.detail.parent and shard.leader for shard in shards.values()))
         if pruned:
@@ -377,7 +377,7 @@ class Cluster:
         await self.until(lambda: all(len(node.replicas) <= count for node in self.nodes.values()))
 
     async def recover(self, shard_id: str, node_id: str) -> pb.Heir:
-        """Have the shard go on from the replica of one node, as an operator's order does."""
+        """Have the shard continue from the replica of one node, as an operator's request does."""
         survey = await self.shards(node_id).Survey(storage_pb2.SurveyRequest(shard_id=shard_id), metadata=METADATA)
         fresh = self.coordinator.new_replica(node_id)
         record = self.coordinator.state.shards[shard_id]

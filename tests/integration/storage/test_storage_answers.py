@@ -1,4 +1,4 @@
-"""What the replicas of a healthy shard answer. The tests share a cluster, and each has keys of its own."""
+"""Replies from the replicas of a healthy shard. The tests share a cluster, and each has keys of its own."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ async def test_replies_redirect_with_hints(cluster: Cluster) -> None:
     assert [reply.code for reply in await cluster.settle(get(b"stray"))] == [Code.NOT_FOUND], "none of these happened"
 
 
-async def test_reads_keep_what_they_promise_on_followers(cluster: Cluster) -> None:
+async def test_follower_reads_keep_their_guarantees(cluster: Cluster) -> None:
     follower = next(node for node in THREE if node != cluster.leader("shard-0"))
     for number in range(12):
         (written,) = await cluster.settle(put(b"k", b"%d" % number))
@@ -111,7 +111,7 @@ async def test_reads_keep_what_they_promise_on_followers(cluster: Cluster) -> No
     assert (eventual.code, eventual.guarantee) == (Code.OK, pb.ANY)
 
 
-async def test_an_expired_row_is_gone_for_strong_readers_at_once_and_swept_everywhere(cluster: Cluster) -> None:
+async def test_expired_row_is_hidden_from_strong_reads_and_swept_everywhere(cluster: Cluster) -> None:
     before = await key_count(cluster)
     (written,) = await cluster.settle(put(b"short", b"v", ttl_ms=150))
     await cluster.settle(put(b"long", b"v", ttl_ms=3_600_000))
@@ -152,7 +152,7 @@ async def test_conditions_and_exactly_once(cluster: Cluster) -> None:
     assert [reply.value for reply in await cluster.settle(get(b"once"))] == [b"e"]
 
 
-async def test_membership_is_answered_by_the_leader_alone(cluster: Cluster) -> None:
+async def test_only_the_leader_answers_membership_queries(cluster: Cluster) -> None:
     leader = cluster.leader("shard-0")
     replicas = [cluster.nodes[node].replicas.of_shard("shard-0") for node in THREE]
 
@@ -164,8 +164,8 @@ async def test_membership_is_answered_by_the_leader_alone(cluster: Cluster) -> N
         assert replica is not None
         answer = await ask(leader, replica.replica)
         assert (answer.known, answer.member) == (True, True)
-    stranger = await ask(leader, 99 << 32 | 1)
-    assert (stranger.known, stranger.member) == (True, False)
+    non_member = await ask(leader, 99 << 32 | 1)
+    assert (non_member.known, non_member.member) == (True, False)
     assert not (await ask(leader, 1, group=999)).known
     for node in THREE:
         if node != leader:
@@ -174,7 +174,7 @@ async def test_membership_is_answered_by_the_leader_alone(cluster: Cluster) -> N
         await cluster.shards(leader).MembershipOf(pb.MembershipRequest(group_id=100))
 
 
-async def test_a_wanted_leader_becomes_it(cluster: Cluster) -> None:
+async def test_preferred_replica_becomes_leader(cluster: Cluster) -> None:
     for wanted in THREE:
 
         def edit(state: coordinator_pb2.ClusterState, wanted: str = wanted) -> None:

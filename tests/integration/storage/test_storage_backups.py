@@ -1,4 +1,4 @@
-"""Rows out of a shard and into another one, on nodes in this process."""
+"""Dumping rows from one shard and loading them into another, on nodes in this process."""
 
 from __future__ import annotations
 
@@ -75,14 +75,14 @@ async def test_every_replica_dumps_what_was_acknowledged_before(opened: Cluster)
         assert max(row.update_ms for row in rows) <= head.group_time_ms
 
 
-async def test_a_value_larger_than_a_piece_comes_out_whole(single: Cluster) -> None:
+async def test_value_larger_than_a_chunk_is_dumped_whole(single: Cluster) -> None:
     large = bytes(range(256)) * 20_000
     await single.settle(put(b"large", large), put(b"small", b"x"))
     _, rows = await dump(single, "node-1")
     assert {row.key: row.value for row in rows} == {b"large": large, b"small": b"x"}
 
 
-async def test_rows_are_loaded_by_the_leader_alone_and_may_be_sent_again(opened: Cluster) -> None:
+async def test_only_the_leader_loads_rows_and_retries_are_safe(opened: Cluster) -> None:
     await opened.settle(*(put(b"filler", b"%d" % n) for n in range(9)), delete(b"filler"))  # revisions above the rows'
     rows = [SavedRow(b"a", b"1", 1, 10, 20, 0), SavedRow(b"b", b"2", 2, 10, 20, 0)]
     leader = opened.leader("shard-0")
@@ -98,7 +98,7 @@ async def test_rows_are_loaded_by_the_leader_alone_and_may_be_sent_again(opened:
         assert (await dump(opened, node_id))[1] == rows
 
 
-async def test_what_cannot_be_loaded_changes_nothing(single: Cluster) -> None:
+async def test_rejected_load_changes_nothing(single: Cluster) -> None:
     await single.settle(put(b"taken", b"mine"))
     leader = single.leader("shard-0")
     before = (await dump(single, leader))[1]
@@ -131,7 +131,7 @@ async def written(cluster: Cluster, shard_id: str, *, to_the_end: bool = False) 
     return (await stub.Written(request, metadata=METADATA, timeout=30)).written
 
 
-async def test_a_shard_knows_whether_anybody_ever_wrote_into_it(single: Cluster) -> None:
+async def test_shard_knows_whether_it_was_ever_written_to(single: Cluster) -> None:
     await single.settle(get(b"k"))
     assert [await written(single, "shard-0", to_the_end=end) for end in (False, True, False)] == [False] * 3
     await single.settle(put(b"k", b"v"))
@@ -144,7 +144,7 @@ async def open_view(cluster: Cluster, shard_id: str) -> None:
     assert [reply.code for reply in await cluster.execute(cluster.leader(shard_id), request)] == [OK]
 
 
-async def test_snapshots_splits_and_merges_are_no_writes(single: Cluster) -> None:
+async def test_snapshots_splits_and_merges_do_not_count_as_writes(single: Cluster) -> None:
     await open_view(single, "shard-0")
     await single.split(4)
     await single.split_done(4)
@@ -162,8 +162,8 @@ async def test_snapshots_splits_and_merges_are_no_writes(single: Cluster) -> Non
     assert await written(single, "shard-0"), "it has what was written to the other one"
 
 
-async def test_a_restore_that_others_have_ended_brings_nothing_back(single: Cluster) -> None:
-    """Whoever loaded may have been paused: by now the table takes writes, and a client has deleted the row."""
+async def test_late_load_of_a_finished_restore_resurrects_no_rows(single: Cluster) -> None:
+    """The loader may have been paused: by now the table takes writes, and a client has deleted the row."""
     rows = encode_row(SavedRow(b"a", b"1", 1, 10, 20, 0))
     stub = BackupsStub(single.channel(single.leader("shard-0")))
     with pytest.raises(grpc.aio.AioRpcError) as refused:
@@ -173,9 +173,9 @@ async def test_a_restore_that_others_have_ended_brings_nothing_back(single: Clus
     assert "accepts writes again" in str(refused.value.details())
 
 
-async def test_a_restore_loads_nothing_into_shards_that_were_made_for_another(single: Cluster) -> None:
-    """`default` keeps its name when a restore is abandoned, and another backup is restored into it. Whoever loaded the
-    first one may have been paused."""
+async def test_restore_loads_nothing_into_the_shards_of_another_restore(single: Cluster) -> None:
+    """`default` keeps its name when a restore is abandoned, and another backup is restored into it. The client that
+    loaded the first one may have been paused."""
     await single.coordinator.change(lambda state: state.partitioning.options.MergeFrom(RESTORING))
     leader, before = single.leader("shard-0"), single.coordinator.state.shards["shard-0"].detail.group_id
     await single.until(lambda: single.nodes[leader].model.rules)

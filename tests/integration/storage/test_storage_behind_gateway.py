@@ -1,4 +1,4 @@
-"""Storage nodes behind a real gateway, over links: stops, kills, and who is let in."""
+"""Storage nodes behind a real gateway, over links: stops, kills, and authentication."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ class Load:
         await self._channel.close()
 
 
-async def test_nodes_that_stop_and_come_back_fail_no_call(cluster: Cluster, gateway: Gateway) -> None:
+async def test_node_restarts_fail_no_call(cluster: Cluster, gateway: Gateway) -> None:
     load = Load(gateway, 5)
     await cluster.until(lambda: load.done > 15)
     for node_id in THREE:
@@ -94,7 +94,7 @@ async def test_nodes_that_stop_and_come_back_fail_no_call(cluster: Cluster, gate
 
 
 async def check_links(cluster: Cluster, gateway: Gateway) -> None:
-    """Everything goes over them. A node that has just come back may not have heard of Raft yet."""
+    """Everything goes over them. A node that has just come back may not have seen Raft traffic yet."""
     stats = gateway._native.hub.stats()
     assert stats.links == len(cluster.nodes) and stats.frames_out > 0
     for node in cluster.nodes.values():
@@ -117,7 +117,7 @@ class TestWithTls:
     def tls(self, authority: Authority, pair: Pair) -> TlsFiles:
         return authority.files(pair, mutual=True)
 
-    async def test_links_are_made_anew_with_replaced_certificates(
+    async def test_links_reconnect_with_replaced_certificates(
         self, cluster: Cluster, gateway: Gateway, authority: Authority, pair: Pair
     ) -> None:
         load = Load(gateway, 3, cluster.tls_files)
@@ -138,7 +138,7 @@ class TestWithTls:
         assert load.failed == []
 
 
-class Stranger:
+class RefusedClient:
     """Owns a link that should not come to be."""
 
     def __init__(self) -> None:
@@ -159,24 +159,24 @@ class Stranger:
     def not_taken(self) -> None: ...
 
 
-async def test_strangers_are_refused_with_a_reason(cluster: Cluster) -> None:
+async def test_unauthenticated_clients_are_refused_with_a_reason(cluster: Cluster) -> None:
     await cluster.open(1)
     address = f"127.0.0.1:{cluster.nodes['node-1'].port}"
     links = Links(flotta_native.LinkHub(), Turns())
     reading = asyncio.create_task(links.run())
 
-    async def told(purpose: str, token: str) -> str:
-        stranger = Stranger()
-        links.connect(address, purpose, hello_of(token_metadata(token)), stranger, 5_000)
+    async def refusal_for(purpose: str, token: str) -> str:
+        refused_client = RefusedClient()
+        links.connect(address, purpose, hello_of(token_metadata(token)), refused_client, 5_000)
         async with asyncio.timeout(20):
-            return await stranger.ended
+            return await refused_client.ended
 
-    assert await told("requests", "guess") == BAD_TOKEN_TEXT
-    assert await told("requests", "") == BAD_TOKEN_TEXT
-    assert await told("raft", "guess") == "missing or wrong internal token"
-    assert "the message was meant for ''" in await told("raft", TOKEN)
-    assert await told("cats", TOKEN) == "this process accepts no links for 'cats'"
-    assert await told("requests", TOKEN) == "let in"
+    assert await refusal_for("requests", "guess") == BAD_TOKEN_TEXT
+    assert await refusal_for("requests", "") == BAD_TOKEN_TEXT
+    assert await refusal_for("raft", "guess") == "missing or wrong internal token"
+    assert "the message was meant for ''" in await refusal_for("raft", TOKEN)
+    assert await refusal_for("cats", TOKEN) == "this process accepts no links for 'cats'"
+    assert await refusal_for("requests", TOKEN) == "let in"
     reading.cancel()
     await asyncio.gather(reading, return_exceptions=True)
     links.shut_down()

@@ -1,4 +1,4 @@
-"""A storage node whose wall clock is wrong notices it from its peers, and goes by their time where it leads."""
+"""A storage node whose wall clock is wrong notices it from its peers, and uses their time for the shards it leads."""
 
 from __future__ import annotations
 

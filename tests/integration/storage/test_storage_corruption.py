@@ -1,4 +1,4 @@
-"""Replicas whose rows cannot be read: others answer, and they are made anew."""
+"""Replicas with unreadable rows are rebuilt while the others serve requests."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def quick_renewals(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flotta_storage.disk.repairs.LOOK_S", 0.1)
 
 
-def damage(folder: Path, begin: float, end: float) -> None:
+def corrupt_files(folder: Path, begin: float, end: float) -> None:
     """Flip all bits of a stretch of the largest table file of a node that is stopped."""
     gc.collect()  # errors of reads keep views, and these the directory, until then; a process takes them with it
     table = max((folder / "rocks").glob("*.sst"), key=lambda path: path.stat().st_size)
@@ -46,28 +46,28 @@ def scan() -> storage_pb2.Operation:
     return storage_pb2.Operation(kind=storage_pb2.SCAN, shard_id="shard-0", scan=storage_pb2.ScanRange(rows_max=10_000))
 
 
-async def damaged_node(cluster: Cluster, table: str, begin: float, end: float, *, nodes: int = 3) -> None:
-    """A shard on three nodes; the third comes back with damaged files."""
+async def corrupt_node(cluster: Cluster, table: str, begin: float, end: float, *, nodes: int = 3) -> None:
+    """A shard on three nodes; the third comes back with corrupt files."""
     await cluster.open(nodes)
     await cluster.create_shards(1, THREE, table=table)
     await fill(cluster, ROWS)
-    await equal_digests(cluster, "shard-0", THREE)  # a follower that lags has no rows to damage
+    await equal_digests(cluster, "shard-0", THREE)  # a follower that lags has no rows to corrupt
     await cluster.stop("node-3")
-    damage(cluster.path / "node-3", begin, end)
+    corrupt_files(cluster.path / "node-3", begin, end)
     await cluster.start("node-3")
 
 
 async def is_whole(cluster: Cluster) -> None:
-    """The replica was made anew, and all three hold the same."""
+    """The replica was rebuilt, and all three hold the same rows."""
     await cluster.until(lambda: repairs(cluster).renewed)
-    assert "shard-0" in repairs(cluster).problem(), "it is told for a while"
+    assert "shard-0" in repairs(cluster).problem(), "it is reported for a while"
     digests = await equal_digests(cluster, "shard-0", THREE)
     assert digests[0].keys == ROWS
 
 
 @pytest.mark.parametrize("table", ["default", "orders"])
-async def test_a_scan_of_a_damaged_leader_is_answered_and_another_one_leads(cluster: Cluster, table: str) -> None:
-    await damaged_node(cluster, table, 0.2, 0.3)
+async def test_scan_on_a_corrupt_leader_succeeds_and_leadership_moves(cluster: Cluster, table: str) -> None:
+    await corrupt_node(cluster, table, 0.2, 0.3)
     await lead(cluster, "node-3")
     (reply,) = await cluster.execute("node-3", scan())
     assert (reply.code, "cannot be read on this node" in reply.message) == (Code.UNAVAILABLE, True)
@@ -75,26 +75,26 @@ async def test_a_scan_of_a_damaged_leader_is_answered_and_another_one_leads(clus
     await is_whole(cluster)
 
 
-async def test_a_follower_that_cannot_apply_is_made_anew(cluster: Cluster) -> None:
-    await damaged_node(cluster, "default", 0.2, 0.3)
+async def test_follower_that_cannot_apply_is_rebuilt(cluster: Cluster) -> None:
+    await corrupt_node(cluster, "default", 0.2, 0.3)
     await fill(cluster, ROWS)
     await is_whole(cluster)
 
 
 async def test_a_replica_that_cannot_be_opened_waits_for_a_snapshot(cluster: Cluster) -> None:
-    await damaged_node(cluster, "default", 0, 0.8)
+    await corrupt_node(cluster, "default", 0, 0.8)
     await is_whole(cluster)
     await cluster.stop("node-3")
     await cluster.start("node-3")
     await equal_digests(cluster, "shard-0", THREE)
 
 
-async def test_what_no_other_replica_has_is_an_error_and_the_rest_is_served(cluster: Cluster) -> None:
+async def test_corrupt_sole_replica_still_serves_its_readable_rows(cluster: Cluster) -> None:
     await cluster.open(1)
     await cluster.create_shards(1, ["node-1"])
     await fill(cluster, ROWS)
     await cluster.stop("node-1")
-    damage(cluster.path / "node-1", 0.2, 0.3)
+    corrupt_files(cluster.path / "node-1", 0.2, 0.3)
     await cluster.start("node-1")
     keys = [b"k%d" % number for number in range(ROWS)]
     replies = await cluster.settle_all(*(get(key) for key in keys))
@@ -108,7 +108,7 @@ async def test_what_no_other_replica_has_is_an_error_and_the_rest_is_served(clus
     await cluster.until(lambda: "no other replica has them" in notices["node-1"].get("rows-unreadable", ""))
 
 
-async def test_a_shard_whose_two_replicas_are_damaged_takes_writes(cluster: Cluster) -> None:
+async def test_shard_with_both_replicas_corrupt_accepts_writes(cluster: Cluster) -> None:
     """The follower is not given up for a copy, because the leader cannot send all rows."""
     both = ["node-1", "node-2"]
     await cluster.open(2)
@@ -117,7 +117,7 @@ async def test_a_shard_whose_two_replicas_are_damaged_takes_writes(cluster: Clus
     await equal_digests(cluster, "shard-0", both)
     for node_id in both:
         await cluster.stop(node_id)
-        damage(cluster.path / node_id, 0.2, 0.3)
+        corrupt_files(cluster.path / node_id, 0.2, 0.3)
     for node_id in both:
         await cluster.start(node_id)
     for node_id in both:
@@ -131,8 +131,8 @@ async def test_a_shard_whose_two_replicas_are_damaged_takes_writes(cluster: Clus
     assert reply.code == OK
 
 
-async def test_a_snapshot_and_a_backup_of_a_damaged_leader_come_from_another_one(cluster: Cluster) -> None:
-    await damaged_node(cluster, "default", 0.2, 0.3, nodes=4)
+async def test_snapshots_and_backups_avoid_a_corrupt_leader(cluster: Cluster) -> None:
+    await corrupt_node(cluster, "default", 0.2, 0.3, nodes=4)
     await lead(cluster, "node-3")
     backups = storage_pb2_grpc.BackupsStub(cluster.channel("node-3"))
     with pytest.raises(grpc.aio.AioRpcError, match="ask another replica"):
@@ -145,8 +145,8 @@ async def test_a_snapshot_and_a_backup_of_a_damaged_leader_come_from_another_one
 
 
 @pytest.mark.parametrize("leads", [False, True])
-async def test_a_damaged_shard_splits_and_merges(cluster: Cluster, leads: bool) -> None:
-    await damaged_node(cluster, "default", 0.2, 0.3)
+async def test_corrupt_shard_splits_and_merges(cluster: Cluster, leads: bool) -> None:
+    await corrupt_node(cluster, "default", 0.2, 0.3)
     if leads:
         await lead(cluster, "node-3")
     await cluster.split(2)
@@ -154,23 +154,23 @@ async def test_a_damaged_shard_splits_and_merges(cluster: Cluster, leads: bool) 
     for shard_id in ("shard-0", "shard-1"):
         assert (await equal_digests(cluster, shard_id, THREE))[0].keys > 0
     await cluster.stop("node-3")
-    damage(cluster.path / "node-3", 0.2, 0.3)
+    corrupt_files(cluster.path / "node-3", 0.2, 0.3)
     await cluster.start("node-3")
     await cluster.merge(1)
     await cluster.merge_done(1)
-    with contextlib.suppress(grpc.aio.AioRpcError):  # if nobody has met the damage yet, this does
+    with contextlib.suppress(grpc.aio.AioRpcError):  # if nothing has hit the corruption yet, this does
         await cluster.digests("shard-0", ["node-3"])
-    await cluster.until(lambda: found(cluster) and not damaged(cluster))
+    await cluster.until(lambda: found(cluster) and not corrupt_count(cluster))
     assert (await equal_digests(cluster, "shard-0", THREE))[0].keys == ROWS
 
 
 def found(cluster: Cluster) -> int:
-    """Replicas of the third node that were found damaged since its start."""
+    """Replicas of the third node that were found corrupt since its start."""
     return repairs(cluster).found
 
 
-def damaged(cluster: Cluster) -> int:
-    """Those that are to be made anew."""
+def corrupt_count(cluster: Cluster) -> int:
+    """The number of replicas to be rebuilt."""
     return repairs(cluster).open
 
 

@@ -1,4 +1,4 @@
-"""A node whose disk is nearly full: what it refuses, what it says, and that deletes get it out of it."""
+"""A node with a nearly full disk: refusals, warnings, and recovery through deletes."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ async def test_puts_are_refused_while_only_the_reserve_is_left(
     assert float(free_bytes.split()[-1]) == 50 * GIB
 
 
-def test_the_room_is_that_of_the_file_system(tmp_path: Path) -> None:
+def test_free_space_comes_from_the_file_system(tmp_path: Path) -> None:
     room = disk_watch.disk_space_of(tmp_path, 1)
     assert 0 < room.free_bytes < room.total_bytes
 

@@ -14,7 +14,7 @@ from storage_cluster import Cluster, Code, put
 GIB = 1 << 30
 
 
-async def test_files_are_synced_give_way_on_a_full_disk_and_go_with_their_replica(
+async def test_files_are_synced_trimmed_when_full_and_deleted_with_replica(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     free, synced, fsync = [50 * GIB], set(), os.fsync

@@ -1,4 +1,4 @@
-"""KvDB's own node API, health and metrics of a storage node, as a foreign client sees them."""
+"""KvDB's own node API, health and metrics of a storage node, as a third-party client sees them."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ async def test_get_set_delete_ping(cluster: Cluster) -> None:
     assert (await leader.Delete(kv.DeleteRequest(key=b"empty"), metadata=METADATA)).success is False
 
 
-async def test_a_value_that_kvdb_s_parsers_refuse_is_refused_by_name(cluster: Cluster) -> None:
+async def test_error_names_a_value_that_kvdb_cannot_parse(cluster: Cluster) -> None:
     """KvDB declares it as `string`: its gateway had said that it failed to read the message."""
     await cluster.open(1)
     await cluster.create_shards(1, ["node-1"])
@@ -98,7 +98,7 @@ async def test_redirects_carry_the_trailers_that_kvdb_clients_read(cluster: Clus
     assert trailers(error)["x-shard-id"] == "shard-0"
 
 
-async def test_what_must_not_be_done_is_refused(cluster: Cluster) -> None:
+async def test_invalid_requests_are_refused(cluster: Cluster) -> None:
     await cluster.open(1)
     stub = cluster.kv("node-1")
     error = await refused(stub.Get(kv.KeyRequest(key=b"k"), metadata=METADATA))
@@ -121,7 +121,7 @@ async def test_what_must_not_be_done_is_refused(cluster: Cluster) -> None:
     assert (await stub.Get(kv.KeyRequest(key=b"k"), metadata=METADATA)).value == b""
 
 
-async def test_shutdown_says_goodbye_and_ends_the_node(cluster: Cluster) -> None:
+async def test_shutdown_replies_and_stops_the_node(cluster: Cluster) -> None:
     await cluster.open(1)
     node = cluster.nodes.pop("node-1")
     answer = await cluster.kv("node-1").Shutdown(kv.ShutdownRequest(), metadata=METADATA)
@@ -170,7 +170,7 @@ async def test_readiness_and_metrics(cluster: Cluster) -> None:
     assert (await http(port, "/livez"))[0] == 200
 
 
-async def test_a_node_says_what_it_waits_for_when_it_starts(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_starting_node_reports_what_it_waits_for(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     open_backend, join = app.open_backend, StorageNode._join
     said: list[str] = []
     starting: list[StorageNode] = []

@@ -85,7 +85,7 @@ async def test_shards_merge_while_they_are_written_to(cluster: Cluster) -> None:
         await check_whole(cluster, 4, THREE, len(TEST_KEYS) + extra)
 
 
-async def test_leaders_that_stop_on_the_way_and_a_node_that_was_away(cluster: Cluster) -> None:
+async def test_merge_survives_stopped_leaders_and_a_returning_node(cluster: Cluster) -> None:
     await cluster.open(3)
     await cluster.create_shards(3, THREE)
     written = await fill(cluster)
@@ -118,7 +118,7 @@ async def test_leaders_that_stop_on_the_way_and_a_node_that_was_away(cluster: Cl
         await check_whole(cluster, 1, THREE, len(TEST_KEYS) + extra)
 
 
-async def test_cancelled_it_leaves_nothing_behind_and_may_begin_again(cluster: Cluster) -> None:
+async def test_cancelled_merge_leaves_nothing_behind_and_can_restart(cluster: Cluster) -> None:
     await cluster.open(3)
     await cluster.create_shards(2, THREE)
     written = await fill(cluster)

@@ -1,4 +1,5 @@
-"""A mirror on real nodes: it is copied while leaders go, split, merged, promoted, and takes writes of clients then."""
+"""A mirror on real nodes is copied during leader changes, split, merged and promoted, and then accepts client
+writes."""
 
 from __future__ import annotations
 
@@ -106,7 +107,7 @@ async def test_a_mirror_is_copied_split_promoted_and_written_to(cluster: Cluster
     assert {reply.code for reply in late} == {Code.OK} and min(reply.version for reply in late) > VERSION
 
 
-async def test_a_shard_that_has_taken_no_step_yet_is_a_mirrors_after_a_merge(cluster: Cluster) -> None:
+async def test_shard_without_steps_stays_a_mirror_after_a_merge(cluster: Cluster) -> None:
     """The rows that the merge brings are no writes of clients."""
     await cluster.open(3)
     await cluster.create_shards(2, THREE)
@@ -137,7 +138,7 @@ async def test_a_mirror_merges_with_its_source(cluster: Cluster) -> None:
     await check_rows(cluster, 1)
     await promote(cluster, 1)
     (written,) = await cluster.settle(put(b"k000", b"mine"))
-    while written.mirrored:  # the node has not heard of the promotion
+    while written.mirrored:  # the node has not seen the promotion
         await asyncio.sleep(0.01)
         (written,) = await cluster.settle(put(b"k000", b"mine"))
     assert written.code == Code.OK and written.version > VERSION

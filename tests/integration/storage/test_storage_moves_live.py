@@ -31,7 +31,7 @@ async def move(cluster: Cluster, targets: list[str]) -> None:
     await cluster.until(lambda: cluster.voters("shard-0") == set(targets))
 
 
-async def test_a_leader_moves_to_a_fourth_node_leaves_nothing_behind_and_can_come_back(cluster: Cluster) -> None:
+async def test_leader_moves_cleanly_to_a_fourth_node_and_back(cluster: Cluster) -> None:
     await cluster.open(4)
     await cluster.create_shards(1, THREE)
     await fill(cluster, 40)
@@ -64,7 +64,7 @@ async def test_a_leader_moves_to_a_fourth_node_leaves_nothing_behind_and_can_com
     assert (digest.keys, digest.epoch) == (90, 3)
 
 
-async def test_all_replicas_can_move_and_the_data_is_there_after_a_restart(cluster: Cluster) -> None:
+async def test_data_survives_moving_all_replicas_and_a_restart(cluster: Cluster) -> None:
     await cluster.open(3)
     await cluster.create_shards(1, ["node-1"])
     await fill(cluster, 20)
@@ -76,7 +76,7 @@ async def test_all_replicas_can_move_and_the_data_is_there_after_a_restart(clust
     assert digest.keys == 20
 
 
-async def test_maps_that_lie_delete_nothing_and_make_no_second_voter(cluster: Cluster) -> None:
+async def test_wrong_maps_delete_nothing_and_create_no_second_voter(cluster: Cluster) -> None:
     await cluster.open(3)
     await cluster.create_shards(1, THREE)
     await fill(cluster, 10)
@@ -120,7 +120,7 @@ async def test_maps_that_lie_delete_nothing_and_make_no_second_voter(cluster: Cl
     assert digest.keys == 10
 
 
-async def test_an_older_map_is_not_taken(cluster: Cluster) -> None:
+async def test_older_map_is_ignored(cluster: Cluster) -> None:
     await cluster.open(1)
     await cluster.create_shards(1, ["node-1"])
     version = cluster.nodes["node-1"].model.version
@@ -136,13 +136,13 @@ async def test_an_older_map_is_not_taken(cluster: Cluster) -> None:
 
 async def test_a_lost_delta_is_noticed_and_the_whole_map_fetched(cluster: Cluster) -> None:
     await cluster.open(1)
-    cluster.coordinator.state.map_version += 5  # five deltas that nobody was sent
+    cluster.coordinator.state.map_version += 5  # five deltas that were never sent
     cluster.coordinator.state.partitioning.num_shards = 77
     await cluster.coordinator.change(lambda state: None)
     await cluster.until(lambda: cluster.nodes["node-1"].model.map.num_shards == 77)
 
 
-async def test_a_first_voter_that_was_away_is_created_late_and_votes(cluster: Cluster) -> None:
+async def test_offline_initial_voter_is_created_late_and_votes(cluster: Cluster) -> None:
     """The other two served meanwhile, and one of them is gone before it has heard anything of that."""
     await cluster.open(3)
     await cluster.stop("node-3")
@@ -168,9 +168,7 @@ async def test_a_first_voter_that_was_away_is_created_late_and_votes(cluster: Cl
         "consensus.before_apply=error@2",
     ],
 )
-async def test_a_creation_that_was_cut_short_is_finished(
-    cluster: Cluster, action: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_interrupted_creation_is_finished(cluster: Cluster, action: str, monkeypatch: pytest.MonkeyPatch) -> None:
     await cluster.open(2)
     monkeypatch.setenv("FLOTTA_FAILPOINTS", action)
     failing = await cluster.start("node-3")
@@ -185,9 +183,7 @@ async def test_a_creation_that_was_cut_short_is_finished(
 
 
 @pytest.mark.parametrize("point", ["consensus.before_destroy", "engine.before_drop", "consensus.after_destroy"])
-async def test_a_removal_that_was_cut_short_is_finished(
-    cluster: Cluster, point: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_interrupted_removal_is_finished(cluster: Cluster, point: str, monkeypatch: pytest.MonkeyPatch) -> None:
     await cluster.open(1)
     monkeypatch.setenv("FLOTTA_FAILPOINTS", f"{point}=error@1")
     failing = await cluster.start("node-4")
@@ -208,7 +204,7 @@ async def test_a_removal_that_was_cut_short_is_finished(
     assert digest.keys == 10
 
 
-async def test_a_new_node_waits_for_admission_and_a_refused_one_ends(cluster: Cluster) -> None:
+async def test_new_node_waits_for_admission_and_exits_if_refused(cluster: Cluster) -> None:
     await cluster.start_coordinator()
     cluster.coordinator.refusal = "node-1 is registered with another store"
     with pytest.raises(StartupError, match="refuses node node-1: node-1 is registered with another store"):
@@ -217,14 +213,14 @@ async def test_a_new_node_waits_for_admission_and_a_refused_one_ends(cluster: Cl
     await cluster.start("node-1")
 
 
-async def test_a_removed_node_stays_for_as_long_as_a_shard_votes_with_it(cluster: Cluster) -> None:
+async def test_removed_node_stays_while_a_shard_needs_its_vote(cluster: Cluster) -> None:
     await cluster.open(3)
     await cluster.create_shards(1, ["node-1", "node-2"])
     await fill(cluster, 10)
     await cluster.stop_all()
 
     def remove(state: coordinator_pb2.ClusterState) -> None:
-        """The map has heard of an earlier configuration only."""
+        """The map has only an earlier configuration."""
         members = state.shards["shard-0"].detail.members
         members[1].CopyFrom(cluster.coordinator.new_replica("node-3"))
         del state.nodes["node-2"]
@@ -256,7 +252,7 @@ async def test_directories_are_not_shared_or_mixed_up(cluster: Cluster) -> None:
         await cluster.start("node-2", data_dir=cluster.path / "node-1")
 
 
-async def test_a_lost_log_or_lost_rows_stop_the_start(cluster: Cluster) -> None:
+async def test_lost_log_or_rows_prevent_startup(cluster: Cluster) -> None:
     await cluster.open(3)
     await cluster.create_shards(1, THREE)
     await fill(cluster, 10)
@@ -270,7 +266,7 @@ async def test_a_lost_log_or_lost_rows_stop_the_start(cluster: Cluster) -> None:
         await cluster.start("node-2")
 
 
-async def test_records_remember_what_was_made(cluster: Cluster) -> None:
+async def test_created_replicas_are_recorded(cluster: Cluster) -> None:
     await cluster.open(1)
     await cluster.create_shards(1, ["node-1"])
     before = manager(cluster, "node-1").state

@@ -64,7 +64,7 @@ async def test_grpc_health_follows_readiness(cluster: Cluster) -> None:
 LONG_MS = 600_000  # longer than any test may take
 
 
-async def test_a_stop_hands_over_and_waits_for_no_stream_of_a_peer(
+async def test_stop_transfers_leadership_without_waiting_for_peer_streams(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("flotta_storage.app._STREAM_GRACE_MS", LONG_MS)
@@ -76,12 +76,12 @@ async def test_a_stop_hands_over_and_waits_for_no_stream_of_a_peer(
     async with asyncio.timeout(60):
         await cluster.stop("node-1")
     assert (await cluster.settle(get(b"k")))[0].value == b"v"
-    async with asyncio.timeout(60):  # now without the third, and then alone: there may be nobody to hand over to
+    async with asyncio.timeout(60):  # now without the third, and then alone: there may be no node to hand over to
         await cluster.stop("node-2")
         await cluster.stop("node-3")
 
 
-async def test_the_only_voter_waits_for_nobody_when_it_stops(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_sole_voter_stops_without_waiting(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flotta_storage.app._STREAM_GRACE_MS", LONG_MS)
     await cluster.start_coordinator()
     await cluster.start("node-1", stop_timeout_ms=LONG_MS)
@@ -91,7 +91,7 @@ async def test_the_only_voter_waits_for_nobody_when_it_stops(cluster: Cluster, m
         await cluster.stop("node-1")
 
 
-async def test_strange_bytes_survive_the_restart_of_every_node(cluster: Cluster) -> None:
+async def test_arbitrary_bytes_survive_restarting_every_node(cluster: Cluster) -> None:
     await cluster.open(3)
     await cluster.create_shards(2, THREE)
     written = await cluster.settle_all(*(put(key, value) for key, value in STRANGE))
@@ -105,7 +105,7 @@ async def test_strange_bytes_survive_the_restart_of_every_node(cluster: Cluster)
         await equal_digests(cluster, shard, THREE)
 
 
-async def test_a_stopped_leader_is_followed_by_another_and_catches_up_again(cluster: Cluster) -> None:
+async def test_stopped_leader_is_replaced_and_later_catches_up(cluster: Cluster) -> None:
     await cluster.open(3)
     await cluster.create_shards(1, THREE)
     await cluster.settle(put(b"before", b"1"))

@@ -1,4 +1,4 @@
-"""A request traced from its client through gateway and node, and a compaction that an operator ordered."""
+"""A request traced from its client through gateway and node, and a compaction that an operator requested."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ async def test_a_trace_goes_from_the_client_to_the_node(cluster: Cluster, collec
         assert int(outer["startTimeUnixNano"]) <= int(inner["startTimeUnixNano"])
 
 
-async def test_a_collector_that_is_not_there_costs_no_request(cluster: Cluster) -> None:
+async def test_unreachable_collector_fails_no_request(cluster: Cluster) -> None:
     await cluster.start_coordinator()
     node = await cluster.start("node-1", otlp_endpoint="http://127.0.0.1:1/v1/traces")
     await cluster.create_shards(1, ["node-1"])
@@ -114,7 +114,7 @@ async def test_a_collector_that_is_not_there_costs_no_request(cluster: Cluster) 
     )
 
 
-async def test_a_compaction_gives_the_room_of_deleted_rows_back(cluster: Cluster) -> None:
+async def test_compaction_frees_the_space_of_deleted_rows(cluster: Cluster) -> None:
     await cluster.open(1)
     node = cluster.nodes["node-1"]
     await cluster.create_shards(2, ["node-1"])
@@ -140,7 +140,7 @@ async def test_a_compaction_gives_the_room_of_deleted_rows_back(cluster: Cluster
     assert [reply.code for reply in replies] == [Status.OK, *[Status.NOT_FOUND] * len(keys)]
 
 
-async def test_a_node_says_when_deleted_rows_cost_too_much_and_a_compaction_ends_that(cluster: Cluster) -> None:
+async def test_node_warns_about_tombstones_until_a_compaction(cluster: Cluster) -> None:
     await cluster.open(1)
     node = cluster.nodes["node-1"]
     await cluster.create_shards(1, ["node-1"])

@@ -1,4 +1,4 @@
-"""A scan over real nodes goes on where it was after a fail-over and after a move, and sees what a follower has."""
+"""A scan over real nodes resumes after a failover and after a move, and can read from a follower."""
 
 from __future__ import annotations
 

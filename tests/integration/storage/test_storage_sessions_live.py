@@ -60,7 +60,7 @@ async def test_a_session_sees_its_writes_on_any_replica(cluster: Cluster, gatewa
         await check(client)
 
 
-async def test_a_session_outlives_a_fail_over(cluster: Cluster, gateway: Gateway) -> None:
+async def test_session_survives_a_failover(cluster: Cluster, gateway: Gateway) -> None:
     async with AsyncClient(f"127.0.0.1:{gateway.port}", timeout_ms=60_000) as client:
         session = client.session()
         keys = [b"key-%d" % number for number in range(4)]

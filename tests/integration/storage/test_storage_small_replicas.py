@@ -1,4 +1,4 @@
-"""Replicas of other tables than `default` share column families, and nobody notices."""
+"""Replicas of tables other than `default` share column families transparently."""
 
 from __future__ import annotations
 
@@ -16,13 +16,15 @@ def engine(cluster: Cluster, node_id: str) -> RocksEngine:
     return backend.engine
 
 
-async def test_a_removed_one_gives_its_room_back_and_the_others_can_grow(cluster: Cluster) -> None:
+async def test_removed_replica_frees_its_space_and_others_can_grow(cluster: Cluster) -> None:
     await cluster.open(3)
     await cluster.create_shards(3, ["node-1", "node-2"], table="orders")
     await fill(cluster, 60)
     await move(cluster, ["node-2", "node-3"])
     await cluster.until(lambda: len(manager(cluster, "node-1").state.replicas) == 2)
-    assert await asyncio.to_thread(engine(cluster, "node-1").reclaim) == 1, "nobody holds on to what was removed"
+    assert await asyncio.to_thread(engine(cluster, "node-1").reclaim) == 1, (
+        "nothing still references the removed replica"
+    )
     grown = [space for space in engine(cluster, "node-2").spaces() if space != "node"]
     writing = asyncio.create_task(fill(cluster, 200, b"meanwhile"))
     assert await asyncio.gather(

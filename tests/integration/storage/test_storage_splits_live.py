@@ -47,7 +47,7 @@ async def check_all(cluster: Cluster, written: dict[bytes, pb.Reply]) -> None:
     assert all(reply.version > before for reply, before in zip(fresh, versions, strict=True))
 
 
-async def test_shards_split_and_everything_is_where_it_belongs(cluster: Cluster) -> None:
+async def test_split_puts_all_data_in_the_right_shard(cluster: Cluster) -> None:
     await cluster.open(3)
     await cluster.create_shards(2, THREE)
     written = await fill(cluster)
@@ -78,7 +78,7 @@ async def test_shards_split_and_everything_is_where_it_belongs(cluster: Cluster)
     assert once_more.value == b"new"
 
 
-async def test_a_request_of_a_child_is_told_where_it_is_while_the_rows_are_still_here(cluster: Cluster) -> None:
+async def test_request_for_a_child_is_redirected_before_pruning(cluster: Cluster) -> None:
     await cluster.open(3)
     await cluster.create_shards(1, THREE)
     await fill(cluster)
@@ -101,7 +101,7 @@ async def test_a_request_of_a_child_is_told_where_it_is_while_the_rows_are_still
 
 
 @pytest.mark.parametrize("meanwhile", ["little", "much"])
-async def test_a_node_that_was_away_gets_its_share(cluster: Cluster, meanwhile: str) -> None:
+async def test_offline_node_gets_its_share_on_return(cluster: Cluster, meanwhile: str) -> None:
     """It has to split by its own log, or, when that is gone, by the rows that the snapshot brings."""
     await cluster.open(3)
     await cluster.create_shards(1, THREE)
@@ -163,9 +163,7 @@ async def test_voters_stay_while_the_shard_splits_and_move_afterwards(cluster: C
         await equal_digests(cluster, shard_id, targets)
 
 
-async def test_a_split_that_the_map_has_wrong_changes_nothing(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_wrong_split_in_the_map_changes_nothing(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flotta_storage.split.split_leader.TURN_MS", 500)  # the other shard waits for the misfit
     await cluster.open(1)
     await cluster.create_shards(2, ["node-1"])
@@ -189,7 +187,7 @@ async def test_a_split_that_the_map_has_wrong_changes_nothing(
     await check_all(cluster, written)
 
 
-async def test_a_write_on_its_way_when_the_shard_splits_is_done_or_certainly_not(cluster: Cluster) -> None:
+async def test_write_in_flight_during_a_split_has_a_definite_outcome(cluster: Cluster) -> None:
     await cluster.open(3)
     await cluster.create_shards(1, THREE)
     await fill(cluster)

@@ -1,4 +1,4 @@
-"""A shard whose other nodes are lost for good goes on from its last replica; what comes back is of no consequence."""
+"""A shard that permanently lost its other nodes continues from its last replica. Returning nodes have no effect."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ async def serves(cluster: Cluster, written: list[storage_pb2.Reply], epoch_min: 
     assert cluster.coordinator.state.shards["shard-0"].epoch >= epoch_min
 
 
-async def test_the_survivor_goes_on_and_the_old_ones_come_back_for_nothing(cluster: Cluster) -> None:
+async def test_survivor_continues_and_returning_replicas_have_no_effect(cluster: Cluster) -> None:
     written, left = await bereaved(cluster)
     old = cluster.coordinator.reports["shard-0"]
 
@@ -83,7 +83,7 @@ async def test_the_survivor_goes_on_and_the_old_ones_come_back_for_nothing(clust
     assert reply.value == b"before"
 
 
-async def test_old_ones_that_come_back_without_any_coordinator_stay_among_themselves(cluster: Cluster) -> None:
+async def test_old_replicas_returning_without_a_coordinator_stay_isolated(cluster: Cluster) -> None:
     written, left = await bereaved(cluster)
     survivor = await cluster.recover("shard-0", left)
     await cluster.until(lambda: list(cluster.coordinator.reports["shard-0"].voters) == [survivor.replica_id])
@@ -101,9 +101,7 @@ async def test_old_ones_that_come_back_without_any_coordinator_stay_among_themse
     await serves(cluster, written, survivor.epoch_min)
 
 
-async def test_a_node_that_dies_while_it_takes_over_goes_on_with_it(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_node_resumes_its_takeover_after_a_crash(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     written, left = await bereaved(cluster)
     await cluster.nodes.pop(left).stop()
     monkeypatch.setenv("FLOTTA_FAILPOINTS", "storage.taken_over=error@1")
@@ -118,7 +116,7 @@ async def test_a_node_that_dies_while_it_takes_over_goes_on_with_it(
     await serves(cluster, written, survivor.epoch_min)
 
 
-async def test_a_survivor_that_is_lost_in_its_turn_leaves_the_shard_to_one_that_was_given_up(cluster: Cluster) -> None:
+async def test_abandoned_replica_can_take_over_from_a_lost_survivor(cluster: Cluster) -> None:
     written, left = await bereaved(cluster)
     first = await cluster.recover("shard-0", left)
     await cluster.until(lambda: list(cluster.coordinator.reports["shard-0"].voters) == [first.replica_id])

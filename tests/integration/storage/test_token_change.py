@@ -1,4 +1,4 @@
-"""The internal token is changed while the cluster serves: three rounds of restarts, as docs/security.md has them."""
+"""The internal token is changed while the cluster serves: three rounds of restarts, as docs/security.md describes."""
 
 from __future__ import annotations
 

@@ -67,7 +67,7 @@ def scan(request, monkeypatch):
 
 
 @pytest.mark.parametrize("stalls", [[1_500], [1_500, 1_500]])
-def test_a_stalled_step_is_no_gap_even_if_its_repetition_stalls(scan, stalls):
+def test_step_that_stalls_twice_is_not_a_gap(scan, stalls):
     gaps = Gaps()
     scan(TimedRows(stalls=stalls), gaps)
     assert len(gaps) == 0

@@ -26,7 +26,7 @@ VALUES = st.recursive(
 
 
 @given(VALUES)
-def test_values_come_back_with_their_types(value: Any) -> None:
+def test_values_round_trip_with_their_types(value: Any) -> None:
     decoded = decode_value(encode_value(value))
     assert decoded == value
     assert repr(_typed(decoded)) == repr(_typed(value))
@@ -41,7 +41,7 @@ def _typed(value: Any) -> Any:
 
 
 @given(st.dictionaries(KEYS, st.integers(), min_size=2, max_size=6), st.randoms())
-def test_the_order_of_insertion_does_not_show(value: dict[Any, int], random: Any) -> None:
+def test_insertion_order_does_not_affect_the_encoding(value: dict[Any, int], random: Any) -> None:
     items = list(value.items())
     random.shuffle(items)
     assert encode_value(dict(items)) == encode_value(value)
@@ -57,7 +57,7 @@ def test_whatever_decodes_is_the_canonical_encoding(encoded: bytes) -> None:
 
 
 @given(VALUES, st.data())
-def test_damaged_encodings_are_refused_or_other_values(value: Any, data: st.DataObject) -> None:
+def test_corrupt_encodings_are_refused_or_decode_to_other_values(value: Any, data: st.DataObject) -> None:
     encoded = encode_value(value)
     cut = data.draw(st.integers(0, len(encoded) - 1))
     with pytest.raises(ValueError):
@@ -67,12 +67,12 @@ def test_damaged_encodings_are_refused_or_other_values(value: Any, data: st.Data
 
 
 @pytest.mark.parametrize("value", [1.5, {1, 2}, object(), bytearray(b"x"), {None: 1}, {(1,): 1}, {True: 1}, [1.0]])
-def test_what_has_no_encoding_is_refused(value: Any) -> None:
+def test_unencodable_values_are_refused(value: Any) -> None:
     with pytest.raises(TypeError):
         encode_value(value)
 
 
-def test_limits_are_named() -> None:
+def test_errors_name_the_limits() -> None:
     deep: Any = None
     for _ in range(VALUE_DEPTH_MAX + 1):
         deep = [deep]
@@ -108,14 +108,14 @@ def test_other_encodings_are_refused(encoded: bytes) -> None:
 
 
 @given(st.integers(0, (1 << 64) - 1), st.binary(), st.integers(1, 65_535))
-def test_commands_come_back(stamp_ms: int, args: bytes, version: int) -> None:
+def test_commands_round_trip(stamp_ms: int, args: bytes, version: int) -> None:
     payload = encode_command("kv.put", version, stamp_ms, args)
     assert decode_command(payload) == (b"kv.put@%d" % version, stamp_ms, args)
     assert command_encoder("kv.put", version)(stamp_ms, args) == payload
 
 
 @pytest.mark.parametrize("payload", [b"", b"\x01", b"\x02" + bytes(9), bytes(20), b"\x01" + bytes(8) + b"\x05abc"])
-def test_what_is_not_a_command_is_refused(payload: bytes) -> None:
+def test_malformed_commands_are_refused(payload: bytes) -> None:
     with pytest.raises(ValueError):
         decode_command(payload)
 

@@ -1,4 +1,4 @@
-"""Damaged files of RocksDB are recorded, and all other spaces keep working."""
+"""Corrupt files of RocksDB are recorded, and all other spaces keep working."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from replica_harness import rows_of
 ROWS = [(b"%05d" % number, os.urandom(200)) for number in range(3_000)]
 
 
-def damage(path: Path, begin: float = 0.4, end: float = 0.5) -> None:
+def corrupt_file(path: Path, begin: float = 0.4, end: float = 0.5) -> None:
     """Of the largest table file."""
     table = max(path.glob("*.sst"), key=lambda file: file.stat().st_size)
     content = bytearray(table.read_bytes())
@@ -27,7 +27,7 @@ def damage(path: Path, begin: float = 0.4, end: float = 0.5) -> None:
 
 
 def made(path: Path, *, small: bool) -> None:
-    """Two spaces; the larger one has a damaged block."""
+    """Two spaces; the larger one has a corrupt block."""
     engine = RocksEngine(path)
     engine.create_many(["a@1", *(f"{name}@1" for name in "bcde")], small=small)  # the last one lies with the first
     engine.write("a@1", ROWS, ())
@@ -35,23 +35,23 @@ def made(path: Path, *, small: bool) -> None:
     for space in ("a@1", "e@1"):
         engine.flush(space)
     engine.close()
-    damage(path)
+    corrupt_file(path)
 
 
 @pytest.mark.parametrize("small", [False, True])
 def test_every_failed_read_is_remembered_for_its_space(tmp_path: Path, small: bool) -> None:
     made(tmp_path / "db", small=small)
     engine = RocksEngine(tmp_path / "db")
-    assert rows_of(engine.view("e@1")) == [(b"k", b"v")] and not engine.damaged
+    assert rows_of(engine.view("e@1")) == [(b"k", b"v")] and not engine.corrupt_spaces
     with pytest.raises(StateCorrupt):
         rows_of(engine.freeze("a@1"))
-    assert list(engine.damaged) == ["a@1"] and "Corruption" in engine.damaged["a@1"]
+    assert list(engine.corrupt_spaces) == ["a@1"] and "Corruption" in engine.corrupt_spaces["a@1"]
     engine.drop("a@1")
-    assert not engine.damaged
+    assert not engine.corrupt_spaces
     engine.close()
 
 
-def test_a_compaction_that_meets_damage_needs_a_restart_and_then_everything_goes_on(tmp_path: Path) -> None:
+def test_engine_recovers_by_restarting_after_a_compaction_hits_corruption(tmp_path: Path) -> None:
     made(tmp_path / "db", small=False)
     engine = RocksEngine(tmp_path / "db")
     with pytest.raises(RestartNeeded):
@@ -61,7 +61,7 @@ def test_a_compaction_that_meets_damage_needs_a_restart_and_then_everything_goes
     with pytest.raises(OSError, match="Corruption"):
         engine.close()
     engine = RocksEngine(tmp_path / "db")
-    assert list(engine.damaged) == ["a@1"], "known before anybody has read it"
+    assert list(engine.corrupt_spaces) == ["a@1"], "known before anybody has read it"
     with pytest.raises(StateCorrupt):
         engine.compact("a@1")
     engine.write("e@1", [(b"l", b"v")], ())
@@ -71,11 +71,11 @@ def test_a_compaction_that_meets_damage_needs_a_restart_and_then_everything_goes
     engine.close()
 
 
-def test_small_spaces_leave_a_damaged_file_and_it_is_dropped_uncompacted(tmp_path: Path) -> None:
+def test_small_spaces_leave_a_corrupt_file_which_is_dropped_uncompacted(tmp_path: Path) -> None:
     made(tmp_path / "db", small=True)
     engine = RocksEngine(tmp_path / "db")
     assert not engine._is_readable(engine._space("a@1"))
-    engine.note_corruption(engine.damaged["a@1"])
+    engine.note_corruption(engine.corrupt_spaces["a@1"])
     assert engine.has_corrupt_files and set(engine.grown()) == {"a@1", "e@1"}
     assert engine.move_out("e@1")
     with pytest.raises(StateCorrupt):
@@ -93,7 +93,7 @@ def test_small_spaces_leave_a_damaged_file_and_it_is_dropped_uncompacted(tmp_pat
     engine.close()
 
 
-def test_a_file_without_its_end_does_not_stop_a_start(tmp_path: Path) -> None:
+def test_truncated_file_does_not_prevent_startup(tmp_path: Path) -> None:
     made(tmp_path / "db", small=False)
     table = max((tmp_path / "db").glob("*.sst"), key=lambda file: file.stat().st_size)
     table.write_bytes(table.read_bytes()[: table.stat().st_size // 2])
@@ -107,7 +107,7 @@ def test_a_file_without_its_end_does_not_stop_a_start(tmp_path: Path) -> None:
     assert found.returncode == 0, found.stderr
 
 
-def test_only_what_cannot_be_read_is_taken_for_damage(tmp_path: Path) -> None:
+def test_only_unreadable_data_counts_as_corruption(tmp_path: Path) -> None:
     files = CorruptFiles(str(tmp_path))
     assert not files.note("IO error: While appending to file: /data/rocks/000012.sst: No space left on device")
     assert files.note("IO error: While pread offset 1 len 2: /data/rocks/000013.sst: Input/output error")

@@ -70,13 +70,13 @@ def test_ids_are_per_table_and_key() -> None:
     request_id=st.binary(min_size=1, max_size=256),
     at_ms=st.integers(0, (1 << 64) - 1),
 )
-def test_keys_can_be_taken_apart_again(table: bytes, key: bytes, request_id: bytes, at_ms: int) -> None:
+def test_keys_can_be_parsed_back(table: bytes, key: bytes, request_id: bytes, at_ms: int) -> None:
     row = row_key(table, key, request_id)
     assert split_row_key(row) == (table, key, request_id)
     assert row_of_expiry_key(expiry_key(at_ms, row)) == row
 
 
-def test_limits_are_named() -> None:
+def test_errors_name_the_limits() -> None:
     with pytest.raises(ValueError, match="request id of 0 bytes"):
         row_key(b"t", b"k", b"")
     with pytest.raises(ValueError, match="request id of 257 bytes"):
@@ -110,7 +110,7 @@ def test_each_record_removes_a_few_expired_rows() -> None:
     assert counts(machine) == (7, 7)
 
 
-def test_a_sweep_of_its_own_is_bounded() -> None:
+def test_standalone_sweep_is_bounded() -> None:
     overlay = layer()
     for at in range(7):
         row = row_key(b"t", b"k", b"%d" % at)
@@ -121,7 +121,7 @@ def test_a_sweep_of_its_own_is_bounded() -> None:
     assert len(list(overlay.scan(b"q", b"r"))) == 2 * 3
 
 
-def test_a_row_recorded_again_in_the_batch_that_would_sweep_it_stays() -> None:
+def test_row_recorded_again_survives_the_sweep_in_its_batch() -> None:
     """The new row guards a whole new window: without it a retry would be carried out a second time."""
     machine = Machine.create(SimEngine(), "m", make_registry(), members=Members((1,)))
     ids = [b"1", b"2", b"3", b"4"]

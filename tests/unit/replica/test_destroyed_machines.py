@@ -27,4 +27,4 @@ def test_destroyed_machine_frees_its_files(tmp_path: Path, registry: Registry, f
         assert machine.durable_index() == 1
         with pytest.raises(StateCorrupt, match="removed"):
             machine.view().get(b"dk")
-        assert not engine.damaged
+        assert not engine.corrupt_spaces

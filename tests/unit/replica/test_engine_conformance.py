@@ -22,7 +22,7 @@ def test_awkward_keys_and_values_survive_a_crash(crashable: Crashable) -> None:
     assert view.get(b"") == b""
 
 
-def test_a_crash_takes_each_space_to_its_own_last_flush(crashable: Crashable) -> None:
+def test_crash_reverts_each_space_to_its_last_flush(crashable: Crashable) -> None:
     engine = crashable.engine
     for space in ("a", "b", "never-flushed"):
         engine.create(space)
@@ -85,7 +85,7 @@ def test_scans_are_half_open_ordered_and_limited(crashable: Crashable) -> None:
                 assert found(low, high, reverse=True, limit=limit) == expected[::-1][:limit]
 
 
-def test_a_scan_shows_the_state_of_its_beginning(crashable: Crashable) -> None:
+def test_scan_shows_the_state_at_its_start(crashable: Crashable) -> None:
     engine = crashable.engine
     engine.create("s")
     engine.write("s", [(b"a", b"1"), (b"b", b"1"), (b"c", b"1")], ())
@@ -127,7 +127,7 @@ def test_views_are_live(crashable: Crashable) -> None:
     assert view.multi_get([]) == []
 
 
-def test_unflushed_bytes_grow_with_writes_and_end_with_a_flush(crashable: Crashable) -> None:
+def test_unflushed_bytes_grow_with_writes_and_reset_on_flush(crashable: Crashable) -> None:
     engine = crashable.engine
     engine.create("s")
     assert engine.bytes_unflushed("s") == 0
@@ -141,7 +141,7 @@ def test_unflushed_bytes_grow_with_writes_and_end_with_a_flush(crashable: Crasha
     engine.flush("s")
 
 
-def test_writes_say_what_is_on_disk_whoever_ordered_it(crashable: Crashable) -> None:
+def test_write_counters_track_flushes_of_any_space(crashable: Crashable) -> None:
     engine = crashable.engine
     names = [f"s{number}" for number in range(5)]
     engine.create_many(names)
@@ -157,7 +157,7 @@ def test_writes_say_what_is_on_disk_whoever_ordered_it(crashable: Crashable) -> 
     assert all(engine.view(name).get(b"k") == b"1" for name, safe in zip(names, on_disk, strict=True) if safe)
 
 
-def test_misuse_is_named(crashable: Crashable) -> None:
+def test_misuse_gives_clear_errors(crashable: Crashable) -> None:
     engine = crashable.engine
     engine.create("s")
     with pytest.raises(ValueError, match="'s' exists"):
@@ -180,7 +180,7 @@ def test_misuse_is_named(crashable: Crashable) -> None:
     assert rows_of(engine.view("s")) == []
 
 
-def test_a_closed_engine_refuses(crashable: Crashable) -> None:
+def test_closed_engine_refuses_calls(crashable: Crashable) -> None:
     engine = crashable.engine
     engine.create("s")
     engine.close()
@@ -192,7 +192,7 @@ def test_a_closed_engine_refuses(crashable: Crashable) -> None:
             call()
 
 
-def test_a_flush_may_run_in_another_thread_beside_writes(crashable: Crashable) -> None:
+def test_flush_may_run_concurrently_with_writes(crashable: Crashable) -> None:
     engine = crashable.engine
     engine.create("s")
     engine.create("other")

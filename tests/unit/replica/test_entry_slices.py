@@ -23,19 +23,19 @@ def sizes(*runs: tuple[str, int]) -> list[int]:
     return [len(part) for part in slices_of(entries_of(list(runs)))]
 
 
-def test_one_other_entry_does_not_keep_thousands_from_going_together() -> None:
+def test_one_odd_entry_does_not_prevent_batching_thousands() -> None:
     assert sizes(("write", 4_000)) == [4_000]
     assert sizes(("write", 1_000), ("expire", 1), ("write", 2_000)) == [1_000, 1, 2_000]
     assert sizes(("empty", 1), ("write", 1_000), ("expire", 2), ("write", 3)) == [1, 1_000, 5]
 
 
-def test_what_is_mixed_goes_in_short_parts() -> None:
+def test_mixed_entries_are_cut_into_short_slices() -> None:
     assert sizes(*[("write", 2), ("expire", 1)] * 50) == [63, 63, 24]
     assert max(sizes(*[("write", RUN_ENTRIES - 1), ("expire", 1)] * 20)) == SLICE_ENTRIES
 
 
 @given(st.lists(st.tuples(st.sampled_from(["write", "expire", "empty"]), st.integers(1, 150)), max_size=12))
-def test_parts_are_the_entries_in_order(runs: list[tuple[str, int]]) -> None:
+def test_slices_contain_all_entries_in_order(runs: list[tuple[str, int]]) -> None:
     entries = entries_of(runs)
     parts = list(slices_of(entries))
     assert [entry for part in parts for entry in part] == entries

@@ -20,7 +20,7 @@ def merging() -> list[int]:
     return values
 
 
-async def test_merges_are_nicer_than_the_program_however_often_a_database_is_opened(tmp_path: Path) -> None:
+async def test_compactions_keep_a_lower_priority_across_reopens(tmp_path: Path) -> None:
     nice = os.getpriority(os.PRIO_PROCESS, 0)
     for name in ("one", "two"):
         async with AsyncDatabase(tmp_path / name):

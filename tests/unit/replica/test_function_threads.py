@@ -1,4 +1,4 @@
-"""Functions in threads: each call is answered, and only a function that takes too long is ended."""
+"""Functions in threads: each call is answered, and only a function that takes too long is interrupted."""
 
 from __future__ import annotations
 
@@ -39,18 +39,18 @@ async def test_every_function_is_answered_once(moment_s: float) -> None:
     threads.close()
 
 
-async def test_functions_run_again_after_a_close_over_one_that_hangs() -> None:
-    threads, goes_on = FunctionThreads(4), threading.Event()
-    hangs = threads.begin(goes_on.wait)
+async def test_functions_run_again_after_closing_with_a_hung_one() -> None:
+    threads, resume = FunctionThreads(4), threading.Event()
+    hangs = threads.begin(resume.wait)
     threads.close()
     async with asyncio.timeout(10):
         assert await threads.begin(lambda: 7) == 7
-        goes_on.set()
+        resume.set()
         assert await hangs
     threads.close()
 
 
-def test_time_is_up_for_functions_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_timeout_interrupts_only_functions(monkeypatch: pytest.MonkeyPatch) -> None:
     """Many end just when they are to be ended. What their thread does next must not be ended for them."""
     monkeypatch.setattr(function_watchdog, "LOOK_EVERY_S", 0.0002)
     watch, ended, outside = FunctionWatchdog(0.001), [0, 0], list[BaseException]()
@@ -93,7 +93,7 @@ def test_time_is_up_for_functions_alone(monkeypatch: pytest.MonkeyPatch) -> None
     assert min(ended) > 0
 
 
-def test_a_tracer_still_works_after_a_function_was_ended() -> None:
+def test_tracer_still_works_after_a_function_is_interrupted() -> None:
     """Debuggers and coverage trace. The program has a process of its own, because the fault is an endless loop."""
     program = """
 import sys

@@ -66,7 +66,7 @@ def engine(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 
 @given(rng=st.randoms(use_true_random=True))
-def test_looks_find_what_is_there_whatever_was_looked_for_before(engine: Engine, rng: Random) -> None:
+def test_scan_results_do_not_depend_on_earlier_scans(engine: Engine, rng: Random) -> None:
     rows = Rows(engine)
     frozen, frozen_plain = FrozenGapView(engine.freeze("s"), rows.view, rows.gaps), engine.freeze("s")
     for _ in range(rng.randint(1, 40)):
@@ -111,7 +111,7 @@ def _queue(next_key: Callable[[int], bytes], jobs: int = 600) -> Rows:
     return rows
 
 
-def test_a_look_into_a_queue_begins_behind_what_was_taken() -> None:
+def test_queue_scan_starts_after_the_consumed_rows() -> None:
     rows = _queue(lambda number: b"job-%06d" % number)
     assert rows.looks[-1] == b"job-%06d\x00" % 595
     while (job := rows.first()) is not None:
@@ -120,7 +120,7 @@ def test_a_look_into_a_queue_begins_behind_what_was_taken() -> None:
     assert rows.looks[-1] == b"\xff", "and into an empty one, it is over at once"
 
 
-def test_a_queue_by_priority_keeps_what_it_knows_behind_a_job_that_jumped_in() -> None:
+def test_priority_queue_keeps_its_gap_after_an_urgent_job() -> None:
     rows = Rows()
     rows.first()
     for _ in range(100):
@@ -130,7 +130,7 @@ def test_a_queue_by_priority_keeps_what_it_knows_behind_a_job_that_jumped_in() -
         assert rows.gaps.after(b"") == b"\xff"
 
 
-def test_rows_that_come_in_order_leave_no_gap_behind_each() -> None:
+def test_sequential_inserts_do_not_leave_one_gap_each() -> None:
     rows = Rows()
     rows.first()
     for number in range(2_000):
@@ -138,7 +138,7 @@ def test_rows_that_come_in_order_leave_no_gap_behind_each() -> None:
     assert len(rows.gaps) <= 2
 
 
-def test_what_lies_behind_rows_that_come_in_any_order_stays_known() -> None:
+def test_gap_after_unordered_inserts_stays_known() -> None:
     rows = Rows()
     rows.first()
     rows.write({b"5": b""}, set())
@@ -147,7 +147,7 @@ def test_what_lies_behind_rows_that_come_in_any_order_stays_known() -> None:
     assert rows.gaps.after(b"8") == b"\xff"
 
 
-def test_what_a_frozen_look_finds_out_is_known_to_later_ones() -> None:
+def test_gaps_found_by_a_frozen_scan_help_later_scans() -> None:
     """Also while rows are written: the live state is asked once more."""
     rows = Rows()
     rows.write({b"%03d" % number: b"" for number in range(100)}, set())
@@ -178,7 +178,7 @@ def test_an_index_is_not_read_before_its_first_row_is_due() -> None:
     assert rows.view.due(b"", b"3", b"9", 2) == [b"2"]
 
 
-def test_the_gap_that_no_look_used_for_longest_is_forgotten() -> None:
+def test_least_recently_used_gap_is_evicted() -> None:
     rows = Rows()
     numbers = list(range(3 * GAPS_MAX))
     rows.write({b"%04d" % number: b"" for number in numbers}, set())
@@ -191,7 +191,7 @@ def test_the_gap_that_no_look_used_for_longest_is_forgotten() -> None:
     assert rows.gaps.after(b"0000\x01") == b"0000\x02", "it was used all the time"
 
 
-def test_a_row_that_comes_and_goes_makes_no_gap_dearer_than_it_is() -> None:
+def test_transient_row_does_not_inflate_the_cost_of_a_gap() -> None:
     """As a lock does, for weeks."""
     gaps = Gaps()
     gaps.learn(b"a", b"z", 5_000_000)
@@ -233,7 +233,7 @@ def test_the_first_rows_of_an_index_are_read_many_at_a_time() -> None:
     assert rows.view.due(b"", b"002500", b"\xff", 2) == [b"000007", b"002000"]
 
 
-def test_a_row_that_comes_and_goes_where_a_gap_begins_makes_it_no_cheaper() -> None:
+def test_transient_row_at_a_gap_start_keeps_the_gap_cost() -> None:
     gaps = Gaps()
     gaps.learn(b"a", b"z", 5_000_000)
     for _ in range(20):
@@ -257,7 +257,7 @@ INDEX = [b"x%03d" % number for number in range(READAHEAD_ROWS // 2)]
         [[*INDEX[:4]], [*INDEX[:4]]],
     ],
 )
-def test_an_index_is_known_whatever_the_order_its_rows_go_in(batches: list[list[bytes]]) -> None:
+def test_index_reads_are_correct_for_any_deletion_order(batches: list[list[bytes]]) -> None:
     rows = Rows()
     rows.write(dict.fromkeys(INDEX, b""), set())
     left = list(INDEX)
@@ -271,7 +271,7 @@ def test_an_index_is_known_whatever_the_order_its_rows_go_in(batches: list[list[
 
 
 @pytest.mark.parametrize("back", [INDEX[0], INDEX[2], INDEX[5]])
-def test_a_row_of_an_index_that_comes_back_is_found(back: bytes) -> None:
+def test_reinserted_index_row_is_found(back: bytes) -> None:
     rows = Rows()
     rows.write(dict.fromkeys(INDEX, b""), set())
     assert rows.view.due(b"x", b"y", b"y", 3) == INDEX[:3]
@@ -282,7 +282,7 @@ def test_a_row_of_an_index_that_comes_back_is_found(back: bytes) -> None:
     assert rows.view.due(b"x", b"y", b"y", 3) == sorted([back, INDEX[4], INDEX[6]])
 
 
-def test_a_row_that_goes_beside_one_of_many_gaps_widens_it() -> None:
+def test_deleting_a_row_next_to_a_gap_widens_it() -> None:
     gaps = Gaps()
     for number in range(GAPS_MAX):
         gaps.learn(b"%03d-b" % number, b"%03d-d" % number)

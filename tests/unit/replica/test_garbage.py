@@ -23,7 +23,7 @@ def test_quiet_family_is_checked_after_the_start_and_once_when_idle() -> None:
     assert check_times_s(Schedule(0, 0), lambda _: 0, 10_000) == [30, 3600]
 
 
-def test_check_waits_for_the_end_of_a_bulk_delete_but_not_for_a_trickle() -> None:
+def test_check_waits_out_a_bulk_delete_but_not_a_trickle() -> None:
     assert check_times_s(Schedule(0, 0), lambda now_s: min(now_s, 100) * 1000 + now_s, 200) == [105]
 
 

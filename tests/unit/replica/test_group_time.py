@@ -1,4 +1,4 @@
-"""Group time that is ahead of the clocks goes on at the speed of real time."""
+"""Group time that is ahead of the clocks advances at the speed of real time."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ NOON_MS = 1_700_000_000_000
 HOUR_MS = 3_600_000
 
 
-def test_a_group_ahead_of_the_clocks_runs_on_at_the_speed_of_time() -> None:
+def test_group_ahead_of_the_clocks_advances_in_real_time() -> None:
     group = GroupTime()
     assert group.stamp_ms(NOON_MS + HOUR_MS, NOON_MS, 1_000) == NOON_MS + HOUR_MS
     assert group.is_ahead
@@ -20,12 +20,12 @@ def test_a_group_ahead_of_the_clocks_runs_on_at_the_speed_of_time() -> None:
     assert not group.is_ahead
 
 
-def test_a_group_that_is_hardly_ahead_waits_for_the_clocks() -> None:
+def test_group_slightly_ahead_waits_for_the_clocks() -> None:
     assert GroupTime().stamp_ms(NOON_MS + AHEAD_MS, NOON_MS, 1_000) == NOON_MS
     assert GroupTime().stamp_ms(NOON_MS + AHEAD_MS + 1, NOON_MS, 1_000) == NOON_MS + AHEAD_MS + 1
 
 
-def test_clocks_that_are_set_back_take_no_time_from_an_idle_group() -> None:
+def test_setting_clocks_back_costs_an_idle_group_no_time() -> None:
     group = GroupTime()
     for minute in range(30):  # since its last entry
         group.stamp_ms(NOON_MS, NOON_MS + minute * 60_000, minute * 60_000)
@@ -33,14 +33,14 @@ def test_clocks_that_are_set_back_take_no_time_from_an_idle_group() -> None:
     assert group.stamp_ms(NOON_MS, back_ms, 30 * 60_000) == NOON_MS + 30 * 60_000
 
 
-def test_a_node_that_knows_no_clock_but_its_own_at_first_gives_no_group_its_time() -> None:
+def test_wrong_local_clock_at_startup_does_not_advance_the_group() -> None:
     group = GroupTime()
     assert group.stamp_ms(NOON_MS, NOON_MS + 8 * HOUR_MS, 0) == NOON_MS + 8 * HOUR_MS
     assert group.stamp_ms(NOON_MS, NOON_MS + 5_000, 200) == NOON_MS + 5_000, "now it has heard the others"
     assert not group.is_ahead
 
 
-def test_an_idle_group_takes_no_part_in_a_leap_that_the_others_believed() -> None:
+def test_idle_group_ignores_a_clock_jump_that_others_accepted() -> None:
     group = GroupTime()
     group.stamp_ms(NOON_MS, NOON_MS, 0)
     assert group.stamp_ms(NOON_MS, NOON_MS + 8 * HOUR_MS, 90_000) == NOON_MS + 8 * HOUR_MS

@@ -42,7 +42,7 @@ def test_durable_follows_flushes_not_applies(crashable: Crashable, registry: Reg
     assert reopened.view().get(b"da") == (4).to_bytes(8, "big") + b"2"
 
 
-def test_a_neighbours_flush_counts_for_what_was_written_before_it(crashable: Crashable, registry: Registry) -> None:
+def test_flush_of_a_neighbour_covers_earlier_writes(crashable: Crashable, registry: Registry) -> None:
     machines = [create(crashable, registry, f"m{number}") for number in range(5)]
     for machine in machines:
         machine.apply_many([put(2, b"k", b"1"), put(3, b"k", b"2")])
@@ -57,7 +57,7 @@ def test_a_neighbours_flush_counts_for_what_was_written_before_it(crashable: Cra
     assert all(found >= index for found, index in zip(reopened, durable, strict=True))
 
 
-def test_an_older_flush_that_ends_later_takes_nothing_back(crashable: Crashable, registry: Registry) -> None:
+def test_older_flush_finishing_late_never_lowers_the_durable_index(crashable: Crashable, registry: Registry) -> None:
     machine = create(crashable, registry)
     older = machine.flush()
     machine.apply_many([put(2, b"a", b"1")])
@@ -73,7 +73,7 @@ def test_opening_flushes_what_an_earlier_owner_left_in_memory(crashable: Crashab
     assert Machine.open(crashable.crash(), "m", registry).applied_index() == 2
 
 
-def test_what_was_worked_out_ahead_is_what_applying_it_comes_to(crashable: Crashable, registry: Registry) -> None:
+def test_precomputed_result_equals_the_applied_result(crashable: Crashable, registry: Registry) -> None:
     ahead, plain = create(crashable, registry, "ahead"), create(crashable, registry, "plain")
     for index in range(2, 8):
         entry = put(index, b"a", b"%d" % index)
@@ -84,9 +84,7 @@ def test_what_was_worked_out_ahead_is_what_applying_it_comes_to(crashable: Crash
         assert rows_of(ahead.view()) == rows_of(plain.view())
 
 
-def test_what_was_worked_out_ahead_is_forgotten_if_another_entry_comes(
-    crashable: Crashable, registry: Registry
-) -> None:
+def test_precomputed_result_is_discarded_if_another_entry_arrives(crashable: Crashable, registry: Registry) -> None:
     machine = create(crashable, registry)
     late = put(3, b"a", b"late")
     machine.prepare_entry(late.payload, late.term)
@@ -99,7 +97,7 @@ def test_what_was_worked_out_ahead_is_forgotten_if_another_entry_comes(
     assert machine.view().get(b"da") == (4).to_bytes(8, "big") + b"one"
 
 
-def test_what_cannot_be_worked_out_ahead_is_told_when_it_is_applied(crashable: Crashable, registry: Registry) -> None:
+def test_failure_to_precompute_is_reported_at_apply(crashable: Crashable, registry: Registry) -> None:
     machine = create(crashable, registry)
     unknown = command(2, "no.such", b"")
     machine.prepare_entry(unknown.payload, unknown.term)
@@ -157,7 +155,7 @@ def test_a_membership_entry_needs_members(crashable: Crashable, registry: Regist
         machine.apply_many([LogEntry(2, 1, EntryKind.CONF, b"")])
 
 
-def test_bytes_that_are_no_command_stop_the_machine(crashable: Crashable, registry: Registry) -> None:
+def test_malformed_command_stops_the_machine(crashable: Crashable, registry: Registry) -> None:
     for payload in (b"", b"\x00" * 20, b"\x02" + b"\x00" * 20):
         machine = create(crashable, registry)
         with pytest.raises(MachineError, match="not a command"):
@@ -196,7 +194,7 @@ def test_destroyed_means_gone(crashable: Crashable, registry: Registry) -> None:
     assert other.name == "other"
 
 
-def test_names_are_checked_and_taken_once(crashable: Crashable, registry: Registry) -> None:
+def test_names_are_validated_and_unique(crashable: Crashable, registry: Registry) -> None:
     create(crashable, registry)
     with pytest.raises(ValueError, match="exists"):
         create(crashable, registry)
@@ -207,7 +205,7 @@ def test_names_are_checked_and_taken_once(crashable: Crashable, registry: Regist
         Machine.create(crashable.engine, "bad", registry, members=MEMBERS, rows=[(b"ma", b"x")])
 
 
-def test_a_creation_that_died_half_way_starts_anew(crashable: Crashable) -> None:
+def test_interrupted_creation_starts_from_scratch(crashable: Crashable) -> None:
     class Died(Exception):
         pass
 
@@ -234,7 +232,7 @@ def test_a_creation_that_died_half_way_starts_anew(crashable: Crashable) -> None
     assert engine.spaces() == ["m@3"]
 
 
-def test_opening_reads_the_same_few_rows_however_big_the_machine_is(crashable: Crashable, registry: Registry) -> None:
+def test_open_reads_the_same_few_rows_regardless_of_size(crashable: Crashable, registry: Registry) -> None:
     create(crashable, registry)
     engine = crashable.engine
     reads: list[bytes] = []
@@ -259,7 +257,7 @@ def test_opening_reads_the_same_few_rows_however_big_the_machine_is(crashable: C
     assert set(reads) == {b"ma", b"mm", *KEPT}
 
 
-def test_conf_changes_before_and_after_in_one_batch_reach_the_hook_in_order(crashable: Crashable) -> None:
+def test_conf_changes_in_one_batch_reach_the_hook_in_order(crashable: Crashable) -> None:
     registry = make_registry()
     observed: list[tuple[int, tuple[int, ...], tuple[int, ...]]] = []
     registry.on_members(lambda overlay, index, before, after: observed.append((index, before.voters, after.voters)))
@@ -267,9 +265,7 @@ def test_conf_changes_before_and_after_in_one_batch_reach_the_hook_in_order(cras
     assert observed == [(2, (1, 2, 3), (1, 2)), (3, (1, 2), (1,))]
 
 
-def test_whoever_watches_the_kept_rows_hears_of_each_batch_and_restore_that_wrote_one(
-    crashable: Crashable, registry: Registry
-) -> None:
+def test_kept_row_watcher_sees_each_relevant_batch_and_restore(crashable: Crashable, registry: Registry) -> None:
     machine = create(crashable, registry)
     heard: list[bytes | None] = []
     machine.watch_kept(lambda: heard.append(machine.kept_row(KEPT[0])))
@@ -289,7 +285,7 @@ def test_whoever_watches_the_kept_rows_hears_of_each_batch_and_restore_that_wrot
 
 
 @pytest.mark.parametrize("cut", range(1, 7))
-def test_revisions_go_on_higher_after_they_were_raised_however_entries_are_cut(
+def test_raised_revisions_stay_higher_however_entries_are_batched(
     crashable: Crashable, registry: Registry, cut: int
 ) -> None:
     machine = create(crashable, registry)

@@ -86,18 +86,18 @@ def check_any_batches_and_crashes(kind: str, entries: list[LogEntry], rng: rando
 
 
 @given(generated(random_log), RANDOMS)
-def test_batches_and_crashes_do_not_show_simulated(entries: list[LogEntry], rng: random.Random) -> None:
+def test_batching_and_crashes_do_not_affect_simulated_state(entries: list[LogEntry], rng: random.Random) -> None:
     check_any_batches_and_crashes("sim", entries, rng)
 
 
 @examples(8)
 @given(generated(random_log), RANDOMS)
-def test_batches_and_crashes_do_not_show_rocksdb(entries: list[LogEntry], rng: random.Random) -> None:
+def test_batching_and_crashes_do_not_affect_rocksdb_state(entries: list[LogEntry], rng: random.Random) -> None:
     check_any_batches_and_crashes("rocks", entries, rng)
 
 
 @given(generated(random_log), generated(lambda rng: random_log(rng, 10)), st.integers(1, 100))
-def test_a_snapshot_then_the_rest_of_the_log_equals_the_log(
+def test_snapshot_plus_remaining_log_equals_the_whole_log(
     first: list[LogEntry], second: list[LogEntry], chunk_bytes: int
 ) -> None:
     rest = [LogEntry(entry.index + len(first), 50, entry.kind, entry.payload, entry.members) for entry in second]

@@ -46,7 +46,7 @@ def install(machine: Machine, content: bytes, source: Machine) -> None:
     sink.commit(source.applied_index(), source.applied_term(), source.members())
 
 
-def test_rows_kept_in_memory_are_those_of_the_state(crashable: Crashable, registry: Registry) -> None:
+def test_rows_kept_in_memory_match_the_state(crashable: Crashable, registry: Registry) -> None:
     def check(machine: Machine) -> list[bytes | None]:
         row = [machine.view().get(key) for key in KEPT]
         assert [machine.kept_row(key) for key in KEPT] == row
@@ -71,7 +71,7 @@ def test_rows_kept_in_memory_are_those_of_the_state(crashable: Crashable, regist
 
 
 @pytest.mark.parametrize("chunk_bytes", [1, 7, 1000, 1 << 20])
-def test_a_restored_replica_is_the_source(crashable: Crashable, registry: Registry, chunk_bytes: int) -> None:
+def test_restored_replica_equals_its_source(crashable: Crashable, registry: Registry, chunk_bytes: int) -> None:
     source = filled()
     machine = Machine.create_empty(crashable.engine, "m", registry)
     content = stream(source, chunk_bytes)
@@ -87,9 +87,7 @@ def test_a_restored_replica_is_the_source(crashable: Crashable, registry: Regist
     assert stream(machine) == stream(source)
 
 
-def test_a_snapshot_is_of_exactly_its_index_whatever_is_written_meanwhile(
-    crashable: Crashable, registry: Registry
-) -> None:
+def test_snapshot_matches_its_index_despite_concurrent_writes(crashable: Crashable, registry: Registry) -> None:
     machine = Machine.create(crashable.engine, "m", registry, members=MEMBERS)
     machine.apply_many([put(2 + at, b"%04d" % at, b"v") for at in range(2000)])
     expected = rows_of(machine.view())
@@ -131,36 +129,36 @@ def test_readers_of_the_old_state_are_left_alone(crashable: Crashable, registry:
     assert machine.view().get(b"dold") is None
 
 
-def damage_cut(content: bytes) -> bytes:
+def truncated(content: bytes) -> bytes:
     return content[:-1]
 
 
-def damage_early(content: bytes) -> bytes:
+def truncated_early(content: bytes) -> bytes:
     return content[:10]
 
 
-def damage_nothing_there(content: bytes) -> bytes:
+def emptied(content: bytes) -> bytes:
     return b""
 
 
-def damage_tail(content: bytes) -> bytes:
+def with_trailing_byte(content: bytes) -> bytes:
     return content + b"x"
 
 
-def damage_magic(content: bytes) -> bytes:
+def with_bad_magic(content: bytes) -> bytes:
     return b"X" + content[1:]
 
 
-def damage_version(content: bytes) -> bytes:
+def with_bad_version(content: bytes) -> bytes:
     return content[:9] + b"\x09" + content[10:]
 
 
-def damage_byte(content: bytes) -> bytes:
+def with_bad_byte(content: bytes) -> bytes:
     middle = len(content) // 2
     return content[:middle] + bytes((content[middle] ^ 1,)) + content[middle + 1 :]
 
 
-def damage_count(content: bytes) -> bytes:
+def with_bad_count(content: bytes) -> bytes:
     body = content[:-16]
     return body + b"\xff\xff\xff\xff" + (1).to_bytes(8, "big") + zlib.crc32(body).to_bytes(4, "big")
 
@@ -172,48 +170,48 @@ def _with_rows(content: bytes, *rows: tuple[bytes, bytes]) -> bytes:
     return body + b"\xff\xff\xff\xff" + len(rows).to_bytes(8, "big") + zlib.crc32(body).to_bytes(4, "big")
 
 
-def damage_order(content: bytes) -> bytes:
+def with_unsorted_keys(content: bytes) -> bytes:
     return _with_rows(content, (b"db", b"1"), (b"da", b"1"))
 
 
-def damage_meta(content: bytes) -> bytes:
+def with_meta_row(content: bytes) -> bytes:
     return _with_rows(content, (b"ma", b"1"))
 
 
-def damage_length(content: bytes) -> bytes:
+def with_bad_length(content: bytes) -> bytes:
     at = 14 + int.from_bytes(content[10:14], "big")
     return content[:at] + b"\xf0" + content[at + 1 :]
 
 
-DAMAGES: list[tuple[Callable[[bytes], bytes], str]] = [
-    (damage_cut, "ends early"),
-    (damage_early, "ends early"),
-    (damage_nothing_there, "ends early"),
-    (damage_tail, "1 bytes after the end"),
-    (damage_magic, "this is not a snapshot"),
-    (damage_version, "format 9 is unknown"),
-    (damage_byte, "snapshot"),
-    (damage_count, "says it has 1 rows"),
-    (damage_order, "ascending order"),
-    (damage_meta, "own prefix"),
-    (damage_length, "over the limit"),
+CORRUPTIONS: list[tuple[Callable[[bytes], bytes], str]] = [
+    (truncated, "ends early"),
+    (truncated_early, "ends early"),
+    (emptied, "ends early"),
+    (with_trailing_byte, "1 bytes after the end"),
+    (with_bad_magic, "this is not a snapshot"),
+    (with_bad_version, "format 9 is unknown"),
+    (with_bad_byte, "snapshot"),
+    (with_bad_count, "says it has 1 rows"),
+    (with_unsorted_keys, "ascending order"),
+    (with_meta_row, "own prefix"),
+    (with_bad_length, "over the limit"),
 ]
 
 
-def test_a_damaged_stream_changes_nothing(crashable: Crashable, registry: Registry) -> None:
+def test_corrupt_stream_changes_nothing(crashable: Crashable, registry: Registry) -> None:
     source = filled()
     machine = Machine.create(crashable.engine, "m", registry, members=MEMBERS)
     before = rows_of(machine.view())
-    for damage, reason in DAMAGES:
+    for corrupt, reason in CORRUPTIONS:
         with pytest.raises(ValueError, match=reason):
-            install(machine, damage(stream(source)), source)
+            install(machine, corrupt(stream(source)), source)
         assert rows_of(machine.view()) == before, reason
         assert crashable.engine.spaces() == ["m@1"], reason
     install(machine, stream(source), source)
     assert rows_of(machine.view()) == rows_of(source.view())
 
 
-def test_a_snapshot_of_other_facts_than_the_log_says_is_refused(crashable: Crashable, registry: Registry) -> None:
+def test_snapshot_that_contradicts_the_log_is_refused(crashable: Crashable, registry: Registry) -> None:
     source = filled()
     machine = Machine.create_empty(crashable.engine, "m", registry)
     for index, term, members in (
@@ -274,9 +272,7 @@ class DieAt:
             raise Died(name)
 
 
-def test_death_at_any_step_of_a_restore_leaves_the_old_state_or_the_new(
-    crashable: Crashable, registry: Registry
-) -> None:
+def test_crash_during_restore_leaves_the_old_or_new_state(crashable: Crashable, registry: Registry) -> None:
     source = filled(3000)
     content = stream(source)
     after = rows_of(source.view())
@@ -313,7 +309,7 @@ def test_death_at_any_step_of_a_restore_leaves_the_old_state_or_the_new(
     }
 
 
-def test_a_destroy_that_died_between_two_drops_never_brings_the_older_state_back(registry: Registry) -> None:
+def test_interrupted_destroy_never_resurrects_an_older_state(registry: Registry) -> None:
     source = filled()
     failpoints = DieAt(0)
     engine = SimEngine(failpoints=failpoints)

@@ -70,7 +70,7 @@ def test_two_layers_show_what_a_dict_would(base, first, second, low, high, rever
     assert {key: value for key, value in (left | dict(puts)).items() if key not in deletes} == plain
 
 
-def test_passing_over_rows_costs_what_is_looked_at() -> None:
+def test_pass_over_reads_rows_lazily() -> None:
     below = Rows({b"%04d" % number: b"old" for number in range(1_000)})
     layer = Layer(below)
     layer.put(b"0001", b"new")
@@ -79,7 +79,7 @@ def test_passing_over_rows_costs_what_is_looked_at() -> None:
     assert below.looked_at <= 4
 
 
-def test_what_is_peeked_at_is_read_again() -> None:
+def test_peeked_rows_are_not_cached() -> None:
     """Long values are not kept."""
     below = Rows({b"a": b"long"})
     layer = Layer(below)

@@ -1,4 +1,4 @@
-"""RocksDB itself: killed processes, damaged files, two owners of one directory."""
+"""RocksDB itself: killed processes, corrupt files, two owners of one directory."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def test_a_second_process_is_refused(tmp_path: Path) -> None:
     engine.close()
 
 
-def test_damage_in_a_table_file_is_an_os_error_never_a_shorter_scan(tmp_path: Path) -> None:
+def test_corrupt_table_file_raises_instead_of_shortening_a_scan(tmp_path: Path) -> None:
     engine = RocksEngine(tmp_path / "db")
     engine.create("s")
     engine.write("s", [(b"%05d" % number, os.urandom(200)) for number in range(5000)], ())
@@ -136,7 +136,7 @@ os._exit(7)
 """
 
 
-def test_a_flush_that_the_disk_refuses_is_an_os_error_and_leaves_the_flushed_state(tmp_path: Path) -> None:
+def test_failed_flush_raises_os_error_and_keeps_the_flushed_state(tmp_path: Path) -> None:
     failed = subprocess.run(
         [sys.executable, "-c", DISK_FAILS, str(tmp_path / "db")],
         capture_output=True,
@@ -151,7 +151,7 @@ def test_a_flush_that_the_disk_refuses_is_an_os_error_and_leaves_the_flushed_sta
     engine.close()
 
 
-def test_errors_of_the_disk_carry_their_number() -> None:
+def test_disk_errors_carry_their_errno() -> None:
     full = disk_error(Exception("IO error: No space left on device: While appending to file"), "flushing")
     assert (full.errno, "flushing" in str(full)) == (errno.ENOSPC, True)
     assert disk_error(Exception("Corruption: bad block"), "reading").errno == errno.EIO
@@ -171,7 +171,7 @@ def test_statistics_count_table_bytes(tmp_path: Path) -> None:
     engine.close()
 
 
-def test_a_compaction_gives_room_back(tmp_path: Path) -> None:
+def test_compaction_frees_space(tmp_path: Path) -> None:
     engine = RocksEngine(tmp_path / "db")
     engine.create("s")
     rows = [(b"%06d" % number, os.urandom(1_000)) for number in range(2_000)]
@@ -186,7 +186,7 @@ def test_a_compaction_gives_room_back(tmp_path: Path) -> None:
     engine.close()
 
 
-def test_a_compaction_that_meets_damage_is_an_os_error_each_time(tmp_path: Path) -> None:
+def test_compaction_of_corrupt_data_always_raises_os_error(tmp_path: Path) -> None:
     """RocksDB's own call returns nothing, and once it has stopped it does not even try."""
     engine = RocksEngine(tmp_path / "db")
     engine.create("s")
@@ -208,7 +208,7 @@ def test_a_compaction_that_meets_damage_is_an_os_error_each_time(tmp_path: Path)
         engine.close()
 
 
-def test_a_compaction_leaves_no_mark_of_a_deleted_row(tmp_path: Path) -> None:
+def test_compaction_leaves_no_tombstones(tmp_path: Path) -> None:
     """Marks that are left slow down all scans over them."""
     engine = RocksEngine(tmp_path / "db")
     engine.create("s")
@@ -223,7 +223,7 @@ def test_a_compaction_leaves_no_mark_of_a_deleted_row(tmp_path: Path) -> None:
     engine.close()
 
 
-def test_closing_waits_for_a_compaction_under_way(tmp_path: Path) -> None:
+def test_close_waits_for_a_running_compaction(tmp_path: Path) -> None:
     engine = RocksEngine(tmp_path / "db")
     engine.create("s")
     for _ in range(4):

@@ -12,12 +12,12 @@ from flotta_replica.engine.rocks_options import MEMORY_BYTES_DEFAULT, MEMORY_BYT
 MIB = 1 << 20
 
 
-def test_the_default_is_what_an_engine_takes_that_is_told_nothing() -> None:
+def test_default_matches_an_unconfigured_engine() -> None:
     assert tuning_for_memory(MEMORY_BYTES_DEFAULT) == RocksTuning()
 
 
 @pytest.mark.parametrize("memory_mib", [32, 33, 80, 640, 4096, 1 << 20])
-def test_everything_is_given_out_and_nothing_twice(memory_mib: int) -> None:
+def test_all_memory_is_allocated_exactly_once(memory_mib: int) -> None:
     tuning = tuning_for_memory(memory_mib * MIB)
     assert tuning.write_buffers_bytes + tuning.block_cache_bytes == memory_mib * MIB
     assert tuning.write_buffer_bytes * 4 < tuning.write_buffers_bytes, "one busy space must not have all"
@@ -26,7 +26,7 @@ def test_everything_is_given_out_and_nothing_twice(memory_mib: int) -> None:
     assert tuning.block_cache_bytes >= less.block_cache_bytes
 
 
-def test_much_memory_goes_into_the_cache() -> None:
+def test_extra_memory_goes_to_the_cache() -> None:
     assert tuning_for_memory(8192 * MIB).block_cache_bytes > 7000 * MIB
 
 
@@ -40,17 +40,17 @@ def test_much_memory_goes_into_the_cache() -> None:
         (1 << 20, 16_384, 64, (16_384, 8)),
     ],
 )
-def test_files_and_jobs_grow_with_memory_within_the_limits_of_the_process(memory_mib, files_max, cores, expected):
+def test_files_and_jobs_scale_with_memory_within_process_limits(memory_mib, files_max, cores, expected):
     tuning = tuning_for_memory(memory_mib * MIB, files_max=files_max, cores=cores)
     assert (tuning.open_files_max, tuning.background_jobs) == expected
 
 
-def test_too_little_is_refused() -> None:
+def test_too_little_memory_is_refused() -> None:
     with pytest.raises(ValueError, match="too little"):
         tuning_for_memory(MEMORY_BYTES_MIN - 1)
 
 
-def test_the_cache_grows_with_the_figure_and_no_further(tmp_path: Path) -> None:
+def test_cache_grows_with_the_setting_and_no_further(tmp_path: Path) -> None:
     rows = [(b"%05d" % number, random.Random(number).randbytes(4000)) for number in range(6000)]  # 24 MB
     usage = {}
     for memory_mib in (32, 128):

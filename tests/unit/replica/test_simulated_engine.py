@@ -27,7 +27,7 @@ class DieAt:
             raise Died(name)
 
 
-def test_a_flush_cut_short_by_death_may_or_may_not_count() -> None:
+def test_flush_interrupted_by_a_crash_may_or_may_not_persist() -> None:
     survived = set()
     for seed in range(20):
         engine = SimEngine(seed, failpoints=DieAt("engine.in_flush"))
@@ -40,7 +40,7 @@ def test_a_flush_cut_short_by_death_may_or_may_not_count() -> None:
     assert survived == {None, b"v"}
 
 
-def test_a_failed_flush_is_an_os_error_and_may_or_may_not_count() -> None:
+def test_failed_flush_raises_and_may_or_may_not_persist() -> None:
     survived = set()
     for seed in range(20):
         engine = SimEngine(seed)
@@ -95,7 +95,7 @@ def test_background_flushes_make_later_states_survive_and_replay_from_the_seed()
     assert len({tuple(run(seed)) for seed in range(10)}) > 1
 
 
-def test_a_crash_reports_what_it_took() -> None:
+def test_crash_reports_what_was_lost() -> None:
     engine = SimEngine()
     engine.create("a")
     engine.create("b")

@@ -69,7 +69,7 @@ def test_neighbours_never_see_each_other(tmp_path: Path) -> None:
     engine.close()
 
 
-def test_a_look_below_the_first_row_does_not_walk_over_what_a_neighbour_deleted(tmp_path: Path) -> None:
+def test_scan_below_the_first_row_skips_tombstones_of_a_neighbour(tmp_path: Path) -> None:
     engine = RocksEngine(tmp_path / "db")
     names = [f"s{number}" for number in range(9)]
     engine.create_many(names, small=True)
@@ -84,7 +84,7 @@ def test_a_look_below_the_first_row_does_not_walk_over_what_a_neighbour_deleted(
 
 
 @pytest.mark.parametrize("point", ["before_create", "after_create", "before_drop", "after_drop"])
-def test_a_crash_while_spaces_come_and_go_leaves_whole_ones(tmp_path: Path, point: str) -> None:
+def test_crash_during_creates_and_drops_leaves_complete_spaces(tmp_path: Path, point: str) -> None:
     crashable = Crashable("rocks", tmp_path)
     crashable.own.close()
     crashable.own = engine = RocksEngine(crashable._path(), failpoints=(failpoints := DieAt()))
@@ -116,7 +116,7 @@ def test_a_crash_while_spaces_come_and_go_leaves_whole_ones(tmp_path: Path, poin
 
 
 @pytest.mark.parametrize("point", ["before_reclaim", "reclaimed"])
-def test_a_crash_while_rows_are_deleted_has_them_deleted_later(tmp_path: Path, point: str) -> None:
+def test_deletion_of_rows_resumes_after_a_crash(tmp_path: Path, point: str) -> None:
     crashable = Crashable("rocks", tmp_path)
     crashable.own.close()
     crashable.own = engine = RocksEngine(crashable._path(), failpoints=DieAt(f"engine.{point}"))
@@ -138,7 +138,7 @@ def test_a_crash_while_rows_are_deleted_has_them_deleted_later(tmp_path: Path, p
     crashable.close()
 
 
-def test_a_name_that_comes_again_begins_empty_whatever_was_reclaimed(tmp_path: Path) -> None:
+def test_reused_name_starts_empty_whatever_was_reclaimed(tmp_path: Path) -> None:
     crashable = Crashable("rocks", tmp_path)
     for turn in range(6):
         engine = crashable.own
@@ -174,7 +174,7 @@ def test_views_keep_the_rows_of_a_dropped_space(tmp_path: Path) -> None:
     engine.close()
 
 
-def test_the_rows_of_a_space_from_before_a_start_are_deleted_too(tmp_path: Path) -> None:
+def test_rows_of_a_space_from_before_a_restart_are_deleted(tmp_path: Path) -> None:
     engine = RocksEngine(tmp_path / "db")
     engine.create_many(["a", "b"], small=True)
     engine.close()
@@ -184,7 +184,7 @@ def test_the_rows_of_a_space_from_before_a_start_are_deleted_too(tmp_path: Path)
     engine.close()
 
 
-def test_room_is_given_back_and_living_neighbours_stay(tmp_path: Path) -> None:
+def test_space_is_reclaimed_and_live_neighbours_stay(tmp_path: Path) -> None:
     engine = RocksEngine(tmp_path / "db")
     names = [f"s{number}" for number in range(40)]
     engine.create_many(names, small=True)
@@ -237,7 +237,7 @@ def test_a_flush_covers_what_others_wrote_before_it_and_nothing_after(tmp_path: 
     engine.close()
 
 
-def test_directories_of_before_get_new_families_only_with_the_first_small_space(tmp_path: Path) -> None:
+def test_old_directories_get_new_families_with_their_first_small_space(tmp_path: Path) -> None:
     def families() -> int:
         return len(names_in(str(tmp_path / "db")))
 
@@ -275,7 +275,7 @@ os.kill(os.getpid(), signal.SIGKILL)
 """
 
 
-def test_a_killed_process_leaves_the_last_flush_and_no_row_of_a_dropped_space(tmp_path: Path) -> None:
+def test_kill_keeps_the_last_flush_and_no_dropped_rows(tmp_path: Path) -> None:
     killed = subprocess.run([sys.executable, "-c", KILLED, str(tmp_path / "db")], check=False, timeout=60)
     assert killed.returncode == -signal.SIGKILL
     engine = RocksEngine(tmp_path / "db")

@@ -44,7 +44,7 @@ def filled(engine: RocksEngine, *names: str, rows: int = 2_000) -> None:
         engine.flush(name)
 
 
-def test_nothing_that_is_written_meanwhile_is_lost(tmp_path: Path) -> None:
+def test_writes_during_a_move_are_not_lost(tmp_path: Path) -> None:
     crashable = Crashable("rocks", tmp_path)
     engine = crashable.own
     assert isinstance(engine, RocksEngine)
@@ -83,7 +83,7 @@ def test_nothing_that_is_written_meanwhile_is_lost(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("point", ["before_move", "move_copied", "moved"])
-def test_after_a_crash_the_space_is_in_one_place_with_all_that_was_flushed(tmp_path: Path, point: str) -> None:
+def test_crash_leaves_all_flushed_rows_in_one_location(tmp_path: Path, point: str) -> None:
     crashable = Crashable("rocks", tmp_path)
     crashable.own.close()
     failpoints = DoAt()
@@ -113,13 +113,13 @@ def test_after_a_crash_the_space_is_in_one_place_with_all_that_was_flushed(tmp_p
     crashable.close()
 
 
-def test_after_a_crash_no_space_gets_the_rows_of_an_unfinished_move_between_shared_families(tmp_path: Path) -> None:
+def test_rows_of_an_interrupted_move_leak_into_no_other_space(tmp_path: Path) -> None:
     crashable = Crashable("rocks", tmp_path)
     crashable.own.close()
     failpoints = DoAt()
     crashable.own = engine = RocksEngine(crashable._path(), failpoints=failpoints)
     filled(engine, "a")
-    engine._small.left_out = frozenset({engine._space("a").family.name})  # as if it had damaged files
+    engine._small.left_out = frozenset({engine._space("a").family.name})  # as if it had corrupt files
     failpoints.point = "engine.move_copied"
     with pytest.raises(Died):
         engine.move_out("a")

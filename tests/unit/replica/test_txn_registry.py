@@ -76,7 +76,7 @@ def test_a_command_error_rolls_back_that_command_alone() -> None:
     assert [key for key, _ in machine.view().scan(b"d", b"e")] == [b"da", b"dc"]
 
 
-def test_bad_arguments_are_a_rejection_on_every_replica_and_an_error_before_the_log() -> None:
+def test_bad_arguments_are_rejected_on_replicas_and_before_logging() -> None:
     registry = ReplicatedRegistry()
 
     @registry.command("two")
@@ -97,7 +97,7 @@ def test_bad_arguments_are_a_rejection_on_every_replica_and_an_error_before_the_
     assert machine.applied_index() == 2 + len(bad)
 
 
-def test_any_other_exception_leaves_the_state_and_kills_the_machine() -> None:
+def test_other_exceptions_stop_the_machine_without_changing_state() -> None:
     registry = ReplicatedRegistry()
 
     @registry.command("put")
@@ -129,7 +129,7 @@ def test_a_result_without_an_encoding_is_a_broken_command() -> None:
         call(machine, registry, "bad")
 
 
-def test_a_transaction_is_dead_once_its_command_returned() -> None:
+def test_transaction_is_unusable_after_its_command_returns() -> None:
     registry = ReplicatedRegistry()
     kept: list[Any] = []
 
@@ -169,7 +169,7 @@ def _later(registry: ReplicatedRegistry) -> bytes:
     return newer.call("later", version=2, stamp_ms=9)
 
 
-def test_versions_live_side_by_side_and_names_are_unique() -> None:
+def test_versions_coexist_and_names_are_unique() -> None:
     registry = ReplicatedRegistry()
 
     @registry.command("c")
@@ -189,7 +189,7 @@ def test_versions_live_side_by_side_and_names_are_unique() -> None:
     assert machine.apply_many(entries) == [2, 1, 2]
 
 
-def test_handlers_with_bad_shapes_are_refused_at_registration() -> None:
+def test_handlers_with_bad_signatures_are_refused_at_registration() -> None:
     registry = ReplicatedRegistry()
 
     def no_txn() -> None: ...

@@ -125,19 +125,19 @@ async def at_once(work: Callable[[], Any]) -> Any:
 
 
 class Silent:
-    told = 0
+    completed = 0
 
     def frame(self, requests: int) -> None:
         self.frames = requests
 
     def counted(self, requests: int) -> None:
-        self.told_before = requests
+        self.last_requests = requests
 
     def answered(self, replies: Sequence[pb.Reply]) -> None:
         self.replies = replies
 
     def done(self, requests: int, absent: int = 0) -> None:
-        self.told += requests + absent
+        self.completed += requests + absent
 
 
 class Setup:

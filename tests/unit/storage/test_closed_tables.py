@@ -1,4 +1,4 @@
-"""What storage nodes do for processes that check no credentials."""
+"""How storage nodes treat processes that check no credentials."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def test_a_closed_table_is_refused_and_the_others_are_served() -> None:
     assert answered[1].message.startswith("table orders is closed, and the process that sent this request")
 
 
-def test_a_process_says_that_it_checks() -> None:
+def test_process_announces_that_it_checks_credentials() -> None:
     assert checks_credentials((*token_metadata("secret"), CHECKS_CREDENTIALS))
     assert checks_credentials({CHECKS_CREDENTIALS[0]: CHECKS_CREDENTIALS[1]}.items())
     assert not checks_credentials(token_metadata("secret"))

@@ -1,4 +1,4 @@
-"""What a node tells of its replicas under the names of Armada and Regatta."""
+"""Replica metrics under the names that Armada and Regatta use."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ async def test_a_table_and_its_mirror_can_be_compared() -> None:
     ]
 
 
-async def test_each_shard_has_its_size_and_the_first_one_stands_for_the_table() -> None:
+async def test_shards_report_sizes_and_the_first_represents_the_table() -> None:
     sizes = {"group-7@1": 5_000, "group-8@3": 6_000, "raft": 9}
     lines = await scraped(replica("t1-0", 7), replica("t1-1", 8), replica("shard-0", 9), sizes=sizes)
     assert [line for line in lines if "disk" in line or "replication" in line] == [

@@ -132,7 +132,7 @@ async def test_kept_rows_need_only_their_compressed_size(node: Node, monkeypatch
 async def test_corrupt_family_is_left_alone(node: Node) -> None:
     node.fill("corrupt", deleted=200)
     node.fill("healthy", deleted=200)
-    node.engine.damaged["corrupt"] = "wrong checksum"
+    node.engine.corrupt_spaces["corrupt"] = "wrong checksum"
     await node.wait_a_minute()
     sizes = node.engine.bytes_of_spaces()
     assert sizes["healthy"] == 0 < sizes["corrupt"]
@@ -157,7 +157,7 @@ async def test_disk_failure_is_raised(node: Node, monkeypatch) -> None:
 
 
 @pytest.mark.parametrize(("is_disk_full", "rest_s"), [(False, 4), (True, 1)])
-async def test_large_family_is_compacted_in_steps_with_rests(node: Node, monkeypatch, is_disk_full, rest_s) -> None:
+async def test_large_family_is_compacted_in_steps_with_pauses(node: Node, monkeypatch, is_disk_full, rest_s) -> None:
     rests_s, compact_step = [], node.engine.compact_step
 
     def slow_step(*args) -> int:

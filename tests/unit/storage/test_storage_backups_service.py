@@ -1,4 +1,4 @@
-"""What callers of the service for backups are told when a shard does not answer."""
+"""Errors of the backup service when a shard does not answer."""
 
 from __future__ import annotations
 
@@ -13,9 +13,7 @@ from flotta_storage.backups.backups_service import BackupsService
 
 
 @pytest.mark.parametrize(("outcome", "error"), [(Unknown("late"), Timeout), (Rejected(RejectReason.LOST), Unavailable)])
-async def test_a_question_without_an_answer_tells_of_no_loaded_rows(
-    outcome: Outcome, error: type[ServiceError]
-) -> None:
+async def test_unanswered_query_does_not_mention_loaded_rows(outcome: Outcome, error: type[ServiceError]) -> None:
     async def propose(group: int, payload: bytes, timeout_ms: int) -> Outcome:
         return outcome
 
@@ -23,6 +21,6 @@ async def test_a_question_without_an_answer_tells_of_no_loaded_rows(
     service = BackupsService(parts, parts, parts)
     host: Any = SimpleNamespace(role=lambda group: SimpleNamespace(is_leader=True), propose=propose)
     service.host = host
-    with pytest.raises(error) as told:
+    with pytest.raises(error) as caught:
         await service.Written(pb.WrittenRequest(shard_id="shard-0", to_the_end=True), None)
-    assert "loaded" not in told.value.message
+    assert "loaded" not in caught.value.message

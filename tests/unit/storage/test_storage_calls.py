@@ -1,4 +1,4 @@
-"""Functions that run one after the other over one state, and `kv.calls@1`, which does all that they did, or nothing."""
+"""Functions that run one after the other over one state, and `kv.calls@1`, which applies their writes atomically."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def add(txn: CallTxn, key: bytes, number: int = 1) -> int:
     return total
 
 
-def test_each_function_sees_what_those_before_it_wrote_and_all_land_together() -> None:
+def test_functions_see_earlier_writes_and_commit_together() -> None:
     shard = Shard()
     shard.put(b"a", b"5")
     its = shard.round()
@@ -95,7 +95,7 @@ def test_each_function_sees_what_those_before_it_wrote_and_all_land_together() -
         (lambda txn: [*txn.scan(limit=1, reverse=True)], b"z", b"aa"),
     ],
 )
-def test_whatever_was_read_must_be_as_it_was(read: Callable[[CallTxn], Any], other: bytes, elsewhere: bytes) -> None:
+def test_rows_that_were_read_must_be_unchanged(read: Callable[[CallTxn], Any], other: bytes, elsewhere: bytes) -> None:
     for changed in (False, True):
         shard = Shard()
         shard.put(b"a", b"1")
@@ -112,7 +112,7 @@ def test_whatever_was_read_must_be_as_it_was(read: Callable[[CallTxn], Any], oth
         assert (b"seen" in shard.values()) is not changed
 
 
-def test_rows_that_expire_meanwhile_have_changed_and_leave_no_index() -> None:
+def test_rows_expiring_meanwhile_count_as_changed_and_leave_no_index() -> None:
     shard = Shard()
     shard.put(b"a", b"1", ttl_ms=10)
     its = shard.round()
@@ -128,7 +128,7 @@ def test_rows_that_expire_meanwhile_have_changed_and_leave_no_index() -> None:
     assert not [*shard.machine.view().scan(b"t", b"u")], "what expired is in no index any more"
 
 
-def test_a_repeat_is_answered_as_the_first_time_and_the_others_run_again() -> None:
+def test_retry_gets_its_first_answer_and_other_calls_rerun() -> None:
     shard = Shard()
 
     def once(call: bytes, *others: CallDone) -> tuple[Round, RoundOutcome]:
@@ -136,8 +136,8 @@ def test_a_repeat_is_answered_as_the_first_time_and_the_others_run_again() -> No
         txn = CallTxn(its)
         add(txn, b"a")
         assert not txn.end()
-        told = Told(refusal="told").SerializeToString()
-        return its, shard.log(its, done_of(b"k", "id", call, told), *others)
+        stored_answer = Told(refusal="told").SerializeToString()
+        return its, shard.log(its, done_of(b"k", "id", call, stored_answer), *others)
 
     assert once(b"call")[1].kind is RoundKind.DONE
     outcome = once(b"call", done_of(b"k", "new", b"call", b""))[1]
@@ -153,7 +153,7 @@ def test_a_repeat_is_answered_as_the_first_time_and_the_others_run_again() -> No
     assert shard.log(shard.round(), untimely).earlier[0][1].kind is TxnKind.DEDUP_UNTIMELY
 
 
-def test_limits_are_of_each_function_and_a_full_round_ends() -> None:
+def test_limits_are_per_function_and_a_full_round_ends() -> None:
     shard = Shard()
     txn = CallTxn(shard.round(value_bytes_max=3))
     txn.put(b"a", b"long")
@@ -180,7 +180,7 @@ def test_keys_of_other_shards_are_noticed() -> None:
     assert txn.spreads()
 
 
-def test_a_row_that_was_deleted_and_put_again_is_a_new_one() -> None:
+def test_deleted_and_recreated_row_counts_as_new() -> None:
     shard = Shard()
     shard.put(b"a", b"1")
     shard.now_ms += 5
@@ -193,7 +193,7 @@ def test_a_row_that_was_deleted_and_put_again_is_a_new_one() -> None:
     assert row is not None and header_of(row).create_ms == shard.now_ms
 
 
-def test_a_limit_counts_what_is_there_and_one_that_was_passed_stays_so() -> None:
+def test_limits_count_live_rows_and_cannot_be_suppressed() -> None:
     shard = Shard()
     for number in range(20):
         shard.put(b"%02d" % number, b"")
@@ -242,7 +242,7 @@ def test_a_round_may_read_what_the_one_before_it_writes(between: str) -> None:
     assert shard.values()[b"a"] == {"its row": b"9", "the round is not done": b"5"}.get(between, b"3")
 
 
-def test_a_round_does_not_take_the_rows_of_another_for_those_of_the_one_before_it() -> None:
+def test_round_does_not_mistake_another_round_for_its_predecessor() -> None:
     shard = Shard()
     rounds = [shard.round(name=b"earlier")]
     add(txn := CallTxn(rounds[0]), b"a")

@@ -1,4 +1,4 @@
-"""When a node that came back has what its shards have committed."""
+"""When a returning node counts as caught up with its shards."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ class Host:
 
     def __init__(self) -> None:
         self.waiting: dict[int, Callable[[ReadOutcome], None]] = {}
-        self.told = {1: 100, 2: 60}
+        self.commit_indexes = {1: 100, 2: 60}
         self.leader = 9
-        self.damaged: set[int] = set()
+        self.corrupt: set[int] = set()
 
     def read_barrier_with(self, group: int, done: Callable[[ReadOutcome], None], timeout_ms: int) -> None:
         self.waiting[group] = done
@@ -32,10 +32,10 @@ class Host:
         return await future
 
     def known_commit_index(self, group: int) -> int:
-        return self.told[group]
+        return self.commit_indexes[group]
 
     def is_corrupt(self, group: int) -> bool:
-        return group in self.damaged
+        return group in self.corrupt
 
     def sync_times(self) -> tuple[list[int], int, int]:
         return [], 0, 0
@@ -62,7 +62,7 @@ class Node:
         return self.health.readiness()
 
 
-async def test_a_node_is_ready_once_every_barrier_has_come_true() -> None:
+async def test_node_is_ready_once_every_barrier_completes() -> None:
     node = Node()
     ready, reason = await node.ready()
     assert not ready and "2 replicas are 40 entries behind in total; shard-1 is 40 entries behind" in reason
@@ -73,17 +73,17 @@ async def test_a_node_is_ready_once_every_barrier_has_come_true() -> None:
     node.coming[1] = (120_000_000, 560_000_000)
     assert await node.ready() == (False, "catching up: shard-1 has received 120 of 560 MB")
     node.host.waiting.pop(1)(ReadReady(100))
-    assert (await node.ready())[0] and not node.host.waiting, "nobody is asked again"
+    assert (await node.ready())[0] and not node.host.waiting, "no further barrier is requested"
 
 
-async def test_operators_hear_of_a_leader_that_is_slow_to_answer_only_after_a_while() -> None:
+async def test_slow_leader_is_reported_only_after_a_delay() -> None:
     node = Node()
-    node.host.told = {1: 60, 2: 60}
+    node.host.commit_indexes = {1: 60, 2: 60}
     notices = [node.health.notice for _ in range(SILENT_CHECKS_MAX + 1) if not (await node.ready())[0]]
     assert notices == [*[""] * SILENT_CHECKS_MAX, node.health.notice] and "asking its leader" in notices[-1]
 
 
-async def test_a_replica_is_asked_anew_after_it_had_no_leader_or_was_damaged() -> None:
+async def test_replica_is_rechecked_after_leader_loss_or_corruption() -> None:
     node = Node()
     await node.ready()
     for group in (1, 2):
@@ -91,17 +91,17 @@ async def test_a_replica_is_asked_anew_after_it_had_no_leader_or_was_damaged() -
     assert (await node.ready())[0]
     node.host.leader = 0
     assert await node.ready() == (False, "group 1 has no known leader (and 1 more)")
-    assert not node.host.waiting, "there is nobody who could answer"
+    assert not node.host.waiting, "there is no leader to answer"
     node.host.leader = 9
     assert not (await node.ready())[0] and set(node.host.waiting) == {1, 2}
     for group in (1, 2):
         node.host.waiting.pop(group)(ReadReady(100))
-    node.host.damaged = {2}
+    node.host.corrupt = {2}
     assert await node.ready() == (False, "catching up: shard-2 is waiting to be copied from another replica")
 
 
 @pytest.mark.parametrize("outcome", [ReadReady(100), Unknown("deadline")])
-async def test_who_asks_gets_the_truth_of_this_moment(outcome: ReadOutcome) -> None:
+async def test_confirm_returns_the_current_lag(outcome: ReadOutcome) -> None:
     node = Node()
     asked = asyncio.create_task(node.catching_up.confirm(replica for replica in node.replicas if replica.group == 1))
     for _ in range(2):  # the questions have tasks of their own
@@ -110,7 +110,7 @@ async def test_who_asks_gets_the_truth_of_this_moment(outcome: ReadOutcome) -> N
     assert await asked == ({} if isinstance(outcome, ReadReady) else {"shard-1": "shard-1 is 40 entries behind"})
 
 
-def test_nothing_to_tell() -> None:
+def test_summary_is_empty_without_lagging_replicas() -> None:
     assert summary({}, 0) == ""
 
 

@@ -1,4 +1,4 @@
-"""Children's machines are made of the parent's rows: whole or not at all, whatever stops it."""
+"""Child machines are built from the parent's rows atomically, whatever interrupts the build."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ def content(machine: Machine) -> list[tuple[bytes, bytes]]:
     return list(machine.view().scan(b"", None))
 
 
-def test_children_begin_where_the_split_was() -> None:
+def test_children_start_at_the_split_point() -> None:
     engine = SimEngine(1)
     machine = parent(engine)
     open_split = open_split_of(machine)
@@ -145,7 +145,7 @@ def make_again(engine: SimEngine) -> list[Machine]:
 
 @pytest.mark.parametrize("passes", [1, 2])
 @pytest.mark.parametrize("point", ["machine.create_created", "machine.create_before_flush", "machine.create_flushed"])
-def test_after_a_power_cut_anywhere_the_rest_is_made_and_is_the_same(point: str, passes: int) -> None:
+def test_power_loss_at_any_step_yields_the_same_children(point: str, passes: int) -> None:
     engine = SimEngine(7)
     machine = parent(engine)
     machine.flush()()
@@ -178,7 +178,7 @@ def test_a_released_shard_is_swept_and_cleared_and_reports_only_its_own_keys(rel
     machine.record(cast(Any, SimpleNamespace(applied=notes.extend)))
     payloads = [
         prune_payload(0, 1, release=release),
-        prune_payload(0, 1),  # of a leader that has not heard of all levels
+        prune_payload(0, 1),  # of a leader that has not seen all levels
         expire_payload(T0 + 10_000, careful=True),
         clear_payload(0, 2, b"k1", b"k2"),
     ]

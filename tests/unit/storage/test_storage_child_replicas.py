@@ -1,4 +1,4 @@
-"""Which replicas of children a node makes of the rows of a shard that split here, and which begin empty."""
+"""Which child replicas a node builds from the rows of a shard that split here, and which start empty."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_an_open_split_survives_its_row() -> None:
         assert decode_open_split(encode_open_split(open_split)) == open_split
 
 
-def test_each_first_voter_here_is_made_once_with_all_its_facts() -> None:
+def test_each_local_initial_voter_is_created_once_with_full_metadata() -> None:
     found = child_replicas.due([SPLITTING], node(2))
     wanted = (made(2, CHILD, 50, is_made=False), made(2, OTHER, 51, is_made=False))
     assert found == DueReplicas({PARENT: wanted})
@@ -55,7 +55,7 @@ def test_each_first_voter_here_is_made_once_with_all_its_facts() -> None:
     assert not child_replicas.due([SPLITTING], node(4)).made_of, "a learner's node is none of the voters'"
 
 
-def test_rows_that_are_being_pruned_make_nothing() -> None:
+def test_rows_being_pruned_create_no_replica() -> None:
     for parent in (
         replace(SPLITTING, open_split=replace(OPEN_SPLIT, cursor=b"dx")),
         ParentReplica(PARENT, AFTER, None),
@@ -65,7 +65,7 @@ def test_rows_that_are_being_pruned_make_nothing() -> None:
         assert child_replicas.due([parent], node(2)) == DueReplicas({})
 
 
-def test_a_replica_that_cannot_be_made_any_more_begins_empty_but_not_before_that_is_certain() -> None:
+def test_replica_starts_empty_only_once_copying_is_certainly_impossible() -> None:
     begun = made(2, CHILD, 50, is_made=False)
     empty = replace(begun, origin=Origin.EMPTY, voters=(), parent=0)
     waits = ParentReplica(PARENT, BEFORE, None)  # a power cut took the split back; the log will bring it again
@@ -98,13 +98,13 @@ def actions(parent: ParentReplica, number: int, found: MapView) -> list[object]:
     return list(decide(found, local, child_replicas.expected(found, [parent], local.node_id)))
 
 
-def test_nobody_makes_an_awaited_child_by_the_map() -> None:
+def test_awaited_child_is_not_created_from_the_map() -> None:
     awaited = view(awaited=True)
     assert actions(ParentReplica(PARENT, BEFORE, None), 2, awaited) == []
     assert list(decide(awaited, node(2, kept_parent(2), made(2, CHILD, 50)))) == []
 
 
-def test_a_first_voter_waits_for_the_rows_that_may_still_come_and_begins_empty_when_they_cannot() -> None:
+def test_initial_voter_waits_for_possible_rows_or_else_starts_empty() -> None:
     for parent in (ParentReplica(PARENT, BEFORE, None), SPLITTING):
         assert actions(parent, 2, view()) == []
     for parent in (ParentReplica(PARENT, AFTER, None), replace(SPLITTING, open_split=replace(OPEN_SPLIT, cursor=b"d")),
@@ -114,14 +114,14 @@ def test_a_first_voter_waits_for_the_rows_that_may_still_come_and_begins_empty_w
         assert (action.replica.origin, action.replica.replica) == (Origin.EMPTY, replica_id(2, 50))
 
 
-def test_a_replica_that_is_no_first_voter_waits_for_nothing() -> None:
+def test_only_initial_voters_wait() -> None:
     later = view(targets={replica_id(1, 50): "node-1", replica_id(4, 60): "node-4"})
     (action,) = actions(ParentReplica(PARENT, BEFORE, None), 4, later)
     assert isinstance(action, Create) and action.replica.origin is Origin.EMPTY
     assert child_replicas.expected(view(parent=""), [SPLITTING], "node-2") == frozenset()
 
 
-def test_records_keep_where_a_replica_came_from_and_read_those_of_before() -> None:
+def test_records_keep_the_origin_and_old_records_stay_readable() -> None:
     engine = SimEngine(1)
 
     def opened() -> NodeRecords:

@@ -58,7 +58,7 @@ def names(prefix: bytes, count: int) -> list[bytes]:
     return [prefix + b"%05d" % number for number in range(count)]
 
 
-def test_a_range_goes_and_its_neighbours_stay() -> None:
+def test_range_is_deleted_and_its_neighbours_stay() -> None:
     for count in (FEW_ROWS, FEW_ROWS + 1):
         shard = Shard()
         shard.put(b"a", b"c", *names(b"b", count))
@@ -74,7 +74,7 @@ def test_a_range_goes_and_its_neighbours_stay() -> None:
         assert shard.keys() == set()
 
 
-def test_a_few_rows_leave_nothing_behind() -> None:
+def test_small_clear_leaves_nothing_behind() -> None:
     shard = Shard()
     shard.put(*names(b"", FEW_ROWS), ttl_ms=1_000)
     shard.clear()
@@ -102,7 +102,7 @@ def test_a_sweep_after_a_clear_looks_at_the_rows(rows: int) -> None:
     assert shard.keys() == {old[0]} and shard.indexed() == 0
 
 
-def test_both_sweeps_come_to_the_same_where_nothing_was_cleared() -> None:
+def test_both_sweeps_agree_if_nothing_was_cleared() -> None:
     found = []
     for careful in (False, True):
         shard = Shard()
@@ -115,7 +115,7 @@ def test_both_sweeps_come_to_the_same_where_nothing_was_cleared() -> None:
     assert [result.swept for result in found[0][0]] == [4, 1, 0]
 
 
-def test_a_sweep_by_the_index_alone_serves_shards_that_were_never_cleared() -> None:
+def test_index_only_sweep_works_for_shards_never_cleared() -> None:
     shard = Shard()
     shard.put(b"a", ttl_ms=1)
     shard.now_ms += 1

@@ -1,4 +1,4 @@
-"""What a node takes for the time while its clocks leap."""
+"""Which time a node uses when its clocks jump."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Machine:
 
 
 @pytest.mark.parametrize("before_s", [0, 10, 29, 31, 59, 75])
-def test_a_leap_ahead_counts_once_it_has_lasted_for_a_minute(before_s: int) -> None:
+def test_forward_jump_counts_after_one_minute(before_s: int) -> None:
     machine = Machine()
     assert machine.pass_s(before_s) == 0
     machine.off_ms = 8 * HOUR_MS
@@ -37,7 +37,7 @@ def test_a_leap_ahead_counts_once_it_has_lasted_for_a_minute(before_s: int) -> N
     assert machine.pass_s(32) == 8 * HOUR_MS
 
 
-def test_a_leap_that_is_taken_back_never_counts() -> None:
+def test_reverted_jump_never_counts() -> None:
     machine = Machine()
     for _ in range(10):
         machine.off_ms = 8 * HOUR_MS
@@ -46,7 +46,7 @@ def test_a_leap_that_is_taken_back_never_counts() -> None:
         assert machine.pass_s(3) == 0
 
 
-def test_a_step_back_counts_at_once_and_the_way_up_again_is_a_leap_later() -> None:
+def test_backward_step_counts_at_once_and_later_correction_is_delayed() -> None:
     machine = Machine()
     machine.off_ms = -HOUR_MS
     assert machine.pass_s(0) == -HOUR_MS

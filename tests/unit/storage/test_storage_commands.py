@@ -64,7 +64,7 @@ def test_conditions_see_the_writes_before_them_in_the_same_run() -> None:
     assert value(shard, b"k") is Miss.ABSENT
 
 
-def test_strange_bytes_are_kept() -> None:
+def test_arbitrary_bytes_are_preserved() -> None:
     shard = ShardModel()
     strange = [b"\x00", b"\xff", b"\xfe", b"a b", b"a\nb", b"\x00\x00", b"d", b"t" * 20, b"\xff" * 1024]
     shard.write(*(Write(key, key[::-1]) for key in strange))
@@ -109,7 +109,7 @@ def test_sweeping_is_bounded_and_says_whether_more_is_due() -> None:
     assert set(shard.rows) == {keys.SHARD_KEY}
 
 
-def test_a_reader_that_knows_the_time_is_told_of_overdue_rows() -> None:
+def test_reader_with_a_clock_detects_overdue_rows() -> None:
     shard = ShardModel()
     shard.write(Write(b"k", b"v", ttl_ms=100), at_ms=1000)
     assert isinstance(shard.read(b"k", wall_ms=1099), bytes)

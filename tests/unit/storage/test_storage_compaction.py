@@ -1,4 +1,4 @@
-"""An operator's order to compact: which replicas, once each, and what a failing disk does to it."""
+"""Compactions that an operator requests: selection of replicas, deduplication, and disk failures."""
 
 from __future__ import annotations
 
@@ -38,11 +38,11 @@ def some(count: int) -> tuple[ReplicaTable, list[Machine]]:
 
 async def until_idle(compactor: Compactor, task: asyncio.Task[None]) -> None:
     async with asyncio.timeout(60):
-        while compactor.waiting and not task.done():  # noqa: ASYNC110 - nobody signals it
+        while compactor.waiting and not task.done():  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(0.005)
 
 
-async def test_all_of_them_or_those_that_were_named() -> None:
+async def test_compacts_all_replicas_or_the_named_ones() -> None:
     table, machines = some(3)
     compactor = Compactor(table)
     task = asyncio.create_task(compactor.run())
@@ -56,7 +56,7 @@ async def test_all_of_them_or_those_that_were_named() -> None:
     task.cancel()
 
 
-async def test_who_waits_already_is_not_queued_twice_and_who_is_gone_is_passed_over() -> None:
+async def test_replicas_are_queued_once_and_removed_ones_are_skipped() -> None:
     table, machines = some(3)
     compactor = Compactor(table)
     for _ in range(5):
@@ -69,7 +69,7 @@ async def test_who_waits_already_is_not_queued_twice_and_who_is_gone_is_passed_o
     task.cancel()
 
 
-async def test_a_full_disk_ends_the_order_and_the_next_one_is_carried_out() -> None:
+async def test_full_disk_fails_the_request_and_the_next_one_runs() -> None:
     table, machines = some(2)
     compactor = Compactor(table)
     machines[0].error = OSError(errno.ENOSPC, "full")
@@ -99,7 +99,7 @@ async def test_a_failing_disk_ends_the_task() -> None:
         await asyncio.wait_for(task, 20)
 
 
-async def test_what_is_left_is_told_and_what_waits_can_be_let_be() -> None:
+async def test_pending_compactions_are_counted_and_can_be_cancelled() -> None:
     table, machines = some(4)
     compactor = Compactor(table)
     assert compactor.order({"shard-0", "shard-1", "shard-2"}) == 3
@@ -112,7 +112,7 @@ async def test_what_is_left_is_told_and_what_waits_can_be_let_be() -> None:
     await asyncio.gather(task, return_exceptions=True)
 
 
-async def test_a_compaction_under_way_is_counted_however_often_the_orders_are_dropped() -> None:
+async def test_running_compaction_stays_counted_after_repeated_cancellations() -> None:
     table, machines = some(3)
     compactor = Compactor(table)
     began, may_end = threading.Event(), threading.Event()
@@ -134,7 +134,7 @@ async def test_a_compaction_under_way_is_counted_however_often_the_orders_are_dr
     await asyncio.gather(task, return_exceptions=True)
 
 
-async def test_an_order_during_the_compaction_of_a_replica_has_it_compacted_again() -> None:
+async def test_request_during_a_compaction_compacts_the_replica_again() -> None:
     """Rows that were deleted since it began take up space until then."""
     table, machines = some(2)
     compactor = Compactor(table)

@@ -1,4 +1,4 @@
-"""The way of replies out of a storage node: frames, bounds, what they count for, what a stopping node says."""
+"""How a storage node sends replies: frames, limits, budget accounting, and shutdown."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def test_frames_are_bounded_and_lose_nothing() -> None:
     assert budget.bytes == 0
 
 
-def test_a_reply_counts_in_place_of_its_request_until_it_is_sent() -> None:
+def test_reply_replaces_its_request_in_the_budget_until_sent() -> None:
     budget, connection = new_connection()
     assert budget.take(1_000) and budget.take(2_000)
     connection.answer([pb.Reply(value=b"v" * 10)], 1_000)
@@ -58,7 +58,7 @@ def test_a_reply_counts_in_place_of_its_request_until_it_is_sent() -> None:
     assert (budget.requests, budget.bytes) == (0, 0)
 
 
-def test_a_frame_that_was_not_sent_goes_again_before_the_rest() -> None:
+def test_unsent_frame_is_retried_before_the_rest() -> None:
     budget, connection = new_connection()
     connection.answer([pb.Reply(call=number, value=b"v" * (FRAME_BYTES // 2)) for number in range(3)], 0)
     assert calls(connection.take()) == [0]
@@ -79,7 +79,7 @@ def test_a_frame_that_was_not_sent_goes_again_before_the_rest() -> None:
     assert budget.bytes == connection.unsent_bytes == 0
 
 
-def test_what_comes_for_a_connection_that_is_gone_holds_nothing() -> None:
+def test_replies_for_a_closed_connection_hold_no_budget() -> None:
     wakes: list[None] = []
     budget, connection = new_connection(wakes)
     connection.answer([pb.Reply(value=b"v" * 1_000)], 0)
@@ -90,12 +90,12 @@ def test_what_comes_for_a_connection_that_is_gone_holds_nothing() -> None:
     assert budget.bytes == 0 and len(wakes) == 1
 
 
-async def test_leaving_waits_for_every_gateway_and_no_longer_than_it_may() -> None:
+async def test_leave_waits_for_every_gateway_until_its_timeout() -> None:
     def open_one() -> Connection:
         return connections.open(lambda: None)
 
     connections = Connections(Budget(10, 1 << 30), Silent())
-    await connections.leave(60_000)  # nobody is there
+    await connections.leave(60_000)  # no connections
     both = open_one(), open_one()
     leaving = asyncio.create_task(connections.leave(60_000))
     await asyncio.sleep(0)
@@ -137,7 +137,7 @@ class Context:
         self.written.append(frame)
 
 
-async def test_a_gateway_that_does_not_read_is_not_read_and_all_is_answered_after_a_half_close() -> None:
+async def test_slow_gateway_gets_backpressure_and_all_replies_after_half_close() -> None:
     big = b"v" * (UNSENT_BYTES_MAX // 2)
 
     class Handler:
@@ -146,7 +146,7 @@ async def test_a_gateway_that_does_not_read_is_not_read_and_all_is_answered_afte
 
     async def until(condition: Callable[[], bool]) -> None:
         async with asyncio.timeout(60):
-            while not condition():  # noqa: ASYNC110 - nobody signals it
+            while not condition():  # noqa: ASYNC110 - there is no event to wait for
                 await asyncio.sleep(0)
 
     budget, context = Budget(10, 1 << 30), Context()

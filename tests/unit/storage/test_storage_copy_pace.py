@@ -9,7 +9,7 @@ from manual_clock import ManualClock
 
 
 @pytest.mark.parametrize(("turn_ms", "share"), [(1, 0.25), (12, 0.25), (120, 0.25), (450, 0.1)])
-async def test_share_of_the_loop(turn_ms, share, monkeypatch):
+async def test_copy_gets_its_share_of_the_loop(turn_ms, share, monkeypatch):
     """The last case is limited, because requests also wait for the steps."""
     clock, steps = ManualClock(monotonic_ms=0), []
 

@@ -23,7 +23,7 @@ def once(key: bytes, value: bytes, request_id: bytes, **fields: Any) -> Write:
     return write._replace(fingerprint=fingerprint(write))
 
 
-def test_a_repeated_request_is_answered_and_not_executed() -> None:
+def test_retry_is_answered_without_running_again() -> None:
     shard = ShardModel()
     write = once(b"k", b"v", b"r1")
     first, second = shard.write(write, write, at_ms=T0)
@@ -51,7 +51,7 @@ def test_rejections_are_outcomes_too() -> None:
     assert shard.read(b"k") is Miss.ABSENT
 
 
-def test_a_repeated_delete_is_told_what_the_first_one_did() -> None:
+def test_retried_delete_gets_the_first_outcome() -> None:
     shard = ShardModel()
     shard.write(Write(b"k", b"v"), at_ms=T0)
     delete = once(b"k", b"", b"r1", delete=True)
@@ -63,7 +63,7 @@ def test_a_repeated_delete_is_told_what_the_first_one_did() -> None:
     assert isinstance(row, bytes) and value_of(row) == b"someone else's"
 
 
-def test_another_payload_under_the_same_id_is_a_conflict_and_the_key_is_part_of_the_identity() -> None:
+def test_reused_id_conflicts_only_for_the_same_key() -> None:
     shard = ShardModel()
     shard.write(once(b"k", b"v", b"r1"), at_ms=T0)
     assert shard.write(once(b"k", b"w", b"r1"), at_ms=T0)[0].kind is WriteKind.DEDUP_CONFLICT

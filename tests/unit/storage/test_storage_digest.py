@@ -1,4 +1,4 @@
-"""The digest of a replica: of all its rows, of which few lie in memory together."""
+"""A replica's digest covers all its rows, but holds only a few in memory at a time."""
 
 from __future__ import annotations
 

@@ -34,24 +34,22 @@ MIB, GIB = 1 << 20, 1 << 30
         (180 * MIB, 320 * MIB, False, False),
     ],
 )
-def test_a_disk_is_told_of_before_its_reserve_is_all_that_is_left(
-    free: int, total: int, reserve: bool, low: bool
-) -> None:
+def test_warning_comes_before_only_the_reserve_is_left(free: int, total: int, reserve: bool, low: bool) -> None:
     room = DiskSpace(free, total, 512 * MIB)
     assert (room.is_reserve, room.is_low) == (reserve, low)
 
 
-def test_puts_do_not_come_and_go_with_the_room_that_a_compaction_takes() -> None:
+def test_put_admission_does_not_flap_during_a_compaction() -> None:
     assert not DiskSpace(600 * MIB, 100 * GIB, 512 * MIB).is_reserve
     assert DiskSpace(600 * MIB, 100 * GIB, 512 * MIB, was_reserve=True).is_reserve
     assert not DiskSpace(640 * MIB, 100 * GIB, 512 * MIB, was_reserve=True).is_reserve
 
 
-def test_room_is_described_in_round_numbers() -> None:
+def test_free_space_is_reported_in_round_numbers() -> None:
     assert free_space_text(DiskSpace(300 * MIB + 5, 100 * GIB + 7 * MIB, 1)) == "300MiB of 100GiB free"
 
 
-def test_files_of_the_log_fit_the_disk() -> None:
+def test_log_files_fit_the_disk() -> None:
     assert [segment_bytes(size) for size in (40 * MIB, 1 * GIB, 100 * GIB)] == [
         *(SEGMENT_BYTES_MIN, 16 * MIB, SEGMENT_BYTES_MAX),
     ]
@@ -67,13 +65,13 @@ def test_a_disk_is_slow_if_most_of_its_syncs_are() -> None:
     assert syncs.lately == 3, "once"
 
 
-def test_slow_syncs_among_quick_ones_are_a_busy_machine() -> None:
+def test_occasional_slow_syncs_do_not_mark_a_disk_slow() -> None:
     syncs = SlowSyncs()
     syncs.look(100, 10, 0, 0)
     assert not syncs.slow
 
 
-def test_a_slow_disk_stays_one_until_quick_syncs_prove_otherwise() -> None:
+def test_disk_stays_slow_until_fast_syncs_prove_otherwise() -> None:
     syncs = SlowSyncs()
     syncs.look(3, 3, 0, 0)
     syncs.look(3, 3, 0, 2 * WINDOW_MS)
@@ -84,7 +82,7 @@ def test_a_slow_disk_stays_one_until_quick_syncs_prove_otherwise() -> None:
     assert not syncs.slow
 
 
-def test_a_disk_that_nobody_writes_to_is_tried_again_after_a_while() -> None:
+def test_idle_disk_is_retried_after_a_while() -> None:
     syncs = SlowSyncs()
     syncs.look(3, 3, 0, 0)
     syncs.look(3, 3, 0, FORGOTTEN_MS - 1)
@@ -93,30 +91,30 @@ def test_a_disk_that_nobody_writes_to_is_tried_again_after_a_while() -> None:
     assert not syncs.slow
 
 
-def test_the_operator_is_told_what_is_wrong_and_what_to_do(tmp_path: Path) -> None:
+def test_notice_names_the_problem_and_the_remedy(tmp_path: Path) -> None:
     clock = ManualClock()
     watch, notices = DiskWatch(tmp_path, 1, clock), Notices("n")
     add_notices(notices, watch)
 
-    def told(free: int) -> dict[str, str]:
+    def notices_at(free: int) -> dict[str, str]:
         watch.room = DiskSpace(free, 100 * GIB, 512 * MIB)
         return {notice.kind: notice.text for notice in notices.now()}
 
-    assert told(50 * GIB) == {}
-    assert told(600 * MIB) == {
+    assert notices_at(50 * GIB) == {}
+    assert notices_at(600 * MIB) == {
         "disk-filling": "n: the disk is filling up (600MiB of 100GiB free): enlarge it, or free space",
     }
-    assert told(100 * MIB) == {
+    assert notices_at(100 * MIB) == {
         "disk-nearly-full": "n: the disk is nearly full (100MiB of 100GiB free): deletes are accepted, puts are "
         "refused until space is freed; enlarge it, or delete rows and compact (POST /admin/ops/compact)",
     }
     watch.look(lambda: ([0] * 12 + [3, 2, 1], 0, 0))
-    assert told(50 * GIB) == {
+    assert notices_at(50 * GIB) == {
         "log-syncs-slow": "n: syncs of the Raft log take seconds (3 in the last minute took over 1 s): check its "
         "disk (iostat -x); no leaders are placed on it",
     }
     clock.advance(2 * WINDOW_MS)
     watch.look(lambda: ([0] * 12 + [3, 2, 1], 0, 0))
     watch.look(lambda: ([0] * 12 + [3, 2, 1], 0, 0))
-    text = told(50 * GIB)["log-syncs-slow"]
+    text = notices_at(50 * GIB)["log-syncs-slow"]
     assert text.startswith("n: syncs of the Raft log take seconds: check its disk"), "nothing was written since"

@@ -22,7 +22,7 @@ from flotta_storage.txns.txn_command import TxnKind, TxnOutcome
 from handler_setup import Setup, get, put
 
 
-def test_plain_puts_of_a_link_are_answered_by_the_host_and_by_nobody_else() -> None:
+def test_only_the_host_answers_plain_puts_from_a_link() -> None:
     setup, found = Setup(), list[pb.Reply]()
     requests = [
         put(b"plain", epoch=1),
@@ -38,7 +38,7 @@ def test_plain_puts_of_a_link_are_answered_by_the_host_and_by_nobody_else() -> N
     (plan,) = setup.groups.plans
     assert plan == AnswerPlan(3, 1, 0, 0, setup.stamps.now_ms(), b"shard-0", [1, 0, 3, 4, 0, 6], 1)
     assert [reply.call for reply in found] == [2, 5]
-    assert (setup.observer.told, setup.budget.requests, setup.budget.bytes) == (4, 0, 0)
+    assert (setup.observer.completed, setup.budget.requests, setup.budget.bytes) == (4, 0, 0)
     setup.handler.handle([requests[2], requests[0]], setup.into(found), link=3)
     assert setup.groups.plans[1].calls == [0, 1], "the shard has seen its request id"
     assert (found[-1].call, found[-1].duplicate) == (3, True)
@@ -46,7 +46,7 @@ def test_plain_puts_of_a_link_are_answered_by_the_host_and_by_nobody_else() -> N
     assert len(found) == 4 and len(setup.groups.plans) == 2, "what comes by another way is answered there"
 
 
-def test_a_node_does_not_go_on_after_it_has_answered_something_else_than_it_did() -> None:
+def test_node_stops_if_an_early_answer_contradicts_the_result() -> None:
     setup = Setup()
     setup.groups.index_offset = 1
     request = put(epoch=1, call=1, shard_id="shard-0")
@@ -62,7 +62,7 @@ def test_a_read_without_a_barrier_sees_what_the_host_has_answered() -> None:
     assert setup.groups.caught_up == [100]
 
 
-def test_gets_that_had_their_barrier_on_the_way_need_no_other() -> None:
+def test_gets_that_arrive_with_a_barrier_need_no_other() -> None:
     setup, lanes, found = Setup(), Lanes(), list[pb.Reply]()
     setup.handler.open_lanes(lanes)
     request = get(call=1, shard_id="shard-0", epoch=1)
@@ -70,8 +70,8 @@ def test_gets_that_had_their_barrier_on_the_way_need_no_other() -> None:
     def read(*barriers: tuple[int, int]) -> int:
         """How many ReadIndex were asked for."""
         before = len(setup.groups.barriers)
-        told = [pb.ReadBarrier(group_id=group, index=index) for group, index in barriers]
-        setup.handler.handle([request], setup.into(found), 3, told)
+        sent_barriers = [pb.ReadBarrier(group_id=group, index=index) for group, index in barriers]
+        setup.handler.handle([request], setup.into(found), 3, sent_barriers)
         setup.end_turn()
         return len(setup.groups.barriers) - before
 
@@ -86,13 +86,13 @@ def test_gets_that_had_their_barrier_on_the_way_need_no_other() -> None:
     assert [reply.code for reply in found] == [Status.OK] * 4
 
 
-def test_a_damaged_disk_is_left_to_the_applying(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_read_error_defers_the_answer_until_apply(monkeypatch: pytest.MonkeyPatch) -> None:
     setup, found = Setup(), list[pb.Reply]()
 
-    def damaged(keys: Sequence[bytes]) -> list[bytes | None]:
+    def failing_read(keys: Sequence[bytes]) -> list[bytes | None]:
         raise StateCorrupt("a block cannot be read")
 
-    monkeypatch.setattr(setup.groups.machine, "view", lambda: SimpleNamespace(multi_get=damaged))
+    monkeypatch.setattr(setup.groups.machine, "view", lambda: SimpleNamespace(multi_get=failing_read))
     request = put(epoch=1, call=1, shard_id="shard-0", request_id="id")
     setup.handler.handle([request], setup.into(found), link=3)
     assert (setup.groups.plans, [reply.code for reply in found]) == ([], [Status.OK])
@@ -119,7 +119,7 @@ class Lanes:
         return self.busy
 
 
-def test_a_lane_is_open_for_shards_with_writes_until_something_may_be_otherwise() -> None:
+def test_lane_opens_on_writes_and_closes_when_conditions_may_change() -> None:
     setup, lanes = Setup(), Lanes()
     setup.handler.open_lanes(lanes)
 
@@ -224,11 +224,11 @@ def test_a_lane_leaves_out_request_ids_that_a_merge_may_have_brought() -> None:
     assert ids_until_ms(epoch=2) == recorded_ms + SKEW_MS, "the host knows those that came since"
 
 
-def test_a_node_does_not_go_on_after_its_host_has_answered_something_else_than_it_did() -> None:
+def test_node_stops_if_a_host_answer_contradicts_the_result() -> None:
     setup = Setup()
     ok = WriteResult(WriteKind.OK, 7, 7)
     setup.handler.fast_path_applied([7, 7], [ok, ok])
-    assert setup.observer.told == 2
+    assert setup.observer.completed == 2
     for revision, result in ((8, ok), (7, WriteResult(WriteKind.SHARD_MOVED, 7))):
         with pytest.raises(RuntimeError, match=rf"a put was answered with revision {revision}, but its result is"):
             setup.handler.fast_path_applied([revision], [result])

@@ -47,7 +47,7 @@ def gets_of(keys: Sequence[bytes], **fields: int) -> list[pb.Operation]:
     return [get(key, call=call, shard_id=SHARD, epoch=1, **fields) for call, key in enumerate(keys)]
 
 
-def test_both_ways_give_the_same_answers() -> None:
+def test_both_paths_give_the_same_answers() -> None:
     setup, chance = Setup(), random.Random(7)
     link = Gets(setup)
     keys = [b"key-%d" % number for number in range(80)]
@@ -55,7 +55,7 @@ def test_both_ways_give_the_same_answers() -> None:
         ttl_ms = chance.choice([0, 0, 0, 500, 60_000])
         assert setup.run(put(key, chance.randbytes(chance.randrange(60)), ttl_ms=ttl_ms))[0].code == Status.OK
     setup.clock.advance(1_000)
-    setup.run(put(b"another"))  # group time goes on
+    setup.run(put(b"another"))  # group time advances
     for fields in ({}, {"head_only": 1}, {"consistency": STRONG, "deadline_ms": 900}):
         requests = gets_of([chance.choice(keys) for _ in range(90)], **fields)
         found, left = link.take(requests)
@@ -79,7 +79,7 @@ def test_what_needs_a_decision_is_left_to_the_request_handler() -> None:
     assert setup.groups.caught_up == [100]
     assert link.take([plain, put(b"k", call=9, shard_id=SHARD, epoch=1)])[0] == []
     setup.budget.bytes = setup.budget.bytes_max + 1
-    assert link.take([plain]) == ([], [plain]), "answers that nobody has read take all the room"
+    assert link.take([plain]) == ([], [plain]), "unread answers use the whole budget"
     setup.budget.bytes = 0
     link.gets.detach()
     assert link.take([plain]) == ([], [plain])
@@ -94,7 +94,7 @@ def test_get_of_a_handed_over_key_is_left_to_the_request_handler() -> None:
     assert link.take([other])[1] == []
 
 
-def test_large_values_leave_one_by_one() -> None:
+def test_large_values_are_sent_one_by_one() -> None:
     """A link takes no frame of any length, and clients that wait for one barrier come together."""
     setup, value = Setup(bytes_max=1 << 26), bytes(FRAME_BYTES)
     setup.run(put(b"small"))
@@ -113,7 +113,7 @@ def test_large_values_leave_one_by_one() -> None:
 
 
 def test_a_sealed_shard_answers_nothing() -> None:
-    """It keeps its epoch for as long as nobody knows of the merge."""
+    """It keeps its epoch until the merge is known."""
     setup = Setup()
     link = Gets(setup)
     setup.run(put())
@@ -144,7 +144,7 @@ def test_answers_count_until_they_are_sent() -> None:
     assert (setup.budget.bytes, link.connection.take_serialised()) == (0, b"")
 
 
-def test_rows_that_do_not_fit_the_frame_are_a_mistake() -> None:
+def test_rows_that_do_not_match_the_frame_are_an_error() -> None:
     barriers = [pb.ReadBarrier(group_id=100, index=5)]
     run = GetRun.of(pb.OperationFrame(operations=gets_of([b"k"]), barriers=barriers).SerializeToString())
     assert run is not None and (run.barriers, run.parts()) == ({100: 5}, [(SHARD, 1, [b"dk"])])
@@ -156,7 +156,7 @@ def test_rows_that_do_not_fit_the_frame_are_a_mistake() -> None:
     assert GetRun.of(b"") is None and GetRun.of(b"\x0a") is None
 
 
-def test_scans_are_left_with_the_barriers_of_their_frame() -> None:
+def test_scans_are_passed_on_with_their_frame_barriers() -> None:
     setup = Setup()
     link = Gets(setup)
     setup.run(put(b"k"))
@@ -183,7 +183,7 @@ def take_scans(link: Gets, requests: Sequence[pb.Operation], ahead: int = 0) -> 
     return list(replies), [request.call for request in frame.operations]
 
 
-def test_both_ways_give_the_same_scans() -> None:
+def test_both_paths_give_the_same_scans() -> None:
     setup, chance = Setup(), random.Random(7)
     link = Gets(setup)
     for number in range(40):
@@ -207,7 +207,7 @@ def test_both_ways_give_the_same_scans() -> None:
     assert (setup.budget.requests, setup.budget.bytes) == (0, 0)
 
 
-def test_scans_that_need_a_decision_or_more_steps_are_left_to_the_request_handler() -> None:
+def test_complex_scans_are_left_to_the_request_handler() -> None:
     setup = Setup()
     link = Gets(setup)
     for number in range(STEP_ROWS + 1):

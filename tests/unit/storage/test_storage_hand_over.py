@@ -67,7 +67,7 @@ def parts_of(replicas: ReplicaTable, stamps: Any) -> Any:
     )
 
 
-async def test_leaderships_are_handed_over_though_one_look_takes_all_the_time_there_is() -> None:
+async def test_leaderships_are_transferred_even_if_one_poll_exhausts_the_timeout() -> None:
     host: Any = Host()
     stamps: Any = SimpleNamespace(of=lambda replica: 0)
     page: Any = None
@@ -81,7 +81,7 @@ async def test_leaderships_are_handed_over_though_one_look_takes_all_the_time_th
     assert host.transfers == [(10, VOTERS[1]), (11, VOTERS[1])]
 
 
-async def test_a_shard_ahead_of_the_clocks_records_its_time_before_it_gets_another_leader() -> None:
+async def test_shard_ahead_of_the_clocks_records_its_time_before_transfer() -> None:
     """However little the log lacks: the new leader knows the time from there alone."""
     host: Any = Host()
     stamps: Any = SimpleNamespace(of=lambda replica: 22_900)
@@ -100,7 +100,7 @@ async def test_a_shard_ahead_of_the_clocks_records_its_time_before_it_gets_anoth
 
 
 @pytest.mark.parametrize(("nodes", "transfers"), [((1, 2, 3), []), ((2, 3), [(10, VOTERS[1])]), ((7,), [])])
-async def test_a_node_that_was_removed_from_the_map_gives_up_its_leaderships(nodes, transfers) -> None:
+async def test_removed_node_gives_up_its_leaderships(nodes, transfers) -> None:
     host: Any = Host()
     host.starved_followers = dict
     machine = SimpleNamespace(members=lambda: Members(VOTERS))

@@ -24,7 +24,7 @@ from flotta_storage.requests.admission import check_request
 from handler_setup import Setup, get, put
 
 
-def test_a_frame_is_one_proposal_call_one_barrier_and_one_multi_get() -> None:
+def test_frame_needs_one_proposal_call_barrier_and_multi_get() -> None:
     setup = Setup()
     assert [one.code for one in setup.run(*(put(b"%d" % n) for n in range(30)))] == [Status.OK] * 30
     assert [count for count, _ in setup.groups.proposals] == [30]
@@ -68,7 +68,7 @@ def test_requests_keep_their_own_deadlines() -> None:
         (Rejected(RejectReason.INVALID), Status.UNAVAILABLE),
     ],
 )
-def test_only_the_unknown_is_called_unknown(outcome: Outcome, code: int) -> None:
+def test_only_timeouts_report_an_unknown_outcome(outcome: Outcome, code: int) -> None:
     setup = Setup()
     setup.groups.outcome = outcome
     setup.groups.read_outcome = outcome if not isinstance(outcome, Committed) else None
@@ -96,7 +96,7 @@ def test_an_unknown_shard_is_moved_with_a_hint() -> None:
     assert (unknown.code, unknown.new_node_hint) == (Status.SHARD_MOVED, "")
 
 
-def test_what_is_ruled_for_a_table_is_asked_of_its_writes() -> None:
+def test_table_rules_are_enforced_on_writes() -> None:
     setup = Setup()
     setup.run(put())
     setup.rule(coordinator_pb2.TableOptions(read_only=True))
@@ -116,7 +116,7 @@ def test_what_is_ruled_for_a_table_is_asked_of_its_writes() -> None:
     assert setup.run(put(value=b"123"))[0].code == Status.OK
 
 
-def test_rules_from_before_a_restart_are_not_undone_by_an_older_map() -> None:
+def test_older_map_does_not_undo_rules_after_a_restart() -> None:
     model = MapModel()
     model.rules, model.rules_version = {"default": TableRule("default", read_only=True)}, 9
     for version, is_ruled in ((5, True), (8, True), (9, False)):
@@ -158,8 +158,8 @@ def hear(setup: Setup, *behind_ms: int) -> None:
         setup.peers.heard(number, setup.clock.wall_ms() - behind, setup.clock.monotonic_ms())
 
 
-def test_a_leader_whose_clock_is_out_of_bounds_goes_by_that_of_its_peers() -> None:
-    """If group time stood still, writes with request ids would soon be refused."""
+def test_leader_with_a_skewed_clock_uses_peer_time() -> None:
+    """If group time stalled, writes with request ids would soon be refused."""
     setup = Setup()
     machine = setup.groups.machine
     hear(setup, 0, 0)
@@ -169,7 +169,7 @@ def test_a_leader_whose_clock_is_out_of_bounds_goes_by_that_of_its_peers() -> No
     setup.clock.advance(5)
     setup.clock.jump_wall(3_600_000)
     assert setup.run(put(b"other"))[0].code == Status.OK
-    assert machine.group_time_ms() == stamped_ms + 5, "group time goes on"
+    assert machine.group_time_ms() == stamped_ms + 5, "group time advances"
     proposals = len(setup.groups.proposals)
     value = setup.run(get())[0]
     assert (value.code, value.version) == (Status.OK, written.version), "overdue only by the clock that is wrong"
@@ -196,7 +196,7 @@ def test_a_change_of_the_clock_is_logged_once(capsys: pytest.CaptureFixture[str]
     assert (said.out + said.err).count("agrees with most peers again") == 1
 
 
-def test_of_two_clocks_that_are_apart_the_earlier_one_counts() -> None:
+def test_earlier_of_two_disagreeing_clocks_wins() -> None:
     setup = Setup()
     hear(setup, 3_600_000)
     assert setup.stamps.now_ms() == setup.clock.wall_ms() - 3_600_000
@@ -205,7 +205,7 @@ def test_of_two_clocks_that_are_apart_the_earlier_one_counts() -> None:
     assert setup.stamps.notice().endswith("it is 3600.0 s behind; run NTP on that machine")
 
 
-def test_a_shard_whose_time_is_ahead_takes_writes_and_keeps_rows_for_as_long_as_they_have() -> None:
+def test_shard_ahead_of_the_clocks_accepts_writes_and_honours_ttls() -> None:
     """All clocks were two hours ahead at the start, and were set right."""
     setup = Setup()
     machine = setup.groups.machine
@@ -224,7 +224,7 @@ def test_a_shard_whose_time_is_ahead_takes_writes_and_keeps_rows_for_as_long_as_
     assert setup.run(get())[0].code == Status.NOT_FOUND
 
 
-def test_a_leap_of_all_clocks_that_is_taken_back_changes_nothing() -> None:
+def test_reverted_jump_of_all_clocks_changes_nothing() -> None:
     setup = Setup()
     setup.run(put(ttl_ms=60_000))
     setup.clock.jump_wall(8 * 3_600_000)
@@ -235,7 +235,7 @@ def test_a_leap_of_all_clocks_that_is_taken_back_changes_nothing() -> None:
 
 
 @pytest.mark.parametrize(("off_ms", "said"), [(70_000, "70 s from now"), (-540_000, "540 s ago")])
-def test_an_untimely_write_is_told_the_time_that_the_shard_takes(off_ms: int, said: str) -> None:
+def test_reply_to_an_untimely_write_includes_the_shard_time(off_ms: int, said: str) -> None:
     setup = Setup()
     now_ms = setup.clock.wall_ms()
     refused = setup.run(put(request_id=f"flotta:{now_ms + off_ms}:s1"))[0]
@@ -246,7 +246,7 @@ def test_an_untimely_write_is_told_the_time_that_the_shard_takes(off_ms: int, sa
     assert setup.run(put())[0].time_ms == 0, "who asks for no id needs no time"
 
 
-def test_weaker_reads_need_no_barrier_as_long_as_the_state_is_good_enough() -> None:
+def test_weak_reads_skip_the_barrier_if_state_is_fresh_enough() -> None:
     setup = Setup()
     (written,) = setup.run(put())
     eventual = gateway_pb2.EVENTUAL
@@ -267,7 +267,7 @@ def test_weaker_reads_need_no_barrier_as_long_as_the_state_is_good_enough() -> N
     assert len(setup.groups.barriers) == 3
 
 
-def test_a_session_revision_that_the_shard_never_reached_is_refused_after_a_barrier() -> None:
+def test_unreached_session_revision_is_refused_after_a_barrier() -> None:
     """An answer would promise that the session's own writes are in it."""
     setup = Setup()
     (written,) = setup.run(put())
@@ -303,7 +303,7 @@ def test_a_follower_far_behind_refuses_bounded_reads(leads: bool, lag_entries: i
     assert setup.budget.requests == 0
 
 
-def test_overload_is_refused_at_the_door() -> None:
+def test_overload_is_refused_at_admission() -> None:
     setup = Setup(requests_max=3)
     codes = [one.code for one in setup.run(*(put(b"%d" % n) for n in range(5)))]
     assert codes == [Status.OK] * 3 + [Status.RATE_LIMITED] * 2
@@ -317,7 +317,7 @@ def test_overload_is_refused_at_the_door() -> None:
     assert small.run(get(b"a"))[0].code == Status.OK
 
 
-def test_call_numbers_used_twice_do_not_bend_the_budget() -> None:
+def test_duplicate_call_numbers_do_not_skew_the_budget() -> None:
     setup = Setup()
     first, second = put(b"a"), put(b"bb")
     first.shard_id = second.shard_id = "shard-0"
@@ -334,7 +334,7 @@ def test_a_detached_handler_says_that_nothing_happened() -> None:
     assert setup.groups.proposals == []
 
 
-def test_terms_of_writes_that_do_not_go_together_are_refused() -> None:
+def test_conflicting_write_options_are_refused() -> None:
     """Most writes are let through before each of their fields is looked at."""
     setup, refused = Setup(), 0
     terms = itertools.product(
@@ -388,7 +388,7 @@ def test_clocks_are_compared_once_a_frame_and_only_for_writes() -> None:
     assert len(looks) == 2
 
 
-def test_a_nearly_full_disk_takes_deletes_and_reads_and_no_puts() -> None:
+def test_nearly_full_disk_allows_deletes_and_reads_but_not_puts() -> None:
     setup = Setup()
     (written, _) = setup.run(put(b"k"), put(b"old"))
     setup.handler.no_puts = "the disk is nearly full"

@@ -1,4 +1,4 @@
-"""Readiness of a node: what stands between it and being asked."""
+"""What keeps a node from being ready."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Stamps:
 
 
 @pytest.mark.parametrize(("seconds", "ready"), [(0, True), (9, True), (11, False)])
-async def test_a_node_whose_disk_hangs_is_not_ready_though_its_replicas_were(seconds: int, ready: bool) -> None:
+async def test_node_with_a_hung_disk_is_not_ready(seconds: int, ready: bool) -> None:
     host = Host()
     health = HealthMonitor(cast(Any, host), ReplicaTable(), cast(Any, Stamps()))
     assert health.readiness() == (False, "the replicas have not been checked yet")
@@ -52,7 +52,7 @@ async def test_a_node_whose_disk_hangs_is_not_ready_though_its_replicas_were(sec
         assert health.readiness()[1] == "the disk of the Raft log has not responded for 11 s"
 
 
-async def test_the_coordinators_hear_of_replicas_that_know_no_leader_for_long() -> None:
+async def test_long_leaderless_replicas_are_reported_to_the_coordinators() -> None:
     """Not of an election."""
     host = Host()
     health = HealthMonitor(cast(Any, host), ReplicaTable(), cast(Any, Stamps()))
@@ -61,13 +61,13 @@ async def test_the_coordinators_hear_of_replicas_that_know_no_leader_for_long() 
         members = SimpleNamespace(voters=voters)
         return SimpleNamespace(group=number, replica=1, leader=leader, membership=members, committed=0, log_bytes=0)
 
-    async def told(checks: int) -> str:
+    async def notice_after(checks: int) -> str:
         for _ in range(checks):
             await health.check()
         return health.without_leader()
 
     host.groups = [replica(1, leader=0), replica(2, leader=0), replica(3, leader=2), replica(4, leader=0, voters=(2,))]
-    assert await told(LEADERLESS_CHECKS - 1) == ""
-    assert (await told(1)).startswith("2 replicas here know no leader: check that the other nodes are running")
+    assert await notice_after(LEADERLESS_CHECKS - 1) == ""
+    assert (await notice_after(1)).startswith("2 replicas here know no leader: check that the other nodes are running")
     host.groups = [replica(1, leader=2)]
-    assert await told(1) == ""
+    assert await notice_after(1) == ""

@@ -1,4 +1,4 @@
-"""A node that introduces itself while the coordinators are away."""
+"""A node that introduces itself while the coordinators are unreachable."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from flotta_proto.flotta.cluster_pb2 import NodeHelloRequest, NodeHelloResponse
 from flotta_storage.cluster import hello
 
 
-async def test_each_try_shows_the_start_as_it_is_then(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_each_attempt_sends_the_current_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Heartbeats show the newest number, and a hello with an older one would be taken for that of a copy."""
     monkeypatch.setattr(hello, "HELLO_RETRY_MS", 1)
     directory = DataDirectory.open(tmp_path, "node-1")

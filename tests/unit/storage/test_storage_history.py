@@ -1,4 +1,4 @@
-"""A history tells exactly what a reader of all rows before and after each entry would say."""
+"""A history reports exactly the difference between the rows before and after each entry."""
 
 from __future__ import annotations
 
@@ -80,12 +80,14 @@ class Shard:
     def revision(self) -> int:
         return self.machine.revision(self.machine.applied_index())
 
-    def told(self, after: int, bytes_max: int = 1 << 30) -> list[Change]:
-        return self.told_part(after, bytes_max)[0]
+    def read_changes(self, after: int, bytes_max: int = 1 << 30) -> list[Change]:
+        return self.read_page(after, bytes_max)[0]
 
-    def told_part(self, after: int, bytes_max: int) -> tuple[list[Change], int]:
-        told, last = changes_after(self.history.after(after), after, self.state(), ChangesWanted(bytes_max=bytes_max))
-        return list(ShardChanges.FromString(told).changes), last
+    def read_page(self, after: int, bytes_max: int) -> tuple[list[Change], int]:
+        encoded, last = changes_after(
+            self.history.after(after), after, self.state(), ChangesWanted(bytes_max=bytes_max)
+        )
+        return list(ShardChanges.FromString(encoded).changes), last
 
     def rows(self) -> dict[bytes, Row]:
         """The stored rows of the keys that the shard owns."""
@@ -116,7 +118,7 @@ def difference(before: dict[bytes, Row], after: dict[bytes, Row]) -> dict[bytes,
 
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize(("shard_count", "stage"), [(1, Stage.SERVES), (1, Stage.SOURCE), (2, Stage.SERVES)])
-def test_each_entry_is_told_as_it_changed_the_rows(seed: int, shard_count: int, stage: Stage) -> None:
+def test_history_reports_how_each_entry_changed_the_rows(seed: int, shard_count: int, stage: Stage) -> None:
     rng = random.Random(seed)
     alone, together = Shard(shard_count=shard_count, stage=stage), Shard(shard_count=shard_count, stage=stage)
     log: list[bytes] = []
@@ -127,7 +129,7 @@ def test_each_entry_is_told_as_it_changed_the_rows(seed: int, shard_count: int, 
         before = alone.rows()
         alone.apply(payload)
         log.append(payload)
-        changes = alone.told(seen)
+        changes = alone.read_changes(seen)
         seen = alone.revision()
         expected = difference(before, alone.rows())
         assert [changed_by(change, before) for change in changes] == ([expected] if expected else [])
@@ -139,11 +141,11 @@ def test_each_entry_is_told_as_it_changed_the_rows(seed: int, shard_count: int, 
         size = rng.choice([1, 2, 40, 100])
         together.apply(*log[:size])
         del log[:size]
-    assert together.told(begin) == alone.told(begin)
-    assert len(together.told(begin)) > 50
+    assert together.read_changes(begin) == alone.read_changes(begin)
+    assert len(together.read_changes(begin)) > 50
 
 
-def test_a_run_of_plain_puts_is_told_write_by_write() -> None:
+def test_run_of_plain_puts_is_reported_write_by_write() -> None:
     shard = Shard()
     begin = shard.revision()
     shard.apply(shard.write(b"a", b"0"))
@@ -155,21 +157,22 @@ def test_a_run_of_plain_puts_is_told_write_by_write() -> None:
         shard.write(b"x", delete=True),
     ]
     shard.machine.apply_many(EntryRun(shard.machine.applied_index() + 1, 2, payloads))
-    told = [
-        (change.revision - begin, change.rows[0].value, change.rows[0].create_time_ms) for change in shard.told(begin)
+    reported = [
+        (change.revision - begin, change.rows[0].value, change.rows[0].create_time_ms)
+        for change in shard.read_changes(begin)
     ]
-    assert told == [(1, b"0", NOW_MS), (2, b"1", NOW_MS), (3, b"2", NOW_MS + 10), (4, b"3", NOW_MS)]
-    assert shard.told(begin + 2) == shard.told(begin)[2:], "a reader may stand in the middle of a run"
+    assert reported == [(1, b"0", NOW_MS), (2, b"1", NOW_MS), (3, b"2", NOW_MS + 10), (4, b"3", NOW_MS)]
+    assert shard.read_changes(begin + 2) == shard.read_changes(begin)[2:], "a reader may stand in the middle of a run"
 
 
-def test_an_answer_has_at_most_so_many_bytes_but_at_least_one_change() -> None:
+def test_answer_is_size_limited_but_has_at_least_one_change() -> None:
     shard = Shard()
     begin = shard.revision()
     shard.apply(*(shard.write(b"%d" % number, b"x" * 9) for number in range(5)))
     for bytes_max, count in ((0, 1), (9, 1), (29, 2), (30, 3), (49, 4)):
-        changes, last = shard.told_part(begin, bytes_max)
+        changes, last = shard.read_page(begin, bytes_max)
         assert (len(changes), last) == (count, begin + count)
-    changes, last = shard.told_part(begin, 50)
+    changes, last = shard.read_page(begin, 50)
     assert (len(changes), last) == (5, 0)
 
 
@@ -180,7 +183,7 @@ def copied(shard: Shard, rows: Sequence[tuple[bytes, bytes | None]]) -> bytes:
     return copy_payload(shard.now_ms, 1, open_merge.sources[0], page)
 
 
-def test_rows_of_other_shards_are_no_changes_when_they_come_and_when_they_expire() -> None:
+def test_foreign_rows_produce_no_changes_on_arrival_or_expiry() -> None:
     shard = Shard(shard_count=2)
     owned = [name for name in NAMES if shard.state().owns(name)]
     foreign = next(name for name in NAMES if not shard.state().owns(name))
@@ -188,15 +191,15 @@ def test_rows_of_other_shards_are_no_changes_when_they_come_and_when_they_expire
     row = encode_row(7, NOW_MS, NOW_MS, NOW_MS + 5, b"theirs")
     begin = shard.revision()
     shard.apply(copied(shard, [(keys.data_key(foreign), row)]))
-    assert shard.machine.view().get(keys.data_key(foreign)) == row and shard.told(begin) == []
+    assert shard.machine.view().get(keys.data_key(foreign)) == row and shard.read_changes(begin) == []
     shard.now_ms += 5
     shard.apply(expire_payload(shard.now_ms, careful=True))
     assert shard.machine.view().get(keys.data_key(foreign)) is None
-    (change,) = shard.told(begin)
+    (change,) = shard.read_changes(begin)
     assert sorted(row.key for row in change.rows) == sorted(owned[:2]) and all(row.deleted for row in change.rows)
 
 
-def test_a_history_begins_again_at_a_merge_and_a_seal() -> None:
+def test_history_restarts_at_a_merge_and_a_seal() -> None:
     def merge(shard: Shard) -> list[bytes]:
         return [copied(shard, []), merge_payload(NOW_MS, 1)]
 
@@ -213,25 +216,25 @@ def test_a_history_begins_again_at_a_merge_and_a_seal() -> None:
         assert shard.history.size == shard.histories.size == 0
 
 
-def test_what_a_split_leaves_behind_is_pruned_in_silence() -> None:
+def test_pruning_after_a_split_produces_no_changes() -> None:
     shard = Shard()
     shard.apply(*map(shard.write, NAMES), split_payload(NOW_MS, Split(2, 1, (1,), (Child("t1-1", 9, 1, 1),))))
     begin = shard.revision()
     shard.apply(prune_payload(NOW_MS))
     assert len(list(shard.machine.view().scan(keys.DATA_PREFIX, keys.DATA_END))) < len(NAMES)
-    assert shard.told(begin) == [] and shard.history.since < begin
+    assert shard.read_changes(begin) == [] and shard.history.since < begin
 
 
-def test_a_history_begins_anew_after_an_unsafe_recovery() -> None:
+def test_history_restarts_after_an_unsafe_recovery() -> None:
     shard = Shard()
     shard.apply(shard.write(b"a"))
     seen_elsewhere = shard.revision() + 1  # an entry that only the lost voters had
     shard.apply(raise_revisions(1 << 32), epoch_payload(5), shard.write(b"b", epoch=5))
     assert shard.history.since > seen_elsewhere
-    assert [change.rows[0].key for change in shard.told(shard.history.since)] == [b"b"]
+    assert [change.rows[0].key for change in shard.read_changes(shard.history.since)] == [b"b"]
 
 
-def test_a_history_begins_anew_after_a_start_and_a_snapshot() -> None:
+def test_history_restarts_after_startup_and_a_snapshot() -> None:
     shard, other = Shard(), Shard()
     shard.apply(shard.write(b"a"))
     shard.machine.flush()()
@@ -247,12 +250,12 @@ def test_a_history_begins_anew_after_a_start_and_a_snapshot() -> None:
     source.close()
     shard.machine = again
     sink.commit(again.applied_index(), 2, again.members())
-    assert other.history.since == other.revision() == flushed and other.told(flushed) == []
+    assert other.history.since == other.revision() == flushed and other.read_changes(flushed) == []
     other.apply(other.write(b"y"))
-    assert [change.rows[0].key for change in other.told(flushed)] == [b"y"]
+    assert [change.rows[0].key for change in other.read_changes(flushed)] == [b"y"]
 
 
-def test_the_longest_history_lets_go_first() -> None:
+def test_longest_history_is_trimmed_first() -> None:
     histories = Histories(1 << 20)
     quiet, busy = Shard(histories=histories, group=1), Shard(histories=histories, group=2)
     begin = quiet.revision()
@@ -260,10 +263,10 @@ def test_the_longest_history_lets_go_first() -> None:
     for _ in range(100):
         busy.apply(*(busy.write(name, b"x" * 2_000) for name in NAMES))
         assert histories.size == quiet.history.size + busy.history.size <= 1 << 20
-    assert quiet.history.since == begin and len(quiet.told(begin)) == 1
+    assert quiet.history.since == begin and len(quiet.read_changes(begin)) == 1
     since = busy.history.since
     assert begin < since < busy.revision()
-    assert [change.revision for change in busy.told(since)] == list(range(since + 1, busy.revision() + 1))
+    assert [change.revision for change in busy.read_changes(since)] == list(range(since + 1, busy.revision() + 1))
     busy.apply(busy.write(b"a", b"x" * (2 << 20)))
     assert busy.history.since == busy.revision(), "one change is more than all histories may have"
     assert histories.size == 0 or quiet.history.since == begin
@@ -290,7 +293,7 @@ def test_the_memory_of_a_history_is_counted(run: int) -> None:
     assert 0.8 * counted < freed < 1.05 * counted
 
 
-def test_a_history_that_has_ended_takes_nothing_more() -> None:
+def test_ended_history_accepts_no_more_changes() -> None:
     shard = Shard()
     shard.apply(shard.write(b"a"))
     shard.histories.end(GROUP)

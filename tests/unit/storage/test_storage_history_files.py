@@ -18,7 +18,7 @@ from flotta_storage.mirrors.term_log import term_payload
 from flotta_storage.settings import StorageSettings
 from flotta_storage.watches import file_reads, watch_requests
 from pydantic import ValidationError
-from test_storage_watch_requests import GROUP, Node, keys_of, split, told, write_own
+from test_storage_watch_requests import GROUP, Node, changes_of, keys_of, split, write_own
 
 HOUR_MS = 3_600_000
 AMPLE = 1 << 40
@@ -103,7 +103,7 @@ def test_any_corrupt_byte_or_truncation_is_reported_and_never_delivered(tmp_path
         for content in (whole[:at], whole[:at] + bytes([whole[at] ^ 0x80]) + whole[at + 1 :]):
             path.write_bytes(content)
             node.restart()
-            assert told(node.read(1)).compacted == "the history of shard-0 begins after revision 3, not after 1"
+            assert changes_of(node.read(1)).compacted == "the history of shard-0 begins after revision 3, not after 1"
             assert path.name in node.problems.pop() and node.files.losses == 1
     path.write_bytes(whole)
     node.restart()
@@ -114,13 +114,13 @@ def test_files_of_another_cluster_replica_or_format_are_not_used(tmp_path: Path)
     node = FileNode(tmp_path)
     node.write(b"a")
     node.restart("another")
-    assert told(node.read(1)).compacted
+    assert changes_of(node.read(1)).compacted
     node.write(b"b")
     (path,) = node.maintain()
     path.with_suffix(".v2").write_bytes(path.read_bytes())
     node.replicas.of_group(GROUP).replica += 1  # as an unsafe recovery does, even under an older release
     node.restart("another")
-    assert told(node.read(2)).compacted and node.maintain() == []
+    assert changes_of(node.read(2)).compacted and node.maintain() == []
 
 
 def test_a_split_is_followed_after_a_restart(tmp_path: Path) -> None:
@@ -131,13 +131,13 @@ def test_a_split_is_followed_after_a_restart(tmp_path: Path) -> None:
     node.restart()
     replies = node.read(1, follows_splits=True)
     assert keys_of(replies) == [before]
-    assert (told(replies).shard_count, told(replies).split.revision, told(replies).split.time_ms) == (
+    assert (changes_of(replies).shard_count, changes_of(replies).split.revision, changes_of(replies).split.time_ms) == (
         1,
         revision,
         5_000,
     )
     assert keys_of(node.read(revision, shard_count=2)) == [after]
-    assert told(node.read(1)).compacted and told(node.read(1, shard_count=2)).compacted
+    assert changes_of(node.read(1)).compacted and changes_of(node.read(1, shard_count=2)).compacted
 
 
 def test_an_answer_is_empty_only_at_the_end_of_the_history(tmp_path: Path) -> None:
@@ -161,14 +161,14 @@ def test_the_archives_probe_does_not_overtake_its_read(tmp_path: Path) -> None:
     node = FileNode(tmp_path)
     node.write(b"a")
     watcher = node.ask(1)
-    assert told(node.ask()).upto == 2, "other readers do not delay it"
+    assert changes_of(node.ask()).upto == 2, "other readers do not delay it"
     archive, probe = node.ask(1, strong=True), node.ask()
     assert archive == probe == []
     node.finish_reads()
-    assert keys_of(archive) == keys_of(watcher) == [b"a"] and told(probe).upto == 2
+    assert keys_of(archive) == keys_of(watcher) == [b"a"] and changes_of(probe).upto == 2
 
 
-def test_reads_have_a_bound_and_a_deadline_and_fail_when_the_node_stops(tmp_path: Path, monkeypatch) -> None:
+def test_reads_are_bounded_time_out_and_fail_on_shutdown(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(file_reads, "QUEUED_MAX", 2)
     node = FileNode(tmp_path)
     node.write(b"a")
@@ -188,7 +188,7 @@ def test_the_files_of_a_dropped_table_stay_for_a_minute(tmp_path: Path) -> None:
     node.replicas.remove(GROUP)
     assert node.maintain()
     replies = node.read(1, strong=True)
-    assert keys_of(replies) == [b"last"] and told(replies).sealed_ms
+    assert keys_of(replies) == [b"last"] and changes_of(replies).sealed_ms
     node.pass_time(watch_requests.SEALED_MS)
     assert node.maintain() == [] and not node.files.replicas
 
@@ -205,10 +205,10 @@ def test_changes_expire_in_a_quiet_shard_and_after_a_wrong_clock(tmp_path: Path)
     node.write(b"new")
     node.clock.advance(HOUR_MS)
     assert len(node.maintain()) == 1
-    assert told(node.read(2)).compacted and keys_of(node.read(3)) == [b"new"]
+    assert changes_of(node.read(2)).compacted and keys_of(node.read(3)) == [b"new"]
 
 
-def test_the_longest_history_is_trimmed_first_and_a_full_disk_lowers_the_limit(tmp_path: Path) -> None:
+def test_longest_history_is_trimmed_first_and_full_disk_lowers_limit(tmp_path: Path) -> None:
     node = FileNode(tmp_path, segment_bytes=1_000)
     quiet = node.files.open("c", GROUP + 1, 1, 1, lambda: 1)
     quiet.append_notes([], 2)
@@ -232,7 +232,7 @@ def test_a_failed_write_costs_history_but_no_row(tmp_path: Path, monkeypatch) ->
     assert node.revision == 4 and node.maintain() == []
     assert [os.strerror(errno.ENOSPC) in problem for problem in node.problems] == [True]
     node.write(b"d")
-    assert told(node.read(3)).compacted and keys_of(node.read(4)) == [b"d"]
+    assert changes_of(node.read(3)).compacted and keys_of(node.read(4)) == [b"d"]
 
 
 def test_files_are_advised_while_an_archive_or_a_mirror_reads() -> None:

@@ -1,4 +1,4 @@
-"""The keeper of a namespace's locks alone, over a log that is committed when the test likes."""
+"""A namespace's lock keeper in isolation, over a log whose commits the test controls."""
 
 from __future__ import annotations
 
@@ -74,15 +74,15 @@ class KeeperHarness:
         return results
 
 
-def told(replies: list[Any]) -> LockAnswer:
+def answer_of(replies: list[Any]) -> LockAnswer:
     (reply,) = replies
     assert reply.code == Status.OK
     return LockAnswer.FromString(reply.value)
 
 
-def test_nobody_is_told_of_a_lock_before_it_is_durable() -> None:
+def test_no_lock_is_reported_before_it_is_durable() -> None:
     world = KeeperHarness()
-    told(world.ask(create=LockRequest.Create()))
+    answer_of(world.ask(create=LockRequest.Create()))
     world.holds = True
     request = world.ask(session="s", claim="asks", acquire=LockRequest.Acquire())
     again = LockRequest(lock="jobs", session="s", claim="asks", acquire=LockRequest.Acquire(waits=True, place=5))
@@ -93,7 +93,7 @@ def test_nobody_is_told_of_a_lock_before_it_is_durable() -> None:
 
 def test_many_requests_behind_an_entry_that_fails_are_all_answered() -> None:
     world = KeeperHarness()
-    told(world.ask(create=LockRequest.Create()))
+    answer_of(world.ask(create=LockRequest.Create()))
     world.holds = True
     request = world.ask(session="s", claim="c", acquire=LockRequest.Acquire())
     described = [world.ask(describe=LockRequest.Describe()) for _ in range(2_000)]
@@ -104,7 +104,7 @@ def test_many_requests_behind_an_entry_that_fails_are_all_answered() -> None:
     assert world.keeper.is_over and world.ask(describe=LockRequest.Describe())[0].code == Status.UNAVAILABLE
 
 
-def test_what_is_over_takes_no_memory() -> None:
+def test_finished_claims_use_no_memory() -> None:
     rows: dict[bytes, bytes] = {}
     table = LockTable(rows.get)
 
@@ -127,12 +127,12 @@ def test_what_is_over_takes_no_memory() -> None:
         table.create(Name(f"user-{number}", read_write=False), number)
     store()
     table.trim()
-    assert len(table._locks) == 1, "that which somebody has"
+    assert len(table._locks) == 1, "only the held lock"
     found = table.find(Name("user-7", read_write=False))
     assert found is not None and found.ttl_ms == 7 and table.find(Name("user-7", read_write=True)) is None
 
 
-def test_a_lock_stays_in_memory_while_any_of_its_copied_readers_is_left() -> None:
+def test_lock_stays_in_memory_while_any_copied_reader_remains() -> None:
     data = Name("data", read_write=True)
     table = LockTable({lock_key("data", read_write=True): StoredLock(token=8).SerializeToString()}.get)
     readers = {token: StoredClaim(claim=str(token), session="unknown", reads=True) for token in (7, 8)}
@@ -148,7 +148,7 @@ def test_a_lock_stays_in_memory_while_any_of_its_copied_readers_is_left() -> Non
     assert lock is not None and list(lock.holders) == ["7"]
 
 
-def test_a_repeated_release_is_known_however_many_followed_it() -> None:
+def test_retried_release_is_recognised_after_many_later_ones() -> None:
     rows: dict[bytes, bytes] = {}
     table = LockTable(rows.get)
 
@@ -176,16 +176,16 @@ def test_a_repeated_release_is_known_however_many_followed_it() -> None:
     assert turn(table, readers[:1], 10 + lock_table.RELEASE_KEPT_MS) == {LockAnswer.NOT_HELD}, "that was long ago"
 
 
-def test_a_repeated_forced_release_tells_what_the_first_one_did() -> None:
+def test_retried_forced_release_gets_the_first_outcome() -> None:
     world = KeeperHarness()
-    told(world.ask(create=LockRequest.Create()))
+    answer_of(world.ask(create=LockRequest.Create()))
 
     def force(release_id: str) -> int:
-        return told(world.ask(force=LockRequest.Release(id=release_id))).holders
+        return answer_of(world.ask(force=LockRequest.Release(id=release_id))).holders
 
     assert [force("early"), force("early")] == [0, 0]
-    told(world.ask(session="s", claim="c", acquire=LockRequest.Acquire()))
-    assert force("early") == 0 and told(world.ask(describe=LockRequest.Describe())).holders == 1
+    answer_of(world.ask(session="s", claim="c", acquire=LockRequest.Acquire()))
+    assert force("early") == 0 and answer_of(world.ask(describe=LockRequest.Describe())).holders == 1
     assert [force("late"), force("late")] == [1, 1]
     next_leader = LockTable(lambda key: world.rows[keys.data_key(key)][HEADER_BYTES:])
     lock = next_leader.find(Name("jobs", read_write=False))

@@ -1,4 +1,4 @@
-"""What the leader of a shard proposes next while shards merge, and what goes when they have."""
+"""What the leader of a shard proposes next while shards merge, and what is removed afterwards."""
 
 from __future__ import annotations
 
@@ -70,11 +70,11 @@ def test_the_steps_of_a_target() -> None:
 
 
 @pytest.mark.parametrize("stage", list(Stage))
-def test_where_the_map_does_not_have_the_shard_nothing_is_done(stage: Stage) -> None:
+def test_shard_missing_from_the_map_takes_no_step(stage: Stage) -> None:
     assert step_of(stage, None, (), OPEN_MERGE, has_history=True) is MergeStep.WAIT
 
 
-def test_nothing_is_wanted_of_a_target_that_has_merged_or_of_sources_that_do_not_fit() -> None:
+def test_finished_target_or_mismatched_sources_start_no_merge() -> None:
     assert wanted(FIRST, TARGET, (SOURCE,)) == OPEN_MERGE
     assert wanted(replace(FIRST, shard_count=2), TARGET, (SOURCE,)) is None
     assert wanted(FIRST, TARGET, (replace(SOURCE, shard_index=3),)) is None
@@ -82,7 +82,7 @@ def test_nothing_is_wanted_of_a_target_that_has_merged_or_of_sources_that_do_not
     assert wanted(replace(FIRST, shard_count=1), TARGET, (SOURCE, SOURCE, SOURCE)) is None
 
 
-def test_a_replica_of_a_shard_that_is_no_more_goes_without_asking_and_no_other_does() -> None:
+def test_only_replicas_of_removed_shards_are_deleted_without_asking() -> None:
     replicas = {
         group: LocalReplica(group, 1 << 32 | group, f"shard-{group}", Origin.CREATION, made=True)
         for group in (10, 12, 13)
@@ -97,7 +97,7 @@ def test_a_replica_of_a_shard_that_is_no_more_goes_without_asking_and_no_other_d
     assert [type(action) for action in both] == [AskMembership], "as long as the map has the shard it stays"
 
 
-def test_requests_that_come_to_a_shard_that_is_no_more_are_told_where_their_keys_are() -> None:
+def test_requests_to_a_removed_shard_are_redirected() -> None:
     def record(index: int, count: int, node: str) -> pb.ShardRecord:
         detail = pb.ShardDetail(group_id=10 + index, shard_index=index, shard_count=count)
         return pb.ShardRecord(shard_id=f"shard-{index}", leader=node, detail=detail)

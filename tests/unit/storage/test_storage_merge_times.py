@@ -1,4 +1,4 @@
-"""Rows of a shard in the time of another, and by how much they move."""
+"""How a merge shifts the times of rows from one shard's clock to another's."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from manual_clock import ManualClock
 HOUR_MS = 3_600_000
 
 
-def test_an_id_that_names_a_time_is_remembered_until_it_is_refused() -> None:
+def test_timed_id_is_remembered_until_it_is_refused() -> None:
     first_ms = 10 * WINDOW_MS
     key = row_key(b"t", b"k", b"flotta:%d:x" % first_ms)
     row = struct.pack(">Q", first_ms) + b"rest"
@@ -29,7 +29,7 @@ def test_an_id_that_names_a_time_is_remembered_until_it_is_refused() -> None:
     assert after == struct.pack(">Q", first_ms - SKEW_MS) + b"rest"
 
 
-async def test_a_copy_that_begins_anew_moves_times_by_what_the_shards_are_apart_now(
+async def test_restarted_copy_shifts_times_by_the_current_offset(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     now_ms, moves = 100 * HOUR_MS, []
@@ -53,7 +53,7 @@ async def test_a_copy_that_begins_anew_moves_times_by_what_the_shards_are_apart_
     copying = MergeLeader(parts, groups, page, lambda: None)
     machine = SimpleNamespace(group_time_ms=lambda: now_ms)
     replica: Any = SimpleNamespace(group=1, shard_id="shard-0", machine=machine)
-    # Another node leads in between, and copies the first pages anew.
+    # Another node leads in between, and copies the first pages again.
     for source in (MergeSource("shard-1", 2, 1), MergeSource("shard-1", 2, 1, token=9)):
         await copying._one_page(replica, 7, source, asyncio.Semaphore(1))
     assert moves[0] == 0

@@ -1,5 +1,5 @@
-"""Shards that merge, by their commands alone: whatever order pages, writes and sweeps come in, the target ends with
-what the sources had."""
+"""The merge commands in isolation: the target ends up with the sources' rows, for any order of pages, writes and
+sweeps."""
 
 from __future__ import annotations
 
@@ -144,7 +144,7 @@ def _out_of_window(row: bytes, now_ms: int) -> bool:
     return int.from_bytes(row[:8], "big") + WINDOW_MS <= now_ms
 
 
-def test_a_record_of_each_stage_is_read_as_it_was_written() -> None:
+def test_record_of_each_stage_round_trips() -> None:
     first = new_shard_state("shard-1", "default", 1, 3)
     assert encode_state(first)[0] == 1, "as builds before stages wrote it"
     for stage in Stage:
@@ -158,7 +158,7 @@ def test_a_record_of_each_stage_is_read_as_it_was_written() -> None:
     assert sealed.own([key, key]) == [False, False]
 
 
-def test_versions_go_on_above_all_that_any_of_them_gave_and_repeats_are_known() -> None:
+def test_versions_keep_rising_after_a_merge_and_retries_are_recognised() -> None:
     merge = Merge()
     writes = {key: write_of(key, request=f"id-{key!r}") for key in KEYS}
     first = {key: merge.home(key).write(write, at_ms=50)[0] for key, write in writes.items()}
@@ -178,7 +178,7 @@ def test_versions_go_on_above_all_that_any_of_them_gave_and_repeats_are_known() 
         assert fresh.kind is WriteKind.OK and fresh.version > first[key].version
 
 
-def test_a_sealed_shard_does_nothing_more_whatever_was_on_its_way() -> None:
+def test_sealed_shard_ignores_entries_in_flight() -> None:
     merge = Merge()
     merge.begin()
     key = next(key for key in KEYS if merge.home(key) is merge.others[0])
@@ -196,7 +196,7 @@ def test_a_sealed_shard_does_nothing_more_whatever_was_on_its_way() -> None:
     assert isinstance(row, bytes) and value_of(row) == b"before"
 
 
-def test_what_comes_last_is_copied_too_rejections_of_request_ids_included() -> None:
+def test_last_changes_are_copied_including_rejected_request_ids() -> None:
     merge = Merge()
     merge.begin()
     other = merge.others[0]
@@ -216,7 +216,7 @@ def test_what_comes_last_is_copied_too_rejections_of_request_ids_included() -> N
     assert (known.kind, known.duplicate) == (WriteKind.ALREADY_EXISTS, True)
 
 
-def test_what_is_copied_is_not_seen_before_its_time_and_goes_when_the_merge_is_cancelled() -> None:
+def test_copied_rows_stay_hidden_until_merged_and_vanish_on_cancel() -> None:
     merge = Merge()
     for key in KEYS:
         merge.home(key).write(write_of(key, request="once", ttl_ms=1000), at_ms=10)
@@ -240,7 +240,7 @@ def test_what_is_copied_is_not_seen_before_its_time_and_goes_when_the_merge_is_c
     assert merge.target.do(start_merge_payload(0, merge.asked)) is True
 
 
-def test_only_what_fits_is_merged_and_nothing_else_is_done_meanwhile() -> None:
+def test_only_matching_shards_merge_and_other_operations_are_refused() -> None:
     merge = Merge()
     short = OpenMerge(ORDER, 1, merge.asked.sources[:1])
     for wrong in (short, OpenMerge(ORDER, 0, ()), OpenMerge(ORDER, 2, merge.asked.sources), OpenMerge(ORDER, 3, ())):
@@ -257,7 +257,7 @@ def test_only_what_fits_is_merged_and_nothing_else_is_done_meanwhile() -> None:
     assert merge.home(KEYS[0]).load(row).kind is LoadKind.MOVED
 
 
-def test_a_history_that_began_anew_is_another_one() -> None:
+def test_restarted_history_has_a_new_identity() -> None:
     merge = Merge()
     merge.begin()
     for key in KEYS:
@@ -281,7 +281,7 @@ STEPS = st.lists(st.tuples(st.sampled_from(WHAT), st.integers(0, 7), st.integers
 
 @examples(100)
 @given(STEPS, st.integers(0, 30))
-def test_in_whatever_order_pages_come_nothing_is_lost_and_nothing_comes_back(steps: Any, begin_at: int) -> None:
+def test_no_page_order_loses_or_resurrects_rows(steps: Any, begin_at: int) -> None:
     merge = Merge()
     clock = 10
     requests: list[tuple[int, MergeSource, SourcePage]] = []

@@ -83,7 +83,7 @@ class Node(Setup):
         return ended_ms
 
 
-def test_a_shard_tells_how_far_it_is_and_takes_steps() -> None:
+def test_shard_reports_its_progress_and_accepts_steps() -> None:
     node = Node()
     assert node.progress() == Progress() and len(node.groups.barriers) == 1
     first = first_page([row(b"a", b"1")])
@@ -107,14 +107,14 @@ def test_a_step_that_lost_the_race_is_not_logged() -> None:
     assert len(node.groups.proposals) == proposals + 1, "a new leader may not have applied the place where it begins"
 
 
-def test_clients_write_elsewhere() -> None:
+def test_mirror_does_not_accept_client_writes() -> None:
     node = Node()
     text = "table default follows a table of another cluster: write through a gateway that has `mirror_source`"
     (reply,) = node.run(put())
     assert (reply.code, reply.message, reply.mirrored) == (REFUSED, text, True)
 
 
-def test_rows_of_clients_are_never_replaced_by_those_of_a_source() -> None:
+def test_source_rows_never_replace_client_rows() -> None:
     node = Node(copy=0)
     node.run(put(b"mine"))
     text = "clients wrote to shard-0 before it became a mirror, so nothing is copied into it"
@@ -126,7 +126,7 @@ def test_rows_of_clients_are_never_replaced_by_those_of_a_source() -> None:
     assert node.run(get(b"mine"))[0].code == Status.OK
 
 
-def test_a_write_that_was_under_way_counts() -> None:
+def test_write_in_flight_counts_as_a_client_write() -> None:
     """It comes to the log just before the entry that makes the shard a mirror's."""
     node = Node(copy=0)
     propose = node.groups.propose_many_with
@@ -144,7 +144,7 @@ def test_a_write_that_was_under_way_counts() -> None:
     assert node.run(get(b"mine"))[0].code == Status.OK
 
 
-def test_a_first_step_that_was_not_taken_does_not_look_like_a_write_of_a_client() -> None:
+def test_rejected_first_step_is_not_mistaken_for_a_client_write() -> None:
     node = Node()
     late = step(Progress(copy=1, revision=3), Progress(copy=1, revision=4))
     assert node.progress(late) == node.progress() == Progress()
@@ -172,7 +172,7 @@ def test_a_first_step_that_was_not_taken_does_not_look_like_a_write_of_a_client(
         ),
     ],
 )
-def test_a_step_that_no_shard_can_take_is_refused(value: Step | bytes, text: str) -> None:
+def test_invalid_step_is_refused(value: Step | bytes, text: str) -> None:
     node = Node(copy=2)
     reply = node.send(value)
     assert (reply.code, reply.message) == (Status.INVALID_ARGUMENT, text)
@@ -201,7 +201,7 @@ def test_a_shard_without_rows_rises_above_the_revision_of_its_source() -> None:
     assert node.revision > 1 << 40
 
 
-def test_a_promotion_skips_versions_that_the_mirror_never_heard_of() -> None:
+def test_promotion_skips_versions_that_the_mirror_never_saw() -> None:
     node = Node()
     node.progress(first_page([row(b"a", version=42)], revision=42))
     node.promote()
@@ -209,7 +209,7 @@ def test_a_promotion_skips_versions_that_the_mirror_never_heard_of() -> None:
     assert reply.version > 42 + REVISIONS_SKIPPED + WRITES_MEANWHILE
 
 
-def test_the_end_of_a_loop_of_mirrors_skips_no_versions() -> None:
+def test_breaking_a_mirror_loop_skips_no_versions() -> None:
     """The other cluster follows this shard, and would take the gap for an unsafe recovery."""
     node = Node()
     at = node.progress(first_page())
@@ -218,7 +218,7 @@ def test_the_end_of_a_loop_of_mirrors_skips_no_versions() -> None:
     assert node.progress(end).ended_ms and node.revision < 2 * REVISIONS_AHEAD
 
 
-def test_a_leader_that_is_lost_after_it_raised_revisions_leaves_the_step_to_the_next_one() -> None:
+def test_next_leader_takes_the_step_after_revisions_were_raised() -> None:
     node = Node()
     node.progress(first_page())
     propose = node.groups.propose_many_with
@@ -236,7 +236,7 @@ def test_a_leader_that_is_lost_after_it_raised_revisions_leaves_the_step_to_the_
     assert node.progress(later) == later.after and node.revision == revision + 1, "they are high enough"
 
 
-def test_a_source_whose_clock_is_ahead_does_not_take_group_time_along() -> None:
+def test_fast_source_clock_does_not_advance_group_time() -> None:
     node = Node()
     now_ms = node.stamps.now_ms()
     at = first_page([row(b"a", at_ms=now_ms + 500)])
@@ -252,7 +252,7 @@ def test_a_source_whose_clock_is_ahead_does_not_take_group_time_along() -> None:
     assert node.run(get(b"a"))[0].update_time_ms == now_ms + AHEAD_MS
 
 
-def test_what_stops_a_step_for_now() -> None:
+def test_temporary_conditions_block_a_step() -> None:
     node = Node(bytes_max=1_000)
     page = first_page([row(b"a")])
     node.level -= 1
@@ -277,7 +277,7 @@ def test_what_stops_a_step_for_now() -> None:
     assert node.send(page).code == Status.UNAVAILABLE
 
 
-def test_a_full_disk_takes_deletions_and_promotions() -> None:
+def test_full_disk_allows_deletions_and_promotions() -> None:
     node = Node()
     first = first_page([row(b"a"), row(b"b")])
     node.progress(first)
@@ -386,7 +386,7 @@ def test_no_lane_takes_writes_from_before_the_promotion() -> None:
     assert opened == [int(new.split(":")[1])] * 2
 
 
-async def test_each_call_from_before_the_promotion_is_refused_also_among_others() -> None:
+async def test_calls_from_before_the_promotion_are_refused_even_in_batches() -> None:
     node = Node()
     old, new = old_and_new(node)
     calls = Calls(node.shards, Functions(registry, 1_000), at_once)
@@ -424,7 +424,7 @@ async def test_each_call_from_before_the_promotion_is_refused_also_among_others(
     assert node.run(get(b"k"))[0].value == b"4"
 
 
-async def test_answers_of_functions_say_which_revision_shows_what_they_rest_on() -> None:
+async def test_function_replies_name_the_revision_they_depend_on() -> None:
     """A gateway that sends calls on for a mirror waits for this revision."""
     node = Node()
     node.rule(coordinator_pb2.TableOptions())

@@ -57,7 +57,7 @@ def test_a_split_is_not_recorded_elsewhere_or_by_the_earlier_command(shard):
     assert after_split(shard, 6, 0) == MirrorProgress(1)
 
 
-def test_a_shard_follows_its_source_before_it_is_pruned_and_leaves_the_rows_of_its_child_alone():
+def test_unpruned_shard_follows_its_source_without_touching_child_rows():
     shard, keys = Shard(), names(b"", 8)
     assert shard.take(step(Progress(copy=1), AT, *map(row, keys))) is StepKind.DONE
     record(shard, split_step(num_shards=1, split=ShardSplit(revision=11, shard_count=2, child_revision=12)))

@@ -34,7 +34,7 @@ BASE = 1_000_000
 
 
 class Shard:
-    """`notes`: what its history was told."""
+    """`notes`: the notes passed to its history."""
 
     def __init__(
         self, stage: Stage = Stage.SERVES, *, shard_count: int = 1, begun: bool = True, also: Sequence[Any] = ()
@@ -106,7 +106,7 @@ def test_pages_and_changes_become_the_rows_of_the_source() -> None:
     assert raw is not None and header_of(raw) == (7, NOW_MS - 9, NOW_MS - 9, 0)
 
 
-def test_a_step_that_comes_twice_or_late_changes_nothing() -> None:
+def test_duplicate_or_late_step_changes_nothing() -> None:
     shard = Shard()
     first = first_page([row(b"a", b"1")])
     second = step(first.after, Progress(copy=1, whole=True, revision=11), row(b"a", b"2", 2))
@@ -116,14 +116,14 @@ def test_a_step_that_comes_twice_or_late_changes_nothing() -> None:
         assert shard.rows() == {b"a": b"2"} and shard.progress() == MirrorProgress(1, True, b"", 11)
 
 
-def test_a_later_copy_begins_anywhere_and_ends_the_one_before() -> None:
+def test_later_copy_starts_anywhere_and_supersedes_the_previous_one() -> None:
     shard = Shard()
     first = first_page([row(b"a"), row(b"b")])
     shard.take(first)
     assert shard.take(step(first.after, Progress(copy=2, revision=20), gone(b"a"))) is StepKind.ELSEWHERE
     again = first_page([row(b"a", b"new")], copy=3, end=b"b", revision=5)
     assert shard.take(again) is StepKind.DONE
-    assert shard.rows() == {b"a": b"new", b"b": b"v"}, "reads go on while rows are copied anew"
+    assert shard.rows() == {b"a": b"new", b"b": b"v"}, "reads continue while rows are copied again"
     assert shard.take(first_page(copy=2)) is shard.take(step(first.after, first.after)) is StepKind.ELSEWHERE
     assert shard.progress() == MirrorProgress(3, False, b"b", 5)
 
@@ -144,7 +144,7 @@ def test_nothing_lands_after_the_end_of_the_mirror() -> None:
     assert set(shard.rows()) == {b"a", b"b"} and shard.progress() == ended
 
 
-def test_only_a_shard_to_which_no_client_wrote_becomes_a_mirrors() -> None:
+def test_only_a_shard_without_client_writes_becomes_a_mirror() -> None:
     shard = Shard(begun=False)
     (begun,) = shard.apply(begin_payload(1))
     assert begun.kind is StepKind.DONE and shard.progress() == MirrorProgress()
@@ -193,7 +193,7 @@ def test_versions_stay_below_the_revision_of_the_shard() -> None:
     assert raw is not None and header_of(raw).version > following
 
 
-def test_a_time_that_is_still_to_come_becomes_the_present() -> None:
+def test_future_timestamp_is_clamped_to_the_present() -> None:
     shard = Shard()
     ahead = row(b"a", at_ms=NOW_MS + 50, expire_time_ms=NOW_MS + 90)
     ahead.create_time_ms = NOW_MS - 3
@@ -217,7 +217,7 @@ def test_the_expiry_index_follows_the_rows() -> None:
 
 
 @pytest.mark.parametrize(("count", "value"), [(FEW_ROWS + 1, b"x"), (2, b"x" * (FEW_BYTES // 2))])
-def test_a_range_with_many_rows_or_long_ones_is_deleted_unread(count: int, value: bytes) -> None:
+def test_large_range_is_deleted_without_being_read(count: int, value: bytes) -> None:
     shard = Shard()
     old = names(b"b", count)
     shard.take(first_page([row(b"a"), *(row(name, value, expire_time_ms=NOW_MS + 5) for name in old)]))
@@ -238,7 +238,7 @@ def test_a_range_with_many_rows_or_long_ones_is_deleted_unread(count: int, value
     assert set(shard.rows()) == {b"a", *old[:2]}, "a sweep looks at the rows"
 
 
-def test_watchers_of_a_mirror_are_told_of_real_changes_alone() -> None:
+def test_watchers_of_a_mirror_see_only_real_changes() -> None:
     shard = Shard()
     shard.take(first_page([row(b"a"), row(b"b"), row(b"c", expire_time_ms=NOW_MS + 9)]))
     (note,) = shard.notes
@@ -256,7 +256,7 @@ def test_watchers_of_a_mirror_are_told_of_real_changes_alone() -> None:
     assert shard.notes == [] and set(shard.rows()) == {b"b", b"c"}
 
 
-def test_a_shard_that_has_split_is_copied_anew() -> None:
+def test_split_shard_is_copied_from_scratch() -> None:
     shard = Shard()
     first = first_page([row(name) for name in names(b"", 9)])
     shard.take(first)
@@ -347,7 +347,7 @@ class Source:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_steps_in_any_order_come_to_the_rows_of_the_source(seed: int) -> None:
+def test_steps_in_any_order_converge_to_the_source_rows(seed: int) -> None:
     """Steps also come late, twice, of earlier copies and from gateways that know older progress. Each shard applies
     them in batches of other sizes."""
     rng = random.Random(seed)

@@ -84,13 +84,13 @@ def test_shrinking_waits_for_a_majority_of_those_that_stay() -> None:
     assert next_step(leader(1, [1, 2, 3, 4, 5], behind=[2]), intent) == ChangeMembers((("remove", 4), ("remove", 5)))
 
 
-def test_stray_learners_go() -> None:
+def test_stray_learners_are_removed() -> None:
     assert next_step(leader(1, [1, 2, 3], [7]), Intent()) == ChangeMembers((("remove", 7),))
     intent = Intent(frozenset({1, 2, 4}))
     assert next_step(leader(1, [1, 2, 3], [4, 7]), intent) == ChangeMembers((("remove", 7),))
 
 
-def test_a_stray_learner_goes_before_its_node_is_given_another_replica() -> None:
+def test_stray_learner_is_removed_before_its_node_gets_another_replica() -> None:
     """Until it is removed, its node keeps it, and does not make the new one."""
     step = next_step(leader(1, [1, 2, 3], [4]), Intent(frozenset({1, 2, 5})))
     assert step == ChangeMembers((("remove", 4),))
@@ -107,7 +107,7 @@ def test_a_node_that_has_a_voter_gets_no_second_replica() -> None:
     assert second_replicas(Members((first, second), learners=(other,)), {first, early}) == [], "it is removed first"
 
 
-def test_a_wanted_leader_gets_it_when_it_is_close() -> None:
+def test_preferred_leader_takes_over_once_nearly_caught_up() -> None:
     assert next_step(leader(1, [1, 2, 3]), Intent(leader=2)) == TransferLeader(2)
     assert isinstance(next_step(leader(1, [1, 2, 3], silent=[2]), Intent(leader=2)), Wait)
     assert next_step(leader(2, [1, 2, 3]), Intent(leader=2)) == Settled()
@@ -144,14 +144,14 @@ REPLICAS = range(1, 8)
     targets=st.sets(st.sampled_from(REPLICAS), min_size=1, max_size=5),
     rng=st.randoms(use_true_random=True),
 )
-def test_every_move_ends_at_its_targets_and_never_by_an_untried_voter(
+def test_every_move_reaches_its_targets_without_an_unproven_voter(
     voters: set[int], learners: set[int], targets: set[int], rng: Random
 ) -> None:
     members = Members(tuple(sorted(voters)), tuple(sorted(learners - voters)))
     now_leads = min(voters)
     for _ in range(12):
         late = set(rng.sample(REPLICAS, rng.randrange(3)))
-        for behind in (late, set()):  # whoever was late catches up in the end
+        for behind in (late, set()):  # lagging replicas catch up in the end
             view = leader(now_leads, members.voters, members.learners, behind=sorted(behind))
             step = next_step(view, Intent(frozenset(targets)))
             if not isinstance(step, Wait):
@@ -177,11 +177,11 @@ def test_every_move_ends_at_its_targets_and_never_by_an_untried_voter(
     assert isinstance(step, Settled)
 
 
-def test_a_move_under_way_says_what_its_new_replicas_lack_and_what_it_waits_for() -> None:
+def test_running_move_reports_its_lag_and_what_it_waits_for() -> None:
     intent = Intent(frozenset({1, 2, 4}))
     view = leader(1, [1, 2, 3], [4], behind=[4], snapshots=[4])
-    told = progress_of(view, intent, next_step(view, intent))
-    assert told == LearnerProgress({4: 5_000}, copying=True, waits_for="replicas [4] are still catching up")
+    reported = progress_of(view, intent, next_step(view, intent))
+    assert reported == LearnerProgress({4: 5_000}, copying=True, waits_for="replicas [4] are still catching up")
     close = leader(1, [1, 2, 3], [4])
     assert progress_of(close, intent, next_step(close, intent)) == LearnerProgress({4: 0})
     there = leader(1, [1, 2, 4])
@@ -191,21 +191,21 @@ def test_a_move_under_way_says_what_its_new_replicas_lack_and_what_it_waits_for(
 def test_a_snapshot_counts_from_the_moment_it_is_being_written() -> None:
     intent = Intent(frozenset({1, 2, 4}))
     writing = replace(leader(1, [1, 2, 3], [4], behind=[4]), snapshot_steps={0: 7})
-    told = progress_of(writing, intent, next_step(writing, intent))
-    assert told is not None and (told.copying, told.copied) == (True, {4: 7})
+    reported = progress_of(writing, intent, next_step(writing, intent))
+    assert reported is not None and (reported.copying, reported.copied) == (True, {4: 7})
     sending = replace(leader(1, [1, 2, 3], [4], behind=[4], snapshots=[4]), snapshot_steps={3: 5, 4: 9})
-    told = progress_of(sending, intent, next_step(sending, intent))
-    assert told is not None and (told.copying, told.copied) == (True, {4: 9})
-    assert progress_of(writing, Intent(frozenset({1, 2})), Wait("")) == LearnerProgress({}), "nobody is to join"
+    reported = progress_of(sending, intent, next_step(sending, intent))
+    assert reported is not None and (reported.copying, reported.copied) == (True, {4: 9})
+    assert progress_of(writing, Intent(frozenset({1, 2})), Wait("")) == LearnerProgress({}), "no replica is joining"
 
 
-def test_a_shard_whose_new_replica_was_not_made_yet_lacks_the_whole_log_there() -> None:
+def test_replica_not_yet_created_lags_by_the_whole_log() -> None:
     intent = Intent(frozenset({1, 2, 4}))
     view = leader(1, [1, 2, 3])
     assert progress_of(view, intent, next_step(view, intent)) == LearnerProgress({4: LAST})
 
 
-def test_a_learner_of_a_busy_shard_need_not_have_the_entries_in_flight() -> None:
+def test_learner_of_a_busy_shard_may_lack_entries_in_flight() -> None:
     intent, view = Intent(frozenset({1, 2, 4})), leader(1, [1, 2, 3], [4], behind=[2, 3, 4])
     assert isinstance(next_step(replace(view, recent_index=LAST - 4_000), intent), Wait)
     promotion = ChangeMembers((("voter", 4), ("remove", 3)))
@@ -220,7 +220,7 @@ def test_a_replica_that_installs_a_snapshot_neither_votes_nor_leads() -> None:
     assert next_leader(view) == 3
 
 
-def test_the_installs_of_a_starved_replica_are_no_progress() -> None:
+def test_installs_on_a_starved_replica_do_not_count_as_progress() -> None:
     intent = Intent(frozenset({1, 2, 4}))
     view = replace(leader(1, [1, 2, 3], [4], behind=[4]), installing=frozenset({4}), starved=frozenset({4}))
     progress = progress_of(view, intent, next_step(view, intent))

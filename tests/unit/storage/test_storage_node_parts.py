@@ -54,7 +54,7 @@ def test_records_survive_a_power_cut_after_every_change() -> None:
     assert records.state.acted_version == 12
 
 
-def test_every_option_of_a_table_is_known_after_a_restart_and_unchanged_ones_are_not_written_again() -> None:
+def test_table_options_survive_restart_and_are_rewritten_only_when_changed() -> None:
     engine = SimEngine()
     rules = {
         "t10001": TableRule("orders", closed=True),
@@ -73,7 +73,7 @@ def test_every_option_of_a_table_is_known_after_a_restart_and_unchanged_ones_are
     assert records.rules() == (promoted, 9)
 
 
-def test_copies_of_mirrors_are_forgotten_with_the_rules_that_they_belong_to() -> None:
+def test_mirror_copies_are_forgotten_along_with_their_rules() -> None:
     """An earlier release, which runs in between, does not know them."""
     engine = SimEngine()
     open_records(engine).remember_rules({"t10004": TableRule("parts", read_only=True, mirror_copy=3)}, 7)
@@ -109,7 +109,7 @@ def take_delta(model: MapModel, delta: coordinator_pb2.ShardMapDelta) -> None:
     model.take(following, delta)
 
 
-def test_a_node_that_was_only_registered_is_not_asked() -> None:
+def test_node_that_is_only_registered_is_not_contacted() -> None:
     """Requests to other nodes carry the internal token."""
     nodes = {
         "joined": coordinator_pb2.NodeRecord(address="a:1", detail=coordinator_pb2.NodeDetail(node_num=1)),
@@ -120,7 +120,7 @@ def test_a_node_that_was_only_registered_is_not_asked() -> None:
     assert model.view.nodes == {"joined": "a:1"}
 
 
-def test_a_delta_changes_its_shards_alone() -> None:
+def test_delta_changes_only_its_own_shards() -> None:
     model = MapModel()
     model.take(model.map.with_state(state(5, a="node-1", b="node-2")))
     before = model.view
@@ -134,7 +134,7 @@ def test_a_delta_changes_its_shards_alone() -> None:
     assert {shard.leader for shard in before.shards.values()} == {"node-1", "node-2"}, "a view does not change"
 
 
-def test_a_shard_that_was_merged_away_and_made_anew_has_its_new_group_alone() -> None:
+def test_shard_recreated_after_a_merge_has_only_its_new_group() -> None:
     model = MapModel()
     model.take(model.map.with_state(state(5, a="node-1", b="node-2")))
     delta = coordinator_pb2.ShardMapDelta(new_map_version=9, previous_map_version=5, shards=[record("b", "node-2", 7)])
@@ -143,7 +143,7 @@ def test_a_shard_that_was_merged_away_and_made_anew_has_its_new_group_alone() ->
 
 
 def test_nodes_that_were_removed_are_not_present() -> None:
-    """Nobody shows a token at an address that may be a stranger's by now."""
+    """No token is sent to an address that may belong to another host by now."""
     model = MapModel()
     assert model.present((1, 2)) == (1, 2), "there is no map yet"
     there = state(5)
@@ -166,7 +166,7 @@ def test_reports_are_sent_when_they_changed_or_are_old() -> None:
     assert book.due(led, 101) == led, "leadership came back: it is news again"
 
 
-def test_a_report_says_how_far_a_new_replica_is() -> None:
+def test_report_includes_the_progress_of_a_new_replica() -> None:
     machine = SimpleNamespace(members=lambda: Members((1,), (4,)), applied_index=lambda: 9)
     state = SimpleNamespace(epoch=1, conf_index=1, shard_count=1, sealed=False)
     replica: Any = SimpleNamespace(group=7, replica=1, shard_id="shard-3", machine=machine, state=lambda: state)
@@ -203,7 +203,7 @@ def settings(*flags: str) -> StorageSettings:
     return load_settings(StorageSettings, [*flags, "--internal-token", "t"], {})
 
 
-def test_a_stub_is_made_once_for_each_connection_to_a_coordinator() -> None:
+def test_one_stub_is_created_per_coordinator_connection() -> None:
     """Renewed certificates come with a new connection; over the old one all heartbeats would end."""
     dialled: list[str] = []
 
@@ -242,13 +242,13 @@ def test_settings() -> None:
     ("given", "words"),
     [("31MiB", "memory_bytes: 31MiB is out of range; it must be 32MiB to "), ("999TiB", "the memory of this machine")],
 )
-def test_memory_that_cannot_be_is_refused_with_the_limits(given: str, words: str) -> None:
+def test_invalid_memory_setting_is_refused_with_the_limits(given: str, words: str) -> None:
     with pytest.raises(SettingsError, match=words):
         settings("--memory-bytes", given)
     assert settings("--memory-bytes", "33MiB").memory_bytes == 33 << 20
 
 
-def test_the_machine_is_the_host_unless_it_is_named() -> None:
+def test_machine_name_defaults_to_the_host() -> None:
     assert settings().machine == socket.gethostname()
     assert settings("--machine", "db1").machine == "db1"
     for name, words in (("x" * 254, "machine: .* at most 253"), ("a\nb", "machine: must be printable")):
@@ -257,7 +257,7 @@ def test_the_machine_is_the_host_unless_it_is_named() -> None:
 
 
 @pytest.mark.parametrize(("available_mib", "default_mib"), [(256, 80), (16_001, 2_000), (1 << 20, 8_192)])
-def test_a_node_takes_an_eighth_of_the_memory_unless_it_is_part_of_another_program(
+def test_only_a_standalone_node_takes_an_eighth_of_the_memory(
     monkeypatch: pytest.MonkeyPatch, available_mib: int, default_mib: int
 ) -> None:
     def available_bytes(*, unthrottled: bool = False) -> int:

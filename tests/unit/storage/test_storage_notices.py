@@ -1,4 +1,4 @@
-"""What a node says is wrong with it: when deleted rows cost too much, and how it gets into heartbeats."""
+"""A node's notices: the tombstone warning, and how notices get into heartbeats."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from manual_clock import ManualClock
 
 
 @pytest.mark.parametrize(
-    ("returned", "passed", "told"),
+    ("returned", "passed", "has_notice"),
     [
         (0, 0, False),
         (0, TOMBSTONES_MAX, False),
@@ -34,10 +34,10 @@ from manual_clock import ManualClock
         (12, 25_000_000, True),
     ],
 )
-def test_marks_are_too_many_if_they_cost_time_and_hardly_any_row_came_of_it(
-    returned: int, passed: int, told: bool
+def test_tombstone_notice_needs_many_skipped_and_few_returned_rows(
+    returned: int, passed: int, has_notice: bool
 ) -> None:
-    assert bool(tombstone_notice(returned, passed)) is told
+    assert bool(tombstone_notice(returned, passed)) is has_notice
 
 
 class Engine:
@@ -55,19 +55,19 @@ class Engine:
 
 def test_only_the_last_minute_counts() -> None:
     engine = Engine()
-    figures = EngineStats(engine)
-    assert not figures.problem(), "what was before this node looked is not news"
+    stats = EngineStats(engine)
+    assert not stats.problem(), "what was before this node looked is not news"
     engine.total = ScanCounts(1_012, 10**12 + 25_000_000)
-    assert not figures.problem(), "nobody asks the engine but a reading"
+    assert not stats.problem(), "only `read` queries the engine"
     for _ in range(WINDOW_S // READ_S):
-        figures.read()
-        assert "skipped 25,000,000 tombstones to return 12 rows; a compaction" in figures.problem()
-    figures.read()
-    assert not figures.problem()
-    assert figures.scan_counts == engine.total
+        stats.read()
+        assert "skipped 25,000,000 tombstones to return 12 rows; a compaction" in stats.problem()
+    stats.read()
+    assert not stats.problem()
+    assert stats.scan_counts == engine.total
 
 
-def test_a_notice_names_the_node_and_is_there_as_long_as_its_problem() -> None:
+def test_notice_names_the_node_and_lasts_until_resolved() -> None:
     wrong = {"disk": "", "clock": "it is late; run NTP"}
     notices = Notices("node-7")
     for kind in wrong:
@@ -88,7 +88,7 @@ class Link:
         return cluster_pb2.NodeHeartbeatResponse(accepted=True)
 
 
-async def test_every_heartbeat_has_the_notices_of_its_moment() -> None:
+async def test_every_heartbeat_carries_the_current_notices() -> None:
     link, problems = Link(), ["the disk is nearly full"]
     notices = Notices("node-1")
     notices.add("disk", lambda: problems[0])

@@ -42,7 +42,7 @@ def random_txn(random: Random) -> Txn:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_reading_comes_to_what_the_log_entry_would(seed: int) -> None:
+def test_read_gives_the_same_outcome_as_a_log_entry(seed: int) -> None:
     random, shard = Random(seed), Shard()
     for _ in range(12):
         shard.put(random.choice(KEYS), random.choice(KEYS), random.choice((0, 0, 50, 10_000)))
@@ -62,7 +62,7 @@ def txn(*steps: Step, **more: object) -> pb.Operation:
     return pb.Operation(kind=pb.READ_TXN, key=b"k", value=Txn(success=steps).SerializeToString(), **more)
 
 
-def test_only_a_request_id_or_a_write_takes_an_entry() -> None:
+def test_only_a_request_id_or_a_write_needs_an_entry() -> None:
     setup = Setup()
     setup.run(put(b"k"))
     before = len(setup.groups.proposals)
@@ -76,7 +76,7 @@ def test_only_a_request_id_or_a_write_takes_an_entry() -> None:
 
 @pytest.mark.parametrize("step", [Step(put=PutStep(key=b"k", value=b"new")), Step(delete=DeleteStep(key=b"k"))])
 @pytest.mark.parametrize("request_id", ["", "an id"])
-def test_a_write_under_the_label_of_a_read_is_refused(step: Step, request_id: str) -> None:
+def test_write_labelled_as_a_read_is_refused(step: Step, request_id: str) -> None:
     """A gateway of an earlier release passes such a request on for a client that may only read."""
     setup = Setup()
     setup.run(put(b"k"))
@@ -86,7 +86,7 @@ def test_a_write_under_the_label_of_a_read_is_refused(step: Step, request_id: st
     assert len(setup.groups.proposals) == before
 
 
-def test_a_row_that_the_clock_calls_expired_is_gone_for_everybody_first() -> None:
+def test_overdue_row_is_expired_through_the_log_first() -> None:
     setup = Setup()
     setup.run(put(b"k", ttl_ms=1_000))
     before = len(setup.groups.proposals)
@@ -97,7 +97,7 @@ def test_a_row_that_the_clock_calls_expired_is_gone_for_everybody_first() -> Non
     assert setup.run(txn(STEP))[0].code == Status.OK and len(setup.groups.proposals) == before + 1
 
 
-def test_a_barrier_that_fails_is_told() -> None:
+def test_failed_barrier_is_reported() -> None:
     setup = Setup()
     setup.groups.read_outcome = Rejected(RejectReason.NOT_LEADER, 0)
     (reply,) = setup.run(txn(STEP))
@@ -115,7 +115,7 @@ def test_the_state_after_the_barrier_is_read() -> None:
     assert reply.revision == setup.groups.machine.applied_index()
 
 
-def test_keys_that_went_to_a_child_during_the_barrier_are_not_read() -> None:
+def test_keys_split_off_during_the_barrier_are_not_read() -> None:
     setup = Setup()
     keys_of_child = [key for key in KEYS if shard_index(key, 2) == 1]
     setup.run(*map(put, KEYS))
@@ -128,7 +128,7 @@ def test_keys_that_went_to_a_child_during_the_barrier_are_not_read() -> None:
     assert (setup.budget.requests, setup.budget.bytes) == (0, 0)
 
 
-def test_no_answers_are_made_while_too_many_wait_to_be_sent(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_answers_are_built_while_too_many_are_unsent(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(txn_requests, "REPLY_BATCH_BYTES", 1)
     setup, events = Setup(bytes_max=1 << 20), list[int]()
     setup.run(put(b"k"))
@@ -142,7 +142,7 @@ def test_no_answers_are_made_while_too_many_wait_to_be_sent(monkeypatch: pytest.
     assert events == [Status.OK, Status.RATE_LIMITED, Status.RATE_LIMITED]
 
 
-def test_an_overdue_row_matters_only_where_it_is_looked_at() -> None:
+def test_overdue_row_matters_only_if_it_is_read() -> None:
     shard = Shard()
     shard.put(b"short", b"1", 1_000)
     shard.put(b"long", b"1")

@@ -1,4 +1,4 @@
-"""What becomes of a replica whose rows cannot be read, step by step."""
+"""The repair of a replica with unreadable rows, step by step."""
 
 from __future__ import annotations
 
@@ -27,16 +27,16 @@ NONE, WANTED, UNDER_WAY = (pb.SurveyResponse.NONE, pb.SurveyResponse.WANTED, pb.
 
 
 class Setup:
-    """A node with one replica, in which somebody has met a damaged block."""
+    """A node with one replica, in which a read has hit a corrupt block."""
 
     def __init__(self, folder: Path, members: dict[int, str]) -> None:
-        self.damaged = {"group-7@1": "RocksDB failed while reading: Corruption in 000013.sst"}
+        self.corrupt_spaces = {"group-7@1": "RocksDB failed while reading: Corruption in 000013.sst"}
         self.noted: list[str] = []
         self.is_leader, self.is_renewing = False, False
         self.renewed: list[int] = []
         self.transfers: list[int] = []
         self.there = {OTHER: NONE, THIRD: NONE}
-        self.damaged_there: set[int] = set()  # replicas that have unreadable rows, and are to get no copy
+        self.corrupt_peers: set[int] = set()  # replicas that have unreadable rows, and are to get no copy
         self.now_s = 100.0
         self.view = LeaderView(7, MINE, Members((MINE, OTHER)), 9, {OTHER: 9}, {OTHER: True})
         self.replica = replica = SimpleNamespace(group=7, shard_id="shard-0", replica=MINE)
@@ -75,7 +75,7 @@ class Setup:
         one = replica_id(int(address[-1]), 1)
         if one not in self.there:
             return None
-        is_corrupt = one in self.damaged_there
+        is_corrupt = one in self.corrupt_peers
         return pb.SurveyResponse(replica_id=one, leader_replica=OTHER, copy=self.there[one], damaged=is_corrupt)
 
     async def poll(self) -> None:
@@ -99,7 +99,7 @@ async def test_a_leader_hands_over_first_and_is_then_copied(setup: Setup) -> Non
     setup.is_leader = False
     await setup.poll()
     assert setup.renewed == [7] and "are being copied again" in setup.repairs.problem()
-    setup.damaged.clear()
+    setup.corrupt_spaces.clear()
     await setup.poll()
     assert setup.repairs.renewed == 0, "the snapshot is not in place yet"
     setup.is_renewing = False
@@ -110,7 +110,7 @@ async def test_a_leader_hands_over_first_and_is_then_copied(setup: Setup) -> Non
     assert setup.repairs.problem() == ""
 
 
-async def test_nothing_is_copied_while_the_others_are_no_quorum(setup: Setup) -> None:
+async def test_nothing_is_copied_unless_the_others_form_a_quorum(setup: Setup) -> None:
     del setup.there[THIRD]
     await setup.poll()
     assert setup.renewed == [] and "no quorum without it" in setup.repairs.problem()
@@ -120,7 +120,7 @@ async def test_nothing_is_copied_while_the_others_are_no_quorum(setup: Setup) ->
 
 
 @pytest.mark.parametrize(("mine", "other", "copied"), [(1, WANTED, True), (1, UNDER_WAY, False), (3, WANTED, False)])
-async def test_of_two_damaged_replicas_one_is_copied_after_the_other(
+async def test_two_corrupt_replicas_are_copied_one_at_a_time(
     setup: Setup, mine: int, other: pb.SurveyResponse.Copy.ValueType, copied: bool
 ) -> None:
     """Both have read the same shard at one moment, as for `flotta check`."""
@@ -133,34 +133,34 @@ async def test_of_two_damaged_replicas_one_is_copied_after_the_other(
     assert setup.renewed[-1:] == [7], "the other one is whole again"
 
 
-async def test_a_damaged_replica_is_not_given_the_lead(setup: Setup) -> None:
+async def test_corrupt_replica_is_not_made_leader(setup: Setup) -> None:
     setup.is_leader, setup.there = True, {OTHER: WANTED, THIRD: WANTED}
     await setup.poll()
     assert setup.transfers == [] and "no other replica can lead" in setup.repairs.problem()
-    setup.there[OTHER], setup.damaged_there = NONE, {OTHER}
+    setup.there[OTHER], setup.corrupt_peers = NONE, {OTHER}
     await setup.poll()
     assert setup.transfers == [], "on a failing disk"
-    setup.damaged_there = set()
+    setup.corrupt_peers = set()
     await setup.poll()
     assert setup.transfers == [OTHER]
 
 
 @pytest.mark.parametrize("copy", [NONE, WANTED])
-async def test_nothing_is_copied_from_a_damaged_leader(
+async def test_nothing_is_copied_from_a_corrupt_leader(
     tmp_path: Path, copy: pb.SurveyResponse.Copy.ValueType, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A shard with two voters would have no quorum for good."""
+    """A shard with two voters would lose its quorum permanently."""
     setup = Setup(tmp_path, {MINE: "node-1", OTHER: "node-2"})
     monkeypatch.setattr(repairs, "time", SimpleNamespace(monotonic=lambda: setup.now_s))
-    setup.there, setup.damaged_there = {OTHER: copy}, {OTHER}
+    setup.there, setup.corrupt_peers = {OTHER: copy}, {OTHER}
     await setup.poll()
     assert setup.renewed == [] and "the leader of its shard has unreadable rows" in setup.repairs.problem()
-    setup.there, setup.damaged_there = {OTHER: NONE}, set()
+    setup.there, setup.corrupt_peers = {OTHER: NONE}, set()
     await setup.poll()
     assert setup.renewed == [7]
 
 
-async def test_a_replica_says_whether_it_is_to_be_copied(setup: Setup) -> None:
+async def test_replica_reports_whether_it_will_be_copied(setup: Setup) -> None:
     assert setup.repairs.copy_of(7) == NONE
     setup.there = {}
     await setup.poll()
@@ -177,28 +177,28 @@ async def test_the_only_replica_is_left_as_it_is(tmp_path: Path) -> None:
     assert "no other replica has them" in setup.repairs.problem()
 
 
-async def test_a_disk_that_damages_the_same_shard_again_and_again_gets_no_more_copies(setup: Setup) -> None:
+async def test_disk_that_keeps_corrupting_a_shard_gets_no_more_copies(setup: Setup) -> None:
     for number in range(1, SAME_SHARD_MAX + 2):
-        setup.damaged = {f"group-7@{number}": "bad"}
-        setup.spaces = lambda: list(setup.damaged)  # type: ignore[method-assign]
+        setup.corrupt_spaces = {f"group-7@{number}": "bad"}
+        setup.spaces = lambda: list(setup.corrupt_spaces)  # type: ignore[method-assign]
         await setup.poll()
         assert setup.renewed == [7] * min(number, SAME_SHARD_MAX)
         setup.is_renewing = False
         if number <= SAME_SHARD_MAX:
-            setup.damaged = {}
+            setup.corrupt_spaces = {}
             await setup.poll()
     assert "replace the disk" in setup.repairs.failing()
     assert setup.repairs.copy_of(7) == NONE and setup.repairs.is_corrupt(7)
     assert (setup.repairs._folder / CORRUPTION_FILE).exists(), "a restart forgets nothing of it"
 
 
-def test_the_notice_about_a_failing_disk_counts_the_damage_of_a_day(setup: Setup) -> None:
+def test_failing_disk_notice_counts_one_day_of_corruption(setup: Setup) -> None:
     times_ms = [10**12 - DAY_MS, *range(10**12 - SAME_SHARD_MAX, 10**12 + 1)]
     setup.repairs._known = tuple(Corruption(f"group-7@{time_ms}", "shard-0", time_ms) for time_ms in times_ms)
     assert f"corrupted replicas {SAME_SHARD_MAX + 1} times within a day" in setup.repairs.failing()
 
 
-def test_damage_counts_once_for_each_copy_and_for_a_day() -> None:
+def test_corruption_counts_once_per_copy_and_for_one_day() -> None:
     known = with_corruption((), Corruption("group-7@1", "shard-0", 5))
     assert with_corruption(known, Corruption("group-7@1", "shard-0", 9)) == known
     many = tuple(Corruption(f"group-7@{number}", "shard-0", number) for number in range(SAME_SHARD_MAX + 1))
@@ -215,5 +215,5 @@ def test_a_copy_waits_for_the_others(voters: int, others: int, enough: bool) -> 
     assert others_suffice(voters, others) is enough
 
 
-def test_spaces_of_replicas_are_told_from_others() -> None:
+def test_replica_spaces_are_distinguished_from_other_spaces() -> None:
     assert [group_of_space(name) for name in ("group-7@2", "node@1", "group-x@1", "group-7")] == [7, None, None, None]

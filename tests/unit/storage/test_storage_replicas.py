@@ -54,7 +54,7 @@ def kept(replica: int, group: int = 10, origin: Origin = Origin.CREATION) -> Loc
     return LocalReplica(group, replica, "shard-0", origin, made=True)
 
 
-def test_a_first_voter_is_created_with_all_its_facts_and_only_once() -> None:
+def test_initial_voter_is_created_once_with_full_metadata() -> None:
     view = cluster(shard(shard_index=3, shard_count=8, revision_base=77, table="t"))
     (action,) = decide(view, node(1))
     assert isinstance(action, Create)
@@ -68,8 +68,8 @@ def test_a_first_voter_is_created_with_all_its_facts_and_only_once() -> None:
 ACTIVE = shard(creating=False, members=FIRST, shard_count=8, first_shard_count=8, revision_base=77)
 
 
-def test_a_first_voter_that_was_away_is_created_late_with_its_vote() -> None:
-    """Else the shard is without a leader for good once it has lost one node more."""
+def test_offline_initial_voter_is_created_late_with_its_vote() -> None:
+    """Otherwise the loss of one more node leaves the shard permanently without a leader."""
     (action,) = decide(cluster(ACTIVE), node(1))
     assert isinstance(action, Create)
     assert action.replica == LocalReplica(
@@ -80,14 +80,14 @@ def test_a_first_voter_that_was_away_is_created_late_with_its_vote() -> None:
     assert decide(cluster(leaving), node(1)) == [action], "it counts until the shard does without it"
 
 
-def test_a_late_voter_begins_as_it_would_have_at_the_creation() -> None:
+def test_late_voter_starts_with_the_original_initial_state() -> None:
     """The shard has split since: its log says so, and is applied to what there was at the creation."""
     (action,) = decide(cluster(replace(ACTIVE, shard_count=24)), node(1))
     assert isinstance(action, Create)
     assert (action.replica.origin, action.replica.shard_count) == (Origin.CREATION, 8)
 
 
-def test_no_voter_is_created_late_that_was_here_or_that_the_shard_did_without() -> None:
+def test_former_or_dropped_voter_is_not_created_late() -> None:
     (action,) = decide(cluster(ACTIVE), node(1, tombstones=frozenset({rid(1, 1)})))
     assert isinstance(action, LogProblem), "it took part"
     moved_on = replace(ACTIVE, members=placed(rid(2, 2), rid(3, 3), rid(4, 4)))
@@ -97,13 +97,13 @@ def test_no_voter_is_created_late_that_was_here_or_that_the_shard_did_without() 
     assert isinstance(action, Create) and action.replica.origin is Origin.EMPTY, "another id than at the creation"
 
 
-def test_no_voter_is_created_late_in_a_shard_that_is_recovered() -> None:
+def test_no_voter_is_created_late_in_a_recovered_shard() -> None:
     survivor = RecoverySurvivor("node-2", rid(2, 9), rid(2, 2), 5, 6)
     (action,) = decide(cluster(replace(ACTIVE, survivor=survivor, replica_floor=9)), node(1))
     assert isinstance(action, Create) and action.replica.origin is Origin.EMPTY
 
 
-def test_a_missed_creation_begins_empty_where_nothing_says_with_what() -> None:
+def test_missed_creation_starts_empty_if_the_initial_state_is_unknown() -> None:
     (action,) = decide(cluster(replace(ACTIVE, first_shard_count=0)), node(1))
     assert isinstance(action, Create)
     assert action.replica.origin is Origin.EMPTY
@@ -118,7 +118,7 @@ def test_a_target_begins_empty() -> None:
     assert decide(cluster(shard(creating=False, members=FIRST, targets=targets)), node(3, kept(rid(3, 3)))) == []
 
 
-def test_what_the_map_no_longer_names_is_asked_about_and_never_deleted() -> None:
+def test_replica_missing_from_the_map_is_queried_but_not_deleted() -> None:
     members = placed(rid(1, 1), rid(2, 2), rid(4, 9))
     (action,) = decide(cluster(shard(creating=False, members=members)), node(3, kept(rid(3, 3))))
     assert action == AskMembership(10, rid(3, 3), "shard-0", ("node-1", "node-2", "node-4"))
@@ -156,13 +156,13 @@ def test_old_and_foreign_maps_decide_nothing(view: MapView, local: LocalState) -
         (cluster(shard(first_voters={rid(2, 1): "node-1"})), node(1), "not numbered for node 1"),
     ],
 )
-def test_maps_that_ask_for_harm_are_complained_about(view: MapView, local: LocalState, words: str) -> None:
+def test_harmful_maps_are_reported(view: MapView, local: LocalState, words: str) -> None:
     (action,) = decide(view, local)
     assert isinstance(action, LogProblem)
     assert words in action.reason
 
 
-def test_only_a_leaders_answer_about_this_very_replica_removes_it() -> None:
+def test_only_a_leader_answer_about_this_exact_replica_removes_it() -> None:
     local = node(3, kept(rid(3, 3)))
     assert may_remove(MembershipAnswer(10, rid(3, 3), known=True, member=False), local)
     assert not may_remove(MembershipAnswer(10, rid(3, 3), known=False, member=False), local)
@@ -197,7 +197,7 @@ def random_maps(rng: Random) -> list[tuple[list[MappedShard], int, bool]]:
 
 @examples(300)
 @given(generated(random_maps))
-def test_no_sequence_of_maps_makes_two_voters_or_brings_a_replica_back(
+def test_no_map_sequence_duplicates_a_voter_or_resurrects_a_replica(
     maps: list[tuple[list[MappedShard], int, bool]],
 ) -> None:
     """Maps in any order, stale and rolled back ones too; sometimes the leader answers that the replica is out."""

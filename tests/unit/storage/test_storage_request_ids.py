@@ -116,7 +116,7 @@ def test_a_shard_takes_only_the_ids_of_its_own_keys() -> None:
     assert stored(mirror, dedup.ROWS) == sum(not shard_index(key, 2) for key in keys)
 
 
-def test_an_import_waits_for_upgrades_for_disk_space_and_for_the_first_step() -> None:
+def test_import_waits_for_upgrades_disk_space_and_the_first_step() -> None:
     source, mirror, unbegun = new_source(), new_mirror(), Node()
     source.run(put(request_id="id"))
     mirror.handler.no_puts = "the disk is full"

@@ -1,4 +1,4 @@
-"""Every kind of requests has a row in one table, and a new one needs nothing but that row and a part that serves it."""
+"""Every request kind has a row in one table. A new kind needs only that row and a handler."""
 
 import pytest
 from flotta_cluster.permissions import Right
@@ -10,17 +10,17 @@ from handler_setup import Setup
 TOY = 99
 
 
-def test_every_kind_of_the_protocol_has_a_row_and_a_part_of_the_node():
+def test_every_request_kind_has_a_row_and_a_handler():
     assert set(KINDS) == set(pb.OperationKind.values()) - {pb.OPERATION_UNSPECIFIED}
     parts = {kind.part for kind in KINDS.values()} - {KEYS}
     assert parts == set(Setup().handler.parts)
 
 
-def test_a_kind_that_reads_is_no_write():
+def test_read_kinds_are_not_writes():
     assert not [number for number, kind in KINDS.items() if kind.is_write and kind.right is Right.READ]
 
 
-def test_a_new_kind_is_one_row_and_one_part(monkeypatch):
+def test_new_kind_needs_only_a_row_and_a_handler(monkeypatch):
     class Toys:
         def take(self, requests, answer, no_puts):
             answer([pb.Reply(call=request.call, code=Status.OK, value=b"toy") for request in requests], 0)
@@ -35,7 +35,7 @@ def test_a_new_kind_is_one_row_and_one_part(monkeypatch):
 
 
 @pytest.mark.parametrize("kind", [pb.CALL, pb.CALL_MANY, pb.CLEAR, pb.MIRROR])
-def test_no_request_is_taken_whose_entries_a_replica_may_not_know(kind):
+def test_request_is_refused_unless_all_replicas_know_its_entries(kind):
     """The replicas of the setup know transactions, and nothing that came later."""
     (refused,) = Setup().run(pb.Operation(kind=kind, key=b"k"))
     assert refused.code == Status.UNAVAILABLE

@@ -1,4 +1,4 @@
-"""Gateways' links at a storage node: who is let in, how answers leave, and what they count for."""
+"""Gateways' links at a storage node: authentication, sending replies, and budget accounting."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ HELLO = hello_of(token_metadata("secret"))
 
 
 class Handler:
-    """Answers when it is told to."""
+    """Answers on demand."""
 
     def __init__(self) -> None:
         self.frames: list[tuple[list[int], Answer]] = []
@@ -91,11 +91,13 @@ async def setup() -> AsyncIterator[Setup]:
     setup.hub.release()
 
 
-def test_who_is_refused() -> None:
+def test_invalid_links_are_refused() -> None:
     check = Access("secret")
     assert refusal(HELLO, check, leaving=False) is None
     assert refusal(HELLO, check, leaving=True) == STOPPING
-    assert refusal(b"", check, leaving=True) == BAD_TOKEN_TEXT, "who we are about to be is nobody else's concern"
+    assert refusal(b"", check, leaving=True) == BAD_TOKEN_TEXT, (
+        "an unauthenticated client does not learn of the shutdown"
+    )
     for wrong in (b"", hello_of(token_metadata("Secret")), hello_of((("x-other", "secret"),))):
         assert refusal(wrong, check, leaving=False) == BAD_TOKEN_TEXT
     assert refusal(b"\xff\xff", check, leaving=False) == "the greeting cannot be read"
@@ -109,7 +111,7 @@ async def test_a_wrong_token_is_refused_and_reported(setup: Setup) -> None:
     assert len(setup.connections) == 0
 
 
-async def test_answers_of_a_turn_leave_in_one_call_for_all_links(setup: Setup) -> None:
+async def test_one_call_sends_the_answers_of_a_turn_to_all_links(setup: Setup) -> None:
     await setup.open(1, 2)
     setup.send(1, 11, 12)
     setup.send(2, 21)
@@ -120,7 +122,7 @@ async def test_answers_of_a_turn_leave_in_one_call_for_all_links(setup: Setup) -
     assert setup.budget.bytes == 0
 
 
-async def test_late_answers_leave_at_the_end_of_the_turn_they_come_in(setup: Setup) -> None:
+async def test_late_answers_are_sent_at_the_end_of_their_turn(setup: Setup) -> None:
     setup.handler.at_once = False
     await setup.open(1)
     setup.send(1, 1)
@@ -143,7 +145,7 @@ async def test_unsent_answers_count_until_they_are_written(setup: Setup) -> None
     await wait_until(lambda: setup.budget.bytes == 0)
 
 
-async def test_answers_that_are_not_taken_go_when_there_is_room(setup: Setup) -> None:
+async def test_blocked_answers_are_sent_once_there_is_capacity(setup: Setup) -> None:
     await setup.open(1)
     setup.hub.full.add(1)
     setup.send(1, 1, 2)
@@ -154,7 +156,7 @@ async def test_answers_that_are_not_taken_go_when_there_is_room(setup: Setup) ->
     await wait_until(lambda: setup.budget.bytes == 0)
 
 
-async def test_a_link_that_dies_holds_nothing_any_more(setup: Setup) -> None:
+async def test_dead_link_releases_its_budget(setup: Setup) -> None:
     setup.handler.at_once = False
     await setup.open(1)
     setup.send(1, 1)
@@ -170,7 +172,7 @@ async def test_a_link_that_dies_holds_nothing_any_more(setup: Setup) -> None:
     assert setup.budget.bytes == 0
 
 
-async def test_a_stopping_node_answers_what_it_has_and_takes_nobody_new(setup: Setup) -> None:
+async def test_stopping_node_answers_pending_requests_and_refuses_new_links(setup: Setup) -> None:
     setup.handler.at_once = False
     await setup.open(1)
     setup.send(1, 1)
@@ -188,7 +190,7 @@ async def test_a_stopping_node_answers_what_it_has_and_takes_nobody_new(setup: S
     await leaving
 
 
-async def test_what_is_no_frame_closes_the_link(setup: Setup) -> None:
+async def test_malformed_frame_closes_the_link(setup: Setup) -> None:
     await setup.open(1)
     setup.hub.frame(1, b"\xff\xff\xff")
     await wait_until(lambda: 1 in setup.hub.closed)

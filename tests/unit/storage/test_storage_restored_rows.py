@@ -1,4 +1,4 @@
-"""Rows of a backup come into a shard as they were, and never in the place of anything."""
+"""Rows of a backup are loaded unchanged, and never replace existing rows."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def test_rows_keep_versions_times_and_expiry() -> None:
     assert not any(b"e" in key[1:] for key in shard.rows if key[:1] in (b"d", b"t"))
 
 
-def test_versions_go_on_above_those_loaded_and_conditions_hold() -> None:
+def test_new_versions_exceed_the_loaded_ones_and_conditions_hold() -> None:
     shard = ShardModel(revision_base=100)
     shard.load(ROW)
     wrong, right = shard.write(Write(b"k", b"w", if_version_equals=69), Write(b"k", b"w", if_version_equals=70))
@@ -43,7 +43,7 @@ def test_a_batch_may_be_loaded_again() -> None:
     assert shard.rows == before
 
 
-def test_a_row_in_the_way_is_a_conflict_and_nothing_is_loaded() -> None:
+def test_conflicting_row_fails_the_whole_load() -> None:
     shard = ShardModel(revision_base=100)
     shard.write(Write(b"k", b"mine"))
     before = dict(shard.rows)
@@ -51,7 +51,7 @@ def test_a_row_in_the_way_is_a_conflict_and_nothing_is_loaded() -> None:
     assert shard.rows == before
 
 
-def test_a_version_that_is_still_to_come_is_refused() -> None:
+def test_future_version_is_refused() -> None:
     shard = ShardModel(revision_base=10)
     before = dict(shard.rows)
     assert shard.load(SavedRow(b"k", b"v", 12, 1, 1, 0)) == LoadResult(LoadKind.TOO_NEW, 0, b"k")

@@ -14,7 +14,7 @@ U64 = st.integers(0, 2**64 - 1)
 
 
 @given(U64, U64, U64, U64, st.binary(max_size=64))
-def test_a_row_comes_back_as_it_was(version: int, create: int, update: int, expire: int, value: bytes) -> None:
+def test_row_round_trips(version: int, create: int, update: int, expire: int, value: bytes) -> None:
     header = RowHeader(version, create, update, expire)
     row = encode_row(*header, value)
     assert header_of(row) == header
@@ -48,7 +48,7 @@ def test_expiry_includes_its_instant(expire_ms: int, now_ms: int, expired: bool)
         fingerprint=st.just(b""),
     )
 )
-def test_write_arguments_come_back(write: Write) -> None:
+def test_write_arguments_round_trip(write: Write) -> None:
     if write.request_id:
         write = write._replace(fingerprint=fingerprint(write))
     assert decode_write(encode_write(write)) == write
@@ -65,7 +65,7 @@ def test_write_arguments_come_back(write: Write) -> None:
     st.booleans(),
     st.text(max_size=10),
 )
-def test_an_entry_made_in_one_go_is_the_same(
+def test_single_pass_encoding_gives_the_same_entry(
     stamp_ms: int, key: bytes, value: bytes, delete: bool, epoch: int, ttl_ms: int, version: int, fresh: bool, name: str
 ) -> None:
     write = Write(key, value, delete, epoch, ttl_ms, version, fresh, name.encode())
@@ -75,14 +75,14 @@ def test_an_entry_made_in_one_go_is_the_same(
     assert decode_command(payload).stamp_ms == stamp_ms
 
 
-def test_fingerprints_are_those_that_replicas_keep() -> None:
+def test_fingerprints_match_those_stored_by_replicas() -> None:
     """A retry may reach a leader of another release than its first attempt did."""
     payload = write_payload(5, b"key", b"value", False, 7, 8, 9, True, "id")
     assert decode_write(decode_command(payload).args).fingerprint.hex() == "bfc64c245de376bbef53632f4d09bbc9"
 
 
 @given(st.lists(st.binary(min_size=1, max_size=20)), st.integers(1, 64), st.integers(0, 63))
-def test_many_keys_are_owned_as_each_alone(keys: list[bytes], count: int, index: int) -> None:
+def test_bulk_ownership_check_matches_single_key_checks(keys: list[bytes], count: int, index: int) -> None:
     state = new_shard_state("shard-0", "default", index % count, count)
     assert state.own(keys) == [state.owns(key) for key in keys]
 
@@ -107,7 +107,7 @@ def test_an_unknown_flag_is_refused() -> None:
         decode_write(bytes(args))
 
 
-def test_a_fingerprint_is_of_the_payload_and_not_of_the_routing() -> None:
+def test_fingerprint_covers_the_payload_but_not_the_routing() -> None:
     write = Write(b"k", b"v", request_id=b"r")
     assert fingerprint(write) == fingerprint(write._replace(epoch=9))
     others = [
@@ -121,7 +121,7 @@ def test_a_fingerprint_is_of_the_payload_and_not_of_the_routing() -> None:
     assert len({fingerprint(other) for other in [write, *others]}) == 7
 
 
-def test_shard_state_comes_back_and_bad_ones_are_refused() -> None:
+def test_shard_state_round_trips_and_invalid_states_are_refused() -> None:
     state = new_shard_state("shard-3", "default", 3, 8)
     assert decode_state(encode_state(state)) == state
     assert state.epoch == 1

@@ -1,4 +1,4 @@
-"""A shard's piece of a scan: the rows of a model, whatever the bounds, and in small steps beside other work."""
+"""A shard's chunk of a scan matches a model for any bounds, and is read in small steps between other work."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def everything(view: DictView, count: int, bounds: dict[str, bytes], reverse: bo
     *(BOUNDS, BOUNDS, st.booleans(), st.integers(1, 3), st.integers(1, 5), st.sampled_from([0, 80, 200, 1 << 20])),
     st.sampled_from([1, 3, 128]),
 )
-def test_pieces_add_up_to_what_a_model_has(
+def test_chunks_add_up_to_the_rows_of_the_model(
     rows: dict[bytes, tuple[bytes, int]],
     start: bytes,
     end: bytes,
@@ -100,7 +100,7 @@ def check_pieces(
     )
     bounds = {"start": start, "end": end}
     assert everything(view, count, dict(bounds), reverse, rows_max=rows_max, bytes_max=1 << 20) == expected
-    if bytes_max != 80:  # a value may be too large for that, which whoever asks has to see
+    if bytes_max != 80:  # a value may be too large for that, which the caller has to see
         bytes_max = bytes_max and 200
         assert everything(view, count, dict(bounds), reverse, rows_max=3, bytes_max=bytes_max) == expected
     assert everything(view, count, dict(bounds), reverse, rows_max=9, bytes_max=80, keys_only=True) == expected
@@ -117,24 +117,28 @@ def test_a_row_is_shown_as_it_is_stored() -> None:
     ]
     assert (part.count, part.shard_id, part.shard_index, part.shard_count) == (2, "shard-0", 0, 1)
     only = piece(view_of({b"a": (b"value", 0), b"b": (b"", 0), b"c": (b"x" * 300, 0)}), keys_only=True)
-    told = [KeyValue.FromString(entry) for entry in only.entries]
-    assert [(one.key, one.value, one.value_bytes) for one in told] == [(b"a", b"", 5), (b"b", b"", 0), (b"c", b"", 300)]
-    assert all(one.HasField("value_bytes") for one in told)
+    returned = [KeyValue.FromString(entry) for entry in only.entries]
+    assert [(one.key, one.value, one.value_bytes) for one in returned] == [
+        (b"a", b"", 5),
+        (b"b", b"", 0),
+        (b"c", b"", 300),
+    ]
+    assert all(one.HasField("value_bytes") for one in returned)
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-def test_keys_without_values_have_their_own_sizes_beside_expired_rows(reverse: bool) -> None:
+def test_keys_only_scan_reports_correct_sizes_among_expired_rows(reverse: bool) -> None:
     view = view_of({b"a": (b"1", 0), b"b": (b"22", NOW_MS), b"c": (b"333", 0), b"d": (b"4444", 0)})
     for rows_max, sizes in (
         (9, {b"a": 1, b"c": 3, b"d": 4}),
         (2, {b"c": 3, b"d": 4} if reverse else {b"a": 1, b"c": 3}),
     ):
         part = piece(view, keys_only=True, reverse=reverse, rows_max=rows_max)
-        told = [KeyValue.FromString(entry) for entry in part.entries]
-        assert {one.key: one.value_bytes for one in told} == sizes
+        returned = [KeyValue.FromString(entry) for entry in part.entries]
+        assert {one.key: one.value_bytes for one in returned} == sizes
 
 
-def test_a_row_that_does_not_fit_is_named_and_comes_alone_when_asked_for() -> None:
+def test_oversized_row_is_named_and_returned_alone_on_request() -> None:
     view = view_of({b"a": (b"small", 0), b"b": (b"x" * 5_000, 0), b"c": (b"y" * 5_000, 0)})
     part = piece(view, bytes_max=1_000)
     assert (list(part.keys), part.rest) == ([b"a"], b"b")
@@ -148,7 +152,7 @@ def test_a_row_that_does_not_fit_is_named_and_comes_alone_when_asked_for() -> No
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-def test_a_piece_that_is_stopped_says_where_the_rest_begins(reverse: bool) -> None:
+def test_stopped_chunk_reports_where_to_resume(reverse: bool) -> None:
     rows = {b"%04d" % number: (b"v", 0) for number in range(3 * STEP_ROWS)}
     part = piece(view_of(rows), stop_after=1, reverse=reverse)
     assert len(part.keys) == STEP_ROWS
@@ -156,7 +160,7 @@ def test_a_piece_that_is_stopped_says_where_the_rest_begins(reverse: bool) -> No
     assert [*part.keys, *rest.keys] == sorted(rows, reverse=reverse)
 
 
-def test_rows_of_nothing_but_expired_keys_still_get_on() -> None:
+def test_scan_makes_progress_through_expired_keys() -> None:
     rows = {b"%04d" % number: (b"v", NOW_MS) for number in range(3 * STEP_ROWS)}
     part = piece(view_of(rows), stop_after=1, rows_max=1)
     assert (part.count, part.rest) == (0, b"0001\x00")
@@ -209,7 +213,7 @@ def filled(rows: int = 3, **fields: Any) -> Setup:
     return setup
 
 
-def test_a_strong_scan_waits_for_a_barrier_and_says_what_it_saw() -> None:
+def test_strong_scan_waits_for_a_barrier_and_reports_its_state() -> None:
     setup = filled()
     setup.groups.on_barrier = lambda: setup.run(put(b"late"))
     (reply,) = ended(setup, scan())
@@ -220,7 +224,7 @@ def test_a_strong_scan_waits_for_a_barrier_and_says_what_it_saw() -> None:
     assert (setup.budget.requests, setup.budget.bytes) == (0, 0)
 
 
-def test_damage_and_faults_are_answered_and_other_scans_go_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_corruption_and_faults_are_reported_and_other_scans_continue(monkeypatch: pytest.MonkeyPatch) -> None:
     setup, steps = filled(), iter([StateCorrupt("a bad block"), ValueError("ours")])
     step = Cursor.step
 
@@ -253,7 +257,7 @@ def test_weak_scans_need_no_barrier() -> None:
     assert reply.code == Status.PRECONDITION_FAILED
 
 
-def test_a_scan_sees_one_state_however_slowly_it_is_made() -> None:
+def test_slow_scan_still_sees_one_state() -> None:
     setup = filled(3 * STEP_ROWS)
     results: list[pb.Reply] = []
     request = scan(rows_max=1_000)
@@ -268,7 +272,7 @@ def test_a_scan_sees_one_state_however_slowly_it_is_made() -> None:
     assert len(keys_of(results[0])) == 3 * STEP_ROWS
 
 
-def test_one_step_a_pass_and_reads_between_them() -> None:
+def test_scan_takes_one_step_per_pass_and_interleaves_with_reads() -> None:
     setup = filled(4 * STEP_ROWS)
     results: list[pb.Reply] = []
     for call in range(RUNNING_MAX + 3):
@@ -282,7 +286,7 @@ def test_one_step_a_pass_and_reads_between_them() -> None:
     assert [len(keys_of(reply)) for reply in results] == [4 * STEP_ROWS] * (RUNNING_MAX + 3)
 
 
-def test_half_of_the_time_is_for_the_way_back() -> None:
+def test_half_of_the_timeout_is_reserved_for_the_reply() -> None:
     setup = filled(4 * STEP_ROWS)
     results: list[pb.Reply] = []
     request = scan(rows_max=1_000, deadline_ms=200)
@@ -295,7 +299,7 @@ def test_half_of_the_time_is_for_the_way_back() -> None:
     assert (len(part.keys), part.rest) == (2 * STEP_ROWS, b"%04d\x00" % (2 * STEP_ROWS - 1))
 
 
-def test_what_the_clock_calls_expired_is_expired_first() -> None:
+def test_overdue_rows_are_expired_first() -> None:
     setup = filled(2, ttl_ms=1_000)
     setup.run(put(b"lives"))
     assert len(keys_of(ended(setup, scan())[0])) == 3
@@ -315,7 +319,7 @@ def test_only_a_leader_can_expire() -> None:
     assert len(keys_of(ended(setup, scan(consistency=EVENTUAL))[0])) == 2
 
 
-def test_an_older_map_is_told_and_an_unknown_epoch_is_answered() -> None:
+def test_stale_map_is_reported_and_an_unknown_epoch_is_served() -> None:
     setup = filled()
     stale, unknown, elsewhere = ended(setup, scan(epoch=9), scan(), scan(shard_id="shard-9"))
     assert (stale.code, elsewhere.code) == (Status.SHARD_MOVED, Status.SHARD_MOVED)
@@ -323,7 +327,7 @@ def test_an_older_map_is_told_and_an_unknown_epoch_is_answered() -> None:
     assert len(keys_of(unknown)) == 3
 
 
-def test_what_can_never_be_done_is_said() -> None:
+def test_invalid_scans_are_refused() -> None:
     setup = filled()
     answers = ended(
         setup,
@@ -336,7 +340,7 @@ def test_what_can_never_be_done_is_said() -> None:
     assert keys_of(answers[6]) == []
 
 
-def test_each_piece_has_room_before_it_begins() -> None:
+def test_each_chunk_reserves_budget_before_it_begins() -> None:
     setup = Setup(requests_max=100, bytes_max=200_000)
     results: list[pb.Reply] = []
     for call in range(5):
@@ -351,7 +355,7 @@ def test_each_piece_has_room_before_it_begins() -> None:
     assert (setup.budget.requests, setup.budget.bytes) == (0, 0)
 
 
-def test_a_node_that_stops_answers_what_it_has_not_done() -> None:
+def test_stopping_node_answers_unfinished_scans() -> None:
     setup = filled(4 * STEP_ROWS)
     results: list[pb.Reply] = []
     request = scan(rows_max=1_000)

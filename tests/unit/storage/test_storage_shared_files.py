@@ -1,4 +1,4 @@
-"""Small replicas that grow or go, and what a failing disk does to their upkeep."""
+"""Small replicas that grow or are removed, and what a failing disk does to their upkeep."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Engine:
         return 1
 
 
-async def test_those_that_have_grown_move_before_room_is_given_back() -> None:
+async def test_grown_replicas_move_before_space_is_reclaimed() -> None:
     engine = Engine("a", "gone", "b")
     await SharedFiles(engine).once()
     assert engine.done == ["a", "b", "reclaimed"]
@@ -51,7 +51,7 @@ async def test_move_without_disk_space_does_not_prevent_reclaiming() -> None:
     assert engine.done == ["reclaimed"]
 
 
-async def test_a_full_disk_or_damaged_rows_put_it_off_and_a_failing_disk_ends_it() -> None:
+async def test_full_disk_or_corruption_postpones_upkeep_but_disk_failure_raises() -> None:
     await SharedFiles(Engine(error=OSError(errno.ENOSPC, "no room"))).once()
     await SharedFiles(Engine(error=StateCorrupt(errno.EIO, "Corruption in 000013.sst"))).once()
     with pytest.raises(OSError, match="bad block"):

@@ -84,7 +84,7 @@ def test_the_native_code_does_what_python_does(seed: int, monkeypatch: pytest.Mo
     assert native == history(seed)
 
 
-def test_bytes_are_simple_only_if_python_accepts_them_and_would_log_them_unchanged() -> None:
+def test_simple_transactions_are_valid_and_unchanged_in_python() -> None:
     rng, simple = Random(1), 0
     for _ in range(6_000):
         data = bytearray(some_txn(rng, 300).SerializeToString())

@@ -97,7 +97,7 @@ class Node:
     ("table", "form", "index", "modulus"),
     [("t1", b"user:%d", 0, 1), ("t1", b"\xffcart:%d:\x90", 1, 4), ("g1", b"{ann}:%d", 0, 1), ("g1", b"{%d}x", 2, 3)],
 )
-def test_a_count_has_the_owned_keys_and_the_parts_that_a_split_would_make(table, form, index, modulus):
+def test_count_covers_owned_keys_and_their_distribution_after_a_split(table, form, index, modulus):
     node, rows = Node(), {form % number: bytes(number % 7) for number in range(2 * STEP_ROWS + 5)}
     node.add(1, rows, table, index, modulus)
     node.count()
@@ -112,7 +112,7 @@ def test_a_count_has_the_owned_keys_and_the_parts_that_a_split_would_make(table,
     )
 
 
-def test_a_step_is_bounded_in_bytes_and_an_unfinished_count_is_a_lower_bound():
+def test_steps_are_bounded_and_partial_counts_are_lower_bounds():
     node = Node()
     node.add(1, numbered(9, value=bytes(STEP_BYTES // 2)))
     node.count(steps=0)
@@ -123,7 +123,7 @@ def test_a_step_is_bounded_in_bytes_and_an_unfinished_count_is_a_lower_bound():
     assert (node.counted(1).rows, node.counted(1).partial) == (9, False)
 
 
-def test_a_shard_is_counted_again_after_a_tenth_a_range_delete_or_a_while():
+def test_recount_follows_ten_percent_change_range_delete_or_timeout():
     node = Node()
     node.add(1, numbered(1_000))
     node.count()
@@ -176,7 +176,7 @@ def test_a_count_is_abandoned(change):
 
 
 @pytest.mark.parametrize(("table", "files", "rest_s"), [("t1", 200, 0.147), ("t2", 120, 0.147), ("t2", 200, 0.027)])
-async def test_counting_takes_a_fiftieth_of_the_time_or_a_tenth_while_a_table_grows(table, files, rest_s):
+async def test_counting_takes_two_percent_of_time_or_ten_while_growing(table, files, rest_s):
     node, rests, step = Node(), [], CountPass.step
     node.add(1, numbered(3 * STEP_ROWS), table)
     node.counter.disk_bytes[1] = 100
@@ -209,7 +209,7 @@ def test_a_disk_is_as_full_as_df_says(tmp_path):
     assert (usage.disk_bytes, usage.disk_free_bytes) == (500, 200)
 
 
-def test_only_nodes_of_one_file_system_and_kernel_report_the_same_disk(tmp_path):
+def test_same_disk_means_same_file_system_and_kernel(tmp_path):
     def disk_id(folder):
         return UsageMeter(DiskWatch(folder, 0, ManualClock()), ManualClock())().disk_id
 

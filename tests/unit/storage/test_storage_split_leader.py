@@ -1,4 +1,4 @@
-"""What the leader of a shard does about a split, round by round, over a host that is only remembered."""
+"""What the leader of a shard does about a split, round by round, over a fake host."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ COUNT = 2  # shards before
 
 
 class Host:
-    """Commits what is proposed to a model of the shard, unless it is told to refuse."""
+    """Commits what is proposed to a model of the shard, unless it is set to refuse."""
 
     def __init__(self) -> None:
         self.shards: dict[int, ShardModel] = {}
@@ -75,9 +75,9 @@ class SplitHarness:
         self.older: set[int] = set()
         parts.levels = lambda nodes: 16 if self.older.intersection(nodes) else self.level
         self.model.connected_until_ms = 1 << 40
-        self.splitting = SplitLeader(parts, cast(Any, self.host), self.leader_view, self.told)
+        self.splitting = SplitLeader(parts, cast(Any, self.host), self.leader_view, self.notify)
 
-    def told(self) -> None:
+    def notify(self) -> None:
         self.news += 1
 
     def shard(self, index: int, count: int, phase: Any, **fields: Any) -> None:
@@ -130,13 +130,13 @@ class SplitHarness:
         self.host.roles[group] = RoleChange(group, False, 1, VOTERS[1])
 
 
-async def test_nothing_is_due_in_a_shard_that_is_as_the_map_has_it() -> None:
+async def test_shard_that_matches_the_map_needs_nothing() -> None:
     cluster = SplitHarness()
     assert not any(cluster.splitting.is_due(cluster.replica(index)) for index in range(COUNT))
     assert not cluster.splitting.holds_members(cluster.replica(0))
 
 
-async def test_shards_split_one_after_the_other_as_their_children_are_led() -> None:
+async def test_shards_split_in_turn_as_their_children_elect_leaders() -> None:
     cluster = SplitHarness()
     cluster.order(6)
     for _ in range(3):
@@ -154,7 +154,7 @@ async def test_shards_split_one_after_the_other_as_their_children_are_led() -> N
     assert cluster.host.proposed == ["kv.split@1 10", "kv.split@1 11"]
 
 
-async def test_a_shard_that_gets_nowhere_holds_the_others_up_for_a_while_only() -> None:
+async def test_stuck_shard_delays_the_others_only_temporarily() -> None:
     cluster = SplitHarness()
     cluster.order(4)
     await cluster.round()
@@ -166,7 +166,7 @@ async def test_a_shard_that_gets_nowhere_holds_the_others_up_for_a_while_only() 
     assert cluster.host.proposed == ["kv.split@1 10", "kv.split@1 11"]
 
 
-async def test_another_leader_may_split_the_first_one_and_this_node_goes_on() -> None:
+async def test_node_continues_if_another_leader_splits_the_first_shard() -> None:
     cluster = SplitHarness()
     cluster.order(4)
     cluster.host.refuses = True
@@ -178,7 +178,7 @@ async def test_another_leader_may_split_the_first_one_and_this_node_goes_on() ->
     assert cluster.host.proposed[-1] == "kv.split@1 11"
 
 
-async def test_voters_are_held_from_the_order_to_the_end_and_in_a_term_without_an_entry_of_its_own() -> None:
+async def test_voters_are_held_throughout_a_split_and_in_new_terms() -> None:
     cluster = SplitHarness()
     replica = cluster.replica(0)
     cluster.terms[10] = 2
@@ -217,7 +217,7 @@ async def test_a_shard_splits_only_while_the_coordinators_respond() -> None:
     assert cluster.host.proposed == ["kv.split@1 10"]
 
 
-async def test_a_shard_waits_a_while_for_an_early_copy_with_pending_rows() -> None:
+async def test_shard_waits_briefly_for_an_early_copy_with_pending_rows() -> None:
     cluster = SplitHarness()
     cluster.order(4)
     for index in range(COUNT):
@@ -232,7 +232,7 @@ async def test_a_shard_waits_a_while_for_an_early_copy_with_pending_rows() -> No
 
 
 @pytest.mark.parametrize(("level", "version"), [(-1, 1), (16, 1), (17, 2)])
-async def test_pruning_releases_the_voters_once_all_know_how(level: int, version: int, monkeypatch: Any) -> None:
+async def test_pruning_releases_the_voters_once_all_support_it(level: int, version: int, monkeypatch: Any) -> None:
     monkeypatch.setattr(split_leader, "PRUNE_ROWS_MAX", 1)
     monkeypatch.setattr(split_leader, "PRUNE_ENTRIES_MAX", 1)
     cluster = SplitHarness()
@@ -246,7 +246,7 @@ async def test_pruning_releases_the_voters_once_all_know_how(level: int, version
     assert cluster.splitting.holds_members(cluster.replica(0)) is (version == 1)
 
 
-async def test_the_voters_stay_while_the_shard_could_move_to_a_node_of_an_older_release(monkeypatch: Any) -> None:
+async def test_voters_stay_while_an_older_release_could_receive_the_shard(monkeypatch: Any) -> None:
     monkeypatch.setattr(split_leader, "PRUNE_ROWS_MAX", 1)
     monkeypatch.setattr(split_leader, "PRUNE_ENTRIES_MAX", 1)
     cluster = SplitHarness()
@@ -260,7 +260,7 @@ async def test_the_voters_stay_while_the_shard_could_move_to_a_node_of_an_older_
     assert cluster.host.proposed[-1] == "kv.prune@1 10" and cluster.splitting.holds_members(cluster.replica(0))
 
 
-async def test_a_child_that_the_map_does_not_show_is_not_whole() -> None:
+async def test_child_missing_from_the_map_is_incomplete() -> None:
     cluster = SplitHarness()
     cluster.order(4)
     await cluster.round()
@@ -270,7 +270,7 @@ async def test_a_child_that_the_map_does_not_show_is_not_whole() -> None:
     assert not [one for one in cluster.host.proposed if one.startswith("kv.prune")]
 
 
-async def test_a_child_that_was_merged_since_is_whole() -> None:
+async def test_child_that_has_since_merged_is_complete() -> None:
     """A merge may take the child off the map before its parent's leader looks, which must not wait for ever."""
     cluster = SplitHarness()
     cluster.order(6)
@@ -288,7 +288,7 @@ async def test_a_child_that_was_merged_since_is_whole() -> None:
     assert "kv.prune@1 10" in cluster.host.proposed
 
 
-async def test_a_child_without_a_leader_is_stood_for_now_and_then() -> None:
+async def test_leaderless_child_campaigns_periodically() -> None:
     cluster = SplitHarness()
     cluster.order(4)
     await cluster.round()
@@ -307,7 +307,7 @@ async def test_a_child_without_a_leader_is_stood_for_now_and_then() -> None:
     assert cluster.host.campaigns == [12, 12]
 
 
-async def test_a_child_is_whole_when_each_voter_has_been_heard_from() -> None:
+async def test_child_is_complete_once_every_voter_has_reported() -> None:
     cluster = SplitHarness()
     cluster.order(4, pb.ShardDetail.ACTIVE)
     cluster.serve(2, ShardModel(2, 4))

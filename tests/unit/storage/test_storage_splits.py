@@ -78,7 +78,7 @@ def data_of(shard: ShardModel) -> dict[bytes, bytes]:
     return {key[1:]: row for key, row in shard.view.scan(keys.DATA_PREFIX, keys.DATA_END)}
 
 
-def test_the_entry_changes_who_owns_what_and_nothing_else() -> None:
+def test_split_entry_changes_only_ownership() -> None:
     shard = ShardModel(1, 2)
     keys_there = owned_keys(1, 2, 40)
     shard.write(*(Write(key, b"v-" + key, epoch=1) for key in keys_there), at_ms=T0)
@@ -93,14 +93,14 @@ def test_the_entry_changes_who_owns_what_and_nothing_else() -> None:
     for key in keys_there:
         mine = key_hash(key) % 6 == 1
         (_, (old,)), (_, (now,)) = (read_many(shard.view, [(key, epoch)], T0) for epoch in (1, 0))
-        assert old is Miss.MOVED, "whoever still routes by the old epoch"
+        assert old is Miss.MOVED, "a client that still routes by the old epoch"
         assert (now is Miss.MOVED) is not mine
         (late, bare) = shard.write(Write(key, b"x", epoch=1), Write(key, b"v-" + key), at_ms=T0)
         assert late.kind is WriteKind.SHARD_MOVED
         assert bare.kind is (WriteKind.OK if mine else WriteKind.SHARD_MOVED)
 
 
-def test_a_split_takes_effect_once_and_only_as_it_was_meant() -> None:
+def test_split_takes_effect_once_and_only_as_proposed() -> None:
     shard = ShardModel(0, 2)
     good = split_of(0, 2, 2)
     for misfit in (
@@ -207,7 +207,7 @@ def test_every_row_goes_to_exactly_one_shard_with_its_index_row(
         assert moved_rows == {their for their in theirs if not parent.owns(kind.key_of(their[0]))}
 
 
-def test_a_repeated_write_that_crosses_the_split_is_answered_and_not_executed() -> None:
+def test_write_retried_across_a_split_does_not_run_again() -> None:
     shard = ShardModel()
     mine, theirs = owned_keys(0, 2, 1)[0], owned_keys(1, 2, 1)[0]
     for key in (mine, theirs):
@@ -239,7 +239,7 @@ def test_nothing_is_swept_before_the_rows_of_the_children_are_pruned() -> None:
     before = {key: row for key, row in shard.rows.items() if key != keys.SPLIT_KEY}
     long_after = T0 + WINDOW_MS + 10
     swept = shard.expire(long_after)
-    assert (swept.swept, swept.more, swept.now_ms) == (0, False, long_after), "time goes on"
+    assert (swept.swept, swept.more, swept.now_ms) == (0, False, long_after), "time advances"
     assert {key: row for key, row in shard.rows.items() if key != keys.SPLIT_KEY} == before
     assert shard.read(mine[0]) is Miss.ABSENT, "and what has expired is gone all the same"
     shard.write(once(mine[0], b"w", b"id-" + mine[0]), at_ms=long_after)
@@ -253,7 +253,7 @@ def test_nothing_is_swept_before_the_rows_of_the_children_are_pruned() -> None:
     assert isinstance(row, bytes) and value_of(row) == b"w"
 
 
-def test_pruning_is_bounded_and_begins_where_it_ended() -> None:
+def test_pruning_is_bounded_and_resumes_where_it_stopped() -> None:
     shard = ShardModel()
     shard.write(*(Write(b"k%03d" % one, b"v") for one in range(50)), at_ms=T0)
     assert shard.split(split_of(0, 1, 5)) is SplitKind.SPLIT
@@ -266,7 +266,7 @@ def test_pruning_is_bounded_and_begins_where_it_ended() -> None:
         if result.done:
             break
         open_split = open_split_of(shard)
-        assert open_split is not None and open_split.cursor, "from here on nobody may make a child of these rows"
+        assert open_split is not None and open_split.cursor, "from here on no child may be built from these rows"
     assert steps == 8
     assert {key_hash(key) % 5 for key in data_of(shard)} == {0}
     assert all(header_of(row).version for row in data_of(shard).values())
@@ -276,7 +276,7 @@ def rows_by_kind() -> Iterator[open_splits.RowKind]:
     yield from open_splits.row_kinds()
 
 
-def test_the_kinds_of_rows_are_apart_and_in_order() -> None:
+def test_row_kinds_are_disjoint_and_sorted() -> None:
     data, dedup, timed = rows_by_kind()
     assert data.low < data.high <= dedup.low < dedup.high <= timed.low < timed.high
 

@@ -1,4 +1,4 @@
-"""Going on alone: what the node decides, records and writes behind its log."""
+"""Unsafe recovery: what the surviving node decides, records and appends to its log."""
 
 from __future__ import annotations
 
@@ -41,14 +41,14 @@ def node(number: int, *replicas: int) -> LocalState:
     return LocalState(f"node-{number}", number, "c", replicas={replica.group: replica for replica in kept})
 
 
-def test_the_survivor_goes_on_once() -> None:
+def test_survivor_recovers_only_once() -> None:
     assert decide(map_of(), node(3, replica_id(3, 3))) == [RecoverAlone(10, SURVIVOR)]
     assert decide(map_of(), node(3, replica_id(3, 9))) == []
     reported = map_of(members={SURVIVOR.replica: "node-3"}, survivor=None)
     assert decide(reported, node(3, replica_id(3, 9))) == []
 
 
-def test_all_others_of_before_retire_and_ask_whether_they_are_members() -> None:
+def test_other_old_replicas_retire_and_check_their_membership() -> None:
     question = AskMembership(10, replica_id(1, 1), "shard-0", ("node-2", "node-3"))
     assert decide(map_of(), node(1, replica_id(1, 1))) == [Retire(10, replica_id(1, 1)), question]
     reported = map_of(members={SURVIVOR.replica: "node-3"}, survivor=None)
@@ -56,7 +56,7 @@ def test_all_others_of_before_retire_and_ask_whether_they_are_members() -> None:
     assert decide(reported, node(1, replica_id(1, 1))) == [Retire(10, replica_id(1, 1)), question]
 
 
-def test_a_node_gets_a_new_replica_only_after_the_old_one_is_gone() -> None:
+def test_node_gets_a_new_replica_only_after_removing_the_old() -> None:
     targets = {SURVIVOR.replica: "node-3", replica_id(1, 10): "node-1"}
     view = map_of(members={SURVIVOR.replica: "node-3"}, targets=targets, survivor=None)
     assert not any(isinstance(action, Create) for action in decide(view, node(1, replica_id(1, 1))))
@@ -64,7 +64,7 @@ def test_a_node_gets_a_new_replica_only_after_the_old_one_is_gone() -> None:
     assert isinstance(action, Create) and action.replica.origin is Origin.EMPTY
 
 
-def test_the_epoch_ends_above_all_that_was_seen_and_replays_to_the_same() -> None:
+def test_new_epoch_exceeds_all_known_ones_and_replays_identically() -> None:
     model = ShardModel()
     state = replace(new_shard_state("shard-0", "default", 0, 1), epoch=5)
     for epoch_min, epoch in ((2, 7), (40, 40)):
@@ -76,7 +76,7 @@ def test_the_epoch_ends_above_all_that_was_seen_and_replays_to_the_same() -> Non
 
 
 @pytest.mark.parametrize("done", [True, False])
-def test_records_know_of_a_recovery_that_was_interrupted(done: bool) -> None:
+def test_interrupted_recovery_is_recorded(done: bool) -> None:
     engine = SimEngine(seed=1)
 
     def opened() -> NodeRecords:

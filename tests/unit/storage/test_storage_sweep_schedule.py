@@ -1,4 +1,4 @@
-"""When a shard has something to sweep is looked up again only after it applied something."""
+"""A shard's next sweep time is looked up again only after it has applied an entry."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def replica_of(shard: ShardModel, number: int = 7) -> Any:
     return Replica("shard-0", 1, number, machine)  # type: ignore[arg-type]
 
 
-def test_rows_are_looked_at_once_for_each_state() -> None:
+def test_rows_are_read_once_per_state() -> None:
     shard, expiries = ShardModel(), SweepSchedule(lambda _: False)
     replica = replica_of(shard)
     CountingView.scans = 0
@@ -66,7 +66,7 @@ def test_a_shard_is_swept_every_few_seconds_unless_more_is_due() -> None:
     assert expiries.rows_due(replica, 5_000, 9_000)
 
 
-def test_request_ids_are_swept_in_small_steps_with_rests_unless_they_pile_up() -> None:
+def test_request_id_sweeps_are_paced_unless_ids_pile_up() -> None:
     shard, expiries = ShardModel(), SweepSchedule(lambda _: False)
     shard.write(Write(b"k", b"v", request_id=b"id", fingerprint=bytes(16)), at_ms=1_000)
     replica, due_ms = replica_of(shard), 1_000 + WINDOW_MS + IDS_WAIT_MS

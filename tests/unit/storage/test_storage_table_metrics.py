@@ -1,4 +1,4 @@
-"""What a node tells of each table, and that the number of tables told apart is bounded."""
+"""Per-table metrics, and the limit on the number of tables that they name."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class Node:
         name_of = (names or {}).get if names else str
         self._metrics.registry.register(TableMetrics(there, health, name_of, ManualClock()))  # type: ignore[arg-type]
 
-    def figures(self, name: str) -> dict[str, float]:
+    def values(self, name: str) -> dict[str, float]:
         """By table."""
         lines = self._metrics.render().decode().splitlines()
         found = [line for line in lines if line.startswith(name + "{")]
@@ -44,29 +44,29 @@ def test_replicas_are_counted_by_the_names_of_their_tables() -> None:
         replica("t10010-0", 10, 30),
     ]
     node = Node(*there, leading=frozenset({1, 10}), names=names)
-    assert node.figures("flotta_storage_table_applied_entries_total") == {"default": 11, "orders": 100}
-    assert node.figures("flotta_storage_table_applied_entries") == {"default": 11, "orders": 100}
-    assert node.figures("flotta_storage_table_replicas") == {"default": 2, "orders": 2}
-    assert node.figures("flotta_storage_table_shards_led") == {"default": 1, "orders": 1}
+    assert node.values("flotta_storage_table_applied_entries_total") == {"default": 11, "orders": 100}
+    assert node.values("flotta_storage_table_applied_entries") == {"default": 11, "orders": 100}
+    assert node.values("flotta_storage_table_replicas") == {"default": 2, "orders": 2}
+    assert node.values("flotta_storage_table_shards_led") == {"default": 1, "orders": 1}
 
 
-def test_a_replica_that_leaves_takes_nothing_from_the_count() -> None:
+def test_removing_a_replica_does_not_lower_the_count() -> None:
     node = Node(replica("t1-0", 1, 50), replica("t1-1", 2, 7))
-    assert node.figures("flotta_storage_table_applied_entries_total") == {"t1": 57}
+    assert node.values("flotta_storage_table_applied_entries_total") == {"t1": 57}
     del node.replicas[0]
     node.replicas[0].machine.applied += 1
-    assert node.figures("flotta_storage_table_applied_entries_total") == {"t1": 58}
-    assert node.figures("flotta_storage_table_replicas") == {"t1": 1}
+    assert node.values("flotta_storage_table_applied_entries_total") == {"t1": 58}
+    assert node.values("flotta_storage_table_replicas") == {"t1": 1}
 
 
-def test_of_many_tables_the_one_that_is_written_now_is_shown() -> None:
+def test_most_active_of_many_tables_is_shown() -> None:
     node = Node(*(replica(f"t{number}-0", number, 1_000) for number in range(1, SHOWN_MAX + 3)))
     name = "flotta_storage_table_applied_entries_total"
-    before = node.figures(name)
+    before = node.values(name)
     assert (len(before), before[OTHERS]) == (SHOWN_MAX + 1, 2_000)
-    assert node.figures("flotta_storage_table_replicas")[OTHERS] == 2
+    assert node.values("flotta_storage_table_replicas")[OTHERS] == 2
     hidden = next(replica for replica in node.replicas if replica.shard_id.removesuffix("-0") not in before)
     hidden.machine.applied += 10
-    after = node.figures(name)
+    after = node.values(name)
     assert after[hidden.shard_id.removesuffix("-0")] == 1_010
     assert (len(after), after[OTHERS]) == (SHOWN_MAX + 1, 2_000)

@@ -41,7 +41,7 @@ class Source(Setup):
         return [(term.first_revision, term.leader_started_ms) for term in TermLog.FromString(reply.value).terms]
 
 
-def test_the_log_begins_with_the_first_request_and_is_no_write() -> None:
+def test_first_request_starts_the_log_without_counting_as_a_write() -> None:
     source = Source()
     started_ms = source.clock.wall_ms()
     source.elect()
@@ -52,7 +52,7 @@ def test_the_log_begins_with_the_first_request_and_is_no_write() -> None:
     assert (len(source.groups.proposals), source.machine.group_time_ms()) == (1, 0)
 
 
-def test_a_term_that_was_not_recorded_counts_as_part_of_the_next_one() -> None:
+def test_unrecorded_term_counts_as_part_of_the_next_one() -> None:
     source = Source()
     first = source.elect()
     source.terms()

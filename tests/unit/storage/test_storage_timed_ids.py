@@ -38,7 +38,7 @@ def count(shard, prefix):
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_a_shard_that_switches_gives_the_answers_of_one_that_does_not(seed):
+def test_switching_to_timed_ids_changes_no_answer(seed):
     rng, plain, other, now_ms, sent = Random(seed), ShardModel(), ShardModel(), T0, []
     steps_ms = [0] * 20 + [1, PROMPT_MS, SWEEP_STEP_MS, SKEW_MS, WINDOW_MS - 2 * SKEW_MS]
     for number in range(300):
@@ -62,7 +62,7 @@ def test_only_a_prompt_attempt_needs_no_index(late_ms, rows):
 
 
 @pytest.mark.parametrize("first_ms", [T0 + SWEEP_STEP_MS - 1, T0 + SWEEP_STEP_MS])
-def test_an_id_is_kept_for_the_whole_window_and_is_gone_when_its_sweep_is_due(first_ms):
+def test_id_is_kept_for_the_whole_window_and_then_swept(first_ms):
     shard, times, end_ms = switched(), SweepSchedule(lambda _: False), first_ms + PROMPT_MS + WINDOW_MS
     shard.write(timed(first_ms), at_ms=first_ms + PROMPT_MS)
     shard.expire(end_ms - 1)
@@ -86,7 +86,7 @@ def test_many_ids_expire_as_one_range(ids, ranges):
     assert count(shard, b"q") == 1
 
 
-def test_a_shard_switches_soon_after_its_first_id_but_not_while_a_split_holds_it():
+def test_shard_switches_after_its_first_id_unless_held_by_split():
     shard, times = ShardModel(), SweepSchedule(lambda _: not shard.state().has_timed_ids)
     assert not times.rows_due(replica_of(shard), T0, 0)
     shard.write(timed(T0), at_ms=T0)
@@ -115,7 +115,7 @@ def test_a_merge_brings_timed_ids_to_a_target_that_has_not_switched():
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_pages_for_a_mirror_miss_no_id_that_is_recorded_between_them(seed, monkeypatch):
+def test_mirror_pages_miss_no_id_recorded_between_them(seed, monkeypatch):
     monkeypatch.setattr(request_ids, "PAGE_RECORDS", 3)
     monkeypatch.setattr(request_ids, "PAGE_READS", 5)
     rng, shard, now_ms, cursor, sent, exported = Random(seed), ShardModel(), T0, b"", set(), set()

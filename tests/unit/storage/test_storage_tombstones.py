@@ -1,7 +1,7 @@
-"""What it costs to look for what is due, or next, after much was removed: RocksDB counts the marks that are passed.
+"""The cost of finding the next or due row after many deletes, measured by the tombstones that RocksDB skips.
 
-A mark stays for every deleted row until a compaction drops it. Costs that grow with all that was ever removed show here
-as a number, without a clock.
+A tombstone stays for every deleted row until a compaction drops it. Costs that grow with all that was ever removed show
+here as a number, without a clock.
 """
 
 from __future__ import annotations
@@ -104,7 +104,7 @@ def turns() -> Iterator[range]:
     return (range(first, first + TURN) for first in range(0, ROWS, TURN))
 
 
-def test_request_ids_out_of_their_window_cost_what_is_removed(shard: Shard) -> None:
+def test_request_id_sweep_cost_is_proportional_to_removed_rows(shard: Shard) -> None:
     for keys in turns():
         shard.write(keys, ids=True)
     shard.now_ms += dedup.WINDOW_MS
@@ -120,7 +120,7 @@ def test_request_ids_out_of_their_window_cost_what_is_removed(shard: Shard) -> N
         assert shard.passed(look) < MARKS_PER_LOOK
 
 
-def test_expired_rows_cost_what_is_removed(shard: Shard) -> None:
+def test_expiry_cost_is_proportional_to_removed_rows(shard: Shard) -> None:
     for keys in turns():
         shard.write(keys, ttl_ms=1_000)
     shard.now_ms += 2_000
@@ -130,7 +130,7 @@ def test_expired_rows_cost_what_is_removed(shard: Shard) -> None:
         assert shard.passed(look) < MARKS_PER_LOOK
 
 
-def test_the_history_of_a_merge_that_was_cancelled_costs_what_is_removed(shard: Shard) -> None:
+def test_cancelled_merge_cleanup_cost_is_proportional_to_removed_rows(shard: Shard) -> None:
     shard.apply(merge_source.start_history_payload(shard.now_ms))
     for keys in turns():
         shard.write(keys)
@@ -143,7 +143,7 @@ def test_the_history_of_a_merge_that_was_cancelled_costs_what_is_removed(shard: 
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-def test_a_queue_is_looked_into_as_fast_after_many_jobs_as_after_few(shard: Shard, reverse: bool) -> None:
+def test_queue_scans_stay_fast_after_many_jobs(shard: Shard, reverse: bool) -> None:
     neighbours = [b"a", b"z"]
     shard.apply(*(write_payload(1, key, b"", False, 1, 0, 0, False, "") for key in neighbours))
     for keys in turns():

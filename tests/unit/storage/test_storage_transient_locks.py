@@ -1,4 +1,4 @@
-"""Transient locks against a model, with a clock that stands still, a log that lags, and leaders that fail."""
+"""Transient locks against a model, with a frozen clock, a log that lags, and leaders that fail."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ def test_a_created_lock_is_permanent_and_continues_the_tokens() -> None:
     assert lock_key("jobs", read_write=False) in shard.rows
 
 
-def test_a_repeated_forced_release_spares_the_next_holder_after_a_failover() -> None:
+def test_retried_forced_release_spares_the_next_holder_after_a_failover() -> None:
     shard = Shard()
     shard.acquire("first")
     assert shard.table.force(shard.table.find_or_open(JOBS), "force", 1, TIME_MS) == 1

@@ -1,4 +1,4 @@
-"""`kv.txn@1` on a machine: what compares hold for, what steps do and answer, and that all of it happens or nothing."""
+"""`kv.txn@1` on a machine: compares, steps and their results, and atomicity."""
 
 from __future__ import annotations
 
@@ -140,7 +140,7 @@ def test_steps_see_what_earlier_ones_did_and_share_a_revision() -> None:
     assert answer.version > old
 
 
-def test_only_one_of_both_lists_is_done() -> None:
+def test_only_one_branch_runs() -> None:
     shard = Shard()
     txn = Txn(
         compares=[Compare(key=b"lock", relation=Compare.NOT_EQUAL)],
@@ -152,7 +152,7 @@ def test_only_one_of_both_lists_is_done() -> None:
     assert (again.succeeded, again.results[0].rows[0].value, again.version) == (False, b"mine", 0)
 
 
-def test_ranges_are_got_in_parts_and_counted() -> None:
+def test_ranges_are_read_in_pages_and_counted() -> None:
     shard = Shard()
     for number in range(10):
         shard.put(b"%d" % number, b"x" * 100)
@@ -185,7 +185,7 @@ def test_a_range_is_deleted_with_its_index_rows() -> None:
     assert shard.done(Txn(success=[delete(b"none")])).results[0].count == 0
 
 
-def test_numbers_are_added_to_and_rows_touched() -> None:
+def test_numbers_are_incremented_and_rows_touched() -> None:
     shard = Shard()
     add = Txn(success=[Step(add=AddStep(key=b"hits", number=-5))])
     assert [shard.done(add).results[0].number for _ in range(2)] == [-5, -10]
@@ -217,7 +217,7 @@ def test_an_expired_row_is_not_there_and_can_be_replaced() -> None:
         (get(b"", range_end=b""), bytes((StepFailure.TOO_MUCH_READ,))),
     ],
 )
-def test_what_cannot_be_done_on_these_rows_changes_nothing(step: Step, encoded: bytes) -> None:
+def test_failed_transaction_changes_nothing(step: Step, encoded: bytes) -> None:
     shard = Shard()
     shard.put(b"text", b"1.5")
     shard.put(b"most", b"%d" % ((1 << 63) - 1))
@@ -228,7 +228,7 @@ def test_what_cannot_be_done_on_these_rows_changes_nothing(step: Step, encoded: 
     assert not shard.holds(key=b"first")
 
 
-def test_a_repeat_is_answered_as_the_first_time() -> None:
+def test_retry_gets_the_first_answer() -> None:
     shard = Shard()
     add = Txn(success=[Step(add=AddStep(key=b"k", number=1))])
     first = shard.run(add, "id")
@@ -258,7 +258,7 @@ def test_keys_of_other_shards_are_refused() -> None:
     assert shard.run(Txn(success=[put(ours, b"")]), epoch=2).kind is TxnKind.SHARD_MOVED
 
 
-def test_a_merge_hears_of_every_row() -> None:
+def test_merge_history_notes_every_row() -> None:
     shard = Shard(shard_count=1)
     shard.put(b"gone", b"")
     shard.apply(merge_source.start_history_payload(NOW_MS))
@@ -266,16 +266,16 @@ def test_a_merge_hears_of_every_row() -> None:
     shard.run(Txn(success=[put(b"a", b"1"), put(b"b", b"2"), delete(b"gone")]), "id")
     page = merge_source.page_of(shard.machine.view(), merge_source.CopyPhase.CHANGES, b"")
     assert page is not None
-    told = {key: row is not None for key, row in page.rows}
-    assert {key[1:]: there for key, there in told.items() if key[:1] == b"d"} == {
+    present = {key: row is not None for key, row in page.rows}
+    assert {key[1:]: there for key, there in present.items() if key[:1] == b"d"} == {
         b"a": True,
         b"b": True,
         b"gone": False,
     }
-    assert sum(key[:1] == b"q" for key in told) == 1
+    assert sum(key[:1] == b"q" for key in present) == 1
 
 
-def test_a_page_of_the_history_is_cut_between_the_rows_of_a_transaction() -> None:
+def test_history_page_can_end_within_a_transaction() -> None:
     """Their values may have grown by then, and a page has to fit into a message."""
     shard = Shard()
     shard.apply(merge_source.start_history_payload(NOW_MS))
@@ -292,7 +292,7 @@ def test_a_page_of_the_history_is_cut_between_the_rows_of_a_transaction() -> Non
     assert found == names and pages > 5
 
 
-def test_a_repeat_after_a_split_is_answered_as_before_it() -> None:
+def test_retry_after_a_split_gets_the_same_answer() -> None:
     shard = Shard()
     spread = Txn(success=[put(b"%d" % number, b"") for number in range(9)])
     first = shard.run(spread, "id")
@@ -303,7 +303,7 @@ def test_a_repeat_after_a_split_is_answered_as_before_it() -> None:
     assert (shard.run(spread, "id").encoded, shard.run(spread, "other").kind) == (first.encoded, TxnKind.SPREAD)
 
 
-def test_work_and_memory_have_a_bound() -> None:
+def test_work_and_memory_are_bounded() -> None:
     shard = Shard()
     shard.apply(*(encode_payload(NOW_MS, encode_write(Write(b"%04d" % n))) for n in range(6_000)))
     counts = [get(b"", range_end=b"", count_only=True)] * 9

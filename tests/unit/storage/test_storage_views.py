@@ -15,7 +15,7 @@ NOW_MS = 1_000_000
 FIRST_WRITE_MS = 999_000
 
 
-def test_a_snapshot_that_meets_the_first_write_of_its_shard_moves_time_to_the_present() -> None:
+def test_snapshot_racing_the_first_write_advances_time_to_the_present() -> None:
     """Otherwise it would show a row that has expired since."""
     time_ms, stamps, replies = 0, [], list[Reply]()
 

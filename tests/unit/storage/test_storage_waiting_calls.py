@@ -1,4 +1,4 @@
-"""Calls that wait for their turn, and their repeats: all get the answer of the first, each in its own way."""
+"""Queued calls and their retries: each gets the first call's answer in its own reply."""
 
 from collections.abc import Sequence
 
@@ -43,10 +43,10 @@ def result(number: int) -> bytes:
     return value_of(number).SerializeToString()
 
 
-def test_a_repeat_is_answered_with_the_first() -> None:
+def test_retry_is_answered_together_with_the_original() -> None:
     node = Node()
-    first, repeat = node.alone(1), node.alone(2, until_ms=500)
-    assert first.answers(repeat)
+    first, retry = node.alone(1), node.alone(2, until_ms=500)
+    assert first.answers(retry)
     assert first.until_ms == 500, "its caller waits longer"
     first.done(result(7), 3, 0)
     node.out.send()
@@ -54,10 +54,10 @@ def test_a_repeat_is_answered_with_the_first() -> None:
     assert node.bytes == 20
 
 
-def test_a_refusal_goes_to_the_repeat_as_well_and_to_each_once() -> None:
+def test_refusal_reaches_the_original_and_the_retry_once_each() -> None:
     node = Node()
-    first, repeat = node.alone(1), node.alone(2)
-    first.answers(repeat)
+    first, retry = node.alone(1), node.alone(2)
+    first.answers(retry)
     first.answer(replies.decided(first.as_request(), "sold out", spreads=False))
     first.done(result(7), 3, 0)
     node.out.send()
@@ -67,31 +67,31 @@ def test_a_refusal_goes_to_the_repeat_as_well_and_to_each_once() -> None:
     ]
 
 
-def test_a_repeat_of_an_answered_call_gets_a_revision_that_shows_its_writes() -> None:
+def test_retry_of_an_answered_call_gets_a_revision_with_its_writes() -> None:
     node = Node()
-    first, repeat = node.together(1, 2), node.alone(2)
+    first, retry = node.together(1, 2), node.alone(2)
     first[0].done(result(0), 3, 5)
-    assert first[0].answers(repeat)
+    assert first[0].answers(retry)
     node.out.send()
     assert [(reply.call, reply.revision) for reply in node.sent] == [(2, 3)]
 
 
-def test_what_was_answered_in_a_group_is_told_again_while_others_wait() -> None:
+def test_answered_batch_call_is_replayed_while_others_wait() -> None:
     node = Node()
     first, again = node.together(1, 4), node.together(2, 4)
     first[0].done(result(0), 3, 5)
     first[1].answer(replies.decided(first[1].as_request(), "sold out", spreads=False))
     first[2].answer(replies.unavailable(first[2].as_request(), "not now"))
-    assert [reply.answers(repeat) for reply, repeat in zip(first, again, strict=True)] == [True, True, False, True]
+    assert [reply.answers(retry) for reply, retry in zip(first, again, strict=True)] == [True, True, False, True]
     assert not first[0].is_over
     again[2].done(result(2), 4, 5)
     first[3].done(result(3), 4, 5)
     node.out.send()
     assert first[0].is_over
     assert [(reply.call, reply.revision) for reply in node.sent] == [(1, 4), (2, 4)], "it covers what all have written"
-    told: Sequence[CallResponse] = CallManyResponse.FromString(node.sent[1].value).results
-    assert [(one.status.code, one.decided) for one in told] == [
+    responses: Sequence[CallResponse] = CallManyResponse.FromString(node.sent[1].value).results
+    assert [(one.status.code, one.decided) for one in responses] == [
         *((Status.OK, False), (Status.PRECONDITION_FAILED, True)),
         *((Status.OK, False), (Status.OK, False)),
     ]
-    assert [told[place].result for place in (0, 2, 3)] == [value_of(number) for number in (0, 2, 3)]
+    assert [responses[place].result for place in (0, 2, 3)] == [value_of(number) for number in (0, 2, 3)]

@@ -73,22 +73,22 @@ class Node(Setup):
             timer()
 
 
-def told(replies: list[pb.Reply]) -> pb.ShardChanges:
+def changes_of(replies: list[pb.Reply]) -> pb.ShardChanges:
     (reply,) = replies
     assert reply.code == Status.OK, reply
     return pb.ShardChanges.FromString(reply.value)
 
 
 def keys_of(replies: list[pb.Reply]) -> list[bytes]:
-    found = told(replies)
+    found = changes_of(replies)
     assert not found.compacted
     return [row.key for change in found.changes for row in change.rows]
 
 
-def test_the_leader_tells_its_revision_after_a_read_barrier() -> None:
+def test_leader_returns_its_revision_after_a_read_barrier() -> None:
     node = Node()
     node.groups.on_barrier = lambda: node.write(b"committed")
-    found = told(node.ask())
+    found = changes_of(node.ask())
     assert (found.upto, found.shard_index, found.shard_count) == (node.revision, 0, 1)
     assert found.upto == 2 and not found.changes and not found.compacted
     node.groups.leads = False
@@ -96,16 +96,16 @@ def test_the_leader_tells_its_revision_after_a_read_barrier() -> None:
     assert (reply.code, reply.leader_hint) == (Status.NOT_LEADER, "host-2:1")
 
 
-def test_what_there_is_already_is_told_at_once() -> None:
+def test_existing_changes_are_returned_at_once() -> None:
     node = Node()
     node.run(put(b"a"), put(b"b"))
-    found = told(node.ask(1))
+    found = changes_of(node.ask(1))
     assert keys_of(node.ask(1)) == [b"a", b"b"] and found.upto == 3
     assert keys_of(node.ask(2)) == [b"b"]
     assert not node.groups.barriers and len(node.watches) == 0
 
 
-def test_a_request_waits_for_a_change_and_no_refused_write_wakes_it() -> None:
+def test_waiting_request_wakes_on_changes_but_not_refused_writes() -> None:
     node = Node()
     first, second = node.ask(1), node.ask(1)
     assert first == second == [] and len(node.watches) == 2
@@ -113,14 +113,14 @@ def test_a_request_waits_for_a_change_and_no_refused_write_wakes_it() -> None:
     assert first == []
     node.write(b"a")
     assert keys_of(first) == keys_of(second) == [b"a"]
-    assert told(first).upto == 3 and len(node.watches) == 0
+    assert changes_of(first).upto == 3 and len(node.watches) == 0
     node.groups.leads = False
     assert keys_of(node.ask(2)) == [b"a"], "any replica answers"
 
 
-def test_who_asks_at_once_does_not_wait_and_learns_of_refused_writes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_immediate_request_does_not_wait_and_covers_refused_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     node = Node()
-    found = told(node.ask(1, at_once=True))
+    found = changes_of(node.ask(1, at_once=True))
     assert (found.upto, list(found.changes), found.compacted) == (1, [], "")
 
     def catch_up(_: int) -> None:
@@ -129,60 +129,60 @@ def test_who_asks_at_once_does_not_wait_and_learns_of_refused_writes(monkeypatch
         node.write(b"absent", delete=True)
 
     monkeypatch.setattr(node.groups, "catch_up", catch_up)
-    assert told(node.ask(1, at_once=True)).upto == 2 and len(node.watches) == 0
+    assert changes_of(node.ask(1, at_once=True)).upto == 2 and len(node.watches) == 0
     node.write(b"a")
     assert keys_of(node.ask(1, at_once=True)) == [b"a"]
-    assert told(node.ask(9, at_once=True)).compacted == "revision 9 does not exist: shard-0 is at 3"
+    assert changes_of(node.ask(9, at_once=True)).compacted == "revision 9 does not exist: shard-0 is at 3"
 
 
-def test_many_changes_come_in_parts() -> None:
+def test_many_changes_arrive_in_chunks() -> None:
     node = Node()
     node.run(*(put(b"%d" % number, b"x" * 60) for number in range(40)))
     seen, after, answers = list[bytes](), 1, 0
     while after < node.revision:
         replies = node.ask(after)
         seen += keys_of(replies)
-        after, answers = told(replies).upto, answers + 1
+        after, answers = changes_of(replies).upto, answers + 1
     assert seen == [b"%d" % number for number in range(40)] and answers == 3
 
 
-def test_a_request_is_answered_before_its_deadline_with_the_revision_that_was_reached() -> None:
+def test_request_returns_the_current_revision_before_its_deadline() -> None:
     node = Node()
     late, short = node.ask(1), node.ask(1, deadline_ms=400)
     node.write(b"absent", delete=True)
     node.pass_time(299)
     assert short == []
     node.pass_time(1)
-    assert told(short).upto == 2 and not told(short).changes and late == []
+    assert changes_of(short).upto == 2 and not changes_of(short).changes and late == []
     node.pass_time(8_700)
-    assert told(late).upto == 2 and len(node.watches) == 0
+    assert changes_of(late).upto == 2 and len(node.watches) == 0
 
 
-def test_a_revision_that_is_not_here_yet_is_waited_for_and_one_that_never_was_is_not() -> None:
+def test_request_waits_for_pending_revisions_but_not_nonexistent_ones() -> None:
     node = Node()
     node.groups.on_barrier = lambda: node.write(b"a")
     waits = node.ask(2)
     assert waits == [] and len(node.groups.barriers) == 1
     node.write(b"b")
     assert keys_of(waits) == [b"b"]
-    assert told(node.ask(50)).compacted == "revision 50 does not exist: shard-0 is at 4"
+    assert changes_of(node.ask(50)).compacted == "revision 50 does not exist: shard-0 is at 4"
     node.groups.read_outcome = Rejected(RejectReason.NO_LEADER)
     assert node.ask(50)[0].code == Status.NOT_LEADER
     node.groups.read_outcome = Unknown("deadline")
     assert node.ask(50)[0].code == Status.TIMEOUT
 
 
-def test_a_history_that_begins_later_says_so() -> None:
+def test_truncated_history_is_reported() -> None:
     node = Node()
     waits = node.ask(1)
     node.apply(raise_revisions(1 << 32), epoch_payload(3))
     since = node.revision
     text = f"the history of shard-0 begins after revision {since}, not after 1"
-    assert told(waits).compacted == told(node.ask(1)).compacted == text
+    assert changes_of(waits).compacted == changes_of(node.ask(1)).compacted == text
     assert node.ask(since) == []
 
 
-def test_a_request_that_waits_misses_nothing_when_the_history_forgets_what_it_has_seen() -> None:
+def test_waiting_request_misses_nothing_when_old_history_is_trimmed() -> None:
     node = Node()
     waits = node.ask(1)
     for _ in range(5):
@@ -193,10 +193,10 @@ def test_a_request_that_waits_misses_nothing_when_the_history_forgets_what_it_ha
     assert history.since == node.revision
     node.write(b"a")
     assert keys_of(waits) == [b"a"]
-    assert told(node.ask(1)).compacted
+    assert changes_of(node.ask(1)).compacted
 
 
-def test_who_waits_is_sent_elsewhere_when_the_shard_or_its_leader_changes() -> None:
+def test_waiters_are_redirected_when_the_shard_or_its_leader_changes() -> None:
     split = [split_payload(0, Split(2, 1, (1 << 32 | 1,), (Child("shard-1", 9, 1, 1),)))]
     seal = [merge_source.start_history_payload(0), merge_source.seal_payload(0)]
     for entries in (split, seal):
@@ -206,7 +206,7 @@ def test_who_waits_is_sent_elsewhere_when_the_shard_or_its_leader_changes() -> N
         assert waits[0].code == node.ask(1, epoch=1)[0].code == Status.SHARD_MOVED
     node = Node()
     node.apply(*split)
-    assert told(node.ask(1, epoch=2)).compacted == "shard-0 has split or merged since revision 1"
+    assert changes_of(node.ask(1, epoch=2)).compacted == "shard-0 has split or merged since revision 1"
 
     node = Node()
     waits = node.ask(1)
@@ -234,7 +234,7 @@ def write_own(node: Node) -> bytes:
     return key
 
 
-def test_a_reader_that_follows_splits_gets_the_changes_between_them_with_the_keys_of_that_time() -> None:
+def test_changes_between_splits_carry_the_key_ownership_of_their_time() -> None:
     node, written, revisions = Node(), [], []
     for former_count, count in ((1, 2), (2, 8)):
         written.append(write_own(node))
@@ -243,51 +243,51 @@ def test_a_reader_that_follows_splits_gets_the_changes_between_them_with_the_key
     after, count = 1, 1
     for key, revision, next_count in zip(written, revisions, (2, 8), strict=False):
         replies = node.ask(after, follows_splits=True, shard_count=count, epoch=1, strong=True)
-        answer = told(replies)
+        answer = changes_of(replies)
         assert keys_of(replies) == [key] and answer.shard_count == answer.changes[0].shard_count == count
         assert (answer.upto, answer.newest) == (revision - 1, node.revision)
         assert answer.split == pb.ShardSplit(
             revision=revision, shard_count=next_count, child_revision=revision + 1, time_ms=5_000
         )
-        assert told(node.ask(answer.upto, follows_splits=True, shard_count=count)).split == answer.split
+        assert changes_of(node.ask(answer.upto, follows_splits=True, shard_count=count)).split == answer.split
         after, count = revision, next_count
     replies = node.ask(after, follows_splits=True, shard_count=8)
-    assert keys_of(replies) == written[2:] and not told(replies).HasField("split")
+    assert keys_of(replies) == written[2:] and not changes_of(replies).HasField("split")
 
 
-def test_a_split_wakes_its_readers_and_comes_only_with_the_last_change_before_it() -> None:
+def test_split_wakes_readers_and_arrives_with_the_last_preceding_change() -> None:
     node = Node()
     for key in (b"a", b"b"):
         node.write(key, b"x" * 600)
     waits = node.ask(3, follows_splits=True, epoch=1)
-    assert split(node, 1, 2) == told(waits).split.revision == 4
-    first, second = (told(node.ask(after, follows_splits=True)) for after in (1, 2))
+    assert split(node, 1, 2) == changes_of(waits).split.revision == 4
+    first, second = (changes_of(node.ask(after, follows_splits=True)) for after in (1, 2))
     assert (first.upto, first.HasField("split"), second.upto, second.HasField("split")) == (2, False, 3, True)
 
 
-def test_a_split_is_not_passed_with_the_wrong_keys_or_without_the_history() -> None:
+def test_following_a_split_needs_the_right_keys_and_the_history() -> None:
     node = Node()
     node.write(b"a")
     revision = split(node, 1, 2)
     for follows_splits in (False, True):
-        assert told(node.ask(1, follows_splits=follows_splits, shard_count=2)).compacted
-        assert told(node.ask(revision, follows_splits=follows_splits, shard_count=1)).compacted
+        assert changes_of(node.ask(1, follows_splits=follows_splits, shard_count=2)).compacted
+        assert changes_of(node.ask(revision, follows_splits=follows_splits, shard_count=1)).compacted
     history = node.replicas.histories.of(GROUP)
     history.evict(1)
-    assert told(node.ask(1, follows_splits=True)).compacted
-    assert told(node.ask(2, follows_splits=True)).split.revision == revision
+    assert changes_of(node.ask(1, follows_splits=True)).compacted
+    assert changes_of(node.ask(2, follows_splits=True)).split.revision == revision
     history.replaced()
-    assert told(node.ask(2, follows_splits=True)).compacted
+    assert changes_of(node.ask(2, follows_splits=True)).compacted
 
 
-def test_a_node_that_stops_answers_all_and_takes_no_more() -> None:
+def test_stopping_node_answers_all_requests_and_refuses_new_ones() -> None:
     node = Node()
     waits = node.ask(1)
     node.watches.close()
     assert waits[0].code == node.ask(1)[0].code == node.ask()[0].code == Status.UNAVAILABLE
 
 
-def test_waiting_requests_have_a_limit_and_take_no_room_from_others(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_waiting_requests_are_limited_and_use_no_shared_budget(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watch_requests, "WAITING_MAX", 5)
     node = Node(requests_max=2)
     waits = [node.ask(1) for _ in range(5)]
@@ -319,11 +319,11 @@ def test_unsent_changes_stay_within_the_budget() -> None:
     assert 50_000 < node.budget.bytes < 70_000
 
 
-def test_while_somebody_waits_changes_are_applied_at_once_but_not_in_a_busy_shard() -> None:
+def test_watched_changes_apply_at_once_unless_the_shard_is_busy() -> None:
     node = Node()
     wanted = node.groups.wanted
     node.write(b"a")
-    assert wanted == [], "nobody waits"
+    assert wanted == [], "no request waits"
     waits = node.ask(node.revision)
     assert wanted == [GROUP]
     node.write(b"b")
@@ -346,30 +346,30 @@ def test_while_somebody_waits_changes_are_applied_at_once_but_not_in_a_busy_shar
     assert len(wanted) > seen, "it is no longer busy"
 
 
-def test_a_strong_request_is_answered_by_the_leader_after_a_barrier_and_says_what_is_left() -> None:
+def test_leader_answers_strong_requests_after_a_barrier_and_reports_backlog() -> None:
     node = Node()
     node.groups.on_barrier = lambda: node.write(b"committed", b"x" * 900)
     node.write(b"first", b"x" * 900)
-    found = told(node.ask(1, strong=True))
+    found = changes_of(node.ask(1, strong=True))
     assert (found.upto, found.newest) == (2, 3)
     node.groups.leads = False
     assert node.ask(1, strong=True)[0].code == Status.NOT_LEADER
 
 
-def test_a_change_that_fits_no_message_ends_a_strong_request(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_change_ends_a_strong_request(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watch_requests, "CHANGE_BYTES_MAX", 500)
     node = Node()
     node.write(b"large", b"x" * 600)
-    assert told(node.ask(1, strong=True)).compacted.endswith("bytes; the limit is 500")
+    assert changes_of(node.ask(1, strong=True)).compacted.endswith("bytes; the limit is 500")
 
 
-def test_the_last_changes_of_a_sealed_shard_outlive_its_replica_for_a_minute() -> None:
+def test_sealed_shard_history_outlives_its_replica_for_a_minute() -> None:
     node = Node()
     node.write(b"last")
     node.apply(merge_source.start_history_payload(0), merge_source.seal_payload(0))
     node.replicas.remove(GROUP)
     replies = node.ask(1, strong=True)
-    assert keys_of(replies) == [b"last"] and told(replies).sealed_ms
+    assert keys_of(replies) == [b"last"] and changes_of(replies).sealed_ms
     assert node.ask(1)[0].code == Status.SHARD_MOVED
     node.pass_time(watch_requests.SEALED_MS)
     assert (node.ask(1, strong=True)[0].code, node.replicas.histories.size) == (Status.SHARD_MOVED, 0)

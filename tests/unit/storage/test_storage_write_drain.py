@@ -20,13 +20,13 @@ class EarlierWritesHarness:
         self.model = SimpleNamespace(version=5, rules={})
         self.open: list[tuple[int, Any]] = []
         self.leads = {1, 2}
-        self.told = 0
+        self.notifications = 0
         self.proposed = asyncio.Event()
         replicas = [SimpleNamespace(group=group, shard_id=f"t10001-{group - 1}") for group in (1, 2, 3)]
-        self.writes = WriteDrain(self.model, replicas, self, self.tell)  # type: ignore[arg-type]
+        self.writes = WriteDrain(self.model, replicas, self, self.notify)  # type: ignore[arg-type]
 
-    def tell(self) -> None:
-        self.told += 1
+    def notify(self) -> None:
+        self.notifications += 1
 
     is_leader = Groups.is_leader
 
@@ -56,12 +56,12 @@ def test_a_read_only_table_is_confirmed_once_earlier_writes_are_decided() -> Non
     world.take(8, t10001=TableRule("a", read_only=True))
     assert (world.writes.confirmed, len(world.open)) == (6, 2)
     assert world.decide(Committed(9, 1, 0)) == 1
-    assert (world.writes.confirmed, world.told) == (6, 0)
+    assert (world.writes.confirmed, world.notifications) == (6, 0)
     assert world.decide(Committed(9, 1, 0)) == 2
-    assert (world.writes.confirmed, world.told) == (8, 1)
+    assert (world.writes.confirmed, world.notifications) == (8, 1)
 
 
-def test_the_move_of_a_read_only_table_is_confirmed_once_earlier_changes_of_locks_are_decided() -> None:
+def test_table_move_is_confirmed_once_earlier_lock_changes_are_decided() -> None:
     world = EarlierWritesHarness()
     world.leads = {1}
     world.take(6, t10001=TableRule("a", read_only=True))
@@ -73,7 +73,7 @@ def test_the_move_of_a_read_only_table_is_confirmed_once_earlier_changes_of_lock
 
 
 @pytest.mark.parametrize("is_leader", [True, False])
-def test_an_entry_without_outcome_is_followed_by_another_while_the_shard_is_led_here(is_leader: bool) -> None:
+def test_entry_with_unknown_outcome_is_retried_while_still_leader(is_leader: bool) -> None:
     world = EarlierWritesHarness()
     world.leads = {1}
     world.take(6, t10001=TableRule("a", read_only=True))
@@ -82,7 +82,7 @@ def test_an_entry_without_outcome_is_followed_by_another_while_the_shard_is_led_
     assert (len(world.open), world.writes.confirmed) == ((1, 5) if is_leader else (0, 6))
 
 
-def test_no_version_of_a_delta_with_several_is_confirmed_too_early() -> None:
+def test_multi_version_delta_is_not_confirmed_too_early() -> None:
     world = EarlierWritesHarness()
     world.take(6)
     world.take(9, t10001=TableRule("a", read_only=True))
@@ -90,7 +90,7 @@ def test_no_version_of_a_delta_with_several_is_confirmed_too_early() -> None:
 
 
 @pytest.mark.parametrize("reason", [RejectReason.OVERLOADED, RejectReason.NOT_LEADER])
-async def test_an_entry_that_the_leader_refuses_for_now_is_tried_again(reason: RejectReason) -> None:
+async def test_temporarily_refused_entry_is_retried(reason: RejectReason) -> None:
     world = EarlierWritesHarness()
     world.leads = {1}
     world.take(6, t10001=TableRule("a", read_only=True))
@@ -103,10 +103,10 @@ async def test_an_entry_that_the_leader_refuses_for_now_is_tried_again(reason: R
     assert world.writes.confirmed == 6
 
 
-def test_a_leader_that_was_replaced_waits_no_longer() -> None:
+def test_replaced_leader_stops_waiting() -> None:
     world = EarlierWritesHarness()
     world.leads = {1}
     world.take(6, t10001=TableRule("a", read_only=True))
     world.leads = set()
     world.decide(Rejected(RejectReason.NOT_LEADER))
-    assert (world.writes.confirmed, world.told) == (6, 1)
+    assert (world.writes.confirmed, world.notifications) == (6, 1)

@@ -1,4 +1,4 @@
-"""Runs of writes take a short cut through apply: it must come to what the commands' own handlers come to."""
+"""Runs of writes are applied in bulk, which must give the same results as the command handlers."""
 
 from __future__ import annotations
 
@@ -118,7 +118,7 @@ def logs(rng: Random) -> list[LogEntry]:
 
 @given(generated(logs), st.booleans(), st.randoms(use_true_random=True))
 @examples(120)
-def test_the_short_cut_comes_to_what_the_commands_come_to(entries: list[LogEntry], splits: bool, rng: Random) -> None:
+def test_bulk_apply_matches_the_command_handlers(entries: list[LogEntry], splits: bool, rng: Random) -> None:
     timed_ids = rng.random() < 0.5
     slow, quick = (machine_of(one, splits=splits, timed_ids=timed_ids) for one in (slow_registry(), new_registry()))
     expected = [result for entry in entries for result in slow.apply_many([entry])]
@@ -139,7 +139,7 @@ def payloads_of(*written: Write, stamp_ms: int = 50) -> list[bytes]:
     return [payload_of(write._replace(epoch=write.epoch or 1), stamp_ms) for write in written]
 
 
-def test_a_run_is_one_row_for_each_key() -> None:
+def test_run_writes_one_row_per_key() -> None:
     view = LiveDictView({b"db": encode_row(3, 10, 20, 0, b"old"), b"dc": encode_row(4, 10, 20, 0, b"old")})
     payloads = payloads_of(Write(b"a", b"1"), Write(b"b", b"2"), Write(b"a", b"3"), Write(b"c", delete=True))
     done = apply_write_runs(view, kept_rows(), payloads, 100, 60)
@@ -150,7 +150,7 @@ def test_a_run_is_one_row_for_each_key() -> None:
     assert list(done.results) == [WriteResult(WriteKind.OK, number, number) for number in (100, 101, 102, 103)]
 
 
-def test_an_id_is_answered_once_and_its_row_stands_beside_the_other() -> None:
+def test_request_id_is_deduplicated_and_stored_with_the_data_row() -> None:
     write = Write(b"a", b"1", epoch=1, request_id=b"once")
     other = write._replace(value=b"2")
     done = apply_write_runs(LiveDictView({}), kept_rows(), payloads_of(write, write, other), 100, 60)
@@ -174,7 +174,7 @@ def test_writes_of_another_epoch_are_left_to_the_commands() -> None:
         assert apply_write_runs(LiveDictView({}), kept_rows(), payloads, 100, 60) is None
 
 
-def test_rows_that_are_damaged_are_left_to_the_commands() -> None:
+def test_corrupt_rows_are_left_to_the_commands() -> None:
     whole = encode_row(3, 10, 20, 0, b"old")
     for row in (whole[:20], b"\x02" + whole[1:], b""):
         assert apply_write_runs(LiveDictView({b"da": row}), kept_rows(), payloads_of(Write(b"a")), 100, 60) is None
@@ -184,7 +184,7 @@ def test_rows_that_are_damaged_are_left_to_the_commands() -> None:
         assert apply_write_runs(view, kept_rows(), payloads_of(write), 100, 60) is None
 
 
-def test_times_beyond_all_numbers_are_left_to_the_commands() -> None:
+def test_overflowing_times_are_left_to_the_commands() -> None:
     payloads = payloads_of(Write(b"a", ttl_ms=(1 << 64) - 50))
     assert apply_write_runs(LiveDictView({}), kept_rows(), payloads, 100, 50) is None
 
@@ -193,14 +193,14 @@ def test_a_shard_without_a_record_is_left_to_the_commands() -> None:
     assert apply_write_runs(LiveDictView({}), {keys.SHARD_KEY: None}, payloads_of(Write(b"a")), 100, 60) is None
 
 
-def test_entries_that_are_cut_short_are_nobodys_writes() -> None:
+def test_truncated_entries_are_not_parsed_as_writes() -> None:
     (whole,) = payloads_of(Write(b"key", request_id=b"once"))
     assert WriteRun.of([whole], b"default", 1, 0, False) is not None
     for end in range(len(whole)):
         assert WriteRun.of([whole[:end]], b"default", 1, 0, False) is None
 
 
-def test_rows_must_be_as_many_as_keys() -> None:
+def test_row_count_must_match_key_count() -> None:
     run = WriteRun.of(payloads_of(Write(b"a")), b"default", 1, 0, False)
     assert run is not None
     with pytest.raises(ValueError, match="for each of the keys"):
@@ -232,7 +232,7 @@ class LongRowsEngine(SimEngine):
         return LongRowsView(self._space(space))
 
 
-def test_long_rows_that_short_writes_replace_are_never_held_together() -> None:
+def test_large_overwritten_rows_are_never_all_in_memory() -> None:
     long = encode_row(1, 1, 1, 0, bytes(2 * SHORT_ROW_BYTES))
     rows = [
         *commands.new_shard_rows("shard-0", "default", 0, 1),

@@ -7,7 +7,7 @@ the range between its two rows is reported as a gap. Otherwise only much longer 
 RocksDB itself knows no gaps: a step that begins before one would walk through it. So a scan looks up the last row
 before the next gap (`edge`), and continues from there at the end of the gap.
 
-Invariant: when an iterator ends, its status is checked. So a damaged block is an error, and never a gap.
+Invariant: when an iterator ends, its status is checked. So a corrupt block is an error, and never a gap.
 """
 
 from __future__ import annotations
@@ -224,7 +224,7 @@ def _past_down(has_row: HasRow, low: bytes, high: bytes, gaps: KnownGaps) -> byt
 
 
 def _key_of(rows: RdictIter) -> bytes:
-    """The key at a position that must have a row. If there is none, a block is damaged, and the status raises the
+    """The key at a position that must have a row. If there is none, a block is corrupt, and the status raises the
     error."""
     if not rows.valid():
         rows.status()

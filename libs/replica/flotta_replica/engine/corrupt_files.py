@@ -1,7 +1,7 @@
-"""Remembers which files of a RocksDB directory are damaged.
+"""Remembers which files of a RocksDB directory are corrupt.
 
-After a compaction has met such a file, RocksDB takes no more writes, for any space, and it would meet the same file
-again after each start. So the next start opens RocksDB in a mode that continues after such errors, until the damaged
+After a compaction has hit such a file, RocksDB takes no more writes, for any space, and it would hit the same file
+again after each start. So the next start opens RocksDB in a mode that continues after such errors, until the corrupt
 file is gone together with its column family.
 
 Invariant: a file that stops RocksDB is recorded before the error about it is raised, unless the disk cannot take the
@@ -27,7 +27,7 @@ _PROPERTIES_BYTES: Final = 64 << 10
 
 
 class CorruptFiles:
-    """The damaged files of one directory. `names` survives a restart."""
+    """The corrupt files of one directory. `names` survives a restart."""
 
     def __init__(self, path: str) -> None:
         self._path = Path(path)
@@ -46,7 +46,7 @@ class CorruptFiles:
         return bool(found)
 
     def keep_only(self, there: Collection[str]) -> None:
-        """Forget the damaged files that are gone. `there`: all files that RocksDB still uses."""
+        """Forget the corrupt files that are gone. `there`: all files that RocksDB still uses."""
         if not self.names.issubset(there):
             self._keep(self.names.intersection(there))
 
@@ -65,7 +65,7 @@ class CorruptFiles:
         return end[begin : begin + size].decode("utf-8", "replace")
 
     def _keep(self, names: frozenset[str]) -> None:
-        """A disk that cannot store the list only costs a restart: the next process meets the damage again."""
+        """A disk that cannot store the list only costs a restart: the next process hits the corruption again."""
         self.names = names
         part = self._list_path.with_suffix(".part")
         try:

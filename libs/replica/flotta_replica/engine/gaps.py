@@ -2,7 +2,7 @@
 
 RocksDB keeps a tombstone for every deleted row until a compaction, and a scan has to pass them all. A scan from the
 head of a queue or an index would therefore pass everything that was taken from there since the last compaction. So a
-replica remembers where a long search found nothing, and the next scan begins behind that range.
+replica remembers where a long search found nothing, and the next scan begins after that range.
 
 Invariants: no row of the live state lies in a gap, because `wrote` sees every batch before the next scan. Another state
 (after a start or a restore) begins without gaps. Gaps never change what a scan finds.

@@ -2,7 +2,7 @@
 
 Every failed read of a space, from any thread, becomes a `StateCorrupt`, and the engine remembers it. So the task that
 repairs replicas learns of it, although the reader itself can only refuse its request. Only storage nodes have this
-task. A coordinator or an embedded database ends at an entry that needs the damaged rows.
+task. A coordinator or an embedded database exits at an entry that needs the corrupt rows.
 """
 
 from __future__ import annotations
@@ -62,10 +62,10 @@ class ReadErrors:
 
     __slots__ = ("_corrupt", "_space")
 
-    def __init__(self, space: str = "", damaged: dict[str, str] | None = None) -> None:
-        """`damaged` belongs to the engine: the first error of each space that has one."""
+    def __init__(self, space: str = "", corrupt_spaces: dict[str, str] | None = None) -> None:
+        """`corrupt_spaces` belongs to the engine: the first error of each space that has one."""
         self._space = space
-        self._corrupt = {} if damaged is None else damaged
+        self._corrupt = {} if corrupt_spaces is None else corrupt_spaces
 
     def translated(self, error: Exception, doing: str) -> Exception:
         if type(error) is not Exception:

@@ -4,11 +4,11 @@ small one, a part of a shared family (`small_spaces.py`).
 RocksDB's own log is off (docs/adr/0020), because the Raft log already has every write. After a crash a space is at its
 last flushed memtable. A batch never spans two memtables, so that state contains whole writes only.
 
-After a compaction has found a first damaged file, RocksDB takes no more writes until the next start. From then on it
+After a compaction has found a first corrupt file, RocksDB takes no more writes until the next start. From then on it
 continues after such errors (`corrupt_files.py`).
 
 Invariants: `write` does not sync the disk. One thread writes a space; any thread may flush or compact it. Every failure
-of RocksDB itself becomes an OSError. After it the node must end, unless it is a StateCorrupt, or an ENOSPC from
+of RocksDB itself becomes an OSError. After it the node must exit, unless it is a StateCorrupt, or an ENOSPC from
 `compact`, `compact_step`, `contents`, `reclaim` or `move_out`.
 """
 
@@ -96,7 +96,7 @@ class RocksEngine:
         self._compacting = threading.Lock()  # one compaction at a time; taken before `_lock`
         self._closing = False
         self._is_closed = False
-        self.damaged: dict[str, str] = {}
+        self.corrupt_spaces: dict[str, str] = {}
         """The first read error of each space that has one. Any thread may add an entry."""
         make_directory(Path(path))
         self._files = CorruptFiles(self._path)
@@ -105,9 +105,9 @@ class RocksEngine:
         self._counting.enable_statistics()
         with disk_errors(f"opening {self._path}"):
             self._families = self._opened()
-            self._small = SmallSpaces(self._families, self.damaged)
+            self._small = SmallSpaces(self._families, self.corrupt_spaces)
         own = {
-            name: Space(name, family, self.damaged)
+            name: Space(name, family, self.corrupt_spaces)
             for name, family in self._families.all().items()
             if name[0] != RESERVED
         }
@@ -116,7 +116,7 @@ class RocksEngine:
         self._find_corrupt()
 
     def _opened(self) -> ColumnFamilies:
-        """Open RocksDB, in the mode that ignores failed compactions if files are known to be damaged. That mode is not
+        """Open RocksDB, in the mode that ignores failed compactions if files are known to be corrupt. That mode is not
         the default, because on a broken disk it would retry flushes for ever."""
         self._counting.set_paranoid_checks(not self._files.names)
         try:
@@ -138,7 +138,7 @@ class RocksEngine:
                 if isinstance(space, SmallSpace) and space.location.is_shared:
                     self._is_readable(space)
                 else:
-                    self.damaged.setdefault(space.name, f"RocksDB found corruption in {name}")
+                    self.corrupt_spaces.setdefault(space.name, f"RocksDB found corruption in {name}")
 
     def note_corruption(self, reason: str) -> None:
         """Remember the file that a read error names, before a compaction meets it."""
@@ -156,7 +156,7 @@ class RocksEngine:
             self._files.keep_only([str(file["name"]).lstrip("/") for file in self._families.db().live_files()])
 
     def _is_readable(self, space: Space) -> bool:
-        """Read the whole space. Unreadable rows are recorded in `damaged`."""
+        """Read the whole space. Unreadable rows are recorded in `corrupt_spaces`."""
         try:
             deque(space.view().scan(b"", None), maxlen=0)
         except StateCorrupt:
@@ -186,7 +186,7 @@ class RocksEngine:
                     self._spaces |= self._small.create(spaces)
                 else:
                     for space in spaces:
-                        self._spaces[space] = Space(space, self._families.make(space), self.damaged)
+                        self._spaces[space] = Space(space, self._families.make(space), self.corrupt_spaces)
             self._sorted = sorted(self._spaces)
             self._failpoints.reach("engine.after_create")
 
@@ -196,7 +196,7 @@ class RocksEngine:
             self._failpoints.reach("engine.before_drop")
             found.dropped = True
             del self._spaces[space]
-            self.damaged.pop(space, None)
+            self.corrupt_spaces.pop(space, None)
             self._sorted = sorted(self._spaces)
             with disk_errors(f"dropping space {space}"):
                 if isinstance(found, SmallSpace):
@@ -317,7 +317,7 @@ class RocksEngine:
         family = self._families.all()[family_name]
         try:
             with self._at_compacting(f"compacting {family_name}"):
-                corrupt = [space.family for space in map(self._spaces.get, list(self.damaged)) if space]
+                corrupt = [space.family for space in map(self._spaces.get, list(self.corrupt_spaces)) if space]
                 if family in corrupt or family_name in self._small.left_out:
                     raise StateCorrupt(errno.EIO, f"files of {family_name} are corrupt")
                 yield family
@@ -355,7 +355,7 @@ class RocksEngine:
             return len(numbers) + dropped
 
     def grown(self) -> list[str]:
-        """Small spaces for `move_out`: those that fill whole files, or share a family with a damaged file."""
+        """Small spaces for `move_out`: those that fill whole files, or share a family with a corrupt file."""
         sizes = exclusive_bytes(self._families.db().live_files())
         return [
             name
@@ -368,7 +368,7 @@ class RocksEngine:
         ]
 
     def move_out(self, space: str) -> bool:
-        """Move a small space to a column family of its own, or away from damaged files, while it is read and written.
+        """Move a small space to a column family of its own, or away from corrupt files, while it is read and written.
         False if it was dropped meanwhile, or if the engine closes. Blocks, and may be called from any thread."""
         found = self._space(space)
         if not isinstance(found, SmallSpace) or not found.location.is_shared:
@@ -403,8 +403,8 @@ class RocksEngine:
 
     def _compact(self, family: Family, to: str, low: bytes | None = None, high: bytes | None = None) -> None:
         """Compact a family, or a range of it, and raise an error if that failed. RocksDB's C function returns no
-        result. After damage or a disk error, RocksDB refuses the next write, even an empty one, with the reason. If the
-        disk is full, it only increases a counter, and takes some seconds to notice free space again."""
+        result. After corruption or a disk error, RocksDB refuses the next write, even an empty one, with the reason. If
+        the disk is full, it only increases a counter, and takes some seconds to notice free space again."""
         # By default RocksDB moves a file that overlaps no other to the lowest level, with all deleted rows in it.
         rewrite = CompactOptions()
         rewrite.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())
@@ -420,11 +420,13 @@ class RocksEngine:
         raise self._no_room(to)
 
     def _check_readable(self, family: Family) -> None:
-        """Raise StateCorrupt if damage ended the compaction: another try would end in the same way."""
+        """Raise StateCorrupt if corruption ended the compaction: another try would end in the same way."""
         spaces = [space for space in list(self._spaces.values()) if space.family is family]
-        damaged = [space.name for space in spaces if not self._is_readable(space)]
-        if damaged:
-            raise StateCorrupt(errno.EIO, self.damaged.get(damaged[0], f"rows of {damaged[0]} are corrupt"))
+        unreadable = [space.name for space in spaces if not self._is_readable(space)]
+        if unreadable:
+            raise StateCorrupt(
+                errno.EIO, self.corrupt_spaces.get(unreadable[0], f"rows of {unreadable[0]} are corrupt")
+            )
 
     def _free_bytes(self) -> int:
         room = os.statvfs(self._path)

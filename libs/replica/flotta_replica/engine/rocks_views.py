@@ -1,7 +1,7 @@
 """Reads a column family, live or frozen at one moment.
 
-This module works around faults of rocksdict 0.3.29 (docs/adr/0021): iterating over its snapshots shows live rows, its
-`items()` ends silently at a damaged block, and its lower bound overwrites the upper one.
+This module works around bugs in rocksdict 0.3.29 (docs/adr/0021): iterating over its snapshots shows live rows, its
+`items()` ends silently at a corrupt block, and its lower bound overwrites the upper one.
 
 Invariant: a row that RocksDB cannot read raises StateCorrupt. It is never reported as absent.
 """
@@ -94,7 +94,7 @@ class RocksView:
         return now.scan(low, high, reverse=reverse, limit=limit, gaps=gaps)
 
     def first_keys(self, low: bytes, high: bytes, limit: int) -> list[bytes]:
-        """rocksdict returns many keys in one call, but ends silently at a damaged block. So if there are fewer than
+        """rocksdict returns many keys in one call, but ends silently at a corrupt block. So if there are fewer than
         `limit`, a scan checks that no more follow."""
         bounds = below(high)
         with self._errors.reading("scanning"):

@@ -56,8 +56,8 @@ class DroppedRange(NamedTuple):
 class SmallSpaces:
     """The small spaces of an engine and their locations. Only one thread at a time may call."""
 
-    def __init__(self, families: ColumnFamilies, damaged: dict[str, str]) -> None:
-        self._corrupt = damaged
+    def __init__(self, families: ColumnFamilies, corrupt_spaces: dict[str, str]) -> None:
+        self._corrupt = corrupt_spaces
         self._make = families.make
         self._drop = families.drop
         self._write = families.write
@@ -67,20 +67,20 @@ class SmallSpaces:
         # Locations that are no longer used, by number. None: this process has never had a view of the location.
         self._left: dict[int, weakref.ref[SpaceLocation] | None] = {}
         self._found: dict[str, SmallSpace] = {}
-        self.left_out: frozenset[str] = frozenset()  # shared families with damaged files, which all spaces must leave
+        self.left_out: frozenset[str] = frozenset()  # shared families with corrupt files, which all spaces must leave
         if DIRECTORY in self._families:
             self._read(RocksView(self._families[DIRECTORY], ReadErrors()))
             # The fences of the last process may not have been flushed.
             self._fence([space.location for space in self._found.values()])
 
     def _read(self, rows: RocksView) -> None:
-        damaged = self._corrupt
+        corrupt_spaces = self._corrupt
         for key, value in rows.scan(b"", None):
             if key == _NEXT:
                 self._next = int.from_bytes(value, "big")
             elif key.startswith(_SPACE):
                 name = key[1:].decode()
-                self._found[name] = SmallSpace(name, self._location(*_PLACE.unpack(value)), damaged)
+                self._found[name] = SmallSpace(name, self._location(*_PLACE.unpack(value)), corrupt_spaces)
             elif key.startswith(_LEFT):
                 shared, number = _PLACE.unpack(key[1:])
                 self._shared_of[number] = shared
@@ -104,7 +104,7 @@ class SmallSpaces:
         return made
 
     def _shared_for(self, number: int) -> int:
-        """The shared family for a new space, if possible one without damaged files."""
+        """The shared family for a new space, if possible one without corrupt files."""
         turns = [(number + turn) % SHARED for turn in range(SHARED)]
         return next((one for one in turns if _shared(one) not in self.left_out), turns[0])
 
@@ -126,7 +126,7 @@ class SmallSpaces:
             self._drop(self._families.pop(location.family.name))
 
     def new_location(self, old: SpaceLocation) -> SpaceLocation:
-        """A column family of its own for a space that has grown. If the old one has damaged files: if possible, another
+        """A column family of its own for a space that has grown. If the old one has corrupt files: if possible, another
         shared one without. The caller must then `move` the space there, or `give_up` the location."""
         (number,) = self._take_numbers(1)
         shared = self._shared_for(number)
@@ -146,7 +146,7 @@ class SmallSpaces:
             self._drop(self._families.pop(location.family.name))
 
     def drop_left_out(self, spaces: Iterable[Space]) -> int:
-        """Drop families with damaged files that no space uses any more. Compacting them is impossible. Returns how many
+        """Drop families with corrupt files that no space uses any more. Compacting them is impossible. Returns how many
         spaces had been there. Their views stay readable."""
         used = {space.family.name for space in spaces}
         gone = [name for name in self.left_out if name in self._families and name not in used]

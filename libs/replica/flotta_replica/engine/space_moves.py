@@ -1,5 +1,5 @@
 """Moves a small space to another location while it is read and written: to a column family of its own once it has
-grown, or away from a shared family with damaged files.
+grown, or away from a shared family with corrupt files.
 
 Rows are copied in key order, a few at a time. Writes to rows that are already copied go to both locations
 (`spaces.SpaceMove`). Once everything is copied and on disk, one row of the directory switches to the new location.

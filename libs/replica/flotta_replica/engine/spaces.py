@@ -30,10 +30,10 @@ class Space:
 
     __slots__ = ("dropped", "errors", "family", "flushed_bytes", "last_write", "name", "written_bytes")
 
-    def __init__(self, name: str, family: Family, damaged: dict[str, str]) -> None:
+    def __init__(self, name: str, family: Family, corrupt_spaces: dict[str, str]) -> None:
         self.name = name
         self.family = family
-        self.errors = ReadErrors(name, damaged)
+        self.errors = ReadErrors(name, corrupt_spaces)
         self.last_write = 0  # the number of the last write; see `Family`
         self.written_bytes = 0
         self.flushed_bytes = 0  # for a moment it may be too low, never too high
@@ -84,8 +84,8 @@ class SmallSpace(Space):
 
     __slots__ = ("location", "lock", "move")
 
-    def __init__(self, name: str, location: SpaceLocation, damaged: dict[str, str]) -> None:
-        super().__init__(name, location.family, damaged)
+    def __init__(self, name: str, location: SpaceLocation, corrupt_spaces: dict[str, str]) -> None:
+        super().__init__(name, location.family, corrupt_spaces)
         self.location = location
         self.lock = threading.Lock()  # held for each write, and for each step of a move
         self.move: SpaceMove | None = None

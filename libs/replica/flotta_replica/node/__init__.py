@@ -1,2 +1,2 @@
-"""A process that belongs to one replicated group: its data directory, its port, its peers, and the way to the
+"""A process that belongs to one replicated group: its data directory, its port, its peers, and the route to the
 leader."""

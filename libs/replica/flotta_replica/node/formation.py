@@ -106,14 +106,16 @@ async def _recall(mine: Identity, founders: Founders, kind: NodeKind, dial: Dial
     finally:
         for each in channels.values():
             await each.close()
-    check_recalled(mine, {number: told for number, told in zip(channels, asked, strict=True) if told is not None})
+    check_recalled(
+        mine, {number: recalled for number, recalled in zip(channels, asked, strict=True) if recalled is not None}
+    )
 
 
 def check_one_cluster(founders: Founders, kind: NodeKind, answers: dict[int, PeerAnswer]) -> None:
     """StartupError with the addresses if the other nodes belong to different clusters."""
-    told = {founders.address(number): answer.identity.cluster_id for number, answer in sorted(answers.items())}
+    cluster_ids = {founders.address(number): answer.identity.cluster_id for number, answer in sorted(answers.items())}
     if reason := mixed_clusters_reason(
-        {address or "": cluster_id for address, cluster_id in told.items()}, what=f"{kind.one}s"
+        {address or "": cluster_id for address, cluster_id in cluster_ids.items()}, what=f"{kind.one}s"
     ):
         raise StartupError(reason)
 

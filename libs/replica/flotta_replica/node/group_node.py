@@ -1,5 +1,5 @@
 """A node of one replicated group: its data directory, port, state and log, and the tasks around them.
-Coordinators and embedded databases stand on it.
+Coordinators and embedded databases build on it.
 
 A start calls `open` (lock the directory), then `listen` (other nodes may have to ask this one) and `start_tasks` in any
 order, then `join` (become a member, open the state), `open_log` and `run`. A node that stays alone need not `listen`. A

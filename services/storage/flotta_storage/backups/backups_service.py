@@ -1,8 +1,8 @@
 """flotta.storage.v1.Backups: reads the rows of a shard for a backup, and loads rows of a backup into a shard.
 
 Invariants: a dump begins after a read barrier, and after the parts of transactions across shards that are open then. So
-it has every write that was acknowledged before the call. A load is one log entry, which is done whole or not at all,
-and never replaces a row. A repeated load brings back rows that were deleted meanwhile. Only a few dumps run at once,
+it has every write that was acknowledged before the call. A load is one log entry, which is applied atomically,
+and never replaces a row. A retried load brings back rows that were deleted meanwhile. Only a few dumps run at once,
 since the frozen view of each keeps old files on disk.
 """
 

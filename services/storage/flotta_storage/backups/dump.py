@@ -1,8 +1,8 @@
 """The rows of a replica as a stream, for a backup: its state at one index.
 
 The rows are read from one frozen view, so that writes can continue. The event loop gets a turn after every few rows.
-Further rows are read only while the connection to the receiver has room. The stream has no rows that had expired by its
-group time, no records of request ids, and no foreign keys.
+Further rows are read only while the connection to the receiver has capacity. The stream has no rows that had expired by
+its group time, no records of request ids, and no foreign keys.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _KEY_AT = len(keys.DATA_PREFIX)
 
 async def dump(replica: Replica) -> AsyncIterator[pb.DumpPart]:
     """The head, the pieces and the end, from the state at the first step. Unavailable if the replica is still empty, or
-    as soon as a damaged row is read."""
+    as soon as a corrupt row is read."""
     head = _head(replica)
     mixed = replica.state() if replica.has_foreign_keys() else None
     if mixed is not None and mixed.sealed:  # its rows are those of the keys that it owned last
@@ -43,9 +43,9 @@ async def dump(replica: Replica) -> AsyncIterator[pb.DumpPart]:
         async for piece in _pieces(view, head.group_time_ms, mixed, end):
             yield pb.DumpPart(rows=piece)
         yield pb.DumpPart(end=end)
-    except StateCorrupt as damage:
+    except StateCorrupt as corruption:
         text = f"rows of {replica.shard_id} cannot be read on this node: ask another replica"
-        raise Unavailable(text, shard_id=replica.shard_id) from damage
+        raise Unavailable(text, shard_id=replica.shard_id) from corruption
     finally:
         view.close()
 

@@ -1,8 +1,8 @@
 """The command `kv.load@1`: puts rows of a backup into a shard as they were, with their versions and times. Pure.
 
 All rows of an entry are loaded, or none. A row that is there already, unchanged, is left alone, so an entry may be
-repeated. But a repeat brings back rows that clients have deleted meanwhile. Invariants: a load never replaces a row.
-All loaded versions are lower than the command's own revision, so every later write has a greater version than any row
+retried. But a retry brings back rows that clients have deleted meanwhile. Invariants: a load never replaces a row. All
+loaded versions are lower than the command's own revision, so every later write has a greater version than any row
 before it.
 """
 

@@ -6,8 +6,8 @@ rows that the functions have read are still the same; otherwise the calls withou
 never run a function, and it may behave differently on each machine.
 
 Invariants: each call is answered once. A call that waits or runs is answered `LOOK_EVERY_S` after its deadline at the
-latest, or after a later deadline of its repeats. A call whose round is being logged may get its reply later: at the
-last deadline of the round. While a call is open, a repeat with the same request id does not run again, but gets the
+latest, or after a later deadline of its retries. A call whose round is being logged may get its reply later: at the
+last deadline of the round. While a call is open, a retry with the same request id does not run again, but gets the
 same reply. A call without a request id runs each time that it is sent.
 """
 
@@ -135,7 +135,7 @@ class Calls:
             self._timer = asyncio.get_running_loop().call_later(LOOK_EVERY_S, self._check_deadlines)
 
     def _is_retry(self, shard_id: str, call: WaitingCall) -> bool:
-        """Whether the call repeats one that is still open, whose reply it gets."""
+        """Whether the call retries one that is still open, whose reply it gets."""
         if not call.request_id:
             return False
         name = (shard_id, call.key, call.request_id)

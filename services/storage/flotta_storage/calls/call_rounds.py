@@ -1,10 +1,10 @@
 """Rounds of calls: functions run one after the other over one state, and each sees what those before it wrote.
 
-While one round is logged, the next one runs, and reads what the first has written. If the first round is not done after
-all, nor is the second, unless it has read none of those writes. A function that reads a range waits for the first.
+While one round is logged, the next one runs, and reads what the first has written. If the first round fails, so does
+the second, unless it has read none of those writes. A function that reads a range waits for the first.
 
-Invariants: a round never has a call together with its repeat, which has the same key and request id. A call that
-raises, or runs for longer than functions may, writes nothing. If the deadline of a call passes while its round runs,
+Invariants: a round never has a call together with its retry, which has the same key and request id. A call that
+raises, or runs past its time limit, writes nothing. If the deadline of a call passes while its round runs,
 its caller gets TIMEOUT, and the round continues: the call may still write.
 """
 
@@ -95,11 +95,11 @@ class Rounds:
             return None, []
         self._refuse_misplaced(calls, replica, state, role.term)
         known = before.guarded if before is not None else ()
-        turn, repeats = separate_retries([call for call in calls if not call.is_answered], known)
+        turn, retries = separate_retries([call for call in calls if not call.is_answered], known)
         if not turn or self._functions is None:
-            return None, repeats
+            return None, retries
         if replica.level(self._shards.levels) < CALL_ENTRIES.level:  # a node has joined since the calls arrived
-            for call in [*turn, *repeats]:
+            for call in [*turn, *retries]:
                 call.answer(
                     replies.unavailable(call.as_request(), "a new node of the shard has not reported its release yet")
                 )
@@ -126,7 +126,7 @@ class Rounds:
             view.close()
         if replica.holds.pause is not None:
             await replica.holds.pause.over.wait()
-        left = [*turn[len(ran) :], *repeats]
+        left = [*turn[len(ran) :], *retries]
         done = [(call, found) for call, found in zip(turn, ran, strict=False) if found is not None]
         if not done:
             return None, left
@@ -154,7 +154,9 @@ class Rounds:
     ) -> None:
         replica, entry = logged.replica, logged.joint.entry()
         entry.done.extend(
-            done_of(call.key, call.request_id, call.value(), found.told()) for call, found in done if call.request_id
+            done_of(call.key, call.request_id, call.value(), found.stored_answer())
+            for call, found in done
+            if call.request_id
         )
         # The gateways of calls with an earlier deadline have answered them with TIMEOUT by then.
         timeout_ms = max(1, max(call.until_ms for call in logged.calls) - self._shards.groups.now_ms())
@@ -235,9 +237,11 @@ class Rounds:
     def _reply_to_retry(self, request: Operation, earlier: TxnOutcome, now_ms: int, group_ms: int) -> Reply:
         """The reply to a repeated call: that of the first attempt, or why there is none."""
         if earlier.kind is TxnKind.DONE:
-            told = Told.FromString(CommitResponse.FromString(earlier.encoded).answer)
-            if told.refusal:
-                return replies.decided(request, told.refusal, spreads=told.spreads, revision=earlier.revision)
-            encoded = told.result.SerializeToString()
+            stored_answer = Told.FromString(CommitResponse.FromString(earlier.encoded).answer)
+            if stored_answer.refusal:
+                return replies.decided(
+                    request, stored_answer.refusal, spreads=stored_answer.spreads, revision=earlier.revision
+                )
+            encoded = stored_answer.result.SerializeToString()
             earlier = TxnOutcome(earlier.kind, earlier.revision, encoded, earlier.duplicate)
         return txn_reply(request, earlier, self._shards.hints, now_ms, group_ms)

@@ -62,10 +62,10 @@ class RoundOutcome:
     earlier: tuple[tuple[int, TxnOutcome], ...] = ()
 
 
-def done_of(key: bytes, request_id: str, call: bytes, told: bytes) -> CallDone:
-    """The record of a call with a request id. `told`: its serialised `flotta.txn.v1.Told`."""
+def done_of(key: bytes, request_id: str, call: bytes, stored_answer: bytes) -> CallDone:
+    """The record of a call with a request id. `stored_answer`: its serialised `flotta.txn.v1.Told`."""
     request = request_id.encode()
-    answer = CommitResponse(succeeded=True, answer=told).SerializeToString()
+    answer = CommitResponse(succeeded=True, answer=stored_answer).SerializeToString()
     return CallDone(key=key, request_id=request, fingerprint=fingerprint(b"call", key, request, call), answer=answer)
 
 
@@ -90,14 +90,14 @@ def _apply(overlay: Overlay, command: Command, state: ShardState, calls: CallRou
     run = None
     if guards:
         run = dedup.ShardIds(overlay, state, guards, now_ms)
-        told = (
+        outcomes = (
             earlier_outcome(run, guard, done.fingerprint, done.request_id, command)
             for guard, done in zip(guards, calls.done, strict=True)
         )
-        earlier = tuple((place, outcome) for place, outcome in enumerate(told) if outcome is not None)
+        earlier = tuple((place, outcome) for place, outcome in enumerate(outcomes) if outcome is not None)
         if earlier:
             return RoundOutcome(RoundKind.ANSWERED, revision, earlier)
-        if len(set(guards)) < len(guards):  # a call and its repeat, which no leader logs together
+        if len(set(guards)) < len(guards):  # a call and its retry, which no leader logs together
             return RoundOutcome(RoundKind.CHANGED, revision)
     if (ledger := read_ledger(overlay)).parts and blocker(overlay, ledger, footprint_of_round(calls), command.now_ms):
         return RoundOutcome(RoundKind.LOCKED, revision)

@@ -34,8 +34,8 @@ class FunctionOutcome(NamedTuple):
     refusal: str = ""
     spreads: bool = False
 
-    def told(self) -> bytes:
-        """The serialised `Told` that repeats get."""
+    def stored_answer(self) -> bytes:
+        """The serialised `Told` that retries get."""
         if self.refusal:
             return Told(refusal=self.refusal, spreads=self.spreads).SerializeToString()
         return Told(result=Value.FromString(self.result)).SerializeToString()
@@ -126,7 +126,7 @@ class Functions:
                 runs.end()
             if time.monotonic() - began_s > self._limit_ms / 1000:
                 raise TimeUp
-            told = value_of(result).SerializeToString() if result is not None else b""
+            encoded = value_of(result).SerializeToString() if result is not None else b""
         except TimeUp:
             runs.end()  # the first `end` may have been interrupted
             return f"{name} took more than {self._limit_ms} ms"
@@ -136,9 +136,9 @@ class Functions:
             return error_text(refused) or f"{name} refused"
         except BaseException as error:  # whatever it is, `SystemExit` included, it is the function's own
             return failure_text(name, error)
-        if len(told) > ANSWER_BYTES_MAX:
-            return f"{name} returned {len(told)} bytes; the limit is {ANSWER_BYTES_MAX}"
-        return told
+        if len(encoded) > ANSWER_BYTES_MAX:
+            return f"{name} returned {len(encoded)} bytes; the limit is {ANSWER_BYTES_MAX}"
+        return encoded
 
 
 def load(module: str, limit_ms: int) -> Functions | None:

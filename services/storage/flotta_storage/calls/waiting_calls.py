@@ -24,13 +24,13 @@ ELSEWHERE: Final = frozenset((Status.NOT_LEADER, Status.SHARD_MOVED, Status.UNAV
 
 class WaitingCall:
     """A call that came alone. `size`: bytes that it took of the budget. `until_ms`: its deadline, or a later one of its
-    repeats, on the host's clock."""
+    retries, on the host's clock."""
 
     __slots__ = (
-        *("_out", "_size", "_to", "epoch", "is_answered", "key", "prepared", "repeats", "request", "request_id"),
+        *("_out", "_size", "_to", "epoch", "is_answered", "key", "prepared", "retries", "request", "request_id"),
         "until_ms",
     )
-    repeats: Sequence[WaitingCall]
+    retries: Sequence[WaitingCall]
 
     def __init__(
         self, request: Operation, epoch: int, prepared: PreparedCall, until_ms: int, out: Outbox, to: Answer, size: int
@@ -42,13 +42,13 @@ class WaitingCall:
         self.prepared = prepared
         self.until_ms = until_ms
         self.is_answered = False
-        self.repeats = ()
+        self.retries = ()
         self._out = out
         self._to = to
         self._size = size
 
     def value(self) -> bytes:
-        """The serialised `Invocation`, which is the same for each repeat."""
+        """The serialised `Invocation`, which is the same for each retry."""
         return self.request.value
 
     def as_request(self) -> Operation:
@@ -57,13 +57,13 @@ class WaitingCall:
 
     @property
     def is_over(self) -> bool:
-        """Whether the reply has left, whatever the deadline. Then repeats cannot get it from this call."""
+        """Whether the reply has left, whatever the deadline. Then retries cannot get it from this call."""
         return self.is_answered
 
-    def answers(self, repeat: WaitingCall) -> bool:
-        """Give a repeat the reply of this call. False: the repeat has to run itself."""
-        self.repeats = (*self.repeats, repeat)
-        self.until_ms = max(self.until_ms, repeat.until_ms)
+    def answers(self, retry: WaitingCall) -> bool:
+        """Give a retry the reply of this call. False: the retry has to run itself."""
+        self.retries = (*self.retries, retry)
+        self.until_ms = max(self.until_ms, retry.until_ms)
         return True
 
     def answer(self, reply: Reply) -> None:
@@ -71,11 +71,11 @@ class WaitingCall:
             return
         self.is_answered = True
         self._give(reply)
-        for repeat in self.repeats:
+        for retry in self.retries:
             same = Reply()
             same.CopyFrom(reply)
-            same.call = repeat.as_request().call
-            repeat.answer(same)
+            same.call = retry.as_request().call
+            retry.answer(same)
 
     def done(self, result: bytes, revision: int, now_ms: int) -> None:
         """Reply with the function's result, a serialised `Value`."""
@@ -83,8 +83,8 @@ class WaitingCall:
             return
         self.is_answered = True
         self._give_result(result, revision, now_ms)
-        for repeat in self.repeats:
-            repeat.done(result, revision, now_ms)
+        for retry in self.retries:
+            retry.done(result, revision, now_ms)
 
     def _give(self, reply: Reply) -> None:
         self._out.put(self._to, reply, self._size)
@@ -184,7 +184,7 @@ class BatchedCall(WaitingCall):
         self.prepared = prepared
         self.until_ms = until_ms
         self.is_answered = False
-        self.repeats = ()
+        self.retries = ()
         self._one = one
         self._place = place
         self._answers = answers
@@ -193,23 +193,23 @@ class BatchedCall(WaitingCall):
     def is_over(self) -> bool:
         return self.is_answered and self._answers.is_complete
 
-    def answers(self, repeat: WaitingCall) -> bool:
+    def answers(self, retry: WaitingCall) -> bool:
         if not self.is_answered:
-            return super().answers(repeat)
-        told = self._answers.response(self._place)
-        if told.status.code not in (Status.OK, Status.PAYLOAD_TOO_LARGE) and not told.decided:
+            return super().answers(retry)
+        response = self._answers.response(self._place)
+        if response.status.code not in (Status.OK, Status.PAYLOAD_TOO_LARGE) and not response.decided:
             return False
         reply = Reply(
-            call=repeat.as_request().call,
-            code=told.status.code,
-            message=told.status.message,
-            shard_id=told.status.shard_id,
-            value=told.result.SerializeToString(),
+            call=retry.as_request().call,
+            code=response.status.code,
+            message=response.status.message,
+            shard_id=response.status.shard_id,
+            value=response.result.SerializeToString(),
             revision=self._answers.revision,
-            time_ms=told.time_ms,
-            decided=told.decided,
+            time_ms=response.time_ms,
+            decided=response.decided,
         )
-        repeat.answer(reply)
+        retry.answer(reply)
         return True
 
     def value(self) -> bytes:
@@ -231,17 +231,17 @@ class BatchedCall(WaitingCall):
 def separate_retries(
     calls: Sequence[WaitingCall], others: Sequence[WaitingCall] = ()
 ) -> tuple[list[WaitingCall], list[WaitingCall]]:
-    """The calls that may run in one round, and those that have to wait because they repeat one of them or of `others`.
-    In a later round, repeats get the first answer, or run if the first call was not done."""
+    """The calls that may run in one round, and those that have to wait because they retry one of them or of `others`.
+    In a later round, retries get the first answer, or run if the first call was not done."""
     seen = {(call.key, call.request_id) for call in others}
     turn: list[WaitingCall] = []
-    repeats: list[WaitingCall] = []
+    retries: list[WaitingCall] = []
     for call in calls:
         if call.request_id:
             known = (call.key, call.request_id)
             if known in seen:
-                repeats.append(call)
+                retries.append(call)
                 continue
             seen.add(known)
         turn.append(call)
-    return turn, repeats
+    return turn, retries

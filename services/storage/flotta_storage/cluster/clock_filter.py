@@ -1,7 +1,7 @@
-"""Filters leaps out of a node's clock. The caller reads the clocks. Pure.
+"""Filters jumps out of a node's clock. The caller reads the clocks. Pure.
 
-Group time cannot be taken back, and expired rows cannot be brought back. So when a clock leaps ahead while the node
-runs, the leap counts only once it has lasted: most wrong leaps are corrected within seconds. A step back counts at
+Group time cannot be rolled back, and expired rows cannot be brought back. So when a clock jumps ahead while the node
+runs, the jump counts only once it has persisted: most wrong jumps are corrected within seconds. A step back counts at
 once, because a shard whose time is ahead continues from there (`flotta_replica/group_time.py`).
 """
 

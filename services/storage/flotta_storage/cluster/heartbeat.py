@@ -105,8 +105,8 @@ class ReportSchedule:
         """The groups to report, of some that are led here."""
         return {group: facts for group, facts in some.items() if self._is_due(group, facts, now_ms)}
 
-    def accepted(self, told: Mapping[int, Facts], now_ms: int) -> None:
-        for group, facts in told.items():
+    def accepted(self, reported: Mapping[int, Facts], now_ms: int) -> None:
+        for group, facts in reported.items():
             self._sent[group] = (facts, now_ms)
 
     def _is_due(self, group: int, facts: Facts, now_ms: int) -> bool:

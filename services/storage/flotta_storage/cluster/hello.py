@@ -41,7 +41,7 @@ async def say_hello(
     A node that was removed from the map stays as long as it `votes`: a shard may have put a replica on it just before,
     and may elect no leader without its vote. The report of that leader brings the node back onto the map."""
     log = get_logger("storage.hello", node=directory.identity.node_id)
-    told = ""
+    last_logged = ""
     while True:
         request = hello_of(directory, zone)
         try:
@@ -55,15 +55,15 @@ async def say_hello(
                 ) from error
             if isinstance(error, InvalidArgument):
                 raise NodeRefused(f"the coordinators refuse node {request.node_id}: {error.message}") from error
-            if error.message != told:
-                told = error.message
-                log.warning("waiting for a coordinator", reason=told)
+            if error.message != last_logged:
+                last_logged = error.message
+                log.warning("waiting for a coordinator", reason=last_logged)
             await asyncio.sleep(HELLO_RETRY_MS / 1000)
             continue
         if answer.removed and votes():
-            if answer.message != told:
-                told = answer.message
-                log.warning("this node was removed, but stays until no shard needs its vote", reason=told)
+            if answer.message != last_logged:
+                last_logged = answer.message
+                log.warning("this node was removed, but stays until no shard needs its vote", reason=last_logged)
             await asyncio.sleep(REMOVED_RETRY_MS / 1000)
             continue
         if not answer.accepted:

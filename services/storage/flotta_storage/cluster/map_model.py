@@ -111,27 +111,27 @@ class MapModel:
 
     def _take_changes(self, following: ShardMap, delta: pb.ShardMapDelta) -> None:
         """Only changed shards are converted, because there may be thousands of others."""
-        told = [shard_view(shard) for shard in delta.shards]
+        changed = [shard_view(shard) for shard in delta.shards]
         shards, by_group = dict(self._shards), dict(self.view.shards)
         for name in delta.removed_shards:
             gone = shards.pop(name, None)
             if gone is not None:
                 by_group.pop(gone.group, None)
-        for shard in told:
+        for shard in changed:
             before = shards.get(shard.shard_id)
             if before is not None and before.group != shard.group:  # merged away, and recreated by a later split
                 by_group.pop(before.group, None)
             shards[shard.shard_id] = shard
-        by_group.update((shard.group, shard) for shard in told if shard.group)
+        by_group.update((shard.group, shard) for shard in changed if shard.group)
         self._shards = shards
-        if self.is_reshaping or self.preparing or any(one.parent or one.into or one.splits_to for one in told):
+        if self.is_reshaping or self.preparing or any(one.parent or one.into or one.splits_to for one in changed):
             self._find_reshaped()
         touched = {DEFAULT_TABLE, *delta.removed_tables, *(table.table_id for table in delta.tables)}
         if self.map.version < self.rules_version:  # the rules are from before a restart
             touched.update(following.tables)
         left = {table_id: rule for table_id, rule in self.rules.items() if table_id not in touched}
         self._take_rules(following, {**left, **_rules(following, touched)})
-        self._set_map(following, by_group, frozenset(shard.group for shard in told))
+        self._set_map(following, by_group, frozenset(shard.group for shard in changed))
 
     def _find_reshaped(self) -> None:
         children: dict[str, list[MappedShard]] = {}

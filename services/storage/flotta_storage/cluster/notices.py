@@ -31,5 +31,5 @@ class Notices:
         return [NodeNotice(kind=kind, text=text) for kind, advice in self._advice.items() if (text := advice())]
 
     def now(self) -> list[NodeNotice]:
-        told = ((kind, problem()) for kind, problem in self._sources.items())
-        return [NodeNotice(kind=kind, text=f"{self._node_id}: {text}") for kind, text in told if text]
+        problems = ((kind, problem()) for kind, problem in self._sources.items())
+        return [NodeNotice(kind=kind, text=f"{self._node_id}: {text}") for kind, text in problems if text]

@@ -1,9 +1,9 @@
 """The stamps that a leader puts into the log of a shard.
 
 For each node, the cluster's time is the median of its own clock and of those of the peers that it has heard from
-lately; of two clocks, the earlier one. A leap ahead of the own clock counts only once it has lasted
+lately; of two clocks, the earlier one. A forward jump of the local clock counts only once it has persisted
 (`clock_filter.py`). So one clock that is far ahead does not get its time into a log, from which nothing could take it
-back. But a node that hears from no other one goes by its own clock. The nodes of one machine count as one clock.
+back. But a node that hears from no other one uses its own clock. The nodes of one machine count as one clock.
 
 Stamps continue from a shard's group time if that is more than 2 s ahead of the cluster's time (`group_time.py`).
 Otherwise stamps are the cluster's time, and may be less than group time, which then waits for the clocks.

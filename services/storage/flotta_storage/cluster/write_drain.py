@@ -4,7 +4,7 @@ A request to make a table read-only succeeds once the nodes of the table have co
 ones only if they lead. From then on STRONG reads see no new write of a client, though locks in use can still change
 hands unless the table has moved to another cluster. But a write that a leader took before may still be on its way
 through its log. So the leader logs an empty entry, and confirms the map once that entry is decided, and all earlier
-ones with it, or once it leads no more.
+ones with it, or once it no longer leads.
 """
 
 from __future__ import annotations

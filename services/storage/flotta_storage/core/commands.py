@@ -1,6 +1,6 @@
 """Applies `kv.write@1` and membership changes to a shard's rows.
 
-Most runs of writes take the short cut of `write_runs.py`, with the same result. Any other run reads its rows with one
+Most runs of writes take the shortcut of `write_runs.py`, with the same result. Any other run reads its rows with one
 multi-get. Each write sees those before it through the overlay, and all land in one batch.
 
 Conditions, epoch and ownership are checked when an entry is applied, by the replicated state alone. Time is group time:

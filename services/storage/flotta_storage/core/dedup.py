@@ -1,12 +1,12 @@
 """Exactly-once for writes with a request id, when `kv.write` is applied.
 
-Request id and key together identify a write. Within `WINDOW_MS` of group time, a repeat gets the first outcome, even if
+Request id and key together identify a write. Within `WINDOW_MS` of group time, a retry gets the first outcome, even if
 a condition was not met. An id of the form `flotta:<ms>:<anything>` also names the time of the first attempt. If no
 outcome is on record, and that time is too far from the shard's, the write is refused, because it might be done twice.
 
 Invariant: a write with such an id is never done twice. Record and id are compared with the same group time. A record
-made at T answers repeats until T + WINDOW_MS. An id more than SKEW_MS ahead is refused, so the recorded one names at
-most T + SKEW_MS. Without a record, its repeats are refused from its own time + WINDOW_MS - SKEW_MS on, which is at most
+made at T answers retries until T + WINDOW_MS. An id more than SKEW_MS ahead is refused, so the recorded one names at
+most T + SKEW_MS. Without a record, its retries are refused from its own time + WINDOW_MS - SKEW_MS on, which is at most
 T + WINDOW_MS.
 """
 

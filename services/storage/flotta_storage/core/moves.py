@@ -3,7 +3,7 @@
 `next_step` is pure, and is called whenever something may have changed. It names one step at most, and the next call
 sees what that step has committed. The sequence is: remove learners that are no longer wanted, add new replicas as
 learners, wait until they have caught up, hand leadership to a voter that stays if this one leaves, promote and remove
-replicas in one change, and at last hand leadership to the voter that the map wants.
+replicas in one change, and finally hand leadership to the voter that the map wants.
 
 Invariants: a replica becomes a voter only after it has caught up as a learner. A voter is removed only while a majority
 of the voters after the change is close to the leader's log. Nothing else is started during a joint change.

@@ -1,7 +1,7 @@
 """The stored row of a key: a fixed header, then the value.
 
 Invariants: `version` is the revision of the write that made the row. `create_ms <= update_ms`. `expire_ms` is 0, or the
-group time from which on the row counts as absent.
+group time from which the row counts as absent.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The log entries that the survivor of an unsafe recovery writes first.
 
-Invariants: no revision that the lost voters may have given is given again, and no epoch that the shard map has had. The
+Invariants: no revision that the lost voters may have assigned is reused, and no epoch that the shard map has had. The
 entry for the epoch has the epoch itself, not a difference, so it may be repeated.
 """
 

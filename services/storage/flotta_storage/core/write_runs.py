@@ -1,7 +1,7 @@
-"""A short cut for runs of `kv.write@1`, which are nearly everything that a shard applies.
+"""A shortcut for runs of `kv.write@1`, which are nearly everything that a shard applies.
 
-The native half applies a run at once if the shard takes no part in a merge, and all writes were routed by its present
-epoch to keys that are not locked. Conditions, times to live and request ids are no obstacle. All other runs are left to
+The native code applies a run at once if the shard takes no part in a merge, and all writes were routed by its current
+epoch to keys that are not locked. Conditions, TTLs and request ids are no obstacle. All other runs are left to
 `commands.apply_writes`, which defines the right result.
 
 Invariant: state and results are those of `apply_writes`; a test compares both.

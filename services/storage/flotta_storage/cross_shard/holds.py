@@ -49,8 +49,8 @@ class LeaderHolds:
             self.pause.leave(holder)
 
     def note_locked_decide(self, attempt_id: bytes, now_ms: int) -> None:
-        """A gateway of release 0.4.0 repeats a decide that met a lock, and keeps its own locks, which can deadlock.
-        So Python declines the repeat. If a lane took the repeat instead, it must not take the next one."""
+        """A gateway of release 0.4.0 retries a decide that met a lock, and keeps its own locks, which can deadlock.
+        So Python declines the retry. If a lane took the retry instead, it must not take the next one."""
         if attempt_id in self.locked_attempts:
             self.no_lane_until_ms = now_ms + HOLD_MS
             self.close_lane()

@@ -6,7 +6,7 @@ has been locked since its compare.
 Invariants:
 - Every verdict is final for its attempt, because the gateway aborts the other parts after it. COMMITTED and CONFLICT
   are recorded under the request id. After STALE, the epoch or the fence has passed that of the attempt.
-- LOCKED is no verdict: nothing is recorded, and a duplicate of the decide may still commit.
+- LOCKED is not a verdict: nothing is recorded, and a duplicate of the decide may still commit.
 - A decision stays until all its parts are finished. It does not expire, and does not move to the child of a split.
 """
 

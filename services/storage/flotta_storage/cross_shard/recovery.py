@@ -1,5 +1,5 @@
-"""Ends what gateways leave behind: a shard asks the home about parts that stay open, and a home forgets the decisions
-whose parts are all finished.
+"""Cleans up what gateways leave behind: a shard asks the home about parts that stay open, and a home forgets the
+decisions whose parts are all finished.
 
 Invariants: time only starts these steps, and never decides one. A part is finished as its home's log says, or aborted
 if the home is gone. A shard is gone only if a map lacks it that is at least as new as that of the attempt; it was
@@ -94,7 +94,7 @@ class PartRecovery:
                 try:
                     self._lead(replica, watched, now_ms, tasks)
                 except StateCorrupt:
-                    continue  # the node reports the damage, and another replica will lead
+                    continue  # the node reports the corruption, and another replica will lead
         if not self._watched:
             self._has_work.clear()
 

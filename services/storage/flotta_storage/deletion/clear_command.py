@@ -1,6 +1,6 @@
 """The command `kv.clear@1`: it deletes all rows of a range, however many, in one entry. Pure.
 
-A small range is deleted row by row. A large one is deleted in one step of the engine, without a look at all rows, so
+A small range is deleted row by row. A large one is deleted in one step of the engine, without reading all rows, so
 their entries in the expiry index stay behind. The row `CLEARED_KEY` records that, and only `kv.expire@2` sweeps such a
 shard. Small ranges are not deleted in this way, because each deleted range slows later reads down.
 

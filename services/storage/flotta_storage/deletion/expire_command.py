@@ -1,4 +1,4 @@
-"""The command `kv.expire`: it moves group time on, and deletes expired rows. Pure.
+"""The command `kv.expire`: it advances group time, and deletes expired rows. Pure.
 
 Version 1 trusts the expiry index, and deletes each row that an index row names. But a `kv.clear` leaves index rows
 behind, and their keys may have new rows by now. So in a shard that was cleared, version 2 reads each row first. Leaders

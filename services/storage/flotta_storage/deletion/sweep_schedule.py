@@ -4,7 +4,7 @@ Under load some row is always due, and a sweep of one row costs as much as one o
 two seconds at most, or one in each round while more is due.
 
 Ten minutes after a bulk load, millions of request ids expire at once, and requests wait for each sweep. So a sweep of
-ids alone is small, and is followed by a rest for all shards of the node, unless the ids pile up.
+ids alone is small, and is followed by a pause for all shards of the node, unless the ids pile up.
 
 Invariant: a remembered expiry time counts only until the shard applies the next entry, so no newer row is missed.
 """

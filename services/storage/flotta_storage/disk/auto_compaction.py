@@ -1,6 +1,6 @@
 """Frees the disk space of deleted, expired and pruned rows, as `flotta_replica.engine.garbage` decides.
 
-Invariants: one step runs at a time, in a thread, and a rest follows it. Corruption or a lack of space postpones a
+Invariants: one step runs at a time, in a thread, and a pause follows it. Corruption or a lack of space postpones a
 column family. Any other failure of the disk ends the process.
 """
 

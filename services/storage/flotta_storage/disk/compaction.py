@@ -1,8 +1,8 @@
-"""Compacts replicas on an operator's order, one at a time, beside everything else.
+"""Compacts replicas at an operator's request, one at a time, in the background.
 
 Space also comes back by itself (`auto_compaction.py`); this is for space that is needed at once. Invariants: the
 queue has a replica at most once. A replica that is requested while it is being compacted is compacted again, because
-rows may have been deleted since. Damaged rows end the order of their replica, a full disk ends all orders, and
+rows may have been deleted since. Corrupt rows fail the request for their replica, a full disk fails all requests, and
 `failure` says so. Any other failure of the disk ends the process.
 """
 
@@ -85,8 +85,8 @@ class Compactor:
                 self.done += 1
             if self._reclaim is not None and len(self._waiting) == 1:  # while the caller still waits for a replica
                 await asyncio.to_thread(self._reclaim)
-        except StateCorrupt as damage:
-            self._failed[group] = f"rows cannot be read: {damage.strerror}"
+        except StateCorrupt as corruption:
+            self._failed[group] = f"rows cannot be read: {corruption.strerror}"
         except OSError as error:
             if error.errno != errno.ENOSPC:
                 raise

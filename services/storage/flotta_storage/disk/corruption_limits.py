@@ -1,7 +1,7 @@
-"""How much damage a node may have before its disk counts as failing. Pure.
+"""How much corruption a node may have before its disk counts as failing. Pure.
 
-A damaged block now and then is normal, and usually costs one replica a new copy. But a disk that damages the same shard
-again and again would be copied to without end.
+A corrupt block now and then is normal, and usually costs one replica a new copy. But a disk that keeps corrupting the
+same shard would receive copies forever.
 """
 
 from __future__ import annotations
@@ -11,24 +11,24 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 DAY_MS: Final = 24 * 3_600_000
-SAME_SHARD_MAX: Final = 3  # cases of damage to one shard in a day; with more, the disk is failing
-CORRUPT_MAX: Final = 30  # cases of damage to all shards in a day; with more, the disk is failing
+SAME_SHARD_MAX: Final = 3  # cases of corruption in one shard in a day; with more, the disk is failing
+CORRUPT_MAX: Final = 30  # cases of corruption in all shards in a day; with more, the disk is failing
 KEPT_MAX: Final = 200  # cases on record
 
 
 class Corruption(NamedTuple):
-    space: str  # the engine's space with the damaged rows; a new copy of the replica gets another one
+    space: str  # the engine's space with the corrupt rows; a new copy of the replica gets another one
     shard_id: str
     time_ms: int
 
 
 def recent(known: Iterable[Corruption], now_ms: int) -> tuple[Corruption, ...]:
-    """The damage of the last day."""
+    """The corruption cases of the last day."""
     return tuple(one for one in known if one.time_ms > now_ms - DAY_MS)
 
 
 def with_corruption(known: Iterable[Corruption], found: Corruption) -> tuple[Corruption, ...]:
-    """The damage of the last day, with a new case. Corruption of the same space counts once."""
+    """The corruption cases of the last day, with a new case. Corruption of the same space counts once."""
     before = recent(known, found.time_ms)
     if any(one.space == found.space for one in before):
         return before
@@ -36,7 +36,7 @@ def with_corruption(known: Iterable[Corruption], found: Corruption) -> tuple[Cor
 
 
 def is_failing(known: Iterable[Corruption], now_ms: int) -> bool:
-    """Whether there is so much damage that nothing more should be copied to this disk."""
+    """Whether there is so much corruption that nothing more should be copied to this disk."""
     counted = recent(known, now_ms)
     same = Counter(one.shard_id for one in counted)
     return len(counted) > CORRUPT_MAX or max(same.values(), default=0) > SAME_SHARD_MAX

@@ -1,18 +1,18 @@
 """Repairs replicas whose rows cannot be read, because a block of a file is corrupt or lost.
 
-The engine remembers every failed read (`read_errors.py`). A damaged replica that leads
-its shard first hands leadership to another one. Then it asks the new leader for a snapshot, which takes the place of
+The engine remembers every failed read (`read_errors.py`). A corrupt replica that leads
+its shard first hands leadership to another one. Then it asks the new leader for a snapshot, which replaces
 its files. It keeps its id, its votes and its log, so the members of the shard do not change, and no acknowledged write
 is at risk.
 
 Invariants:
 - A copy begins only while the other voters are a quorum, because the replica takes no entries until it is done. A shard
   with two voters pauses for the copy instead.
-- Damaged replicas of one shard are copied at the same time only while the others are a quorum. Otherwise the one with
-  the smallest id comes first. This module hands the leadership to none of them. Nothing is copied from a damaged
+- Corrupt replicas of one shard are copied at the same time only while the others are a quorum. Otherwise the one with
+  the smallest id comes first. This module hands the leadership to none of them. Nothing is copied from a corrupt
   leader, which could not send all rows.
 - If the shard has no other replica, it stays as it is, and serves what can be read.
-- Nothing more is copied to a disk that fails again and again.
+- Nothing more is copied to a disk that keeps failing.
 """
 
 from __future__ import annotations
@@ -46,20 +46,20 @@ ASK_AGAIN_S: Final = 1.0
 SURVEY_MS: Final = 1_000
 NOTICE_KEPT_S: Final = 60.0  # `flotta status` shows a copied replica for this time
 SHOWN_MAX: Final = 4
-CORRUPTION_FILE: Final = "damage.json"  # it is outside of RocksDB, because that is what is damaged
+CORRUPTION_FILE: Final = "damage.json"  # it is outside of RocksDB, because that is what is corrupt
 _FILE: Final = re.compile(r"\S+\.sst")
 
 
 @dataclass(slots=True)
 class _CorruptReplica:
-    """One damaged replica. `waits_for`: why it is not being copied yet."""
+    """One corrupt replica. `waits_for`: why it is not being copied yet."""
 
     shard_id: str
     reason: str
     waits_for: str = ""
     is_alone: bool = False  # the shard has no other voter
     asked_s: float = -ASK_AGAIN_S  # when other nodes were last asked
-    ended_s: float | None = None  # when the replica was whole again; None: it is still damaged
+    ended_s: float | None = None  # when the replica was whole again; None: it is still corrupt
 
 
 class ReplicaRepairs:
@@ -83,18 +83,18 @@ class ReplicaRepairs:
             await asyncio.sleep(LOOK_S)
 
     async def poll(self) -> None:
-        """One round. It costs nothing while no replica is damaged."""
-        if not self._engine.damaged and not self._cases:
+        """One round. It costs nothing while no replica is corrupt."""
+        if not self._engine.corrupt_spaces and not self._cases:
             return
-        damaged = self._corrupt()
-        for group, (space, reason) in damaged.items():
+        corrupt = self._corrupt()
+        for group, (space, reason) in corrupt.items():
             replica = self._replicas.kept(group)
             if replica is not None:
                 case = await self._case(replica, space, reason)
                 await self._next_step(replica, case)
         now_s = time.monotonic()
         for group, case in list(self._cases.items()):
-            if group in damaged or self._host.is_corrupt(group):
+            if group in corrupt or self._host.is_corrupt(group):
                 continue
             if case.ended_s is None:
                 case.ended_s = now_s
@@ -104,20 +104,20 @@ class ReplicaRepairs:
                 del self._cases[group]
 
     def _corrupt(self) -> Mapping[int, tuple[str, str]]:
-        """The damaged spaces and their errors, by group. A space that was replaced since is left out; an old view of it
+        """The corrupt spaces and their errors, by group. A space that was replaced since is left out; an old view of it
         may still have been read."""
         spaces = set(self._engine.spaces())
         found = {}
-        for space, reason in list(self._engine.damaged.items()):
+        for space, reason in list(self._engine.corrupt_spaces.items()):
             group = group_of_space(space)
             if space not in spaces:
-                self._engine.damaged.pop(space, None)
+                self._engine.corrupt_spaces.pop(space, None)
             elif group is not None:
                 found[group] = (space, reason)
         return found
 
     async def _case(self, replica: Replica, space: str, reason: str) -> _CorruptReplica:
-        """The case of a damaged replica. Records are written in a thread, because a failing disk may take long."""
+        """The case of a corrupt replica. Records are written in a thread, because a failing disk may take long."""
         case = self._cases.get(replica.group)
         if case is None or case.ended_s is not None:
             case = self._cases[replica.group] = _CorruptReplica(replica.shard_id, reason)
@@ -139,10 +139,10 @@ class ReplicaRepairs:
         elif role.is_leader:
             members = self._members(replica)
             others = await self._others(replica, members)
-            damaged = {one for one, answer in others.items() if _reports_corruption(answer)}
+            corrupt = {one for one, answer in others.items() if _reports_corruption(answer)}
             view = await self._duties.leader_view(replica)
             # From the map, because a replica that could not be opened does not know its members.
-            candidates = Members(tuple(one for one in members if one not in damaged))
+            candidates = Members(tuple(one for one in members if one not in corrupt))
             voter = next_leader(replace(view, members=candidates)) if view is not None else 0
             case.is_alone = len(members) == 1
             case.waits_for = "" if voter else "no other replica can lead the shard"
@@ -189,7 +189,7 @@ class ReplicaRepairs:
 
     def copy_of(self, group: int) -> pb.SurveyResponse.Copy.ValueType:
         """Whether a replica here is to get a copy: other nodes ask this before they copy theirs. NONE also for a
-        damaged replica on a failing disk."""
+        corrupt replica on a failing disk."""
         if self._host.is_corrupt(group):
             return pb.SurveyResponse.UNDER_WAY
         is_wanted = self.is_corrupt(group) and not is_failing(self._known, SYSTEM_CLOCK.wall_ms())
@@ -223,7 +223,7 @@ class ReplicaRepairs:
         return sum(case.ended_s is None for case in self._cases.values())
 
     def problem(self) -> str:
-        """The notice about damaged replicas; empty while there are none."""
+        """The notice about corrupt replicas; empty while there are none."""
         cases = list(self._cases.values())
         if not cases:
             return ""
@@ -244,7 +244,7 @@ class ReplicaRepairs:
         return f"rows of {_names(waiting)} cannot be read, and {then}; check the disk ({_corrupt_file(waiting[0])})"
 
     def failing(self) -> str:
-        """The notice about a disk that has damaged too much; empty if all is well."""
+        """The notice about a disk with too much corruption; empty if all is well."""
         now_ms = SYSTEM_CLOCK.wall_ms()
         if not is_failing(self._known, now_ms):
             return ""
@@ -261,7 +261,7 @@ def _reports_corruption(answer: pb.SurveyResponse) -> bool:
 
 
 def _read_corruption(folder: Path) -> tuple[Corruption, ...]:
-    """The recorded damage. An unreadable file counts as empty, because the records only serve to count damage."""
+    """The recorded cases. An unreadable file counts as empty, because the records only serve to count corruption."""
     path = folder / CORRUPTION_FILE
     try:
         found = json.loads(path.read_text())
@@ -276,7 +276,7 @@ def _read_corruption(folder: Path) -> tuple[Corruption, ...]:
 
 
 def _record_corruption(folder: Path, known: Sequence[Corruption]) -> None:
-    """Record damage if the disk allows it. The process knows it in any case."""
+    """Record the cases if the disk allows it. The process knows it in any case."""
     path = folder / CORRUPTION_FILE
     part = path.with_suffix(".part")
     try:
@@ -287,7 +287,7 @@ def _record_corruption(folder: Path, known: Sequence[Corruption]) -> None:
 
 
 def _corrupt_file(case: _CorruptReplica) -> str:
-    """The damaged file, as far as the error names it."""
+    """The corrupt file, as far as the error names it."""
     found = _FILE.search(case.reason)
     return f"corrupt file: {found[0]}" if found else case.reason
 

@@ -1,8 +1,8 @@
-"""Looks after the files that small replicas share. A replica that has grown gets files of its own, rows of removed
-replicas are deleted, and replicas beside a damaged block move away from it.
+"""Maintains the files that small replicas share. A replica that has grown gets files of its own, rows of removed
+replicas are deleted, and replicas next to a corrupt block move away from it.
 
-Invariants: one step runs at a time, in a thread. A replica whose own rows are damaged is not moved. Other damage
-and a full disk put the rest off. Any other failure of the disk ends the process.
+Invariants: one step runs at a time, in a thread. A replica whose own rows are corrupt is not moved. Other corruption
+and a full disk postpone the rest. Any other failure of the disk ends the process.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_runtime.clock import SYSTEM_CLOCK, Clock
 from flotta_runtime.logging import get_logger
 
-# Replicas must leave damaged files before a compaction reads them, and should get their own files while they are small:
+# Replicas must leave corrupt files before a compaction reads them, and should get their own files while they are small:
 # a move halves the node's put rate, and takes minutes for a million rows.
 LOOK_S: Final = 5
 EVERY_S: Final = 30  # how often the space of removed replicas is freed
@@ -59,8 +59,8 @@ class SharedFiles:
     async def _reclaim(self) -> None:
         try:
             removed = await asyncio.to_thread(self._engine.reclaim)
-        except StateCorrupt as damage:  # corrupt replicas are copied again, and the others leave their files
-            self._log.warning("files are corrupt; rows of removed replicas stay for now", reason=str(damage))
+        except StateCorrupt as corruption:  # corrupt replicas are copied again, and the others leave their files
+            self._log.warning("files are corrupt; rows of removed replicas stay for now", reason=str(corruption))
         except OSError as error:
             if error.errno != errno.ENOSPC:
                 raise

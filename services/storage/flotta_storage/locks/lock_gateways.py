@@ -1,7 +1,7 @@
-"""The gateways that speak for claims on locks. Only a gateway knows whether its clients are still connected. Pure.
+"""The gateways that represent claims on locks. Only a gateway knows whether its clients are still connected. Pure.
 
-Several gateways may speak for one claim, since a client that loses its gateway turns to another. A claim ends at the
-latest when no gateway speaks for it any more: each has given it up, was silent for `SILENT_MS`, or left it out of a
+Several gateways may represent one claim, since a client that loses its gateway turns to another. A claim ends at the
+latest when no gateway represents it any more: each has given it up, was silent for `SILENT_MS`, or left it out of a
 list of all its claims. Its `ttl_ms` may end it earlier (`lock_table.py`). A gateway is sent the outcome of a claim that
 has waited, until it confirms that or counts as silent.
 """

@@ -146,8 +146,8 @@ class LockKeeper:
         self.close()
 
     def _cannot_read(self, requests: Sequence[OpenLockRequest] = ()) -> None:
-        """The rows of the locks are damaged here, so another node should lead. Refuse all open requests; gateways send
-        them again. `requests`: of the turn that has found the damage."""
+        """The rows of the locks are corrupt here, so another node should lead. Refuse all open requests; gateways send
+        them again. `requests`: of the turn that has found the corruption."""
         waiting = [caller for turn in self._turns for caller, _ in turn.answers]
         self._turns.clear()
         self._fail([*waiting, *requests], ())
@@ -281,8 +281,8 @@ class LockKeeper:
             turn.refused.append((gateway, request.claim))
 
     def _reply_with_grants(self, caller: OpenLockRequest, gateway: LockGateway) -> None:
-        told = LockAnswer(keeper=self._name, grants=gateway.grants)
-        caller.answer(replies.done(caller.request, told.SerializeToString()))
+        answer = LockAnswer(keeper=self._name, grants=gateway.grants)
+        caller.answer(replies.done(caller.request, answer.SerializeToString()))
 
     # --- the log
 
@@ -343,19 +343,19 @@ class LockKeeper:
     def _answer_turns(self) -> None:
         """Answer turns, up to the first one that is not durable."""
         while self._turns and self._turns[0].is_done:
-            told = self._turns[0]
+            turn = self._turns[0]
             try:
                 applied = self._applied()
             except StateCorrupt:
                 self._cannot_read()
                 return
-            if applied < told.entry:
-                self._give_up(told, ())
+            if applied < turn.entry:
+                self._give_up(turn, ())
                 continue
             self._turns.popleft()
-            for caller, answer in told.answers:
+            for caller, answer in turn.answers:
                 caller.answer(replies.done(caller.request, answer.SerializeToString()))
-            self._deliver_outcomes(told)
+            self._deliver_outcomes(turn)
 
     def _applied(self) -> int:
         """The number of this keeper's last entry in the rows, which has all earlier ones before it. 0: another keeper
@@ -372,15 +372,15 @@ class LockKeeper:
         self._fail([caller for caller, _ in turn.answers], outcomes)
 
     def _deliver_outcomes(self, turn: _Turn) -> None:
-        told: dict[LockGateway, None] = {}
+        to_notify: dict[LockGateway, None] = {}
         for claim in turn.granted:
             for gateway in self._gateways.of(claim.claim_id):
                 self._gateways.queue_grant(gateway, claim.claim_id, claim.token, claim.ttl_ms)
-                told[gateway] = None
+                to_notify[gateway] = None
         for gateway, claim_id in turn.refused:
             self._gateways.queue_grant(gateway, claim_id, 0, 0)
-            told[gateway] = None
-        for gateway in told:
+            to_notify[gateway] = None
+        for gateway in to_notify:
             listening = self._listening.pop(gateway, None)
             if listening is not None:
                 self._reply_with_grants(listening[1], gateway)

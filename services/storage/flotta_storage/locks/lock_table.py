@@ -1,6 +1,6 @@
 """The locks of a namespace, in the memory of its shard's leader. Pure.
 
-Claims get a lock in the order in which they came. Only a claim that a new leader hears of too late (`RESTS_MS`) may
+Claims get a lock in the order in which they came. Only a claim that a new leader learns of too late (`RESTS_MS`) may
 lose its turn. Later claims wait behind a waiting one, even if they could share the lock now. A read-write lock may have
 any number of readers at once.
 
@@ -204,8 +204,8 @@ class LockTable:
         self, lock: Lock, claim_id: str, session: str, release_id: str, now_ms: int, time_ms: int
     ) -> Code.ValueType:
         """Returns DONE or NOT_HELD. `claim_id`: this claim ends even if it still waits; empty: the one with which the
-        session has the lock. A repeat returns DONE again if the claim had the lock, as long as the release is
-        remembered. If the claim still waited, nothing is remembered, and the repeat returns NOT_HELD."""
+        session has the lock. A retry returns DONE again if the claim had the lock, as long as the release is
+        remembered. If the claim still waited, nothing is remembered, and the retry returns NOT_HELD."""
         claim = self.claims.get(claim_id) if claim_id else lock.sessions.get(session)
         is_its = claim is not None and claim.lock is lock and claim.session == session
         if (release_id in lock.releases or self.was_released(lock.name, release_id)) and not (claim_id and is_its):

@@ -1,7 +1,7 @@
-"""The expiry times of keys when shards merge: each key keeps about the time that it still has to live. Pure.
+"""The expiry times of keys when shards merge: each key keeps about its remaining TTL. Pure.
 
 Expiry times are in the group time of a shard, which may be ahead of the cluster's time
-(`flotta_replica/group_time.py`). So the source and the target of a merge may differ about the present time. If the
+(`flotta_replica/group_time.py`). So the source and the target of a merge may disagree about the current time. If the
 source is ahead, rows with unchanged times would live too long in the target, or pull its time ahead, too. If the target
 is ahead, they would expire too early. So if they differ by more than `AHEAD_MS`, the times of the copied rows are moved
 by the difference, which stays the same for all pages that one leader copies. The difference is not known exactly, so

@@ -1,7 +1,7 @@
 """The source of a merge: the commands `kv.follow@1`, `kv.seal` and `kv.unfollow@1`, and pages of its rows. Pure.
 
 `kv.follow` begins a history: from then on, each write notes the rows that it may have changed. So the target needs no
-frozen state of the source. It copies all rows piece by piece, and then the present state of each row that the history
+frozen state of the source. It copies all rows in chunks, and then the present state of each row that the history
 names, in the order of the history. So it ends up with the same rows as the source. `kv.seal` ends the history, because
 the shard takes no more reads and writes.
 
@@ -155,8 +155,8 @@ def _rows(view: View, page: SourcePage) -> SourcePage:
                 break
             rows.append((row_key, row))
         if rows:
-            told = [(indexed_key(key), row) for key, row in rows] if kind is TIMED_IDS else rows
-            return replace(page, rows=tuple(told), cursor=rows[-1][0] + b"\x00", more=True)
+            page_rows = [(indexed_key(key), row) for key, row in rows] if kind is TIMED_IDS else rows
+            return replace(page, rows=tuple(page_rows), cursor=rows[-1][0] + b"\x00", more=True)
     return replace(page, phase=CopyPhase.CHANGES, cursor=b"", more=True)
 
 

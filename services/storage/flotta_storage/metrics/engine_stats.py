@@ -1,4 +1,4 @@
-"""Numbers that the engine counts, for metrics, and for a notice about deleted rows.
+"""The engine's counters, for metrics, and for a notice about deleted rows.
 
 RocksDB keeps a tombstone for each deleted or replaced row until a compaction drops it. A read that looks for the next
 row skips all tombstones before it, and nothing else shows why it is slow.

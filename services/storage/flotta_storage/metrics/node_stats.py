@@ -14,7 +14,7 @@ from flotta_storage.metrics.node_metrics import NodeMetrics
 from flotta_storage.replicas.replica_table import ReplicaTable
 
 FAILED: Final = frozenset((Status.RATE_LIMITED, Status.UNAVAILABLE, Status.TIMEOUT, Status.INTERNAL))
-"""Requests that the node could not serve. Gateways repeat many of them."""
+"""Requests that the node could not serve. Gateways retry many of them."""
 
 
 class NodeStats:

@@ -1,8 +1,8 @@
 """The command `kv.mirror@1`: one step of a shard that follows a shard of another cluster. Pure.
 
 The entry has the bytes of a `flotta.mirror.v1.Step`. Its `after` becomes the shard's progress in the same batch as its
-rows, so each step lands whole, and once. An entry with an empty step comes first. It makes the shard a mirror's, if no
-client ever wrote to it. `kv.mirror@2` is a step without rows that also records the source's split.
+rows, so each step lands whole, and once. An entry with an empty step comes first. It makes the shard part of a mirror,
+if no client ever wrote to it. `kv.mirror@2` is a step without rows that also records the source's split.
 
 Invariants:
 - A step is taken only if the shard is exactly at its `before`, or if it begins a later copy of the table. So a page
@@ -13,10 +13,10 @@ Invariants:
 - A shard takes only rows that it owns. After a split, its steps report no other rows to watchers, and change nothing
   that its children may still have to inherit.
 - All versions in a shard are lower than its next revision. So the writes that follow a promotion have greater versions.
-- Rows keep their versions and times. Only a creation or update time that is still to come in this shard becomes its
-  present time, because the clocks of two clusters differ. The expiry time always stays.
+- Rows keep their versions and times. Only a creation or update time that is in this shard's future becomes its current
+  time, because the clocks of two clusters differ. The expiry time always stays.
 - Only rows that differ are written. So a copy of rows that are here already costs next to nothing, and watchers
-  see only real changes. An exception are ranges with so many old rows that they are deleted unread.
+  see only real changes. The exception is ranges with so many old rows that they are deleted unread.
 """
 
 from __future__ import annotations

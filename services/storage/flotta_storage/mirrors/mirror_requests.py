@@ -1,11 +1,11 @@
 """The steps of mirrors, from the request of a gateway to its reply.
 
-A request without a step asks how far the shard has come. Each reply that is OK reports that, even if the step was not
-taken because the shard is elsewhere: the gateway compares. So a gateway may send a step again.
+A request without a step asks for the shard's progress. Each reply that is OK reports that, even if the step was not
+taken because the shard is elsewhere: the gateway compares. So a gateway may retry a step.
 
 Invariant: a shard takes steps only if no client ever wrote to it before the first one. A node refuses clients' writes
-once its map calls the table a mirror. An entry that makes the shard a mirror's follows all writes that were under way,
-and finds out whether there were any. The exception is a table that has rejoined: its shards are reopened.
+once its map calls the table a mirror. An entry that makes the shard part of a mirror follows all writes that were under
+way, and finds out whether there were any. The exception is a table that has rejoined: its shards are reopened.
 """
 
 from __future__ import annotations

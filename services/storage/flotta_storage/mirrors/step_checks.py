@@ -1,4 +1,4 @@
-"""What a step of a mirror must be like, whatever the shard is at. Pure."""
+"""Validates a mirror step, independently of the shard's state. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Plain gets whose read barriers the Raft host has done already: Python reads the rows, and the native half makes the
+"""Plain gets whose read barriers the Raft host has done already: Python reads the rows, and the native code builds the
 replies. Short scans with such barriers are answered here too (`scans/fast_path_scans.py`).
 
 The request handler can answer the same gets, and defines the right replies; a test compares both. Invariant: a frame is

@@ -143,7 +143,7 @@ class TurnReads:
             if replica.ledger().parts:
                 writers = writers_of(machine.view(), [key for key, _ in wanted], machine.group_time_ms())
         except StateCorrupt:
-            if len(reads) > 1:  # probably only one of the rows is damaged
+            if len(reads) > 1:  # probably only one of the rows is corrupt
                 return [found for read in reads for found in self._read_slice(replica, [read], wall_ms)]
             _answer([(reads[0], replies.unreadable(reads[0].request, replica))])
             return []

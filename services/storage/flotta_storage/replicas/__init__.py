@@ -1,1 +1,1 @@
-"""The replicas of this node: made, kept, looked after and deleted."""
+"""Creates, maintains and deletes this node's replicas."""

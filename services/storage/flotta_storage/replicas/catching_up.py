@@ -4,7 +4,7 @@ A leader sends a replica that was away only the commits that are in the replica'
 looks up to date at once. Only a read barrier reveals what it is missing: the barrier names an index, and is done when
 the state has it.
 
-Invariant: a replica counts as caught up only after a barrier, and until `poll` finds it damaged or without a leader.
+Invariant: a replica counts as caught up only after a barrier, and until `poll` finds it corrupt or without a leader.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Spares most new shards the election timeout before their first leader. The replica that should lead stands for
-election at once, and a few times more unless the shard gets a leader before.
+election at once, and a few times more unless the shard gets a leader first.
 
-Invariant: the pauses grow, so that on a slow machine, too, the votes of an election arrive before the next one begins.
+Invariant: the backoff grows, so that on a slow machine, too, the votes of an election arrive before the next one
+begins.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Whether this node is ready. A node may be restarted only while all others are ready.
 
 A node that takes part in its cluster is ready if each voting replica knows a leader, has caught up with it, and has
-applied nearly all that is committed, and if the disk of the Raft log answers. The disk is checked apart, because
+applied nearly all that is committed, and if the disk of the Raft log answers. The disk is checked separately, because
 replicas cannot be asked while a sync hangs. A node that is not ready serves requests all the same.
 """
 

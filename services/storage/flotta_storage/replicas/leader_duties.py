@@ -1,4 +1,4 @@
-"""The duties of a shard's leader beside requests: it changes the members, hands leadership over, sweeps expired rows,
+"""The duties of a shard's leader besides requests: it changes the members, hands leadership over, sweeps expired rows,
 splits and merges the shard, and records its term for mirrors.
 
 A round looks only at shards that have changed, had something to do in the last round, or have a group time ahead of the
@@ -73,7 +73,7 @@ class LeaderDuties:
         self._duties_ms, self._catch_up_entries = parts.settings.duties_ms, parts.settings.catch_up_entries
         self._on_change = on_change
         self._transferred_ms: dict[int, int] = {}
-        self._told: dict[int, str] = {}
+        self._logged_reasons: dict[int, str] = {}
         self._busy: set[int] = set()
         self._seen: dict[int, tuple[int, MappedShard | None]] = {}  # by group: applied index, and record on the map
         self._last_indexes: dict[int, tuple[int, int]] = {}  # by group: when a move saw which last index
@@ -250,9 +250,9 @@ class LeaderDuties:
                 reason = outcome.reason.value if isinstance(outcome, Rejected) else outcome.reason
                 self._log.info("membership change not committed", shard=replica.shard_id, reason=reason)
         elif isinstance(step, Settled):
-            self._told.pop(replica.group, None)
-        elif self._told.get(replica.group) != step.reason:
-            self._told[replica.group] = step.reason
+            self._logged_reasons.pop(replica.group, None)
+        elif self._logged_reasons.get(replica.group) != step.reason:
+            self._logged_reasons[replica.group] = step.reason
             self._log.info("move waits", shard=replica.shard_id, reason=step.reason)
 
     def transfer(self, replica: Replica, to_replica: int) -> None:

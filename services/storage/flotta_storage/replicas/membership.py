@@ -1,5 +1,5 @@
 """Asks the leader of a shard whether a replica here is still a member. Only the leader's answer removes a replica of a
-living shard."""
+live shard."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 """The durable records of a node about its replicas: the `LocalState` from which decisions are made.
 
 The records have a space of their own in the engine, with a row for each fact. Invariants: each change is durable when
-its method returns. So a record is durable before its replica is made, and is removed only after the replica is gone for
-good. Tombstones stay for ever.
+its method returns. So a record is durable before its replica is made, and is removed only after the replica is
+permanently gone. Tombstones stay forever.
 """
 
 from __future__ import annotations
@@ -133,13 +133,13 @@ class NodeRecords:
         """Keep rules, so that tables stay read-only or closed after a restart, even while no coordinator answers."""
         if rules != self.rules()[0]:
             # Release 0.2.0 does not start with more than these five values. Later ones have rows of their own.
-            told = {
+            encoded_rules = {
                 table_id: [rule.name, rule.read_only, rule.value_bytes_max, rule.closed, rule.restoring]
                 for table_id, rule in rules.items()
             }
             copies = {table_id: rule.mirror_copy for table_id, rule in rules.items() if rule.mirror_copy}
             later = {_MIRRORS: copies, _MOVED: [table_id for table_id, rule in rules.items() if rule.moved]}
-            puts = [(_RULES, encode_value([map_version, told]))]
+            puts = [(_RULES, encode_value([map_version, encoded_rules]))]
             puts += [(key, encode_value([map_version, value])) for key, value in later.items() if value]
             self._engine.write(SPACE, puts, [key for key, value in later.items() if not value])
             self._engine.flush(SPACE)

@@ -1,14 +1,14 @@
-"""Makes and removes this node's replicas, as `core/replica_decisions.py` decides. The order of steps is such that a
+"""Creates and removes this node's replicas, as `core/replica_decisions.py` decides. The order of steps is such that a
 crash after any of them can be repaired.
-- Making: the record is written, then the state machine, then the Raft group, each durably. At last the record says that
-  the replica is made.
-- Removing: begins only when the shard's leader says that the replica is no member, or the map says that the shard is
-  gone. The log gets a tombstone, the state is destroyed, and a tombstone takes the place of the record.
+- Creating: the record is written, then the state machine, then the Raft group, each durably. Finally the record says
+  that the replica exists.
+- Removing: begins only when the shard's leader says that the replica is not a member, or the map says that the shard is
+  gone. The log gets a tombstone, the state is destroyed, and a tombstone replaces the record.
 - Unsafe recovery: the record notes the new id, then the log continues under it, then it becomes the id in the record.
 
 After a crash, `recover` finishes what was begun. Replicas that still lack the rows of a shard that split, and unsafe
-recoveries that the log does not know yet, are left to `review`. Invariant: a record is there before its replica, and
-goes after it.
+recoveries that the log does not know yet, are left to `review`. Invariant: a record is created before its replica, and
+removed after it.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ FAILPOINTS = ("storage.taken_over",)
 def open_machines(
     engine: Engine, records: NodeRecords, registry: Registry, failpoints: Failpoints
 ) -> dict[int, Machine]:
-    """The state machine of each recorded replica that has one. If the rows that a machine keeps for itself are damaged,
+    """The state machine of each recorded replica that has one. If the rows that a machine keeps for itself are corrupt,
     it is empty until a snapshot arrives."""
     machines = {}
     for group, record in records.state.replicas.items():
@@ -219,9 +219,9 @@ class ReplicaManager:
             self._unsettled.update(one.group for one in records)  # the child may have replaced this voter long ago
             try:
                 machines = await self._copies.finish(parent, records)
-            except StateCorrupt as damage:  # a later review makes them of the rows of the repaired parent
+            except StateCorrupt as corruption:  # a later review makes them of the rows of the repaired parent
                 self._complain(
-                    LogProblem(group, f"the children of {parent.shard_id} wait for its rows: {damage.strerror}")
+                    LogProblem(group, f"the children of {parent.shard_id} wait for its rows: {corruption.strerror}")
                 )
                 continue
             if machines is not None:

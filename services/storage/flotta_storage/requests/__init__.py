@@ -1,1 +1,1 @@
-"""How requests are taken, carried out and answered."""
+"""How requests are admitted, executed and answered."""

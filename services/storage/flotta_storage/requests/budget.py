@@ -1,8 +1,8 @@
 """Admission control: a storage node's in-flight requests and their bytes, across all connections.
 
 Invariants: what a request takes is given back exactly once. A reply counts until it is sent or about to be. So clients
-that do not read their replies take room from all others. `connection.UNSENT_BYTES_MAX` limits what one of them takes.
-Requests that wait for changes take no room, but their replies do (`watch_requests.py`).
+that do not read their replies take capacity from all others. `connection.UNSENT_BYTES_MAX` limits what one of them
+takes. Requests that wait for changes take no capacity, but their replies do (`watch_requests.py`).
 """
 
 from __future__ import annotations

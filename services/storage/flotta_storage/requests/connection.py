@@ -1,6 +1,6 @@
 """Replies that wait to be sent: a `Connection` for each link of a gateway, and for each stream of a smart client.
 
-The native half sends its own replies to plain puts. Invariants:
+The native code sends its own replies to plain puts. Invariants:
 - Replies give back what their requests took of the budget. They count in it themselves until they are sent or about to
   be, or their connection is gone.
 - A frame has at most `FRAME_BYTES`, or one reply.

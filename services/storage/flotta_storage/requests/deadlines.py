@@ -1,4 +1,4 @@
-"""The time that requests may take."""
+"""Request deadlines."""
 
 from __future__ import annotations
 

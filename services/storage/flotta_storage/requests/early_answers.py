@@ -37,7 +37,7 @@ def plan_of(link: int, replica: Replica, table: str, writes: Sequence[Operation]
         try:
             rows = records_of(machine.view(), [row for _, row in guarded])
         except StateCorrupt:
-            return None  # applying the writes may find the damage again
+            return None  # applying the writes may find the corruption again
         for (place, _), row in zip(guarded, rows, strict=True):
             if row is not None:
                 calls[place] = 0

@@ -1,12 +1,12 @@
 """The replies of storage nodes, and which code each outcome has.
 
-Most replies to plain gets and puts are not made here, but by the native half (`reads/fast_path_gets.py`,
+Most replies to plain gets and puts are not made here, but by the native code (`reads/fast_path_gets.py`,
 `early_answers.py`). They must have the same fields as those made here. `txns/txn_replies.py` makes the replies to
 transactions that have an outcome.
 
 Invariant: TIMEOUT and INTERNAL are the only codes for a request that may have been done. An attempt that is answered
 with NOT_LEADER, SHARD_MOVED, UNAVAILABLE or RATE_LIMITED was not done, and never will be; an earlier attempt may have
-been. Only a request about a lock may have been done whatever its code is; a repeat of it does no harm.
+been. Only a request about a lock may have been done whatever its code is; a retry of it does no harm.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ def refused(request: Operation, refusal: Refusal) -> Reply:
 
 
 def decided(request: Operation, message: str, *, spreads: bool, revision: int = 0) -> Reply:
-    """A function refused its call. The refusal is logged under the request id, if there is one, so repeats get it, too.
+    """A function refused its call. The refusal is logged under the request id, if there is one, so retries get it, too.
     `spreads`: the function touched keys of several shards. `revision`: covers the rows that it has read."""
     reply = refused(request, Refusal("function", message, unmet=not spreads))
     reply.revision = revision
@@ -115,7 +115,7 @@ def failed(request: Operation, message: str) -> Reply:
 
 
 def unreadable(request: Operation, replica: Replica) -> Reply:
-    """The request needs rows that are damaged here. Gateways ask another replica; if there is none, the code is
+    """The request needs rows that are corrupt here. Gateways ask another replica; if there is none, the code is
     INTERNAL."""
     if len(replica.machine.members().voters) > 1:
         return unavailable(request, f"rows of {replica.shard_id} cannot be read on this node: ask another replica")
@@ -161,7 +161,7 @@ def without_result(request: Operation, outcome: Rejected | Unknown, hints: Hints
 
 
 def untimely(request: Operation, group_ms: int) -> Reply:
-    """The request id of a write names a time that is too far from the shard's: a repeat might not be recognised."""
+    """The request id of a write names a time that is too far from the shard's: a retry might not be recognised."""
     off_ms = (attempt_ms(request.request_id.encode()) or 0) - group_ms
     when = f"{abs(off_ms) // 1000} s {'from now' if off_ms > 0 else 'ago'}"
     message = (
@@ -176,7 +176,7 @@ def refused_by_mirror(request: Operation, request_id: str, replica: Replica, ter
     `term`: in which this replica leads.
 
     If the id names a time before the promotion, the source may have done the write. A planned promotion has imported
-    its outcome then, which answers the repeat. Without one, the write is refused, because the promotion may have been
+    its outcome then, which answers the retry. Without one, the write is refused, because the promotion may have been
     unsafe. A client none of whose attempts is in doubt then sends the write under a new id. A new leader knows whether
     there was a promotion once it has applied an entry of its own term."""
     progress = replica.mirror_progress()

@@ -1,4 +1,4 @@
-"""The way of requests through a storage node, from the arrived frame to the replies: `RequestHandler.handle`.
+"""The path of requests through a storage node, from the incoming frame to the replies: `RequestHandler.handle`.
 
 Gets, puts, deletes and scans are grouped by shard and checked (`admission.py`). If their deadlines are close, the
 writes of a shard are proposed to its log in one call, and its STRONG gets share a read barrier (`reads/turn_reads.py`).

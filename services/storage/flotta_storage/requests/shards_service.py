@@ -2,7 +2,7 @@
 operators.
 
 Invariants of a stream:
-- A frame takes all replies that wait, as far as there is room for them.
+- A frame takes all replies that wait, as many as fit.
 - While more than `UNSENT_BYTES_MAX` wait to be sent, at most one further frame is read.
 - A client that half-closes the stream still gets every reply.
 - A broken stream drops the replies that wait on it.
@@ -150,8 +150,8 @@ class ShardsService(ShardsServicer):
             host.catch_up(replica.group)  # the digest of a leader has every write that was answered
         try:
             return pb.DigestResponse(replicas=[await digest(replica) for replica in chosen])
-        except StateCorrupt as damage:
-            raise Unavailable(f"rows cannot be read: {damage.strerror}", shard_id=request.shard_id) from damage
+        except StateCorrupt as corruption:
+            raise Unavailable(f"rows cannot be read: {corruption.strerror}", shard_id=request.shard_id) from corruption
 
     async def Survey(self, request: pb.SurveyRequest, context: object) -> pb.SurveyResponse:
         """The state of this node's replica, whether or not it leads the shard."""
@@ -222,4 +222,4 @@ class ShardsService(ShardsServicer):
         try:
             return page_response(replica, request, self._stamp_ms)
         except StateCorrupt:
-            return pb.FollowResponse()  # the rows are damaged here; another replica will lead
+            return pb.FollowResponse()  # the rows are corrupt here; another replica will lead

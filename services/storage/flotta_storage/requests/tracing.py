@@ -1,4 +1,4 @@
-"""A span for each request that carries a sampled trace context, from when it came until its answer is handed over."""
+"""A span for each request that carries a sampled trace context, from its arrival until its answer is handed over."""
 
 from __future__ import annotations
 

@@ -1,11 +1,11 @@
-"""A cursor over one shard's piece of a scan, which reads a frozen view in small steps. Pure.
+"""A cursor over one shard's chunk of a scan, which reads a frozen view in small steps. Pure.
 
 Invariants:
 - All rows come from one state, in which the shard owns them. Rows that have expired by group time are left out.
-- Each step reads some rows, or ends the piece. `rest` is where the unread rows begin, so a scan that resumes there
+- Each step reads some rows, or ends the chunk. `rest` is where the unread rows begin, so a scan that resumes there
   misses no row and gets none twice.
-- With `wall_ms`, a row that has expired by this clock, but not by group time, ends the piece as `overdue`. No row of
-  the piece may be shown then.
+- With `wall_ms`, a row that has expired by this clock, but not by group time, ends the chunk as `overdue`. No row of
+  the chunk may be returned then.
 """
 
 from __future__ import annotations

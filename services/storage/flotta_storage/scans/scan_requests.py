@@ -1,12 +1,12 @@
 """Scans, one small step in each pass of the event loop, so that other requests are not blocked.
 
-Each request asks one shard for one piece of a scan. Invariants:
-- A STRONG piece comes from a state that was frozen after a read barrier, which began after the request had arrived. It
+Each request asks one shard for one chunk of a scan. Invariants:
+- A STRONG chunk comes from a state that was frozen after a read barrier, which began after the request had arrived. It
   has no row that had expired by then, by the clocks as this node knows them.
-- In that state, no key of the piece is locked exclusively. Session and bounded scans wait only for the parts that are
+- In that state, no key of the chunk is locked exclusively. Session and bounded scans wait only for the parts that are
   open when they first meet a lock, because a follower cannot keep new ones away.
 - Other requests wait for one step at most, besides those of `fast_path_scans.py`.
-- After half of the time that its sender waits, a piece ends with its next step, and has the rows found by then.
+- After half of the time that its sender waits, a chunk ends with its next step, and has the rows found by then.
 - The numbers of frozen views and of waiting scans are bounded.
 """
 

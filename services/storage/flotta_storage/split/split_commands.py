@@ -6,7 +6,7 @@ the next epoch, and an open split (`open_splits.py`) says who gets the others. A
 proposer has waited until every voter of every child has its rows, or the child is permanently gone. Version 2 also
 releases the shard, so that clears and sweeps need not wait for the last row.
 
-Invariants: a split takes effect once, and only in the configuration that its proposer saw; a repeat changes nothing. A
+Invariants: a split takes effect once, and only in the configuration that its proposer saw; a retry changes nothing. A
 prune deletes no row that the shard owns.
 """
 

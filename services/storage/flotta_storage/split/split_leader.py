@@ -1,5 +1,5 @@
 """The leader's part in a split: it splits the shard when the map asks for that, helps the children to get leaders, and
-prunes their rows when every child is whole.
+prunes their rows when every child is complete.
 
 A node splits the shards that it leads one after the other. The next one splits when all children of the last one have
 leaders, or after `TURN_MS`. So keys that move to a child hardly wait for the rows of other shards. For the same reason

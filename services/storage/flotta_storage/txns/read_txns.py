@@ -1,4 +1,4 @@
-"""Transactions without writing steps and without request ids read the present state. Unless rows are damaged, the
+"""Transactions without writing steps and without request ids read the present state. Unless rows are corrupt, the
 outcome is the same as if they were logged, but for its revision. Pure.
 
 Group time alone decides what has expired. If a row that is read has expired by the leader's clock, but not by group

@@ -2,8 +2,9 @@
 does. Pure.
 
 The entry has the bytes of a `flotta.txn.v1.Txn`. Each step sees the changes of those before it. A transaction that
-cannot be done (a value is no number, or there are too many rows, or the answer is too large) changes nothing, and its
-outcome says why. While its request id is on record, repeats get the first outcome, as for `kv.write` (`core/dedup.py`).
+cannot be done (a value is not a number, or there are too many rows, or the answer is too large) changes nothing, and
+its outcome says why. While its request id is on record, retries get the first outcome, as for `kv.write`
+(`core/dedup.py`).
 
 Invariants:
 - The codes below and `txn_steps.py` never change, since they define what a logged command does.
@@ -76,7 +77,7 @@ class TxnOutcome:
 
 @dataclass(frozen=True, slots=True)
 class LoggedTxn:
-    """The transaction was routed by its `key`. Key and request id together identify its repeats."""
+    """The transaction was routed by its `key`. Key and request id together identify its retries."""
 
     epoch: int
     key: bytes
@@ -208,8 +209,8 @@ def run_steps(rows: TxnRows, txn: Txn, revision: int) -> tuple[TxnOutcome, bool]
     except StepRefused as refused:
         return TxnOutcome(TxnKind.REFUSED, revision, refused.encoded), False
     version = revision if rows.changed else 0
-    told = txn.answer if succeeded else b""
-    answer = CommitResponse(succeeded=succeeded, results=results, version=version, answer=told)
+    payload = txn.answer if succeeded else b""
+    answer = CommitResponse(succeeded=succeeded, results=results, version=version, answer=payload)
     return TxnOutcome(TxnKind.DONE, revision, answer.SerializeToString()), succeeded
 
 

@@ -95,8 +95,8 @@ class Transactions:
         many wait to be sent, transactions are refused."""
         shards = self._shards
         if not isinstance(outcome, ReadReady):
-            told = [replies.without_result(request, outcome, shards.hints) for request, _ in admitted]
-            answer(told, sum(size for _, size in admitted))
+            reply_batch = [replies.without_result(request, outcome, shards.hints) for request, _ in admitted]
+            answer(reply_batch, sum(size for _, size in admitted))
             return
         now_ms = shards.stamps.now_ms()
         try:
@@ -104,7 +104,7 @@ class Transactions:
         except KeyError:  # the replica was removed meanwhile
             answer([replies.moved(request, shards.hints) for request, _ in admitted], sum(size for _, size in admitted))
             return
-        told, taken, told_bytes = list[Reply](), 0, 0
+        reply_batch, taken, batch_bytes = list[Reply](), 0, 0
         locked: list[tuple[Operation, int, Footprint]] = []
         overdue: list[Admitted] = []
         with closing(view):
@@ -122,13 +122,13 @@ class Transactions:
                 except Overdue:
                     overdue.append((request, size))
                     continue
-                told.append(reply)
-                taken, told_bytes = taken + size, told_bytes + len(reply.value)
-                if told_bytes >= REPLY_BATCH_BYTES:
-                    answer(told, taken)
-                    told, taken, told_bytes = [], 0, 0
-        if told:
-            answer(told, taken)
+                reply_batch.append(reply)
+                taken, batch_bytes = taken + size, batch_bytes + len(reply.value)
+                if batch_bytes >= REPLY_BATCH_BYTES:
+                    answer(reply_batch, taken)
+                    reply_batch, taken, batch_bytes = [], 0, 0
+        if reply_batch:
+            answer(reply_batch, taken)
         for request, size, wanted in locked:
             shards.park(replica, request, size, answer, wanted)
         if overdue:

@@ -26,7 +26,7 @@ READ_BYTES_MAX: Final = 64 << 20  # size of all rows that it reads
 REWRITTEN_BYTES_MAX: Final = 16 << 20  # size of the values that it writes again with a new expiry time
 GET_BYTES: Final = 1 << 20  # size of a range, if the step has no `bytes_max`
 ANSWER_BYTES_MAX: Final = 5 << 20  # size of an answer; the answers of many entries lie in memory together
-KEPT_ANSWER_BYTES_MAX: Final = 1 << 20  # the same with a request id, because the answer is kept for repeats
+KEPT_ANSWER_BYTES_MAX: Final = 1 << 20  # the same with a request id, because the answer is kept for retries
 NUMBER_MAX: Final = (1 << 63) - 1
 
 _NUMBER = re.compile(rb"-?[0-9]{1,19}")

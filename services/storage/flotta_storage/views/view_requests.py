@@ -98,7 +98,7 @@ class Views:
             refusal = Refusal("keys", f"keys has {len(request.keys)} entries; the limit is {SNAPSHOT_KEYS_MAX}")
         if refusal is not None:
             answer([replies.refused(request, refusal)], 0)
-        elif view is None or view.replica.shard_id != request.shard_id:  # the rights were checked for `shard_id`
+        elif view is None or view.replica.shard_id != request.shard_id:  # the permissions were checked for `shard_id`
             answer([replies.refused(request, Refusal("view", GONE, unmet=True))], 0)
         elif not self._shards.budget.take_of_half(size):
             answer([replies.rate_limited(request)], 0)

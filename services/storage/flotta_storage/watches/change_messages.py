@@ -29,11 +29,11 @@ def changes_after(records: Sequence[Record], after: int, state: ShardState, want
     for record in records:
         if not isinstance(record, NoteRecord):
             _, _, first, now_ms, payloads, created_ms, refused = record
-            told, count, size, is_full, revision = encode_changes(
+            encoded, count, size, is_full, revision = encode_changes(
                 payloads, created_ms, refused, first, now_ms, after, shard, left, not found
             )
             if count:
-                found.append(told)
+                found.append(encoded)
                 last = revision
         else:
             change = record.change if wanted.strong else record.change._replace(decision=b"")

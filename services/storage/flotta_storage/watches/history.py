@@ -5,12 +5,12 @@ Invariants:
   histories of two replicas may begin at different revisions, but have the same changes.
 - A history continues across a split of its shard, and has every split after `since`. No record spans a split.
 - A change is here only once it is stored.
-- All histories of a node together have at most `bytes_max`, give or take a 64th. The longest one lets go first, so a
+- All histories of a node together have at most `bytes_max`, give or take a 64th. The longest one is trimmed first, so a
   busy table does not cost quiet ones their histories.
 - The history of a sealed shard outlives its replica, until `forget_sealed`: an archive needs the last writes of a table
   that is dropped.
 
-Writes are kept as they were applied, and taken apart only when they are read (`change_messages.py`). Each batch
+Writes are kept as they were applied, and decoded only when they are read (`change_messages.py`). Each batch
 of writes comes here, with or without readers, so `applied_in_bulk` does as little as possible.
 """
 

@@ -2,7 +2,7 @@
 
 A gateway has one such request for each shard that its clients watch, and more while some of them lack older changes.
 It sends the next one after each answer. Any replica answers a request that names a revision, if its history reaches
-back so far. Changes that are no longer in memory come from history files (`file_reads.py`).
+back that far. Changes that are no longer in memory come from history files (`file_reads.py`).
 
 Invariants:
 - An answer has all changes after the revision that the request names, up to the revision that the answer names. If
@@ -13,7 +13,7 @@ Invariants:
   change and this one does not lead.
 - A replica that knows no leader neither lets a request wait, nor answers that nothing has changed: it may be cut off
   from a majority that writes.
-- Requests that wait take nothing of the budget, because they may wait in thousands. Their number has a limit of its
+- Requests that wait use no budget, because they may wait in thousands. Their number has a limit of its
   own. Their replies do take budget: a request is refused with RATE_LIMITED instead of getting changes while the budget
   is full, or once `STEP_BYTES_MAX` of changes were copied in one step. It is never kept waiting for memory, because the
   archive concludes from a waiting request that nothing has changed.
