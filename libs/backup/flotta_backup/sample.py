@@ -42,21 +42,21 @@ class SampledTable:
 @dataclass(frozen=True, slots=True)
 class Sample:
     """`backup` is what `trials.identity` returns. `ended_ms`: the point in time of the rows. `lacking`: the end of a
-    sentence about changes that an archive lacks. `damaged`: corrupt archive files that the restore had to do
+    sentence about changes that an archive lacks. `corrupt`: corrupt archive files that the restore had to do
     without."""
 
     tables: list[SampledTable]
     backup: str
     ended_ms: int
     lacking: str
-    damaged: Sequence[str] = ()
+    corrupt: Sequence[str] = ()
 
 
 def make_sample(directory: Path, into: Path, now_ms: int) -> Sample:
     """`into`: the small backup, which must not exist yet. NotFound if there is no large one, Unavailable if
     it cannot be read now, another ServiceError if it cannot be restored; an OSError if there is no room."""
     chosen = choose_backup(directory, RestoreSpec(), None, ClusterState(), {}, now_ms)
-    source, cut, lacking, damaged = chosen.path, set[str](), "", list[str]()
+    source, cut, lacking, corrupt = chosen.path, set[str](), "", list[str]()
     if chosen.reader is not None and chosen.wanted is not None:
         source = into.with_name(f"{into.name}-newest")
         making = BackupAsOf(chosen.reader, files.begin(source), chosen.wanted, ROWS_MAX)
@@ -64,7 +64,7 @@ def make_sample(directory: Path, into: Path, now_ms: int) -> Sample:
             pass
         files.complete(source, making.document)
         cut, lacking = making.cut, making.lacking
-        damaged = [f"{name}: {why}" for name, why in making.damaged.items()]
+        corrupt = [f"{name}: {why}" for name, why in making.corrupt.items()]
     manifest = files.read_manifest(source)
     targets(manifest, RestoreSpec())  # it may have options that this release does not know
     rows_max = min(ROWS_MAX, max(1, ROWS_OF_ALL // len(manifest.tables)))
@@ -84,7 +84,7 @@ def make_sample(directory: Path, into: Path, now_ms: int) -> Sample:
         tables.append(made)
         sampled.append(SampledTable(table.name, made.rows, all_rows))
     files.complete(into, encode(manifest.model_copy(update={"tables": tables, "has_rights": True})))
-    return Sample(sampled, trials.identity(directory), manifest.ended_ms, lacking, damaged)
+    return Sample(sampled, trials.identity(directory), manifest.ended_ms, lacking, corrupt)
 
 
 def _of_shards(source: Path, table: SavedTable, rows_max: int) -> Iterator[SavedRow]:

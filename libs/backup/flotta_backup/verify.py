@@ -62,6 +62,6 @@ def _read(pieces: Iterator[Sequence[object]], name: str, rows_told: int | None, 
     try:
         for some in pieces:
             rows += len(some)
-    except files.BackupCorrupt as damaged:
-        return FileFound(name, rows, rows_told, file_bytes, damaged.message.rpartition(f"{name}: ")[2])
+    except files.BackupCorrupt as corrupt:
+        return FileFound(name, rows, rows_told, file_bytes, corrupt.message.rpartition(f"{name}: ")[2])
     return FileFound(name, rows, rows_told, file_bytes)

@@ -49,7 +49,7 @@ class StoredArchive:
         """Check one file after the other. After a damaged one, the others are checked as well. For a file of changes,
         `rows` counts the changes."""
         first = self._coverage
-        for name, why in first.damaged.items():
+        for name, why in first.corrupt.items():
             if name.endswith(MANIFEST_FILE):
                 yield FileFound(name, 0, None, first.sizes[name], why)
         for folder, full in first.fulls.items():
@@ -58,8 +58,8 @@ class StoredArchive:
                 try:
                     for keys, _ in reading.full_rows(self._store, folder, shard):
                         rows += len(keys)
-                except FileCorrupt as damaged:
-                    self._reader.distrust(damaged.file, wrong := damaged.why)
+                except FileCorrupt as corrupt:
+                    self._reader.distrust(corrupt.file, wrong := corrupt.why)
                     if folder not in self._reader.survey().fulls:
                         break  # the backup was too old
                 yield FileFound(f"{folder}/{shard.file}", rows, shard.rows, shard.file_bytes, wrong)
@@ -68,7 +68,7 @@ class StoredArchive:
             for file in left:
                 read.add(file.name)
                 with suppress(FileNotFoundError):  # it was joined with others, or too old
-                    yield self._check_changes(file.name, file.damage)
+                    yield self._check_changes(file.name, file.corruption)
             self._coverage = self._reader.survey()
         self._coverage = self._reader.survey()
 

@@ -181,8 +181,8 @@ class SimNode(ABC):
                 in_step=raft.in_step,
                 in_runs=True,
             )
-        except flotta_native.LogCorruption as damage:
-            raise SafetyViolation(f"{self.name} refuses its own log after a crash: {damage}") from damage
+        except flotta_native.LogCorruption as corruption:
+            raise SafetyViolation(f"{self.name} refuses its own log after a crash: {corruption}") from corruption
         policy = LogPolicy(
             bytes_max=1 << 20, entries_max=raft.compact_entries, reserve_entries=raft.compact_entries // 4,
             spill_bytes_max=raft.spill_bytes_max,

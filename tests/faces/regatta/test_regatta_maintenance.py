@@ -124,7 +124,7 @@ def test_what_their_servers_leave_behind_is_no_row(armada: Armada) -> None:
 
 GOOD = packed((b"%05d" % number, b"value") for number in range(5_000))
 CUT = "the backup cannot be restored: it is cut off after {} rows; nothing was changed"
-DAMAGED = "the backup cannot be restored: it is corrupt after {}"
+CORRUPT = "the backup cannot be restored: it is corrupt after {}"
 
 
 @pytest.mark.parametrize(
@@ -136,9 +136,9 @@ DAMAGED = "the backup cannot be restored: it is corrupt after {}"
         ),
         (GOOD[:-5], CUT.split("after")[0]),
         (GOOD[:5], CUT.format(0)),
-        (GOOD[:2_000] + b"\x00" + GOOD[2_001:], DAMAGED.format("0 rows: ")),
-        (snappy_pack(bytes(8 << 20)), DAMAGED.format("0 rows: a record has no row")),
-        (GOOD[:10] + b"\x00\xff\xff\xff", DAMAGED.format("0 rows: a chunk claims 16777215 bytes")),
+        (GOOD[:2_000] + b"\x00" + GOOD[2_001:], CORRUPT.format("0 rows: ")),
+        (snappy_pack(bytes(8 << 20)), CORRUPT.format("0 rows: a record has no row")),
+        (GOOD[:10] + b"\x00\xff\xff\xff", CORRUPT.format("0 rows: a chunk claims 16777215 bytes")),
         (
             packed([(b"", b"1")]),
             "the backup cannot be restored: the key b'' has 0 bytes, and Flotta's keys have 1 to 1024",

@@ -51,10 +51,10 @@ async def test_backups_are_made_checked_and_restored_from_the_command_line(tmp_p
     file.write_bytes(whole[:-1] + bytes((whole[-1] ^ 1,)))
     (backups / "first" / "notes.txt").write_text("not of the backup")
     async with running(tmp_path / "new", nodes=2, backup_dir=backups) as new:
-        damaged = await flotta(new, "check", str(backups / "first"), code=1)
-        assert [file["wrong"] is None for file in damaged["files"]] == [True, False]
-        assert any("checksum" in problem for problem in damaged["problems"])
-        assert "notes.txt does not belong to the backup" in damaged["problems"]
+        corrupt = await flotta(new, "check", str(backups / "first"), code=1)
+        assert [file["wrong"] is None for file in corrupt["files"]] == [True, False]
+        assert any("checksum" in problem for problem in corrupt["problems"])
+        assert "notes.txt does not belong to the backup" in corrupt["problems"]
         assert "no shards yet" in await flotta(new, "check", code=3)
 
         await until(new.takes_a_restore)

@@ -49,7 +49,7 @@ def test_backups_are_found_in_folders_of_folders(tmp_path: Path) -> None:
         assert found.keys() == {"daily/monday", "a/b/c/deep", "damaged", "daily/tuesday"}
         assert found["daily/monday"].trial == LastRestoreTest(NOW_MS, 5_000, "")
         assert (found["daily/monday"].tables, found["daily/monday"].is_good) == (("orders",), True)
-        assert "its format is 99" in found["damaged"].damage
+        assert "its format is 99" in found["damaged"].corruption
         assert found["damaged"].trial is None
         assert not found["daily/tuesday"].is_complete
 
@@ -108,10 +108,10 @@ async def test_a_disk_that_does_not_answer_is_named_and_waited_for_only_once(
 
 
 def backup(
-    name: str, ended_ms: int, *tables: str, trial: LastRestoreTest | None = None, damage: str = ""
+    name: str, ended_ms: int, *tables: str, trial: LastRestoreTest | None = None, corruption: str = ""
 ) -> SavedBackup:
-    found = SavedBackup(name, 1, ended_ms, tables, cluster_id="c", full_ms=ended_ms, damage=damage, trial=trial)
-    assert found.is_good == (not damage and (trial is None or not trial.problem))
+    found = SavedBackup(name, 1, ended_ms, tables, cluster_id="c", full_ms=ended_ms, corruption=corruption, trial=trial)
+    assert found.is_good == (not corruption and (trial is None or not trial.problem))
     return found
 
 
@@ -128,7 +128,7 @@ BOTH = ("orders", "users")
         ([backup("my b", NOW_MS - 5 * HOUR_MS, *BOTH)], None, "warn", "5 h ago", "flotta check '/b/my b' --restore"),
         ([backup("b", NOW_MS - 99 * HOUR_MS, *BOTH, trial=TRIED)], None, "warn", "4 days ago", "Back up now"),
         ([backup("b", NOW_MS - 5 * HOUR_MS, "orders")], None, "bad", "no usable backup contains users", "5 h ago"),
-        ([backup("b", NOW_MS, *BOTH, damage="torn")], None, "bad", "Nothing can be restored", "b is corrupt: torn"),
+        ([backup("b", NOW_MS, *BOTH, corruption="torn")], None, "bad", "Nothing can be restored", "b is corrupt: torn"),
         (
             [backup("c", NOW_MS, *BOTH, trial=FAILED), backup("b", NOW_MS - 5 * HOUR_MS, *BOTH)],
             *(None, "warn", "5 h ago", "c failed its restore test: orders: 1 of 20"),

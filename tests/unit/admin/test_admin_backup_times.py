@@ -53,6 +53,6 @@ def test_backup_of_one_table_does_not_cover_others() -> None:
 
     assert gauges() == [1, NOW_MS / 1000] and not times.notice()
     clock.advance(NOTICE_AFTER_MS)
-    assert gauges(backup("orders", cluster_id="other"), backup("orders", damage="truncated"))[0] == 1
+    assert gauges(backup("orders", cluster_id="other"), backup("orders", corruption="truncated"))[0] == 1
     assert "no usable backup contains orders" in times.notice()
     assert gauges(backup("orders", NOW_MS - DAY_MS)) == [0, (NOW_MS - DAY_MS) / 1000] and not times.notice()

@@ -87,8 +87,8 @@ async def test_what_others_have_left_is_joined_later_and_corrupt_files_stay(tmp_
     (tmp_path / corrupt).write_bytes((tmp_path / corrupt).read_bytes()[:-1] + b"x")
     log, reader = ChangeLog(store, "c", "dddd", "77aa"), ArchiveReader(store)
     assert log.join(reader.survey(), now_ms=2_000) is None
-    damage = log.join(reader.survey(), now_ms=10_000_000)
-    assert (damage, len(names(store))) == ((corrupt, "a block does not match its checksum"), 3)
-    reader.distrust(*damage)
+    corruption = log.join(reader.survey(), now_ms=10_000_000)
+    assert (corruption, len(names(store))) == ((corrupt, "a block does not match its checksum"), 3)
+    reader.distrust(*corruption)
     log.join(reader.survey(), now_ms=10_000_000)
     assert [name.run for name in names(store)] == ["77aa", "bbbb"]

@@ -37,7 +37,7 @@ def shard(state: pb.ClusterState) -> pb.ShardRecord:
 
 
 @pytest.mark.parametrize(
-    ("damage", "words"),
+    ("corrupt", "words"),
     [
         (lambda state: state.shards.pop("shard-1"), "do not own every key exactly once"),
         (lambda state: setattr(shard(state).detail, "shard_index", 1), "do not own every key exactly once"),
@@ -53,9 +53,9 @@ def shard(state: pb.ClusterState) -> pb.ShardRecord:
         (lambda state: setattr(shard(state), "leader", "node-3"), "is led by node-3, which has no replica"),
     ],
 )
-def test_inconsistencies_are_named(damage: Callable[[pb.ClusterState], object], words: str) -> None:
+def test_inconsistencies_are_named(corrupt: Callable[[pb.ClusterState], object], words: str) -> None:
     state = healthy()
-    damage(state)
+    corrupt(state)
     assert any(words in sentence for sentence in inconsistencies(state)), list(inconsistencies(state))
 
 

@@ -208,6 +208,6 @@ def test_a_trial_counts_for_the_backup_that_was_tried(tmp_path: Path) -> None:
     made(tmp_path / "b", 6)
     remember(backup, Trial("of another", 5, NOW_MS))
     assert trials.last_trial(backup) is None
-    for damaged in ("", "[]", '{"backup": ""}', "\0"):
-        trials.path_of(backup).write_text(damaged)
+    for corrupt in ("", "[]", '{"backup": ""}', "\0"):
+        trials.path_of(backup).write_text(corrupt)
         assert trials.last_trial(backup) is None

@@ -15,7 +15,7 @@ from planner_world import POLICY, World
 FULL = restrictions_of("", [ReportedNotice(DISK_NEARLY_FULL, "")])
 SLOW = restrictions_of("", [ReportedNotice("clock-out-of-bounds", ""), ReportedNotice(LOG_SYNCS_SLOW, "")])
 FAILING = restrictions_of("", [ReportedNotice(DISK_FAILING, ""), ReportedNotice(ROWS_UNREADABLE, "")])
-DAMAGED = restrictions_of("", [ReportedNotice(ROWS_UNREADABLE, "")])
+CORRUPT = restrictions_of("", [ReportedNotice(ROWS_UNREADABLE, "")])
 AWAY = restrictions_of("it is elsewhere", [])
 
 
@@ -47,7 +47,7 @@ def three_nodes(led_by: str) -> World:
     return world
 
 
-@pytest.mark.parametrize("against", [SLOW, FULL, FAILING, DAMAGED, AWAY])
+@pytest.mark.parametrize("against", [SLOW, FULL, FAILING, CORRUPT, AWAY])
 def test_a_node_that_should_not_lead_is_offered_no_leadership(against: NodeRestrictions) -> None:
     offered = {command.leader_node_id for command in decided(three_nodes("a")) if isinstance(command, HandOver)}
     assert offered == {"b", "c"}
@@ -69,7 +69,7 @@ def test_a_wish_for_such_a_leader_is_given_up() -> None:
 
 
 @pytest.mark.parametrize(
-    ("against", "moves"), [(NONE, True), (SLOW, True), (DAMAGED, True), (FULL, False), (FAILING, False), (AWAY, False)]
+    ("against", "moves"), [(NONE, True), (SLOW, True), (CORRUPT, True), (FULL, False), (FAILING, False), (AWAY, False)]
 )
 def test_replicas_go_where_there_is_room_and_a_way(against: NodeRestrictions, moves: bool) -> None:
     world = World()

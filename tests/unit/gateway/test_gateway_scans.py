@@ -192,8 +192,8 @@ async def test_tokens_are_of_one_scan_and_notice_damage() -> None:
         page = await world.page(page_token=token, **fields)
         assert (page.status.code, "from another scan" in page.status.message) == (Status.INVALID_ARGUMENT, True)
     for position in range(len(token)):
-        damaged = token[:position] + bytes((token[position] ^ 0x55,)) + token[position + 1 :]
-        assert (await world.page(prefix=b"user:", page_token=damaged)).status.code == Status.INVALID_ARGUMENT
+        corrupt = token[:position] + bytes((token[position] ^ 0x55,)) + token[position + 1 :]
+        assert (await world.page(prefix=b"user:", page_token=corrupt)).status.code == Status.INVALID_ARGUMENT
     page = await world.page(prefix=b"user:", page_token=token, limit=3, keys_only=True)
     assert page.status.code == Status.OK, "how much is asked for may change from page to page"
 
@@ -241,10 +241,10 @@ async def test_a_part_that_is_damaged_ends_its_own_page_alone() -> None:
     world.script = lambda request: (
         Reply(call=request.call, code=Status.OK, value=b"\xff") if request.scan.keys_only else None
     )
-    damaged, whole = await asyncio.gather(
+    corrupt, whole = await asyncio.gather(
         world.page(limit=10, keys_only=True), world.page(limit=10), return_exceptions=True
     )
-    assert isinstance(damaged, DecodeError)
+    assert isinstance(corrupt, DecodeError)
     assert isinstance(whole, ScanResponse) and len(whole.entries) == 10
     assert (world.dispatcher.calls_open, world.scanner.bytes_open) == (0, 0)
 

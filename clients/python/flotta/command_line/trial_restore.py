@@ -46,7 +46,7 @@ def try_restore(directory: Path, timeout_ms: int, *, prints_json: bool) -> tuple
                 problems = [f"it cannot be restored: {error.message.removeprefix('directory: ')}"]
             else:
                 cluster.start()
-                problems = [*_restore(cluster), *(f"{text}; the restore skipped it" for text in sample.damaged)]
+                problems = [*_restore(cluster), *(f"{text}; the restore skipped it" for text in sample.corrupt)]
     except NotFound as error:
         fail(error.message.removeprefix("directory: "), Exit.NOT_FOUND, "specify a backup or archive directory")
     except (ScratchError, ServiceError, FlottaError, OSError) as error:

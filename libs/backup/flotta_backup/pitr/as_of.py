@@ -55,7 +55,7 @@ Choose = Callable[[ShardKey, Sequence[Change]], Sequence[Change]]
 
 class BackupAsOf:
     """The backup grows in the folder `growing`. After all steps, `document` is its manifest, `lacking` the end of a
-    sentence with the plan's remarks, and `damaged` what is wrong with files, by name. `written` counts those of the
+    sentence with the plan's remarks, and `corrupt` what is wrong with files, by name. `written` counts those of the
     `shards` that are complete. `rows_max`: of tables that were larger in their full backup only about so many rows,
     those with the first keys of each shard; `cut` are the names of these tables."""
 
@@ -68,7 +68,7 @@ class BackupAsOf:
         self._has_transactions = False  # across shards
         self.document = b""
         self.lacking = ""
-        self.damaged: Mapping[str, str] = {}
+        self.corrupt: Mapping[str, str] = {}
         self.cut: set[str] = set()
         self.shards = self.written = 0
 
@@ -77,7 +77,7 @@ class BackupAsOf:
         while not self.document:
             coverage = self._reader.survey()
             plan = make_plan(coverage, self._wanted)
-            self.damaged, self.lacking = coverage.damaged, "".join(f"; {remark}" for remark in plan.remarks)
+            self.corrupt, self.lacking = coverage.corrupt, "".join(f"; {remark}" for remark in plan.remarks)
             yield
             try:
                 yield from self._write(plan)
@@ -232,7 +232,7 @@ class BackupAsOf:
                 except FileNotFoundError:
                     goes_on = True  # the next survey has the joined file
                 except FileCorrupt:
-                    if not file.damage:  # otherwise the plan uses only the part before the damage
+                    if not file.corruption:  # otherwise the plan uses only the part before the corruption
                         raise
             if not goes_on and all(shards[key].lacks_changes for key in lacking):
                 raise Unavailable(f"files in {self._store.place} were deleted meanwhile; start the restore again")

@@ -195,7 +195,7 @@ def archive_name(folder: str) -> str | None:
 
 def check_has_backups(place: str, coverage: Coverage) -> None:
     if not coverage.fulls:
-        why = "".join(f"; {name} is corrupt: {wrong}" for name, wrong in list(coverage.damaged.items())[-1:])
+        why = "".join(f"; {name} is corrupt: {wrong}" for name, wrong in list(coverage.corrupt.items())[-1:])
         raise PreconditionFailed(f"directory: the archive in {place} has no complete full backup{why}")
 
 

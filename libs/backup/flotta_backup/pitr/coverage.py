@@ -32,13 +32,13 @@ Period = tuple[int, int]
 
 
 class ChangesFile(NamedTuple):
-    """`summary`: serialised, without the catalogs. `damage`: why only a part of the file counts."""
+    """`summary`: serialised, without the catalogs. `corruption`: why only a part of the file counts."""
 
     name: ChangesName
     cluster_id: str
     summary: bytes
     listings: Sequence[Listing]
-    damage: str
+    corruption: str
 
 
 class Segment(NamedTuple):
@@ -93,7 +93,7 @@ class Gap(NamedTuple):
 
 
 class Coverage:
-    """`sizes`: of all files. `fulls`: by folder. `damaged`: what is wrong, by the name of the file.
+    """`sizes`: of all files. `fulls`: by folder. `corrupt`: what is wrong, by the name of the file.
     `summaries`: those of `changes`, perhaps merged."""
 
     def __init__(
@@ -102,10 +102,10 @@ class Coverage:
         sizes: Mapping[str, int],
         fulls: Mapping[str, Manifest],
         changes: Sequence[ChangesFile],
-        damaged: Mapping[str, str],
+        corrupt: Mapping[str, str],
         summaries: Iterable[bytes] = (),
     ) -> None:
-        self.cluster_id, self.sizes, self.fulls, self.changes, self.damaged = cluster_id, sizes, fulls, changes, damaged
+        self.cluster_id, self.sizes, self.fulls, self.changes, self.corrupt = cluster_id, sizes, fulls, changes, corrupt
         self.timeline = Timeline((listing for file in changes for listing in file.listings), fulls.values())
         self._chains: dict[ShardKey, list[Span]] = {}
         self._claims: dict[tuple[str, int], list[Period]] = {}
@@ -141,7 +141,7 @@ class Coverage:
     def _starts_of(self, key: ShardKey) -> list[ChainStart]:
         starts = []
         for folder, shard in self._saved[key]:
-            if f"{folder}/{shard.file}" in self.damaged:
+            if f"{folder}/{shard.file}" in self.corrupt:
                 continue
             full = self.fulls[folder]
             saved_ms = max(full.begun_ms - CLOCKS_DIFFER_MS, shard.group_time_ms + 1)
@@ -240,7 +240,7 @@ class Coverage:
         times = [chain.complete_ms for key in others for chain in self._chains.get(key, ())]
         times += [self.fulls[folder].begun_ms for key in others for folder, _ in self._saved.get(key, ())]
         return any(time_ms > max(start.period[1] for start in starts) for time_ms in times) or any(
-            file.damage and file.name.upto_ms > complete_ms for file in self.changes
+            file.corruption and file.name.upto_ms > complete_ms for file in self.changes
         )
 
     def ended_ms(self, table_id: str) -> int:
@@ -250,15 +250,15 @@ class Coverage:
 
     def why(self, table_id: str, from_ms: int, until_ms: int) -> str:
         """The reason for a gap."""
-        for name, damage in self.damaged.items():
+        for name, corruption in self.corrupt.items():
             folder, _, inside = name.partition("/")
             if inside.startswith(("shard-" if table_id == DEFAULT_TABLE else f"{table_id}-", "manifest")) and (
                 folder not in self.fulls or self.fulls[folder].begun_ms < until_ms
             ):
-                return f"{name} is corrupt: {damage}"
+                return f"{name} is corrupt: {corruption}"
         for file in self.changes:
-            if file.damage and file.name.upto_ms > from_ms and file.name.from_ms < until_ms:
-                return f"{file.name} is corrupt: {file.damage}"
+            if file.corruption and file.name.upto_ms > from_ms and file.name.from_ms < until_ms:
+                return f"{file.name} is corrupt: {file.corruption}"
         periods, keys = self.periods(table_id), self._keys.get(table_id, ())
         if not periods or from_ms < periods[0][0]:
             return "the archive has no earlier full backup of it"

@@ -182,7 +182,7 @@ def _unsettled(coverage: Coverage, wanted: Wanted, plan: Plan, lacking: Sequence
 def _is_too_young(coverage: Coverage, table_id: str, end_ms: int) -> bool:
     """Whether the table was created just before the archive's changes end, and has no full backup."""
     is_recent = coverage.timeline.lives[table_id].born_ms > max(0, end_ms - UNLISTED_MS)
-    return is_recent and not coverage.newest(table_id) and not coverage.damaged
+    return is_recent and not coverage.newest(table_id) and not coverage.corrupt
 
 
 def starts_of(
@@ -297,6 +297,6 @@ def _remarks(coverage: Coverage, wanted: Wanted, plan: Plan, state: TablesAt) ->
             remarks.append(text.format(name_some(affected)))
     if wanted.tables is None and state.unlisted_ms > LATE_MS:
         remarks.append(f"a table that existed only within {duration(state.unlisted_ms)} around then would be unknown")
-    if coverage.damaged:
-        remarks.append(f"these files are corrupt or missing: {name_some(list(coverage.damaged))}")
+    if coverage.corrupt:
+        remarks.append(f"these files are corrupt or missing: {name_some(list(coverage.corrupt))}")
     return remarks

@@ -86,20 +86,20 @@ class ArchiveReader:
         fulls = {file.name.partition("/")[0]: one for file, one in known.items() if isinstance(one, Manifest)}
         changes = [one for one in known.values() if isinstance(one, ChangesFile)]
         sizes = {file.name: file.size for file in files}
-        damaged = {file.name: why for file, why in known.items() if isinstance(why, str)}
-        damaged |= {str(one.name): one.damage for one in changes if one.damage}
+        corrupt = {file.name: why for file, why in known.items() if isinstance(why, str)}
+        corrupt |= {str(one.name): one.corruption for one in changes if one.corruption}
         for folder, full in fulls.items():
             for shard in full.shards:
                 name = f"{folder}/{shard.file}"
                 if name not in sizes:
-                    damaged[name] = "it is missing"
+                    corrupt[name] = "it is missing"
                 elif sizes[name] != shard.file_bytes:
-                    damaged[name] = f"it has {sizes[name]} bytes instead of {shard.file_bytes}"
+                    corrupt[name] = f"it has {sizes[name]} bytes instead of {shard.file_bytes}"
                 elif name in self._corrupt:
-                    damaged[name] = self._corrupt[name]
+                    corrupt[name] = self._corrupt[name]
         before, self._merged = self._merged, {}
         summaries = self._summaries(changes, GROUPS_MS, before)
-        return Coverage(next(filter(None, owners.values()), ""), sizes, fulls, changes, damaged, summaries)
+        return Coverage(next(filter(None, owners.values()), ""), sizes, fulls, changes, corrupt, summaries)
 
     def _summaries(
         self, files: Sequence[ChangesFile], widths_ms: Sequence[int], before: Mapping[tuple[bytes, ...], bytes]
@@ -122,7 +122,7 @@ class ArchiveReader:
 
     def _read_new(self, files: list[StoredFile], near_ms: int | None) -> None:
         for file, content in list(self._known.items()):
-            if file.name in self._corrupt and isinstance(content, ChangesFile) and not content.damage:
+            if file.name in self._corrupt and isinstance(content, ChangesFile) and not content.corruption:
                 del self._known[file]
         new = [file for file in files if file not in self._known and not file.name.endswith(".rows")]
         names = {file: name for file in new if isinstance(name := parse(file.name), ChangesName)}
@@ -141,7 +141,7 @@ class ArchiveReader:
             with suppress(FileCorrupt):
                 if is_far and not next(blocks(self.store, name), Block()).HasField("summary"):
                     return None
-            summary, damage = summary_of(self.store, name, None if file.name in self._corrupt else file.size)
+            summary, corruption = summary_of(self.store, name, None if file.name in self._corrupt else file.size)
             listings = [
                 Listing(
                     *(catalog.map_version, catalog.access_version, catalog.time_ms, catalog.until_ms),
@@ -151,8 +151,8 @@ class ArchiveReader:
                 for catalog in summary.catalogs
             ]
             summary.ClearField("catalogs")
-            damage = damage or self._corrupt.get(file.name, "")
-            return ChangesFile(name, summary.cluster_id, summary.SerializeToString(), listings, damage)
+            corruption = corruption or self._corrupt.get(file.name, "")
+            return ChangesFile(name, summary.cluster_id, summary.SerializeToString(), listings, corruption)
         if not isinstance(name, FullBackupName) or file.name != name.manifest:
             return None
         if file.size > MANIFEST_BYTES_MAX:
@@ -179,7 +179,7 @@ def _check_owners(place: str, owners: Mapping[str, str], cluster_id: str) -> Non
 
 def summary_of(store: Store, name: ChangesName, size: int | None) -> tuple[Summary, str]:
     """A file's summary, and its damage, if any. The stored summary is trusted if it agrees with `size`."""
-    scanner, damage = BlockScanner(name.from_ms), ""
+    scanner, corruption = BlockScanner(name.from_ms), ""
     try:
         for number, frame in enumerate(frames.frames_in(store.read(str(name)))):
             block = frames.block_of(frame)
@@ -190,12 +190,12 @@ def summary_of(store: Store, name: ChangesName, size: int | None) -> tuple[Summa
                 return block.summary, ""
             scanner.add(block)
             if number == 0 and block.HasField("summary") and size is not None and size < expected:
-                damage = "it ends too early"  # also if it ends between two blocks
+                corruption = "it ends too early"  # also if it ends between two blocks
     except (FileNotFoundError, StoreFailed):
         raise
     except (ValueError, OSError) as error:
-        damage = _why(error)
-    return scanner.summary(), damage
+        corruption = _why(error)
+    return scanner.summary(), corruption
 
 
 def is_archive(store: Store) -> bool:

@@ -192,8 +192,8 @@ class Archiver:
             await asyncio.to_thread(self._store.remove, old)
             coverage = await self._survey()
         await asyncio.to_thread(self._store.remove_unfinished, now_ms - REMAINS_MS)
-        if damage := await asyncio.to_thread(changes.join, coverage, now_ms):
-            self._reader.distrust(*damage)
+        if corruption := await asyncio.to_thread(changes.join, coverage, now_ms):
+            self._reader.distrust(*corruption)
 
 
 def _evaluated(coverage: Coverage) -> Coverage:

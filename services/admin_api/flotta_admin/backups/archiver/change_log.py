@@ -103,17 +103,17 @@ class ChangeLog:
         parts, summary, joiner, size = list[ChangesName](), Summarizer(self._cluster_id), Joiner(), 0
         for file in coverage.changes:
             file_bytes = coverage.sizes[str(file.name)]
-            if file.damage or not self._is_part(file.name, now_ms) or size + file_bytes > JOINED_BYTES_MAX:
+            if file.corruption or not self._is_part(file.name, now_ms) or size + file_bytes > JOINED_BYTES_MAX:
                 continue
-            part, damage = summary_of(self._store, file.name, file_bytes)
+            part, corruption = summary_of(self._store, file.name, file_bytes)
             if _size([*summary.catalogs, *part.catalogs]) > CATALOG_BYTES_MAX:
                 break
             try:
                 size += sum(map(len, self._frames_of([file.name], joiner)))
             except ValueError as error:
-                damage = str(error)
-            if damage:
-                return str(file.name), damage
+                corruption = str(error)
+            if corruption:
+                return str(file.name), corruption
             summary.add_summary(part)
             parts.append(file.name)
         if len(parts) > 1:

@@ -22,13 +22,13 @@ class ArchiveReport:
     store_problem: str = ""
     full_problem: str = ""
     full_ms: int = 0  # when the newest full backup ended
-    damage: str = ""
+    corruption: str = ""
     lost: str = ""  # tables whose files were found missing at `lost_ms`
     lost_ms: int = 0
 
     def take(self, coverage: Coverage) -> None:
         self.full_ms = max((full.ended_ms for full in coverage.fulls.values()), default=0)
-        self.damage = name_some([f"{name} ({why})" for name, why in coverage.damaged.items()])
+        self.corruption = name_some([f"{name} ({why})" for name, why in coverage.corrupt.items()])
 
     def lag_ms(self, now_ms: int) -> int:
         return max(0, now_ms - (self.until_ms or self.begun_ms))
@@ -50,9 +50,9 @@ class ArchiveReport:
         return ""
 
     def _warning(self, now_ms: int) -> str:
-        if self.damage:
+        if self.corruption:
             advice = "restores skip them; check the disk and delete them (for a full backup, its whole folder)"
-            return f"the archive in {self.place} has corrupt files: {self.damage}; {advice}"
+            return f"the archive in {self.place} has corrupt files: {self.corruption}; {advice}"
         if self.lost and now_ms - self.lost_ms < LOST_SHOWN_MS:
             advice = "a new full backup replaces them, and `flotta archive` shows which times can still be restored"
             return f"the archive in {self.place} has lost files of {self.lost}; {advice}"

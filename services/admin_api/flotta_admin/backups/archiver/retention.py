@@ -42,7 +42,7 @@ def outdated_files(
             [
                 table.table_id
                 for table in full.tables
-                if not any(f"{folder}/{shard.file}" in coverage.damaged for shard in table.shards)
+                if not any(f"{folder}/{shard.file}" in coverage.corrupt for shard in table.shards)
             ],
         )
         for folder, full in coverage.fulls.items()

@@ -154,15 +154,15 @@ class BackupFolder:
             if read is None or read.version != version:
                 document = files.read_document(path)
                 facts = _facts(document, self._clock.wall_ms())
-                if facts.damage:  # the file's own time is the best guess
+                if facts.corruption:  # the file's own time is the best guess
                     facts = replace(facts, ended_ms=found.st_mtime_ns // 1_000_000)
                 facts = replace(facts, is_made=(path / files.MADE_FILE).exists())
                 read = _ReadManifest(version, hashlib.sha256(document).hexdigest(), facts)
         except (FileNotFoundError, NotADirectoryError):
             return None
         except OSError as error:
-            damage = f"{MANIFEST_FILE} cannot be read: {error.strerror}"
-            return _ReadManifest((), "", SavedBackup("", 0, 0, damage=damage))
+            corruption = f"{MANIFEST_FILE} cannot be read: {error.strerror}"
+            return _ReadManifest((), "", SavedBackup("", 0, 0, corruption=corruption))
         self._seen.add(manifest)
         self._known[manifest] = read
         return read
@@ -170,7 +170,7 @@ class BackupFolder:
     def _archive(self, folder: Path, names: Sequence[ArchiveFile]) -> SavedBackup:
         read = [self._read(folder / str(name)) for name in names if isinstance(name, FullBackupName)]
         fulls = [found.facts for found in read if found is not None]
-        good = [one for one in fulls if not one.damage]
+        good = [one for one in fulls if not one.corruption]
         ends = [name.upto_ms for name in names if isinstance(name, ChangesName)]
         return SavedBackup(
             directory=self._named(folder),
@@ -180,7 +180,7 @@ class BackupFolder:
             cluster_id=good[0].cluster_id if good else "",
             is_archive=True,
             is_complete=bool(fulls),
-            damage="" if good else next((one.damage for one in fulls), ""),
+            corruption="" if good else next((one.corruption for one in fulls), ""),
             full_ms=max((one.ended_ms for one in good), default=0),
             trial=_trial(folder, ""),
         )
@@ -201,7 +201,7 @@ def _facts(document: bytes, now_ms: int) -> SavedBackup:
     try:
         made = files.understand(document)
     except ValueError as error:
-        return SavedBackup("", 0, 0, damage=str(error))
+        return SavedBackup("", 0, 0, corruption=str(error))
     is_armada, ended_ms = not made.cluster_id, made.ended_ms
     if is_armada:
         ended_ms = armada_manifest.finished_ms(document, now_ms)

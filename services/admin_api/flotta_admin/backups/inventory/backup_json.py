@@ -72,7 +72,7 @@ def backup(found: SavedBackup) -> FoundBackup:
         directory=found.directory,
         archive=found.is_archive,
         complete=found.is_complete,
-        damaged=found.damage or None,
+        damaged=found.corruption or None,
         begun_ms=found.begun_ms or None,
         ended_ms=found.ended_ms or None,
         num_tables=len(found.tables),

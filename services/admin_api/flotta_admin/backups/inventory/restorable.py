@@ -133,8 +133,8 @@ def _failed(backups: Sequence[SavedBackup], cluster_id: str) -> str:
     newest = next((one for one in backups if one.is_complete and one.cluster_id in ("", cluster_id)), None)
     if newest is None or newest.is_good:
         return ""
-    if newest.damage:
-        return f"{newest.directory} is corrupt: {newest.damage}. Back up again and check the disk."
+    if newest.corruption:
+        return f"{newest.directory} is corrupt: {newest.corruption}. Back up again and check the disk."
     assert newest.trial is not None
     return f"{newest.directory} failed its restore test: {newest.trial.problem}. Back up again."
 

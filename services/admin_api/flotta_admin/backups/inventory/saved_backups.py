@@ -34,14 +34,14 @@ class SavedBackup:
     is_complete: bool = True
     is_foreign: bool = False  # made by Armada or Regatta
     is_made: bool = False  # a restore has made it from an archive, for itself
-    damage: str = ""
+    corruption: str = ""
     full_ms: int = 0  # when it ended; of an archive: its newest full backup
     trial: LastRestoreTest | None = None
 
     @property
     def is_good(self) -> bool:
         """Whether nothing speaks against a restore."""
-        return self.is_complete and not self.damage and (self.trial is None or not self.trial.problem)
+        return self.is_complete and not self.corruption and (self.trial is None or not self.trial.problem)
 
 
 def newest_first(found: Sequence[SavedBackup]) -> list[SavedBackup]:

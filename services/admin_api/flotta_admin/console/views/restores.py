@@ -34,7 +34,7 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     async def backup(visit: MayRead, name: str = "", q: str = "", after: str = "") -> Response:
         found, root = await _find(parts, name)
         sizes = {}
-        if not found.is_archive and found.is_complete and not found.damage:
+        if not found.is_archive and found.is_complete and not found.corruption:
             await check_disk(context)
             manifest = await asyncio.to_thread(read_manifest, context.copier.path(name))
             sizes = {table.name: table for table in manifest.tables}
