@@ -119,15 +119,15 @@ def main(words: Sequence[str]) -> None:
         time.sleep(given.minutes * 60)
         ended_s = time.monotonic()
         lose_all(old)
-        told = [answer.recv() for answer in answers]
-        done = sum(sum(1 for at in acknowledged_s if at) for _, acknowledged_s in told)
-        took_s = ended_s - min(began_s for began_s, _ in told)
+        results = [answer.recv() for answer in answers]
+        done = sum(sum(1 for at in acknowledged_s if at) for _, acknowledged_s in results)
+        took_s = ended_s - min(began_s for began_s, _ in results)
         print(f"{done:,} puts in {took_s / 60:.1f} minutes, {done / took_s:,.0f} a second", flush=True)
         new = running.enter_context(flotta(folder / "new", shards=1, variables=backups))
         began_s = time.monotonic()
         print(operation(new, "/admin/restores", directory="archive", tables=[TABLE]))
         print(f"restored in {time.monotonic() - began_s:.0f} s")
-        for number, (_, acknowledged_s) in enumerate(told):
+        for number, (_, acknowledged_s) in enumerate(results):
             missing = first_missing(new, number, acknowledged_s)
             if missing < len(acknowledged_s):
                 lost = sum(1 for at in acknowledged_s[missing:] if at)

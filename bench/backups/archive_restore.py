@@ -87,14 +87,16 @@ def blocks(rows: int, now_ms: int) -> Iterator[ShardBlock]:
         keys = [b"order/%09d" % rng.randrange(2 * rows) for _ in range(min(PER_SECOND, rows - start))]
         for index, some in enumerate(by_shard(keys)):
             after = revisions[index]
-            told = ShardChanges(shard_index=index, shard_count=SHARDS)
+            shard_changes = ShardChanges(shard_index=index, shard_count=SHARDS)
             for revision, key in enumerate(some, start=after + 1):
                 row = Row(key=key, value=VALUE, version=revision, create_time_ms=now_ms, update_time_ms=now_ms)
-                told.changes.append(Change(revision=revision, time_ms=now_ms, rows=[row]))
-            told.upto = revisions[index] = after + len(some)
-            block = ShardBlock(table_id="t10009", shard_index=index, shard_count=SHARDS, after=after, upto=told.upto)
+                shard_changes.changes.append(Change(revision=revision, time_ms=now_ms, rows=[row]))
+            shard_changes.upto = revisions[index] = after + len(some)
+            block = ShardBlock(
+                table_id="t10009", shard_index=index, shard_count=SHARDS, after=after, upto=shard_changes.upto
+            )
             block.first_ms = block.last_ms = now_ms
-            block.changes = told.SerializeToString()
+            block.changes = shard_changes.SerializeToString()
             yield block
 
 

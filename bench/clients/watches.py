@@ -63,8 +63,8 @@ def run(given: Namespace, folder: Path) -> Result:
             service.name: stack.enter_context(running(WithClient(folder / f"{service.name}-client", service, PROGRAMS)))
             for service in (cluster, members)
         }
-        told = Bench(folder, Plan(rounds, given.seconds, calls or LONE_PUTS), {"program": by_program})
-        told.run({name: (one, [LONE]) for name, one in programs.items()})
+        delivery = Bench(folder, Plan(rounds, given.seconds, calls or LONE_PUTS), {"program": by_program})
+        delivery.run({name: (one, [LONE]) for name, one in programs.items()})
         replayed = Bench(folder, Plan(rounds, given.seconds, calls or REPLAYED), {"program": by_program})
         replayed.run({name: (one, [REPLAY]) for name, one in programs.items()})
         watched = Watched(folder / "watched", cluster)
@@ -77,8 +77,8 @@ def run(given: Namespace, folder: Path) -> Result:
         ours.resume()
         size, puts = (200, 2) if given.smoke else (CROWD, CROWD_PUTS)
         times_ms = sorted(ours.programs["program"].ask("crowd", watchers=size, puts=puts))
-    by_clients = [*told.measures, *replayed.measures]
-    lone = [one for one in told.measures if one.system == "flotta"]
+    by_clients = [*delivery.measures, *replayed.measures]
+    lone = [one for one in delivery.measures if one.system == "flotta"]
     crowd_row = [str(size), f"{median(times_ms):.0f}", f"{times_ms[-1]:.0f}"]
     tables = [
         program_table("Watch delivery latency (lone) and history replay rate (replay)", by_clients),

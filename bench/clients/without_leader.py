@@ -35,7 +35,7 @@ WARM_UP_S = 1.0
 ROUNDS_MIN = 11  # one round's ratio varies from 0.8 to 1.4
 PLACED_S = 60
 LOOK_MS = 1_000
-FIGURES = (("rate", 0), ("p50_ms", 2), ("p99_ms", 2))
+METRICS = (("rate", 0), ("p50_ms", 2), ("p99_ms", 2))
 FACT = "rate beside a shard without a leader ÷ before"
 
 
@@ -51,12 +51,12 @@ def measured(given: Namespace, folder: Path, module: str) -> tuple[Spread, Table
             ask("put_beside", **ORDER, seconds=min(seconds, WARM_UP_S), waiting=0)
             rows = [_round(cluster, ask, seconds) for _ in range(rounds)]
     ratio = spread([after.rate / before.rate for before, after in rows])
-    told = [
-        [name, *(f"{median(getattr(row[at], figure) for row in rows):.{digits}f}" for figure, digits in FIGURES)]
+    cells = [
+        [name, *(f"{median(getattr(row[at], figure) for row in rows):.{digits}f}" for figure, digits in METRICS)]
         for at, name in enumerate(("before", f"while {TASKS} other tasks wait for that shard"))
     ]
     title = f"Puts of {TASKS} tasks to the other shards, while one of {SHARDS} has no leader"
-    return ratio, Table(title, ["", "ops/s", "p50 ms", "p99 ms"], told)
+    return ratio, Table(title, ["", "ops/s", "p50 ms", "p99 ms"], cells)
 
 
 def place(cluster: Flotta) -> None:

@@ -1,10 +1,10 @@
-"""How long the console's first page takes for a cluster of 10,000 tables and 20,000 shards, and how much it weighs.
+"""Load time and size of the console's first page, for a cluster of 10,000 tables and 20,000 shards.
 
     python -m bench console [--tables 10000] [--shards-per-table 2]
 
 A real admin service runs in one process. In another one, a coordinator answers from a map that is made once, so the
-figures lack the time in which a real coordinator makes its answer after a change. CPU times are those of the admin
-service, and hold also on a busy machine.
+results exclude the time a real coordinator takes to build its answer after a change. CPU times are those of the admin
+service, and are valid even on a busy machine.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """How long writes to a shard fail after the process that leads it is killed with SIGKILL, many times.
 
-Writers keep every shard busy through a gateway. The figure of a kill is the longest time without an acknowledged write,
+Writers keep every shard busy through a gateway. The result of a kill is the longest time without an acknowledged write,
 of the slowest shard that the killed node led. It includes detection, election, and the gateway's switch to the new
 leader.
 """

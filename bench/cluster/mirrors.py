@@ -32,7 +32,7 @@ LAG_S = 10.0  # of each round
 ROWS, ROWS_AT_ONCE = 1_000_000, 2_000
 WRITES, WRITES_IN_TURN = 300, 30  # at each cluster, of each round
 REST_S = 0.3  # in which the mirror gets the writes at the source, so that the next ones through it do not wait for them
-PATIENCE_S = 900.0
+TIMEOUT_S = 900.0
 
 
 @contextlib.contextmanager
@@ -56,7 +56,7 @@ def follow(mirror: Flotta, source: Flotta, *tables: str) -> None:
 
 async def shown(mirror: Flotta, table: str) -> None:
     """Return once clients see all rows of a table."""
-    async with asyncio.timeout(PATIENCE_S), AsyncClient(mirror.address, timeout_ms=30_000) as client:
+    async with asyncio.timeout(TIMEOUT_S), AsyncClient(mirror.address, timeout_ms=30_000) as client:
         while True:
             if table in {one.name for one in await client.tables()}:
                 return
@@ -90,7 +90,7 @@ async def rows_of(target: Flotta) -> int:
 async def listen(address: str, count: int) -> None:
     """Print a line once the watch has begun, and then when each of `count` keys arrived, by the machine's clock."""
     delivered_s = dict[bytes, float]()
-    async with asyncio.timeout(PATIENCE_S), AsyncClient(address) as client, client.table(LAG).watch() as changes:
+    async with asyncio.timeout(TIMEOUT_S), AsyncClient(address) as client, client.table(LAG).watch() as changes:
         print(flush=True)
         async for change in changes:
             delivered_s.update(dict.fromkeys(dict(change.rows), time.monotonic()))

@@ -1,4 +1,5 @@
-"""The life of many tables: created, written, saved and dropped, then restored into another cluster and dropped there.
+"""The lifecycle of many tables: created, written, saved and dropped, then restored into another cluster and dropped
+there.
 
 Prints the time of each step, and the disk space and memory of a storage node before, with the tables, and after the
 drop. All restored rows are compared.
@@ -44,7 +45,7 @@ def storage_bytes(target: Flotta) -> tuple[int, int]:
     return disk // len(folders), memory // len(folders)
 
 
-def tell(target: Flotta, when: str) -> tuple[int, int]:
+def report_usage(target: Flotta, when: str) -> tuple[int, int]:
     disk, memory = storage_bytes(target)
     print(f"  {when}: {disk >> 20} MB on disk, {memory >> 20} MB of memory", flush=True)
     return disk, memory
@@ -77,15 +78,15 @@ async def back(target: Flotta, before: tuple[int, int], patience_s: float) -> No
         if disk <= before[0] + (BACK_MB + SEGMENT_MB << 20) and memory <= before[1] + (BACK_MB << 20):
             break
         if time.monotonic() - began > patience_s:
-            tell(target, f"{patience_s:.0f} s after the drop")
+            report_usage(target, f"{patience_s:.0f} s after the drop")
             raise SystemExit("error: disk space or memory did not return to what it was before")
         await asyncio.sleep(LOOK_EVERY_S)
-    tell(target, f"{time.monotonic() - began:.0f} s after the drop")
+    report_usage(target, f"{time.monotonic() - began:.0f} s after the drop")
 
 
 async def first_life(target: Flotta, names: list[str], rows: int, patience_s: float) -> None:
     async with AsyncClient(target.address, timeout_ms=30_000) as client:
-        before = tell(target, "before")
+        before = report_usage(target, "before")
 
         async def write(name: str) -> None:
             done = await client.table(name).batch([Put(f"{name}/{row}", VALUE) for row in range(rows)])
@@ -94,7 +95,7 @@ async def first_life(target: Flotta, names: list[str], rows: int, patience_s: fl
 
         await timed(f"{len(names)} tables made", each(names, client.create_table))
         await timed(f"{rows} rows written to each", each(names, write))
-        tell(target, "with them")
+        report_usage(target, "with them")
         saved = await timed("saved", asyncio.to_thread(operation, target, "/admin/backups", directory="all"))
         print(f"  {saved}")
         await timed("dropped", each(names, client.drop_table))
@@ -103,7 +104,7 @@ async def first_life(target: Flotta, names: list[str], rows: int, patience_s: fl
 
 async def second_life(target: Flotta, names: list[str], rows: int, patience_s: float) -> None:
     async with AsyncClient(target.address, timeout_ms=30_000) as client:
-        before = tell(target, "before")
+        before = report_usage(target, "before")
         order = asyncio.to_thread(operation, target, "/admin/restores", directory="all", tables=names)
         print(f"  {await timed('restored', order)}")
 
@@ -113,7 +114,7 @@ async def second_life(target: Flotta, names: list[str], rows: int, patience_s: f
                 raise SystemExit(f"error: {name} came back with {len(found)} rows, or with others")
 
         await timed("all rows compared", each(names, check))
-        tell(target, "with them")
+        report_usage(target, "with them")
         await timed("dropped", each(names, client.drop_table))
         await back(target, before, patience_s)
 

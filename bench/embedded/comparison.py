@@ -121,7 +121,7 @@ def killed_and_started(target: Programs, journal: Path, after_s: float = KILL_AF
     value = secrets.token_bytes(MANY.value_bytes)
     finished = list(enumerate(target.loads))
     order = target.next_load(LAST_PUTS, MANY.concurrency, value)
-    target.leader().tell("put_until_killed", **order, journal=str(journal))
+    target.leader().send("put_until_killed", **order, journal=str(journal))
     deadline = time.monotonic() + FIRST_ACK_TIMEOUT_S
     while not (journal.exists() and journal.stat().st_size):
         if time.monotonic() > deadline:

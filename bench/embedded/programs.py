@@ -166,8 +166,8 @@ class PySyncObj(Program):
         def send() -> None:
             number = next(left, None)
             if number is not None:
-                told = partial(answered, time.perf_counter())
-                self._entries.set(KEY % (0, number % PYSYNCOBJ_KEYS), data, callback=told)
+                on_answer = partial(answered, time.perf_counter())
+                self._entries.set(KEY % (0, number % PYSYNCOBJ_KEYS), data, callback=on_answer)
 
         def answered(before_s: float, result: object, reason: int) -> None:
             nonlocal failed, ended_s

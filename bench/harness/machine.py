@@ -1,6 +1,6 @@
 """CPU time, memory, open files and threads of the machine and of single processes, from the kernel.
 
-CPU times come from /proc in ticks of 10 ms, so a figure per operation needs a run of some seconds.
+CPU times come from /proc in ticks of 10 ms, so a result per operation needs a run of some seconds.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 @dataclass(frozen=True)
 class ProcessSample:
-    """The figures of one process at one moment."""
+    """The measurements of one process at one moment."""
 
     rss_bytes: int
     files: int
@@ -79,7 +79,7 @@ def children_cpu_s() -> float:
 
 
 def describe() -> dict[str, str | int]:
-    """The facts about the machine that belong to the figures."""
+    """The facts about the machine that accompany the results."""
     lines = Path("/proc/cpuinfo").read_text().splitlines()
     model = next((line.partition(":")[2].strip() for line in lines if line.startswith("model name")), "unknown")
     return {"cores": len(os.sched_getaffinity(0)), "model": model, "kernel": os.uname().release}

@@ -63,7 +63,7 @@ class Program:
             )
         self.pid = self._process.pid
 
-    def tell(self, method: str, **arguments: Any) -> None:
+    def send(self, method: str, **arguments: Any) -> None:
         """Send a request without waiting for its answer."""
         assert self._process.stdin is not None
         try:
@@ -83,7 +83,7 @@ class Program:
         return json.loads(line)
 
     def ask(self, method: str, **arguments: Any) -> Any:
-        self.tell(method, **arguments)
+        self.send(method, **arguments)
         return self.answer()
 
     def kill(self) -> None:

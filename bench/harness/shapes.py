@@ -22,7 +22,7 @@ from flotta_proto.kvdb import gateway_pb2 as pb
 from bench.harness.generators import Work, dialect_of
 from bench.harness.systems import Target
 
-LIFE_SPAN_MS = 3_600_000
+TTL_MS = 3_600_000
 BATCH = 500
 TIMEOUT_S = 30
 CALLER = {"tenant_id": "dev", "principal": "bench"}
@@ -82,7 +82,7 @@ SHAPES: dict[tuple[str, str], Shape] = {
     ("put", "KvDB k6"): Shape(_of_k6),
     ("put", "id ignored"): Shape(_with_id(require_idempotency=False)),
     ("put", "SDK"): Shape(_with_id()),
-    ("put", "SDK ttl"): Shape(_with_id(ttl_ms=str(LIFE_SPAN_MS))),
+    ("put", "SDK ttl"): Shape(_with_id(ttl_ms=str(TTL_MS))),
     ("put", "SDK if_absent"): Shape(_with_id(if_not_exists=True), "absent"),
     ("put", "SDK if_version"): Shape(
         lambda known: _with_id(if_version_equals=str(known.kv.version))(known),

@@ -138,7 +138,7 @@ class Flotta(Target):
 
         return asyncio.run(run())
 
-    def close_to_strangers(self) -> None:
+    def require_tokens(self) -> None:
         """From now on only clients with the load's token may write."""
         self.name, self.token = WITH_TOKEN, self.order("/admin/credentials", {"name": "bench"})["token"]
         for name, right in (("bench", "write"), ("anonymous", "none")):

@@ -100,7 +100,7 @@ def k6_gateway(given: argparse.Namespace, folder: Path) -> None:
     with place("GATEWAY", os.environ, folder) as where:
         before = where.answers()
         _k6("gateway.js", given, {"GATEWAY": where.gateway, "PROTO_DIR": str(GATEWAY.parent)})
-        _tell(where.answers() - before)
+        _print_counts(where.answers() - before)
 
 
 def k6_admin(given: argparse.Namespace, folder: Path) -> None:
@@ -131,7 +131,7 @@ def ghz_gateway(given: argparse.Namespace, folder: Path) -> None:
             counted = where.answers() - before
             if where.own is not None and counted != Counter({f"{name.upper()} OK": total}):
                 raise Failed(f"by its own count the gateway answered {dict(counted)}, not {total} times OK")
-            _tell(counted)
+            _print_counts(counted)
 
 
 def ghz_command(name: str, body: Mapping[str, object], total: int, address: str) -> list[str]:
@@ -176,7 +176,7 @@ def check_vegeta(text: str) -> None:
         raise Failed(f"not every request was answered 200: {codes}, {report['errors'][:3]}")
 
 
-def _tell(counted: Counter[str]) -> None:
+def _print_counts(counted: Counter[str]) -> None:
     if counted:
         print("the gateway's own count: " + ", ".join(f"{count} x {name}" for name, count in sorted(counted.items())))
 

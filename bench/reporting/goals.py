@@ -1,7 +1,7 @@
 """The goals of single parts, with the measured results. `headline.py` has those of `make bench`.
 
-A ratio is Flotta's figure divided by the other system's in the same round; the median of the rounds counts. Flotta's
-figures include the way through a gateway, while etcd's load goes straight to its leader. With 50 and 200 clients, both
+A ratio is Flotta's result divided by the other system's in the same round; the median of the rounds counts. Flotta's
+results include the hop through a gateway, while etcd's load goes straight to its leader. With 50 and 200 clients, both
 one and eight connections must reach the goals. The same goals apply to h2load, which takes less CPU than ghz, and to
 one shard, since etcd has one Raft group.
 """

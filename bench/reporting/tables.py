@@ -9,7 +9,7 @@ from bench.harness.stats import Measure, Spread, ratios, spread
 from bench.reporting.records import Table
 
 FOREIGN_CORES_MAX = 0.15
-RATIO_FIGURES = {"rate": "rate", "p50": "p50_ms", "p99": "p99_ms", "CPU": "cpu_us_total"}
+RATIO_METRICS = {"rate": "rate", "p50": "p50_ms", "p99": "p99_ms", "CPU": "cpu_us_total"}
 
 
 def by_cell(measures: Sequence[Measure]) -> dict[str, dict[str, list[Measure]]]:
@@ -56,7 +56,7 @@ def ratio_table(title: str, measures: Sequence[Measure], ours: str, theirs: str)
     rows = []
     for cell, systems in by_cell(measures).items():
         if ours in systems and theirs in systems:
-            found = [ratios(systems[ours], systems[theirs], figure) for figure in RATIO_FIGURES.values()]
+            found = [ratios(systems[ours], systems[theirs], figure) for figure in RATIO_METRICS.values()]
             rows.append([cell, *(ratio.text() if ratio is not None else "–" for ratio in found)])
     return Table(title, ["workload", "rate ratio", "p50 ratio", "p99 ratio", "CPU ratio"], rows)
 
@@ -65,7 +65,7 @@ def ratio_facts(measures: Sequence[Measure], ours: str, theirs: str) -> dict[str
     """Facts such as `put c=50 conn=8: rate flotta ÷ etcd`."""
     facts = {}
     for cell, systems in by_cell(measures).items():
-        for name, figure in RATIO_FIGURES.items():
+        for name, figure in RATIO_METRICS.items():
             ratio = ratios(systems.get(ours, []), systems.get(theirs, []), figure)
             if ratio is not None:
                 facts[f"{cell}: {name} {ours} ÷ {theirs}"] = ratio

@@ -42,7 +42,7 @@ TIMEOUT_MS = 5_000
 
 @dataclass(frozen=True)
 class Way:
-    """The figures of one transport with one load."""
+    """The measurements of one transport with one load."""
 
     frames_per_s: float
     p50_us: float
@@ -245,8 +245,8 @@ def run(given: argparse.Namespace, folder: Path) -> Result:
 
 
 def _medians(ways: list[Way]) -> list[str]:
-    figures = ("frames_per_s", "p50_us", "client_us", "server_us")
-    return [f"{spread([getattr(way, figure) for way in ways]).middle:.0f}" for figure in figures]
+    metrics = ("frames_per_s", "p50_us", "client_us", "server_us")
+    return [f"{spread([getattr(way, figure) for way in ways]).middle:.0f}" for figure in metrics]
 
 
 def main(words: Sequence[str]) -> None:

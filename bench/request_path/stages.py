@@ -1,6 +1,6 @@
 """CPU time per operation of each stage of the request path, in one process and without a network.
 
-A stage takes and returns bytes, as on the wire, so the figures show which stage a change has affected. The first figure
+A stage takes and returns bytes, as on the wire, so the results show which stage a change has affected. The first number
 is the CPU time of the whole process, including the Raft host's thread and RocksDB. The second is that of the event
 loop's thread, which is the first to reach its limit.
 

@@ -1,4 +1,4 @@
-"""Checks that memory, open files, threads and asyncio tasks of each process do not grow without end.
+"""Checks that memory, open files, threads and asyncio tasks of each process do not grow without bound.
 
 Memory is sampled every five seconds. The others depend on the open requests, so they are sampled after each minute,
 without load. The first quarter of the samples is the warm-up. After it, the median of the last quarter may exceed that
@@ -77,7 +77,7 @@ class Growth:
         return not self.restarted and self.last - self.first > self.allowed
 
     @property
-    def told(self) -> str:
+    def description(self) -> str:
         return f"{self.process}: {self.figure} grew from {self.first:.1f} to {self.last:.1f}"
 
     @property
@@ -86,7 +86,7 @@ class Growth:
 
 
 def growths(rows: dict[tuple[str, str], list[tuple[float, float]]], restarted: Collection[str] = ()) -> list[Growth]:
-    """The growth of all processes and figures."""
+    """The growth of all processes and metrics."""
     found = []
     for (process, figure), samples in sorted(rows.items()):
         after = samples[int(len(samples) * WARM_UP_SHARE) :]

@@ -1,6 +1,6 @@
-"""Processes that load the cluster of a soak. Each does one order at a time, and answers with its results.
+"""Processes that load the cluster of a soak. Each runs one command at a time, and answers with its results.
 
-They are separate processes so that writers do not slow each other, and so that their CPU time can be told from the
+They are separate processes so that writers do not slow each other, and so that their CPU time can be split from the
 cluster's.
 """
 
@@ -19,7 +19,7 @@ from typing import Any, Self, TypeVar
 from flotta import FlottaError, OutcomeUnknownError
 
 T = TypeVar("T")
-TOLD_MAX = 5
+MESSAGES_MAX = 5
 PAUSE_AFTER_FAILURE_S = 0.1  # otherwise a cluster that refuses at once would get thousands of requests a second
 STOP_S = 2
 
@@ -35,23 +35,23 @@ class Tally:
     unknown: int = 0
     checked: int = 0
     wrong: int = 0
-    told: list[str] = field(default_factory=list)
+    messages: list[str] = field(default_factory=list)
 
     def went_wrong(self, what: str) -> None:
         """Record a wrong answer."""
         self.wrong += 1
-        self.tell(what)
+        self.report_error(what)
 
     def refused(self, what: str, error: FlottaError, *, write: bool, count: int = 1) -> None:
         if write and isinstance(error, OutcomeUnknownError):
             self.unknown += count
         else:
             self.failed += count
-            self.tell(f"{what}: {type(error).__name__}: {error}")
+            self.report_error(f"{what}: {type(error).__name__}: {error}")
 
-    def tell(self, what: str) -> None:
-        if len(self.told) < TOLD_MAX and what not in self.told:
-            self.told.append(what)
+    def report_error(self, what: str) -> None:
+        if len(self.messages) < MESSAGES_MAX and what not in self.messages:
+            self.messages.append(what)
 
     async def timed(self, figure: str, call: Awaitable[T], *, write: bool = False) -> T | FlottaError:
         """The answer of a call, or its error. Only answers are timed."""
@@ -80,8 +80,8 @@ class Tally:
         self.unknown += other.unknown
         self.checked += other.checked
         self.wrong += other.wrong
-        for what in other.told:
-            self.tell(what)
+        for what in other.messages:
+            self.report_error(what)
 
 
 class LoadProcess:

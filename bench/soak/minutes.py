@@ -1,4 +1,4 @@
-"""The minutes of a soak: their figures, and which of them are compared.
+"""The minutes of a soak: their statistics, and which of them are compared.
 
 The cluster is young around minute 2. It is compared with minute 30, or the last minute of a shorter run without a
 restart. By minute 9 the shards remember the ids of all writes, since they forget them only after ten minutes. Each time
@@ -91,7 +91,7 @@ class Minute:
         return [
             str(self.number),
             f"{self.keys_per_s:.0f}",
-            *(told_ms(time, 1) for time in times),
+            *(format_ms(time, 1) for time in times),
             f"{self.ids_ratio:.2f}",
             *(f"{megabytes:.0f}" for megabytes in memory),
             f"{self.load_cpu * 100:.0f}",
@@ -157,7 +157,7 @@ def slower(late_ms: float, early_ms: float) -> float:
     return math.inf if math.isnan(late_ms + early_ms) else late_ms / early_ms
 
 
-def told_ms(time_ms: float, digits: int) -> str:
+def format_ms(time_ms: float, digits: int) -> str:
     return "none" if math.isnan(time_ms) else f"{time_ms:.{digits}f}"
 
 

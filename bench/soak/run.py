@@ -41,12 +41,12 @@ from bench.soak.minutes import (
     SOAK_GOALS,
     Minute,
     facts,
+    format_ms,
     line,
     minute_table,
     missed,
     p50,
     restart_in,
-    told_ms,
 )
 from bench.soak.mixed_load import Others
 from bench.soak.writers import Writer
@@ -247,10 +247,10 @@ def _result(run: Soak, queue_ms: tuple[float, float], answers: dict[str, int]) -
         errors.append(f"{total.failed} of {total.calls} calls failed; answers of the gateway: {answers}")
     if total.wrong:
         errors.append(f"{total.wrong} answers were wrong")
-    errors += total.told
+    errors += total.messages
     tables = [minute_table(run.minutes, _title(plan), _note(total, plan, queue_ms))]
     if plan.judged:
-        errors += [each.told for each in grown if each.too_much]
+        errors += [each.description for each in grown if each.too_much]
         today = datetime.now(UTC).isoformat()
         tables.insert(0, goal_table({name: (fact, today) for name, fact in found.items()}, SOAK_GOALS))
     tables.append(
@@ -273,7 +273,7 @@ def _note(total: Tally, plan: Plan, queue_ms: tuple[float, float]) -> str:
     return (
         f"{total.calls} calls, {total.failed} failed, {total.unknown} writes of unknown outcome; {total.checked} keys "
         f"read back, {total.wrong} wrong answers. Times in ms. Without other load, finding the queue empty took "
-        f"{told_ms(queue_ms[0], 2)} after {plan.first_jobs} jobs and {told_ms(queue_ms[1], 2)} at the end."
+        f"{format_ms(queue_ms[0], 2)} after {plan.first_jobs} jobs and {format_ms(queue_ms[1], 2)} at the end."
     )
 
 

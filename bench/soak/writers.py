@@ -129,7 +129,9 @@ class Writer:
         for first in range(0, len(keys), KEYS_PER_BATCH):
             some = keys[first : first + KEYS_PER_BATCH]
             if tally.failed >= UNREAD_MAX:
-                tally.told.insert(0, f"{len(keys) - first} keys were not read back, since {tally.failed} reads failed")
+                tally.messages.insert(
+                    0, f"{len(keys) - first} keys were not read back, since {tally.failed} reads failed"
+                )
                 break
             asked = time.time()
             tally.calls += len(some)

@@ -1,8 +1,8 @@
 """The time of a read after many deletions: a million deleted rows versus a thousand, for every read that passes through
 deleted rows in key order.
 
-It uses one replica in this process, on a real engine. RocksDB leaves a deletion mark for each deleted row until a
-compaction drops it, and reports how many marks a read has passed.
+It uses one replica in this process, on a real engine. RocksDB leaves a tombstone for each deleted row until a
+compaction drops it, and reports how many tombstones a read has skipped.
 """
 
 from __future__ import annotations
@@ -158,7 +158,7 @@ def cost(replica: Replica, look: Look) -> Cost:
 
 
 def _row(few: Cost, after: Cost) -> list[tuple[float, int]]:
-    """The figures, and how many digits of each to print."""
+    """The measurements, and how many digits of each to print."""
     return [(few.us, 0), (after.us, 0), (after.us / few.us, 2), (after.marks, 0), (after.first_ms, 1)]
 
 

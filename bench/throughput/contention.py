@@ -1,4 +1,4 @@
-"""Transactions beside writers, on a hot key, beside a dead table, after cancellations, and without contention.
+"""Transactions with concurrent writers, on a hot key, with a dead table, after cancellations, and without contention.
 
 Three nodes, and the SDK's defaults. To measure another built checkout, run this command here with its Python.
 """

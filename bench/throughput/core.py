@@ -58,7 +58,7 @@ def _flotta(system: str, given: Namespace, folder: Path) -> Iterator[Target]:
     variables = archive if system == WITH_ARCHIVE else {}
     with flotta(folder, **options, transport=given.transport, variables=variables) as target:
         if system == WITH_TOKEN:
-            target.close_to_strangers()
+            target.require_tokens()
         yield target
 
 

@@ -39,7 +39,7 @@ Pair = tuple[bytes, bytes]
 Work = Callable[[], Awaitable[object]]
 
 
-class Figures(NamedTuple):
+class RoundResult(NamedTuple):
     rate: float
     p50_ms: float
     cpu_us: float  # of all servers, for each operation
@@ -63,7 +63,7 @@ def run(given: Namespace, folder: Path) -> Result:
     }
     rows = [[name, fact.text()] for name, fact in facts.items()]
     ratios = Table("Transactions across shards", ["", "median (min–max)"], rows)
-    medians = {name: Figures(*map(median, zip(*each, strict=True))) for name, each in found.items()}
+    medians = {name: RoundResult(*map(median, zip(*each, strict=True))) for name, each in found.items()}
     rows = [
         [name, f"{rate:,.0f}", f"{p50_ms:.1f}", f"{cpu_us:,.0f}"] for name, (rate, p50_ms, cpu_us) in medians.items()
     ]
@@ -71,9 +71,9 @@ def run(given: Namespace, folder: Path) -> Result:
     return Result("cross-shard", [ratios, workloads], facts)
 
 
-async def _measure(target: Flotta, rounds: int, seconds: float) -> tuple[dict[str, list[Figures]], list[float]]:
+async def _measure(target: Flotta, rounds: int, seconds: float) -> tuple[dict[str, list[RoundResult]], list[float]]:
     within, across, others = key_sets()
-    found: dict[str, list[Figures]] = defaultdict(list)
+    found: dict[str, list[RoundResult]] = defaultdict(list)
     async with AsyncClient(target.address) as client:
         await client.put_many({key: VALUE for pair in (*within, *across) for key in pair})
         transfers = {"within": transfers_of(client, within), "across": transfers_of(client, across)}
@@ -83,18 +83,18 @@ async def _measure(target: Flotta, rounds: int, seconds: float) -> tuple[dict[st
             return client.put(others[0], VALUE)
 
         for number in range(rounds + 1):  # the first round warms up
-            figures = {}
+            round_results = {}
             for callers in (1, CALLERS):
                 for name, transfer in transfers.items():
-                    figures[f"{name}, {callers}"] = await load(target, transfer, callers, seconds)
-            figures["puts, 32"] = await load(target, put, CALLERS, seconds)
+                    round_results[f"{name}, {callers}"] = await load(target, transfer, callers, seconds)
+            round_results["puts, 32"] = await load(target, put, CALLERS, seconds)
             for name, transfer in transfers.items():
                 beside, _ = await asyncio.gather(
                     load(target, put, CALLERS, seconds), paced(transfer, seconds, BESIDE_PER_S)
                 )
-                figures[f"puts beside {name}, 32"] = beside
-            for name in figures if number else ():
-                found[name].append(figures[name])
+                round_results[f"puts beside {name}, 32"] = beside
+            for name in round_results if number else ():
+                found[name].append(round_results[name])
         return found, [await _blocked_s(target, client, across) for _ in range(rounds)]
 
 
@@ -118,7 +118,7 @@ def transfers_of(client: AsyncClient, pairs: Iterable[Pair]) -> Work:
     return transfer
 
 
-async def load(target: Flotta, work: Work, callers: int, seconds: float) -> Figures:
+async def load(target: Flotta, work: Work, callers: int, seconds: float) -> RoundResult:
     times_s: list[float] = []
     cpu_s, began_s = sum(target.cpu_s().values()), time.perf_counter()
 
@@ -129,7 +129,7 @@ async def load(target: Flotta, work: Work, callers: int, seconds: float) -> Figu
 
     await asyncio.gather(*(caller() for _ in range(callers)))
     took_s, cpu_s = time.perf_counter() - began_s, sum(target.cpu_s().values()) - cpu_s
-    return Figures(len(times_s) / took_s, median(times_s) * 1e3, cpu_s / len(times_s) * 1e6)
+    return RoundResult(len(times_s) / took_s, median(times_s) * 1e3, cpu_s / len(times_s) * 1e6)
 
 
 async def paced(work: Work, seconds: float, per_s: int) -> None:

@@ -112,7 +112,7 @@ def _run(part: str, requests: Sequence[Request], given: Namespace, folder: Path)
         cluster.pause()
         if any(system == WITH_TOKEN for _, _, system, _, _ in requests):
             closed = stack.enter_context(flotta(folder / "closed", **options))
-            closed.close_to_strangers()
+            closed.require_tokens()
             closed.pause()
             targets[WITH_TOKEN] = closed
         cells = {
