@@ -1,5 +1,5 @@
-"""A process of a simulated cluster: production coroutines on a virtual event loop, over a simulated disk and a Raft
-host that is driven by hand.
+"""A process of a simulated cluster: production coroutines on a virtual event loop, over a simulated disk and a manually
+driven Raft host.
 
 `main` does what a real process does, with the same parts. Invariants: a failpoint, a broken host or a failed check ends
 the process at once, whichever coroutine it was in. `main` ends only by an injected fault, or as `classify_exit` allows;

@@ -1,4 +1,4 @@
-"""Failpoints of a simulated process: one that is armed ends the process there.
+"""Failpoints of a simulated process: reaching an armed one kills the process.
 
 `ProcessKilled` derives from BaseException, so that no `except Exception` of the tested code survives its own death.
 """

@@ -195,12 +195,12 @@ class Network:
         return (source, target) not in self._cut
 
     def pause(self) -> None:
-        """End partitions and slow links, and begin none before `go_on`. Losses and delays continue."""
+        """End partitions and slow links, and begin none before `resume`. Losses and delays continue."""
         self.heal()
         self._clogged_until_us.clear()
         self.stopped = True
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """End all partitions. New ones, and slow links, may begin again after `pause`, unless `calm` has ended all
         faults."""
         self.heal()

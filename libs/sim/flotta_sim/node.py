@@ -4,8 +4,8 @@ The process is the production `Driver` over a Raft host that is driven by hand; 
 A turn runs some time after something has arrived, as on an event loop. A pause delays everything, a crash loses the
 memory, and a power cut also some of what the disk had not synced.
 
-Invariants: nothing of an earlier life of the process ever runs again. An exception that is expected, such as an
-injected fault, ends the process; any other exception of the tested code ends the simulation.
+Invariants: nothing from an earlier incarnation of the process ever runs again. An exception that is expected, such as
+an injected fault, ends the process; any other exception of the tested code ends the simulation.
 """
 
 from __future__ import annotations
@@ -121,7 +121,7 @@ class SimNode(ABC):
         """This node's steady clock."""
         return self.now_ms - self.stood_ms
 
-    def told_ms(self) -> int:
+    def reported_ms(self) -> int:
         """The time that its Raft frames carry."""
         return self.wall_ms()
 
@@ -181,8 +181,8 @@ class SimNode(ABC):
                 in_step=raft.in_step,
                 in_runs=True,
             )
-        except flotta_native.LogCorruption as damage:
-            raise SafetyViolation(f"{self.name} refuses its own log after a crash: {damage}") from damage
+        except flotta_native.LogCorruption as corruption:
+            raise SafetyViolation(f"{self.name} refuses its own log after a crash: {corruption}") from corruption
         policy = LogPolicy(
             bytes_max=1 << 20, entries_max=raft.compact_entries, reserve_entries=raft.compact_entries // 4,
             spill_bytes_max=raft.spill_bytes_max,
@@ -219,15 +219,15 @@ class SimNode(ABC):
         counts = self.world.transcript
         counts.count("crashes")
         counts.count("states_reverted", lost)
-        told = ""
+        detail = ""
         if power:
             counts.count("power_cuts")
             self.files.crash()
             fates = self.disk.crash()
             for fate in ("lost", "torn", "kept"):
                 counts.count(f"writes_{fate}", fates.get(fate, 0))
-            told = f", unsynced {sorted(fates.items())}"
-        self.note(f"{'power cut' if power else 'killed'}: {why}{told}")
+            detail = f", unsynced {sorted(fates.items())}"
+        self.note(f"{'power cut' if power else 'killed'}: {why}{detail}")
         if self.on_crash is not None:
             self.on_crash(self)
 

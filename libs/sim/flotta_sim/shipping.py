@@ -1,6 +1,6 @@
 """The slow work of a simulated process: flushes, and building, sending, receiving and installing snapshots.
 
-The order is that of production. A file is synced before another node hears of it. A received file is verified and
+The order is that of production. A file is synced before another node learns of it. A received file is verified and
 synced before the host gets its message. The state is switched before its file is deleted. Each step passes its
 failpoint.
 """
