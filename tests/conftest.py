@@ -1,10 +1,10 @@
 """Options and settings that all tests share.
 
-`--transport native|grpcio` runs only that half of the tests that run on both, and everything else that starts services
-with it. By default both halves run, and everything else on what the services' own default is.
+`--transport native|grpcio` selects the transport, both for tests that run on both and for all others that start
+services. By default the former run on both, and the latter use the services' default.
 
-Properties are tried with the same examples every time, and with no bound on how long one may take: a machine that is
-slow is no failure, and what fresh examples find is not for whoever changes something else; PROPERTIES=fresh tries such.
+Property tests use the same examples every time, so that an unrelated change does not fail on a new one. They have no
+deadline, because a slow machine is not a failure. PROPERTIES=fresh draws new examples.
 """
 
 import gc
