@@ -1,7 +1,7 @@
-"""Many seeds in a row, and the demand that everything which can happen did.
+"""Runs many seeds, and requires that every expected event occurred.
 
-A campaign that found nothing because nothing happened is a failure too: the counts of all seeds are added up, and
-each of what its simulator demands must be there.
+A campaign that found nothing because nothing happened is a failure too: the counts of all seeds are added up, and each
+event that the simulator requires must appear.
 """
 
 from __future__ import annotations
@@ -100,18 +100,18 @@ class Campaign:
 
     def missing(self) -> list[str]:
         """What should have happened somewhere and did nowhere."""
-        return [told for name, told in self.simulator.demanded.items() if not self.counts[name]]
+        return [label for name, label in self.simulator.demanded.items() if not self.counts[name]]
 
     def summary(self) -> str:
         """The counts, and what is wrong; a clean campaign ends in `clean`."""
         seeds = len(self.results)
         rate = f"{self.seconds / seeds:.2f} s a seed" if seeds else "no seeds"
         lines = [f"{seeds} seeds, {rate}, {sum(result.steps for result in self.results)} events"]
-        lines += [f"  {told:<22} {self.counts[name]:>9}" for name, told in self.simulator.demanded.items()]
+        lines += [f"  {label:<22} {self.counts[name]:>9}" for name, label in self.simulator.demanded.items()]
         lines += [f"  {name.replace('_', ' '):<22} {self.counts[name]:>9}" for name in self.simulator.also_reported]
         died = sorted(name.removeprefix("died_at ") for name in self.counts if name.startswith("died_at "))
         lines.append(f"  died at {len(died)} different failpoints: {', '.join(died) or 'none'}")
-        lines += [f"VACUOUS: no {told} in the whole campaign" for told in self.missing()]
+        lines += [f"VACUOUS: no {label} in the whole campaign" for label in self.missing()]
         lines += [
             f"FAILED seed {failure.seed}: {failure.violation}\n  reproduce: {self.simulator.reproduce(failure.seed)}"
             for failure in self.failures()
@@ -122,7 +122,7 @@ class Campaign:
 
 
 def run_campaign(
-    simulator: Simulator, seeds: Iterable[int], told: Callable[[str], None] = lambda line: None, failures_max: int = 5
+    simulator: Simulator, seeds: Iterable[int], log: Callable[[str], None] = lambda line: None, failures_max: int = 5
 ) -> Campaign:
     """Run seeds one after the other; give up after some failures."""
     campaign = Campaign(simulator)
@@ -132,10 +132,10 @@ def run_campaign(
         took = time.monotonic() - began
         campaign.seconds += took
         campaign.add(result)
-        told(f"seed {seed}: {result.violation or 'ok'} ({took:.1f} s, {result.digest[:12]})")
+        log(f"seed {seed}: {result.violation or 'ok'} ({took:.1f} s, {result.digest[:12]})")
         if result.violation:
-            told("\n".join(["  " + line for line in result.tail[-12:]]))
-            told(f"  reproduce: {simulator.reproduce(seed)}")
+            log("\n".join(["  " + line for line in result.tail[-12:]]))
+            log(f"  reproduce: {simulator.reproduce(seed)}")
             if len(campaign.failures()) >= failures_max:
                 break
     return campaign

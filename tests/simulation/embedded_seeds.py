@@ -9,6 +9,6 @@ import pytest
 
 
 def seeds(count: int) -> pytest.MarkDecorator:
-    """A test with so many values for `seed`, unless somebody wants others."""
+    """A test with this many values for `seed`, unless the environment overrides them."""
     first = int(os.environ.get("SIM_BASE", "1"))
     return pytest.mark.parametrize("seed", range(first, first + int(os.environ.get("SIM_EMBEDDED_SEEDS", str(count)))))

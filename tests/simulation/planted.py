@@ -153,7 +153,7 @@ class PatchedTree:
             command.remove("--forward")
         done = subprocess.run(command, cwd=self.root, input=patch.path.read_text(), capture_output=True, text=True)
         if done.returncode:
-            raise SystemExit(f"{patch.path.name} no longer applies; make it anew:\n{done.stdout}{done.stderr}")
+            raise SystemExit(f"{patch.path.name} no longer applies; regenerate it:\n{done.stdout}{done.stderr}")
         # Python would trust stale bytecode after a change of equal size within one second.
         for source in (self.root / name for name in patch.files):
             for bytecode in source.parent.glob(f"__pycache__/{source.stem}.*.pyc"):

@@ -8,7 +8,7 @@ from worlds.archive.simulator import SIMULATOR
 
 
 @pytest.mark.timeout(300)
-def test_every_restore_is_exact_or_refused_and_every_offered_time_is_restored() -> None:
+def test_restores_are_exact_or_refused_and_offered_times_restore() -> None:
     campaign = run_campaign(SIMULATOR, [read_corpus(SIMULATOR.corpus)[-1][0], 10], print)
     assert not campaign.failures(), campaign.summary()
     for event in (

@@ -44,7 +44,7 @@ def test_copies_of_processes_are_refused() -> None:
 
 
 @pytest.mark.timeout(300)
-def test_the_newest_seed_that_failed_passes_and_is_deterministic() -> None:
+def test_newest_corpus_seed_passes_and_is_deterministic() -> None:
     """Here, and in a fresh process whose hashes of strings differ. The seed is the newest one that failed: the older a
     seed is, the less it still does of what it was found by."""
     seed = [seed for seed, _ in read_corpus(SIMULATOR.corpus) if has_one_cluster(seed)][-1]

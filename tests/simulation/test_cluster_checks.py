@@ -45,14 +45,14 @@ def after(sequence: int = 8, version: int = 8, **changes: Any) -> ClusterState:
     return replace(START, map_version=version, sequence=sequence, shards={"shard-0": replace(SHARD, **changes)})
 
 
-def test_a_move_of_the_planner_is_fine() -> None:
+def test_planner_move_passes_the_checks() -> None:
     moving = after(targets=(*replicas("ab"), *replicas("d", 2)), purpose=Purpose.DEAD)
     moved = after(9, 9, members=(*replicas("ab"), *replicas("d", 2)), epoch=6)
     assert looked_at(moving, moved).decided == 1
 
 
 @pytest.mark.parametrize(
-    ("bad", "told"),
+    ("bad", "expected_message"),
     [
         (after(version=6), "went back from version"),
         (after(epoch=4), "went back from epoch"),
@@ -60,12 +60,12 @@ def test_a_move_of_the_planner_is_fine() -> None:
         (after(targets=(*replicas("ab"), *replicas("c", 2)), purpose=Purpose.DEAD), "two replicas on c"),
     ],
 )
-def test_what_breaks_a_rule_of_the_map(bad: ClusterState, told: str) -> None:
-    with pytest.raises(SafetyViolation, match=told):
+def test_map_rule_violations_are_detected(bad: ClusterState, expected_message: str) -> None:
+    with pytest.raises(SafetyViolation, match=expected_message):
         looked_at(bad)
 
 
-def test_the_planner_may_not_count_on_the_dead() -> None:
+def test_planner_must_not_rely_on_dead_nodes() -> None:
     nodes = {**NODES, **{name: replace(NODES[name], status=NodeStatus.DEAD) for name in "bc"}}
     moving = replace(after(targets=(*replicas("ab"), *replicas("d", 2)), purpose=Purpose.DEAD), nodes=nodes)
     with pytest.raises(SafetyViolation, match="1 living members of 3"):
@@ -82,7 +82,7 @@ def numbered(*nodes: int) -> tuple[int, ...]:
     return tuple(replica_id(node, 1) for node in nodes)
 
 
-def test_a_shard_has_one_replica_a_node_and_keeps_its_quorum() -> None:
+def test_shard_has_one_replica_per_node_and_keeps_its_quorum() -> None:
     gone: set[int] = set()
     cluster: Any = SimpleNamespace(gone_numbers=lambda: gone)
     rules = ShardRules(cluster)
@@ -111,7 +111,7 @@ def test_a_gateways_map_only_moves_forward() -> None:
     detail.group_id = 8  # a shard that has the name of one that is no more
     views.look()
     route.epoch = 1
-    gateway.incarnation = 2  # who starts anew knows nothing
+    gateway.incarnation = 2  # a restarted gateway knows nothing
     views.look()
     current.version = 4
     with pytest.raises(SafetyViolation, match="from version 5 to 4"):
@@ -126,7 +126,7 @@ def story(verdict: Verdict, result: Any = None) -> tuple[Operation, Effects]:
     return operation, {b"v1": [(AppliedEntry(4, 1, 0, b"", 20, 1), answer)]}
 
 
-def test_what_clients_are_told_of_writes() -> None:
+def test_write_results_are_checked_against_the_log() -> None:
     operation, effects = story(Verdict.OK, Answer("OK", 4, 4))
     check_outcomes(1, [operation], effects)
     check_outcomes(1, [story(Verdict.UNKNOWN)[0]], effects)

@@ -69,7 +69,7 @@ def test_transactions_across_shards_survive_interrupted_gateways_and_a_lost_tabl
 
 
 @pytest.mark.parametrize("name", ANOMALIES)
-def test_the_checker_finds(name):
+def test_checker_detects_anomalies(name):
     requests, x, y, message = ANOMALIES[name]
     with pytest.raises(SafetyViolation, match=message):
         check_serial_order(requests, changes(x, y))

@@ -1,4 +1,4 @@
-"""Mirrors in the simulator of clusters: a run in which all of it happens, and the checks against small cases."""
+"""Mirrors in the cluster simulator: one full run, and the checks against small cases."""
 
 from __future__ import annotations
 
@@ -49,26 +49,26 @@ def histories(*operations: tuple[str, int, int, bool]) -> tuple[History, History
 
 
 def test_reads_of_a_mirror_may_be_older_than_the_source() -> None:
-    told = histories(("put", 5, 10, True), ("put", 6, 20, False), ("get", 5, 30, True), ("get", 6, 40, True))
-    assert check_mirror_reads(*told, KEYS) == 1
+    observed = histories(("put", 5, 10, True), ("put", 6, 20, False), ("get", 5, 30, True), ("get", 6, 40, True))
+    assert check_mirror_reads(*observed, KEYS) == 1
     deleted = histories(("put", 5, 10, True), ("delete", 6, 20, False), ("get", 0, 30, True))
     assert check_mirror_reads(*deleted, KEYS) == 1
 
 
 @pytest.mark.parametrize(
-    ("told", "why"),
+    ("observed", "why"),
     [
         ((("put", 5, 10, False), ("put", 6, 20, True), ("get", 5, 30, True)), "6 was known before"),
         ((("get", 6, 20, True), ("get", 5, 30, True)), "6 was known before"),
         ((("put", 5, 10, True), ("get", 0, 30, True)), "found nothing"),
     ],
 )
-def test_a_mirror_never_shows_less_than_before(told: Any, why: str) -> None:
+def test_mirror_reads_are_monotonic(observed: Any, why: str) -> None:
     with pytest.raises(SafetyViolation, match=why):
-        check_mirror_reads(*histories(*told), KEYS)
+        check_mirror_reads(*histories(*observed), KEYS)
 
 
-def test_rows_are_compared_with_versions_times_and_life_spans() -> None:
+def test_row_comparison_covers_versions_times_and_ttls() -> None:
     header = RowHeader(7, 100, 200, 0)
     source = (1_000, {b"k": (b"v", header)})
     assert not row_difference(source, source, exact=True)
@@ -99,7 +99,7 @@ def state_of(sequence: int, *tables: Table) -> ClusterState:
     return ClusterState(sequence=sequence, map_version=sequence, tables={table.table_id: table for table in tables})
 
 
-def test_a_mirror_goes_only_after_its_source() -> None:
+def test_mirror_is_dropped_only_after_its_source() -> None:
     there, mirrored = state_of(1, ORDERS), state_of(1, MIRROR)
     ruled(state_of(1), mirrored, state_of(2))
     ruled(state_of(1, replace(ORDERS, dropping=True)), mirrored, state_of(2, replace(MIRROR, dropping=True)))
@@ -110,7 +110,7 @@ def test_a_mirror_goes_only_after_its_source() -> None:
             ruled(there, mirrored, bad)
 
 
-def test_a_moved_table_has_what_was_acknowledged_and_nothing_late() -> None:
+def test_moved_table_has_acknowledged_writes_and_no_late_ones() -> None:
     moved = MovedTable.__new__(MovedTable)
     moved._is_planned, moved._needed, moved._late, moved._repeated = True, {b"1"}, {b"3"}, set()
     moved._forgotten, moved._source_version, moved._first_version = set(), 7, 7

@@ -1,4 +1,4 @@
-"""The ground that simulated clusters stand on: event loops on the virtual clock, and connections that break."""
+"""The building blocks of simulated clusters: event loops on the virtual clock, and connections that break."""
 
 from __future__ import annotations
 
@@ -53,14 +53,14 @@ class Process:
 
 
 def test_coroutines_run_in_virtual_time() -> None:
-    scheduler, told = Scheduler(), []
+    scheduler, reported = Scheduler(), []
     process = Process(scheduler)
     loop = process.loop
     assert loop is not None
 
     async def wait(seconds: float, text: str) -> str:
         await asyncio.sleep(seconds)
-        told.append((text, round(loop.time(), 3)))
+        reported.append((text, round(loop.time(), 3)))
         return text
 
     async def main() -> None:
@@ -71,16 +71,16 @@ def test_coroutines_run_in_virtual_time() -> None:
         assert await asyncio.to_thread(lambda: 7) == 7
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(wait(0.01, "child"))
-        told.append(("end", round(loop.time(), 3)))
+        reported.append(("end", round(loop.time(), 3)))
 
     loop.create_task(main())
     scheduler.run_until(1_000_000)
-    assert [text for text, _ in told] == ["fast", "slow", "child", "end"]
-    assert told[0][1] == pytest.approx(0.1, abs=0.005) and told[-1][1] == pytest.approx(0.265, abs=0.01)
+    assert [text for text, _ in reported] == ["fast", "slow", "child", "end"]
+    assert reported[0][1] == pytest.approx(0.1, abs=0.005) and reported[-1][1] == pytest.approx(0.265, abs=0.01)
 
 
-def test_a_killed_loop_runs_nothing_more_and_its_tasks_end_with_the_simulation() -> None:
-    scheduler, told = Scheduler(), []
+def test_killed_loop_stops_and_its_tasks_close_with_the_simulation() -> None:
+    scheduler, reported = Scheduler(), []
     process = Process(scheduler)
     loop = process.loop
     assert loop is not None
@@ -88,21 +88,21 @@ def test_a_killed_loop_runs_nothing_more_and_its_tasks_end_with_the_simulation()
     async def work() -> None:
         try:
             await asyncio.sleep(0.1)
-            told.append("never")
+            reported.append("never")
         finally:
-            told.append("ended")
+            reported.append("ended")
 
     loop.create_task(work())
     scheduler.run_until(50_000)
     loop.kill()
     loop.create_task(work())  # not even begun
     scheduler.run_until(500_000)
-    assert told == []
+    assert reported == []
     loop.dispose()
-    assert told == ["ended"]
+    assert reported == ["ended"]
 
 
-def test_a_callback_that_raises_is_heard_of() -> None:
+def test_callback_exception_is_reported() -> None:
     scheduler = Scheduler()
     process = Process(scheduler)
 
@@ -145,7 +145,7 @@ class Pair:
         self.scheduler.run_until(self.scheduler.now_us + ms * 1_000)
 
 
-def test_what_is_lost_on_the_way_is_sent_again_and_stays_in_order() -> None:
+def test_lost_messages_are_resent_in_order() -> None:
     pair = Pair(NetworkProfile(loss=0.3, duplicate=0.2, reorder=True, delay_mean_us=20_000))
     end = pair.connect()
     pair.run(2_000)
@@ -170,7 +170,7 @@ def test_a_partition_breaks_a_connection_and_both_ends_find_out() -> None:
     assert pair.ended == [SILENT] and pair.there.heard == [("end", SILENT)]
 
 
-def test_a_dead_process_refuses_and_a_dead_machine_says_nothing() -> None:
+def test_dead_process_refuses_and_dead_machine_stays_silent() -> None:
     pair = Pair(NetworkProfile())
     pair.there.loop = None
     pair.connect()
@@ -194,7 +194,7 @@ def test_a_process_that_dies_resets_its_connections() -> None:
     assert pair.ended == [RESET] and not pair.there.ends
 
 
-def test_a_copied_disk_has_what_the_other_had_and_shares_nothing() -> None:
+def test_copied_disk_is_equal_and_independent() -> None:
     disk = flotta_native.SimDisk(1)
     empty = disk.copied(2)
     host = _host(disk)

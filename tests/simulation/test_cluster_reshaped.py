@@ -1,4 +1,4 @@
-"""The check by versions refuses what it should, and nothing else."""
+"""The version checker rejects invalid histories, and no others."""
 
 from __future__ import annotations
 
@@ -13,7 +13,9 @@ from worlds.shards.model import Answer
 KEY = b"key"
 
 
-def told(history: History, kind: str, called_us: int, returned_us: int, result: Any, **notes: Any) -> Operation:
+def record_operation(
+    history: History, kind: str, called_us: int, returned_us: int, result: Any, **notes: Any
+) -> Operation:
     value = notes.pop("value", b"value of %d" % called_us)
     operation = history.call(1, 0, kind, KEY, (value, 0), called_us)
     operation.returned_us, operation.result, operation.verdict = returned_us, result, Verdict.OK
@@ -22,14 +24,16 @@ def told(history: History, kind: str, called_us: int, returned_us: int, result: 
 
 
 def put(history: History, called_us: int, returned_us: int, version: int, **notes: Any) -> Operation:
-    return told(history, "put", called_us, returned_us, Answer("OK", version, version), **notes)
+    return record_operation(history, "put", called_us, returned_us, Answer("OK", version, version), **notes)
 
 
 def get(history: History, called_us: int, returned_us: int, version: int, **notes: Any) -> Operation:
-    return told(history, "get", called_us, returned_us, (b"v%d" % version, version) if version else None, **notes)
+    return record_operation(
+        history, "get", called_us, returned_us, (b"v%d" % version, version) if version else None, **notes
+    )
 
 
-def test_what_may_be() -> None:
+def test_valid_history_is_accepted() -> None:
     history = History()
     put(history, 0, 10, 5, value=b"v5")
     get(history, 5, 12, 0)  # it was under way
@@ -41,14 +45,14 @@ def test_what_may_be() -> None:
     lost.verdict, lost.returned_us, lost.notes["request_id"] = Verdict.UNKNOWN, 60, b"r"
     get(history, 61, 62, 9)
     put(history, 63, 70, 9, value=b"v9", request_id=b"r")  # its first attempt had happened
-    told(history, "delete", 80, 90, Answer("OK", 12, 12))
+    record_operation(history, "delete", 80, 90, Answer("OK", 12, 12))
     get(history, 95, 96, 0)
-    told(history, "put", 97, 98, Answer("VERSION_MISMATCH", 0))
+    record_operation(history, "put", 97, 98, Answer("VERSION_MISMATCH", 0))
     assert check_versions(history, ()) == 1
 
 
 @pytest.mark.parametrize("timed", [False, True])
-def test_what_may_not_be(timed: bool) -> None:
+def test_invalid_histories_are_rejected(timed: bool) -> None:
     def refused(*later: Any) -> str:
         history = History()
         put(history, 0, 10, 5, value=b"v5")

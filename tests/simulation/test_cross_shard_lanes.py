@@ -1,4 +1,4 @@
-"""The Raft host answers no put early whose key was locked before its term began, when it noted no locks."""
+"""The Raft host never answers a put early if its key was locked in an earlier term, whose locks it did not record."""
 
 from calm_cluster import small_cluster
 from flotta_cluster.hashing import shard_index

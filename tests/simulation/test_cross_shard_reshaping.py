@@ -168,7 +168,7 @@ def explore(table, how):
 
 @pytest.mark.parametrize("how", ["split", "merge"])
 @pytest.mark.parametrize("table", [HOME, OTHER])
-def test_a_transaction_is_done_once_and_whole_whenever_a_shard_is_reshaped(table, how):
+def test_transaction_is_atomic_and_applied_once_during_resharding(table, how):
     assert explore(table, how) > 500
 
 

@@ -1,4 +1,4 @@
-"""The promises of an embedded database while its leader changes, each over many seeds."""
+"""The guarantees of an embedded database while its leader changes, each over many seeds."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ async def number_at(database: NodeDatabase) -> int:
 
 
 async def unsettle(cluster: Cluster, rng: random.Random, times: int) -> None:
-    """Take the lead away from whoever has it, in one way or another."""
+    """Depose the current leader, in one way or another."""
     for _ in range(times):
         await cluster.sleep(rng.random())
         leader = await cluster.leader()
@@ -77,7 +77,7 @@ async def unsettle(cluster: Cluster, rng: random.Random, times: int) -> None:
 
 
 @many_seeds
-def test_a_counter_counts_each_call_once_although_its_callers_repeat_it(seed: int) -> None:
+def test_counter_counts_retried_calls_once(seed: int) -> None:
     async def scenario(cluster: Cluster) -> None:
         rng = random.Random(seed)
         faults = asyncio.create_task(unsettle(cluster, rng, 4))
@@ -99,7 +99,7 @@ def test_a_counter_counts_each_call_once_although_its_callers_repeat_it(seed: in
         cluster.run(scenario(cluster))
 
 
-def test_a_call_is_known_as_long_as_promised_whatever_the_clocks_say(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_call_is_remembered_as_promised_despite_clock_skew(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(database_core, "WINDOW_MS", 60_000)  # for ten minutes, the test would take seconds
 
     async def scenario(cluster: Cluster) -> None:
@@ -172,7 +172,7 @@ def test_a_linearizable_read_sees_the_last_write_that_was_acknowledged(seed: int
 
 
 @many_seeds
-def test_a_command_that_writes_nothing_sees_the_last_write_also_at_a_leader_that_was_deposed(seed: int) -> None:
+def test_read_only_command_at_deposed_leader_sees_last_write(seed: int) -> None:
     async def scenario(cluster: Cluster) -> None:
         deposed = await cluster.leader()
         await cluster[deposed].command("count", 1)
@@ -190,7 +190,7 @@ def test_a_command_that_writes_nothing_sees_the_last_write_also_at_a_leader_that
 
 
 @many_seeds
-def test_commands_that_write_nothing_hold_up_no_others(seed: int) -> None:
+def test_read_only_commands_block_no_others(seed: int) -> None:
     async def scenario(cluster: Cluster) -> None:
         rng, leader = random.Random(seed), cluster[await cluster.leader()]
         first = cluster.world.observer.log(GROUP).last_index - leader.revision
@@ -231,7 +231,7 @@ def test_a_program_can_read_why_its_command_was_refused(seed: int) -> None:
 
 @pytest.mark.parametrize("fault", ["crash", "power_cut", "pause", "partition"])
 @many_seeds
-def test_a_command_on_its_way_to_a_leader_that_is_lost_goes_to_the_next_one(seed: int, fault: str) -> None:
+def test_command_sent_to_a_lost_leader_reaches_the_next(seed: int, fault: str) -> None:
     async def scenario(cluster: Cluster) -> None:
         lost = await cluster.leader()
         others = [name for name in cluster.names if name != lost]
@@ -244,7 +244,7 @@ def test_a_command_on_its_way_to_a_leader_that_is_lost_goes_to_the_next_one(seed
         cluster.run(scenario(cluster), limit_s=4)
 
 
-def test_large_commands_and_results_travel_however_many_there_are() -> None:
+def test_many_large_commands_and_results_are_delivered() -> None:
     async def scenario(cluster: Cluster) -> None:
         leader = await cluster.leader()
         follower = cluster[next(name for name in cluster.names if name != leader)]
@@ -258,7 +258,7 @@ def test_large_commands_and_results_travel_however_many_there_are() -> None:
 
 
 @many_seeds
-def test_a_command_waits_no_longer_than_it_was_told_to(seed: int) -> None:
+def test_command_respects_its_timeout(seed: int) -> None:
     async def scenario(cluster: Cluster) -> None:
         leader = await cluster.leader()
         follower = cluster[next(name for name in cluster.names if name != leader)]
@@ -327,7 +327,7 @@ def test_a_watch_on_a_follower_misses_nothing(seed: int) -> None:
 
 
 @many_seeds
-def test_a_watch_goes_on_when_its_node_is_back_among_the_others(seed: int) -> None:
+def test_watch_resumes_when_its_node_rejoins(seed: int) -> None:
     async def scenario(cluster: Cluster) -> None:
         leader = await cluster.leader()
         away = next(name for name in cluster.names if name != leader)
@@ -345,7 +345,7 @@ def test_a_watch_goes_on_when_its_node_is_back_among_the_others(seed: int) -> No
 
 
 @many_seeds
-def test_a_node_that_missed_much_gets_a_snapshot_with_the_exact_count(seed: int) -> None:
+def test_lagging_node_gets_a_snapshot_with_the_exact_count(seed: int) -> None:
     async def scenario(cluster: Cluster) -> None:
         leader = await cluster.leader()
         behind = next(name for name in cluster.names if name != leader)

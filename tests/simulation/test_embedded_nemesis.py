@@ -5,6 +5,6 @@ from worlds.embedded.simulator import SIMULATOR
 
 
 @seeds(3)
-def test_one_order_explains_what_every_caller_was_told(seed: int) -> None:
+def test_all_results_fit_one_serial_order(seed: int) -> None:
     result = SIMULATOR.run(seed, None)
     assert not result.violation, f"{result.violation}\n{SIMULATOR.reproduce(seed)}"

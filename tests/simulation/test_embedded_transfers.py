@@ -1,4 +1,4 @@
-"""Transfers between accounts while nodes crash, pause, lose power and lose each other. In every state of every node the
+"""Transfers between accounts while nodes crash, pause, lose power and are partitioned. In every state of every node the
 sum of all accounts is the same, and every transfer is done once.
 """
 

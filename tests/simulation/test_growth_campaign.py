@@ -6,7 +6,7 @@ from campaign import read_corpus, run_campaign
 from worlds.growth.simulator import SIMULATOR
 
 
-def test_tables_split_only_when_they_must_and_the_planner_comes_to_rest() -> None:
+def test_tables_split_only_when_needed_and_the_planner_converges() -> None:
     campaign = run_campaign(SIMULATOR, [*(seed for seed, _ in read_corpus(SIMULATOR.corpus)), 5], print)
     assert not campaign.failures(), campaign.summary()
     for event in ("splits", "splits_cancelled", "weighted_moves", "disks_relieved", "disks_shared"):

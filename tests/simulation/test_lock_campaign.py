@@ -11,7 +11,7 @@ CORPUS = [seed for seed, _ in read_corpus(SIMULATOR.corpus)]
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(("seeds", "event"), [([7, 12, *CORPUS], "holders_overtaken"), ([11], "moves_planned")])
-def test_a_holder_learns_of_its_loss_before_another_client_gets_the_lock(seeds: list[int], event: str) -> None:
+def test_holder_learns_of_loss_before_the_next_client_acquires(seeds: list[int], event: str) -> None:
     campaign = run_campaign(SIMULATOR, seeds, print)
     assert not campaign.failures(), campaign.summary()
     assert campaign.counts[event] and campaign.counts["transient_locks_acquired"], campaign.summary()

@@ -10,7 +10,7 @@ SEEDS = [305, 69]
 
 
 @pytest.mark.timeout(300)
-def test_the_sdk_keeps_its_promises_on_faulty_networks_and_a_seed_repeats_exactly() -> None:
+def test_sdk_guarantees_hold_on_faulty_networks_and_runs_are_deterministic() -> None:
     campaign = run_campaign(SIMULATOR, [*SEEDS, SEEDS[0]], print)
     assert not campaign.failures(), campaign.summary()
     assert campaign.results[0].digest == campaign.results[-1].digest

@@ -24,7 +24,7 @@ BASE = int(os.environ.get("SIM_BASE", "1"))
 
 
 @pytest.mark.parametrize(("seed", "note"), read_corpus(SIMULATOR.corpus))
-def test_every_seed_that_ever_failed(seed: int, note: str) -> None:
+def test_every_corpus_seed_passes(seed: int, note: str) -> None:
     result = SIMULATOR.run(seed, None)
     assert not result.violation, f"{note}: {result.violation}\n{SIMULATOR.reproduce(seed)}"
 

@@ -68,7 +68,7 @@ def test_committed_log_refuses_another_entry_at_an_index() -> None:
 
 
 @pytest.mark.parametrize("index", [2, 4])
-def test_committed_log_refuses_doubles_and_gaps(index: int) -> None:
+def test_committed_log_refuses_duplicates_and_gaps(index: int) -> None:
     log = CommittedLog(1)
     with pytest.raises(SafetyViolation, match="apply order"):
         log.saw_applied(1, 10, 2, [(index, 2, NORMAL, b"a")])

@@ -38,7 +38,7 @@ def test_events_run_in_time_and_arrival_order() -> None:
     assert scheduler.now_us == 30
 
 
-def test_a_cancelled_event_brings_no_later_one_forward() -> None:
+def test_cancelled_event_does_not_advance_later_ones() -> None:
     scheduler, ran = Scheduler(), list[int]()
     scheduler.at(10, lambda: ran.append(10)).cancel()
     scheduler.at(40, lambda: ran.append(40))
@@ -61,7 +61,7 @@ def test_periodic_events() -> None:
         scheduler.every(0, lambda: None)
 
 
-def test_a_link_keeps_its_order_unless_told_otherwise() -> None:
+def test_link_preserves_order_by_default() -> None:
     for reorder in (False, True):
         wire = Wire(replace(FAIR, reorder=reorder))
         for number in range(200):
@@ -86,7 +86,7 @@ def test_loss_duplicates_and_replays() -> None:
     )
 
 
-def test_a_full_path_drops() -> None:
+def test_full_path_drops_packets() -> None:
     wire = Wire(replace(FAIR, path_capacity=5))
     for number in range(8):
         wire.send(1, 2, number)
@@ -153,7 +153,7 @@ def test_a_profile_is_a_function_of_its_seed() -> None:
     assert len({draw_profile(seed).describe().split(":", 1)[1] for seed in range(50)}) == 50
 
 
-def test_swarm_profiles_leave_faults_out_and_put_them_in() -> None:
+def test_swarm_profiles_enable_and_disable_faults() -> None:
     profiles = [draw_profile(seed) for seed in range(200)]
     for fault in ("crash", "pause", "members", "disk_full", "failpoint", "clock_jump"):
         share = sum(fault in profile.faults.enabled() for profile in profiles) / 200

@@ -30,7 +30,7 @@ def test_every_patch_applies_and_leaves_valid_sources(patch: planted.Patch, tmp_
         shutil.copy(planted.ROOT / name, tmp_path / name)
     command = ["patch", "--strip=1", "--forward", "--fuzz=0"]
     done = subprocess.run(command, cwd=tmp_path, input=text, capture_output=True, text=True)
-    assert done.returncode == 0, f"make {patch.path.name} anew: {done.stdout}{done.stderr}"
+    assert done.returncode == 0, f"regenerate {patch.path.name}: {done.stdout}{done.stderr}"
     assert len(patch.what) > 20
     sources = [name for name in touched if name.endswith(".py")]
     ruff = [find_ruff_bin(), "check", "--isolated", "--no-cache", "--select", "F821", *sources]
@@ -46,7 +46,7 @@ def test_patches_match_their_filters_and_recorded_seeds(world: str) -> None:
     assert set(planted.read_recorded_seeds(WORLDS[world] / "planted")) <= {patch.path.stem for patch in patches}
 
 
-def test_the_bugs_that_must_be_there_are() -> None:
+def test_required_planted_bugs_exist() -> None:
     names = {patch.path.stem for patch in PATCHES["shards"]}
     assert names >= {
         "skip-fsync-before-vote",
@@ -73,7 +73,7 @@ def test_the_bugs_that_must_be_there_are() -> None:
 
 @pytest.mark.system
 @pytest.mark.timeout(240)
-def test_a_bug_of_a_cluster_is_found(tmp_path: Path) -> None:
+def test_planted_cluster_bug_is_found(tmp_path: Path) -> None:
     tree = planted.PatchedTree(tmp_path, "cluster")
     tree.copy_sources(native=False)
     (patch,) = planted.read_patches(WORLDS["cluster"] / "planted", ["move-without-epoch"])
@@ -84,7 +84,7 @@ def test_a_bug_of_a_cluster_is_found(tmp_path: Path) -> None:
 
 @pytest.mark.system
 @pytest.mark.timeout(240)
-def test_a_bug_of_the_lock_client_is_found(tmp_path: Path) -> None:
+def test_planted_lock_client_bug_is_found(tmp_path: Path) -> None:
     tree = planted.PatchedTree(tmp_path, "locks")
     tree.copy_sources(native=False)
     (patch,) = planted.read_patches(WORLDS["locks"] / "planted", ["new-locks-delay-heartbeats"])

@@ -139,19 +139,19 @@ def tagged_twice(story: Story, named: dict[str, Operation]) -> None:
         (refused_yet_there, "refused write was committed"),
         (stale_read, "real-time order"),
         (wrong_value, "the log says"),
-        (read_of_the_future, "nobody applied"),
+        (read_of_the_future, "no replica applied"),
         (appended_twice, "the log says"),
         (tagged_twice, "more often than proposed"),
     ],
 )
-def test_a_bent_history_does_not(bend: Callable[[Story, dict[str, Operation]], None], message: str) -> None:
+def test_altered_history_fails(bend: Callable[[Story, dict[str, Operation]], None], message: str) -> None:
     story, named = good()
     bend(story, named)
     with pytest.raises(SafetyViolation, match=message):
         story.check()
 
 
-def test_a_later_write_stands_after_an_earlier_one() -> None:
+def test_writes_must_keep_real_time_order() -> None:
     story = Story()
     late = story.write(10, 12)
     early = story.write(1, 5, key=b"j")
@@ -225,7 +225,7 @@ def twice(story: Story, request_id: bytes, stamp_ms: int = 1, second_stamp_ms: i
     return first, second
 
 
-def test_a_repeated_request_takes_effect_once() -> None:
+def test_retried_request_takes_effect_once() -> None:
     story = Story()
     first, second = twice(story, b"flotta:1:x")
     with pytest.raises(SafetyViolation, match="duplicate=True"):

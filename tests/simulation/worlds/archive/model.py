@@ -43,7 +43,7 @@ class Write(NamedTuple):
 
 
 class Restored(NamedTuple):
-    """`until_ms`: the time that the outcome names. Rows and whether strangers may read, by table id."""
+    """`until_ms`: the time that the outcome names. Rows and whether anonymous clients may read, by table id."""
 
     until_ms: int
     rows: dict[str, dict[bytes, bytes]]

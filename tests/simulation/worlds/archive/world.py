@@ -160,7 +160,7 @@ class ArchiveWorld:
     # --- checks
 
     def _offer(self) -> Archive | None:
-        """What `flotta archive` says. Time passes meanwhile, and it stands still from the answer on."""
+        """What `flotta archive` says. Time passes meanwhile, and stops at the answer."""
         process = self._processes[0]
         task = process.loop.create_task(look_at_archive(process.archiver, process.wall_ms()))
         while not task.done() and not process.loop.killed:

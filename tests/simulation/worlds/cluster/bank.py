@@ -1,7 +1,7 @@
 """A client of the cluster simulation that moves money between a few accounts, a transaction each.
 
-Each transfer also leaves a row that tells what it moved. So every look at the whole table, which is a transaction too,
-shows at once if one was done by half, or twice, or is gone although it was acknowledged.
+Each transfer also writes a row that records what it moved. So every read of the whole table, itself a transaction,
+immediately reveals a partial, duplicated or lost acknowledged transfer.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class BankClient:
         self._cluster = cluster
         self._outsider = outsider
         self._rng = stream(cluster.world.seed, "cluster/bank-client")
-        # A node that is lost for good can take the quorum of a table that never had a leader: it would wait for ever.
+        # A permanently lost node can take the quorum of a table that never had a leader: it would wait for ever.
         self._stopped = not cluster.profile.bank or "destroy" in cluster.profile.events
         self._ids = 0
         self._done: set[bytes] = set()  # acknowledged
@@ -56,7 +56,7 @@ class BankClient:
         self._stopped = True
 
     async def _run(self) -> None:
-        while self._cluster.map_rules.newest.default_table is None:  # noqa: ASYNC110 - nobody signals it
+        while self._cluster.map_rules.newest.default_table is None:  # noqa: ASYNC110 - no event to await
             await asyncio.sleep(0.2)
         if self._stopped:
             return
@@ -135,7 +135,7 @@ class BankClient:
             self._known(name, "transfers", is_done=answer.status.code == CODES.OK and answer.succeeded)
 
     async def _answer_to(self, txn: pb.Txn, request_id: str) -> pb.CommitResponse | None:
-        """None: nobody knows, after many attempts."""
+        """None: the outcome is unknown, after many attempts."""
         for _ in range(ATTEMPTS_MAX):
             answer = await self._commit(txn, request_id)
             if answer is not None:
@@ -182,7 +182,7 @@ class BankClient:
         self._cluster.world.transcript.count(what if is_done else f"{what}_refused")
 
     async def _look(self) -> bool:
-        """What is there must come of the transfers that are there. False: nobody answered."""
+        """The balances must match the stored transfers. False: no answer."""
         answer = await self._commit(pb.Txn(success=[pb.Step(get=pb.GetStep(key=b"", range_end=b""))]), "")
         if answer is None or answer.status.code != CODES.OK:
             return False
@@ -205,7 +205,7 @@ class BankClient:
         return True
 
     async def _commit(self, txn: pb.Txn, request_id: str) -> pb.CommitResponse | None:
-        """None if nobody knows, or if it may be tried again."""
+        """None if the outcome is unknown, or if it may be tried again."""
         request = pb.CommitRequest(table=TABLE, txn=txn)
         if request_id:
             request.ctx.request_id = request_id

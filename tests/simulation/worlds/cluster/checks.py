@@ -1,7 +1,7 @@
-"""What must hold of the cluster as a whole at every step: of the replicated map, of what shards commit, of every view.
+"""Cluster-wide invariants, checked at every step: on the replicated map, on what shards commit, and on every view.
 
-It knows what no process does: which machines are gone for good, and what each entry made of the state. Broken rules
-raise `SafetyViolation` at the step that broke them.
+It knows what no process does: which machines are permanently lost, and the state after each entry. Broken rules raise
+`SafetyViolation` at the step that broke them.
 """
 
 from __future__ import annotations

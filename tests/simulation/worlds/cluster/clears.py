@@ -1,6 +1,6 @@
-"""Rows of the bank's table that are written to expire, deleted as one range, and written anew to stay.
+"""Rows of the bank's table that are written with a TTL, deleted as one range, and rewritten without a TTL.
 
-The deletion leaves the index of their expiries behind, and a sweep that takes it at its word deletes the new rows.
+The deletion leaves their expiry index behind, so a sweep that trusts the index deletes the new rows.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ END = b"z9"
 SHORT_MS = 300
 
 Commit = Callable[[pb.Txn], Awaitable[bool]]
-"""Has it been done? False: nobody knows."""
+"""Has it been done? False: the outcome is unknown."""
 
 
 @contextmanager
@@ -40,7 +40,7 @@ class ClearedRows:
         self._clear = clear
         self._rng = rng
         self._written = 0
-        self._kept: dict[bytes, bytes] | None = {}  # what must be there; None: nobody knows
+        self._kept: dict[bytes, bytes] | None = {}  # what must be there; None: the outcome is unknown
         self._is_over = False
 
     async def step(self) -> None:

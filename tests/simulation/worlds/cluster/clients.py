@@ -1,6 +1,6 @@
 """The load of the cluster simulation: clients of the gateways, over the client API.
 
-Every call is one operation of the history. A client repeats a write of unknown outcome only under its request id.
+Every call is one operation of the history. A client retries a write of unknown outcome only under its request id.
 """
 
 from __future__ import annotations
@@ -115,7 +115,7 @@ class Client:
         cluster.spawn(outsider, self._run())
 
     def stop(self) -> None:
-        """No new operation; the one that runs goes on to its end."""
+        """No new operation; the running one finishes."""
         self._stopped = True
 
     async def _run(self) -> None:
@@ -153,7 +153,7 @@ class Client:
         return b"flotta:%d:%d-%d" % (int(made_ms) + self._ahead_ms, self.number, self._requests)
 
     async def _fulfil(self, wish: Wish) -> None:
-        """Attempts until it is done, or refused for good, or in doubt and not repeatable."""
+        """Attempts until it is done, or refused permanently, or in doubt and not retryable."""
         rng, in_doubt = self._rng, False
         for _ in range(ATTEMPTS_MAX):
             if rng.random() < 0.1:

@@ -1,4 +1,4 @@
-"""Is the cluster whole? What is to be true some time after the last fault, in the order in which it comes true."""
+"""The conditions that the cluster must reach after the last fault, in the order in which they become true."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def unsettled(cluster: ClusterWorld, *, idle: bool) -> str:
-    """What is not at rest yet, or not whole; empty if everything is. `idle`: nobody asks anything any more."""
+    """What is not at rest yet, or not whole; empty if everything is. `idle`: requests have stopped."""
     if not cluster.copies.idle:
         return "a copy is still there"
     leader = cluster.leader()
@@ -134,7 +134,7 @@ def _views(cluster: ClusterWorld, state: ClusterState) -> str:
 
 
 def _clocks(cluster: ClusterWorld) -> str:
-    """For some seconds after all clocks are right, nodes go by what they heard of them before."""
+    """For some seconds after all clocks are right, nodes still use earlier readings."""
     right_ms = cluster.world.wall_ms
     wrong = [node.name for node in cluster.storages if node.alive and abs(node.stamps.now_ms() - right_ms) > 1_000]
     return f"{wrong} still go by wrong clocks" if wrong else ""

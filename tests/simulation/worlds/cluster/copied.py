@@ -1,5 +1,5 @@
-"""Processes of the simulated cluster that were started from a copy of another one's disk. Each must end with its
-sentence before it does any harm."""
+"""Processes of the simulated cluster that were started from a copy of another one's disk. Each must exit with its error
+message before it does any harm."""
 
 from __future__ import annotations
 
@@ -37,14 +37,14 @@ class Copied(ClusterNode):
         self.observer.promises = Promises()
         self.observer.on_applied = None
         image.start_on(self)
-        del self.world.nodes[self.number]  # nobody mends it, or breaks it
+        del self.world.nodes[self.number]  # the nemesis leaves it alone
 
     def classify_exit(self, error: BaseException) -> BaseException:
         if not isinstance(error, StartupError):
             return super().classify_exit(error)
         self.refused = str(error)
         if not any(sentence in self.refused for sentence in SENTENCES):
-            return SafetyViolation(f"{self.name} ended without telling the operator why: {self.refused}")
+            return SafetyViolation(f"{self.name} exited without an explanation: {self.refused}")
         self.note(self.refused)
         self.world.transcript.count("copies_refused")
         return ProcessKilled("a copy was refused")

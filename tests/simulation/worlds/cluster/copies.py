@@ -1,10 +1,10 @@
-"""Operators who copy data directories, and start the copies: each is refused, and no process that is restarted is.
+"""Operators copy data directories and start the copies. Every copy is refused, but a restarted process never is.
 
-While a copy is there, nothing else goes wrong, because no rule catches these cases, and the simulation would find what
-the documentation tells:
-- The original is down, paused or cut off from whoever is asked for it: nobody objects to the copy then.
-- Nobody who is up knows a later start than an older copy shows, as of a copy that is a moment old.
-- The copy finds nobody: a node without peers, while no coordinator leads.
+While a copy exists, no other fault is injected. No rule catches these cases, so the simulation would only find
+the documented limitations:
+- The original is down, paused or cut off from the process that checks on it, so nothing objects to the copy.
+- No running process knows of a later start than the copy's, as with a very recent copy.
+- The copy reaches no other process: a node without peers, while no coordinator leads.
 """
 
 from __future__ import annotations
@@ -89,7 +89,7 @@ class Copies:
             self._cluster.nemesis.wait()
             if await self._until(self._is_whole, WHOLE_S):
                 await self._kinds[self._rng.choice(profile.copies)]()
-            self._cluster.nemesis.go_on()
+            self._cluster.nemesis.resume()
             self.idle = True
 
     # -- what is copied -----------------------------------------------------------------------------------------
@@ -145,7 +145,7 @@ class Copies:
         return holds()
 
     async def _refused(self, copies: Sequence[CopiedStorage | CopiedCoordinator]) -> None:
-        """Each copy ends with its sentence, and again if somebody starts it again."""
+        """Each copy exits with its error message, also after a restart."""
         for _ in range(self._rng.choice((1, 2))):
             for copy in copies:
                 copy.refused = ""
@@ -156,7 +156,7 @@ class Copies:
                     raise SafetyViolation(f"{copy.name} was not refused within {REFUSED_S:g} s")
 
     def _down(self, nodes: Iterable[ClusterNode]) -> None:
-        """Until somebody starts them again."""
+        """Until they are restarted."""
         for node in nodes:
             mending, node.on_crash = node.on_crash, None
             node.crash(power=self._rng.random() < 0.5, why="an operator")
@@ -185,7 +185,7 @@ class Copies:
             node.start()
 
     async def _older(self) -> None:
-        """An operator puts an old copy in the place of the newest directory, is told so, and puts that back."""
+        """An operator puts an old copy in the place of the newest directory, gets an error, and puts that back."""
         cluster, endpoints = self._cluster, self._cluster.wires.endpoints
         for original, image in self._backups:
             number = image.start_number + STEP
@@ -210,7 +210,7 @@ class Copies:
             return
 
     async def _staging(self) -> None:
-        """Copies of all processes, at new addresses, for somebody who wants to try something."""
+        """Copies of all processes, at new addresses, as for an experiment."""
         cluster = self._cluster
         cluster.world.transcript.count("staging_copies")
         numbers = range(self._number + 1, self._number + 1 + len(cluster.coordinators))

@@ -47,7 +47,7 @@ class CrossShardClients(ListClients):
 
     async def _run(self) -> None:
         self.busy = "transactions across shards are running"
-        while self._cluster.map_rules.newest.default_table is None:  # noqa: ASYNC110 - nobody signals it
+        while self._cluster.map_rules.newest.default_table is None:  # noqa: ASYNC110 - no event to await
             await asyncio.sleep(0.2)
         for table in TABLES:
             shards = self._rng.choice((2, 2, 3))

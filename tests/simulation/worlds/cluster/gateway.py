@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 class _Uncounted:
-    """Nobody counts here."""
+    """The simulator keeps no metrics."""
 
     def turn(self, size: int, table: str) -> None:
         """Requests taken."""

@@ -1,8 +1,8 @@
-"""What the clients of the cluster were told, against each shard's committed log and against no log at all.
+"""Checks the clients' results, both against each shard's committed log and without it.
 
-The log of a shard is replayed through the reference model. Then: what was acknowledged happened, as it was said; what
-was refused did not; nothing happened twice, whatever gateways repeated; a read saw what stood at the revision it names.
-The same history goes key by key through the linearizability checker, which knows nothing of logs.
+The log of a shard is replayed through the reference model. Then: acknowledged writes happened as reported; refused ones
+did not; nothing happened twice, despite gateway retries; a read saw the state at the revision it names. The same
+history goes key by key through the linearizability checker, which knows nothing of logs.
 """
 
 from __future__ import annotations
@@ -58,12 +58,12 @@ def check_outcomes(group: int, operations: Sequence[Operation], effects: Effects
         if len(happened) > 1:
             indices = [entry.index for entry, _ in happened]
             raise SafetyViolation(f"a write happened more than once in group {group}, at {indices}: {first}")
-        told = [operation for operation in attempts if operation.verdict is Verdict.OK]
-        if told and not happened:
-            raise SafetyViolation(f"an acknowledged write is lost from group {group}: {describe(told[0])}")
+        replied = [operation for operation in attempts if operation.verdict is Verdict.OK]
+        if replied and not happened:
+            raise SafetyViolation(f"an acknowledged write is lost from group {group}: {describe(replied[0])}")
         if happened and all(operation.verdict is Verdict.REJECTED for operation in attempts):
             raise SafetyViolation(f"a refused write happened, at {happened[0][0].index}: {first}")
-        for operation in told:
+        for operation in replied:
             ((entry, answer),) = happened
             said = operation.result
             exact = said.kind != "OK" or (said.revision, said.version) == (answer.revision, answer.version)
@@ -73,8 +73,8 @@ def check_outcomes(group: int, operations: Sequence[Operation], effects: Effects
 
 
 def check_order(operations: Sequence[Operation]) -> None:
-    """Whoever was answered before another one called stands before it in the log. Reads that found nothing name no
-    revision, EVENTUAL ones promise no order, and of repeated writes nobody can say which attempt it was."""
+    """An operation that returned before another began precedes it in the log. Reads that found nothing name no
+    revision, EVENTUAL ones promise no order, and for retried writes the applied attempt is unknown."""
     ordered = [
         operation
         for operation in operations
@@ -83,11 +83,11 @@ def check_order(operations: Sequence[Operation]) -> None:
         and "eventual" not in operation.notes
         and (operation.kind != "get" or operation.result is not None)
     ]
-    check_real_time_order(ordered, {}, 0)  # revisions, which go on where a shard splits
+    check_real_time_order(ordered, {}, 0)  # revisions, which continue where a shard splits
 
 
 def step_row(state: State, asked: Any, answered: Any) -> tuple[bool, State]:
-    """A row as (value, version) or None. Answers are what the gateway's API tells, which of a refusal is the kind."""
+    """A row as (value, version) or None. Answers are what the gateway's API returns: for a refusal, its kind."""
     kind, value, condition, version = asked
     if kind == "get":
         return answered == state, state
@@ -121,12 +121,12 @@ def check_keys(operations: Sequence[Operation], effects: Effects, timed: frozens
         for entry, answer in effects.get(tag, []):
             shape = attempts[0]
             called = min(operation.called_us for operation in attempts)
-            told = [attempt for attempt in attempts if attempt.verdict is Verdict.OK]
+            replied = [attempt for attempt in attempts if attempt.verdict is Verdict.OK]
             seen = max(entry.first_applied_us, called)
-            returned = min((one.returned_us or seen for one in told), default=seen)
+            returned = min((one.returned_us or seen for one in replied), default=seen)
             step = (shape.kind, shape.args[0], shape.args[1], answer.revision)
             calls[shape.key].append(
-                Call(called, returned, step, told[0].result.kind if told else UNSEEN, describe(shape))
+                Call(called, returned, step, replied[0].result.kind if replied else UNSEEN, describe(shape))
             )
     undecided = 0
     for key in sorted(calls):

@@ -1,7 +1,7 @@
-"""Clients that commit transactions across the shards of two tables, beside plain requests, scans and snapshots.
+"""Clients that commit transactions across the shards of two tables, alongside plain requests, scans and snapshots.
 
 They append to lists, delete them and give them TTLs, and `serial_order.py` checks the outcome. Each simulator has a
-subclass that knows the way to its gateways.
+subclass that connects to its gateways.
 """
 
 from __future__ import annotations

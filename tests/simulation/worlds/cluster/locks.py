@@ -1,8 +1,8 @@
-"""Programs of one namespace in the cluster simulation: they need the same lock, count, and keep keys for a moment.
+"""Programs that share a namespace in the cluster simulation: they compete for a lock, count, and write short-lived
+keys.
 
-Some fall asleep with the lock for longer than it lasts, and write then. Checked: tokens only grow; nobody writes with a
-token after somebody has written with a greater one; a value that was swapped counts once; a key that was seen to be
-gone does not come back.
+Some sleep until their lock has expired, and then write. Checked: fencing tokens only grow; no write follows one with a
+greater token; a swap counts once; a key that was seen to be gone does not come back.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class LockClients:
         self._stopped = True
 
     async def _run(self) -> None:
-        while self._cluster.map_rules.newest.default_table is None:  # noqa: ASYNC110 - nobody signals it
+        while self._cluster.map_rules.newest.default_table is None:  # noqa: ASYNC110 - no event to await
             await asyncio.sleep(0.2)
         if self._stopped:
             return

@@ -1,8 +1,8 @@
-"""What a cluster that mirrors another one promises: clients that read there and write through it, and the comparison of
-both clusters once all is quiet.
+"""The guarantees of a mirroring cluster: clients that read there and write through it, and a comparison of both
+clusters once they are idle.
 
-The writes are in the history of the source, where they are held to its logs like all others: so they are done once. The
-reads are held to versions alone. Whoever was answered, by a read or a write, is followed by nobody who sees less.
+The writes join the source's history and are checked against its logs, so they are applied once. Reads are checked by
+version only: once a read or write has returned, no later read sees an older version.
 """
 
 from __future__ import annotations
@@ -84,7 +84,7 @@ class MirrorClient(Client):
         return self._reads if wish.kind == "get" else self._cluster.history
 
     async def _fulfil(self, wish: Wish) -> None:
-        """Whoever is told of a write looks for it at once, at any gateway."""
+        """Reads an acknowledged write back at once, at any gateway."""
         before = self.acknowledged
         await super()._fulfil(wish)
         if self.acknowledged > before:
@@ -106,7 +106,7 @@ class MirrorClient(Client):
 
 
 def check_mirror_reads(writes: History, reads: History, keys: Keys) -> int:
-    """Nobody sees less than somebody before. Returns the number of keys."""
+    """Reads are monotonic across clients. Returns the number of keys."""
     by_key: dict[bytes, list[Operation]] = defaultdict(list)
     all_writes: dict[bytes, list[Operation]] = defaultdict(list)
     for operation in writes:
@@ -155,7 +155,7 @@ class Mirroring:
         self._splits.stop()
 
     async def _copy_on(self) -> None:
-        """An operator orders new copies, while clients go on. After the faults, only if wrong clocks have cost a
+        """An operator requests new copies, while clients continue. After the faults, only if wrong clocks have cost a
         mirror its proof: with right ones, it must manage alone."""
         rng = stream(self._cluster.world.seed, "site/copies")
         link = CoordinatorLink(self._site.coordinator_addresses, sim_dial(self._cluster.wires, self._outsider))
@@ -243,7 +243,7 @@ def _rows(cluster: ClusterWorld | MirrorSite, shard: Shard) -> tuple[int, dict[b
 
 
 def lasting_rows(site: MirrorSite) -> dict[str, dict[bytes, MirrorRow]]:
-    """The rows without a life span of some tables of the mirroring cluster, by name."""
+    """The rows without a TTL of some tables of the mirroring cluster, by name."""
     state, found = site.map_rules.newest, {}
     for name in (DEFAULT_TABLE, NAME, YOUNG):
         table = state.table_named(name)

@@ -138,7 +138,7 @@ class MovedTable:
         """Perhaps while a gateway does not hear of it, and perhaps while the mirror is behind."""
         site, network = self._site, self._cluster.world.network
         if self._rng.random() < 0.7:
-            # The one that copies the table stands still, so that the other one helps, and is cut off then.
+            # The one that copies the table is paused, so that the other one helps, and is cut off then.
             copying = site.faults.copiers(NAME)
             for gateway in copying:
                 site.faults.hold(gateway, HELD_MS)

@@ -1,8 +1,8 @@
-"""The operators of the simulated cluster: they create the table, and then order whatever the seed has them order.
+"""The operators of the simulated cluster: they create the table, and then run the operations that the seed selects.
 
 They choose by the newest committed map, which no real operator has, and speak to the coordinators like any other. A
-machine is only ever destroyed when no shard depends on it for its quorum; what happens to a shard after that is the
-planner's doing.
+machine is only ever destroyed when no shard depends on it for its quorum; what happens to a shard after that is up to
+the planner.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ S = TypeVar("S")
 
 
 class Operator:
-    """`stop()` ends the orders; what was ordered goes on."""
+    """`stop()` prevents new operations; running ones continue."""
 
     def __init__(self, cluster: ClusterWorld, outsider: Outsider, spares: list[StorageProcess]) -> None:
         self.outsider = outsider

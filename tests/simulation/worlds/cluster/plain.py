@@ -1,5 +1,5 @@
-"""What a gateway's native transport does, in the simulator: calls come turn by turn, and the native router has them
-first. Time, links and calls are the simulator's.
+"""A gateway's native transport in the simulator: calls arrive turn by turn, and go to the native router first. Time,
+links and calls are simulated.
 """
 
 from __future__ import annotations
@@ -97,7 +97,7 @@ class PlainWay:
                 if isinstance(service, _Ordinary):
                     behaviour = partial(self._ordinary, behaviour, index, getattr(servicers[name], method))
                 handler = grpc.unary_unary_rpc_method_handler(behaviour, bytes, bytes)
-                server.allow({name: OpenService()})  # they see to rights themselves
+                server.allow({name: OpenService()})  # they check permissions themselves
                 server.add_registered_method_handlers(name, {method: handler})
                 self._methods.append((service, index))
 

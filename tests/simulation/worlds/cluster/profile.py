@@ -1,4 +1,4 @@
-"""The conditions of one run of the cluster simulation, drawn from its seed: sizes, weather, faults, times, events."""
+"""The conditions of one run of the cluster simulation, drawn from its seed: sizes, network, faults, times, events."""
 
 from __future__ import annotations
 
@@ -53,11 +53,11 @@ class ClusterProfile:
     faults: FaultProfile
     raft: RaftProfile
     clocks: ClockProfile
-    tables: bool = False  # somebody makes and drops tables
-    bank: bool = False  # somebody transfers money
-    cross_shard: bool = False  # somebody commits transactions across shards
+    tables: bool = False  # a client makes and drops tables
+    bank: bool = False  # a client transfers money
+    cross_shard: bool = False  # a client commits transactions across shards
     locks: bool = False  # programs need the same lock
-    watches: bool = False  # somebody watches the rows
+    watches: bool = False  # a client watches the rows
     copies: tuple[str, ...] = ()  # of data directories, that operators start
     copy_every_ms: int = 1_000
     coordinators: int = 3
@@ -161,7 +161,7 @@ def draw_cluster(seed: int, *, run_ms: int = 18_000, plain: bool = False, alone:
 
 
 def _with_cross_shard(profile: ClusterProfile) -> ClusterProfile:
-    """With few other clients, and a second gateway that goes on while the first is interrupted."""
+    """With few other clients, and a second gateway that continues while the first is interrupted."""
     # A destroyed node could take the quorum of a table that never had a leader.
     events = tuple(event for event in profile.events if event != "destroy")
     profile = replace(profile, cross_shard=True, gateways=2, events=events, shards=1, clients=2, copies=())

@@ -1,12 +1,11 @@
-"""What clients of a cluster must have seen whose shards merged: by versions alone, no log is read.
+"""Checks the client history of a cluster whose shards merged, by versions only and without a log.
 
-Shards that merge have no log that goes on in another, so histories are not held to a model of the logs here,
-as they are of clusters whose shards only split (`world.py`). Versions are enough to say most of it: they grow
-with every write of a key, wherever it is.
+A merged shard's log does not continue in another, so histories cannot be checked against a model of the logs, as they
+are when shards only split (`world.py`). Versions cover most of it: they grow with every write of a key, in any shard.
 
-Checked of each key: what was known of it when a write or a STRONG read began is older than what was written, and no
-newer than what was read; a row that was known is not missed unless somebody deleted it; a version is of one value, and
-a value has one version, so nothing was done twice. Rows with a time are left out where they are missed.
+For each key: the version known when a write or a STRONG read began is older than the one written, and no newer than the
+one read; a known row is missing only if it was deleted; versions and values map one to one, so nothing was applied
+twice. Rows with a TTL may be missing.
 """
 
 from __future__ import annotations
@@ -75,12 +74,12 @@ def check_order(key: bytes, operations: list[Operation], writes: Iterable[Operat
         began_us = first_called.get(request_id, operation.called_us)
         newest = max((version for known_us, version in known if known_us < began_us), default=0)
         version = _version(operation)
-        told = f"{key!r}: operation {operation.number}, a {operation.kind}"
+        context = f"{key!r}: operation {operation.number}, a {operation.kind}"
         if version and (version <= newest if _is_write(operation) else version < newest):
-            raise SafetyViolation(f"{told}, has version {version}, but {newest} was known before")
+            raise SafetyViolation(f"{context}, has version {version}, but {newest} was known before")
         missed = newest and operation.kind == "get" and operation.result is None and not timed
         if missed and not any(_may_explain(delete, operation, newest) for delete in deletes):
-            raise SafetyViolation(f"{told}, found nothing, but version {newest} was known before")
+            raise SafetyViolation(f"{context}, found nothing, but version {newest} was known before")
 
 
 def _may_explain(delete: Operation, read: Operation, version: int) -> bool:

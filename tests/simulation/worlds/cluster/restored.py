@@ -1,7 +1,7 @@
-"""The source of mirrors goes back to disks that it had before, as when somebody restores the machines of a whole site.
+"""The source of mirrors reverts to older disks, as when the machines of a whole site are restored.
 
 No process there can notice. Its tables lack the newest writes, and the youngest ones are gone, so it looks empty. The
-mirrors have the only copy of those writes then. They must keep all their rows, also if the source takes other writes
+mirrors have the only copy of those writes then. They must keep all their rows, even if the source takes other writes
 until its revisions are beyond those that the mirrors know, and then forgets its history.
 """
 

@@ -1,6 +1,6 @@
 """A client of the cluster simulation that scans: pages of random ranges, both ways, each from any gateway.
 
-What a STRONG page shows, and what it leaves out, are reads of its keys: each stands at the revision at which the page
+What a STRONG page shows, and what it leaves out, are reads of its keys: each happens at the revision at which the page
 read the key's shard, and lies between the page's request and its answer. They go into the history as such.
 """
 
@@ -43,7 +43,7 @@ class ScanClient:
         cluster.spawn(outsider, self._run())
 
     def stop(self) -> None:
-        """No new scan; the one that runs goes on to its end."""
+        """No new scan; the running one finishes."""
         self._stopped = True
 
     async def _run(self) -> None:
@@ -55,7 +55,7 @@ class ScanClient:
             self.idle = True
 
     async def _scan(self) -> None:
-        """Page after page, until there is none or one fails for good."""
+        """Page after page, until there is none or one fails permanently."""
         rng, count = self._rng, self._cluster.world.transcript.count
         low, high = sorted(rng.choices(self._keys, k=2))
         request = ScanRequest(start=low, end=high if rng.random() < 0.7 else b"", reverse=rng.random() < 0.4)

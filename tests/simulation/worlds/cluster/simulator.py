@@ -57,7 +57,7 @@ SIMULATOR = Simulator(
         "scan_pages": "pages of scans",
         "pages_without_python": "pages without Python",
         "copies_refused": "copies refused",
-        "changes_watched": "changes told to watches",
+        "changes_watched": "changes delivered to watches",
         "splits_followed": "splits followed by watches",
         "watches_compared": "watches compared with logs",
         "mirror_writes": "writes through mirrors",

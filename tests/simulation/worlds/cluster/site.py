@@ -64,7 +64,7 @@ class MirrorRules(MapRules):
 
 
 class StepRules(ShardRules):
-    """A shard of a mirror never goes back to an earlier revision of its source, unless it is copied anew."""
+    """A shard of a mirror never goes back to an earlier revision of its source, unless it is copied again."""
 
     def __init__(self, site: MirrorSite) -> None:
         super().__init__(site)
@@ -135,7 +135,7 @@ class MirrorSite:
         return [*self.coordinators, *self.storages, *self.gateways]
 
     def gone_numbers(self) -> set[int]:
-        """Nobody destroys machines here."""
+        """No machine is destroyed here."""
         return set()
 
     def leader(self) -> CoordinatorNode | None:

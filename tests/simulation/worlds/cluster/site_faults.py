@@ -1,9 +1,9 @@
-"""The faults between a cluster and the one that it mirrors. Those that befall every process are the nemesis's.
+"""Faults between a cluster and the one that it mirrors. The nemesis injects those that affect every process.
 
-- The two clusters lose sight of each other, while each is whole.
-- Gateways stand still for a moment, and then go on with what they were about to do.
-- The answers to some writes that gateways pass on are lost.
-- A gateway ends half-way through a copy, so that the next one begins with what has changed meanwhile.
+- The two clusters are partitioned from each other, while each stays healthy.
+- Gateways pause briefly, and then resume.
+- The answers to some writes that gateways forward are lost.
+- A gateway exits half-way through a copy, so that the next one begins with what has changed meanwhile.
 - Requests that wait for changes break, while all others are answered. So the mirrors fall behind.
 """
 
@@ -55,15 +55,15 @@ class SiteFaults:
         self._is_on = False
 
     def hold(self, gateway: GatewayProcess, ms: int) -> None:
-        """Let a gateway stand still."""
+        """Pause a gateway."""
         incarnation = gateway.incarnation
         gateway.pause()
 
-        def go_on() -> None:
+        def resume() -> None:
             if gateway.incarnation == incarnation:
                 gateway.resume()
 
-        self._world.scheduler.after(ms * US_PER_MS, go_on)
+        self._world.scheduler.after(ms * US_PER_MS, resume)
 
     def fall_behind(self, ms: int) -> None:
         """Let no mirror hear of changes."""
@@ -73,7 +73,9 @@ class SiteFaults:
     def copiers(self, name: str) -> list[MirrorGateway]:
         """The gateways that copy and follow a table."""
         return [
-            one for one in self._site.gateways if one.mirrors and name in {told.name for told in one.mirrors.statuses()}
+            one
+            for one in self._site.gateways
+            if one.mirrors and name in {status.name for status in one.mirrors.statuses()}
         ]
 
     def half_copied(self, table_id: str, copy: int) -> None:

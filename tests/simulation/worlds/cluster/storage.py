@@ -80,12 +80,12 @@ if TYPE_CHECKING:
     from worlds.cluster.world import ClusterWorld
 
 
-def _nobody_calls() -> None:
-    raise SafetyViolation("somebody ended a node over its port")
+def _never_called() -> None:
+    raise SafetyViolation("a node was stopped over its port")
 
 
 class _Uncounted:
-    """Nobody counts here."""
+    """The simulator keeps no metrics."""
 
     def frame(self, requests: int) -> None:
         """One frame of requests."""
@@ -163,10 +163,10 @@ class StorageProcess(ClusterNode):
         return self._host is not None and self.backend is not None and self.node_num == node_num
 
     def take_frame(self, source: ClusterNode, frame: bytes) -> None:
-        self.peers.heard(source.stored.identity.node_num, source.told_ms(), self.elapsed_ms())
+        self.peers.heard(source.stored.identity.node_num, source.reported_ms(), self.elapsed_ms())
         super().take_frame(source, frame)
 
-    def told_ms(self) -> int:
+    def reported_ms(self) -> int:
         return self.steady.now_ms()
 
     def _steady(self) -> SteadyClock:
@@ -187,7 +187,7 @@ class StorageProcess(ClusterNode):
         self.puts = FastPathLanes()
 
     def classify_exit(self, error: BaseException) -> BaseException:
-        """A node that was taken off the map is told so, and ends. All others must be let in."""
+        """A node that was taken off the map is refused, and exits. All others must be let in."""
         if isinstance(error, NodeRefused) and self.settings.node_id in self.cluster.map_rules.newest.gone:
             self.dismissed = True
             self.world.transcript.count("nodes_dismissed")
@@ -274,7 +274,7 @@ class StorageProcess(ClusterNode):
         add_ShardsServicer_to_server(shards, self.server)
         backups = BackupsService(replicas, hints, stamps.of)
         add_BackupsServicer_to_server(backups, self.server)
-        kv_service = KvService(handler, handler, budget, uncounted, model, directory.identity, _nobody_calls)
+        kv_service = KvService(handler, handler, budget, uncounted, model, directory.identity, _never_called)
         add_KVServiceServicer_to_server(kv_service, self.server)
         transport = self.transport = PeerTransport(self, directory, self._address_of)
         add_RaftTransportServicer_to_server(transport.service, self.server)

@@ -1,4 +1,4 @@
-"""A client of the cluster simulation that makes tables, uses them and drops them, again and again under a few names.
+"""A client of the cluster simulation that repeatedly creates, uses and drops tables under a few names.
 
 Every value says which table it was written to. So it shows at once if a table has rows of an earlier one with its name,
 if a write is acknowledged that began after the drop had returned, and if a version comes a second time.
@@ -29,9 +29,9 @@ if TYPE_CHECKING:
 
 NAMES = ("orders", "users")
 KEYS = (b"a", b"{a}2", b"{b}3", b"d")  # in a table with tags the first two share a shard
-LATE_WRITES = 3  # go on after the drop has returned
+LATE_WRITES = 3  # continue after the drop has returned
 DONE = ("NOT_FOUND",)  # of a drop: an earlier attempt did it
-NOWHERE = "no node can take replicas"  # while operators drain all of them, perhaps for good
+NOWHERE = "no node can take replicas"  # while operators drain all of them, perhaps permanently
 
 
 class TableClient:
@@ -158,7 +158,7 @@ class TableClient:
             await asyncio.sleep(0.2)
 
     async def _ask(self, stub: Any, method: str, request: Any) -> Any:
-        """The answer; None if nobody knows."""
+        """The answer; None if the outcome is unknown."""
         try:
             return await self._call(stub, method, request, self._rng.choice((0.5, 1.5)))
         except grpc.aio.AioRpcError:

@@ -1,9 +1,9 @@
-"""Clients of the cluster simulation that watch the default table, from any gateway, and go on from their positions.
+"""Clients of the cluster simulation that watch the default table, from any gateway, and resume from their positions.
 
-Each has a copy of the rows, which must equal the table in the end. What they were told is compared with the log:
-between two positions of a watch lie exactly the changes that the log has there, each once, whole and in order. Some
-positions that are sent were never told, and a credential is deleted while it watches. Watchers often wait for the
-key limit of that credential, or for memory.
+Each has a copy of the rows, which must equal the table in the end. What they received is compared with the log: between
+two positions of a watch lie exactly the changes that the log has there, each once, whole and in order. Some positions
+that are sent were never issued, and a credential is deleted while it watches. Watchers often wait for the key limit of
+that credential, or for memory.
 
 All but one of them follow splits. They must get every change of the parent and of its children, and may lose their
 position only if shards merge, or if a replica of the shard has said that its history does not reach back so far.
@@ -108,8 +108,8 @@ def _fail(text: str) -> NoReturn:
 
 
 @dataclass
-class Told:
-    """What one stream told of a shard: all changes after `after`, up to `upto`."""
+class DeliveredRange:
+    """What one stream delivered for a shard: all changes after `after`, up to `upto`."""
 
     after: int
     upto: int
@@ -119,13 +119,13 @@ class Told:
 class WatchClient:
     def __init__(self, cluster: ClusterWorld, outsider: Outsider, number: int) -> None:
         self.copy: WatchCopy | None = None
-        self.told: list[tuple[Residue, Told]] = []
+        self.delivered: list[tuple[Residue, DeliveredRange]] = []
         self.token = f"watcher-{number}" if number == 1 else ""
         self._follows_splits = number < WATCHERS
         self._cluster = cluster
         self._outsider = outsider
         self._rng = stream(cluster.world.seed, f"cluster/watches/{number}")
-        self._kept: WatchCopy | None = None  # an earlier state, to go on from
+        self._kept: WatchCopy | None = None  # an earlier state, to resume from
         self._before_split: WatchCopy | None = None  # likewise
         self._stopped = False
         cluster.spawn(outsider, self._run())
@@ -171,7 +171,7 @@ class WatchClient:
             _fail(f"no replica lacks the changes after {position}, but: {error.message}")
 
     async def _send_future(self, copy: WatchCopy) -> None:
-        """A position that was never told must not pass for another one."""
+        """A position that was never issued must not pass for another one."""
         request = WatchRequest(after=copy.position)
         self._rng.choice(request.after.shards).revision += 1 << 40
         call = self._call(self._rng.choice(self._cluster.gateways), request)
@@ -182,7 +182,7 @@ class WatchClient:
         except TimeoutError:
             pass
         else:
-            _fail("a gateway goes on from a position of the future")
+            _fail("a gateway continues from a position of the future")
         finally:
             call.cancel()
 
@@ -209,7 +209,7 @@ class WatchClient:
         gateway = self._rng.choice(self._cluster.gateways)
         call = self._call(gateway, request)
         following = copy or fresh
-        parts: dict[Residue, Told] = {}
+        parts: dict[Residue, DeliveredRange] = {}
         until_us = self._cluster.world.scheduler.now_us + int(seconds * 1e6)
         began, revoked_us = gateway.incarnation, 0
         try:
@@ -219,7 +219,7 @@ class WatchClient:
                     revoked_us = self._check_credential(gateway, revoked_us)
                 known = following.revisions()
                 changes = following.take(response)
-                following.told.clear()  # keeps copies cheap
+                following.delivered.clear()  # keeps copies cheap
                 for change in changes:
                     if change.revision:
                         part = parts[change.shard_index, change.shard_count]
@@ -236,10 +236,12 @@ class WatchClient:
             return None
         finally:
             call.cancel()
-            self.told += parts.items()
+            self.delivered += parts.items()
         return None
 
-    def _note_position(self, parts: dict[Residue, Told], before: dict[Residue, int], after: dict[Residue, int]) -> None:
+    def _note_position(
+        self, parts: dict[Residue, DeliveredRange], before: dict[Residue, int], after: dict[Residue, int]
+    ) -> None:
         """At a split, the client must have had all changes of the former shard, and is owed all of the new ones."""
         for residue in before.keys() - after.keys():
             if not self._follows_splits:
@@ -247,7 +249,9 @@ class WatchClient:
             parts[residue].upto = END
             self._cluster.world.transcript.count("splits_followed")
         for residue, revision in after.items():
-            parts.setdefault(residue, Told(before.get(residue, 0) if before else revision, revision)).upto = revision
+            parts.setdefault(
+                residue, DeliveredRange(before.get(residue, 0) if before else revision, revision)
+            ).upto = revision
 
     def _check_credential(self, gateway: GatewayProcess, revoked_us: int) -> int:
         """Since when this gateway knows that the credential was deleted; 0: it does not."""
@@ -314,7 +318,9 @@ class WatchClients:
         header = _first_header(sorted(replica.replica_id for replica in shard.birth), 0, shard.revision_base)
         changes: dict[Residue, Changes] = {}
         self._replay(shard, log, _new_replica(shard, self._cluster.profile.shards, header, ()), changes)
-        for residue, part in (told for client in self._clients for told in client.told if told[0] in changes):
+        for residue, part in (
+            delivered for client in self._clients for delivered in client.delivered if delivered[0] in changes
+        ):
             expected = {at: rows for at, rows in changes[residue].items() if part.after < at <= part.upto}
             if list(part.changes.items()) != list(expected.items()):
                 _fail(f"{residue} after {part.after} up to {part.upto}: {part.changes}, by the log {expected}")

@@ -1,9 +1,9 @@
 """A whole cluster in one thread from one seed: coordinators, storage nodes, gateways and clients, all production code
 on virtual loops, over the simulated network, disks and clocks.
 
-A run has two parts. While the nemesis and the operators work only safety is demanded. Then all faults stop, and within
-a bound every shard must be whole again, every view of the map the coordinators' own, and every client answered.
-After the checks, some seeds demand progress during a fault that lasts (`liveness.py`).
+A run has two parts. While the nemesis and the operators work only safety is required. Then all faults stop, and within
+a bound every shard must be healthy again, every view of the map current, and every client answered. After the checks,
+some seeds demand progress during a fault that lasts (`liveness.py`).
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ from worlds.cluster.storage import StorageProcess
 from worlds.cluster.tables import TableClient
 from worlds.cluster.watches import WatchClients, slow_readers, stored_rows
 from worlds.shards.model import ShardModel
-from worlds.shards.world import STATE_FAILPOINTS, check_time_goes_on, idle_time_ms
+from worlds.shards.world import STATE_FAILPOINTS, check_time_advances, idle_time_ms
 
 SETTLE_MS = 120_000
 QUIET_LOAD_MS = 1_000
@@ -120,7 +120,7 @@ class ClusterWorld:
         for node in (*self.coordinators, *self.gateways, *self.storages[: profile.nodes]):
             node.start()
         spares = self.storages[profile.nodes :]
-        for spare in spares:  # machines that nobody has bought yet
+        for spare in spares:  # machines that are not in use yet
             del self.world.nodes[spare.number]
         site = self.site = MirrorSite(self, profile.site) if profile.site else None
         self.nemesis = Nemesis(self.world, profile.faults, (*CONSENSUS_FAILPOINTS, *STATE_FAILPOINTS), profile.clocks)
@@ -169,7 +169,7 @@ class ClusterWorld:
         self.pass_ms(self.profile.run_ms)
         self.operator.stop()
         self.copies.stop()
-        while not self.copies.idle:  # whoever was stopped for a copy must not be started beside it
+        while not self.copies.idle:  # a process stopped for a copy must not be started beside it
             self.pass_ms(CHECK_MS)
         self.nemesis.stop()
         self.tables.stop()
@@ -179,7 +179,7 @@ class ClusterWorld:
         if self.mirroring is not None:
             self.mirroring.stop_faults()
         for node in (*self.coordinators, *self.storages, *self.gateways, *(self.site.processes if self.site else ())):
-            node.wall_offset_ms = node.rng.randint(-100, 100)  # somebody sets the clocks right
+            node.wall_offset_ms = node.rng.randint(-100, 100)  # an operator sets the clocks right
         self.settle(idle=False)
         before, until_us = self._acknowledged(), scheduler.now_us + SETTLE_MS * US_PER_MS
         self.pass_ms(QUIET_LOAD_MS)
@@ -192,7 +192,7 @@ class ClusterWorld:
         for client in (*self.clients, self.scans, self.watches):
             client.stop()
         self.settle(idle=True)
-        check_time_goes_on(self.pass_ms, self.shard_times)
+        check_time_advances(self.pass_ms, self.shard_times)
         self.settle(idle=True)  # a shard that is ahead of the clocks has perhaps just recorded its time
         self._follow_watches()
         self.check()
@@ -347,23 +347,23 @@ class ClusterWorld:
             if replica is None:
                 continue
             machine, state = replica.machine, replica.state()
-            told = f"group {group} on {node.name} at {machine.applied_index()}"
+            context = f"group {group} on {node.name} at {machine.applied_index()}"
             held = read_state(machine.view())
             if machine.applied_index() != model.index or state is None or held != state or state.epoch != model.epoch:
-                raise SafetyViolation(f"{told}: {state}, the log ends at {model.index} with epoch {model.epoch}")
+                raise SafetyViolation(f"{context}: {state}, the log ends at {model.index} with epoch {model.epoch}")
             found = {
                 key[1:]: (value_of(row), header_of(row).version)
                 for key, row in machine.view().scan(shard_keys.DATA_PREFIX, shard_keys.DATA_END)
                 if not header_of(row).expired(machine.group_time_ms())
             }
             if found != expected:
-                raise SafetyViolation(f"{told}: rows {found}, by the log {expected}")
+                raise SafetyViolation(f"{context}: rows {found}, by the log {expected}")
             known = {split_row_key(row)[1:] for row, _ in machine.view().scan(DEDUP_ROWS, DEDUP_ROWS_END)}
             timed = machine.view().scan(TIMED_ROWS, TIMED_ROWS_END)
             known |= {split_row_key(indexed_key(row))[1:] for row, _ in timed}
             forgotten = model.remembered() - known
             if forgotten:
-                raise SafetyViolation(f"{told}: requests {sorted(forgotten)[:4]} are forgotten")
+                raise SafetyViolation(f"{context}: requests {sorted(forgotten)[:4]} are forgotten")
 
     def start_without_load(self) -> None:
         """Waits until the cluster serves, for tests and worlds that bring their own clients."""

@@ -47,7 +47,7 @@ _GONE = Rejected(RejectReason.UNKNOWN_GROUP)
 
 
 class QueuedLogs:
-    """The part of `Groups` that requests use. An entry may be applied after its proposer was told that time is up."""
+    """The part of `Groups` that requests use. An entry may be applied after its proposer has timed out."""
 
     def __init__(self, world: CommitWorld, replicas: ReplicaTable) -> None:
         self._world, self._replicas = world, replicas

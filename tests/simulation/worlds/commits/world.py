@@ -5,7 +5,7 @@ several times a second. Holds and recovery get short times, since safety must no
 than a second, so this simulator finds what the simulator of whole clusters is too slow for.
 
 Checked: all that `worlds/cluster/serial_order.py` checks, and that no part, lock or decision outlives the faults. A
-request whose outcome is unknown gets an answer when it is repeated after the faults. Then one fault lasts
+request whose outcome is unknown gets an answer when it is retried after the faults. Then one fault lasts
 (`lasting_faults.py`).
 """
 

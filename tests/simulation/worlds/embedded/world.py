@@ -64,8 +64,8 @@ def refuse(txn: CommandTxn) -> None:
     raise CommandError("NO", "it says no", number)
 
 
-class Told(NamedTuple):
-    """What came of a call. `number`: None if nobody knows."""
+class CallResult(NamedTuple):
+    """What came of a call. `number`: None if the outcome is unknown."""
 
     began_s: float
     ended_s: float
@@ -92,7 +92,7 @@ class Run:
         self.seed = seed
         self.faults = draw_faults(stream(seed, "embedded/faults"))
         self.is_over = False
-        self.told: list[Told] = []
+        self.results: list[CallResult] = []
         self.seen: dict[str, list[int]] = {name: [] for name in cluster.names}
         self._ids = count()
 
@@ -104,7 +104,9 @@ class Run:
             began_s = self.cluster.time
             try:
                 if kind == "many":
-                    self.told += [Told(began_s, self.cluster.time, *one) for one in await self.count_many(rng, node)]
+                    self.results += [
+                        CallResult(began_s, self.cluster.time, *one) for one in await self.count_many(rng, node)
+                    ]
                     continue
                 if kind == "count":
                     node, found = await self.count(rng, node)
@@ -113,7 +115,7 @@ class Run:
             except DatabaseError:  # nothing was done
                 await asyncio.sleep(0.02)
                 continue
-            self.told.append(Told(began_s, self.cluster.time, node, kind, found))
+            self.results.append(CallResult(began_s, self.cluster.time, node, kind, found))
             await asyncio.sleep(rng.random() / 20)
 
     async def ask(self, kind: str, node: str, timeout_ms: int) -> int:
@@ -196,19 +198,19 @@ class Run:
                 await asyncio.sleep(0.05)
 
     def check(self, last: int) -> None:
-        """One order explains it all: whoever asked later was told no less."""
-        counts = [one for one in self.told if one.kind == "count"]
+        """The results fit one serial order: a later call never gets a smaller number."""
+        counts = [one for one in self.results if one.kind == "count"]
         known = [one.number for one in counts if one.number is not None]
         assert len(set(known)) == len(known) <= last <= len(counts), f"{len(counts)} calls counted to {last}: {known}"
         for numbers in self.seen.values():
             assert numbers == list(range(1, last + 1)), f"a watch of 1 to {last} delivered {numbers}"
-        self.check_order([one for one in self.told if one.kind != "session"])
-        for node in self.cluster.names:  # a program sees what it was told itself
-            self.check_order([one for one in self.told if one.node == node], readers="session")
+        self.check_order([one for one in self.results if one.kind != "session"])
+        for node in self.cluster.names:  # a program sees its own results
+            self.check_order([one for one in self.results if one.node == node], readers="session")
 
-    def check_order(self, told: list[Told], readers: str = "") -> None:
-        """`readers`: only these have to see what the others were told."""
-        ended = sorted((one for one in told if one.number is not None), key=lambda one: one.ended_s)
+    def check_order(self, results: list[CallResult], readers: str = "") -> None:
+        """`readers`: only these have to see the others' results."""
+        ended = sorted((one for one in results if one.number is not None), key=lambda one: one.ended_s)
         least, place = 0, 0
         for one in sorted(ended, key=lambda one: one.began_s):
             while ended[place].ended_s < one.began_s:

@@ -13,7 +13,7 @@ from worlds.sdk.history import Operation, Write
 from worlds.sdk.process import ClientProcess
 
 LAG_S = 5  # of a watch without a fault
-LINGERING_S = 31  # a dead connection that nobody uses stays in its pool for 30 s
+LINGERING_S = 31  # an unused dead connection stays in its pool for 30 s
 
 
 @dataclass(slots=True)

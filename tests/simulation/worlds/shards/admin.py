@@ -1,4 +1,4 @@
-"""Membership changes of a simulated shard: by the storage service's own policy, and now and then without one.
+"""Membership changes of a simulated shard: by the storage service's own policy, and occasionally without one.
 
 Replica ids are fresh each time. A replica is created where it will live before the group hears of it, and is removed
 only once a committed configuration is without it.
@@ -124,7 +124,7 @@ class Admin:
         return replica
 
     def step(self, group: int) -> None:
-        """One step towards the targets, at whoever leads."""
+        """One step towards the targets, at the current leader."""
         leader = self.leader_of(group)
         targets = self._targets.get(group)
         if targets is not None and targets & self._condemned:
@@ -184,10 +184,10 @@ class Admin:
     def change(self, leader: SimProcess, group: int, changes: tuple[Change, ...]) -> None:
         world = self._world
         self._condemned.update(replica for kind, replica in changes if kind == "remove")
-        told = ", ".join(f"{kind} {replica:#x}" for kind, replica in changes)
+        summary = ", ".join(f"{kind} {replica:#x}" for kind, replica in changes)
 
         def done(outcome: Outcome) -> None:
-            world.transcript.note("admin", f"group {group}: {told}: {outcome}")
+            world.transcript.note("admin", f"group {group}: {summary}: {outcome}")
             if isinstance(outcome, Committed):
                 world.transcript.count("membership_changes")
                 if len(changes) > 1:
@@ -206,7 +206,7 @@ class Admin:
             leader.run(lambda: leader.driver.transfer_leader(group, successor))
 
     def abandon(self) -> None:
-        """Stop moving: targets that nobody works on any more are left as they are."""
+        """Stop moving: abandoned targets are left as they are."""
         self._targets.clear()
 
     def sweep(self) -> None:
@@ -223,7 +223,7 @@ class Admin:
         network = self._world.network
         incarnation = node.incarnation
 
-        def told(reply: Reply) -> None:
+        def on_reply(reply: Reply) -> None:
             if reply.verdict is Verdict.OK and reply.result is False:
                 network.send(leader.number, node.number, answered)
 
@@ -232,4 +232,6 @@ class Admin:
                 node.retire(group, replica)
 
         service = self._services[leader.number]
-        network.send(node.number, leader.number, lambda: leader.run(lambda: service.is_member(group, replica, told)))
+        network.send(
+            node.number, leader.number, lambda: leader.run(lambda: service.is_member(group, replica, on_reply))
+        )

@@ -132,7 +132,7 @@ class CatchUpWorld(ShardWorld):
         until_ms = self.world.scheduler.now_ms + WAIT_MS
         while not condition():
             if self.world.scheduler.now_ms > until_ms:
-                self.tell_statuses()
+                self.report_statuses()
                 raise LivenessViolation(f"{self.case.name}: {what} did not happen within {WAIT_MS} ms")
             self._wait(50)
 

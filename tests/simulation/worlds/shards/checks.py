@@ -1,9 +1,9 @@
-"""Client histories of one shard against its committed log, and against no log at all.
+"""Checks the client histories of one shard, both against its committed log and without it.
 
-`check_against_log` replays the log through the reference model: every answer must be the model's answer at the
-index it names, indices must keep the real-time order, what was acknowledged must be in the log and what was refused
-must not. `check_linearizable_keys` then takes the same history per key through the WGL checker, which knows
-nothing of indices; the log only tells it which unanswered writes happened, and by when.
+`check_against_log` replays the log through the reference model: every answer must be the model's answer at the index it
+names, indices must keep the real-time order, what was acknowledged must be in the log and what was refused must not.
+`check_linearizable_keys` then takes the same history per key through the WGL checker, which knows nothing of indices;
+the log only shows which unanswered writes happened, and by when.
 """
 
 from __future__ import annotations
@@ -83,7 +83,9 @@ def check_against_log(log: CommittedLog, model: ShardModel, operations: Sequence
                 writes[entry.index].append(operation)
     beyond = [index for index in reads if not model.index <= index <= log.last_index]
     if beyond:
-        raise SafetyViolation(f"a read names index {beyond[0]}, which nobody applied: {describe(reads[beyond[0]][0])}")
+        raise SafetyViolation(
+            f"a read names index {beyond[0]}, which no replica applied: {describe(reads[beyond[0]][0])}"
+        )
     _check_reads(model, reads[model.index])
     for entry in entries:
         answer = model.apply(entry)
@@ -135,7 +137,7 @@ def _check_reads(model: ShardModel, reads: Iterable[Operation]) -> None:
 
 
 def check_real_time_order(operations: Sequence[Operation], placed: Placed, revision_base: int = 0) -> None:
-    """Whoever was answered before another one called stands before it: a write strictly, a read at least level."""
+    """An operation that returned before another began precedes it: strictly for a write, while a read may tie."""
     completed: list[tuple[int, int, Operation]] = []
     started: list[tuple[int, Operation]] = []
     for operation in operations:
@@ -149,7 +151,7 @@ def check_real_time_order(operations: Sequence[Operation], placed: Placed, revis
         else:
             entries = placed.get(tag_of(operation), [])
             if not entries or "request_id" in operation.notes:
-                continue  # of a request with several attempts nobody can say which entry is whose
+                continue  # a retried request's entries cannot be matched to its attempts
             index = entries[0].index
         started.append((index, operation))
         if ok and operation.returned_us is not None:
@@ -240,7 +242,7 @@ def check_linearizable_keys(
 def _write_calls(
     tag: bytes, attempts: Sequence[Operation], entries: Sequence[AppliedEntry], revision_base: int
 ) -> list[Call]:
-    """All attempts of one request are one operation, from its first call to its answer. One that nobody answered was
+    """All attempts of one request are one operation, from its first call to its answer. An unanswered one was
     over when a replica first applied the entry that took effect. A foreign id is new again after the dedup window, so
     it may take effect twice; an id that says its time may not."""
     answers: dict[int, Any] = {}
@@ -255,14 +257,14 @@ def _write_calls(
     calls = []
     for entry in effective:
         version = revision_base + entry.index
-        told = [attempt for attempt in attempts if attempt.verdict is Verdict.OK and attempt.revision == version]
-        returned = min((one.returned_us or called for one in told), default=max(entry.first_applied_us, called))
-        answered: Any = told[0].result if told else UNSEEN
+        replied = [attempt for attempt in attempts if attempt.verdict is Verdict.OK and attempt.revision == version]
+        returned = min((one.returned_us or called for one in replied), default=max(entry.first_applied_us, called))
+        answered: Any = replied[0].result if replied else UNSEEN
         if shape.kind == "append":
             step: tuple[Any, ...] = ("append", tag, 0, 0)
         else:
             step = (shape.kind, shape.args[0], shape.args[1], version)
-            answered = (answered.kind, answered.version) if told else UNSEEN
+            answered = (answered.kind, answered.version) if replied else UNSEEN
         calls.append(Call(called, returned, step, answered, describe(shape)))
     return calls
 

@@ -97,7 +97,7 @@ class Client:
         world.scheduler.after(rng.randrange(1, 300 * US_PER_MS), self._next)
 
     def stop(self) -> None:
-        """No new operation; the one that runs goes on to its end."""
+        """No new operation; the running one finishes."""
         self._stopped = True
 
     def _next(self) -> None:

@@ -1,7 +1,7 @@
 """What the simulated shard can do: the storage service's own commands, and one that is not idempotent.
 
-`sim.append` extends a chain: a count, and a hash over every token in order. Applying a token twice, or in another
-order, shows for ever, which a put would hide.
+`sim.append` extends a chain: a count, and a hash over every token in order. Applying a token twice, or out of order,
+stays visible permanently, which a put would hide.
 """
 
 from __future__ import annotations

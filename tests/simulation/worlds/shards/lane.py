@@ -1,4 +1,4 @@
-"""Writes to a simulated node by the native way: into the log without Python, and answered by the host if it can."""
+"""Writes to a simulated node on the fast path: into the log without Python, and answered by the host if it can."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from worlds.shards.model import Answer
 LINK = 1
 VALUE_BYTES_MAX = 1 << 20
 
-Told = Callable[[Answer, int], None]
+AnswerCallback = Callable[[Answer, int], None]
 """Takes what a put came to, and its index."""
 
 
@@ -30,13 +30,13 @@ class Lane:
         self._puts.add_link(LINK)
         self._brought_ids = MergedIds()
         self._bases: dict[int, int] = {}  # by group: what revisions are more than indices
-        self._waiting: dict[int, tuple[int, Told, Callable[[], None]]] = {}
+        self._waiting: dict[int, tuple[int, AnswerCallback, Callable[[], None]]] = {}
         self._calls = 0
         process.driver.on_answer = self._answered
         process.driver.on_fast_path(_check)
         process.driver.on_undecided(self._applied)
 
-    def take(self, group: int, write: Write, told: Told, otherwise: Callable[[], None]) -> bool:
+    def take(self, group: int, write: Write, on_answer: AnswerCallback, otherwise: Callable[[], None]) -> bool:
         """Whether the host has it. `otherwise`: what to do if it gives it back."""
         self._calls += 1
         if self._calls % 4 == 0:  # so that proposals of the application come between those of the lane
@@ -45,7 +45,7 @@ class Lane:
         operation.kind, operation.ttl_ms = DELETE if write.delete else PUT, write.ttl_ms
         operation.if_version_equals, operation.if_not_exists = write.if_version_equals, write.if_not_exists
         operation.value, operation.request_id = write.value, write.request_id.decode()
-        self._waiting[self._calls] = (group, told, otherwise)
+        self._waiting[self._calls] = (group, on_answer, otherwise)
         frame = OperationFrame(operations=[operation]).SerializeToString()
         if self._puts.frame(self._process.host, LINK, frame, self._process.now_ms * 1_000):
             del self._waiting[self._calls]
@@ -80,10 +80,10 @@ class Lane:
     def _applied(self, group: int, operations: bytes, results: Mapping[int, WriteResult | None]) -> bytes:
         taken = OperationFrame.FromString(operations).operations
         for operation, (index, result) in zip(taken, results.items(), strict=True):
-            _, told, _ = self._waiting.pop(operation.call)
+            _, on_answer, _ = self._waiting.pop(operation.call)
             if result is not None:
                 self._process.world.transcript.count("undecided_writes")
-                told(Answer(result.kind.name, result.revision, result.version, result.duplicate), index)
+                on_answer(Answer(result.kind.name, result.revision, result.version, result.duplicate), index)
         return b""
 
     def _answered(self, link: int, frame: bytes, is_request: bool) -> None:
@@ -95,14 +95,14 @@ class Lane:
                 count("puts_given_back")
             return
         for reply in ReplyFrame.FromString(frame).replies:
-            group, told, _ = self._waiting.pop(reply.call)
-            if reply.version:  # otherwise it was lost, or nobody knows: the client has a deadline of its own
+            group, on_answer, _ = self._waiting.pop(reply.call)
+            if reply.version:  # otherwise it was lost, or is in doubt: the client has a deadline of its own
                 count("puts_without_python")
-                told(Answer("OK", reply.revision, reply.version), reply.revision - self._bases[group])
+                on_answer(Answer("OK", reply.revision, reply.version), reply.revision - self._bases[group])
 
 
 def _check(revisions: Sequence[int], results: Sequence[WriteResult]) -> None:
-    """What clients were told is what was done."""
+    """The answers to clients match what was applied."""
     for revision, result in zip(revisions, results, strict=True):
         if result != WriteResult(WriteKind.OK, revision, revision):
             raise RuntimeError(f"a put was answered with revision {revision}, and came to {result}")

@@ -1,7 +1,8 @@
 """The reference: what a shard must answer, in the plainest Python, from its committed log alone.
 
-Written apart from the commands it judges: it shares their wire format and nothing of their logic. One dictionary of
-rows, one of chains, the epoch, group time. Time is group time, so a row is there until an entry moves past its expiry.
+Written independently of the commands it checks: it shares their wire format and nothing of their logic. One dictionary
+of rows, one of chains, the epoch, group time. Time is group time, so a row is there until an entry moves past its
+expiry.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ class ModelRow:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What a write must be told. `version`: of the row that is, or that stood in the way."""
+    """A write's expected result. `version`: of the written row, or of the conflicting one."""
 
     kind: str
     revision: int
@@ -124,7 +125,7 @@ class ShardModel:
         return {known for known, (at_ms, _, _) in self.requests.items() if self.now_ms < at_ms + DEDUP_WINDOW_MS}
 
     def _split(self, count: int, conf_index: int, voters: list[int], children: list[list[Any]]) -> None:
-        """Rows and requests go where their keys do; whoever was told of other voters is not heard."""
+        """Rows and requests go where their keys do; a command that names other voters is refused."""
         index, own_count = self.residue
         if count == own_count or conf_index != self.conf_index:
             return

@@ -1,8 +1,8 @@
-"""A node that is started from a copy of its disk, which lacks entries that the node had acknowledged. It must end as
-soon as it hears of them, and never be filled up in silence: they could have been lost from everywhere else.
+"""A node that is started from a copy of its disk, which lacks entries that the node had acknowledged. It must exit as
+soon as it learns of them, and never catch up silently: they could have been lost from everywhere else.
 
-Not drawn, because nothing tells then: the copy lacks votes, or no leader remembers what the node acknowledged. So all
-that the node has a part in must keep its leader, and nothing else goes wrong meanwhile.
+Not drawn, because they are undetectable: the copy lacks votes, or no leader remembers what the node acknowledged. So
+all of the node's groups must keep their leaders, and no other fault is injected meanwhile.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class OlderDisks:
 
         def end() -> None:
             self._world.network.profile = weather
-            self._nemesis.go_on()
+            self._nemesis.resume()
             self.idle = True
 
         self._after(CALM_MS, lambda: self._copy(end))
@@ -96,7 +96,7 @@ class OlderDisks:
 
         def judge() -> None:
             if process.alive:
-                raise SafetyViolation(f"{process.name} goes on without entries that it had acknowledged")
+                raise SafetyViolation(f"{process.name} continues without entries that it had acknowledged")
             newest.put_on(process, self._engine(process))
             process.observer, process.on_crash = observer, mending
             process.repair_disk()

@@ -86,7 +86,7 @@ class ShardService:
         self._believed_after_ms = believed_after_ms
         self._known = NodeTime(process, believed_after_ms)
         self._lane_known: tuple[int, Lane] | None = None
-        process.told = lambda: self.time.steady.now_ms()
+        process.reported_clock = lambda: self.time.steady.now_ms()
         process.heard = self._heard
 
     @property
@@ -96,7 +96,7 @@ class ShardService:
         return self._known
 
     def _heard(self, source: SimNode) -> None:
-        self.time.peers.heard(source.number, source.told_ms(), self._process.elapsed_ms())
+        self.time.peers.heard(source.number, source.reported_ms(), self._process.elapsed_ms())
 
     def look(self) -> None:
         """At the time of every replica, as the round of a leader's duties does."""
@@ -134,7 +134,7 @@ class ShardService:
             payload = write_payload(self.stamp_ms(group), write)
             self._propose(group, machine, payload, timeout_ms, replied)
 
-        def told(answer: Answer, index: int) -> None:
+        def on_answer(answer: Answer, index: int) -> None:
             replied(Reply(Verdict.OK, answer, answer.revision, index))
 
         incarnation = self._process.incarnation
@@ -152,7 +152,7 @@ class ShardService:
             self._process.world.scheduler.after(1, lambda: self._process.run(as_before))
 
         lane = self._lane
-        if not lane.take(group, write, told, again):
+        if not lane.take(group, write, on_answer, again):
             lane.open(group, machine, self.stamp_ms(group))
             propose()
 

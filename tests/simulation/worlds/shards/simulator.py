@@ -44,7 +44,7 @@ SIMULATOR = Simulator(
         **RAFT_EVENTS,
         "puts_without_python": "puts without Python",
         "undecided_writes": "undecided writes through lanes",
-        "changes_told": "changes told to readers",
+        "changes_told": "changes delivered to readers",
         "catch_ups": "catch-ups under writes",
     },
     (

@@ -1,4 +1,4 @@
-"""Readers of a shard's changes, at replicas that are driven by hand.
+"""Readers of a shard's changes, at manually driven replicas.
 
 The replicas apply one log at different times and in different batches. They crash, get snapshots, forget their
 histories, and the shard splits, merges and loses its quorum. A reader has a copy of the rows, and asks any replica for
@@ -328,16 +328,18 @@ class Reader:
         self._take(node, found)
 
     def _take(self, node: Node, found: ShardChanges) -> None:
-        model, told = self._world.model, f"{node.name} tells of changes after {self.revision} up to {found.upto}"
+        model, context = self._world.model, f"{node.name} reports changes after {self.revision} up to {found.upto}"
         if not self.revision <= found.upto <= node.replica.applied_revision():
-            raise SafetyViolation(f"{told}, and has applied {node.replica.applied_revision()}")
+            raise SafetyViolation(f"{context}, and has applied {node.replica.applied_revision()}")
         expected = [revision for revision in sorted(model.changes) if self.revision < revision <= found.upto]
         if [change.revision for change in found.changes] != expected:
-            raise SafetyViolation(f"{told}: {[change.revision for change in found.changes]}, by the log {expected}")
+            raise SafetyViolation(f"{context}: {[change.revision for change in found.changes]}, by the log {expected}")
         for change in found.changes:
             changed = self._changed_by(change)
             if changed != model.changes[change.revision]:
-                raise SafetyViolation(f"{told}: {change.revision} is {changed}, not {model.changes[change.revision]}")
+                raise SafetyViolation(
+                    f"{context}: {change.revision} is {changed}, not {model.changes[change.revision]}"
+                )
             for key, row in changed.items():
                 if row is None:
                     del self.rows[key]
@@ -346,19 +348,21 @@ class Reader:
         self.revision = found.upto
         self._world.counts["changes_told"] += len(expected)
         if self.rows != model.rows.get(found.upto):
-            raise SafetyViolation(f"{told}: the reader has {self.rows}, by the log {model.rows.get(found.upto)}")
+            raise SafetyViolation(f"{context}: the reader has {self.rows}, by the log {model.rows.get(found.upto)}")
         if (found.shard_index, found.shard_count) != self.shard:
-            raise SafetyViolation(f"{told}, of the keys {found.shard_index} of {found.shard_count}, not {self.shard}")
+            raise SafetyViolation(
+                f"{context}, of the keys {found.shard_index} of {found.shard_count}, not {self.shard}"
+            )
 
         if any((change.shard_index, change.shard_count) != self.shard for change in found.changes):
-            raise SafetyViolation(f"{told}, and labels them with other keys than {self.shard}")
+            raise SafetyViolation(f"{context}, and labels them with other keys than {self.shard}")
         if found.HasField("split"):
-            self._follow_split(found, told)
+            self._follow_split(found, context)
 
-    def _follow_split(self, found: ShardChanges, told: str) -> None:
+    def _follow_split(self, found: ShardChanges, context: str) -> None:
         model, revision, shard = self._world.model, found.split.revision, (0, found.split.shard_count)
         if revision != found.upto + 1 or shard == self.shard or model.classes.get(revision) != shard:
-            raise SafetyViolation(f"{told}, and of a split at {revision} that the log does not have")
+            raise SafetyViolation(f"{context}, and of a split at {revision} that the log does not have")
         self.revision, self.shard, self.rows = revision, shard, dict(model.rows[revision])
         self._world.counts["splits_followed"] += 1
 
@@ -399,7 +403,7 @@ class WatchWorld:
         return not node.disk.is_full and not node.is_corrupt and revision >= max(node.complete_after, self.reset_at)
 
     def run(self) -> Counter[str]:
-        """SafetyViolation if a reader is told anything but the truth."""
+        """SafetyViolation if a reader receives anything that differs from the model."""
         events: dict[Callable[[], None], float] = {
             self._write: 10,
             self._apply: 12,
@@ -513,7 +517,7 @@ class WatchWorld:
             model.add(copy_payload(now_ms, self._merges, wanted.sources[0], page))
 
     def _recover(self) -> None:
-        """All voters but one are lost, and with them the end of the log, of which readers were told."""
+        """All voters but one are lost, and with them the end of the log, which readers have already received."""
         survivor = min(self.nodes, key=lambda node: node.replica.machine.applied_index())
         applied = survivor.replica.machine.applied_index() - 1
         state = survivor.replica.state()

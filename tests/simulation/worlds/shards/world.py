@@ -1,7 +1,7 @@
 """A cluster of storage nodes with a few shards each, clients, faults, and everything that must hold.
 
-A run has two parts. While the nemesis works only safety is demanded. Then all faults stop, and within a bound the
-cluster must come to rest: every shard leads, every replica holds the same state, every client has its answer, and
+A run has two parts. While the nemesis works only safety is required. Then all faults stop, and within a bound the
+cluster must converge: every shard has a leader, every replica holds the same state, every client has its answer, and
 new writes go through.
 """
 
@@ -138,7 +138,7 @@ class ShardWorld:
         return first_voters
 
     def _create(self, group: int, voter: int, voters: list[int]) -> None:
-        """A voter that the others have removed before its node heard of it is never made."""
+        """A voter that the others have removed before its node learned of it is never made."""
         if voter in self.configurations.members(group):
             self.processes[node_of(voter)].place(group, voter, voters)
 
@@ -178,7 +178,7 @@ class ShardWorld:
         for client in self.clients:
             client.stop()
         self.settle(idle=True)
-        check_time_goes_on(lambda ms: scheduler.run_until(scheduler.now_us + ms * US_PER_MS), self.idle_times)
+        check_time_advances(lambda ms: scheduler.run_until(scheduler.now_us + ms * US_PER_MS), self.idle_times)
         self.check_time_is_that_of_most()
         self.check()
 
@@ -230,10 +230,10 @@ class ShardWorld:
             trouble = self.unsettled(idle)
             if not trouble:
                 return
-        self.tell_statuses()
+        self.report_statuses()
         raise LivenessViolation(f"not at rest {SETTLE_MS} ms after the faults stopped: {trouble}")
 
-    def tell_statuses(self) -> None:
+    def report_statuses(self) -> None:
         """For the transcript of a failure: what every replica thinks."""
         for number in sorted(self.world.nodes):
             node = self.world.nodes[number]
@@ -326,16 +326,18 @@ class ShardWorld:
                 raise TypeError("every machine of the simulation is an observed one")
             machine = observed.inner
             state = read_state(machine.view())
-            told = f"group {group} replica {replica:#x} at {machine.applied_index()}"
+            context = f"group {group} replica {replica:#x} at {machine.applied_index()}"
             if machine.applied_index() != model.index or state is None or state.epoch != model.epoch:
-                raise SafetyViolation(f"{told}: state {state}, the log ends at {model.index} with epoch {model.epoch}")
+                raise SafetyViolation(
+                    f"{context}: state {state}, the log ends at {model.index} with epoch {model.epoch}"
+                )
             found = {
                 key[1:]: (value_of(row), header_of(row).version)
                 for key, row in machine.view().scan(shard_keys.DATA_PREFIX, shard_keys.DATA_END)
                 if not header_of(row).expired(machine.group_time_ms())
             }
             if found != expected:
-                raise SafetyViolation(f"{told}: rows {found}, by the log {expected}")
+                raise SafetyViolation(f"{context}: rows {found}, by the log {expected}")
 
 
 def idle_time_ms(stamps: Stamps, replica: Replica, wall_ms: int) -> int:
@@ -346,14 +348,14 @@ def idle_time_ms(stamps: Stamps, replica: Replica, wall_ms: int) -> int:
     return stamps.of(replica, min(stamps.now_ms(), wall_ms))
 
 
-def check_time_goes_on(wait: Callable[[int], None], times_ms: Callable[[], dict[int, int]]) -> None:
-    """Shards that nobody writes to live as fast as everybody, but for the little that they may wait for the clocks."""
+def check_time_advances(wait: Callable[[int], None], times_ms: Callable[[], dict[int, int]]) -> None:
+    """Time advances at the normal rate on idle shards, apart from a short wait for the clocks."""
     before = times_ms()
     wait(IDLE_MS)
     after = times_ms()
     passed = {group: after[group] - before[group] for group in before.keys() & after.keys()}
     if any(passed_ms < IDLE_MS // 2 for passed_ms in passed.values()):
-        raise SafetyViolation(f"within {IDLE_MS} ms the shards' times went on by {sorted(passed.items())}")
+        raise SafetyViolation(f"within {IDLE_MS} ms the shards' times advanced by {sorted(passed.items())}")
 
 
 def run_seed(profile: Profile, echo: Callable[[str], None] | None = None) -> RunResult:
