@@ -42,8 +42,10 @@ class ArchiveContents:
     def _take(self, block: Block) -> None:
         kind = block.WhichOneof("kind")
         if kind == "shard":
-            told = block.shard
-            self.blocks[ShardKey(told.table_id, told.shard_index, told.shard_count)].append(told)
+            shard_changes = block.shard
+            self.blocks[ShardKey(shard_changes.table_id, shard_changes.shard_index, shard_changes.shard_count)].append(
+                shard_changes
+            )
         elif kind == "catalog":
             self.tables.update((table["name"], table) for table in json.loads(block.catalog.tables))
         elif kind == "round":
@@ -69,9 +71,9 @@ class ArchiveContents:
             if block.upto <= reached:
                 continue
             assert block.after <= reached, f"{key} has a gap from revision {reached} to {block.after}"
-            told = ShardChanges.FromString(block.changes).changes
-            assert (block.first_ms, block.last_ms) == (told[0].time_ms, told[-1].time_ms)
-            found += [change for change in told if change.revision > reached]
+            shard_changes = ShardChanges.FromString(block.changes).changes
+            assert (block.first_ms, block.last_ms) == (shard_changes[0].time_ms, shard_changes[-1].time_ms)
+            found += [change for change in shard_changes if change.revision > reached]
             reached = block.upto
         return found
 

@@ -1,11 +1,11 @@
-"""What a hostile client does to a gRPC port, one entry each: `ATTACKS`.
+"""`ATTACKS`: the ways in which a hostile client can misuse a gRPC port.
 
 Every attack is a script for raw connections (`raw_http2`); run this file to carry one out in a process of its own:
 
     python tests/harness/attacks.py rapid-reset 127.0.0.1:7000 --seconds 5 --full
 
-It prints as JSON how often it saw what. An attack says in `bites` what the server must have answered at least once:
-without that, nothing was attacked. SIGTERM ends it as soon as it has seen that.
+It prints counts of the server's responses as JSON. `bites` lists the responses that must occur at least once, or else
+the attack had no effect. After SIGTERM it exits as soon as it has seen them.
 """
 
 from __future__ import annotations
@@ -84,11 +84,11 @@ def once(*parts: bytes) -> Script:
 
 
 def open_streams(headers: bytes, streams: int, *, end: bool = False) -> Script:
-    """Calls that are begun and never go on."""
+    """Calls that start and then stall."""
 
     def script(connection: Connection) -> Iterator[bytes]:
         yield HELLO
-        while not connection.told:
+        while not connection.has_settings:
             yield b""
         for stream, _ in zip(ids(), range(min(streams, connection.streams_max)), strict=False):
             begun = frame(HEADERS, END_HEADERS, stream, headers)
@@ -100,7 +100,7 @@ def open_streams(headers: bytes, streams: int, *, end: bool = False) -> Script:
 def half_messages(connection: Connection) -> Iterator[bytes]:
     """On as many streams as it may have: a message of 16 MiB, of which as much comes as the windows allow."""
     yield HELLO
-    while not connection.told:
+    while not connection.has_settings:
         yield b""
     prefix = message(b"", claimed_bytes=CLAIMED_BYTES)
     for stream, _ in zip(ids(), range(min(1_000, connection.streams_max)), strict=False):
@@ -137,7 +137,7 @@ def made_you_reset(_: Connection) -> Iterator[bytes]:
 def beyond_the_limit(connection: Connection) -> Iterator[bytes]:
     """Far more streams at once than the server said it takes."""
     yield HELLO
-    while not connection.told:
+    while not connection.has_settings:
         yield b""
     for stream in ids():
         yield frame(HEADERS, END_HEADERS, stream, PUT)
@@ -202,7 +202,7 @@ def calls_at_once(outstanding: int) -> Script:
 
     def script(connection: Connection) -> Iterator[bytes]:
         yield HELLO
-        while not connection.told:
+        while not connection.has_settings:
             yield b""
         most = min(outstanding, connection.streams_max)
         for opened, stream in enumerate(ids()):
@@ -246,7 +246,7 @@ class Attack:
     bites: tuple[str, ...] = ()
 
     def run(
-        self, address: tuple[str, int], seconds: float, *, full: bool, told_to_end: Callable[[], bool]
+        self, address: tuple[str, int], seconds: float, *, full: bool, stop_requested: Callable[[], bool]
     ) -> dict[str, int]:
         found = drive(
             address,
@@ -255,7 +255,7 @@ class Attack:
             seconds=seconds,
             hears=self.hears,
             comes_again=self.comes_again,
-            told_to_end=told_to_end,
+            stop_requested=stop_requested,
             bites=self.bites,
         )
         return dict(sorted(found.items()))
@@ -356,10 +356,10 @@ def main() -> None:
     parser.add_argument("--full", action="store_true")
     given = parser.parse_args()
     host, _, port = given.address.rpartition(":")
-    told_to_end = threading.Event()
-    signal.signal(signal.SIGTERM, lambda *_: told_to_end.set())
+    stop_requested = threading.Event()
+    signal.signal(signal.SIGTERM, lambda *_: stop_requested.set())
     address = host, int(port)
-    found = BY_NAME[given.name].run(address, given.seconds, full=given.full, told_to_end=told_to_end.is_set)
+    found = BY_NAME[given.name].run(address, given.seconds, full=given.full, stop_requested=stop_requested.is_set)
     json.dump(found, sys.stdout)
 
 

@@ -1,4 +1,4 @@
-"""Customers of a bank (`bank_ledger.py`), who move money until it closes, and an auditor who looks at all accounts."""
+"""Customers of a bank (`bank_ledger.py`), who move money until it closes, and an auditor who reads all accounts."""
 
 from __future__ import annotations
 

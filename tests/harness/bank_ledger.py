@@ -1,8 +1,8 @@
-"""What a bank's customers saw, and whether it can have been so: no transfer lost, done twice or seen half done.
+"""Checks the history of a bank's customers: no transfer is lost, applied twice or seen half done.
 
-Each transfer takes the next number, and leaves its name under it. So the numbers are an order in which they may have
-been carried out one by one. It is strictly serializable if every transfer read the balances that the ones before it had
-left, and has a greater number than all that were answered before it began.
+Each transfer takes the next number, and stores its name under it. So the numbers give a candidate serial order. The
+history is strictly serializable if every transfer read the balances that the ones before it had left, and has a greater
+number than all that were answered before it began.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class Transfer:
     amount: int
     began_s: float
     ended_s: float = float("inf")
-    number: int = 0  # 0: nobody knows whether it was done
+    number: int = 0  # 0: the outcome is unknown
     before: tuple[int, int] = (0, 0)
 
 

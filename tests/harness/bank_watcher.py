@@ -1,4 +1,4 @@
-"""A reader that follows a bank (`bank_ledger.py`) by its changes, and checks each transfer as it is told."""
+"""A reader that follows a bank (`bank_ledger.py`) by its changes, and checks each transfer as it arrives."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from flotta import AsyncTable, Change, CompactedError
 class BankWatcher:
     """Keeps a copy of all rows. Each change must have whole transfers, which follow those before.
 
-    `stay`: after so many changes it leaves, and goes on from its token; 0: it stays. It reads all rows anew when the
+    `stay`: after so many changes it leaves, and resumes from its token; 0: it stays. It reads all rows again when the
     cluster no longer knows the changes, as after a merge."""
 
     def __init__(self, stay: int = 0) -> None:
         self.copy: dict[bytes, bytes] = {}
-        self.told = self.begun = self.continued = 0
+        self.delivered = self.begun = self.continued = 0
         self._stay = stay
 
     async def follow(self, bank: AsyncTable) -> None:
@@ -33,7 +33,7 @@ class BankWatcher:
             token = await self._read(bank, token)
 
     async def _read(self, bank: AsyncTable, token: bytes | None) -> bytes:
-        """Returns the token to go on from."""
+        """Returns the token to resume from."""
         count = 0
         async with bank.watch(after=token, present=token is None) as changes:
             async for change in changes:
@@ -55,4 +55,4 @@ class BankWatcher:
         assert 2 <= len(accounts) == len(rows) - len(numbers) - 1 <= 2 * len(numbers), f"no whole transfers: {change}"
         left, there_were = (sum(int(known[key] or b"") for key in accounts) for known in (rows, self.copy))
         assert left == there_were and not change.cleared, f"money came or went: {change}"
-        self.told += len(numbers)
+        self.delivered += len(numbers)

@@ -40,7 +40,7 @@ class Operator:
         assert result.exit_code == code, f"{arguments} ended with {result.exit_code}: {result.stderr}"
         return result.stdout
 
-    async def told(self, *arguments: str) -> Any:
+    async def run_json(self, *arguments: str) -> Any:
         return json.loads(await self.run(*arguments, "--json"))
 
     @asynccontextmanager

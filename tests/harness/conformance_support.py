@@ -1,4 +1,4 @@
-"""What every test of bad input stands on: endpoints to each process, and proof that a refused request changed nothing.
+"""Support for tests of bad input: endpoints for each process, and proof that a refused request changed nothing.
 
 Calls are synchronous and carry raw bytes where a test wants them, so nothing of the client library repairs a request.
 `changes_nothing` compares maps, decisions, map versions, applied indexes of every coordinator and of every replica.
@@ -214,7 +214,7 @@ class Endpoints:
         return endpoints
 
     def leader(self) -> Endpoint:
-        """Whoever leads, once somebody does: on a slow machine there may be an election at any time."""
+        """Waits for a leader and returns it: on a slow machine there may be an election at any time."""
         return eventually(
             lambda: next((endpoint for endpoint in self.coordinators if self._leads(endpoint)), None), "one leads"
         )
@@ -303,7 +303,7 @@ def _look(endpoints: Endpoints) -> Trace:
 
 def changes_nothing(endpoints: Endpoints, body: Callable[[], None]) -> None:
     """Run `body`; it must leave no trace. It is run again when the cluster itself moved meanwhile (an election or a
-    late heartbeat on a slow machine), because then nothing can be told. What the cluster did by itself may also show as
+    late heartbeat on a slow machine), because then it is inconclusive. What the cluster did by itself may also show as
     no more than a newer map and longer logs; a request that does no more than that does it every time."""
     for _ in range(5):
         before, wrong = trace(endpoints), None
@@ -348,7 +348,7 @@ def _differences(before: Any, after: Any, where: str = "") -> list[str]:
 
 
 def _came_by_itself(decision: dict[str, Any]) -> bool:
-    """Nobody asked for it: the cluster looks after itself."""
+    """The cluster did it automatically, without a request."""
     kind, reason = decision["kind"], decision["reason"]
     return kind in BY_ITSELF or (kind in PLANNED and not reason.startswith("an operator"))
 

@@ -61,7 +61,7 @@ def alert_of(page: str) -> str:
 
 
 class Console:
-    """Somebody who looks at the console. `check` fails the test if a script had an error, or did what the page's policy
+    """A user of the console. `check` fails the test if a script had an error, or did what the page's policy
     forbids."""
 
     def __init__(self, browser: Browser, run: Dev, **options: Any) -> None:

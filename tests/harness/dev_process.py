@@ -1,4 +1,4 @@
-"""`flotta dev` in a process of its own, and the command line beside it."""
+"""`flotta dev` in its own process, and a command line that connects to it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Commands that pages show, and what the pages say they print."""
+"""The commands in the docs, and their documented output."""
 
 from __future__ import annotations
 

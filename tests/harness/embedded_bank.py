@@ -1,9 +1,9 @@
-"""One node of an embedded database whose program is a bank; the test starts several, and does to them what it likes.
+"""One node of a bank on an embedded database. The test starts several and injects faults.
 
     python embedded_bank.py NAME FOLDER ADDRESS ADDRESS ADDRESS
 
-Its customers write each transfer to `NAME.log` once they were told of it. A file `close` in the folder ends their work:
-then the node writes all that it can read to `NAME.end`, and goes on until a file `end` is there.
+Its customers log each acknowledged transfer to `NAME.log`. They stop when a file `close` appears in the folder. The
+node then dumps everything it can read to `NAME.end`, and keeps running until a file `end` appears.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ async def customer(db: AsyncDatabase, who: str, journal: int, folder: Path) -> N
             "amount": amount,
             "began_s": began_s,
         }
-        os.write(journal, json.dumps(record).encode() + b"\n")  # if this process dies, nobody knows
+        os.write(journal, json.dumps(record).encode() + b"\n")  # if this process dies, the outcome is unknown
         try:
             record["number"], *record["before"] = await db.command("transfer", name, source, target, amount)
             record["ended_s"] = time.monotonic()

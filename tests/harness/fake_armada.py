@@ -1,4 +1,4 @@
-"""A leader of Armada, in memory: what gateways see of it when a table moves over, with its traps."""
+"""An in-memory Armada leader, with its quirks, as gateways see it while a table migrates."""
 
 from __future__ import annotations
 

@@ -21,7 +21,7 @@ from scripts.free_ports import free_port
 async def wait_until(condition: Callable[[], bool], timeout_s: float = 60) -> None:
     """Return as soon as `condition()` holds; TimeoutError if it never does."""
     async with asyncio.timeout(timeout_s):
-        while not condition():  # noqa: ASYNC110 - the condition is any state at all, and nobody signals it
+        while not condition():  # noqa: ASYNC110 - the condition is any state at all, and has no event
             await asyncio.sleep(0.01)
 
 
@@ -36,8 +36,8 @@ class FakeCoordinator(cp_grpc.CoordinatorServicer):
         self.records = True  # send records to those who ask for them, else ids only
         self.tells_cluster = True  # also without its map; earlier releases do not
         self.notices: list[cp.NodeNotice] = []
-        self.notes: list[cluster_pb2.Note] = []  # none: as of a release that tells none
-        self.leads = True  # else nobody does, and it cannot tell the map
+        self.notes: list[cluster_pb2.Note] = []  # empty: like a release that sends none
+        self.leads = True  # otherwise there is no leader to serve the map
         self.asked = 0  # whatever it was
         self.peers: list[str] = []
         self.gets = 0
@@ -196,14 +196,14 @@ class FakeCluster:
         return self.node_at(self.shards.leaders[shard_id])
 
     def move_leader(self, shard_id: str, to: FakeNode, *, tell: bool = True, epoch: int = 1) -> None:
-        """Make `to` the leader. Only with `tell` do the coordinators know, and tell their watchers."""
+        """Make `to` the leader. Only with `tell` do the coordinators know, and notify their watchers."""
         self.shards.leaders[shard_id] = to.address
         self.shards.epochs[shard_id] = epoch
         if tell:
             self.record_leader(shard_id)
 
     def make_table(self, name: str) -> None:
-        """Add a table with one shard, which the first node leads. The coordinators do not tell their watchers."""
+        """Add a table with one shard, which the first node leads. The coordinators do not notify their watchers."""
         table_id = f"t{10_001 + len(self.state.tables)}"
         self.state.tables.add(table_id=table_id, name=name, num_shards=1, replication_factor=1)
         record = self.state.shards[f"{table_id}-0"]
@@ -235,7 +235,7 @@ class FakeCluster:
 
 
 class StallingProxy:
-    """Passes bytes on to `target` until told to stall; the connections then stay open and carry nothing."""
+    """Forwards bytes to `target` until stalled; the connections then stay open and carry nothing."""
 
     def __init__(self, target: str) -> None:
         self._host, _, port = target.rpartition(":")
@@ -255,7 +255,7 @@ class StallingProxy:
         self._flowing.clear()
 
     def flow(self) -> None:
-        """Also what has waited goes on."""
+        """Also forwards the bytes that were held back."""
         self._flowing.set()
 
     async def stop(self) -> None:

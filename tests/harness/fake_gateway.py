@@ -64,7 +64,7 @@ class FakeGateway(gateway_pb2_grpc.KvGatewayServicer, kv_pb2_grpc.KvServicer):
         self.seen: list[Any] = []
         self.batches: list[int] = []  # items of each
         self.page_rows = 1_000
-        self.now_ms = 0  # the cluster's time, by which ids are judged and which answers tell; 0: an older cluster
+        self.now_ms = 0  # the cluster's time, by which ids are judged and which answers carry; 0: an older cluster
         self.peers: set[str] = set()  # connections
         self.address = ""
         self.pipeline = pipeline

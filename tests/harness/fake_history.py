@@ -30,7 +30,7 @@ class ShardHistory:
     news: asyncio.Condition = field(default_factory=asyncio.Condition)
 
     def after(self, wanted: sp.ChangesWanted) -> sp.ShardChanges | None:
-        """None: there is nothing to tell yet."""
+        """None: there is nothing to report yet."""
         found = sp.ShardChanges(upto=self.revision, shard_index=self.index, shard_count=self.count)
         if (wanted.shard_index, wanted.shard_count) != (self.index, self.count):
             found.compacted = "the shard has split or merged"
@@ -104,14 +104,14 @@ class HistoryNode(FakeNode):
         others = sp.OperationFrame()
         for request in frame.operations:
             if request.kind == sp.CHANGES and (self.fault is None or self.fault(request) is None):
-                task = asyncio.create_task(self._tell(request, write))
+                task = asyncio.create_task(self._send_changes(request, write))
                 self._tasks.add(task)
                 task.add_done_callback(self._tasks.discard)
             else:
                 others.operations.append(request)
         return not others.operations or super().take(others, write)
 
-    async def _tell(self, request: sp.Operation, write: Writer) -> None:
+    async def _send_changes(self, request: sp.Operation, write: Writer) -> None:
         self.seen.append(request)
         shard = self.shards.of(request.shard_id)
         self.waiting += 1

@@ -1,4 +1,4 @@
-"""A LinkHub without a network: what was asked of it is recorded, what happens is the test's to say."""
+"""A LinkHub without a network. It records calls, and the test supplies its events."""
 
 from __future__ import annotations
 
@@ -33,26 +33,26 @@ class FakeHub:
 
     # What happens
 
-    def _tell(self, kind: int, link: int, data: Any) -> None:
+    def _emit(self, kind: int, link: int, data: Any) -> None:
         self._events.append((kind, link, data))
         os.eventfd_write(self._event, 1)
 
     def hello(self, link: int, purpose: str, hello: bytes) -> None:
         peer = SimpleNamespace(address="ipv4:127.0.0.1:5")
-        self._tell(flotta_native.LINK_HELLO, link, (purpose, hello, peer))
+        self._emit(flotta_native.LINK_HELLO, link, (purpose, hello, peer))
 
     def up(self, link: int, greeting: bytes = b"") -> None:
-        self._tell(flotta_native.LINK_UP, link, greeting)
+        self._emit(flotta_native.LINK_UP, link, greeting)
 
     def frame(self, link: int, data: bytes) -> None:
-        self._tell(flotta_native.LINK_FRAME, link, data)
+        self._emit(flotta_native.LINK_FRAME, link, data)
 
     def refusal(self, link: int, reason: str) -> None:
-        self._tell(flotta_native.LINK_REFUSED, link, reason)
+        self._emit(flotta_native.LINK_REFUSED, link, reason)
         self.down(link, "the peer refused")
 
     def down(self, link: int, reason: str) -> None:
-        self._tell(flotta_native.LINK_DOWN, link, reason)
+        self._emit(flotta_native.LINK_DOWN, link, reason)
 
     def sent(self, link: int) -> list[bytes]:
         """All frames a link took."""

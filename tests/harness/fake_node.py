@@ -130,7 +130,7 @@ class FakeNode(sp_grpc.ShardsServicer):
         return len(self._writers)
 
     def leave(self) -> None:
-        """Tell everybody that the node is stopping."""
+        """Notify all clients that the node is stopping."""
         for write in self._writers:
             self._later(write, sp.ReplyFrame(leaving=True))
 

@@ -1,6 +1,6 @@
 """The stream of `flotta/pipeline.proto`, served in Python over the unary methods that a test gives it.
 
-As a gateway does, it answers each request as soon as it can. What a test can have it do besides is in the attributes.
+As a gateway does, it answers each request as soon as it can. Its attributes let a test change that behaviour.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ from flotta_proto.kvdb import gateway_pb2 as gw
 
 
 class FakeTables(tables_pb2_grpc.TablesServicer):
-    """`script` is consumed one entry per order. With a code, what was ordered is done, and nobody hears of it."""
+    """`script` is consumed one entry per request. With a code, the request is applied but its reply is lost."""
 
     def __init__(self, make: Callable[[str], Any]) -> None:
         self._make = make

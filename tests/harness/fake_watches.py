@@ -113,8 +113,8 @@ class FakeWatches(WatchesServicer):
             changes = [one for one in self.history if one.revision > reached[one.shard_index]]
             reached = list(self.revisions)
             if changes:
-                told = [part for one in changes for part in _told(one, request.prefix)]
-                yield pb.WatchResponse(changes=told, position=self._position(reached))
+                to_deliver = [part for one in changes for part in _chunks_for(one, request.prefix)]
+                yield pb.WatchResponse(changes=to_deliver, position=self._position(reached))
             await news.wait()
             if not changes and reached == self.revisions and self._ending is None:
                 yield pb.WatchResponse(position=self._position(reached))
@@ -127,8 +127,8 @@ class FakeWatches(WatchesServicer):
         return pb.Position(cluster_id=CLUSTER, table_id=self.table_id, shards=shards)
 
 
-def _told(change: pb.Change, prefix: bytes) -> list[pb.Change]:
-    """What a watch of the prefix is told, each row in a piece of its own."""
+def _chunks_for(change: pb.Change, prefix: bytes) -> list[pb.Change]:
+    """What a watch of the prefix receives, each row in its own chunk."""
     rows = [row for row in change.rows if row.key.startswith(prefix)]
     end = after_prefix(prefix)
     cleared = [one for one in change.cleared if (not one.end or prefix < one.end) and (not end or one.start < end)]

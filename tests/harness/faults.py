@@ -1,6 +1,6 @@
-"""Faults that a test turns on and off: a disk that can fill up, damage in a Raft log, cut connections.
+"""Faults that a test turns on and off: a disk that can fill up, corruption in a Raft log, cut connections.
 
-Everything needs root, and everything is taken away again at the end of its block, whatever happens in it.
+All need root. Each is undone at the end of its block, even after an error.
 """
 
 from __future__ import annotations
@@ -96,7 +96,7 @@ if "flotta_storage" in sys.orig_argv and "LD_PRELOAD" not in os.environ:
 
 
 class WallClock:
-    """The wall clock of one storage node, which can be set; its monotonic clock goes on. Needs Debian's faketime."""
+    """The wall clock of one storage node, which can be set; its monotonic clock continues. Needs Debian's faketime."""
 
     def __init__(self, folder: Path) -> None:
         self._file, self._customize = folder / "wall-clock", folder / "customize"
@@ -126,7 +126,7 @@ class WallClock:
 class Cut:
     """Connections that one set of members opened to others, as dead as if the cable was out: nothing is answered.
 
-    Members are told apart by their group ids (the cluster must be `separable`). Both directions of a connection are
+    Members are identified by their group ids (the cluster must be `separable`). Both directions of a connection are
     dropped from its opener's next packet on; connections the other way stay up unless they are cut as well.
     """
 

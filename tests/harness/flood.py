@@ -1,8 +1,7 @@
-"""A member of a cluster under attack, beside a quiet client with a connection of its own.
+"""A cluster member under attack, while a quiet client uses its own connection.
 
-A `Flood` carries one attack out in a process of its own and says what it came to: whether every call of the quiet
-client was answered and how long they took without and with the attack, what the attacked process held of memory and
-descriptors before, at most and after, and what it wrote to its log.
+A `Flood` runs one attack in a separate process. It reports whether all calls of the quiet client were answered, their
+latency with and without the attack, the target's memory and descriptors (before, peak and after), and its log output.
 """
 
 from __future__ import annotations
@@ -195,7 +194,7 @@ class Flood:
                 for process in processes:
                     if process.returncode is None:
                         process.terminate()
-            return dict(sum([await _told(process, seconds + 60) for process in processes], Counter[str]()))
+            return dict(sum([await _read_counts(process, seconds + 60) for process in processes], Counter[str]()))
         finally:
             for process in processes:
                 if process.returncode is None:
@@ -219,17 +218,17 @@ class Flood:
         """What it holds once the descriptors are back, or after so long."""
         end = time.monotonic() + seconds
         most = before.descriptors + DESCRIPTORS_SLACK
-        while time.monotonic() < end and held(pid).descriptors > most:  # noqa: ASYNC110 - /proc signals nobody
+        while time.monotonic() < end and held(pid).descriptors > most:  # noqa: ASYNC110 - /proc has no events
             await asyncio.sleep(0.05)
         return held(pid)
 
 
-async def _told(process: asyncio.subprocess.Process, timeout: float) -> Counter[str]:
+async def _read_counts(process: asyncio.subprocess.Process, timeout: float) -> Counter[str]:
     """What an attack prints when it is over."""
-    told, wrong = await asyncio.wait_for(process.communicate(), timeout)
+    output, wrong = await asyncio.wait_for(process.communicate(), timeout)
     if process.returncode != 0:
         raise RuntimeError(f"the attack itself failed: {wrong.decode()}")
-    return Counter(json.loads(told))
+    return Counter(json.loads(output))
 
 
 DESCRIPTORS_SLACK = 8

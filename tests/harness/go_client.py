@@ -1,4 +1,4 @@
-"""A client made of grpc-go, which many of Flotta's users have: `tests/conformance/go`."""
+"""A client built on grpc-go, which many of Flotta's users use: `tests/conformance/go`."""
 
 from __future__ import annotations
 

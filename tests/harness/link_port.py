@@ -1,4 +1,4 @@
-"""Ports at which a hub takes links in tests."""
+"""Ports on which a hub accepts links in tests."""
 
 import flotta_native
 

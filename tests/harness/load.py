@@ -1,4 +1,4 @@
-"""Load whose every acknowledgement is remembered: one writer per key, values that only count up.
+"""A load that records every acknowledgement: one writer per key, with increasing values.
 
 Because a key has one writer that waits for each answer, the value read later must be the last acknowledged one, or
 one whose outcome was unknown and that was tried after it. Anything else is a lost or invented write.
@@ -63,7 +63,7 @@ class Load:
     value_bytes: int = 0  # values are filled up with spaces to this length
     tls: Tls | None = None
     failures: list[str] = field(default_factory=list)  # calls without an answer, the first of them
-    # Soon given up, so that writers go on where an answer may be lost; PATIENT_S where no call may fail, as one that is
+    # Short, so that writers continue where an answer may be lost; PATIENT_S where no call may fail, as one that is
     # only slow would.
     timeout_s: float = 3
     changed: asyncio.Condition = field(default_factory=asyncio.Condition)  # of `acks` or of a burst

@@ -77,12 +77,12 @@ class MadeTable:
         return found
 
     def lose(self) -> None:
-        """Nobody knows the waiting changes any more."""
+        """The pending changes are lost."""
         self.waiting = [[] for _ in self.rows]
         self.saved = list(self.revisions)
 
     def split(self, num_shards: int) -> None:
-        """Nobody knows the waiting changes any more."""
+        """The pending changes are lost."""
         rows, newest = [row for some in self.rows for row in some.values()], max(self.revisions)
         self.rows = [{} for _ in range(num_shards)]
         for row in rows:
@@ -100,7 +100,9 @@ class MadeTable:
             self.splits.append(Span(**key, after=upto, upto=upto, checked=self.saved[0], split_count=num_shards))
 
     def _block(self, index: int, changes: list[Change]) -> Block:
-        told = ShardChanges(changes=changes, upto=self.revisions[index], shard_index=index, shard_count=len(self.rows))
+        contents = ShardChanges(
+            changes=changes, upto=self.revisions[index], shard_index=index, shard_count=len(self.rows)
+        )
         return Block(
             shard=ShardBlock(
                 table_id=self.table_id,
@@ -110,7 +112,7 @@ class MadeTable:
                 upto=self.revisions[index],
                 first_ms=changes[0].time_ms,
                 last_ms=changes[-1].time_ms,
-                changes=told.SerializeToString(),
+                changes=contents.SerializeToString(),
             )
         )
 
@@ -160,15 +162,15 @@ class MadeArchive:
 
     def end_round(self, now_ms: int, behind: dict[str, tuple[int, str]] | None = None, lag_ms: int = 0) -> Path:
         """Write all waiting changes. `behind`: since when changes of a table may be missing, and why, by table id; they
-        go on waiting. `lag_ms`: how long after `now_ms`, which the round covers, it lists the tables."""
+        keep waiting. `lag_ms`: how long after `now_ms`, which the round covers, it lists the tables."""
         late, blocks = behind or {}, []
-        told = json.dumps([table.catalog() for table in self.tables])
-        self.map_version += self._listed not in ("", told)
-        self._listed = told
-        blocks.append(Block(catalog=Catalog(time_ms=now_ms + lag_ms, map_version=self.map_version, tables=told)))
+        contents = json.dumps([table.catalog() for table in self.tables])
+        self.map_version += self._listed not in ("", contents)
+        self._listed = contents
+        blocks.append(Block(catalog=Catalog(time_ms=now_ms + lag_ms, map_version=self.map_version, tables=contents)))
         for table in self.tables:
             blocks += table.blocks() if table.table_id not in late else []
-        told_behind = [
+        reported_behind = [
             Behind(
                 table_id=table.table_id, shard_index=index, shard_count=table.behind_shards, since_ms=since_ms, why=why
             )
@@ -176,7 +178,7 @@ class MadeArchive:
             for since_ms, why in [late.get(table.table_id, (0, ""))]
             for index in range(table.behind_shards if why else 0)
         ]
-        blocks.append(Block(round=Round(time_ms=now_ms, behind=told_behind)))
+        blocks.append(Block(round=Round(time_ms=now_ms, behind=reported_behind)))
         if self.has_summaries:
             blocks.insert(0, Block(summary=self._summary(blocks, late)))
         first_ms = min([one.shard.first_ms for one in blocks if one.shard.first_ms] + [self._upto_ms or now_ms])
@@ -187,7 +189,7 @@ class MadeArchive:
         return path
 
     def _summary(self, blocks: list[Block], late: dict[str, tuple[int, str]]) -> Summary:
-        summary, catalog, told = Summarizer(self.cluster_id), copy(blocks[0].catalog), blocks[-1].round
+        summary, catalog, last_round = Summarizer(self.cluster_id), copy(blocks[0].catalog), blocks[-1].round
         for block in blocks[1:-1]:
             summary.add_changes(block.shard)
         for table in self.tables:
@@ -195,9 +197,9 @@ class MadeArchive:
                 summary.add_span(table.splits.pop(0))
             for index, saved in enumerate(table.saved if table.table_id not in late else ()):
                 key = ShardKey(table.table_id, index, len(table.rows))._asdict()
-                summary.add_span(Span(**key, after=saved, upto=saved, checked=saved, complete_ms=told.time_ms))
-        summary.add_behind(told.behind)
-        summary.round_ms = told.time_ms
+                summary.add_span(Span(**key, after=saved, upto=saved, checked=saved, complete_ms=last_round.time_ms))
+        summary.add_behind(last_round.behind)
+        summary.round_ms = last_round.time_ms
         catalog.until_ms, catalog.dated = catalog.time_ms, True
         catalog.credentials = json.dumps(self.credentials)
         catalog.access_version, catalog.access_changed_ms = self.access_version, self.access_changed_ms

@@ -29,7 +29,7 @@ class ManualClock:
         self._monotonic_ms += ms
 
     def sleep(self, ms: int) -> None:
-        """The machine sleeps: the monotonic clock stands still."""
+        """The machine sleeps: the monotonic clock stops."""
         self._wall_ms += ms
         self._slept_ms += ms
 

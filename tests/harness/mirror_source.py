@@ -95,7 +95,7 @@ class AskedSource(Source):
         self.residue = (0, 1)
         self.since = 0  # changes up to this revision are forgotten
         self.terms: list[Term] | None = None  # None: its release has no term log
-        self.stuck = False  # it tells no changes
+        self.stuck = False  # it reports no changes
         self.failures: list[SourceLost | Reply] = []
         self.waits_until_ms = 0.0  # the deadline of the newest request, if it waits for a change
         self.slow_until_ms = 0.0  # answers with changes come then, after earlier deadlines

@@ -1,4 +1,4 @@
-"""A reverse proxy that serves a service below a path, as many put the console behind one name with other things."""
+"""A reverse proxy that serves a service under a path prefix, as when the console shares a host name."""
 
 from __future__ import annotations
 

@@ -289,5 +289,5 @@ class World:
 
 
 def shuffled(view: ClusterView) -> ClusterView:
-    """The same, with its nodes in another order."""
+    """The same, with its nodes reordered."""
     return replace(view, nodes=dict([*view.nodes.items()][::-1]), notes=dict([*view.notes.items()][::-1]))

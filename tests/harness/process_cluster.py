@@ -74,11 +74,11 @@ class ProcessCluster:
         self.coordinators, self.nodes, self.gateways = coordinators, nodes, gateways
         self.shard_count = shards
         self.folder = folder
-        # Each coordinator and node under a group id of its own, so that a firewall can tell who sends. Needs root.
+        # Each coordinator and node under a group id of its own, so that a firewall can identify senders. Needs root.
         self.separable = separable
         # Environment variables that one member alone is started with at first.
         self.variables = variables or {}
-        self.gone: set[str] = set()  # nodes that a test stopped for good
+        self.gone: set[str] = set()  # nodes that a test stopped permanently
         self._killed: set[int] = set()  # pids, since the last command
         self.tls_files = tls
         self.tls = client_tls(tls)
@@ -241,7 +241,7 @@ class ProcessCluster:
             status, body = await self.admin("GET", "/admin/cluster/shard-map/version")
             return (int(body["map_version"]),) if status == 200 else None  # the coordinators may be electing
 
-        (version,) = await until(asked, "the coordinators tell the map's version")
+        (version,) = await until(asked, "the coordinators report the map's version")
         return int(version)
 
     # --- gRPC ---

@@ -1,9 +1,9 @@
-"""Processes that have imported what the members of a cluster import, and become such members by forking.
+"""Fork servers that preload the modules of cluster members, and start members by forking.
 
 A cluster is eight processes, and each takes a second of CPU to import what it needs: most of what a short test costs.
 Members of one cluster come from several fork servers, so that strings hash differently in them, as they do on different
-machines. Whatever else a process has of its own (ports, folders, environment, group, log) it gets as if it had been
-started by `python -m`. What reads its environment before any line of Python runs is started like that.
+machines. A process gets its own ports, folders, environment, group and log as if it had been started by `python -m`.
+One that needs its environment before Python starts is really started that way.
 
     python process_pool.py serve SOCKET [admin]    until standard input ends; `admin`: also for admin services
     python process_pool.py cluster start node-1    scripts/local_cluster.py, forking from FLOTTA_TEST_PROCESS_POOL
@@ -125,7 +125,7 @@ def _become_script(connection: socket.socket) -> NoReturn:
 
 
 def _set_up_child(connection: socket.socket) -> Callable[[], object]:
-    """Take over what the request says, and tell the pid."""
+    """Take over what the request says, and report the pid."""
     content, handles, _, _ = socket.recv_fds(connection, REQUEST_BYTES, 1)
     request = json.loads(content)
     os.setpgid(0, 0)  # not a session: Linux would give each one as much CPU time as all of pytest together
@@ -207,7 +207,7 @@ class ProcessPool:
         os.environ.update(self.variables())
 
     def variables(self) -> dict[str, str]:
-        """What tells the script where they are."""
+        """The environment that lets the script find them."""
         if VARIABLE in os.environ:
             return {VARIABLE: os.environ[VARIABLE]}
         if self._folder is None:

@@ -1,9 +1,8 @@
-"""HTTP/2 by hand: connections that may send anything at all, and that need not read, wait or keep a promise.
+"""Raw HTTP/2 connections that can send anything, and need not read, wait or follow the protocol.
 
-A `Connection` sends what its script yields and tallies what comes back (statuses, GOAWAYs, resets, ends).
-A `ConnectionGroup` drives any number of them from one thread for a given time.
-Nothing here follows the protocol by itself, except that
-a connection that reads also acknowledges SETTINGS and gives the server window again.
+A `Connection` sends what its script yields and tallies what comes back (statuses, GOAWAYs, resets, ends). A
+`ConnectionGroup` drives any number of them from one thread for a given time. Nothing here follows the protocol by
+itself, except that a connection that reads also acknowledges SETTINGS and sends window updates.
 """
 
 from __future__ import annotations
@@ -111,7 +110,7 @@ class Connection:
     answers: bool = True  # SETTINGS and PING acknowledged, window given; only where scripts send whole frames
     ended: int = 0  # streams that the server ended, one way or another
     streams_max: int = 1 << 31  # what the server allows, once it said so
-    told: bool = False  # the server's SETTINGS came
+    has_settings: bool = False  # the server's SETTINGS came
     window: int = 65_535  # of the connection; scripts that keep to it take off what they send
     seen: Counter[str] = field(default_factory=Counter)
     _initial_window: int = 65_535
@@ -156,7 +155,7 @@ class Connection:
         elif kind == GOAWAY:
             self.seen[f"GOAWAY {_error(body[4:8])}"] += 1
         elif kind == SETTINGS and not flags & ACK:
-            self.told = True
+            self.has_settings = True
             for at in range(0, len(body), 6):
                 name, value = struct.unpack_from("!HI", body, at)
                 if name == MAX_CONCURRENT_STREAMS:
@@ -347,10 +346,10 @@ def drive(
     seconds: float,
     hears: Hears = "answers",
     comes_again: bool = True,
-    told_to_end: Callable[[], bool] = lambda: False,
+    stop_requested: Callable[[], bool] = lambda: False,
     bites: Collection[str] = (),
 ) -> Counter[str]:
     """What came of `connections` connections at a time, each sending what `script` yields; one that the server cut is
-    opened again if it `comes_again`. Told to end, it does so once it has seen all that is in `bites`."""
+    opened again if it `comes_again`. Asked to stop, it does so once it has seen all that is in `bites`."""
     group = ConnectionGroup(address, script, connections, hears=hears, comes_again=comes_again)
-    return group.run(seconds, lambda: told_to_end() and group.saw(bites))
+    return group.run(seconds, lambda: stop_requested() and group.saw(bites))

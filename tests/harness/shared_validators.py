@@ -1,4 +1,4 @@
-"""Validators that all FastAPI applications of a process share: to import this makes it so.
+"""Importing this module makes all FastAPI applications in the process share their validators.
 
 FastAPI makes one for every field of every route. Most are equal, and the next application gets all of them again. That
 is half of what the start of an admin service costs, and tests start hundreds.

@@ -1,4 +1,4 @@
-"""What an operator might give the storage nodes: `functions = "shop_functions"`."""
+"""Example server-side functions for storage nodes: `functions = "shop_functions"`."""
 
 from __future__ import annotations
 

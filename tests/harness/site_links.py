@@ -1,4 +1,4 @@
-"""Links between two sites: connections that pass on bytes, until a test closes a link."""
+"""Links between two sites: connections that forward bytes, until a test closes a link."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class SiteLink:
                         for way in ways:
                             way.cancel()
         except (OSError, asyncio.CancelledError):
-            pass  # nobody listens there, or the test ends
+            pass  # nothing listens there, or the test ends
         finally:
             writer.close()
             self._tasks.discard(task)

@@ -1,7 +1,7 @@
-"""Transcripts: text files of commands and the answers they must get, like a session one can read.
+"""Transcripts: readable text files of commands and their expected output.
 
-Blocks are set apart by blank lines; in a block, comments and commands stand above `----` and the answer below it.
-REWRITE_TRANSCRIPTS=1 writes the answers anew; read the diff.
+Blocks are separated by blank lines; in a block, comments and commands are above `----` and the answer below it.
+REWRITE_TRANSCRIPTS=1 regenerates the answers; review the diff.
 """
 
 from __future__ import annotations

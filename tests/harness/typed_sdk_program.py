@@ -47,8 +47,8 @@ def condition(request: Request) -> int | None:
             assert_never(request)
 
 
-def clear(prefix: str, tell: bool) -> int | None:
-    return table.delete_range(prefix, count=tell)
+def clear(prefix: str, with_count: bool) -> int | None:
+    return table.delete_range(prefix, count=with_count)
 
 
 def deleted(prefix: str) -> int:
@@ -65,10 +65,10 @@ def write(held: primatomic.HeldLock, state: Data) -> None:
     held.put_key("state", state, ttl_ms=timedelta(minutes=1))
 
 
-async def beside(asked: AsyncClient, held: primatomic.AsyncHeldLock, tell: bool) -> int | None:
+async def beside(asked: AsyncClient, held: primatomic.AsyncHeldLock, with_count: bool) -> int | None:
     await asked.put_many({"name": "ann", "photo": photo})
     await held.put_key("state", "done")
-    return await asked.delete_range("a", count=tell)
+    return await asked.delete_range("a", count=with_count)
 
 
 def mirror(copy: dict[bytes, bytes], token: bytes | None) -> bytes:

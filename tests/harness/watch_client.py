@@ -1,4 +1,4 @@
-"""A client of `flotta.watch.v1` for tests: a copy of the rows that follows a table, and the position to go on from."""
+"""A `flotta.watch.v1` client for tests: a live copy of a table's rows, and the position to resume from."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ class WatchCopy:
 
     def __init__(self, fail: Callable[[str], None], table_id: str = "default") -> None:
         self.rows: dict[bytes, tuple[bytes, int]] = {}  # value and version
-        self.told: list[Change] = []  # whole changes, in their order
+        self.delivered: list[Change] = []  # whole changes, in order
         self.position: Position | None = None
         self._table_id = table_id
         self._fail = fail
         self._part: Change | None = None  # a change that is not whole yet
 
     def begin(self) -> None:
-        """A new stream begins. It goes on from the position, so the rest of an unfinished change is lost."""
+        """A new stream begins. It resumes from the position, so the rest of an unfinished change is lost."""
         self._part = None
 
     def revisions(self) -> dict[Residue, int]:
@@ -50,11 +50,11 @@ class WatchCopy:
             if change.revision and residue not in known:
                 self._fail(f"revision {change.revision} is of {residue}, which is not in the position {known}")
             if change.revision and change.revision <= known.get(residue, 0):
-                self._fail(f"revision {change.revision} of {residue} was told before {known.get(residue)}")
+                self._fail(f"revision {change.revision} of {residue} was delivered before {known.get(residue)}")
             known[residue] = change.revision
             self._apply(change)
         self._move(response.position, known)
-        self.told += whole
+        self.delivered += whole
         return whole
 
     def _move(self, position: Position, known: dict[Residue, int]) -> None:

@@ -1,4 +1,4 @@
-"""An HTTP server on loopback that answers as a test says, also wrongly, slowly and without end."""
+"""An HTTP server on loopback with scripted responses, including invalid, slow and endless ones."""
 
 from __future__ import annotations
 

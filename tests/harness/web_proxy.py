@@ -1,4 +1,4 @@
-"""A proxy for the web, as the environment names it. It refuses whoever takes it for the way to a cluster."""
+"""A web proxy set through the environment. It refuses any client that tries to reach a cluster through it."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 @contextmanager
 def web_proxy() -> Iterator[dict[str, str]]:
-    """The variables that name it. Its port is held, and nobody listens there."""
+    """The variables that name it. Its port is held, and nothing listens there."""
     with socket.socket() as held:
         held.bind(("127.0.0.1", 0))
         address = f"http://127.0.0.1:{held.getsockname()[1]}"

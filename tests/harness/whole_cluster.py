@@ -126,7 +126,7 @@ class WholeCluster:
     async def close(self) -> None:
         await self.stop_admin()
         await self.stop_gateway()
-        with mock.patch.object(LeaderDuties, "hand_over", return_value=0):  # nobody stays to take over
+        with mock.patch.object(LeaderDuties, "hand_over", return_value=0):  # no node stays to take over
             await asyncio.gather(*(node.stop() for node in self.nodes.values()))
         if self.leader is not None:
             await self.leader.stop()
@@ -144,7 +144,7 @@ class WholeCluster:
         await until(led)
 
     async def order(self, path: str, **body: Any) -> dict[str, Any]:
-        """An order that is accepted; the operation as it began."""
+        """Sends a request that must be accepted, and returns the new operation."""
         answer = await self.web.post(path, json=body)
         assert answer.status_code == 200, answer.text
         begun: dict[str, Any] = answer.json()["operation"]

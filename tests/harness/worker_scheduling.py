@@ -1,12 +1,12 @@
-"""Which tests go to one worker after the other, and which may be dealt out singly, when they run side by side.
+"""Decides which tests share a worker in a parallel run, and which are distributed individually.
 
-Told by the names of tests, all that the process that deals them out knows. A file goes together, because its tests may
-share what takes long to make; where each test starts a cluster of its own, each goes alone. The conformance tests
-share a cluster, and those of the console a browser.
+The scheduler knows only test names. A file stays together, because its tests may share expensive fixtures; tests that
+start their own cluster are distributed individually. The conformance tests share a cluster, and the console tests a
+browser.
 
-Each worker is given tests of its own kind for as long as there are any: those that compute, those that mostly wait, or
-those that start processes and keep them busy. All of one kind at once would keep the cores too busy, or leave them
-idle. What is left of the computing tests comes last, because they are short and keep the cores busy to the end.
+Each worker gets one kind of test while any are left: CPU-bound, mostly waiting, or running busy processes. Running only
+one kind at a time would overload the cores or leave them idle. The remaining CPU-bound tests run last, because they are
+short and keep the cores busy to the end.
 """
 
 from __future__ import annotations

@@ -1,5 +1,4 @@
-"""What our own simulators have beside `flotta_sim`: faults at random, the conditions of a seed, histories
-and what must hold of them.
+"""What Flotta's simulators add to `flotta_sim`: random faults, seed profiles, histories and their checkers.
 
 The worlds built on it (see tests/simulation) bring machines, clients and models.
 """

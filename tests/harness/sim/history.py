@@ -1,7 +1,7 @@
 """What clients saw: one record per operation, with the virtual times of its call and its answer.
 
-An outcome is `OK` (with a result), `REJECTED` (it certainly had and will have no effect) or `UNKNOWN`. Resolving an
-unknown outcome is not the client's business: the checkers read the committed log for it.
+An outcome is `OK` (with a result), `REJECTED` (it certainly had and will have no effect) or `UNKNOWN`. The client does
+not resolve an unknown outcome: the checkers read the committed log for it.
 """
 
 from __future__ import annotations

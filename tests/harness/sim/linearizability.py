@@ -20,7 +20,7 @@ Step = Callable[[State, Any, Any], tuple[bool, State]]
 
 
 class Unseen:
-    """The answer of an operation that happened, but whose answer nobody saw."""
+    """The answer of an operation that happened, but whose answer was never seen."""
 
     def __repr__(self) -> str:
         return "UNSEEN"
@@ -149,7 +149,7 @@ def check_linearizable(
 
 
 def _backtrack(undo: list[tuple[_Node, State]], done: int) -> tuple[_Node | None, State, int]:
-    """Take the last linearised call back and go on behind it."""
+    """Undo the last linearised call and continue after it."""
     node, state = undo.pop()
     _relink(node)
     return node.next, state, done & ~(1 << node.call_number)

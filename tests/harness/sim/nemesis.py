@@ -1,7 +1,7 @@
-"""Makes things go wrong: every fault of a profile, at random times, until it is told to stop.
+"""Injects the faults of a profile at random times, until it is stopped.
 
-What it breaks it also mends, after a random while: a dead process is started again with its directory, a paused one
-resumed, a full disk emptied. `stop` mends everything at once and for good.
+It repairs each fault after a random delay: a dead process is restarted with its directory, a paused one resumed, a full
+disk emptied. `stop` repairs everything immediately and permanently.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class Nemesis:
                 self.repeat(name, mean_ms, action)
 
     def adopt(self, node: SimNode) -> None:
-        """A node that may be broken from here on, and is mended."""
+        """A node that may be broken from here on, and is repaired."""
         self._world.nodes[node.number] = node
         node.on_crash = self._crashed
 
@@ -72,30 +72,30 @@ class Nemesis:
         self._world.scheduler.after(int(rng.expovariate(1 / mean_ms) * US_PER_MS) + 1, again)
 
     def stop(self) -> None:
-        """Mend everything; nothing goes wrong from here on."""
+        """Repair everything; nothing goes wrong from here on."""
         self._stopped = True
         self._world.transcript.note("nemesis", "stopped: everything is mended")
         self._world.network.calm()
         for _, node in sorted(self._world.nodes.items()):
             node.wall_offset_ms = node.right_offset_ms
-            self._mend(node)
+            self._repair(node)
 
     def wait(self) -> None:
-        """Mend everything but the clocks, and break nothing before `go_on`."""
+        """Repair everything but the clocks, and break nothing before `resume`."""
         self._waits = True
         self._world.network.pause()
         for _, node in sorted(self._world.nodes.items()):
-            self._mend(node)
+            self._repair(node)
             if node.alive:
                 for name in flotta_native.FAILPOINTS:
                     node.arm_native(name, NEVER)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         self._waits = False
-        self._world.network.go_on()
+        self._world.network.resume()
 
     @staticmethod
-    def _mend(node: SimNode) -> None:
+    def _repair(node: SimNode) -> None:
         node.repair_disk()
         node.failpoints.disarm()
         node.turn_delay_us = 0
@@ -112,7 +112,7 @@ class Nemesis:
         return self._rng.choice(leaders) if leaders and self._rng.random() < 0.6 else self._node()
 
     def _crashed(self, node: SimNode) -> None:
-        """Somebody starts it again, some time later."""
+        """Restarts it some time later."""
         down_ms = min(node.rng.expovariate(1 / self._profile.down_mean_ms), self._profile.down_max_ms)
         if self._stopped:
             down_ms = 100
@@ -207,7 +207,7 @@ class Nemesis:
             node.wall_offset_ms += jump_ms
 
     def _leap(self) -> None:
-        """As when somebody mistypes the date for a whole rack, or a time server errs."""
+        """As when an operator mistypes the date for a whole rack, or a time server errs."""
         nodes = [node for _, node in sorted(self._world.nodes.items())]
         changed = self._rng.sample(nodes, self._rng.choice((1, len(nodes) // 2 + 1, len(nodes))))
         leap_ms = self._rng.choice((3_000, 120_000, 8 * 3_600_000)) * self._rng.choice((1, 1, -1))
@@ -227,14 +227,14 @@ class Nemesis:
         self._world.transcript.count("machines_stood_still")
         node.pause()
 
-        def go_on() -> None:
+        def resume() -> None:
             node.stood_ms += stood_ms
             self._shift([node], -stood_ms, f"its machine stood still for {stood_ms} ms")
             self._later(behind_ms, lambda: self._shift([node], stood_ms, "its wall clock is right again"))
             if node.incarnation == incarnation:
                 node.resume()
 
-        self._later(stood_ms, go_on)
+        self._later(stood_ms, resume)
 
     def _shift(self, nodes: Sequence[SimNode], ms: int, why: str) -> None:
         for node in nodes:
@@ -242,5 +242,5 @@ class Nemesis:
             node.wall_offset_ms += ms
 
     def _later(self, ms: float, action: Callable[[], None]) -> None:
-        """Unless all has been mended by then."""
+        """Unless all has been repaired by then."""
         self._world.scheduler.after(int(ms * US_PER_MS) + 1, lambda: None if self._stopped else action())

@@ -1,6 +1,6 @@
-"""A simulated node of bare replicas: which ones it should have is told from outside, and kept durably as `intents`.
+"""A simulated node of bare replicas. The caller assigns them, and the node stores the assignment in `intents`.
 
-Invariant: a replica is recorded before it is made, and its record goes after it is gone for good.
+Invariant: a replica is recorded before it is created, and its record is deleted only after its permanent removal.
 """
 
 from __future__ import annotations
@@ -39,11 +39,11 @@ class SimProcess(SimNode):
         self.intents: dict[int, tuple[int, tuple[int, ...]]] = {}
         self.tombstones: set[int] = set()
         self._removing: set[int] = set()
-        self.told: Callable[[], int] = self.wall_ms
+        self.reported_clock: Callable[[], int] = self.wall_ms
         self.heard: Callable[[SimNode], None] = lambda source: None
 
-    def told_ms(self) -> int:
-        return self.told()
+    def reported_ms(self) -> int:
+        return self.reported_clock()
 
     def receive(self, source: SimNode, node_num: int, frame: bytes) -> None:
         self.heard(source)

@@ -1,7 +1,7 @@
 """The conditions of one run, drawn from its seed.
 
-Swarm testing: each seed switches a random part of the faults off and draws the strength of the rest, because a
-fault that always fires hides what only happens without it. The defaults of every field are fair weather.
+Swarm testing: each seed switches a random subset of the faults off and draws the strength of the rest, because a fault
+that always fires hides what only happens without it. The defaults inject no faults.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class ClockProfile:
     skew_ms: int = 0  # of one node, from the beginning
     leap_every_ms: int = 0  # some wall clocks, or all, leap together, and back a while later
     leap_mean_ms: int = 2_000
-    stand_every_ms: int = 0  # a machine stands still with all its clocks; the wall clock is set right a while later
+    stand_every_ms: int = 0  # a machine freezes with all its clocks; the wall clock is set right a while later
     believed_after_ms: int = 2_000  # how long a leap lasts before a node counts it
 
     def enabled(self) -> list[str]:
@@ -152,7 +152,7 @@ def draw_raft(rng: random.Random) -> RaftProfile:
 
 
 def draw_delays(raft: RaftProfile, seed: int, *, plain: bool) -> RaftProfile:
-    """How late commits are told and applied, and whether leaders beat together. A seed that is `plain` has neither."""
+    """How late commits are announced and applied, and whether leaders beat together. A `plain` seed has neither."""
     rng = stream(seed, "profile/delays")
     delay_ms, in_step = _maybe(rng, 0.7, 5, 50), rng.random() < 0.7
     return raft if plain else replace(raft, apply_delay_ms=delay_ms, in_step=in_step)
