@@ -1,4 +1,4 @@
-"""One calm cluster for all tests of a module. Keys are the tests' own: none may need an empty cluster."""
+"""One calm cluster per test module. Each test uses its own keys, and must not need an empty cluster."""
 
 import sys
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""What a client is answered, row by row: real gateway, coordinator and storage code in this process."""
+"""Responses to single-row requests, from real gateway, coordinator and storage code in this process."""
 
 import pytest
 from calm_cluster import small_cluster
@@ -39,18 +39,18 @@ STORIES = [
 
 
 @pytest.mark.parametrize("story", [story for _, story in STORIES], ids=[name for name, _ in STORIES])
-def test_a_story_is_answered(calm, story):
+def test_request_sequence_returns_the_expected_codes(calm, story):
     assert [code_of(ask(calm, request)) for request, _ in story] == [expected for _, expected in story]
 
 
-def test_a_row_expires_while_nobody_waits_for_it(calm):
+def test_row_expires_on_an_idle_cluster(calm):
     assert code_of(ask(calm, put(b"short", ttl_ms=1_000))) == "OK"
     assert code_of(ask(calm, GetRequest(key=b"short"))) == "OK"
     calm.wait(3_000)
     assert code_of(ask(calm, GetRequest(key=b"short"))) == "NOT_FOUND"
 
 
-def test_a_request_that_comes_again_is_done_once():
+def test_retried_request_is_applied_once():
     """A minute later, too, which passes here in a moment."""
     with small_cluster() as calm:
         first = PutRequest(

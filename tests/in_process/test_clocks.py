@@ -1,4 +1,4 @@
-"""Whatever clocks show, of nodes or of clients: writes are done, once, and keys live as long as they were given."""
+"""With wrong node or client clocks, writes are still applied exactly once and keys keep their TTLs."""
 
 import asyncio
 from collections.abc import Iterator
@@ -82,21 +82,21 @@ def check(cluster: CalmCluster) -> None:
 
 
 @pytest.mark.parametrize("off_ms", [600, HOUR_MS, -24 * HOUR_MS])
-def test_one_of_three_clocks_is_wrong(cluster: CalmCluster, off_ms: int) -> None:
+def test_one_wrong_clock_of_three_is_tolerated(cluster: CalmCluster, off_ms: int) -> None:
     set_clocks(cluster, off_ms, 0, 0)
     cluster.wait(3_000)
     check(cluster)
 
 
 @pytest.mark.parametrize(("off_ms", "for_s"), [(600, 10), (8 * HOUR_MS, 3)])
-def test_two_nodes_are_left_and_their_clocks_are_apart(cluster: CalmCluster, off_ms: int, for_s: int) -> None:
+def test_clock_skew_between_two_remaining_nodes_is_tolerated(cluster: CalmCluster, off_ms: int, for_s: int) -> None:
     set_clocks(cluster, 0, off_ms, 0)
     cluster.world.storages[2].destroy()
     cluster.wait(for_s * 1_000)
     check(cluster)
 
 
-def test_all_clocks_leap_for_a_moment() -> None:
+def test_brief_jump_of_all_clocks_is_tolerated() -> None:
     with small_cluster(nodes=3, shards=3) as cluster:
         sdk = Sdk(cluster)
         assert sdk.put("lasting", 10 * 60_000)
@@ -109,7 +109,7 @@ def test_all_clocks_leap_for_a_moment() -> None:
 
 
 @pytest.mark.parametrize("off_ms", [2 * HOUR_MS, -2 * HOUR_MS])
-def test_all_clocks_were_wrong_for_long_and_are_set_right(off_ms: int) -> None:
+def test_cluster_recovers_when_long_wrong_clocks_are_corrected(off_ms: int) -> None:
     """What is put meanwhile lives to its end before the nodes believe clocks that leap ahead."""
     with small_cluster(nodes=3, shards=3, leap_ms=30_000) as cluster:
         set_clocks(cluster, *[off_ms] * 3)
@@ -127,7 +127,7 @@ def test_all_clocks_were_wrong_for_long_and_are_set_right(off_ms: int) -> None:
         assert sdk.sent <= 12 + 6 + 1, "one more trip at most"
 
 
-def test_a_shard_that_is_ahead_keeps_its_time_in_the_log(cluster: CalmCluster) -> None:
+def test_shard_ahead_of_the_clocks_logs_its_time(cluster: CalmCluster) -> None:
     """No clock shows it: were it in memory alone, a restart of all nodes would take an idle shard back for hours."""
     set_clocks(cluster, *[2 * HOUR_MS] * 3)
     cluster.wait(LASTING_MS)
@@ -141,7 +141,7 @@ def test_a_shard_that_is_ahead_keeps_its_time_in_the_log(cluster: CalmCluster) -
     assert 2 * HOUR_MS - 13_000 < min(ahead_ms) <= max(ahead_ms) < 2 * HOUR_MS + 1_000
 
 
-def test_a_shard_that_is_ahead_keeps_its_time_with_a_leader_that_was_just_started(cluster: CalmCluster) -> None:
+def test_shard_ahead_keeps_its_time_under_a_restarted_leader(cluster: CalmCluster) -> None:
     set_clocks(cluster, *[2 * HOUR_MS] * 3)
     cluster.wait(LASTING_MS)
     assert all(Sdk(cluster, 2 * HOUR_MS).put(f"key-{number}") for number in range(6))
@@ -169,8 +169,8 @@ def test_a_shard_that_is_ahead_keeps_its_time_with_a_leader_that_was_just_starte
     assert min(passed_ms) > 0, passed_ms
 
 
-def test_a_node_without_a_quorum_stops_in_time_though_its_shards_are_ahead(cluster: CalmCluster) -> None:
-    """Their time cannot be recorded any more, and nobody can take the lead, though a follower that was heard a moment
+def test_node_without_quorum_stops_promptly_with_shards_ahead(cluster: CalmCluster) -> None:
+    """Their time cannot be recorded any more, and no node can take the lead, though a follower that was heard a moment
     ago may be asked to."""
     set_clocks(cluster, *[2 * HOUR_MS] * 3)
     cluster.wait(LASTING_MS)
@@ -193,7 +193,7 @@ def test_a_node_without_a_quorum_stops_in_time_though_its_shards_are_ahead(clust
 
 
 @pytest.mark.parametrize("ahead", [0, 1], ids=["the target is", "the source is"])
-def test_shards_merge_one_of_which_is_ahead(ahead: int) -> None:
+def test_merge_works_when_one_shard_is_ahead(ahead: int) -> None:
     """Each key lives as long as it was given, wherever it was, and a request id that was used stays used."""
     with small_cluster(nodes=3, shards=2, leap_ms=LEAP_MS) as cluster:
         keys = [next(f"{n}" for n in range(99) if shard_index(b"%d" % n, 2) == index) for index in (0, 1)]
@@ -225,7 +225,7 @@ def test_shards_merge_one_of_which_is_ahead(ahead: int) -> None:
 
 
 @pytest.mark.parametrize("off_ms", [70_000, -10 * 60_000, 365 * 24 * HOUR_MS, -365 * 24 * HOUR_MS])
-def test_a_clients_clock_is_wrong(cluster: CalmCluster, off_ms: int) -> None:
+def test_wrong_client_clock_is_tolerated(cluster: CalmCluster, off_ms: int) -> None:
     sdk = Sdk(cluster, off_ms)
     assert sdk.put("a") and sdk.put("b") and sdk.put("c")
     assert sdk.sent == 4, "the first write is sent twice"

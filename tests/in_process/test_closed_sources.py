@@ -1,4 +1,4 @@
-"""A mirror is closed with its source, also if that locks the mirroring cluster out."""
+"""A mirror is closed with its source, even if that locks the mirroring cluster out."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def open_problems(paris):
 
 
 @pytest.mark.parametrize("close", [close_table, close_cluster])
-def test_a_mirror_that_may_no_longer_read_its_source_is_closed(close):
+def test_mirror_closes_when_it_loses_access_to_its_source(close):
     with small_cluster() as rome:
         paris = mirrored(rome)
         assert is_readable(rome, paris)
@@ -64,7 +64,7 @@ def test_a_mirror_that_may_no_longer_read_its_source_is_closed(close):
 
 
 @pytest.mark.parametrize("close", [close_table, close_cluster])
-def test_such_a_mirror_of_an_earlier_release_is_reported(close, monkeypatch):
+def test_locked_out_mirror_of_an_older_release_is_reported(close, monkeypatch):
     with small_cluster() as rome:
         with monkeypatch.context() as patch:
             patch.setattr(mirror_commands, "CreateMirrorRequest", request_of_earlier_release)
@@ -84,7 +84,7 @@ def test_a_source_that_is_down_closes_nothing():
         assert is_readable(rome, paris)
 
 
-def test_a_token_without_permissions_closes_mirrors_and_an_invalid_one_does_not():
+def test_token_without_permissions_closes_mirrors_but_invalid_token_does_not():
     assert locks_out_anonymous(PermissionDenied("credential paris lacks a right to anything"), has_token=True)
     assert not locks_out_anonymous(Unauthenticated("the token has expired"), has_token=True)
 

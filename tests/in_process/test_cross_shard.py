@@ -27,7 +27,7 @@ from flotta_storage.merge.merge_source import seal_payload
 
 NUMBERS = itertools.count()
 RANGE = Txn(compares=[Compare(key=b"a", range_end=b"b", target=Compare.ROWS, value=digest_of_rows([]))])
-NOBODY = 1 << 40  # a home that never answers, on a map that never comes
+ABSENT_HOME = 1 << 40  # a home that never answers, on a map that never comes
 
 
 def new_key(index=1):
@@ -69,7 +69,7 @@ class Node:
 
     def attempt(self, *, has_home=False):
         home = self.replica(0)
-        attempt = cross.Attempt(id=b"%016d" % next(NUMBERS), home_group=NOBODY, map_version=NOBODY)
+        attempt = cross.Attempt(id=b"%016d" % next(NUMBERS), home_group=ABSENT_HOME, map_version=ABSENT_HOME)
         if has_home:
             attempt.home_group, attempt.fence = home.group, home.ledger().fence
         return attempt
@@ -125,7 +125,7 @@ def request_at(node, kind, key):
 
 
 @pytest.mark.parametrize("name", [pb.OperationKind.Name(kind) for kind in KINDS])
-def test_each_kind_does_at_a_locked_key_what_it_declares(node, name):
+def test_each_request_kind_handles_a_locked_key_as_declared(node, name):
     kind, key, attempt = pb.OperationKind.Value(name), new_key(), node.attempt()
     at_lock = KINDS[kind].at_lock
     node.ask(pb.PUT, key=key, value=b"1")
@@ -159,7 +159,7 @@ def test_shared_locks_block_only_writes(node):
     assert (node.reply(put).code, node.reply(put).duplicate) == (Status.OK, False)
 
 
-def test_reads_of_a_session_wait_and_a_wait_ends_before_the_deadline(node):
+def test_session_reads_wait_but_not_until_the_deadline(node):
     key, attempt = new_key(), node.attempt(has_home=True)
     vote = node.prepare(attempt, puts(key)).vote
     get = node.send(pb.GET, key=key, read_mode=READ_YOUR_WRITES, session_revision=vote.revision, deadline_ms=400)
@@ -168,7 +168,7 @@ def test_reads_of_a_session_wait_and_a_wait_ends_before_the_deadline(node):
     node.finish(attempt)
 
 
-def test_a_row_that_was_read_is_not_seen_to_expire_while_it_is_locked(node):
+def test_read_row_does_not_expire_while_locked(node):
     key, attempt = new_key(), node.attempt()
     version = node.ask(pb.PUT, key=key, value=b"lease", ttl_ms=300).version
     read = Txn(compares=[Compare(key=key, target=Compare.VERSION, version=version)])
@@ -182,7 +182,7 @@ def test_a_row_that_was_read_is_not_seen_to_expire_while_it_is_locked(node):
 
 
 @pytest.mark.parametrize("is_decided", [True, False])
-def test_shards_end_what_a_gateway_has_left_and_no_late_message_changes_it(node, is_decided):
+def test_shards_resolve_abandoned_transactions_despite_late_messages(node, is_decided):
     home_key, key, attempt = new_key(0), new_key(), node.attempt(has_home=True)
     decide = node.decide_of(attempt, home_key, node.prepare(attempt, puts(key)).vote)
     if is_decided:
@@ -199,7 +199,7 @@ def test_shards_end_what_a_gateway_has_left_and_no_late_message_changes_it(node,
 
 
 @pytest.mark.parametrize("delay", ["renewal", "stall"])
-def test_recovery_is_postponed_by(node, delay):
+def test_recovery_can_be_postponed(node, delay):
     attempt = node.attempt(has_home=True)
     node.prepare(attempt, puts(new_key()))
     node.cluster.wait(200)
@@ -239,7 +239,7 @@ def commit(node, *tables, **context):
     return node.cluster.call(CrossShardStub, "Commit", request)
 
 
-def test_a_repeat_gets_the_first_answer_and_writes_nothing(node):
+def test_retry_gets_the_first_answer_and_writes_nothing(node):
     keys, request_id = (new_key(0), new_key()), f"flotta:{node.cluster.world.world.wall_ms}:repeat"
     txn = puts(*keys)
     txn.compares.extend(Compare(key=key, target=Compare.VERSION) for key in keys)
@@ -251,7 +251,7 @@ def test_a_repeat_gets_the_first_answer_and_writes_nothing(node):
     assert (refused.status.code, refused.succeeded) == (Status.OK, False)
 
 
-def test_a_scanned_range_is_compared_beside_keys_of_other_tables(node):
+def test_scanned_range_is_compared_along_with_other_tables_keys(node):
     create = tables_pb2.CreateTableRequest(name="one", num_shards=1, replication_factor=1)
     node.cluster.call(TablesStub, "Create", create)
     assert commit(node, ("", puts(new_key())), ("one", RANGE)).succeeded
@@ -277,7 +277,7 @@ def test_bad_input_is_refused_before_anything_is_logged(node, other, code, text)
     assert [node.replica(index).ledger().last_revision for index in (0, 1)] == before
 
 
-def test_a_scan_without_its_rows_and_a_request_id_without_a_time_are_refused(node):
+def test_scan_without_rows_and_untimed_request_id_are_refused(node):
     assert "scanned rows, which its request must list" in commit(node, ("", RANGE)).status.message
     status = commit(node, ("", puts(new_key(0), new_key())), request_id="mine").status
     assert status.code == Status.INVALID_ARGUMENT and "flotta:<milliseconds>" in status.message
@@ -297,7 +297,7 @@ def test_a_gateway_in_doubt_leaves_the_parts_to_the_home(node, monkeypatch):
     assert (node.ask(pb.GET, 0, key=home_key).value, node.ask(pb.GET, key=key).value) == (b"2", b"2")
 
 
-def test_a_snapshot_is_opened_again_if_a_transaction_came_between_its_views(node, monkeypatch):
+def test_snapshot_reopens_if_a_transaction_lands_between_its_views(node, monkeypatch):
     """The hold of shard-0 ends while the view of shard-1 waits for a part. Then a transaction commits in both."""
     monkeypatch.setattr("flotta_storage.cross_shard.holds.HOLD_MS", 0)
     home_key, key, attempt = new_key(0), new_key(), node.attempt(has_home=True)

@@ -1,5 +1,5 @@
-"""Transactions across shards beside other features: request ids, upgrades, credentials, watches, mirrors, full disks
-and drops."""
+"""Transactions across shards combined with other features: request ids, upgrades, credentials, watches, mirrors, full
+disks and drops."""
 
 import pytest
 from calm_cluster import small_cluster
@@ -68,7 +68,7 @@ def test_an_untimely_request_id_leaves_no_lock_for_the_retry(node, offset_ms):
     assert commit(node, ("", puts(*keys)), request_id=f"flotta:{refused.time_ms}:x").succeeded
 
 
-def test_a_request_id_of_another_transaction_is_refused_and_leaves_no_lock(node):
+def test_reused_request_id_is_refused_and_leaves_no_lock(node):
     home_key, key, request_id = new_key(0), new_key(), id_at(node)
     assert commit(node, ("", puts(home_key, new_key())), request_id=request_id).succeeded
     assert commit(node, ("", puts(home_key, key)), request_id=request_id).status.code == Status.INVALID_ARGUMENT
@@ -106,7 +106,7 @@ def test_a_transaction_without_writes_is_retried_after_a_lost_answer(node, monke
 
 
 @pytest.mark.parametrize("limit", [{"bytes": 100}, {"keys": 2}, {"rate": 1}])
-def test_a_transaction_above_the_rate_of_its_credential_commits_and_delays_the_next(node, limit):
+def test_transaction_over_the_rate_limit_commits_and_delays_the_next(node, limit):
     users, keys = Users(node.cluster), [new_key(0), *(new_key() for _ in range(8))]
     create(node, "a", "b")
     users.create("app")
@@ -127,12 +127,12 @@ def test_requests_for_a_blocked_key_learn_the_reason_before_their_deadline(node,
         assert status.code == Status.UNAVAILABLE and status.message.endswith("which waits for shard-0")
 
 
-def test_watchers_get_each_part_as_one_change_and_nothing_of_an_abort(node):
+def test_watchers_get_one_change_per_part_and_no_aborts(node):
     home_key, first, second = new_key(0), new_key(), new_key()
     watch = Watch(node.cluster)
     assert commit(node, ("", puts(home_key, first, second))).succeeded
-    watch.until(lambda: len(watch.copy.told) == 2)
-    assert not any(change.decision for change in watch.copy.told), "it names shards of other tables"
+    watch.until(lambda: len(watch.copy.delivered) == 2)
+    assert not any(change.decision for change in watch.copy.delivered), "it names shards of other tables"
     assert sorted(watch.next(2), key=len) == [{home_key: b"2"}, {first: b"2", second: b"2"}]
     aborted = puts(first, value=b"aborted")
     aborted.compares.extend(absent(home_key).compares)
@@ -142,7 +142,7 @@ def test_watchers_get_each_part_as_one_change_and_nothing_of_an_abort(node):
     watch.close()
 
 
-def test_a_full_disk_refuses_puts_but_no_deletes_and_no_finish(node):
+def test_full_disk_refuses_puts_but_allows_deletes_and_finishes(node):
     keys, attempt = (new_key(0), new_key()), node.attempt()
     vote = node.prepare(attempt, puts(keys[1])).vote
     node.process.handler.no_puts = "the disk is nearly full"
@@ -155,7 +155,7 @@ def test_a_full_disk_refuses_puts_but_no_deletes_and_no_finish(node):
 
 
 @pytest.mark.parametrize(("dropped", "kept"), [("home", "part"), ("part", "home")])
-def test_a_drop_waits_for_an_open_part_and_the_other_table_keeps_its_rows(node, monkeypatch, dropped, kept):
+def test_drop_waits_for_open_part_and_other_table_keeps_rows(node, monkeypatch, dropped, kept):
     create(node, "home", "part")
     keep_parts_open(monkeypatch)
     assert commit(node, ("home", puts(b"k")), ("part", puts(b"k"))).succeeded
@@ -170,7 +170,7 @@ def test_a_drop_waits_for_an_open_part_and_the_other_table_keeps_its_rows(node, 
 
 
 @pytest.mark.parametrize("answer", [Unknown(""), Committed(1, 1, cross.Verdict(kind=cross.Verdict.STALE))])
-def test_a_gateway_in_doubt_does_not_commit_again_in_a_new_table_of_the_same_name(node, monkeypatch, answer):
+def test_gateway_in_doubt_never_commits_into_a_recreated_table(node, monkeypatch, answer):
     """The decide commits, but its verdict is lost. Its repeat gets `answer`, after the table has been replaced."""
 
     def lose_then_delay(parts, replica, entries, reply, outcomes):
@@ -195,7 +195,7 @@ def test_a_gateway_in_doubt_does_not_commit_again_in_a_new_table_of_the_same_nam
     assert (value_in(node, "home", b"k"), value_in(node, "part", b"k")) == (b"", b"2")
 
 
-def test_a_planned_promotion_has_whole_transactions_and_their_request_ids(node, monkeypatch):
+def test_planned_promotion_keeps_whole_transactions_and_request_ids(node, monkeypatch):
     def commit_at_site():
         return node.cluster.call(CrossShardStub, "Commit", request, address=address, timeout=20)
 

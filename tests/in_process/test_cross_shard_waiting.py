@@ -1,4 +1,4 @@
-"""Contended transactions: locks are no conflicts, reservations give turns, and a stuck key delays no other."""
+"""Contended transactions: locks are not conflicts, reservations give turns, and a stuck key delays no other."""
 
 import pytest
 from calm_cluster import small_cluster
@@ -59,7 +59,7 @@ def test_commit_waits_for_a_lock_and_holds_none_meanwhile(node, is_home):
 
 
 @pytest.mark.parametrize("obstacle", ["lock", "reservation"])
-def test_a_gateway_that_repeats_locked_decides_loses_its_locks(node, monkeypatch, obstacle):
+def test_gateway_that_retries_locked_decides_loses_its_locks(node, monkeypatch, obstacle):
     """Release 0.4.0 does so."""
 
     def submit_with_retries(dispatcher, calls):

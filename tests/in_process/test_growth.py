@@ -1,4 +1,4 @@
-"""Tables with the option `grow`, from the nodes' counts to the split and its sentences."""
+"""Tables with the option `grow`, from the nodes' counts to the split and its messages."""
 
 import grpc
 import pytest
@@ -74,7 +74,7 @@ def until(calm, is_reached, step_ms=1_000):
     raise AssertionError("not within two minutes of virtual time")
 
 
-def test_a_large_table_gets_advice_and_with_the_option_splits_as_its_keys_allow(calm):
+def test_large_table_gets_advice_and_splits_with_grow_enabled(calm):
     calm.call(TablesStub, "Create", pb.CreateTableRequest(name="carts", replication_factor=1), timeout=20)
     keys = sorted(b"user:%d:cart:%d" % (number, number) for number in range(100, 190))
     fill(calm, "carts", keys)
@@ -127,7 +127,7 @@ def test_a_drop_cancels_an_automatic_split_or_waits_for_its_end(calm, monkeypatc
     assert (split().status.value, split().by) == (status, "the planner")
 
 
-def test_an_automatic_split_waits_quietly_for_a_backup_but_not_for_space_and_ends_with_the_option(calm, monkeypatch):
+def test_automatic_split_waits_for_backups_reports_space_and_stops_if_disabled(calm, monkeypatch):
     (node,) = calm.world.storages
     monkeypatch.setattr(node.backend.disk_account, "spare_bytes", lambda: -1)
     create(calm, "undone")
@@ -154,7 +154,7 @@ def test_an_automatic_split_waits_quietly_for_a_backup_but_not_for_space_and_end
     assert (job().status, table(calm, "undone").num_shards) == ("CANCELLED", 3)
 
 
-def test_the_advice_of_a_node_is_no_problem_whatever_its_kind(calm):
+def test_node_advice_never_counts_as_a_problem(calm):
     (node,), texts = calm.world.storages, ["set something"]
     node.backend.notices.add_advice("of-a-later-release", lambda: "".join(texts))
     until(calm, lambda: notes(calm, node.name))

@@ -1,4 +1,4 @@
-"""What the leader of a shard does beside serving, where that meets something else."""
+"""A shard leader's background duties, when they race with other events."""
 
 from calm_cluster import calm_cluster
 

@@ -1,5 +1,5 @@
-"""Locks when clients, gateways and leaders lose each other: none is given twice, none stays with nobody, and who waits
-keeps the place."""
+"""Locks when clients, gateways and leaders are disconnected: none is granted twice or orphaned, and waiters keep their
+places."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def hand_over(cluster: CalmCluster, to: Any) -> None:
 
 
 @replicated
-def test_a_leader_that_leads_again_knows_what_others_gave_away(cluster: CalmCluster, program: Program) -> None:
+def test_reelected_leader_knows_locks_granted_by_other_leaders(cluster: CalmCluster, program: Program) -> None:
     first, _ = leader(cluster)
     cluster.wait(3_000)
     hand_over(cluster, next(node for node, _ in replicas(cluster) if node is not first))
@@ -67,7 +67,7 @@ def test_a_leader_that_leads_again_knows_what_others_gave_away(cluster: CalmClus
     assert program.keep_alive("jobs") == []
 
 
-def test_a_claim_is_there_as_long_as_any_gateway_knows_its_client(cluster: CalmCluster, program: Program) -> None:
+def test_claim_lasts_while_any_gateway_knows_its_client(cluster: CalmCluster, program: Program) -> None:
     program.claim = "mine"
     token, waits = program.acquire(), program.another().begin()
     program.gateway = 1
@@ -79,9 +79,9 @@ def test_a_claim_is_there_as_long_as_any_gateway_knows_its_client(cluster: CalmC
     assert waits.done()
 
 
-def test_a_client_that_turns_to_another_gateway_hears_of_its_lock_there(cluster: CalmCluster, program: Program) -> None:
+def test_client_sees_its_lock_after_switching_gateways(cluster: CalmCluster, program: Program) -> None:
     anchor, holder, waiter = program.another("anchor"), program.another("holder", 1), program.another("waiter")
-    assert anchor.acquire("other") and holder.acquire()  # so both gateways tell everything now and then
+    assert anchor.acquire("other") and holder.acquire()  # so both gateways send periodic full reports
     waits = waiter.begin()
     waits.cancel()
     waiter.gateway = 1
@@ -94,7 +94,7 @@ def test_a_client_that_turns_to_another_gateway_hears_of_its_lock_there(cluster:
     assert waits.result() > 0
 
 
-def test_what_a_client_gave_up_elsewhere_does_not_come_back(cluster: CalmCluster, program: Program) -> None:
+def test_claim_released_at_another_gateway_stays_released(cluster: CalmCluster, program: Program) -> None:
     anchor, holder, waiter = program.another("anchor"), program.another("holder", 1), program.another("waiter")
     assert anchor.acquire("other")
     cluster.wait(3_000)
@@ -103,7 +103,7 @@ def test_what_a_client_gave_up_elsewhere_does_not_come_back(cluster: CalmCluster
     waiter.begin().cancel()
     waiter.gateway = 1
     assert waiter.acquire(timeout_ms=100) == 0 and waiter.release() is True
-    cluster.wait(6_500)  # the first gateway has told everything meanwhile
+    cluster.wait(6_500)  # the first gateway has sent a full report meanwhile
     assert holder.release() is True and program.another(gateway=1).acquire(timeout_ms=500)
 
 
@@ -125,7 +125,7 @@ def test_an_acquisition_that_is_cancelled_at_once_leaves_no_lock(
 
 
 @replicated
-def test_who_asks_again_while_another_node_takes_over_keeps_its_place(cluster: CalmCluster, program: Program) -> None:
+def test_waiter_that_retries_during_failover_keeps_its_place(cluster: CalmCluster, program: Program) -> None:
     program.claim = "holder"
     assert program.acquire()
     ones = [program.another(f"waits-{number}") for number in range(3)]
@@ -141,9 +141,9 @@ def test_who_asks_again_while_another_node_takes_over_keeps_its_place(cluster: C
     assert [task.done() for task in tasks] == [True, False, False]
 
 
-def test_a_gateway_that_was_cut_off_hears_of_new_locks(cluster: CalmCluster, program: Program) -> None:
+def test_reconnected_gateway_learns_of_new_locks(cluster: CalmCluster, program: Program) -> None:
     keys = [f"key-{number}" for number in range(6)]
-    for key in keys:  # the gateway has heard of some
+    for key in keys:  # the gateway has seen some
         program.create(key)
         before, after = program.another(f"a-{key}", 1), program.another(f"b-{key}")
         assert before.acquire(key)
@@ -155,22 +155,22 @@ def test_a_gateway_that_was_cut_off_hears_of_new_locks(cluster: CalmCluster, pro
     assert all(program.acquire(key) for program, key in zip(holders, keys, strict=True))
     tasks = [program.another().begin(key) for key in keys]
 
-    def go_on(times: int) -> None:
+    def advance(times: int) -> None:
         for _ in range(times):
             cluster.wait(2_400)
             assert not any(program.keep_alive(key) for program, key in zip(holders, keys, strict=True))
 
     cluster.world.world.network.split([cluster.world.gateways[0].number])
-    go_on(5)
+    advance(5)
     cluster.world.world.network.heal()
-    go_on(2)
+    advance(2)
     for holder, key in zip(holders, keys, strict=True):
         assert holder.release(key) is True
     cluster.wait(3_000)
     assert all(isinstance(task.result(), int) and task.result() for task in tasks)
 
 
-def test_a_release_that_is_sent_again_is_the_same_one(program: Program) -> None:
+def test_retried_release_is_idempotent(program: Program) -> None:
     program.claim = "once"
     assert program.acquire() and program.release() is True
     program.gateway = 1
@@ -179,7 +179,7 @@ def test_a_release_that_is_sent_again_is_the_same_one(program: Program) -> None:
     assert program.release() == "FAILED_PRECONDITION"
 
 
-def test_one_name_for_two_claims_costs_no_lock(cluster: CalmCluster, program: Program) -> None:
+def test_duplicate_claim_name_is_refused_and_keeps_the_lock(cluster: CalmCluster, program: Program) -> None:
     program.claim = "worker"
     token = program.acquire()
     assert program.acquire("other") == program.another("worker").acquire("other") == "FAILED_PRECONDITION"
@@ -223,7 +223,7 @@ def test_a_gateway_that_needs_sessions_refuses_clients_without_one(
     assert program.acquire() > 0 and program.release() is True
 
 
-def test_time_goes_on_for_what_waits(cluster: CalmCluster, program: Program) -> None:
+def test_waiter_survives_a_long_idle_wait(cluster: CalmCluster, program: Program) -> None:
     """A wait of minutes, over which nothing is said but by the gateway."""
     program.claim = "holder"
     assert program.acquire()

@@ -1,4 +1,4 @@
-"""`primatomic.v1.LockService` and `HolderService` of a gateway: who gets a lock when, and what a token is good for."""
+"""`primatomic.v1.LockService` and `HolderService` of a gateway: grant order and fencing tokens."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def program(cluster: CalmCluster, request: pytest.FixtureRequest) -> Program:
     return Program(cluster, request.node.name[:60]).open()
 
 
-def test_who_came_first_has_the_lock_first(program: Program) -> None:
+def test_locks_are_granted_in_arrival_order(program: Program) -> None:
     assert (program.acquire(), program.release()) == ("NOT_FOUND", "NOT_FOUND")
     program.create()
     program.create()
@@ -49,13 +49,13 @@ def test_who_came_first_has_the_lock_first(program: Program) -> None:
     assert tokens == sorted(set(tokens)), "each token is greater than those before it"
 
 
-def test_others_are_told_who_has_a_lock_and_nothing_that_proves_it(program: Program) -> None:
+def test_others_see_the_lock_holder_but_not_its_secret(program: Program) -> None:
     program.create()
     digits = "0123456789abcdef"
     for session, shown in [
         (f"{digits}/web-3:4711", "anonymous at web-3:4711"),
         (digits, "anonymous"),
-        ("jobs/secret", "anonymous"),  # of programs that never heard of names in sessions
+        ("jobs/secret", "anonymous"),  # from programs that predate names in sessions
         ("secret:4711", "anonymous"),
     ]:
         program.session = session
@@ -64,7 +64,7 @@ def test_others_are_told_who_has_a_lock_and_nothing_that_proves_it(program: Prog
         program.release()
 
 
-def test_a_client_that_waits_no_longer_gets_no_lock(program: Program) -> None:
+def test_client_that_stopped_waiting_gets_no_lock(program: Program) -> None:
     program.create()
     token = program.acquire()
     other, patient = program.another(), program.another()
@@ -77,7 +77,7 @@ def test_a_client_that_waits_no_longer_gets_no_lock(program: Program) -> None:
     assert waits.done() and waits.result() > token
 
 
-def test_only_the_holder_releases_a_lock_and_it_has_it_once(program: Program) -> None:
+def test_only_the_holder_releases_and_locks_are_not_reentrant(program: Program) -> None:
     program.create()
     other = program.another()
     assert program.acquire() and other.release() == "FAILED_PRECONDITION"
@@ -87,7 +87,7 @@ def test_only_the_holder_releases_a_lock_and_it_has_it_once(program: Program) ->
     assert not program.lock("ForceReleaseLock", "jobs").released and program.acquire(timeout_ms=0)
 
 
-def test_a_repeated_request_does_nothing_more(program: Program) -> None:
+def test_retried_request_has_no_further_effect(program: Program) -> None:
     program.create()
     first, second = program.another(), program.another()
     token = first.acquire()
@@ -104,7 +104,7 @@ def test_a_repeated_request_does_nothing_more(program: Program) -> None:
     assert first.put(b"1", earlier) == "k" and first.get() == b"3", "the lock was lost only after the first attempt"
 
 
-def test_a_token_is_good_until_somebody_else_may_have_the_lock(program: Program) -> None:
+def test_token_is_valid_until_another_client_may_hold_the_lock(program: Program) -> None:
     program.create()
     other = program.another()
     first = program.acquire()
@@ -115,7 +115,7 @@ def test_a_token_is_good_until_somebody_else_may_have_the_lock(program: Program)
     assert other.get() == b"4"
 
 
-def test_a_lock_with_a_life_span_is_renewed_or_lost(program: Program) -> None:
+def test_lock_with_a_ttl_is_renewed_or_lost(program: Program) -> None:
     program.create("short", ttl_ms=2_000)
     program.claim = "mine"
     token = program.acquire("short")
@@ -129,7 +129,7 @@ def test_a_lock_with_a_life_span_is_renewed_or_lost(program: Program) -> None:
     assert waits.done() and waits.result() > token and program.keep_alive("short") == ["mine"]
 
 
-def test_a_client_may_choose_another_life_span_than_the_locks_own(program: Program) -> None:
+def test_client_can_override_the_lock_ttl(program: Program) -> None:
     program.create("long", ttl_ms=60_000)
     program.claim = "mine"
     assert program.acquire("long", ttl_ms=1_000)
@@ -142,7 +142,7 @@ def test_a_client_may_choose_another_life_span_than_the_locks_own(program: Progr
     assert waits.done() and program.acquire("long", ttl_ms=1 << 43) == "INVALID_ARGUMENT"
 
 
-def test_a_client_that_is_silent_loses_its_locks_and_one_that_is_heard_does_not(program: Program) -> None:
+def test_only_silent_clients_lose_their_locks(program: Program) -> None:
     for key in ("a", "b"):
         program.create(key)
     quiet, alive = program.another(), program.another()
@@ -155,7 +155,7 @@ def test_a_client_that_is_silent_loses_its_locks_and_one_that_is_heard_does_not(
     assert [task.done() for task in waits] == [True, False]
 
 
-def test_readers_share_a_lock_and_a_writer_has_it_alone(program: Program) -> None:
+def test_read_locks_are_shared_and_write_locks_exclusive(program: Program) -> None:
     program.create("data", "CreateRWLock")
 
     def begin(*, write: bool) -> Any:
@@ -180,7 +180,7 @@ def test_readers_share_a_lock_and_a_writer_has_it_alone(program: Program) -> Non
     assert program.lock("DescribeRWLock", "data").holders == 2
 
 
-def test_requests_that_make_no_sense_are_refused(program: Program) -> None:
+def test_invalid_requests_are_refused(program: Program) -> None:
     assert [program.lock("CreateLock", key) for key in ("", "k" * 1_001)] == ["INVALID_ARGUMENT"] * 2
     assert program.lock("CreateLock", "k", ttl_ms=1 << 43) == "INVALID_ARGUMENT"
     program.create("é" * 500)
@@ -191,14 +191,14 @@ def test_requests_that_make_no_sense_are_refused(program: Program) -> None:
     assert program.acquire() == "INVALID_ARGUMENT"
 
 
-def test_no_lock_is_among_the_keys(program: Program) -> None:
+def test_locks_are_not_visible_as_keys(program: Program) -> None:
     program.create()
     assert program.acquire() and program.put(b"v", program.lock("DescribeLock", "jobs").token) == "k"
     request = kv_pb2.ListKeysRequest(namespace=program.namespace)
     assert list(program.cluster.run(program.ask(KeyValueServiceStub, "ListKeys", request)).keys) == ["k"]
 
 
-def test_those_that_wait_have_their_places_when_another_node_leads() -> None:
+def test_waiters_keep_their_places_after_a_leader_change() -> None:
     with small_cluster(nodes=3) as cluster:
         program = Program(cluster, "moves").open()
         program.create()
@@ -239,7 +239,7 @@ def test_a_revoked_credential_gets_no_lock_that_it_waited_for() -> None:
 
         program = Program(cluster, "closed").open()
         program.create()
-        for name in ("late", "stays"):  # without any, nobody needs one
+        for name in ("late", "stays"):  # without any, none is needed
             order("Create", access_pb2.CreateRequest(name=name, digest=digest_of(name)))
         grant = access_pb2.Grant(scope=access_pb2.ALL_TABLES, right=access_pb2.WRITE)
         order("Grant", access_pb2.GrantRequest(name="late", grant=grant))

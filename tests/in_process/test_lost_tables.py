@@ -128,7 +128,7 @@ def test_a_healthy_home_forgets_its_decision(outage, monkeypatch):
     assert value_in(outage, "kept", b"k") == b"2"
 
 
-def test_a_passing_outage_leaves_the_transaction_whole(outage, monkeypatch):
+def test_temporary_outage_leaves_the_transaction_intact(outage, monkeypatch):
     keep_parts_open(monkeypatch)
     assert commit(outage, ("frail", puts(key_in(0))), ("kept", puts(b"k"))).succeeded
     outage.cluster.wait(5_000)  # a new coordinator leader judges no node yet

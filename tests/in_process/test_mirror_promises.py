@@ -1,4 +1,4 @@
-"""A second site keeps the promises of one cluster: request ids, versions, and rows that only the mirror has."""
+"""A second site keeps the guarantees of one cluster: request ids, versions, and rows that only the mirror has."""
 
 from __future__ import annotations
 
@@ -201,7 +201,7 @@ def test_a_gateway_that_imports_no_request_ids_cannot_end_a_move(sites: Sites, m
     sites.until(lambda: sites.paris.is_promoted("default"))
 
 
-def test_only_an_admin_reads_request_ids_and_no_other_cluster_writes_them(sites: Sites) -> None:
+def test_request_ids_are_admin_only_and_closed_to_remote_writes(sites: Sites) -> None:
     users = Users(sites.rome)
     for name, right in (("writer", access_pb2.WRITE), ("admin", access_pb2.ADMIN)):
         users.create(name)
@@ -220,7 +220,7 @@ def test_the_version_of_a_deleted_key_is_not_assigned_again(sites: Sites) -> Non
     assert sites.put(b"leader", address=sites.address) > last
 
 
-def test_a_link_that_was_cut_for_too_long_costs_a_new_copy(sites: Sites) -> None:
+def test_long_link_outage_forces_a_new_copy(sites: Sites) -> None:
     """The source has forgotten its changes by then. One of them deleted a row."""
     sites.put_all(b"before")
     sites.begin()
@@ -234,7 +234,7 @@ def test_a_link_that_was_cut_for_too_long_costs_a_new_copy(sites: Sites) -> None
 
 
 @pytest.mark.parametrize("sites", [3], indirect=True)
-def test_a_source_whose_shards_merge_is_followed_on(sites: Sites) -> None:
+def test_mirror_keeps_following_after_source_shards_merge(sites: Sites) -> None:
     sites.put_all(b"before")
     sites.begin()
     order(sites.rome, OperatorStub, "SetShardCount", SetShardCountRequest(table="default", num_shards=1))
@@ -271,7 +271,9 @@ def test_a_new_copy_needs_no_operator_although_all_rows_were_overwritten(sites: 
         (True, "deletions", 2),
     ],
 )
-def test_a_source_with_older_disks_takes_nothing_away(sites: Sites, has_term_log: bool, lost: str, shards: int) -> None:
+def test_source_with_older_disks_deletes_no_mirror_rows(
+    sites: Sites, has_term_log: bool, lost: str, shards: int
+) -> None:
     """It writes until its revisions are beyond the mirror's, restarts once more, and perhaps splits."""
     sites.put_all(b"monday")
     if has_term_log:
@@ -304,7 +306,7 @@ def test_a_source_with_older_disks_takes_nothing_away(sites: Sites, has_term_log
     sites.until(lambda: {key: row[0] for key, row in sites.rows().items()} == taken)
 
 
-def test_an_operator_can_order_a_copy_of_a_source_that_has_gone_back_and_split(sites: Sites) -> None:
+def test_operator_can_recopy_a_source_that_rolled_back_and_split(sites: Sites) -> None:
     sites.begin()
     disks = sites.disks()
     for _ in range(4):
@@ -320,7 +322,7 @@ def test_an_operator_can_order_a_copy_of_a_source_that_has_gone_back_and_split(s
     sites.until(lambda: not sites.rows())
 
 
-def test_a_mirror_that_has_seen_no_change_since_its_copy_notices_older_disks(sites: Sites) -> None:
+def test_mirror_unchanged_since_its_copy_detects_older_disks(sites: Sites) -> None:
     disks = sites.disks()
     sites.put(b"only in paris")
     sites.forget_changes()

@@ -33,7 +33,7 @@ def values(sites):  # noqa: F811
     return {sites.rome.call(KvGatewayStub, "Get", request, address=sites.address).kv.value for request in requests}
 
 
-def test_splits_cost_no_copy_and_keep_the_promises_of_a_mirror(sites, monkeypatch):  # noqa: F811
+def test_splits_need_no_copy_and_keep_mirror_guarantees(sites, monkeypatch):  # noqa: F811
     requests = writes("")[:3]  # of one key
     first = outcomes(sites, requests)
     sites.put_all(b"before")
@@ -69,7 +69,7 @@ def test_splits_cost_no_copy_and_keep_the_promises_of_a_mirror(sites, monkeypatc
 
 
 @pytest.mark.parametrize("older", ["source", "nodes", "coordinators"])
-def test_an_earlier_release_costs_one_new_copy(sites, older, monkeypatch):  # noqa: F811
+def test_older_release_forces_one_new_copy(sites, older, monkeypatch):  # noqa: F811
     if older == "source":
         check = source_requests.check_request
 
@@ -91,7 +91,7 @@ def test_an_earlier_release_costs_one_new_copy(sites, older, monkeypatch):  # no
     assert copy_of(sites) == 2
 
 
-def test_a_node_of_an_earlier_release_without_a_replica_costs_a_new_copy_too(sites):  # noqa: F811
+def test_older_node_without_a_replica_also_forces_a_new_copy(sites):  # noqa: F811
     """A replica may move there, and that release cannot read the record of the split."""
     sites.begin(nodes=2, replicas=1)
     (spare,) = (node.node_num for node in sites.paris.world.storages if not node.table)
@@ -139,7 +139,7 @@ def test_a_mirror_is_promoted_if_its_source_is_lost_during_a_split(sites, stage,
         assert len({node.table.of_shard("shard-1").mirror_progress() for node in paris.storages}) == 1
 
 
-def test_history_files_save_a_new_copy_after_a_split_and_a_restart_of_the_source(sites, monkeypatch):  # noqa: F811
+def test_history_files_avoid_recopying_after_source_split_and_restart(sites, monkeypatch):  # noqa: F811
     for node in sites.rome.world.storages:
         node.history_files = SimDirectory(random.Random(1)), FileLimits(1 << 30, 3_600_000, segment_bytes_max=300)
     sites.restart()

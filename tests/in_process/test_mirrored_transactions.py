@@ -90,7 +90,7 @@ def test_a_transaction_waits_for_a_planned_promotion(sites: Sites) -> None:
     assert (response.status.code, response.succeeded) == (Status.OK, False)
 
 
-def test_a_gateway_that_missed_the_promotion_does_not_believe_the_old_source(sites: Sites) -> None:
+def test_gateway_that_missed_the_promotion_distrusts_the_old_source(sites: Sites) -> None:
     assert sites.commit(sites.paris, IS_SOLD_OUT).succeeded
     for coordinator in sites.site.world.coordinators:
         sites.network.part(sites.paris.number, coordinator.number)

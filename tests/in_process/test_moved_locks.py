@@ -35,7 +35,7 @@ def set_options(cluster: CalmCluster, *, read_only: bool, moved_to: str = "") ->
     cluster.call(TablesStub, "SetOptions", SetTableOptionsRequest(name=TABLE, read_only=read_only, moved_to=moved_to))
 
 
-def test_a_planned_move_ends_the_locks_before_the_new_site_grants_them(cluster: CalmCluster, holder: Program) -> None:
+def test_planned_move_releases_locks_before_the_new_site_grants_them(cluster: CalmCluster, holder: Program) -> None:
     site = CalmSite(cluster, TABLE)
     reader, rival = holder.another("reader"), holder.another("rival")
     rival.address = site.world.gateways[0].address
@@ -84,7 +84,7 @@ def test_a_holder_that_did_not_notice_a_cancelled_move_keeps_its_lock(cluster: C
     assert holder.put(b"v", token) == "k"
 
 
-def test_a_lock_that_a_cancelled_move_has_ended_becomes_free(cluster: CalmCluster, holder: Program) -> None:
+def test_lock_revoked_by_a_cancelled_move_becomes_free(cluster: CalmCluster, holder: Program) -> None:
     token = holder.acquire()
     set_options(cluster, read_only=True, moved_to="paris")
     assert holder.keep_alive("jobs") == ["holder"]
@@ -92,7 +92,7 @@ def test_a_lock_that_a_cancelled_move_has_ended_becomes_free(cluster: CalmCluste
     assert holder.another("rival").acquire(timeout_ms=13_000) > token
 
 
-def test_holders_keep_their_locks_in_a_namespace_that_is_only_read_only(cluster: CalmCluster, holder: Program) -> None:
+def test_holders_keep_their_locks_in_a_read_only_namespace(cluster: CalmCluster, holder: Program) -> None:
     assert holder.acquire()
     set_options(cluster, read_only=True)
     assert holder.keep_alive("jobs") == [] and holder.another("rival").acquire() == REFUSED

@@ -89,7 +89,7 @@ def test_keys_are_put_read_listed_and_deleted(app: App) -> None:
     assert app.get("a") == "NOT_FOUND" and app.listed("x" * 2_000) == []
 
 
-def test_a_repeated_write_does_not_undo_what_came_between(app: App) -> None:
+def test_retried_write_does_not_undo_later_writes(app: App) -> None:
     other = App(app.cluster, app.namespace)
     app.request_id = "first"
     assert app.put("a", b"1") == other.put("a", b"2") == app.put("a", b"1") == 0
@@ -101,7 +101,7 @@ def test_a_repeated_write_does_not_undo_what_came_between(app: App) -> None:
     assert app.put("a", b"4") == "INVALID_ARGUMENT" and other.get("a") == b"3"
 
 
-def test_a_key_is_gone_when_its_time_is_up(app: App) -> None:
+def test_key_expires_after_its_ttl(app: App) -> None:
     for key, options in (("for good", {}), ("too", {"ttl_ms": 0}), ("short", {"ttl_ms": 1_000})):
         assert app.put(key, b"v", **options) == 0
     assert app.swap("short", b"v", b"w") is True and app.get("short") == b"w"
@@ -112,7 +112,7 @@ def test_a_key_is_gone_when_its_time_is_up(app: App) -> None:
     assert app.get("short") == b"v", "a put without a time clears it"
 
 
-def test_a_value_is_swapped_only_for_the_one_that_is_expected(app: App) -> None:
+def test_swap_requires_the_expected_value(app: App) -> None:
     assert app.swap("a", b"", b"new") is False and app.get("a") == "NOT_FOUND"
     app.put("a", b"1")
     assert [app.swap("a", old, b"2") for old in (b"0", b"1", b"1")] == [False, True, False]
@@ -128,7 +128,7 @@ def test_limits_are_inclusive(app: App) -> None:
     assert app.listed() == ["large", "é" * 512]
 
 
-def test_a_long_list_is_of_one_moment(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_list_is_a_consistent_snapshot(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rows, "PAGE_ROWS", 7)
     names = [f"k{number:02}" for number in range(30)]
     for name in names:
@@ -139,7 +139,7 @@ def test_a_long_list_is_of_one_moment(app: App, monkeypatch: pytest.MonkeyPatch)
 
 
 @pytest.mark.parametrize("name", ["", "a/b", "x" * 201, "restore-7"])
-def test_a_name_that_no_namespace_can_have_is_refused(cluster: CalmCluster, name: str) -> None:
+def test_invalid_namespace_name_is_refused(cluster: CalmCluster, name: str) -> None:
     assert App(cluster, name).call("CreateNamespace") == App(cluster, name).get("k") == "INVALID_ARGUMENT"
 
 
@@ -154,27 +154,27 @@ def test_operators_drop_a_namespace_by_the_name_of_its_table(app: App) -> None:
     assert app.get("a") == "NOT_FOUND"
 
 
-def test_a_namespace_is_its_owners(cluster: CalmCluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_namespace_belongs_to_its_owner(cluster: CalmCluster, capsys: pytest.CaptureFixture[str]) -> None:
     def order(method: str, request: Any) -> None:
         stub = AccessStub(cluster.channel(cluster.world.coordinators[0].address))
         cluster.run(getattr(stub, method)(request, timeout=5, metadata=token_metadata(TOKEN)))
         cluster.wait(300)
 
-    assert App(cluster, "none").get("k") == "PERMISSION_DENIED", "whether there is one is nobody's business"
+    assert App(cluster, "none").get("k") == "PERMISSION_DENIED", "its existence must not be revealed"
     for name in ("billing", "search"):
         order("Create", access_pb2.CreateRequest(name=name, digest=digest_of(name)))
         grant = access_pb2.Grant(scope=access_pb2.CLUSTER, right=access_pb2.WRITE)
         order("Grant", access_pb2.GrantRequest(name=name, grant=grant))
-    billing, search, stranger = (App(cluster, "money", token) for token in ("billing", "search", ""))
+    billing, search, anonymous = (App(cluster, "money", token) for token in ("billing", "search", ""))
     assert billing.call("CreateNamespace").namespace == "money" and billing.put("a", b"1") == 0
-    assert [other_app.call("CreateNamespace") for other_app in (search, stranger)] == ["ALREADY_EXISTS"] * 2
+    assert [other_app.call("CreateNamespace") for other_app in (search, anonymous)] == ["ALREADY_EXISTS"] * 2
     answers = []
     capsys.readouterr()
     for namespace in ("money", "none"):
         print(App(cluster, namespace, "search").get("a"))
         answers.append(capsys.readouterr().out.replace(namespace, "*"))
-    assert answers[0] == answers[1], "whether there is one is nobody's business"
-    for caller in (search, stranger, App(cluster, "money", "wrong")):
+    assert answers[0] == answers[1], "its existence must not be revealed"
+    for caller in (search, anonymous, App(cluster, "money", "wrong")):
         codes = [caller.get("a"), caller.put("a", b"2"), caller.listed(), caller.swap("a", b"1", b"2")]
         assert codes == ["PERMISSION_DENIED"] * 4
     assert billing.get("a") == b"1"

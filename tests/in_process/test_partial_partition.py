@@ -53,7 +53,7 @@ def test_listing_tables_does_not_wait_for_a_coordinator_that_is_cut_off():
         assert scheduler.now_ms - began_ms < 1_500  # virtual time
 
 
-def test_a_table_change_survives_the_silent_loss_of_the_leader_it_was_forwarded_to():
+def test_forwarded_table_change_survives_silent_leader_loss():
     with calm_cluster(shards=1) as cluster:
         world, leader = cluster.world, cluster.world.leader()
         request = SetTableOptionsRequest(name="default", value_bytes_max=100)

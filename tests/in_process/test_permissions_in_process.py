@@ -1,4 +1,4 @@
-"""Credentials in a whole cluster: who may do what, and how soon that changes."""
+"""Credentials in a whole cluster: their permissions, and how soon changes take effect."""
 
 from __future__ import annotations
 
@@ -101,7 +101,7 @@ def users(shared: CalmCluster) -> Iterator[Users]:
         users.order("Drop", pb.DropRequest(name=name))
 
 
-def test_without_credentials_tokens_are_not_looked_at(users: Users) -> None:
+def test_tokens_are_ignored_without_credentials(users: Users) -> None:
     assert [users.put(token) for token in (None, "whatever", "")] == ["OK"] * 3
     users.create("billing")
     assert [users.put(token) for token in (None, "whatever", "")] == ["OK", "UNAUTHENTICATED", "UNAUTHENTICATED"]
@@ -132,7 +132,7 @@ def test_tables_are_closed_one_by_one(users: Users) -> None:
     assert [users.get(None, "lines"), users.put(None, "lines")] == ["OK", "PERMISSION_DENIED"]
 
 
-def test_scans_and_batches_are_held_to_the_same_rights(users: Users) -> None:
+def test_scans_and_batches_need_the_same_permissions(users: Users) -> None:
     users.create("billing")
     users.grant("billing", pb.ADMIN, "lines")
     users.grant("anonymous", pb.NONE, "orders")
@@ -151,7 +151,7 @@ def test_scans_and_batches_are_held_to_the_same_rights(users: Users) -> None:
     assert said(users.call("billing", KvStub, "Scan", scan)) == "OK"
 
 
-def test_tables_are_made_and_dropped_by_whoever_administers_them(users: Users) -> None:
+def test_creating_and_dropping_tables_needs_admin_permission(users: Users) -> None:
     users.create("billing")
     users.grant("anonymous", pb.READ, scope=pb.ALL_TABLES)
     users.grant("billing", pb.ADMIN, "lines")
@@ -173,7 +173,7 @@ def test_tables_are_made_and_dropped_by_whoever_administers_them(users: Users) -
     assert users.put("billing", "lines") == "PERMISSION_DENIED", "what was granted on the old table is gone with it"
 
 
-def test_a_token_that_was_replaced_counts_for_as_long_as_was_said(users: Users) -> None:
+def test_replaced_token_stays_valid_for_its_grace_period(users: Users) -> None:
     users.create("billing")
     users.grant("billing", pb.WRITE, "orders")
     users.order("Rotate", pb.RotateRequest(name="billing", digest=digest("new"), keep_ms=5_000))
@@ -182,7 +182,7 @@ def test_a_token_that_was_replaced_counts_for_as_long_as_was_said(users: Users) 
     assert [users.put(token, "orders") for token in ("billing", "new")] == ["UNAUTHENTICATED", "OK"]
 
 
-def test_every_coordinator_tells_who_may_do_what_and_who_changed_it(users: Users) -> None:
+def test_every_coordinator_reports_permissions_and_who_changed_them(users: Users) -> None:
     users.create("billing")
 
     async def first(address: str) -> Any:
@@ -200,7 +200,7 @@ def test_every_coordinator_tells_who_may_do_what_and_who_changed_it(users: Users
         assert (log[-1].subject, log[-1].reason) == ("billing", "ann created it")
 
 
-def test_limits_hold_each_credential_to_its_share(users: Users) -> None:
+def test_limits_apply_per_credential(users: Users) -> None:
     users.create("billing")
     users.grant("billing", pb.WRITE, "orders", rate=3)
     answers = [users.put("billing", "orders") for _ in range(12)]
@@ -210,7 +210,7 @@ def test_limits_hold_each_credential_to_its_share(users: Users) -> None:
     assert [users.put(None, "orders") for _ in range(12)] == ["OK"] * 12
 
 
-def test_a_gateway_that_is_cut_off_goes_on_for_an_hour_and_then_lets_nobody_in(users: Users) -> None:
+def test_partitioned_gateway_serves_for_an_hour_then_refuses_everyone(users: Users) -> None:
     users.create("billing")
     users.grant("billing", pb.WRITE, "orders")
     world = users.cluster.world
@@ -230,7 +230,7 @@ def test_a_gateway_that_is_cut_off_goes_on_for_an_hour_and_then_lets_nobody_in(u
     assert users.put("billing", "orders") == "OK", "it has heard a coordinator again"
 
 
-def test_a_change_that_some_node_does_not_confirm_may_have_happened() -> None:
+def test_unconfirmed_change_may_have_been_applied() -> None:
     """gRPC has UNAVAILABLE for it, after which clients repeat the request; HTTP has 504, as for other doubt."""
     with calm_cluster() as cluster:
         away, leader = cluster.world.storages[0], cluster.world.leader()

@@ -1,4 +1,4 @@
-"""A split as its operator sees it: it is prepared while the table serves, says how far it is, and can be cancelled."""
+"""A split as its operator sees it: it is prepared while the table serves, reports progress, and can be cancelled."""
 
 import pytest
 from calm_cluster import small_cluster
@@ -100,7 +100,7 @@ def test_a_split_without_disk_space_waits_can_be_cancelled_and_resumes(calm):
     assert {calm.call(KvGatewayStub, "Get", kv.GetRequest(key=key)).kv.value for key in KEYS} == {b"first"}
 
 
-def test_a_copy_that_has_filled_the_disk_is_not_begun_again_at_once(calm):
+def test_copy_that_filled_the_disk_is_not_restarted_immediately(calm):
     node, before = calm.world.storages[0], spaces(calm)[0]
     node.backend.disk_account.spare_bytes = lambda: 10 if node.durable.engine.spaces() == before else -1
     reshard(calm)

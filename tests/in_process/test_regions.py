@@ -1,4 +1,4 @@
-"""`primatomic.v1.MemoryService` of a gateway: regions of bytes, beside a model of them."""
+"""`primatomic.v1.MemoryService` of a gateway: regions of bytes, compared with a reference model."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def program(cluster: CalmCluster, request: pytest.FixtureRequest) -> Program:
     return program
 
 
-def test_a_region_has_what_was_written_and_zeros(program: Program) -> None:
+def test_region_reads_return_written_bytes_and_zeros_elsewhere(program: Program) -> None:
     assert (program.read(), program.write(0, b"x"), program.call("Free")) == ("NOT_FOUND",) * 3
     program.allocate(10_000)
     assert program.call("Allocate", size_bytes=5) == "ALREADY_EXISTS"
@@ -86,7 +86,7 @@ def test_a_region_has_what_was_written_and_zeros(program: Program) -> None:
     assert program.write(0, b"") == 0
 
 
-def test_regions_are_as_a_model_of_them(program: Program, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_regions_match_a_reference_model(program: Program, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(regions, "DELETED_AT_ONCE", 2)
     rng, model = random.Random(7), bytearray(20_000)
     program.allocate(len(model))
@@ -108,7 +108,7 @@ def test_regions_are_as_a_model_of_them(program: Program, monkeypatch: pytest.Mo
     assert program.read() == model
 
 
-def test_a_write_costs_what_it_writes(program: Program) -> None:
+def test_write_cost_depends_on_bytes_written(program: Program) -> None:
     program.allocate(1 << 30)
     before = program.rows()
     assert program.write(700 * MIB, b"x" * PIECE_BYTES) == PIECE_BYTES
@@ -126,14 +126,14 @@ def test_a_freed_region_leaves_nothing(program: Program) -> None:
     assert program.read(0, 10) == bytes(10)
 
 
-def test_the_largest_write_is_read_again(program: Program) -> None:
+def test_largest_write_can_be_read_back(program: Program) -> None:
     program.allocate(1)
     data = random.Random(1).randbytes(16 * MIB)
     assert program.write(3, data) == len(data) and program.read(3) == data
     assert program.write(0, data + b"x") == "INVALID_ARGUMENT" and program.read() == "INVALID_ARGUMENT"
 
 
-def test_writes_at_the_same_time_are_each_whole(program: Program) -> None:
+def test_concurrent_writes_are_atomic(program: Program) -> None:
     program.allocate(3 * PIECE_BYTES)
 
     async def write(byte: int) -> None:
@@ -149,7 +149,9 @@ def test_writes_at_the_same_time_are_each_whole(program: Program) -> None:
     assert all(len(set(data)) == 1 for data in {*contents, program.read(100, 9_000)})
 
 
-def test_what_is_cut_off_is_gone_whoever_writes_there(program: Program, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_truncated_bytes_stay_gone_despite_a_concurrent_write(
+    program: Program, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A write to a piece that was never written, while the region is made to end in it."""
     program.allocate(10 * PIECE_BYTES)
     assert program.write(8 * PIECE_BYTES, b"end") == 3
@@ -173,7 +175,7 @@ def test_what_is_cut_off_is_gone_whoever_writes_there(program: Program, monkeypa
     assert program.read(2 * PIECE_BYTES + 100, 100) == bytes(100)
 
 
-def test_what_no_region_can_be_is_refused(program: Program) -> None:
+def test_invalid_region_requests_are_refused(program: Program) -> None:
     assert program.call("Allocate", size_bytes=1 << 40) == "INVALID_ARGUMENT", "a terabyte"
     assert [program.call("Allocate", key, size_bytes=1) for key in ("", "k" * 1_001)] == ["INVALID_ARGUMENT"] * 2
     program.allocate(1)

@@ -68,7 +68,7 @@ def txn(kind=pb.TXN, key=b"k", request_id="", **parts):
 @pytest.mark.parametrize("step", WRITES)
 @pytest.mark.parametrize("branch", ["success", "failure"])
 @pytest.mark.parametrize("request_id", ["", "id"])
-def test_a_reader_cannot_write_under_the_label_of_a_read(cluster, step, branch, request_id):
+def test_reader_cannot_disguise_a_write_as_a_read(cluster, step, branch, request_id):
     orders, reader = table_id(cluster, "orders"), Site(cluster, "reader")
     Site(cluster, "writer").ask(orders, pb.Operation(kind=pb.PUT, key=b"k", value=b"1"))
     before = reader.scan(orders).entries

@@ -1,4 +1,4 @@
-"""`flotta.mirror.v1.Sources`: what a gateway of another cluster may ask, and what it is answered."""
+"""`flotta.mirror.v1.Sources`: the requests that another cluster's gateway may send, and their responses."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def create(cluster: CalmCluster, name: str) -> str:
 
 
 def order(cluster: CalmCluster, stub: Any, method: str, request: Any) -> Any:
-    """An order to the coordinators."""
+    """A request to the coordinators."""
     call = getattr(stub(cluster.channel(cluster.world.coordinators[0].address)), method)
     return cluster.run(call(request, timeout=20, metadata=token_metadata(TOKEN)))
 
@@ -125,7 +125,7 @@ def test_writes_go_to_the_shard_of_their_key(site: Site) -> None:
     assert not site.scan("default", 1, start=b"a", end=b"d").keys
 
 
-def test_changes_are_told_as_soon_as_there_are_any(cluster: CalmCluster, site: Site) -> None:
+def test_changes_are_returned_as_soon_as_they_exist(cluster: CalmCluster, site: Site) -> None:
     table_id = create(cluster, "changing")
     newest = site.ask(table_id, Operation(kind=CHANGES, changes=ChangesWanted()))
     after = ShardChanges.FromString(newest.value).upto
@@ -140,7 +140,7 @@ def test_changes_are_told_as_soon_as_there_are_any(cluster: CalmCluster, site: S
     assert "does not exist" in ShardChanges.FromString(site.ask(table_id, wanted).value).compacted
 
 
-def test_a_request_cannot_choose_another_table_than_it_names(cluster: CalmCluster, site: Site) -> None:
+def test_request_reaches_only_the_table_it_names(cluster: CalmCluster, site: Site) -> None:
     table_id = create(cluster, "mine")
     site.ask("default", Operation(kind=PUT, key=b"secret", value=b"v"))
     scan = ScanRange(rows_max=10, bytes_max=1_000)
@@ -158,7 +158,7 @@ def test_other_kinds_of_requests_are_refused(site: Site, kind: OperationKind) ->
     )
 
 
-def test_bad_names_and_numbers(site: Site) -> None:
+def test_bad_names_and_numbers_are_refused(site: Site) -> None:
     scan = Operation(kind=SCAN, scan=ScanRange(rows_max=1))
     dropped = site.ask("t99999", scan)
     assert (dropped.code, dropped.message) == (Status.NO_TABLE, "the table was dropped")
@@ -175,7 +175,7 @@ def test_a_request_for_another_cluster_is_refused(site: Site) -> None:
     assert caught.value.code() is grpc.StatusCode.UNAVAILABLE
 
 
-def test_mirrors_are_no_sources(cluster: CalmCluster, site: Site) -> None:
+def test_mirrors_cannot_be_sources(cluster: CalmCluster, site: Site) -> None:
     source = pb.SourceTable(name="copied", table_id="t10001", num_shards=1)
     request = pb.CreateMirrorRequest(cluster_id="rome", source=source)
     table_id = order(cluster, MirrorsStub, "Create", request).table_id
@@ -185,7 +185,7 @@ def test_mirrors_are_no_sources(cluster: CalmCluster, site: Site) -> None:
     assert reply.code == Status.PRECONDITION_FAILED and "is a mirror here" in reply.message
 
 
-def test_a_credential_reads_and_writes_what_it_may(cluster: CalmCluster) -> None:
+def test_credential_permissions_limit_reads_and_writes(cluster: CalmCluster) -> None:
     readable, hidden = create(cluster, "readable"), create(cluster, "secrets")
 
     def access(method: str, request: Any) -> None:

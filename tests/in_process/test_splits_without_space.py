@@ -30,7 +30,7 @@ def test_a_mirror_serves_reads_until_its_split_has_space(sites):  # noqa: F811
     assert (copy_of(sites), values(sites)) == (1, {b"after"})
 
 
-def test_an_unprepared_split_waits_for_its_leader_and_a_full_follower_joins_later(calm, monkeypatch):  # noqa: F811
+def test_unprepared_split_waits_for_its_leader_but_not_full_followers(calm, monkeypatch):  # noqa: F811
     monkeypatch.setattr(operator_service, "PREPARE_LEVEL", 1_000)
     nodes, before = calm.world.storages, spaces(calm)
     for node in nodes:

@@ -1,4 +1,4 @@
-"""Tables besides `default`: made, used and dropped."""
+"""Creating, using and dropping tables other than `default`."""
 
 import grpc
 import pytest
@@ -48,7 +48,7 @@ def refused(calm, method, request, **options):
     return caught.value.code().name, caught.value.details()
 
 
-def test_a_table_has_rows_of_its_own(calm):
+def test_each_table_has_its_own_rows(calm):
     table = create(calm, "orders", num_shards=3).table
     assert (table.num_shards, table.replication_factor) == (3, 3)
     assert put(calm, "orders", b"k", b"of orders").status.code == kv.Status.OK
@@ -57,7 +57,7 @@ def test_a_table_has_rows_of_its_own(calm):
     assert names(calm) == ["default", "orders"]
 
 
-def test_batches_and_scans_of_a_table(calm):
+def test_batches_and_scans_work_on_a_table(calm):
     create(calm, "many", num_shards=2)
     items = [kv_pb2.BatchItem(put=kv.PutRequest(key=b"%02d" % n, value=b"v")) for n in range(20)]
     results = calm.call(KvStub, "Batch", kv_tables_pb2.BatchRequest(table="many", items=items)).results
@@ -66,7 +66,7 @@ def test_batches_and_scans_of_a_table(calm):
     assert [entry.key for entry in page.entries] == [b"%02d" % n for n in range(20)]
 
 
-def test_a_scan_does_not_go_on_in_another_table(calm):
+def test_scan_cannot_resume_in_another_table(calm):
     def page(token=b""):
         scan = kv_pb2.ScanRequest(limit=2, page_token=token)
         return calm.call(KvStub, "Scan", kv_tables_pb2.ScanRequest(table="paged", scan=scan))
@@ -86,7 +86,7 @@ def test_a_scan_does_not_go_on_in_another_table(calm):
     drop(calm, "paged")
 
 
-def test_a_dropped_table_takes_nothing_and_its_successor_begins_above_it(calm):
+def test_dropped_table_refuses_writes_and_successor_has_higher_versions(calm):
     create(calm, "gone")
     version = put(calm, "gone", b"k").version
     dropped = drop(calm, "gone")
@@ -98,7 +98,7 @@ def test_a_dropped_table_takes_nothing_and_its_successor_begins_above_it(calm):
     assert put(calm, "gone", b"k").version > version
 
 
-def test_a_table_that_was_never_made(calm):
+def test_requests_to_a_missing_table_fail(calm):
     answer = get(calm, "nothing", b"k")
     assert answer.status.code == kv.Status.NO_TABLE and "'nothing'" in answer.status.message
     page = calm.call(KvStub, "Scan", kv_tables_pb2.ScanRequest(table="nothing", scan=kv_pb2.ScanRequest()))
@@ -116,20 +116,20 @@ def test_a_table_that_was_never_made(calm):
         (tables_pb2.CreateTableRequest(name="default"), "ALREADY_EXISTS", "'default'"),
     ],
 )
-def test_what_cannot_be_made_is_refused_and_changes_nothing(calm, request_, code, says):
+def test_invalid_create_is_refused_and_changes_nothing(calm, request_, code, says):
     before = names(calm)
     answer, text = refused(calm, "Create", request_)
     assert answer == code and says in text
     assert names(calm) == before
 
 
-def test_what_cannot_be_dropped(calm):
+def test_invalid_drop_is_refused(calm):
     assert refused(calm, "Drop", tables_pb2.DropTableRequest(name="never"))[0] == "NOT_FOUND"
     code, text = refused(calm, "Drop", tables_pb2.DropTableRequest(name="default"))
     assert code == "FAILED_PRECONDITION" and "default cannot be dropped" in text
 
 
-def test_a_create_that_comes_twice_makes_one_table(calm):
+def test_retried_create_makes_one_table(calm):
     first = create(calm, "twice", token="t-1").table
     assert create(calm, "twice", token="t-1").table.table_id == first.table_id
     assert refused(calm, "Create", tables_pb2.CreateTableRequest(name="twice", token="t-2"))[0] == "ALREADY_EXISTS"
@@ -141,7 +141,7 @@ def operate(calm, method, request):
     return calm.run(getattr(stub, method)(request, timeout=5, metadata=token_metadata(TOKEN)))
 
 
-def test_the_replicas_of_a_table_are_its_own(calm):
+def test_replication_factor_is_per_table(calm):
     create(calm, "fewer", num_shards=2)
     request = operator_pb2.SetTableReplicationFactorRequest(table="fewer", replication_factor=2)
     begun = operate(calm, "SetTableReplicationFactor", request).job
@@ -159,7 +159,7 @@ def order(calm, method, request):
     return calm.run(getattr(OperatorStub(channel), method)(request, timeout=10, metadata=channel.metadata))
 
 
-def test_a_table_that_splits_is_dropped_once_that_is_done(calm):
+def test_drop_waits_for_a_running_split(calm):
     create(calm, "splits", num_shards=1)
     rows = {b"%d" % n: put(calm, "splits", b"%d" % n).version for n in range(20)}
     assert order(calm, "SetShardCount", SetShardCountRequest(table="splits", num_shards=3)).success
@@ -204,7 +204,7 @@ def test_a_table_without_a_quorum_is_not_dropped():
         assert names(calm) == ["default"]
 
 
-def test_whoever_hears_that_a_table_is_gone_relies_on_it():
+def test_table_reported_as_dropped_accepts_no_writes():
     """A drop that is repeated is about nothing that still takes writes."""
     with calm_cluster() as calm:
         create(calm, "going")
@@ -219,7 +219,7 @@ def test_whoever_hears_that_a_table_is_gone_relies_on_it():
         assert refused(calm, "Drop", tables_pb2.DropTableRequest(name="going"))[0] == "NOT_FOUND"
 
 
-def test_fewer_nodes_than_replicas_are_told(calm):
+def test_create_reports_fewer_nodes_than_replicas(calm):
     made = create(calm, "wide", replication_factor=5)
     assert made.table.replication_factor == 5 and "3 replicas" in made.message
     listed = calm.call(TablesStub, "List", tables_pb2.ListTablesRequest()).tables

@@ -117,7 +117,7 @@ def paris(rome: Place) -> Place:
     return place
 
 
-def test_two_drills_leave_rows_options_and_request_ids_as_they_were(rome: Place, paris: Place) -> None:
+def test_two_drills_preserve_rows_options_and_request_ids(rome: Place, paris: Place) -> None:
     rome.mirror(paris)
     rome.order(TablesStub, "Create", tables_pb2.CreateTableRequest(name="frozen"))
     rome.order(TablesStub, "SetOptions", tables_pb2.SetTableOptionsRequest(name="frozen", read_only=True))
@@ -190,7 +190,7 @@ def test_a_table_rejoins_with_the_shards_of_its_source(rome: Place, paris: Place
 
 
 @pytest.mark.parametrize("way", ["unsafe", "written again"])
-def test_the_only_copy_of_a_write_goes_only_if_an_operator_confirms(rome: Place, paris: Place, way: str) -> None:
+def test_discarding_the_only_copy_of_a_write_needs_confirmation(rome: Place, paris: Place, way: str) -> None:
     paris.promote(unsafe=way == "unsafe")
     rome.order(TablesStub, "SetOptions", tables_pb2.SetTableOptionsRequest(name=DEFAULT, read_only=False))
     rome.put(b"only in Rome")
@@ -210,7 +210,7 @@ def test_the_only_copy_of_a_write_goes_only_if_an_operator_confirms(rome: Place,
     rome.put(b"first")
 
 
-def test_versions_do_not_repeat_if_the_source_is_lost_before_the_first_row(rome: Place, paris: Place) -> None:
+def test_versions_stay_unique_after_source_loss_before_the_first_row(rome: Place, paris: Place) -> None:
     paris.promote(unsafe=True)
     newest = max(paris.put(b"first") for _ in range(40))
     rome.mirror(paris)
@@ -221,7 +221,7 @@ def test_versions_do_not_repeat_if_the_source_is_lost_before_the_first_row(rome:
     assert rome.put(b"first") > newest
 
 
-def test_versions_do_not_repeat_after_a_rejoin_that_had_to_wait_for_a_split(rome: Place, paris: Place) -> None:
+def test_versions_stay_unique_after_a_rejoin_delayed_by_a_split(rome: Place, paris: Place) -> None:
     """A write makes the gateway try to reopen its shard again and again meanwhile."""
     paris.promote()
     paris.order(OperatorStub, "SetShardCount", SetShardCountRequest(table=DEFAULT, num_shards=8))
@@ -290,7 +290,7 @@ def test_a_watch_gets_the_changes_that_a_rejoin_makes(rome: Place, paris: Place)
     watch.close()
 
 
-def test_a_move_back_waits_for_the_rows_of_a_rejoin_onto_a_full_disk(rome: Place, paris: Place) -> None:
+def test_move_back_waits_for_a_rejoin_onto_a_full_disk(rome: Place, paris: Place) -> None:
     paris.promote()
     paris.put(b"new")
     (node,) = rome.world.storages
@@ -305,7 +305,7 @@ def test_a_move_back_waits_for_the_rows_of_a_rejoin_onto_a_full_disk(rome: Place
     assert rome.get(b"new") is not None
 
 
-def test_a_rejoin_never_changes_what_clients_without_a_token_may_do(rome: Place, paris: Place) -> None:
+def test_rejoin_never_changes_anonymous_permissions(rome: Place, paris: Place) -> None:
     paris.promote()
     reading = access_pb2.GrantRequest(name=ANONYMOUS, grant={"right": "READ", "table": DEFAULT})
     paris.order(AccessStub, "Grant", reading)
@@ -328,7 +328,7 @@ def test_a_table_rejoins_only_once_its_cluster_is_upgraded(
     rome.follows()
 
 
-def test_a_mirror_takes_the_rows_of_a_restored_source_only_by_a_rejoin(rome: Place, paris: Place) -> None:
+def test_mirror_accepts_a_restored_source_only_by_rejoining(rome: Place, paris: Place) -> None:
     """A restore makes a new cluster. Rome stands for it, once Paris believes that its rows came from another."""
     mirror = paris.table().mirror
     elsewhere = mirror_pb2.SourceTable(name=DEFAULT, table_id=DEFAULT, num_shards=2)

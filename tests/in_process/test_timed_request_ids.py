@@ -9,7 +9,7 @@ from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_storage.deletion.expire_command import TIMED_IDS_LEVEL
 
 
-def test_a_shard_waits_for_older_nodes_also_if_they_have_no_replica(monkeypatch):
+def test_shard_waits_for_older_nodes_even_without_replicas(monkeypatch):
     def switches_with(node, level):
         levels.clear()
         levels[node.node_num] = level

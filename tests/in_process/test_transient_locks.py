@@ -69,7 +69,7 @@ def restart(cluster: CalmCluster) -> None:
     cluster.wait(3_000)
 
 
-def test_nothing_stays_of_a_lock_that_was_released_or_abandoned(cluster: CalmCluster) -> None:
+def test_released_or_abandoned_lock_leaves_nothing_behind(cluster: CalmCluster) -> None:
     first, second = Holder(cluster, "first"), Holder(cluster, "second")
     racing = [first.begin(), Holder(cluster, "crashes").begin("order:7")]  # both find no namespace
     cluster.wait(3_000)
@@ -87,7 +87,7 @@ def test_nothing_stays_of_a_lock_that_was_released_or_abandoned(cluster: CalmClu
     assert Holder(cluster, "never held it").release() == "NOT_FOUND"
 
 
-def test_the_grant_that_the_error_names_is_all_the_set_up_of_a_closed_cluster(cluster: CalmCluster) -> None:
+def test_closed_cluster_needs_only_the_grant_named_in_the_error(cluster: CalmCluster) -> None:
     def access(method: str, request: Any) -> None:
         stub = AccessStub(cluster.channel(cluster.world.coordinators[0].address))
         cluster.run(getattr(stub, method)(request, timeout=5, metadata=token_metadata(TOKEN)))

@@ -44,7 +44,7 @@ def write(cluster: CalmCluster, table: str, name: bytes, rows: int = 1) -> list[
 
 
 def keys_of(watch: Watch) -> list[bytes]:
-    return [row.key for change in watch.copy.told for row in change.rows]
+    return [row.key for change in watch.copy.delivered for row in change.rows]
 
 
 def test_the_watches_of_a_credential_share_its_limit_and_lose_nothing(cluster):
@@ -102,14 +102,14 @@ def test_a_watch_that_waits_for_its_limit_ends_with_its_credential(cluster):
     assert (watch.error.name, keys_of(watch)) == ("UNAUTHENTICATED", first)
 
 
-def test_a_busy_shard_does_not_take_all_keys_from_the_others(cluster):
+def test_busy_shard_does_not_starve_the_others(cluster):
     limit(cluster, "shards", "default", keys=5)
     watch = Watch(cluster, token="shards")
     for number in range(100):
         put(cluster, b"%d" % number, b"v")
     cluster.wait(5_000)
-    assert len(watch.copy.told) < 50
-    assert {change.shard_index for change in watch.copy.told[-12:]} == {0, 1}
+    assert len(watch.copy.delivered) < 50
+    assert {change.shard_index for change in watch.copy.delivered[-12:]} == {0, 1}
     watch.until(lambda: len(watch.copy.rows) == 100)
     watch.close()
 
@@ -125,7 +125,7 @@ def test_present_rows_wait_for_the_limits(cluster, name, limits):
     watch.until(lambda: keys_of(watch) == written)
 
 
-def test_present_rows_that_wait_show_that_the_watch_is_alive(cluster):
+def test_watch_shows_liveness_while_present_rows_wait(cluster):
     limit(cluster, "alive", keys=10)
     other = Watch(cluster, token="alive", table="alive")
     write(cluster, "alive", b"a", rows=250)

@@ -1,4 +1,4 @@
-"""What watches are told, in a whole cluster: of each way to change a row, and while the cluster changes."""
+"""What watches deliver in a whole cluster, for every kind of row change and while the cluster changes."""
 
 from __future__ import annotations
 
@@ -59,14 +59,14 @@ class Watch:
             if condition():
                 return
             self._cluster.wait(10)
-        fail(f"it was told {self.copy.told} and {self.error}")
+        fail(f"it received {self.copy.delivered} and {self.error}")
 
     def next(self, count: int = 1) -> list[dict[bytes, bytes | None]]:
         """The rows of the next changes; None for a deleted one."""
-        self.until(lambda: len(self.copy.told) >= count)
+        self.until(lambda: len(self.copy.delivered) >= count)
         self._cluster.wait(50)  # for what must not come
-        told, self.copy.told = self.copy.told, []
-        return [{row.key: None if row.deleted else row.value for row in change.rows} for change in told]
+        delivered, self.copy.delivered = self.copy.delivered, []
+        return [{row.key: None if row.deleted else row.value for row in change.rows} for change in delivered]
 
     def close(self) -> None:
         self._stream.cancel()
@@ -79,7 +79,7 @@ def put(cluster: CalmCluster, key: bytes, value: bytes, **options: Any) -> None:
 
 
 def order(cluster: CalmCluster, method: str, request: Any) -> None:
-    """Give the order once the operation before it has ended."""
+    """Send the request once the operation before it has ended."""
     for _ in range(100):
         stub = OperatorStub(cluster.channel(cluster.world.leader().address))
         answer = cluster.run(getattr(stub, method)(request, timeout=10, metadata=token_metadata(TOKEN)))
@@ -96,7 +96,7 @@ def two() -> Iterator[CalmCluster]:
         yield cluster
 
 
-def test_each_way_to_change_a_row_is_told_once(two):
+def test_every_kind_of_row_change_is_delivered_once(two):
     watch = Watch(two, prefix=b"w")
     put(two, b"wa", b"1")
     assert watch.next() == [{b"wa": b"1"}]
@@ -134,7 +134,7 @@ def test_a_transaction_and_a_call_are_one_change_each(two):
     commit = txn_pb2.CommitRequest(table="money", txn=txn_pb2.Txn(success=steps))
     assert two.call(txn_pb2_grpc.TransactionsStub, "Commit", commit).succeeded
     watch.until(lambda: not watch.copy.rows)
-    assert len(watch.copy.told) == 1
+    assert len(watch.copy.delivered) == 1
     two.call(TablesStub, "Drop", tables_pb2.DropTableRequest(name="money"), timeout=20)
     watch.until(lambda: watch.error is not None)
     assert watch.error.name == "NOT_FOUND"
@@ -143,7 +143,7 @@ def test_a_transaction_and_a_call_are_one_change_each(two):
     assert (again.error.name, "another table" in again.error.message) == ("COMPACTED", True)
 
 
-def test_a_position_counts_at_every_gateway(two):
+def test_position_is_valid_at_every_gateway(two):
     first = Watch(two)
     put(two, b"pa", b"1")
     first.next()
@@ -162,14 +162,14 @@ def test_a_position_counts_at_every_gateway(two):
 def test_present_rows_come_before_their_changes(two):
     put(two, b"ra", b"1")
     watch = Watch(two, prefix=b"r", present=True)
-    assert [change.revision for change in watch.copy.told] == [0]
+    assert [change.revision for change in watch.copy.delivered] == [0]
     assert watch.next() == [{b"ra": b"1"}]
     put(two, b"ra", b"2")
     assert watch.next() == [{b"ra": b"2"}]
     watch.close()
 
 
-def test_a_watch_goes_on_when_a_leader_dies_and_a_shard_moves():
+def test_watch_survives_leader_loss_and_a_shard_move():
     with calm_cluster(shards=1, nodes=4) as cluster:
         watch = Watch(cluster)
         put(cluster, b"a", b"1")
@@ -193,7 +193,7 @@ def test_a_watch_goes_on_when_a_leader_dies_and_a_shard_moves():
         assert watch.error is None
 
 
-def test_a_split_ends_watches_that_do_not_follow_splits_and_a_merge_ends_all():
+def test_split_ends_non_following_watches_and_merge_ends_all():
     with calm_cluster(shards=1) as cluster:
         watch = Watch(cluster)
         put(cluster, b"a", b"1")
@@ -202,11 +202,11 @@ def test_a_split_ends_watches_that_do_not_follow_splits_and_a_merge_ends_all():
         assert (watch.error.name, "split" in watch.error.message) == ("COMPACTED", True)
         cluster.world.settle(idle=False)
         assert Watch(cluster, after=watch.copy.position).error.name == "COMPACTED"
-        anew = Watch(cluster, present=True, follows_splits=True)
-        assert anew.copy.rows == {b"a": (b"1", anew.copy.rows[b"a"][1])}
+        fresh_watch = Watch(cluster, present=True, follows_splits=True)
+        assert fresh_watch.copy.rows == {b"a": (b"1", fresh_watch.copy.rows[b"a"][1])}
         order(cluster, "SetShardCount", SetShardCountRequest(table="default", num_shards=1))
-        anew.until(lambda: anew.error is not None)
-        assert (anew.error.name, "merged" in anew.error.message) == ("COMPACTED", True)
+        fresh_watch.until(lambda: fresh_watch.error is not None)
+        assert (fresh_watch.error.name, "merged" in fresh_watch.error.message) == ("COMPACTED", True)
         cluster.world.settle(idle=False)
         merged = Watch(cluster, present=True)
         put(cluster, b"a", b"2")
@@ -219,7 +219,7 @@ def leader_of(cluster: CalmCluster) -> Any:
 
 
 @pytest.mark.parametrize("with_leader", [False, True], ids=["alone", "with the old leader"])
-def test_a_gateway_that_is_cut_off_ends_its_watches_and_accepts_none(with_leader):
+def test_partitioned_gateway_closes_its_watches_and_refuses_new_ones(with_leader):
     with small_cluster(nodes=3, gateways=2) as cluster:
         watch = Watch(cluster, gateway=1)
         side = [cluster.world.gateways[1], *([leader_of(cluster)] if with_leader else [])]
@@ -234,7 +234,7 @@ def test_a_gateway_that_is_cut_off_ends_its_watches_and_accepts_none(with_leader
         assert Watch(cluster, after=watch.copy.position).next() == [{b"a": b"1"}]
 
 
-def test_an_idle_watch_survives_a_leader_that_vanishes_at_the_end_of_a_long_poll():
+def test_idle_watch_survives_leader_loss_late_in_a_long_poll():
     with small_cluster(nodes=3) as cluster:
         watch = Watch(cluster)
         cluster.wait(8_900)

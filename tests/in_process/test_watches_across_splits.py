@@ -33,7 +33,7 @@ def write(cluster: CalmCluster, *numbers: int) -> None:
 
 def assert_delivers(watch: Watch, numbers: range) -> None:
     """Each key must get exactly these values, in this order."""
-    watch.until(lambda: watch.error is not None or len(watch.copy.told) >= len(numbers) * len(KEYS))
+    watch.until(lambda: watch.error is not None or len(watch.copy.delivered) >= len(numbers) * len(KEYS))
     assert watch.error is None, watch.error.message
     changes = watch.next(0)
     for key in KEYS:
@@ -70,10 +70,10 @@ def test_watches_and_positions_continue_across_several_splits():
         future.shards[0].revision = watch.copy.revisions()[0, 6]  # the shard had fewer keys at this revision
         forged = Watch(cluster, after=future, follows_splits=True)
         forged.until(lambda: forged.error is not None)
-        assert (forged.error.name, forged.copy.told) == ("COMPACTED", [])
+        assert (forged.error.name, forged.copy.delivered) == ("COMPACTED", [])
 
 
-def test_a_change_before_a_split_stays_whole_and_a_later_range_deletion_is_one_of_each_shard():
+def test_changes_are_whole_before_a_split_and_per_shard_after():
     with small_cluster() as cluster:
         start = deepcopy(Watch(cluster).copy.position)
         steps = [txn_pb2.Step(put=txn_pb2.PutStep(key=key, value=b"1")) for key in KEYS]
@@ -84,10 +84,10 @@ def test_a_change_before_a_split_stays_whole_and_a_later_range_deletion_is_one_o
         assert watch.next() == [dict.fromkeys(KEYS, b"1")]
         cluster.call(txn_pb2_grpc.RangesStub, "Clear", txn_pb2.ClearRequest(start=b"k", end=b"l"))
         watch.until(lambda: not watch.copy.rows)
-        assert sorted((change.shard_index, change.shard_count) for change in watch.copy.told) == [(0, 2), (1, 2)]
+        assert sorted((change.shard_index, change.shard_count) for change in watch.copy.delivered) == [(0, 2), (1, 2)]
 
 
-def test_present_rows_from_before_a_split_are_followed_by_all_later_changes(monkeypatch):
+def test_present_rows_before_a_split_precede_all_later_changes(monkeypatch):
     with small_cluster() as cluster:
         write(cluster, 0)
 
@@ -104,11 +104,11 @@ def test_present_rows_from_before_a_split_are_followed_by_all_later_changes(monk
         assert watch.copy.position is None
         monkeypatch.undo()
         watch.until(lambda: watch.copy.position is not None)
-        assert {row.value for row in watch.copy.told.pop(0).rows} == {b"0"}
+        assert {row.value for row in watch.copy.delivered.pop(0).rows} == {b"0"}
         assert_delivers(watch, range(1, 3))
 
 
-def test_a_watch_with_present_rows_begins_while_the_map_has_the_former_number_of_shards(monkeypatch):
+def test_watch_with_present_rows_starts_on_a_pre_split_map(monkeypatch):
     async def former_number(*_):
         return 1
 
