@@ -1,7 +1,7 @@
 """An operator's worst day: a table is dropped by mistake, and later all disks are lost. The programs run all day, with
 the tokens that they got in the morning.
 
-Shown: the table comes back as it was just before. A new cluster gets everything from the archive but the last
+The table is restored to its state just before the drop. A new cluster gets everything from the archive but the last
 seconds. No program is restarted or gets another token.
 """
 
@@ -31,7 +31,7 @@ def now_ms() -> int:
 
 
 class Program:
-    """Counts up its key, and goes on with what it finds there. `lost` has the times of acknowledged writes that were
+    """Counts up its key, and continues from what it finds there. `lost` has the times of acknowledged writes that were
     gone later."""
 
     def __init__(self, client: AsyncClient, table: str, number: int) -> None:
@@ -104,7 +104,7 @@ async def restored(cluster: ProcessCluster, **order: Any) -> None:
     assert over["status"] == "DONE", over
 
 
-async def test_programs_live_through_a_dropped_table_and_the_loss_of_all_disks(tmp_path: Path) -> None:
+async def test_programs_survive_a_dropped_table_and_loss_of_all_disks(tmp_path: Path) -> None:
     signer = rsa.generate_private_key(65537, 2048)
     (tmp_path / "signers.pem").write_bytes(
         signer.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
@@ -160,9 +160,9 @@ async def test_programs_live_through_a_dropped_table_and_the_loss_of_all_disks(t
             for task in working:
                 task.cancel()
         assert await entries(client) == catalog
-        async with AsyncClient(cluster.gateway_address()) as stranger:
+        async with AsyncClient(cluster.gateway_address()) as anonymous:
             with pytest.raises(PermissionDeniedError):
-                await stranger.get("article:1")
+                await anonymous.get("article:1")
 
 
 async def entries(client: AsyncClient) -> dict[str, Entry]:

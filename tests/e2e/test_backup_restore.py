@@ -1,6 +1,6 @@
 """A real cluster of 3 nodes and 2 shards is backed up under load, wiped, and restored into 4 nodes and 4 shards.
 
-There are enough rows for several pieces of each file, and several batches for each new shard.
+There are enough rows for several chunks of each file, and several batches for each new shard.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ async def entries(client: AsyncClient, keys: Iterable[str]) -> dict[str, Entry]:
     return entries
 
 
-async def test_all_keys_come_back_equal_in_a_cluster_of_another_size(tmp_path: Path) -> None:
+async def test_restore_into_a_different_cluster_size_keeps_all_keys(tmp_path: Path) -> None:
     backups = tmp_path / "backups"
     settings = {"FLOTTA_ADMIN_BACKUP_DIR": str(backups)}
     async with running(tmp_path / "old", coordinators=1, shards=2, gateways=1, settings=settings) as old:

@@ -41,7 +41,7 @@ def run(command: str, *words: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_links_and_streams_carry_every_frame_of_the_benchmark_and_its_answer() -> None:
+def test_links_and_streams_deliver_every_benchmark_frame_and_reply() -> None:
     for transport in TRANSPORTS:
         way = measure(transport, requests=4, window=3, seconds=0.2)
         assert way.frames_per_s > 0 and way.p50_us > 0, transport
@@ -56,7 +56,7 @@ def test_client_programs_start_and_compile_the_messages_of_etcd(tmp_path: Path, 
 
 
 @pytest.mark.system
-def test_the_suite_measures_flotta_and_its_peers_and_saves_the_results(tmp_path: Path) -> None:
+def test_suite_measures_all_systems_and_saves_the_results(tmp_path: Path) -> None:
     systems = "flotta,etcd,redis"
     tools = "h2load"  # ghz takes a minute to compile
     done = run("run", "--systems", systems, "--tools", tools, "--nodes", "1", "--results", str(tmp_path))
@@ -70,7 +70,7 @@ def test_the_suite_measures_flotta_and_its_peers_and_saves_the_results(tmp_path:
     assert "CPU µs/op of each process" in done.stdout
 
 
-def test_programs_with_a_database_inside_put_read_and_find_all_again_after_a_kill(tmp_path: Path) -> None:
+def test_embedded_programs_keep_their_writes_after_a_kill(tmp_path: Path) -> None:
     keys = shuffled_keys(200, seed=1)
     with running(one_node(tmp_path / "ours")) as flotta, running(sqlite(tmp_path / "sqlite")) as sqlite_run:
         for target in (flotta, sqlite_run):

@@ -1,4 +1,4 @@
-"""A running cluster is closed table by table, under load, and then holds nothing open that the docs do not name."""
+"""A running cluster is closed table by table, under load. Afterwards only what the docs list is open."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ async def order(cluster: ProcessCluster, path: str, body: object, method: str = 
 
 
 def open_methods(address: str) -> set[str]:
-    """Those that answer a stranger with anything but a refusal."""
+    """Those that answer an unauthenticated client with anything but a refusal."""
     names = set()
     with grpc.insecure_channel(address) as channel:
         database = ProtoReflectionDescriptorDatabase(channel)
@@ -73,7 +73,7 @@ def open_methods(address: str) -> set[str]:
 
 
 @pytest.mark.timeout(240)
-async def test_a_cluster_is_closed_under_load_and_nothing_stays_open_that_the_page_does_not_name(
+async def test_closing_under_load_leaves_only_documented_endpoints_open(
     tmp_path: Path,
 ) -> None:
     over_grpcio = {"gateway-2": {"FLOTTA_TRANSPORT": "grpcio"}}
@@ -85,20 +85,22 @@ async def test_a_cluster_is_closed_under_load_and_nothing_stays_open_that_the_pa
         for name in TABLES:
             await order(cluster, "/billing/grants", {"table": name, "right": "write"})
         known = [Program(gateway, token) for gateway in gateways]
-        strangers = [Program(gateway, "") for gateway in gateways]
-        load = [asyncio.create_task(program.run(number)) for number, program in enumerate((*known, *strangers))]
+        anonymous_programs = [Program(gateway, "") for gateway in gateways]
+        load = [
+            asyncio.create_task(program.run(number)) for number, program in enumerate((*known, *anonymous_programs))
+        ]
         await until(lambda: working(known), "programs with tokens work")
 
         for name in reversed(TABLES):
             await order(cluster, "/anonymous/grants", {"table": name, "right": "none"})
-            await until(lambda name=name: refused(strangers, name), f"{name} is closed")
+            await until(lambda name=name: refused(anonymous_programs, name), f"{name} is closed")
         for scope in ("tables", "cluster"):
             await order(cluster, "/anonymous/grants", {"scope": scope, "right": "none"})
         before = [program.done.total() for program in known]
         await until(lambda: working(known, before), "they work on")
         assert not any(program.refused for program in known)
-        assert not any(program.errors for program in (*known, *strangers)), [
-            program.errors[:1] for program in (*known, *strangers)
+        assert not any(program.errors for program in (*known, *anonymous_programs)), [
+            program.errors[:1] for program in (*known, *anonymous_programs)
         ]
 
         coordinators = [cluster.pid(f"coordinator-{number}") for number in (1, 2, 3)]

@@ -1,8 +1,8 @@
-"""A scripted day of a real cluster: load runs while leaders, followers and at last everything is killed with -9.
+"""A scripted day of a real cluster: load runs while leaders, followers and finally all processes are killed with -9.
 
-Shown: every acknowledged write is there afterwards, the map version never goes back, and writes resume after each
-kill of a leader (the gaps are printed, not asserted: speed is measured in bench/).
-Concurrent writers on one key leave equal replicas, and keys and values of any bytes survive the restarts.
+Every acknowledged write survives, the map version never goes back, and writes resume after each kill of a leader (the
+gaps are printed, not asserted: speed is measured in bench/). Concurrent writers on one key leave equal replicas, and
+keys and values of any bytes survive the restarts.
 """
 
 from __future__ import annotations
@@ -110,7 +110,7 @@ async def odd_rows_are_intact(cluster: ProcessCluster) -> None:
     await client.close()
 
 
-async def test_acknowledged_writes_survive_a_hard_day(tmp_path: Path) -> None:
+async def test_acknowledged_writes_survive_repeated_kills(tmp_path: Path) -> None:
     async with running(tmp_path, shards=SHARDS) as cluster:
         await sixteen_writers_on_one_key_leave_equal_replicas(cluster)
         await put_odd_rows(cluster)

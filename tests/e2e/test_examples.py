@@ -1,4 +1,4 @@
-"""The programs in `examples/` and on the page about the embedded database run as they are, on ports that are free."""
+"""The programs in `examples/` and on the embedded database's page run unmodified, on free ports."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def copied(name: str, folder: Path) -> Path:
         ("cron.py", r"[1-9]\d* ticks, 0 of them twice, done by [12] nodes"),
     ],
 )
-def test_an_example_does_what_it_says(
+def test_example_prints_its_expected_output(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], name: str, printed: str
 ) -> None:
     monkeypatch.chdir(tmp_path)

@@ -1,4 +1,4 @@
-"""The commands and variables of the Helm chart's containers make a cluster, also after a volume was lost.
+"""The commands and variables of the Helm chart's containers form a cluster, even after a volume was lost.
 
 Each container is a process on loopback, whose volumes are folders.
 """
@@ -109,7 +109,7 @@ def pods(tmp_path: Path) -> Iterator[Pods]:
 
 
 @pytest.mark.system
-def test_a_cluster_of_the_chart_replaces_a_node_that_lost_its_volume(pods: Pods) -> None:
+def test_chart_cluster_replaces_a_node_that_lost_its_volume(pods: Pods) -> None:
     for name in ("coordinator", "gateway", "admin"):
         pods.start(f"flotta-{name}")
     for number in range(3):

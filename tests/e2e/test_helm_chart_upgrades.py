@@ -1,4 +1,4 @@
-"""Upgrades of the Helm chart keep what a running cluster needs, and refuse what would end it.
+"""Upgrades of the Helm chart keep what a running cluster needs, and refuse what would break it.
 
 Helm talks to an API server of Kubernetes, which stores objects and starts no pods.
 """
@@ -83,7 +83,7 @@ def api_server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[int]
 
 
 @pytest.mark.system
-def test_upgrades_keep_the_secrets_and_refuse_what_would_break_the_cluster(tmp_path: Path, api_server: int) -> None:
+def test_upgrades_keep_secrets_and_refuse_breaking_changes(tmp_path: Path, api_server: int) -> None:
     def run(verb: str, *words: str, **values: Any) -> None:
         helm(verb, "flotta", CHART, "--namespace", "flotta", *words, values=values, folder=tmp_path)
 

@@ -1,10 +1,10 @@
-"""The commands of docs/quickstart.md install Flotta where there is no checkout: into a new environment each, from a git
-URL, and from a folder of packages.
+"""The commands of docs/quickstart.md install Flotta without a checkout, from a git URL and from a folder of packages.
+Each uses a new environment.
 
-With COMPILE=1 (`make installing`, which takes minutes) all of it is done as the commands say. Otherwise the native half
-is the one that `make build` has compiled, the embedded database comes with the server parts, only the
-installation from packages starts a server, and the folder of packages is left to the compose test, whose image is
-installed from one. INTO names the Python that it is installed for; by default it is the one that runs this.
+With COMPILE=1 (`make installing`, which takes minutes) the commands run exactly as written. Otherwise the native module
+is the one that `make build` has compiled, the embedded database comes with the server parts, only the installation from
+packages starts a server, and the folder of packages is left to the compose test, whose image is installed from one.
+INTO names the target Python; by default it is the one that runs this.
 """
 
 from __future__ import annotations

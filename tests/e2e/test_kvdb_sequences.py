@@ -1,6 +1,6 @@
 """What KvDB's own scripts and load tools do, request by request, on a cluster of KvDB's size: 2 nodes, 8 shards, RF 2.
 
-Everything must be answered well; how fast is printed, not asserted. `python -m bench load-tools` runs the real tools.
+Every request must succeed; speed is printed, not asserted. `python -m bench load-tools` runs the real tools.
 """
 
 from __future__ import annotations
@@ -112,7 +112,7 @@ class Seen:
         self.seconds.append(time.perf_counter() - start)
         self.answers[answer] += 1
 
-    def tell(self, what: str) -> None:
+    def report(self, what: str) -> None:
         took, ordered = time.perf_counter() - self.began, sorted(self.seconds)
         at = {share: ordered[int(len(ordered) * share / 100)] * 1000 for share in (50, 95, 99)}
         print(f"{what}: {len(ordered)} in {took:.1f} s, {len(ordered) / took:.0f}/s, {dict(self.answers)}")
@@ -132,15 +132,15 @@ class Operator:
         content = None if body is None else json.dumps(body)
         self._connection.request(method, path, body=content, headers=self._headers)
         answer = self._connection.getresponse()
-        told = json.load(answer)
+        response_body = json.load(answer)
         self._seen.note(start, str(answer.status))
-        return told
+        return response_body
 
     def close(self) -> None:
         self._connection.close()
 
 
-async def test_bootstrap_again_through_every_coordinator(kvdb: Kvdb) -> None:
+async def test_bootstrap_can_be_rerun_through_every_coordinator(kvdb: Kvdb) -> None:
     version = await kvdb.cluster.map_version()
     for number in range(3):
         assert kvdb.bootstrap(f"localhost:{kvdb.cluster.coordinator_port + number}")["success"]
@@ -157,8 +157,8 @@ def test_smoke(kvdb: Kvdb) -> None:
     assert kvdb.grpcurl(gateway, "kvdb.gateway.KvGateway/Get", get)["kv"]["value"] == value
 
 
-async def test_many_puts_of_one_key_under_one_request_id_are_all_done(kvdb: Kvdb) -> None:
-    """As ghz sends them for KvDB's users: nobody asked for deduplication, so there is none."""
+async def test_puts_sharing_a_request_id_are_all_applied(kvdb: Kvdb) -> None:
+    """As ghz sends them for KvDB's users: deduplication is not requested, so there is none."""
     client = Client(kvdb.cluster.gateway_address())
     assert (await client.put(b"bench-key", b"before")).status.code == OK
     first = (await client.get(b"bench-key")).kv.version
@@ -182,7 +182,7 @@ async def test_many_puts_of_one_key_under_one_request_id_are_all_done(kvdb: Kvdb
     await client.close()
 
 
-async def test_the_mix_of_the_gateway_load(kvdb: Kvdb) -> None:
+async def test_gateway_load_mix_succeeds(kvdb: Kvdb) -> None:
     """A fifth of it puts, each with a request id of its own to be honoured, the rest gets of keys mostly not there."""
     client, chance, observed = Client(kvdb.cluster.gateway_address()), random.Random(6), Seen()
     write = pb.WriteOptions(durability=pb.WAL_SYNC, require_idempotency=True)
@@ -204,12 +204,12 @@ async def test_the_mix_of_the_gateway_load(kvdb: Kvdb) -> None:
 
     await asyncio.gather(*(one_client(number) for number in range(CLIENTS)))
     await client.close()
-    observed.tell("gateway mix")
+    observed.report("gateway mix")
     assert set(observed.answers) <= {"Put OK", "Get OK", "Get NOT_FOUND"}, observed.answers
     assert observed.answers["Put OK"] > 0 and sum(observed.answers.values()) == MIX
 
 
-async def test_the_loop_of_the_admin_load(kvdb: Kvdb) -> None:
+async def test_admin_load_loop_succeeds(kvdb: Kvdb) -> None:
     """Operators who all make the same shards and register the same nodes, in another zone than these say, again and
     again: a 409 would count as a failure."""
     observed = Seen()
@@ -226,7 +226,7 @@ async def test_the_loop_of_the_admin_load(kvdb: Kvdb) -> None:
 
     with ThreadPoolExecutor(OPERATORS) as crowd:
         await asyncio.gather(*(asyncio.get_running_loop().run_in_executor(crowd, operate, n) for n in range(OPERATORS)))
-    observed.tell("admin loop")
+    observed.report("admin loop")
     assert observed.answers == Counter({"200": OPERATORS * TURNS * 6})
     with closing(Operator(kvdb, Seen())) as operator:
         nodes = operator.ask("GET", "/admin/nodes")
@@ -236,7 +236,7 @@ async def test_the_loop_of_the_admin_load(kvdb: Kvdb) -> None:
     await client.close()
 
 
-def test_the_rate_of_the_admin_reads(kvdb: Kvdb) -> None:
+def test_admin_reads_succeed_under_load(kvdb: Kvdb) -> None:
     """Each begun at its time, or as soon as its connection is free."""
     observed = Seen()
 
@@ -248,5 +248,5 @@ def test_the_rate_of_the_admin_reads(kvdb: Kvdb) -> None:
 
     with ThreadPoolExecutor(CONNECTIONS) as crowd:
         list(crowd.map(read, range(CONNECTIONS)))
-    observed.tell(f"admin reads at {RATE}/s")
+    observed.report(f"admin reads at {RATE}/s")
     assert observed.answers == Counter({"200": RATE * RATE_SECONDS})

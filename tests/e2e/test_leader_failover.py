@@ -9,7 +9,7 @@ from process_cluster import replicas_equal, running, until
 SHARDS = 2
 
 
-async def test_writes_continue_and_none_is_lost_when_the_leader_is_killed(tmp_path):
+async def test_writes_continue_without_loss_after_the_leader_is_killed(tmp_path):
     acknowledged = {}
     counts = dict.fromkeys(key_of_each_shard("counter", SHARDS), 0)
     stopping = asyncio.Event()

@@ -1,5 +1,5 @@
-"""An operator at the command line, on a real cluster under load: a move, a transfer, a drain that is waited for, a node
-removed from the map, and `watch-map` beside it that saw it all.
+"""Operator commands on a real cluster under load: a move, a leader transfer, an awaited drain and a node removal, all
+observed by `watch-map`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ UPGRADING = ROOT / "docs" / "upgrading.md"
 HASTE = {**QUICK_PLANS, "FLOTTA_COORDINATOR_SETTLE_MS": "1000"}
 
 
-async def test_an_operators_day(tmp_path: Path) -> None:
+async def test_operator_commands_work_under_load(tmp_path: Path) -> None:
     async with running(tmp_path, nodes=4, shards=SHARDS, gateways=1, settings=HASTE) as cluster:
         operator = Operator(cluster, tmp_path / "config.toml")
         load = Load([cluster.gateway_address(1)], key_of_each_shard("key", SHARDS), timeout_s=PATIENT_S)
@@ -34,12 +34,12 @@ async def test_an_operators_day(tmp_path: Path) -> None:
         await until(stable, "all shards are STABLE")
         async with operator.watching() as watch, under_load(load):
             assert watch.stdout is not None
-            lines = [json.loads(await watch.stdout.readline())]  # from the map that it tells on it misses nothing
-            assert (await operator.told("cluster"))["nodes"] == {"ALIVE": 4}
-            shard = (await operator.told("shards"))[0]
+            lines = [json.loads(await watch.stdout.readline())]  # it misses nothing after this first map
+            assert (await operator.run_json("cluster"))["nodes"] == {"ALIVE": 4}
+            shard = (await operator.run_json("shards"))[0]
             (outsider,) = {f"node-{number}" for number in range(1, 5)} - set(shard["replicas"])
             follower = next(node for node in shard["replicas"] if node != shard["leader"])
-            moved = await operator.told("move", shard["shard_id"], follower, outsider, "--wait")
+            moved = await operator.run_json("move", shard["shard_id"], follower, outsider, "--wait")
             assert moved["status"] == "DONE", moved
             await operator.run("transfer", shard["shard_id"], outsider)
 
@@ -50,20 +50,20 @@ async def test_an_operators_day(tmp_path: Path) -> None:
 
             async def on_record() -> bool:
                 leadership_orders = [
-                    operation for operation in await operator.told("ops") if operation["operation"] == "leadership"
+                    operation for operation in await operator.run_json("ops") if operation["operation"] == "leadership"
                 ]
                 return [(operation["subject"], operation["status"]) for operation in leadership_orders] == [
                     (shard["shard_id"], "DONE")
                 ]
 
             await until(on_record, "and that is on record")
-            drained = await operator.told("drain", "node-2", "--remove", "--yes", "--wait")
+            drained = await operator.run_json("drain", "node-2", "--remove", "--yes", "--wait")
             assert drained["status"] == "DONE", drained
             assert await operator.run("shards", "--node", "node-2", code=1) == ""
-            assert [row["node_id"] for row in await operator.told("nodes")] == ["node-1", "node-3", "node-4"]
-            assert all("node-2" not in row["replicas"] for row in await operator.told("shards"))
+            assert [row["node_id"] for row in await operator.run_json("nodes")] == ["node-1", "node-3", "node-4"]
+            assert all("node-2" not in row["replicas"] for row in await operator.run_json("shards"))
             assert "HEALTHY" in await operator.run("why", shard["shard_id"])
-            assert (await operator.told("rebalance", "--wait")).get("status", "DONE") == "DONE"
+            assert (await operator.run_json("rebalance", "--wait")).get("status", "DONE") == "DONE"
             await operator.run("move", shard["shard_id"], outsider, "node-9", code=1)
             async with asyncio.timeout(60):
                 while not any(change["text"] == "removed from the map" for change in lines[-1]["changes"]):

@@ -87,7 +87,7 @@ def test_contributing_shows_how_to_run_one_test() -> None:
         assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_dots_end_with_their_line() -> None:
+def test_ellipsis_matches_only_to_the_end_of_its_line() -> None:
     check_output("x", ["a …", "…", "z"], "a 1\nb\nc\nz\n")
     check_output("x", ["a …", "…", "z"], "a 1\nz\n")
     with pytest.raises(AssertionError, match="the page says"):
@@ -110,13 +110,13 @@ def code_of(text: str) -> str:
     return "\n".join([*fenced, *re.findall(r"`([^`\n]+)`", text)])
 
 
-def test_every_link_between_pages_leads_somewhere() -> None:
+def test_every_link_between_pages_resolves() -> None:
     for page in [*PAGES, ROOT / "CONTRIBUTING.md"]:
         for target in re.findall(r"\]\(([^)#:]+)(?:#[^)]*)?\)", page.read_text()):
             assert (page.parent / target).exists(), f"{page.relative_to(ROOT)} links to {target}, which is not there"
 
 
-def test_every_test_that_a_page_names_is_there() -> None:
+def test_every_test_named_in_the_docs_exists() -> None:
     for page in PAGES:
         text = page.read_text()
         for file, name in re.findall(r"`(tests/[\w/]+\.py)(?:::(\w+))?`", text):

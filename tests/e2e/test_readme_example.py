@@ -10,7 +10,7 @@ from pathlib import Path
 from process_cluster import ROOT
 
 
-def test_the_first_command_of_the_readme_serves_its_lines_of_python(tmp_path: Path) -> None:
+def test_first_readme_command_serves_the_python_example(tmp_path: Path) -> None:
     page = (ROOT / "README.md").read_text()
     (command,), (program,) = (
         re.findall(rf"^```{kind}\n(.*?)^```", page, re.MULTILINE | re.DOTALL) for kind in ("sh", "pycon")

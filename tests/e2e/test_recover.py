@@ -1,5 +1,5 @@
-"""Two of four nodes are lost for good under load: what lost its quorum with them is recovered from what is left, and is
-whole again once a node is back; the stale replicas that come back with it disturb nobody.
+"""Two of four nodes are lost under load. Shards without a quorum are recovered from their survivors, and are fully
+replicated once a node returns. Its stale replicas do no harm.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ async def whole(cluster: ProcessCluster) -> bool:
     return bool(shards) and all(len(set(shard["replicas"]) - cluster.gone) == 3 for shard in shards.values())
 
 
-async def test_shards_that_lost_their_quorum_are_recovered_and_whole_again(tmp_path: Path) -> None:
+async def test_shards_recover_fully_after_quorum_loss(tmp_path: Path) -> None:
     async with running(tmp_path, coordinators=1, nodes=4, shards=SHARDS, gateways=1, settings=HASTE) as cluster:
         operator = Operator(cluster, tmp_path / "config.toml")
         shards: dict[str, Any] = await until(lambda: spread(cluster), "all shards are spread over the nodes")

@@ -1,5 +1,5 @@
-"""Two of three coordinators are lost for good, and the third lacks what nodes have seen of the map: it goes on alone by
-an operator's order, data is served all the while, and two new ones take the places of the lost.
+"""Two of three coordinators are permanently lost, and the third has an older map than the nodes. An operator makes it
+continue alone, and two new coordinators join it. Data is served throughout.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ LEAP = 1 << 32
 
 async def register(cluster: ProcessCluster, name: str) -> None:
     """A change of the map that moves nothing: a node that never comes."""
-    nobody = f"127.0.0.1:{cluster.admin_port + 1}"  # a port that is kept free for this cluster
-    body = {"node_id": name, "address": nobody, "zone": "local"}
+    unreachable = f"127.0.0.1:{cluster.admin_port + 1}"  # a port that is kept free for this cluster
+    body = {"node_id": name, "address": unreachable, "zone": "local"}
 
     async def taken() -> bool:
         status, answer = await cluster.admin("POST", "/admin/nodes", body)
@@ -55,7 +55,7 @@ async def nodes_have_seen(cluster: ProcessCluster, version: int) -> bool:
     return True
 
 
-async def test_the_last_coordinator_goes_on_alone_and_others_join_it(tmp_path: Path) -> None:
+async def test_last_coordinator_continues_alone_and_others_join_it(tmp_path: Path) -> None:
     async with running(tmp_path, shards=1, gateways=1) as cluster:
         operator = Operator(cluster, tmp_path / "config.toml")
         load = Load([cluster.gateway_address(1)], [b"key %d" % number for number in range(2)])
@@ -83,7 +83,7 @@ async def test_the_last_coordinator_goes_on_alone_and_others_join_it(tmp_path: P
                 survey = await looked(cluster, *lost)
                 return None if survey["refused"] else survey
 
-            answer: dict[str, Any] = await until(plan, f"{survivor} knows that nobody leads")
+            answer: dict[str, Any] = await until(plan, f"{survivor} knows that there is no leader")
             assert answer["node_id"] == survivor and answer["seen_map_version"] == version
             lacks = version - answer["map_version"]
             assert lacks >= GHOSTS and f"it lacks up to {lacks} map changes" in answer["message"], answer

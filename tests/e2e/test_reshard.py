@@ -120,7 +120,7 @@ async def ended(cluster: ProcessCluster, order: tuple[int, Any]) -> dict[str, An
     return operation
 
 
-async def told(cluster: ProcessCluster) -> list[str]:
+async def decision_reasons(cluster: ProcessCluster) -> list[str]:
     status, body = await cluster.admin("GET", "/admin/decisions?limit=1000")
     assert status == 200, body
     return [
@@ -134,7 +134,7 @@ async def change(cluster: ProcessCluster, number: int) -> tuple[int, Any]:
     return await cluster.admin("POST", "/admin/tables/default/shards", {"num_shards": number})
 
 
-async def test_any_number_of_shards_under_load_while_a_coordinator_is_killed(tmp_path: Path) -> None:
+async def test_resharding_under_load_survives_a_coordinator_kill(tmp_path: Path) -> None:
     async with running(tmp_path, nodes=3, shards=2, gateways=2, settings=HASTE) as cluster:
         addresses = [cluster.gateway_address(1), cluster.gateway_address(2)]
         load = Load(addresses, key_of_each_shard("key", 6), timeout_s=PATIENT_S)
@@ -167,7 +167,7 @@ async def test_any_number_of_shards_under_load_while_a_coordinator_is_killed(tmp
                 entry = await client.get(key)
                 assert entry is not None and entry.version >= version
         await load.verify(addresses[1])
-        for sentence in await told(cluster):
+        for sentence in await decision_reasons(cluster):
             print(sentence)
         held = await replicas_equal(cluster)
         _, checked = await cluster.admin("GET", "/admin/check")

@@ -1,7 +1,7 @@
-"""A real cluster that looks after itself under load: nodes die for good, join and leave, and nobody lifts a finger.
+"""A real cluster heals and rebalances itself under load while nodes die, join and leave.
 
 Every test prints its timeline, what it did and every decision with the coordinator's reason, and ends with all replicas
-equal and every acknowledged write there.
+equal and every acknowledged write present.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Scene:
     def note(self, deed: str) -> None:
         self.deeds.append((time.time() * 1000, time.monotonic(), deed))
 
-    async def tell(self) -> None:
+    async def print_timeline(self) -> None:
         """Print the timeline: deeds and decisions, in ms since the first decision."""
         decisions_made = await decisions(self.cluster)
         lines = [(decision["time_ms"], f"{decision['kind']:<20} {decision['reason']}") for decision in decisions_made]
@@ -52,7 +52,7 @@ class Scene:
             print(f"{at_ms - decisions_made[0]['time_ms']:>8.0f} ms  {line}")
 
     async def finish(self) -> None:
-        await self.tell()
+        await self.print_timeline()
         checked = await self.load.verify(self.cluster.gateway_address(1))
         await replicas_equal(self.cluster)
         print(f"{self.load.total()} acknowledged writes, {checked} keys read back, none lost")
@@ -113,7 +113,7 @@ async def moves_after(cluster: ProcessCluster, number: int) -> list[dict[str, An
     return [decision for decision in await decisions(cluster, after=str(number)) if decision["kind"] == "shard-move"]
 
 
-async def test_replicas_lie_in_different_zones_and_a_lost_zone_is_stood_in_for_until_it_is_back(tmp_path: Path) -> None:
+async def test_replicas_spread_across_zones_and_survive_a_zone_outage(tmp_path: Path) -> None:
     """Each node is in the zone that it says, whatever the bootstrap registers."""
     zones = {"node-1": "east", "node-2": "west", "node-3": "north", "node-4": "east"}
     async with hasty(tmp_path, 4, zones="east,west,north") as scene:
@@ -162,7 +162,7 @@ async def test_replicas_lie_in_different_zones_and_a_lost_zone_is_stood_in_for_u
         await scene.finish()
 
 
-async def test_a_new_node_gets_its_share_and_a_drain_goes_on_when_its_coordinator_dies(tmp_path: Path) -> None:
+async def test_new_node_gets_replicas_and_drain_survives_coordinator_loss(tmp_path: Path) -> None:
     """Afterwards the replication factor goes down and up again."""
     async with hasty(tmp_path, 3, coordinators=3) as scene:
         cluster, load = scene.cluster, scene.load
@@ -175,7 +175,7 @@ async def test_a_new_node_gets_its_share_and_a_drain_goes_on_when_its_coordinato
             order = await cluster.admin("POST", "/admin/nodes/node-1/drain")
             leader = await until(cluster.coordinator_leader, "a coordinator leads")
             scene.note(f"kills {leader}, which leads the coordinators")
-            cluster.kill(leader)  # another one goes on with the drain
+            cluster.kill(leader)  # another one continues the drain
             over = await operation_ends(cluster, order)
             scene.note("sees that the drain is done")
             assert (over["status"], over["steps_done"]) == ("DONE", over["steps_total"]), over

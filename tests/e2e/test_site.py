@@ -1,4 +1,4 @@
-"""`make site` builds the manual: its links lead somewhere, and reading and searching ask no other server."""
+"""`make site` builds the manual: its links resolve, and reading and searching need no other server."""
 
 from __future__ import annotations
 

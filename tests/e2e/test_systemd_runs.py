@@ -1,5 +1,5 @@
-"""The units of deploy/systemd run under systemd with all that they forbid: programs write and read, a backup is made,
-and services that are restarted go on.
+"""The units of deploy/systemd run under systemd with all their restrictions: programs write and read, a backup
+succeeds, and restarted services resume.
 
 systemd runs in a container that has only /usr of this machine, and no network. The units have a private /tmp
 and no /home, so the sources are mounted below /opt, wherever the checkout is.

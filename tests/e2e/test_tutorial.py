@@ -64,7 +64,7 @@ def test_tutorial_runs_as_printed_on_free_ports(tmp_path: Path) -> None:
         assert "5 passed" in output_of(tests, tmp_path, environ | {"FLOTTA_TOKEN": "of-another-cluster"})
 
 
-def test_the_fixtures_import_nothing_of_flotta_until_they_are_used() -> None:
+def test_fixtures_import_flotta_lazily() -> None:
     program = "import sys, flotta_pytest; print([name for name in sys.modules if name.startswith('flotta')])"
     assert subprocess.check_output([sys.executable, "-c", program], text=True) == "['flotta_pytest']\n"
 

@@ -18,7 +18,7 @@ NOTES = key_of_each_shard("note:", 4)
 
 
 class Follower:
-    """What a watch was told: a copy of the rows, and the values of each key in their order."""
+    """What a watch received: a copy of the rows, and the values of each key in order."""
 
     def __init__(self) -> None:
         self.copy: dict[bytes, bytes] = {}
@@ -50,7 +50,7 @@ async def restart(cluster: ProcessCluster, *names: str) -> None:
     await cluster.command("start")
 
 
-async def test_a_watch_delivers_each_change_once_while_shards_split_and_processes_die(tmp_path: Path) -> None:
+async def test_watch_delivers_each_change_once_through_splits_and_crashes(tmp_path: Path) -> None:
     async with running(tmp_path, coordinators=1, shards=1, gateways=2) as cluster:
         addresses = [cluster.gateway_address(1), cluster.gateway_address(2)]
         async with AsyncClient(*addresses) as client, AsyncClient(*addresses, timeout_ms=60_000) as writer:
@@ -62,18 +62,18 @@ async def test_a_watch_delivers_each_change_once_while_shards_split_and_processe
             await asyncio.wait_for(follower.is_whole.wait(), 60)
             live = await table.live("user:")
 
-            async def goes_on() -> None:
-                """Every key has been told anew."""
-                told = {key: len(follower.values[key]) for key in KEYS}
+            async def wait_for_progress() -> None:
+                """Every key has been delivered again."""
+                delivered = {key: len(follower.values[key]) for key in KEYS}
 
-                async def all_told() -> bool:
+                async def all_delivered() -> bool:
                     if following.done():
                         await following
-                    return all(len(follower.values[key]) > told[key] + 2 for key in KEYS)
+                    return all(len(follower.values[key]) > delivered[key] + 2 for key in KEYS)
 
-                await until(all_told, "the watch goes on")
+                await until(all_delivered, "the watch continues")
 
-            await goes_on()
+            await wait_for_progress()
             revisions: list[int] = []
             live.on_change(lambda change: revisions.append(change.revision))
             async with table.watch("note:") as changes:
@@ -98,11 +98,11 @@ async def test_a_watch_delivers_each_change_once_while_shards_split_and_processe
                 assert live[key] == b"1"
             assert 0 not in revisions, "the live copy has reloaded its rows"
             await restart(cluster, "gateway")
-            await goes_on()
+            await wait_for_progress()
             status, shard = await cluster.admin("GET", f"/admin/shards/{made.table_id}-0")
             assert status == 200, shard
             await restart(cluster, shard["leader"])
-            await goes_on()
+            await wait_for_progress()
             for task in writers:
                 task.cancel()
             await asyncio.gather(*writers, return_exceptions=True)
@@ -113,7 +113,7 @@ async def test_a_watch_delivers_each_change_once_while_shards_split_and_processe
 
             await until(all_here, "the copies have all rows")
             for key, values in follower.values.items():
-                assert values == list(range(values[0], int(rows[key]) + 1)), f"{key!r} was told {values}"
+                assert values == list(range(values[0], int(rows[key]) + 1)), f"{key!r} received {values}"
 
             await restart(cluster, *(name for name in cluster.members() if name.startswith(("node", "gateway"))))
             await written.put(KEYS[0], "0")
@@ -121,7 +121,7 @@ async def test_a_watch_delivers_each_change_once_while_shards_split_and_processe
             async def follows() -> bool:
                 return live[KEYS[0]] == b"0"
 
-            await until(follows, "the live copy goes on after a restart of all nodes")
+            await until(follows, "the live copy continues after a restart of all nodes")
             await writer.drop_table("people")
             with pytest.raises((flotta.NoTableError, flotta.CompactedError)):
                 await asyncio.wait_for(following, 60)

@@ -1,5 +1,5 @@
 """A real cluster whose storage nodes have wrong clocks, first one of them, then all: no write of the SDK is refused,
-and keys live as long as they were given. `tests/in_process/test_clocks.py` has clocks that are wrong by less.
+and keys keep their TTLs. `tests/in_process/test_clocks.py` covers smaller clock errors.
 """
 
 from __future__ import annotations
@@ -90,10 +90,10 @@ async def test_wrong_clocks_refuse_no_write_and_change_no_ttl(tmp_path: Path) ->
                 *(lives(client, key) for key in key_of_each_shard(what, SHARDS)), asyncio.sleep(SEEN_FOR_S)
             )
 
-            async def all_went_on() -> bool:
+            async def all_progressed() -> bool:
                 return all(now > then for now, then in zip(writers.acknowledged, before, strict=True))
 
-            await until(all_went_on, f"every writer goes on, {what}")
+            await until(all_progressed, f"every writer continues, {what}")
             written = sum(writers.acknowledged) - sum(before)
             print(f"{what:<22} {written:>5} writes acknowledged, {len(writers.refused)} refused so far")
             assert not writers.refused, writers.refused[:3]
