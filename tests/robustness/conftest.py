@@ -1,5 +1,5 @@
-"""Storage nodes in this process, as the tests of tests/integration/storage have them, for faults of their disks; and
-the simulator's checker, for the bank."""
+"""Provides the in-process storage nodes of tests/integration/storage for disk faults, and the simulator's checker for
+the bank."""
 
 import sys
 from pathlib import Path

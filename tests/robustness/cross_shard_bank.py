@@ -177,7 +177,7 @@ async def last_rows(client, history, counts):
 
 
 @pytest.mark.timeout(SECONDS + 420)
-async def test_the_sum_stays_and_each_transfer_is_done_once(tmp_path):
+async def test_total_is_constant_and_each_transfer_applies_once(tmp_path):
     backups, history, counts = tmp_path / "backups", BankHistory(), BankCounts()
     stop, random = asyncio.Event(), Random(int(os.environ.get("BANK_SEED", "7")))
     backups.mkdir()

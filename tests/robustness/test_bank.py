@@ -1,5 +1,5 @@
 """A bank while its nodes are killed, paused and emptied, and its shard moves, splits and merges: no transfer is lost,
-done twice or seen half done. Watches tell each transfer once, as a whole.
+done twice or seen half done. Watches deliver each transfer once, as a whole.
 
 Each fault happens once, and transfers must resume after it. `make bank MINUTES=5` does that under a full load, and then
 repeats the faults without waiting for recovery.
@@ -107,7 +107,7 @@ async def has_all(watcher: BankWatcher, rows: dict[bytes, bytes], following: asy
 
 
 @pytest.mark.timeout(SECONDS + 240)
-async def test_no_transfer_is_lost_done_twice_or_seen_half_done(tmp_path: Path) -> None:
+async def test_transfers_are_atomic_and_applied_exactly_once(tmp_path: Path) -> None:
     coordinators = 3 if SECONDS else 1
     async with running(
         tmp_path, coordinators=coordinators, nodes=4, shards=1, gateways=2, settings=SETTINGS
@@ -152,8 +152,8 @@ async def test_no_transfer_is_lost_done_twice_or_seen_half_done(tmp_path: Path) 
         f"{len(book.seen)} snapshots, faults: {book.faults}"
     )
     for watcher in watchers:
-        print(f"a watcher was told {watcher.told} transfers, began {watcher.begun} times, went on {watcher.continued}")
-        assert watcher.told
+        print(f"a watcher got {watcher.delivered} transfers, began {watcher.begun} times, resumed {watcher.continued}")
+        assert watcher.delivered
 
 
 def transfers(*rows: tuple[int, float, float, tuple[int, int]]) -> Book:
@@ -175,7 +175,7 @@ def transfers(*rows: tuple[int, float, float, tuple[int, int]]) -> Book:
         ([(1, 0, 1, (100, 100)), (2, 2, 3, (90, 110))], (3, 70), "a snapshot has a transfer that is no more"),
     ],
 )
-def test_the_check_finds_what_is_wrong(rows: Any, snapshot: tuple[int, int], complaint: str) -> None:
+def test_checker_detects_anomalies(rows: Any, snapshot: tuple[int, int], complaint: str) -> None:
     book = transfers(*rows)
     now = dict.fromkeys(NAMES, START)
     book.seen += [(snapshot[0], now | {NAMES[0]: snapshot[1], NAMES[1]: 110}), (1, now | {NAMES[0]: 90, NAMES[1]: 110})]

@@ -1,6 +1,6 @@
 """Faults of disks, networks and clocks, and a flood, each on a real cluster under load.
 
-Every test shows that writes were acknowledged while the fault was there, that the fault really happened, and that
+Every test shows that writes were acknowledged while the fault was active, that the fault really happened, and that
 afterwards nothing acknowledged is lost and all replicas are equal.
 """
 
@@ -28,7 +28,7 @@ from load import Load, acks_grow, key_of_each_shard, under_load
 from process_cluster import Client, ProcessCluster, replicas_equal, running, start_is_refused, until
 
 SHARDS = 3
-PATIENCE_S = 60  # no call may time out, however slow the disk
+CALL_TIMEOUT_S = 60  # no call may time out, however slow the disk
 pytestmark = pytest.mark.timeout(300)
 
 
@@ -51,7 +51,7 @@ async def whole_again(cluster: ProcessCluster, load: Load) -> None:
 
 
 @pytest.mark.system
-async def test_a_node_whose_disk_is_full_ends_and_the_others_serve(tmp_path: Path) -> None:
+async def test_node_with_a_full_disk_exits_and_others_serve(tmp_path: Path) -> None:
     victim = "node-2"
     disk = tmp_path / "data" / victim
     with small_disk(disk, megabytes=40):
@@ -85,7 +85,7 @@ def flip(path: Path, offset: int) -> None:
     overwrite(path, offset, bytes([byte ^ 0x20]))
 
 
-async def test_a_damaged_log_stops_the_start_and_a_torn_tail_does_not(tmp_path: Path) -> None:
+async def test_corrupt_log_prevents_startup_but_torn_tail_does_not(tmp_path: Path) -> None:
     victim = "node-3"
     async with running(tmp_path, coordinators=1, shards=SHARDS, gateways=1) as cluster:
         load = new_load(cluster)
@@ -156,7 +156,7 @@ async def leader_of(cluster: ProcessCluster, key: bytes) -> str:
 
 
 @pytest.mark.system
-async def test_a_leader_cut_from_its_cluster_acknowledges_nothing_and_serves_nothing_stale(tmp_path: Path) -> None:
+async def test_partitioned_leader_acknowledges_nothing_and_serves_nothing_stale(tmp_path: Path) -> None:
     """Both ways; and after that a leader is cut off one way only, which must give way."""
     async with running(tmp_path, coordinators=1, shards=SHARDS, gateways=1, separable=True) as cluster:
         load = new_load(cluster)
@@ -168,7 +168,7 @@ async def test_a_leader_cut_from_its_cluster_acknowledges_nothing_and_serves_not
 
 
 async def cut_off(cluster: ProcessCluster, load: Load) -> None:
-    """A leader that reaches nobody and that nobody reaches, until another one has taken its place."""
+    """A fully isolated leader, until another one has taken its place."""
     key, gateway = b"cut", Client(cluster.gateway_address())
     assert (await gateway.put(key, b"old")).status.code == Status.OK
     victim = await leader_of(cluster, key)
@@ -243,7 +243,7 @@ class Flood:
         client = Client(self.address)
 
         async def send(number: int) -> None:
-            reply = await client.put(b"flood %d" % number, self.value(number), timeout=PATIENCE_S)
+            reply = await client.put(b"flood %d" % number, self.value(number), timeout=CALL_TIMEOUT_S)
             self.replies[Status.Code.Name(reply.status.code)] += 1
             if reply.status.code == Status.OK:
                 self.acknowledged.append(number)
@@ -257,7 +257,7 @@ class Flood:
     async def verify(self) -> None:
         client = Client(self.address)
         for number in range(self.replies.total()):
-            reply = await client.get(b"flood %d" % number, timeout=PATIENCE_S)
+            reply = await client.get(b"flood %d" % number, timeout=CALL_TIMEOUT_S)
             if number in self.acknowledged:
                 assert reply.kv.value == self.value(number), f"acknowledged put {number} reads otherwise"
             else:
@@ -265,7 +265,7 @@ class Flood:
         await client.close()
 
 
-async def test_a_flood_is_refused_above_the_limit_and_leaves_a_quiet_client_alone(tmp_path: Path) -> None:
+async def test_flood_is_refused_without_affecting_a_quiet_client(tmp_path: Path) -> None:
     """All clients of a gateway share its limit, so the quiet client uses another one. test_overload.py has a quiet
     client at the flooded gateway, and measures the memory."""
     settings = {"FLOTTA_GATEWAY_NODE_BYTES_MAX": "1MiB"}
@@ -275,8 +275,8 @@ async def test_a_flood_is_refused_above_the_limit_and_leaves_a_quiet_client_alon
         try:
             while not flooding.done():
                 calls, begun = calls + 1, time.monotonic()
-                put = await quiet.put(b"quiet", b"%d" % calls, timeout=PATIENCE_S)
-                got = await quiet.get(b"quiet", timeout=PATIENCE_S)
+                put = await quiet.put(b"quiet", b"%d" % calls, timeout=CALL_TIMEOUT_S)
+                got = await quiet.get(b"quiet", timeout=CALL_TIMEOUT_S)
                 assert put.status.code == got.status.code == Status.OK, (put.status, got.status)
                 assert got.kv.value == b"%d" % calls
                 slowest = max(slowest, time.monotonic() - begun)
@@ -292,7 +292,7 @@ async def test_a_flood_is_refused_above_the_limit_and_leaves_a_quiet_client_alon
 
 
 @pytest.mark.system
-async def test_a_wall_clock_that_jumps_expires_nothing_early_and_brings_nothing_back(tmp_path: Path) -> None:
+async def test_clock_jump_neither_expires_rows_early_nor_revives_them(tmp_path: Path) -> None:
     wrong, hour_ms = "node-1", 3_600_000
     clock = WallClock(tmp_path)
     async with running(

@@ -26,7 +26,7 @@ from scripts.free_ports import free_base_port
 
 pytestmark = pytest.mark.system
 NODES = "abc"
-FIRST_GROUP = 47_000  # of the system: by them the nodes' packets are told apart
+FIRST_GROUP = 47_000  # Unix group ids, which identify each node's packets
 HARNESS = Path(__file__).parents[1] / "harness"
 
 
@@ -132,7 +132,7 @@ def book_of(bank: Bank) -> Book:
 
 
 @pytest.mark.timeout(SECONDS + 240)
-def test_no_transfer_is_lost_done_twice_or_seen_half_done(tmp_path: Path) -> None:
+def test_transfers_are_atomic_and_applied_exactly_once(tmp_path: Path) -> None:
     bank = Bank(tmp_path)
     try:
         for name in NODES:

@@ -1,4 +1,4 @@
-"""A compaction needs room for new files beside the old ones. On a full disk it fails, and all else goes on."""
+"""A compaction needs space for both old and new files. On a full disk it fails, and everything else keeps working."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from flotta_replica.engine.rocks_engine import RocksEngine
 pytestmark = pytest.mark.system
 
 
-def test_dropped_spaces_wait_for_room_to_be_deleted_in(tmp_path: Path) -> None:
+def test_deleting_dropped_spaces_waits_for_disk_space(tmp_path: Path) -> None:
     disk = tmp_path / "disk"
     with small_disk(disk, megabytes=48):
         engine = RocksEngine(disk / "db")
@@ -35,7 +35,7 @@ def test_dropped_spaces_wait_for_room_to_be_deleted_in(tmp_path: Path) -> None:
         engine.close()
 
 
-def test_a_compaction_without_room_says_so_and_works_once_there_is_some(tmp_path: Path) -> None:
+def test_compaction_reports_a_full_disk_and_succeeds_with_space(tmp_path: Path) -> None:
     disk = tmp_path / "disk"
     with small_disk(disk, megabytes=24):
         engine = RocksEngine(disk / "db")

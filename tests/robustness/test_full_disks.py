@@ -1,4 +1,4 @@
-"""All disks of a cluster fill up: nobody dies, and deletes are the way out."""
+"""All disks of a cluster fill up: no process exits, and deletes free the space."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ async def delete_all(cluster: Cluster, keys: list[bytes]) -> None:
             assert {code for code in codes if code not in NO_LEADER} | set(later) == {Code.OK}
 
 
-async def test_disks_that_are_full_of_rows_are_emptied_by_deletes(tmp_path: Path) -> None:
+async def test_deletes_free_full_disks(tmp_path: Path) -> None:
     with ExitStack() as disks:
         for node_id in NODES:
             disks.enter_context(small_disk(tmp_path / node_id, megabytes=MEGABYTES))
@@ -78,7 +78,7 @@ async def test_disks_that_are_full_of_rows_are_emptied_by_deletes(tmp_path: Path
             await cluster.close()
 
 
-async def test_a_node_whose_disk_is_full_says_so_wherever_it_is_asked(tmp_path: Path) -> None:
+async def test_node_reports_its_full_disk_everywhere(tmp_path: Path) -> None:
     disk = tmp_path / "node-1"
     with small_disk(disk, megabytes=64):
         cluster = Cluster(tmp_path)

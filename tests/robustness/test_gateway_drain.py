@@ -1,9 +1,8 @@
-"""Processes stopped by SIGTERM under load, one after the other: not one call fails at a client that has another way.
+"""Processes are stopped in turn by SIGTERM under load. No call fails if its client has another route.
 
-Two clients have both gateways: the SDK's, and a plain grpc channel that spreads its calls over both addresses and
-knows no retry but what gRPC does by itself. Writes carry no request id on the plain channel, so nothing but a call
-that certainly was not carried out may be sent again there. A gateway is stopped only once both clients have another:
-a channel that waits before it connects again knows of none.
+Two clients have both gateways: the SDK's, and a plain grpc channel that spreads its calls over both addresses and has
+only gRPC's built-in retries. Writes carry no request id on the plain channel, so only a call that certainly did not run
+may be retried there. A gateway is stopped only once both clients have another: a channel in reconnect backoff has none.
 """
 
 from __future__ import annotations
@@ -93,7 +92,7 @@ def plain(channel: grpc.aio.Channel) -> Exchange:
         assert put.status.code == gateway_pb2.Status.OK, put.status
         got = await stub.Get(gateway_pb2.GetRequest(key=key), timeout=TIMEOUT_S)
         assert got.status.code == gateway_pb2.Status.OK and got.kv.value == value, got.status
-        # Only this client deletes: that tells its calls from the other's.
+        # Only this client deletes: that distinguishes its calls from the other's.
         deleted = await stub.Delete(gateway_pb2.DeleteRequest(key=key), timeout=TIMEOUT_S)
         assert deleted.status.code == gateway_pb2.Status.OK, deleted.status
 
@@ -178,7 +177,7 @@ async def reached(port: int) -> None:
     await until(called, f"the gateway at {port} is called")
 
 
-def told(callers: list[Callers], ended: list[tuple[str, float]], transport: str) -> None:
+def print_summary(callers: list[Callers], ended: list[tuple[str, float]], transport: str) -> None:
     took = ", ".join(f"{name} {seconds:.2f} s" for name, seconds in ended)
     print(f"\n{transport}: ended after {took}\n" + "\n".join(map(str, callers)))
 
@@ -189,7 +188,7 @@ def none_failed(*callers: Callers) -> None:
 
 
 @pytest.mark.parametrize("transport", ["native", "grpcio"])
-async def test_gateways_that_stop_lose_no_call(tmp_path: Path, transport: Transport) -> None:
+async def test_stopping_gateways_loses_no_calls(tmp_path: Path, transport: Transport) -> None:
     """The first one is back when the second one stops, so both clients must return to it."""
     ended: list[tuple[str, float]] = []
     async with running(tmp_path, coordinators=1, nodes=1, shards=1, gateways=2, transport=transport) as cluster:
@@ -201,7 +200,7 @@ async def test_gateways_that_stop_lose_no_call(tmp_path: Path, transport: Transp
             await start_again(cluster, "gateway", first)
             await reached(first)
             ended.append(("gateway-2", await terminate(cluster, "gateway-2", callers)))
-        told(callers, ended, transport)
+        print_summary(callers, ended, transport)
         # grpcio's server cancels a call now and then that comes while it stops: only a client that sends it again by
         # itself does not see that.
         none_failed(*(callers if transport == "native" else callers[:1]))
@@ -217,7 +216,7 @@ async def leader(cluster: ProcessCluster) -> str:
     return str(await until(found, "a node leads"))
 
 
-async def test_storage_nodes_that_stop_hand_over_first_and_lose_no_call(tmp_path: Path) -> None:
+async def test_stopping_storage_nodes_hand_over_and_lose_no_calls(tmp_path: Path) -> None:
     """A leader that stops waits until a follower is close to its log. The second node may hand over to the first."""
     ended: list[tuple[str, float]] = []
     async with running(tmp_path, coordinators=1, shards=SHARDS, gateways=2) as cluster:
@@ -227,6 +226,6 @@ async def test_storage_nodes_that_stop_hand_over_first_and_lose_no_call(tmp_path
                 ended.append((name, await terminate(cluster, name, callers)))
                 assert "stopping as a leader" not in cluster.log(name), "a leadership was not handed over"
                 await start_again(cluster, name, cluster.port(name))
-        told(callers, ended, "links")
+        print_summary(callers, ended, "links")
         none_failed(*callers)
         await replicas_equal(cluster)

@@ -1,8 +1,8 @@
 """A bank with two sites, each of which can mirror the other. Customers of both sites transfer money, while processes
 are killed and paused, the sites are cut off from each other, and the bank moves from one site to the other and back.
 
-No transfer is lost, done twice or seen half done. Nobody who reads at a site sees less than before, or less than what a
-customer there has been told. In the end both sites have the same rows.
+No transfer is lost, done twice or seen half done. Reads at a site are monotonic, and include every transfer
+acknowledged there. In the end both sites have the same rows.
 
 Each fault happens once. `make bank-mirrored MINUTES=10` repeats them under a full load; `SEED=8` draws other faults.
 """
@@ -47,21 +47,21 @@ class Site:
     cluster: ProcessCluster
     bank: AsyncTable
     links: list[SiteLink]  # to the other site
-    told: int = 0  # the number of the last transfer of which a customer here was told
+    last_acknowledged: int = 0  # the number of the last transfer acknowledged at this site
     seen: int = 0  # the number of the last transfer that a reader here has seen
     reads: int = 0
     complaints: list[str] = field(default_factory=list)
 
-    async def told_by(self, transfer: Transfers, bank: AsyncTable, one: Transfer) -> list[int]:
+    async def transfer_and_record(self, transfer: Transfers, bank: AsyncTable, one: Transfer) -> list[int]:
         numbers = await transfer(bank, one)
-        self.told = max(self.told, numbers[0])
+        self.last_acknowledged = max(self.last_acknowledged, numbers[0])
         return numbers
 
     async def mirror(self) -> dict[str, Any] | None:
         """What the site reports about its mirror of the bank; None if it has none."""
         status, found = await self.cluster.admin("GET", "/admin/mirrors")
         if status != 200:
-            raise RuntimeError(f"{self.name} does not tell its mirrors: {found}")
+            raise RuntimeError(f"{self.name} does not list its mirrors: {found}")
         return next((one for one in found if one["name"] == "bank" and one["table_id"]), None)
 
     async def serves_mirror(self) -> bool:
@@ -108,9 +108,9 @@ async def two_sites(folder: Path) -> AsyncIterator[tuple[Site, Site]]:
 
 
 async def read(site: Site, book: Book) -> None:
-    """What is read at a site never goes back, and has all of which its customers were told."""
+    """What is read at a site never goes back, and includes every transfer acknowledged there."""
     while not book.stopping:
-        least = max(site.told, site.seen)
+        least = max(site.last_acknowledged, site.seen)
         try:
             entry = await site.bank.get(TRANSFERS)
         except FlottaError:  # the bank is closed here for a while
@@ -206,14 +206,14 @@ async def move(sites: tuple[Site, Site], book: Book) -> Site:
 
 
 def moment(monotonic_s: float) -> str:
-    """As the logs of the processes tell the time."""
+    """The time, in the format of the process logs."""
     if monotonic_s == float("inf"):
         return "no answer"
     return datetime.fromtimestamp(time.time() - time.monotonic() + monotonic_s, UTC).isoformat()
 
 
 @pytest.mark.timeout(SECONDS + 600)
-async def test_two_sites_never_lose_or_repeat_a_transfer(tmp_path: Path) -> None:
+async def test_two_sites_never_lose_or_duplicate_a_transfer(tmp_path: Path) -> None:
     async with two_sites(tmp_path) as sites:
         rome, paris = sites
         await rome.cluster.admin("POST", "/admin/tables", {"name": "bank", "num_shards": 1, "tags": True})
@@ -225,7 +225,7 @@ async def test_two_sites_never_lose_or_repeat_a_transfer(tmp_path: Path) -> None
                 for kind, transfer, count in (("t", by_transact, BY_TRANSACT), ("c", by_call, BY_CALL)):
                     for number in range(count):
                         name = f"{site.name}-{kind}{number}"
-                        tasks.create_task(customer(site.bank, name, partial(site.told_by, transfer), book))
+                        tasks.create_task(customer(site.bank, name, partial(site.transfer_and_record, transfer), book))
                 tasks.create_task(read(site, book))
                 tasks.create_task(audit(site, book))
             await each_transfers(book, *SITES)

@@ -1,7 +1,7 @@
 """Hostile clients on a gateway of a real cluster: a quiet client is answered, memory stays bounded, the log says so.
 
-Small sizes, a few seconds each: `make overload` runs every attack in full. What a quiet client's calls took is printed
-and not judged. tests/unit/native has each kind of flood against the server alone.
+Small sizes, a few seconds each: `make overload` runs every attack in full. The quiet client's latency is printed, not
+asserted. tests/unit/native has each kind of flood against the server alone.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from process_cluster import running
 
 GROWTH_MIB_MAX = 1_200  # in all: the bounds are 512 MiB of requests in work and as much of unread replies
 LOG_LINES_MAX = 16
-MOST_S = 90  # each attack ends when the log tells of it; a busy machine needs longer for as much
+MOST_S = 90  # each attack ends when the log reports it; a busy machine needs longer
 FLOODS = {
     "flood": "calls are queuing: a client is sending faster than it can be served",
     "pings": "a client is flooding its connection with empty frames",
@@ -35,8 +35,8 @@ def held(outcome: Outcome, fresh: Held) -> list[str]:
     return [json.loads(line)["event"] for line in outcome.log_lines]
 
 
-async def test_floods_are_cut_and_who_stands_still_is_given_up_and_both_are_told_of(tmp_path: Path) -> None:
-    """Floods one after the other. Then 10,000 calls without a message, half frames, replies that nobody reads:
+async def test_floods_and_stalled_clients_are_dropped_and_logged(tmp_path: Path) -> None:
+    """Floods one after the other. Then 10,000 calls without a message, half frames, unread replies:
     all at the same time, until the server has had enough."""
     standing = [BY_NAME[name] for name in ("half-frame", "gives-no-window", "reads-nothing")]
     outcomes: list[Outcome] = []

@@ -1,4 +1,4 @@
-"""Transactions that only read, beside writers, while leaders are paused, and shards split and merge."""
+"""Read-only transactions with concurrent writers, while leaders are paused and shards split and merge."""
 
 from __future__ import annotations
 
@@ -138,7 +138,7 @@ async def reshape(cluster: ProcessCluster, groups: Groups, shards: int) -> None:
     await groups.advance(f"in {shards} shards", reads=20)
 
 
-async def test_reads_are_of_one_moment_and_of_now_whatever_happens_to_the_shards(tmp_path: Path) -> None:
+async def test_reads_stay_consistent_and_current_through_shard_changes(tmp_path: Path) -> None:
     async with (
         running(tmp_path, coordinators=1, shards=1, gateways=2, settings=QUICK_PLANS) as cluster,
         AsyncExitStack() as stack,

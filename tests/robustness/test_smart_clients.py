@@ -1,5 +1,5 @@
-"""Smart clients, blocking and asynchronous, beside nodes that are killed and stopped: no acknowledged write is lost, no
-call fails, and they need no gateway.
+"""Smart clients, blocking and asynchronous, while nodes are killed and stopped: no acknowledged write is lost, no call
+fails, and they need no gateway.
 
 Each worker counts up under a key of its own, every put conditional on the version before it: a write that was carried
 out twice, or one that was denied and yet happened, breaks the chain.

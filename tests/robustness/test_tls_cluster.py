@@ -1,8 +1,8 @@
-"""A cluster whose processes speak only TLS and only with those who show a certificate, on either transport.
+"""A cluster that requires mutual TLS, on either transport.
 
-While load runs, everything is replaced the way an operator would: first both authorities are trusted, then every
-certificate is one of the new authority, then the old one is trusted no more. Not one call fails, connections are made
-anew all the while, and at the end who still shows the old certificate is turned away.
+Under load, the CA is rotated as an operator would: trust both CAs, reissue every certificate from the new one, then
+drop the old one. No call fails, although new connections are opened throughout. At the end, the old certificate is
+rejected.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from typer.testing import CliRunner
 
 KEYS = [b"tls-%d" % number for number in range(2)]
 REPLACED = "TLS files replaced"
-ANEW_PAUSE_S = 0.2  # a handshake costs all sides much: others need the machine as well
+RECONNECT_PAUSE_S = 0.2  # a handshake costs all sides much: others need the machine as well
 
 
 class Rotation:
@@ -49,7 +49,7 @@ class Rotation:
         fresh.replace(self.trusted)
 
     def shows(self, authority: Authority, *, trusts: Authority | None = None) -> TlsFiles:
-        """The files of somebody else, who has a certificate of this authority."""
+        """The files of another client, with a certificate from this CA."""
         pair = authority.sign("somebody")
         return TlsFiles(pair.cert, pair.key, None, (trusts or authority).cert)
 
@@ -71,13 +71,13 @@ async def put_once(cluster: ProcessCluster, number: int, files: TlsFiles) -> Non
         await client.close()
 
 
-async def connect_anew(cluster: ProcessCluster, files: TlsFiles, stopping: asyncio.Event) -> int:
+async def keep_reconnecting(cluster: ProcessCluster, files: TlsFiles, stopping: asyncio.Event) -> int:
     """New connections, one after the other, with the files of that moment."""
     writes = 0
     while not stopping.is_set():
         await put_once(cluster, writes, files)
         writes += 1
-        await asyncio.sleep(ANEW_PAUSE_S)
+        await asyncio.sleep(RECONNECT_PAUSE_S)
     return writes
 
 
@@ -94,7 +94,7 @@ async def read_by_command(cluster: ProcessCluster, key: str) -> str:
     return output.decode()
 
 
-async def told(cluster: ProcessCluster, *words: str) -> str:
+async def command_output(cluster: ProcessCluster, *words: str) -> str:
     """What another command says. These have a parser that reads the variables, and need no process."""
     variables = {name: value for name, value in cluster.environment.items() if name.startswith("FLOTTA_")}
     ended = await asyncio.to_thread(CliRunner(env=variables).invoke, command_line(), list(words))
@@ -105,11 +105,11 @@ async def told(cluster: ProcessCluster, *words: str) -> str:
 async def operators_and_smart_clients_get_in(cluster: ProcessCluster, rotation: Rotation) -> None:
     assert await read_by_command(cluster, "greeting") == "hello\n"
     coordinator = f"127.0.0.1:{cluster.coordinator_port}"
-    answer = await told(cluster, "nodes", "--coordinators", coordinator)
+    answer = await command_output(cluster, "nodes", "--coordinators", coordinator)
     assert answer.count("ALIVE") == 3, answer
     key_file = str(cluster.folder / "data" / "admin-api-key")
     admin = ("--admin", f"https://127.0.0.1:{cluster.admin_port}", "--admin-key-file", key_file)
-    answer = await told(cluster, "why", "shard-0", *admin)
+    answer = await command_output(cluster, "why", "shard-0", *admin)
     assert answer.startswith("shard-0 is "), answer
     smart = AsyncClient.smart(coordinator, internal_token=cluster.internal_token(), tls=rotation.files)
     async with smart as client:
@@ -118,19 +118,19 @@ async def operators_and_smart_clients_get_in(cluster: ProcessCluster, rotation: 
 
 
 @pytest.mark.timeout(300)
-async def test_everything_is_replaced_under_load_and_no_call_fails(tmp_path: Path) -> None:
+async def test_certificate_rotation_under_load_fails_no_calls(tmp_path: Path) -> None:
     rotation = Rotation(tmp_path / "tls")
     async with running(tmp_path / "cluster", shards=1, gateways=2, tls=rotation.files) as cluster:
         async with AsyncClient(cluster.gateway_address(), tls=rotation.files, timeout_ms=60_000) as client:
             await client.put("greeting", "hello")
         await operators_and_smart_clients_get_in(cluster, rotation)
-        await strangers_are_refused(cluster, rotation)
+        await check_untrusted_refused(cluster, rotation)
 
         addresses = [cluster.gateway_address(1), cluster.gateway_address(2)]
         load = Load(addresses, list(KEYS), tls=Tls(rotation.files), timeout_s=PATIENT_S)
         stopping = asyncio.Event()
         async with under_load(load):
-            anew = asyncio.create_task(connect_anew(cluster, rotation.files, stopping))
+            reconnecting = asyncio.create_task(keep_reconnecting(cluster, rotation.files, stopping))
             await acks_grow(load, list(KEYS))
             for step, replace in enumerate(
                 (
@@ -148,16 +148,16 @@ async def test_everything_is_replaced_under_load_and_no_call_fails(tmp_path: Pat
                 await until(taken, f"step {step} is taken by every process")
                 await acks_grow(load, list(KEYS))
             stopping.set()
-            assert await anew > 0
+            assert await reconnecting > 0
         assert load.failures == []
         with pytest.raises(grpc.aio.AioRpcError):
             await put_once(cluster, 0, rotation.shows(rotation.old, trusts=rotation.new))
         await put_once(cluster, 0, rotation.shows(rotation.new))
 
-        # Who starts now, and whoever connects to it, has only the new files to go by.
+        # A process that starts now, and its clients, can use only the new files.
         cluster.kill("node-1", "coordinator-1", "coordinator-2", "coordinator-3", "gateway")
         await cluster.command("start")
-        await until(lambda: all_nodes_are_heard(cluster), "every node reaches the coordinators that started anew")
+        await until(lambda: all_nodes_are_heard(cluster), "every node reaches the restarted coordinators")
         fresh = Load(addresses, list(KEYS), load.records, tls=Tls(rotation.files))
         async with under_load(fresh):
             await acks_grow(fresh, list(KEYS))
@@ -172,11 +172,11 @@ async def all_nodes_are_heard(cluster: ProcessCluster) -> bool:
     return status == 200 and [is_alive(node) for node in nodes] == [True] * 3
 
 
-async def strangers_are_refused(cluster: ProcessCluster, rotation: Rotation) -> None:
+async def check_untrusted_refused(cluster: ProcessCluster, rotation: Rotation) -> None:
     """By every door, with words that help; and through the SDK."""
-    trusted, stranger = rotation.shows(rotation.old), rotation.shows(rotation.new)
+    trusted, untrusted = rotation.shows(rotation.old), rotation.shows(rotation.new)
     nothing_to_show = TlsFiles(ca_file=rotation.old.cert)
-    imposter = TlsFiles(stranger.cert_file, stranger.key_file, None, rotation.old.cert)
+    imposter = TlsFiles(untrusted.cert_file, untrusted.key_file, None, rotation.old.cert)
     key = "greeting"
     address = cluster.gateway_address()
     async with AsyncClient(address, tls=trusted) as client:
@@ -186,13 +186,13 @@ async def strangers_are_refused(cluster: ProcessCluster, rotation: Rotation) -> 
         None: "tls_ca_file is not set",
         nothing_to_show: "tls_cert_file is not set",
         imposter: "trust the CA that signed our tls_cert_file",
-        stranger: "CERTIFICATE_VERIFY_FAILED",
+        untrusted: "CERTIFICATE_VERIFY_FAILED",
     }
 
     async def is_refused(files: TlsFiles | None, words: str) -> None:
         async with AsyncClient(address, tls=files, timeout_ms=1_000) as client:
 
-            async def told_why() -> bool:
+            async def error_has_reason() -> bool:
                 """On a busy machine the time may be over before a handshake is."""
                 with pytest.raises(UnavailableError) as refused:
                     await client.get(key)
@@ -200,7 +200,7 @@ async def strangers_are_refused(cluster: ProcessCluster, rotation: Rotation) -> 
                     raise RuntimeError(refused.value)
                 return True
 
-            await until(told_why, f"a stranger hears {words!r}")
+            await until(error_has_reason, f"an untrusted client gets {words!r}")
 
     await asyncio.gather(*(is_refused(files, words) for files, words in wrong.items()))
     with pytest.raises(InvalidArgumentError, match=r"tls_ca_file .* cannot be read"):
@@ -214,7 +214,7 @@ async def strangers_are_refused(cluster: ProcessCluster, rotation: Rotation) -> 
 
 
 @pytest.mark.timeout(120)
-async def test_a_member_with_unusable_files_does_not_start_and_says_why(tmp_path: Path) -> None:
+async def test_member_with_unusable_files_fails_to_start_with_a_reason(tmp_path: Path) -> None:
     rotation = Rotation(tmp_path / "tls")
     cluster = ProcessCluster(tmp_path / "cluster", tls=rotation.files)
     shutil.copy(rotation.new.sign("other").key, rotation.pair.key)

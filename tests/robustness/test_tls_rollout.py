@@ -88,7 +88,7 @@ async def restart_each(cluster: ProcessCluster, mode, next_write):
 
 
 @pytest.mark.timeout(400)
-async def test_tls_is_turned_on_process_by_process_and_no_call_fails(tmp_path: Path) -> None:
+async def test_rolling_tls_rollout_fails_no_calls(tmp_path: Path) -> None:
     authority = certificates.Authority(tmp_path / "tls", days=365)
     files = authority.files(authority.sign("process", ends=365), mutual=True)
     allow, prefer, require = ROUNDS

@@ -1,5 +1,5 @@
-"""Once an order has made a table read-only, no write lands there any more: neither one that had begun before, nor one
-that comes while the table is dropped. A planned promotion of a mirror relies on this."""
+"""Once a table is read-only, no write lands there: neither one already in flight, nor one that arrives while the table
+is dropped. A planned promotion of a mirror relies on this."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ async def value_of(table: AsyncTable) -> bytes:
     return entry.value
 
 
-async def test_a_read_only_table_takes_no_write_while_it_is_dropped(tmp_path: Path) -> None:
+async def test_read_only_table_refuses_writes_while_being_dropped(tmp_path: Path) -> None:
     taken = []
     async with running(tmp_path, nodes=1, backup_dir=None) as cluster:
         await cluster.create(1, 1)
@@ -43,7 +43,7 @@ async def test_a_read_only_table_takes_no_write_while_it_is_dropped(tmp_path: Pa
     assert not taken
 
 
-async def test_no_call_that_runs_writes_to_a_table_that_was_made_read_only(tmp_path: Path) -> None:
+async def test_running_function_cannot_write_after_table_becomes_read_only(tmp_path: Path) -> None:
     async with running(tmp_path, nodes=1, backup_dir=None, of_nodes={"functions": "shop_functions"}) as cluster:
         await cluster.create(1, 1)
         await cluster.client.create_table("t", replicas=1)
@@ -57,7 +57,7 @@ async def test_no_call_that_runs_writes_to_a_table_that_was_made_read_only(tmp_p
         assert await value_of(table) == before
 
 
-async def test_no_put_that_a_slow_disk_keeps_lands_in_a_table_that_was_made_read_only(tmp_path: Path) -> None:
+async def test_delayed_put_cannot_land_after_table_becomes_read_only(tmp_path: Path) -> None:
     """The fault shows in about one of three tables. They overlap, each at another point between two syncs."""
     slow = {f"node-{number}": {"FLOTTA_FAILPOINTS": "raft.before_sync=sleep:400"} for number in (1, 2, 3)}
     async with (
