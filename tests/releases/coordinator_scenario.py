@@ -1,8 +1,8 @@
-"""What operators, storage nodes and the planner ask of the coordinators that are recorded: at random, but mostly what
-fits the state at the time, so that every command changes something again and again.
+"""Generates the requests of operators, storage nodes and the planner for a coordinator recording. They are random but
+mostly valid for the current state, so that every command takes effect many times.
 
-The storage nodes are made up: a shard's leader reports what the map asks of it, soon or late, and what it reports is
-all that the coordinators ever see of a shard.
+The storage nodes are simulated: a shard's leader reports what the map asks of it, sooner or later, and what it reports
+is all that the coordinators ever see of a shard.
 """
 
 from __future__ import annotations
@@ -158,7 +158,7 @@ def init_shards(cluster: Cluster) -> Fields:
 
 
 def create_table(cluster: Cluster) -> Fields:
-    """Few at a time: with many, shards would be led by nobody for long."""
+    """Few at a time: with many, shards would have no leader for long."""
     if len(cluster.records("table/")) > 2:
         raise ValueError("there are enough")
     name = cluster.random.choice(("orders", "lines", "default"))
@@ -232,7 +232,7 @@ def rotate_credential(cluster: Cluster) -> Fields:
 
 
 def set_grant(cluster: Cluster) -> Fields:
-    """Now and then for those who show no token, which closes tables."""
+    """Occasionally for anonymous clients, which closes tables."""
     random = cluster.random
     scope = random.choice(("*", "cluster", *(id_of(table) for table in cluster.records("table/"))))
     name = "anonymous" if random.random() < 0.3 else a_credential(cluster)

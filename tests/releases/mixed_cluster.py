@@ -4,15 +4,14 @@
 
 Both checkouts need their environments (`make build`), and the machine a C compiler, for the clock.
 
-The nodes begin as the other release; one after the other is stopped and started again as this one. Every shard is led
-by each node in turn, and group time passes in small steps and in pauses longer than a request id answers. In between
-the shards split and merge, first under the other release's coordinators. Under those of this release they split again,
-with an early copy on two nodes and none on the third. As soon as one node is of this release, a live copy follows all
-rows.
+The nodes begin as the other release; each in turn is restarted as this one. Every shard is led by each node in turn,
+and group time passes in small steps and in pauses longer than a request id is remembered. In between the shards split
+and merge, first under the other release's coordinators. Under those of this release they split again, with an early
+copy on two nodes and none on the third. As soon as one node is of this release, a live copy follows all rows.
 
-At last all processes are of this release: the shards split once more, and the cluster gains a table. `flotta check`
-compares the replicas after each split and merge, and this script every row that they stored in the end, those about
-request ids and times too.
+Finally all processes run this release: the shards split once more, and the cluster gains a table. `flotta check`
+compares the replicas after each split and merge, and this script every row that they stored in the end, including those
+for request ids and times.
 """
 
 from __future__ import annotations

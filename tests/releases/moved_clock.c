@@ -3,7 +3,7 @@
 
    Preloaded into every process of a cluster, so that all of them see each step at once. The file, named by MOVED_CLOCK,
    has two numbers of 64 bits: by how many nanoseconds the clock is ahead, and, unless it is 0, the moment at which it
-   stands still. */
+   is frozen. */
 
 #define _GNU_SOURCE
 #include <dlfcn.h>

@@ -1,12 +1,12 @@
-"""Record logs with the release that this runs in: what a later release must come to, entry for entry.
+"""Records logs with the running release. Later releases must reproduce their results, entry for entry.
 
-Nodes of two releases sit in one Raft group while a cluster is upgraded, so their rows must stay equal. When a release
-is made, record it with its own environment, and keep the files:
+Nodes of two releases share one Raft group while a cluster is upgraded, so their rows must stay equal. When a release is
+made, record it with its own environment, and keep the files:
 
     /path/to/the/release/.venv/bin/python tests/releases/record.py NAME
 
 `test_releases.py`, `test_coordinator_releases.py` and `test_database_releases.py` replay the logs of every folder under
-`logs/`. They are never recorded anew, and a file that is there is left alone: if a replay differs, the replicas of two
+`logs/`. They are never recorded again, and an existing file is left alone: if a replay differs, the replicas of two
 releases would too. The same release makes the same files again.
 """
 
@@ -52,20 +52,20 @@ def main() -> None:
         path = folder / f"{name}{SUFFIX}"
         if not path.exists():
             write_log(path, log)
-            told(path, log)
+            print_summary(path, log)
     for name, changes in record_coordinators().items():
         path = folder / f"{name}{coordinators.SUFFIX}"
         if not path.exists():
             coordinators.write_log(path, changes)
-            told(path, changes)
+            print_summary(path, changes)
     path = folder / f"embedded{database.SUFFIX}"
     if not path.exists():
         rounds = database.record_database()
         coordinators.write_log(path, rounds)
-        told(path, rounds)
+        print_summary(path, rounds)
 
 
-def told(path: Path, log: RecordedLog | coordinators.CoordinatorLog) -> None:
+def print_summary(path: Path, log: RecordedLog | coordinators.CoordinatorLog) -> None:
     print(f"{path}: {len(log.entries)} entries, {len(log.marks)} marks, {path.stat().st_size} bytes")
 
 

@@ -1,8 +1,8 @@
 """One coordinator's replica, without Raft, and what is recorded of the coordinators' log.
 
-All that recording and replaying it use of a release's own code is in `Coordinator`. The log is recorded once for each
-release (`record.py`): its entries, and at marks along it a digest of the rows that they came to. What a command is
-answered is told to its caller alone, and may change.
+Recording and replay use a release's code only through `Coordinator`. The log is recorded once per release
+(`record.py`): its entries, and a digest of the rows at each mark. A command's result goes only to its caller, and may
+change.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class Coordinator:
         )
 
     def restart(self) -> None:
-        """Go on from the rows: what it had in memory is gone."""
+        """Restart from the rows: what it had in memory is gone."""
         self._machine.flush()()
         self._engine.close()
         self._engine.crash()
@@ -94,7 +94,7 @@ class CoordinatorLog:
 
 @lru_cache(4_096)
 def _decoded(row: bytes) -> Fields:
-    """Most rows are the same after an entry. Nobody changes what this gives out."""
+    """Most rows are the same after an entry. Callers must not modify the result."""
     fields: Fields = decode_value(row)
     return fields
 

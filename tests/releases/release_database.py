@@ -1,7 +1,7 @@
-"""The log of an embedded database: rounds that commands of a program made, and the rows that they came to.
+"""The log of an embedded database: the rounds that a program's commands produced, and the resulting rows.
 
 What a round holds is decided before it is logged, so a release has to know one command, `database.round@1`, and every
-node must come to the same rows by it.
+node must derive the same rows from it.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class Database:
         )
 
     def restart(self) -> None:
-        """Go on from the rows: what it had in memory is gone."""
+        """Restart from the rows: what it had in memory is gone."""
         self.machine.flush()()
         self._engine.close()
         self._engine.crash()

@@ -1,4 +1,4 @@
-"""A recorded log: how its shard began, its entries, and at marks along it what the release came to that recorded it.
+"""A recorded log: the shard's initial state, its entries, and the recording release's state at marks along it.
 
 A file is one value (`flotta_embedded.codec`), compressed. A mark has a digest of the results since the mark before, and
 one of the rows of each kind, so that a difference says where to look.

@@ -1,7 +1,7 @@
 """One replica of a shard, without Raft: a state machine over RocksDB or over the simulated engine.
 
-All that recording and replaying use of a release's own code is here, but for the encoding of values (`codec`). A
-release that names these things otherwise changes this module alone.
+Recording and replay use a release's code only through this module, except for value encoding (`codec`). A release that
+renames that code changes only this module.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""What happens to the shards that are recorded: between them they call every command, in ways that leave rows behind
-which only later entries remove.
+"""Scenarios for recorded shards. Together they call every command, and leave rows that only later entries remove.
 
-Group time passes in all of them for more than an hour, in pauses longer than a request id answers too; what is out of
-time then goes by sweeps of all sizes, or by two rows a write, or not while a split is open.
+Each spans over an hour of group time, including pauses longer than a request id is remembered. Expired rows are then
+removed by sweeps of all sizes, or two per write, or not at all while a split is open.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ from flotta_proto.flotta.watch_pb2 import Row as Change
 from flotta_replica.codec import decode_value
 from release_log import RecordedLog
 from release_replica import Row, Start, plain
-from release_shards import Clients, Clock, Shard, busy, late_repeats, next_page, start_of
+from release_shards import Clients, Clock, Shard, busy, late_retries, next_page, start_of
 
 VOTERS = (4_294_967_297, 8_589_934_593, 12_884_901_889)
 Recorded = Iterator[tuple[str, RecordedLog]]
@@ -50,7 +49,7 @@ def one_shard(random: Random, folder: Path) -> Recorded:
         foreign = wire.Write(clients.key(shard), b"once", request_id=b"once-%d" % number)
         shard.do(wire.write(shard.stamp(), foreign))
     clock.minutes(11)
-    late_repeats(shard, 25)
+    late_retries(shard, 25)
     shard.do(shard.elect(), shard.change_members(), wire.raise_revisions(1 << 32))
     shard.do(wire.recovery(shard.record.epoch + 2))
     clock.minutes(75)
@@ -170,7 +169,7 @@ def _load(shard: Shard, clients: Clients) -> None:
 
 
 def one_split(random: Random, folder: Path) -> Recorded:
-    """A shard becomes three, and while its rows wait for the new shards nothing is swept; one of these goes on too."""
+    """A shard becomes three, and while its rows wait for the new shards nothing is swept; one child continues too."""
     clock = Clock()
     shard = Shard(random, clock, start_of(0, 1, VOTERS, 50_000), folder / "parent")
     clients = Clients(random, 400)
@@ -312,7 +311,7 @@ def _long_history(source: Shard, clients: Clients) -> None:
 
 
 def mirror(random: Random, folder: Path) -> Recorded:
-    """A shard follows another one: its rows are copied, changed, and copied anew, by steps that also come late. Then it
+    """A shard follows another one: its rows are copied, changed, and copied again, by steps that may be late. Then it
     imports request ids, is promoted, and becomes a source itself."""
     clock = Clock()
     shard = Shard(random, clock, start_of(0, 1, VOTERS, 50_000), folder / "mirror")

@@ -1,7 +1,6 @@
-"""Shards that are recorded while they run, and what their clients and leaders ask of them: seeded, so that it is the
-same again.
+"""Shards that are recorded as they run, and the requests of their clients and leaders. Seeded, so runs are repeatable.
 
-Time is that of the script. It passes between entries and in pauses, and a leader may stamp with a clock that is behind
+The script controls time. It passes between entries and in pauses, and a leader may stamp with a clock that is behind
 the last one's, or not at all.
 """
 
@@ -192,8 +191,8 @@ def busy(shard: Shard, clients: Clients, entries: int, pace_ms: int, *, swept: f
         left -= size
 
 
-def late_repeats(shard: Shard, count: int) -> None:
-    """Ids that have been forgotten are used anew, those first that would be swept next: each sweeping write then finds
+def late_retries(shard: Shard, count: int) -> None:
+    """Ids that have been forgotten are reused, those first that would be swept next: each sweeping write then finds
     one gone of the rows that it counted on."""
     oldest = [wire.split_once(key) for key, _ in shard.replica.rows(wire.ONCE_INDEX, b"qy")]
     if len(oldest) < 3 * count:

@@ -1,8 +1,7 @@
-"""The bytes of a shard's log entries, row keys and records, written down once more.
+"""An independent encoding of a shard's log entries, row keys and records.
 
-They are stored and sent, so they stay as they are for ever, while the Python around them may be renamed. Made here
-without the encoders of a release, the same entries can be recorded with every one, and a release that reads them
-otherwise shows it.
+These bytes are stored and sent, so they never change, although the Python around them may be renamed. Because no
+release's encoders are used, every release can record the same entries, and one that reads them differently is detected.
 """
 
 from __future__ import annotations

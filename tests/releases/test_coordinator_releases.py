@@ -1,4 +1,4 @@
-"""The log of the coordinators, as earlier releases recorded it, comes to the same rows here.
+"""Coordinator logs recorded by earlier releases replay to the same rows.
 
 While a cluster is upgraded, coordinators of both releases apply the same entries, and each may lead the next moment.
 """
@@ -38,12 +38,12 @@ def replay(log: CoordinatorLog, *, restarts: bool = False) -> None:
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: f"{path.parent.name}-{path.name.removesuffix(SUFFIX)}")
-def test_the_coordinators_log_comes_to_what_it_came_to(path: Path) -> None:
+def test_coordinator_log_replays_to_the_recorded_state(path: Path) -> None:
     """With restarts along it; what this release records is replayed without any."""
     replay(read_log(path), restarts=True)
 
 
-def test_a_command_that_did_something_else_is_noticed() -> None:
+def test_changed_command_behaviour_is_detected() -> None:
     log = read_log(FILES[0])
     at = next(at for at, entry in enumerate(log.entries) if b"observe_nodes.1" in entry)
     log.entries[at] = entry_of(1, [("found_cluster.1", {"cluster_id": "one"})])
@@ -51,7 +51,7 @@ def test_a_command_that_did_something_else_is_noticed() -> None:
         replay(log)
 
 
-def test_the_scenario_has_every_command_and_its_log_comes_to_the_same_again() -> None:
+def test_scenario_covers_every_command_and_replays_identically() -> None:
     """A short log. `record.py` records long ones, and fails unless every command changes something in them."""
     assert {name_of(request) for request in ASKED} == command_names()
     cluster = record_log(1, 300, restored=True)
@@ -67,7 +67,7 @@ def known_fields() -> Iterator[str]:
         yield from (f"{kind.__name__}.{field.name}" for field in dataclasses.fields(kind) if not is_later(field))
 
 
-def test_a_field_that_is_added_is_left_out_until_it_says_something() -> None:
+def test_new_field_is_omitted_until_it_is_set() -> None:
     """Releases before it end on a field that they do not know: give it `codec.later`. A command or a record that is new
     as a whole is known by its level."""
     known = FIELDS.read_text().split()

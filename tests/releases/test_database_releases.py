@@ -1,4 +1,4 @@
-"""The log of an embedded database, as earlier releases recorded it, comes to the same rows here."""
+"""Embedded database logs recorded by earlier releases replay to the same rows."""
 
 from __future__ import annotations
 
@@ -26,16 +26,16 @@ def replay(log: CoordinatorLog, *, restarts: bool) -> None:
 
 @pytest.mark.parametrize("restarts", [False, True], ids=["at once", "restarts"])
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.parent.name)
-def test_rounds_come_to_what_they_came_to(path: Path, restarts: bool) -> None:
+def test_rounds_replay_to_the_recorded_state(path: Path, restarts: bool) -> None:
     replay(read_log(path), restarts=restarts)
 
 
-def test_a_round_that_did_something_else_is_noticed() -> None:
+def test_changed_round_behaviour_is_detected() -> None:
     log = read_log(FILES[0])
     log.entries[1:] = log.entries[:1] * (len(log.entries) - 1)
     with pytest.raises(AssertionError, match="rows differ"):
         replay(log, restarts=False)
 
 
-def test_what_this_release_records_comes_to_the_same_again() -> None:
+def test_current_release_replays_its_own_recording() -> None:
     replay(record_database(), restarts=True)

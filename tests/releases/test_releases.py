@@ -1,7 +1,7 @@
-"""Logs that earlier releases recorded come to the same rows and results here, however they are applied.
+"""Logs recorded by earlier releases replay to the same rows and results, however they are applied.
 
 While a cluster is upgraded, nodes of both releases apply the same entries, and either may send its state to the other.
-So every row counts, also those that only wait to be swept, and all of them at any time.
+So every row must match at all times, including those waiting to be swept.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class Replay:
             last = mark.applied
 
     def replace(self, snapshot: Snapshot) -> None:
-        """Go on with another replica, on another disk, that has all from this one."""
+        """Continue with another replica, on another disk, restored from this one."""
         self.replica.close()
         self.replica = self._new(None)
         self.replica.restore(snapshot)
@@ -97,7 +97,7 @@ def log(request: pytest.FixtureRequest) -> RecordedLog:
     return read_log(request.param)
 
 
-def test_a_log_comes_to_what_it_came_to(log: RecordedLog, tmp_path: Path) -> None:
+def test_log_replays_to_the_recorded_state(log: RecordedLog, tmp_path: Path) -> None:
     """Entry by entry, so that every mark is compared. The tests below apply batches, also to RocksDB."""
     replay = Replay(log, "simulated", tmp_path)
     for last in singly(log):
@@ -107,7 +107,7 @@ def test_a_log_comes_to_what_it_came_to(log: RecordedLog, tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_and_so_it_does_through_restarts_and_restores(log: RecordedLog, engine: str, tmp_path: Path) -> None:
+def test_replay_matches_through_restarts_and_restores(log: RecordedLog, engine: str, tmp_path: Path) -> None:
     """Whatever a process keeps in memory about its rows must be there again, or not be needed."""
     replay = Replay(log, engine, tmp_path)
     steps = cycle(("flush", "go on", "reopen", "restore", "replace"))
@@ -131,7 +131,7 @@ def test_and_so_it_does_through_restarts_and_restores(log: RecordedLog, engine: 
     replay.replica.close()
 
 
-def test_a_replica_that_lags_goes_on_from_that_releases_snapshot(log: RecordedLog, tmp_path: Path) -> None:
+def test_lagging_replica_resumes_from_an_older_release_snapshot(log: RecordedLog, tmp_path: Path) -> None:
     replay = Replay(log, "rocksdb", tmp_path)
     lagging = [last for last in as_recorded(log) if last < log.snapshot.applied // 2]
     for last in lagging:
@@ -145,7 +145,7 @@ def test_a_replica_that_lags_goes_on_from_that_releases_snapshot(log: RecordedLo
     replay.replica.close()
 
 
-def test_a_row_that_was_not_swept_is_noticed(tmp_path: Path) -> None:
+def test_unswept_row_is_detected(tmp_path: Path) -> None:
     """The digests see what they are there for."""
     log = read_log(FILES[0])
     for at, entry in enumerate(log.entries):
@@ -157,7 +157,7 @@ def test_a_row_that_was_not_swept_is_noticed(tmp_path: Path) -> None:
             replay.apply_to(last)
 
 
-def test_what_this_release_records_it_comes_to_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_current_release_replays_its_own_recording(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """So that it can be recorded when it is made: every command that it knows is in some log. It has fewer marks
     than a release's, because they take most of the time."""
     monkeypatch.setattr(release_shards, "MARK_EVERY", 300)
