@@ -1,7 +1,7 @@
-"""A little language for stories of replicated groups: production drivers over manual hosts, step by step.
+"""A small script language for replicated groups: production drivers over manual hosts, step by step.
 
-A case is blocks of commands, a line of dashes, and what they answered. Time stands still unless `tick` moves it,
-frames wait in their link until `deliver` or `settle`, and nothing happens that no command asked for.
+A case is blocks of commands, a line of dashes, and their output. Only `tick` advances time, frames wait in their link
+until `deliver` or `settle`, and nothing happens that no command asked for.
 
     nodes 3 [voters=1,2,3]       group 1, with a first voter on each of these nodes
     campaign N                   tick N [COUNT]          settle   pass   turn N
@@ -253,7 +253,7 @@ class Script:
         payload = node.registry.call("set", words[1].encode(), words[2].encode(), stamp_ms=self.now_ms)
 
         def done(outcome: Outcome) -> None:
-            self.say(f"#{number} {words[1]}={words[2]} {told(outcome)}")
+            self.say(f"#{number} {words[1]}={words[2]} {describe_outcome(outcome)}")
 
         node.live().propose(GROUP, payload, done, self.now_ms + 10_000)
 
@@ -265,7 +265,7 @@ class Script:
                 row = self._machine(node).view().get(b"d" + words[1].encode())
                 self.say(f"#{number} read {words[1]}: {(row or b'nothing').decode()} at {outcome.index}")
             else:
-                self.say(f"#{number} read {words[1]}: {told(outcome)}")
+                self.say(f"#{number} read {words[1]}: {describe_outcome(outcome)}")
 
         node.live().read_barrier(GROUP, done, self.now_ms + 10_000)
 
@@ -273,7 +273,10 @@ class Script:
         node, number = self._node(words), self._number()
         changes = [self._change(word) for word in words[1:]]
         node.live().change_membership(
-            GROUP, changes, lambda outcome: self.say(f"#{number} change {told(outcome)}"), self.now_ms + 10_000
+            GROUP,
+            changes,
+            lambda outcome: self.say(f"#{number} change {describe_outcome(outcome)}"),
+            self.now_ms + 10_000,
         )
 
     def _change(self, word: str) -> MembershipChange:
@@ -381,7 +384,7 @@ class Script:
         return " ".join(parts)
 
 
-def told(outcome: Outcome | ReadOutcome) -> str:
+def describe_outcome(outcome: Outcome | ReadOutcome) -> str:
     if isinstance(outcome, Committed):
         shown = Script._members(outcome.result) if isinstance(outcome.result, Members) else f"-> {outcome.result}"
         return f"committed at {outcome.index} {shown}"

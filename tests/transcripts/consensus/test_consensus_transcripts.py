@@ -1,4 +1,4 @@
-"""Stories of replicated groups as readable text."""
+"""Scenarios of replicated groups as readable text."""
 
 from __future__ import annotations
 
@@ -16,5 +16,5 @@ def test_consensus_transcript(path: Path) -> None:
     transcript.check(path, Script)
 
 
-def test_there_are_consensus_transcripts() -> None:
+def test_consensus_transcripts_exist() -> None:
     transcript.check_files(FILES, at_least=8)

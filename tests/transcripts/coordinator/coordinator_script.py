@@ -1,4 +1,4 @@
-"""Runs a coordinator transcript: text commands in, what the core answered out.
+"""Runs a coordinator transcript: passes text commands to the core, and returns its output.
 
 A file is a list of blocks, each a few command lines, `----`, and what they answered. Lines that start with `#` are
 comments. Time is a number that only `wait` moves. `voters=` names nodes; their replica ids are looked up in the

@@ -1,7 +1,7 @@
 """The planner's part of a coordinator transcript: what operators ask, what the planner decides, what shards then do.
 
-`nodes` and `shards` make a cluster without a word. `plan` is one look of the planner: its decisions are applied, and
-their sentences printed. `carry` lets shards become what they were asked to; `carry but=n4` all whose move needs no n4.
+`nodes` and `shards` create a cluster silently. `plan` runs the planner once, applies its decisions and prints their
+reasons. `carry` completes the shards' pending moves; `carry but=n4` only those that do not need n4.
 """
 
 from __future__ import annotations

@@ -16,5 +16,5 @@ def test_coordinator_transcript(path: Path) -> None:
     transcript.check(path, Script)
 
 
-def test_there_are_coordinator_transcripts() -> None:
+def test_coordinator_transcripts_exist() -> None:
     transcript.check_files(FILES, at_least=5)

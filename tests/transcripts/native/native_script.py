@@ -1,4 +1,4 @@
-"""A little language over a cluster of manual hosts; every command answers with what it changed.
+"""A small script language for a cluster of manual hosts. Every command prints what it changed.
 
 cluster N [voters=M]        hosts 1..N, group created on 1..M
 elect N | tick COUNT | propose N request=text... | read N id
@@ -28,7 +28,7 @@ REASONS = {
 class Script:
     def __init__(self) -> None:
         self.cluster = Cluster(1)
-        self.told: dict[tuple[int, str], int] = {}
+        self.printed: dict[tuple[int, str], int] = {}
 
     def run(self, lines: Sequence[str]) -> list[str]:
         said = []
@@ -53,8 +53,8 @@ class Script:
         return self.together(lines)
 
     def fresh(self, number: int, kind: str, items: list[tuple]) -> list[tuple]:
-        position = self.told.get((number, kind), 0)
-        self.told[number, kind] = len(items)
+        position = self.printed.get((number, kind), 0)
+        self.printed[number, kind] = len(items)
         return items[position:]
 
     @staticmethod
@@ -92,7 +92,7 @@ class Script:
 
     def do_cluster(self, nodes: str, voters: str = "") -> list[str]:
         self.cluster = Cluster(int(nodes), int(voters.removeprefix("voters=")) if voters else None)
-        self.told.clear()
+        self.printed.clear()
         return []
 
     def do_elect(self, number: str) -> list[str]:

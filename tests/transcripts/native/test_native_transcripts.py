@@ -16,5 +16,5 @@ def test_native_transcript(path: Path) -> None:
     transcript.check(path, Script)
 
 
-def test_there_are_native_transcripts() -> None:
+def test_native_transcripts_exist() -> None:
     transcript.check_files(FILES, at_least=4)
