@@ -1,4 +1,4 @@
-"""Several manual hosts in one process, wired by hand: what the tests of the native half drive.
+"""Several manual hosts wired together in one process, for tests of the native module.
 
 Frames are delivered in order until nothing moves; snapshots are built on demand as `state@<index>`.
 """
@@ -135,7 +135,7 @@ class Cluster:
             if (leader := self.leader()) is not None:
                 return leader
             self.tick(1)
-        raise AssertionError("nobody was elected")
+        raise AssertionError("no leader was elected")
 
     def propose(self, number: int, *payloads: tuple[int, bytes]) -> None:
         self.host(number).propose_many([(GROUP, request, payload) for request, payload in payloads])

@@ -1,5 +1,5 @@
-"""One end of links, driven by hand: wait for an event with a deadline, keep what came meanwhile. And Raft hosts that
-are joined by links."""
+"""A manually driven link endpoint, which waits for an event with a deadline and buffers the others. Also Raft hosts
+joined by links."""
 
 import select
 import socket
@@ -12,8 +12,8 @@ import flotta_native as native
 from link_port import link_port
 from native_cluster import GROUP, replica
 
-PATIENCE_S = 60.0
-PATIENCE_MS = int(PATIENCE_S * 1000)
+TIMEOUT_S = 60.0
+TIMEOUT_MS = int(TIMEOUT_S * 1000)
 FRAME = struct.Struct("<IB")
 DATA, PING, PONG, BYE = 4, 6, 7, 8
 
@@ -45,7 +45,7 @@ class End:
 
     def until(self, wanted: Callable[[Event], bool]) -> Event:
         """The first such event, taken out; those before it stay."""
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + TIMEOUT_S
         while True:
             for at, event in enumerate(self.events):
                 if wanted(event):
@@ -83,7 +83,7 @@ class Pair:
         self.link, self.served = self.connect()
 
     def connect(self) -> tuple[int, int]:
-        link = self.client.hub.connect(self.address, "test", b"", timeout_ms=PATIENCE_MS)
+        link = self.client.hub.connect(self.address, "test", b"", timeout_ms=TIMEOUT_MS)
         served = self.server.of(native.LINK_HELLO)[1]
         self.server.hub.accept(served, b"")
         self.client.of(native.LINK_UP, link)
@@ -98,9 +98,9 @@ class HalfOpen:
             listener.bind(("127.0.0.1", 0))
             listener.listen()
             port = listener.getsockname()[1]
-            self.link = client.hub.connect(f"127.0.0.1:{port}", "test", b"", timeout_ms=PATIENCE_MS)
+            self.link = client.hub.connect(f"127.0.0.1:{port}", "test", b"", timeout_ms=TIMEOUT_MS)
             self.socket, _ = listener.accept()
-        self.socket.settimeout(PATIENCE_S)
+        self.socket.settimeout(TIMEOUT_S)
         assert self.read(len(hello())) == hello()
         self.socket.sendall(framed(2))
         client.of(native.LINK_UP, self.link)
@@ -169,7 +169,7 @@ class Member:
     def connect(self, node: int) -> None:
         if node not in self.to and node in self.addresses:
             hello = b"%d" % self.number
-            self.to[node] = self.hub.connect(self.addresses[node], "raft", hello, timeout_ms=PATIENCE_MS)
+            self.to[node] = self.hub.connect(self.addresses[node], "raft", hello, timeout_ms=TIMEOUT_MS)
 
     def link_event(self, kind: int, link: int, data: object) -> None:
         if kind == native.LINK_HELLO:
@@ -209,7 +209,7 @@ class Members:
         member.host.stop()
 
     def until(self, holds: Callable[[], bool]) -> None:
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + TIMEOUT_S
         while not holds():
             assert time.monotonic() < deadline, "it never came to that"
             select.select([fd for member in self.up.values() for fd in member.fds()], [], [], 0.05)

@@ -1,7 +1,7 @@
-"""A native server answered by a thread of plain functions: what the tests of the RPC half drive.
+"""A native server whose handlers are plain functions in a thread, for the RPC tests.
 
-`Served` polls the server and calls `on_unary` for each unary call and `on_stream` for each stream event, and keeps all
-of what it saw. Tests wait for conditions with `until`, never for a time.
+`Served` polls the server and calls `on_unary` for each unary call and `on_stream` for each stream event, and records
+them all. Tests wait for conditions with `until`, never for a time.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import grpc
 
 from scripts.free_ports import free_address
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 UNARY, STREAM = "/test.Echo/Unary", "/test.Echo/Stream"
 METHODS = [(UNARY, False), (STREAM, True)]
 
@@ -28,12 +28,12 @@ Event = tuple[int, int, int, Any]
 
 def until(condition: Callable[[], Any], what: str = "the condition") -> Any:
     """Wait for a condition; what it came to."""
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + TIMEOUT_S
     while time.monotonic() < deadline:
         if result := condition():
             return result
         time.sleep(0.005)
-    raise AssertionError(f"{what} did not come true in {PATIENCE_S} s")
+    raise AssertionError(f"{what} did not come true in {TIMEOUT_S} s")
 
 
 class Served:
@@ -102,7 +102,7 @@ class Served:
     def close(self) -> None:
         self.server.stop(0)
         self._over.set()
-        self._thread.join(PATIENCE_S)
+        self._thread.join(TIMEOUT_S)
         if self.failure is not None:
             raise self.failure
 
@@ -118,7 +118,7 @@ def served(**options: Any) -> Iterator[Served]:
 
 def connected(channel: grpc.Channel) -> None:
     """Connecting takes nothing of a short deadline then."""
-    grpc.channel_ready_future(channel).result(PATIENCE_S)
+    grpc.channel_ready_future(channel).result(TIMEOUT_S)
 
 
 @contextmanager
@@ -131,7 +131,7 @@ def channel_to(address: str, **options: Any) -> Iterator[grpc.Channel]:
 
 
 def call_unary(channel: grpc.Channel, payload: bytes, path: str = UNARY, **options: Any) -> bytes:
-    options.setdefault("timeout", PATIENCE_S)
+    options.setdefault("timeout", TIMEOUT_S)
     return channel.unary_unary(path)(payload, **options)
 
 

@@ -1,4 +1,4 @@
-"""One HTTP/2 connection by hand, for what no proper client does: sends what it is told, keeps what comes back."""
+"""A raw HTTP/2 connection that acts as a misbehaving client: it sends the given frames and records the replies."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import Any
 
 import hpack
 import raw_http2 as h2
-from rpc_harness import PATIENCE_S, UNARY
+from rpc_harness import TIMEOUT_S, UNARY
 
 
 def head(path: str = UNARY, **more: str) -> bytes:
@@ -29,7 +29,7 @@ class Raw:
     """`attentive`: acknowledges settings and pings."""
 
     def __init__(self, port: int, *, window: int = (1 << 31) - 1, attentive: bool = True, read: bool = True) -> None:
-        self.socket = socket.create_connection(("127.0.0.1", port), timeout=PATIENCE_S)
+        self.socket = socket.create_connection(("127.0.0.1", port), timeout=TIMEOUT_S)
         # Else each frame sent after another waits for the other side's delayed acknowledgement, 40 ms.
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.attentive, self.reads = attentive, read
@@ -47,13 +47,13 @@ class Raw:
         self._unanswered: list[bytes] = []
         self.send(h2.PREFACE, h2.settings((h2.INITIAL_WINDOW_SIZE, window)), h2.window_update(0, (1 << 31) - 65_536))
         if attentive and read:
-            # Those of streams hold from the acknowledgement on, that of the connection once it is told.
+            # Those of streams hold from the acknowledgement on, that of the connection once it is announced.
             self.until(lambda: self.settings and 0 in self.granted, "the server's windows")
 
     def send(self, *frames: bytes) -> None:
         """Everything, reading meanwhile, so that neither side waits for the other."""
         left = memoryview(b"".join(frames))
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + TIMEOUT_S
         while left and not self.closed:
             assert time.monotonic() < deadline, "the server takes nothing"
             readable, writable, _ = select.select([self.socket] if self.reads else [], [self.socket], [], 1)
@@ -69,9 +69,9 @@ class Raw:
         self._answer()
 
     def until(self, condition: Callable[[], Any], what: str = "the condition") -> Any:
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + TIMEOUT_S
         while not (result := condition()):
-            assert time.monotonic() < deadline, f"{what} did not come true in {PATIENCE_S} s"
+            assert time.monotonic() < deadline, f"{what} did not come true in {TIMEOUT_S} s"
             if self.closed:
                 time.sleep(0.005)
             elif select.select([self.socket], [], [], 0.02)[0]:

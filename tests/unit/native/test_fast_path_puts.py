@@ -40,7 +40,7 @@ from flotta_storage.requests.connection import Connections
 from flotta_storage.requests.request_links import _RequestLink
 from flotta_storage.txns.txn_command import txn_payload
 from native_cluster import GROUP, replica
-from native_links import PATIENCE_S, Pair
+from native_links import TIMEOUT_S, Pair
 
 GROUP_MS = 5_000
 Applied = tuple[int, int, int, int, int, object]
@@ -65,7 +65,7 @@ class Node:
         self.applied(1)  # the leader's own entry
 
     def applied(self, count: int) -> list[Applied]:
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + TIMEOUT_S
         while len(self.applies) < count:
             assert time.monotonic() < deadline, self.applies
             select.select([self.host.notify_fd()], [], [], 0.1)
@@ -107,9 +107,9 @@ def put(call: int, **fields: Any) -> Operation:
     return Operation(call=call, kind=PUT, shard_id="s", epoch=1, key=b"k", value=b"v", **fields)
 
 
-def test_puts_are_committed_and_answered_before_the_application_has_them(node: Node) -> None:
+def test_puts_are_committed_and_answered_before_the_application_sees_them(node: Node) -> None:
     node.send(put(7))
-    assert node.handed_on() == [put(7)], "nobody has said yet what becomes of them"
+    assert node.handed_on() == [put(7)], "their handling is not decided yet"
     node.open_lane()
     get = Operation(call=9, kind=GET, shard_id="s", key=b"k")
     node.send(put(7), get, put(8))
@@ -132,7 +132,7 @@ def test_puts_are_committed_and_answered_before_the_application_has_them(node: N
     assert node.puts.in_work() == (0, 0)
 
 
-def test_a_put_with_a_request_id_goes_the_same_way_if_the_shard_cannot_have_seen_it(node: Node) -> None:
+def test_put_with_a_provably_new_request_id_takes_the_fast_path(node: Node) -> None:
     """The leader has seen its own log only, and a shard takes ids that are up to a minute ahead of its time."""
     node.open_lane()
     ids = [f"flotta:{GROUP_MS + ahead_ms}:{name}" for ahead_ms, name in ((60_000, "a"), (60_004, "b"), (60_005, "c"))]
@@ -166,7 +166,7 @@ def simple_txn(value: bytes = b"v") -> bytes:
     return Txn(compares=[compare], success=steps).SerializeToString()
 
 
-def test_undecided_writes_get_the_entries_that_python_makes_and_are_left_to_it_to_answer(node: Node) -> None:
+def test_undecided_writes_are_logged_identically_and_answered_by_python(node: Node) -> None:
     node.open_lane()
     writes = [
         put(1, if_not_exists=True, ttl_ms=5),
@@ -191,7 +191,7 @@ def test_undecided_writes_get_the_entries_that_python_makes_and_are_left_to_it_t
     assert node.puts.in_work() == (0, 0)
 
 
-def test_a_put_behind_an_undecided_write_with_its_request_id_is_undecided_too(node: Node) -> None:
+def test_retry_of_an_undecided_write_is_also_undecided(node: Node) -> None:
     node.open_lane()
     first, second = (f"flotta:{GROUP_MS + 60_004}:{name}" for name in "ab")
     earlier = [write(DELETE, 1, request_id=first), write(TXN, 2, value=simple_txn(), request_id=second)]
@@ -232,7 +232,7 @@ def step(kind: int, call: int, **changed: Any) -> Operation:
     return write(kind, call, value=message(**fields | changed).SerializeToString())
 
 
-def test_steps_of_a_commit_are_logged_as_python_logs_them_and_lock_their_keys(node: Node) -> None:
+def test_commit_steps_are_logged_identically_and_lock_their_keys(node: Node) -> None:
     node.open_lane(takes_parts=True)
     steps = [step(PREPARE, 1), step(DECIDE, 2), step(FINISH, 3)]
     node.send(*steps, put(4))
@@ -265,7 +265,7 @@ def test_steps_that_python_would_refuse_or_change_are_left_to_it(node: Node) -> 
     assert node.handed_on() == [step(PREPARE, 12)]
 
 
-def test_gets_come_with_the_index_that_their_state_must_have(node: Node) -> None:
+def test_gets_carry_their_required_read_index(node: Node) -> None:
     get = Operation(call=9, kind=GET, shard_id="s", key=b"k")
     node.puts.open_gets("s", GROUP)
     node.send(get)
@@ -278,7 +278,7 @@ def test_gets_come_with_the_index_that_their_state_must_have(node: Node) -> None
     assert node.puts.in_work() == (0, 0)
 
 
-def test_what_may_have_changed_sends_them_to_the_application(node: Node) -> None:
+def test_possible_shard_change_sends_writes_to_python(node: Node) -> None:
     node.open_lane()
     node.host.propose_many([(GROUP, 5, b"\x01" + bytes(8) + b"\x0akv.split@1")])
     node.applied(2)
@@ -308,7 +308,7 @@ def test_puts_wait_for_an_application_that_is_a_thousand_entries_behind(node: No
     assert [reply.call for reply in node.answered()] == [2_001]
 
 
-def test_each_request_is_counted_once_whoever_does_it(node: Node) -> None:
+def test_each_request_is_counted_once_on_either_path(node: Node) -> None:
     """Puts that come back from the host were counted when they came by the link."""
     metrics, stamps = Metrics("storage"), cast(Any, SimpleNamespace(problem=""))
     telemetry, budget = NodeMetrics(metrics), Budget(100, 1 << 20)
@@ -325,7 +325,7 @@ def test_each_request_is_counted_once_whoever_does_it(node: Node) -> None:
     assert metrics.registry.get_sample_value("flotta_storage_batch_operations_sum") == 3
 
 
-def test_a_link_that_has_ended_is_nobodys(node: Node) -> None:
+def test_put_is_applied_after_its_link_closes(node: Node) -> None:
     node.open_lane()
     other, served = node.pair.connect()
     frame = OperationFrame(operations=[put(7)]).SerializeToString()

@@ -1,4 +1,4 @@
-"""A gateway's server, its router, and a link to a node: what Python gets of calls that were tried without it."""
+"""A gateway's server, its router, and a link to a node: what Python receives after a fast path attempt."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 from flotta_proto.flotta import kv_pb2, storage_pb2
 from flotta_proto.kvdb import gateway_pb2
 from flotta_proto.kvdb.gateway_pb2 import Status
-from native_links import PATIENCE_S, Pair
+from native_links import TIMEOUT_S, Pair
 from rpc_harness import until
 
 BATCH, OTHER = "/flotta.kv.v1.Kv/Batch", "/test.Echo/Unary"
@@ -29,10 +29,10 @@ class Gateway:
         self.router.allow_all(True)
         self.router.set_table("default", False, [(b"\x1a\x01s", "node:1", ["node:1"], 1, 1)], [0])
         self.router.add_link(self.pair.link, "node:1")
-        self.begun: list[grpc.Future] = []  # one that nobody has is cancelled
+        self.begun: list[grpc.Future] = []  # an unreferenced future is cancelled
 
     def call(self, path: str, message: bytes) -> None:
-        self.begun.append(self.channel.unary_unary(path).future(message, timeout=PATIENCE_S))
+        self.begun.append(self.channel.unary_unary(path).future(message, timeout=TIMEOUT_S))
 
     def send_batch(self, requests: int) -> list[storage_pb2.Operation]:
         """What the node gets of it."""
@@ -60,7 +60,7 @@ def gateway() -> Iterator[Gateway]:
     gateway.server.stop(0)
 
 
-def test_the_end_of_a_call_that_python_has_waits_behind_no_other_call(gateway: Gateway) -> None:
+def test_last_reply_of_a_handed_over_call_skips_the_queue(gateway: Gateway) -> None:
     first, *others, last = gateway.send_batch(4)
     gateway.reply(others, Status.OK)
     gateway.reply([first], Status.NOT_LEADER)
@@ -78,7 +78,7 @@ def test_the_end_of_a_call_that_python_has_waits_behind_no_other_call(gateway: G
     assert (again, message, [attempt[0] for attempt in tried]) == (number, b"", [3])
 
 
-def test_a_lost_link_is_one_piece_of_news_for_each_call(gateway: Gateway) -> None:
+def test_lost_link_is_reported_once_per_call(gateway: Gateway) -> None:
     gateway.send_batch(500)
     assert gateway.router.remove_link(gateway.pair.link) is False
     ((_, _, message, _, _, _, (_, tried)),) = gateway.calls()

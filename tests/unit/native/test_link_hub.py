@@ -10,13 +10,13 @@ from pathlib import Path
 
 import flotta_native as native
 import pytest
-from native_links import BYE, DATA, FRAME, PATIENCE_MS, PATIENCE_S, PING, PONG, End, HalfOpen, Pair, framed, hello
+from native_links import BYE, DATA, FRAME, PING, PONG, TIMEOUT_MS, TIMEOUT_S, End, HalfOpen, Pair, framed, hello
 
 
-def test_hello_and_greeting_travel_and_frames_keep_their_order() -> None:
+def test_handshake_completes_and_frames_stay_in_order() -> None:
     server, client = End(), End()
     port = server.listen()
-    link = client.hub.connect(f"localhost:{port}", "requests", b"who I am", timeout_ms=PATIENCE_MS)
+    link = client.hub.connect(f"localhost:{port}", "requests", b"who I am", timeout_ms=TIMEOUT_MS)
     assert client.hub.send_many([(link, b"too early")]) == [link]
     _, served, data = server.of(native.LINK_HELLO)
     assert isinstance(data, tuple)
@@ -36,25 +36,25 @@ def test_hello_and_greeting_travel_and_frames_keep_their_order() -> None:
     assert stats.bytes_out == server.hub.stats().bytes_in
 
 
-def test_links_travel_over_unix_sockets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_links_work_over_unix_sockets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)  # the path of a socket has at most 107 bytes
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind("links")
         listener.listen()
         client = End()
-        client.hub.connect("unix:links", "test", b"", timeout_ms=PATIENCE_MS)
+        client.hub.connect("unix:links", "test", b"", timeout_ms=TIMEOUT_MS)
         accepted, _ = listener.accept()
         with accepted:
-            accepted.settimeout(PATIENCE_S)
+            accepted.settimeout(TIMEOUT_S)
             assert accepted.recv(len(hello()), socket.MSG_WAITALL) == hello()
             accepted.sendall(framed(2, b"welcome"))
             assert client.of(native.LINK_UP)[2] == b"welcome"
 
 
-def test_a_refusal_says_why_and_the_link_is_gone() -> None:
+def test_refusal_gives_a_reason_and_closes_the_link() -> None:
     server, client = End(), End()
     address = f"127.0.0.1:{server.listen()}"
-    link = client.hub.connect(address, "test", b"", timeout_ms=PATIENCE_MS)
+    link = client.hub.connect(address, "test", b"", timeout_ms=TIMEOUT_MS)
     served = server.of(native.LINK_HELLO)[1]
     server.hub.refuse(served, "wrong cluster")
     server.hub.accept(served, b"changed my mind")
@@ -62,52 +62,52 @@ def test_a_refusal_says_why_and_the_link_is_gone() -> None:
     assert client.down(link) == "refused: wrong cluster"
     assert server.down(served) == "refused: wrong cluster"
     assert client.hub.stats().links == server.hub.stats().links == 0
-    assert link != client.hub.connect(address, "test", b"", timeout_ms=PATIENCE_MS)
+    assert link != client.hub.connect(address, "test", b"", timeout_ms=TIMEOUT_MS)
 
 
-def test_nobody_listens_nobody_answers_nobody_is_called_that() -> None:
+def test_refused_silent_and_unresolvable_peers_are_reported() -> None:
     client = End()
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
         port = silent.getsockname()[1]
-        link = client.hub.connect(f"127.0.0.1:{port}", "test", b"", timeout_ms=PATIENCE_MS)
+        link = client.hub.connect(f"127.0.0.1:{port}", "test", b"", timeout_ms=TIMEOUT_MS)
         assert "cannot be reached" in client.down(link)
         silent.listen()
         link = client.hub.connect(f"127.0.0.1:{port}", "test", b"", timeout_ms=500)
         assert client.down(link) == "the peer did not accept the link in time"
-    link = client.hub.connect("no port", "test", b"", timeout_ms=PATIENCE_MS)
+    link = client.hub.connect("no port", "test", b"", timeout_ms=TIMEOUT_MS)
     assert "cannot be reached" in client.down(link)
 
 
 @pytest.mark.parametrize("answer", [b"\0\0\x06\4\0\0\0\0\0" + bytes(6), b"HTTP/1.1 400 Bad Request\r\n\r\n"])
-def test_who_does_not_speak_links_is_called_that(answer: bytes) -> None:
+def test_peer_with_another_protocol_is_reported(answer: bytes) -> None:
     client = End()
     with socket.socket() as listener:
         listener.bind(("127.0.0.1", 0))
         listener.listen()
         address = f"127.0.0.1:{listener.getsockname()[1]}"
-        link = client.hub.connect(address, "test", b"", timeout_ms=PATIENCE_MS)
-        stranger, _ = listener.accept()
-        with stranger:
-            stranger.sendall(answer)
+        link = client.hub.connect(address, "test", b"", timeout_ms=TIMEOUT_MS)
+        raw_peer, _ = listener.accept()
+        with raw_peer:
+            raw_peer.sendall(answer)
         assert client.down(link) == native.LINK_NOT_SPOKEN
 
 
-def test_who_hangs_up_at_once_may_be_starting_and_is_not_called_that() -> None:
+def test_immediate_hangup_is_not_reported_as_another_protocol() -> None:
     client = End()
     with socket.socket() as listener:
         listener.bind(("127.0.0.1", 0))
         listener.listen()
         address = f"127.0.0.1:{listener.getsockname()[1]}"
-        link = client.hub.connect(address, "test", b"", timeout_ms=PATIENCE_MS)
+        link = client.hub.connect(address, "test", b"", timeout_ms=TIMEOUT_MS)
         listener.accept()[0].close()
         assert client.down(link) != native.LINK_NOT_SPOKEN
 
 
-def test_a_hello_that_nobody_answers_is_given_up_on_both_sides() -> None:
+def test_unanswered_hello_times_out_on_both_sides() -> None:
     server, client = End(native.LinkHub(hello_timeout_ms=500)), End()
     address = f"127.0.0.1:{server.listen()}"
-    link = client.hub.connect(address, "test", b"", timeout_ms=PATIENCE_MS)
+    link = client.hub.connect(address, "test", b"", timeout_ms=TIMEOUT_MS)
     served = server.of(native.LINK_HELLO)[1]
     assert server.down(served) == "the link was not accepted in time"
     assert client.down(link) == "the peer closed the link: the link was not accepted in time"
@@ -115,36 +115,36 @@ def test_a_hello_that_nobody_answers_is_given_up_on_both_sides() -> None:
 
 
 @pytest.mark.parametrize("said", [b"F", b"FLOTTA", b"FETCH / HTTP/1.1\r\n\r\n", b"FLOTTA/1\n" + framed(DATA, b"x")])
-def test_who_says_no_proper_hello_is_turned_away_and_nobody_is_told(said: bytes) -> None:
+def test_invalid_hello_is_rejected_without_an_event(said: bytes) -> None:
     server = End(native.LinkHub(hello_timeout_ms=50))
-    with socket.create_connection(("127.0.0.1", server.listen()), PATIENCE_S) as stranger:
-        stranger.sendall(said)
-        stranger.settimeout(PATIENCE_S)
+    with socket.create_connection(("127.0.0.1", server.listen()), TIMEOUT_S) as raw_peer:
+        raw_peer.sendall(said)
+        raw_peer.settimeout(TIMEOUT_S)
         with contextlib.suppress(ConnectionResetError):  # what it said was not read to its end
-            assert stranger.recv(1) == b""
-    deadline = time.monotonic() + PATIENCE_S
+            assert raw_peer.recv(1) == b""
+    deadline = time.monotonic() + TIMEOUT_S
     while (server.hub.stats().turned_away, server.hub.stats().links) != (1, 0):
         assert time.monotonic() < deadline, server.hub.stats()
         time.sleep(0.005)
     assert server.hub.poll() == []
 
 
-def test_who_is_not_accepted_yet_can_have_little_kept() -> None:
+def test_unaccepted_peer_has_a_small_frame_limit() -> None:
     """As soon as the length is there: the rest of the frame is not waited for."""
     server = End()
-    with socket.create_connection(("127.0.0.1", server.listen()), PATIENCE_S) as stranger:
-        stranger.sendall(hello() + FRAME.pack(64 << 20, DATA))
+    with socket.create_connection(("127.0.0.1", server.listen()), TIMEOUT_S) as raw_peer:
+        raw_peer.sendall(hello() + FRAME.pack(64 << 20, DATA))
         served = server.of(native.LINK_HELLO)[1]
-        told = "the peer broke the protocol: a Data frame has 67108864 bytes: the limit is 65536"
-        assert server.down(served) == told
+        expected_message = "the peer broke the protocol: a Data frame has 67108864 bytes: the limit is 65536"
+        assert server.down(served) == expected_message
 
 
-def test_links_over_the_bound_are_turned_away_on_either_side() -> None:
+def test_links_over_the_limit_are_rejected_on_both_sides() -> None:
     pair = Pair(native.LinkHub(connections_max=1), native.LinkHub(connections_max=1))
-    second = pair.client.hub.connect(pair.address, "test", b"", timeout_ms=PATIENCE_MS)
+    second = pair.client.hub.connect(pair.address, "test", b"", timeout_ms=TIMEOUT_MS)
     assert pair.client.down(second) == "there are too many links"
     other = End()
-    third = other.hub.connect(pair.address, "test", b"", timeout_ms=PATIENCE_MS)
+    third = other.hub.connect(pair.address, "test", b"", timeout_ms=TIMEOUT_MS)
     assert other.of(native.LINK_REFUSED, third)[2] == "there are too many links"
     assert other.down(third) == "refused: there are too many links"
     assert pair.server.hub.stats().turned_away == 1
@@ -152,7 +152,7 @@ def test_links_over_the_bound_are_turned_away_on_either_side() -> None:
     assert pair.server.frames(pair.served, 1) == [b"still fine"]
 
 
-def test_big_frames_and_small_ones_arrive_whole() -> None:
+def test_large_and_small_frames_arrive_intact() -> None:
     pair = Pair(native.LinkHub(frame_bytes_max=20 << 20), native.LinkHub(frame_bytes_max=20 << 20))
     sent = [os.urandom(size) for size in (20 << 20, 0, 1, 16 << 10, 16385, 3 << 20, 100)]
     assert pair.client.hub.send_many([(pair.link, frame) for frame in sent]) == []
@@ -161,7 +161,7 @@ def test_big_frames_and_small_ones_arrive_whole() -> None:
     assert pair.server.frames(pair.served, 1) == [b"next"]
 
 
-def test_a_frame_over_the_readers_bound_ends_the_link() -> None:
+def test_oversized_frame_closes_the_link() -> None:
     pair = Pair(None, native.LinkHub(frame_bytes_max=1000))
     pair.client.hub.send_many([(pair.link, bytes(1001))])
     assert (
@@ -170,11 +170,11 @@ def test_a_frame_over_the_readers_bound_ends_the_link() -> None:
     assert pair.client.down(pair.link).startswith("the peer closed the link: the peer broke the protocol")
 
 
-def test_a_reader_that_stops_is_not_read_for_and_loses_nothing() -> None:
+def test_paused_reader_applies_backpressure_and_loses_nothing() -> None:
     pair = Pair(native.LinkHub(unsent_bytes_max=1 << 20), native.LinkHub(unread_bytes_max=1 << 20))
     number = taken = 0
     refused_at = None
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + TIMEOUT_S
     # The kernel's buffers fill first; once they are full, what the sender holds no longer shrinks.
     while refused_at is None or time.monotonic() < refused_at + 0.2:
         assert time.monotonic() < deadline
@@ -196,7 +196,7 @@ def test_a_reader_that_stops_is_not_read_for_and_loses_nothing() -> None:
     assert pair.server.frames(pair.served, 1) == [b"on we go"]
 
 
-def test_closing_writes_what_was_taken_and_tells_the_peer_why() -> None:
+def test_close_flushes_queued_frames_and_sends_the_reason() -> None:
     pair = Pair()
     sent = [os.urandom(1 << 20) for _ in range(20)]
     assert pair.client.hub.send_many([(pair.link, frame) for frame in sent]) == []
@@ -210,7 +210,7 @@ def test_closing_writes_what_was_taken_and_tells_the_peer_why() -> None:
     pair.client.hub.close(pair.link, "gone")
 
 
-def test_closing_towards_a_peer_that_reads_nothing_ends_in_time() -> None:
+def test_close_times_out_if_the_peer_never_reads() -> None:
     pair = Pair(native.LinkHub(keepalive_timeout_ms=100), native.LinkHub(unread_bytes_max=1))
     pair.client.hub.send_many([(pair.link, bytes(30 << 20))])
     pair.client.hub.send_many([(pair.link, bytes(30 << 20))])
@@ -218,30 +218,30 @@ def test_closing_towards_a_peer_that_reads_nothing_ends_in_time() -> None:
     assert pair.client.down(pair.link) == "enough"
 
 
-def test_a_link_that_is_closed_before_it_was_accepted_is_down_at_once() -> None:
+def test_link_closed_before_accept_goes_down_immediately() -> None:
     server, client = End(), End()
     address = f"127.0.0.1:{server.listen()}"
-    link = client.hub.connect(address, "test", b"", timeout_ms=PATIENCE_MS)
+    link = client.hub.connect(address, "test", b"", timeout_ms=TIMEOUT_MS)
     client.hub.close(link, "no need")
     assert client.down(link) == "no need"
 
 
-def test_a_hub_that_goes_takes_its_links_along() -> None:
+def test_closing_a_hub_closes_its_links() -> None:
     pair = Pair()
     link, other = pair.served, End()
-    outgoing = other.hub.connect(pair.address, "test", b"", timeout_ms=PATIENCE_MS)
+    outgoing = other.hub.connect(pair.address, "test", b"", timeout_ms=TIMEOUT_MS)
     pair.server.hub.accept(pair.server.of(native.LINK_HELLO)[1], b"")
     other.of(native.LINK_UP, outgoing)
     pair.client.hub.shut_down()
     pair.client.hub.shut_down()
     assert pair.server.down(link) == "the peer closed the link: the process is ending"
     assert pair.client.hub.poll() == []
-    late = pair.client.hub.connect(pair.address, "test", b"", timeout_ms=PATIENCE_MS)
+    late = pair.client.hub.connect(pair.address, "test", b"", timeout_ms=TIMEOUT_MS)
     assert pair.client.hub.send_many([(late, b"x")]) == [late]
     assert other.hub.send_many([(outgoing, b"not me")]) == []
 
 
-def test_a_peer_that_says_nothing_is_asked_and_then_given_up() -> None:
+def test_silent_peer_is_pinged_and_then_dropped() -> None:
     client = End(native.LinkHub(keepalive_ms=50, keepalive_timeout_ms=50))
     peer = HalfOpen(client)
     with peer.socket:
@@ -251,7 +251,7 @@ def test_a_peer_that_says_nothing_is_asked_and_then_given_up() -> None:
 
 
 def test_a_peer_that_answers_pings_stays_and_pings_are_answered() -> None:
-    client = End(native.LinkHub(keepalive_ms=20, keepalive_timeout_ms=PATIENCE_MS))
+    client = End(native.LinkHub(keepalive_ms=20, keepalive_timeout_ms=TIMEOUT_MS))
     peer = HalfOpen(client)
     with peer.socket:
         for _ in range(3):
@@ -265,12 +265,12 @@ def test_a_peer_that_answers_pings_stays_and_pings_are_answered() -> None:
 
 
 def test_silence_is_reported_and_revoked_without_closing_the_link() -> None:
-    client = End(native.LinkHub(suspect_ms=30, keepalive_ms=PATIENCE_MS))
+    client = End(native.LinkHub(suspect_ms=30, keepalive_ms=TIMEOUT_MS))
     peer = HalfOpen(client)
 
     def reports(count):
         while len(seen := [event[2] for event in client.events if event[0] == native.LINK_SILENT]) < count:
-            assert select.select([client.hub.notify_fd()], [], [], PATIENCE_S)[0]
+            assert select.select([client.hub.notify_fd()], [], [], TIMEOUT_S)[0]
             client.events += client.hub.poll()
         return seen[:count]
 
@@ -281,8 +281,8 @@ def test_silence_is_reported_and_revoked_without_closing_the_link() -> None:
         assert client.frames(peer.link, 1) == [b"back"]
 
 
-def test_a_slowly_arriving_frame_earns_pongs() -> None:
-    peer = HalfOpen(client := End(native.LinkHub(keepalive_ms=PATIENCE_MS)))
+def test_slowly_arriving_frame_triggers_pongs() -> None:
+    peer = HalfOpen(client := End(native.LinkHub(keepalive_ms=TIMEOUT_MS)))
     with peer.socket:
         for byte in framed(DATA, bytes(1_000))[:-1]:
             peer.socket.sendall(bytes([byte]))
@@ -293,14 +293,14 @@ def test_a_slowly_arriving_frame_earns_pongs() -> None:
 
 
 def test_a_link_that_applies_backpressure_sends_pongs() -> None:
-    peer = HalfOpen(client := End(native.LinkHub(unread_bytes_max=10, keepalive_ms=PATIENCE_MS)))
+    peer = HalfOpen(client := End(native.LinkHub(unread_bytes_max=10, keepalive_ms=TIMEOUT_MS)))
     with peer.socket:
         peer.socket.sendall(framed(DATA, bytes(100)))
         assert peer.read(10) == 2 * framed(PONG)
     client.hub.shut_down()
 
 
-def test_a_peer_that_takes_nothing_is_given_up() -> None:
+def test_peer_that_never_reads_is_dropped() -> None:
     # The peer must not fall silent before the socket is full, so little happens between the handshake and its PONGs.
     frame = bytes(16 << 20)
     client = End(native.LinkHub(keepalive_ms=750, keepalive_timeout_ms=750))
@@ -309,7 +309,7 @@ def test_a_peer_that_takes_nothing_is_given_up() -> None:
         peer.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 16)
         client.hub.send_many([(peer.link, frame)])
         peer.socket.setblocking(False)
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + TIMEOUT_S
         # It says something all the time and reads nothing.
         while not [event for event in client.events if event[0] == native.LINK_DOWN]:
             assert time.monotonic() < deadline
@@ -330,7 +330,7 @@ def test_a_peer_that_takes_nothing_is_given_up() -> None:
         (framed(DATA, b"first")[:7], "the peer closed the connection"),
     ],
 )
-def test_every_end_says_why(said: bytes, reason: str) -> None:
+def test_every_close_has_a_reason(said: bytes, reason: str) -> None:
     client = End()
     peer = HalfOpen(client)
     with peer.socket:

@@ -1,4 +1,4 @@
-"""Raft hosts joined by links: frames never pass Python once a link is bound, and every loss is told."""
+"""Raft hosts joined by links: frames bypass Python once a link is bound, and every loss is reported."""
 
 import select
 import socket
@@ -13,7 +13,7 @@ from flotta_proto.flotta.storage_pb2 import Reply, ReplyFrame
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_storage.core.writes import write_payload
 from native_cluster import GROUP, replica
-from native_links import PATIENCE_MS, PATIENCE_S, End, HalfOpen, Member, Members, Pair
+from native_links import TIMEOUT_MS, TIMEOUT_S, End, HalfOpen, Member, Members, Pair
 
 
 @pytest.fixture
@@ -45,9 +45,9 @@ def test_three_hosts_replicate_over_links_without_python_in_between(trio: Member
         assert not [event for event in member.events if event[1] != "created"]
 
 
-def test_heartbeats_alone_wake_nobody(trio: Members) -> None:
+def test_heartbeats_alone_do_not_wake_python(trio: Members) -> None:
     leader = trio.settle()
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + TIMEOUT_S
     # An election in between (the machine may be busy) wakes everybody, and is no heartbeat.
     while time.monotonic() < deadline:
         wakes = [member.host.log_stats().wakes for member in trio.up.values()]
@@ -55,10 +55,10 @@ def test_heartbeats_alone_wake_nobody(trio: Members) -> None:
         trio.until(lambda received=received: leader.hub.stats().raft_frames_in > received + 20)  # type: ignore[misc]
         if wakes == [member.host.log_stats().wakes for member in trio.up.values()]:
             return
-    raise AssertionError("somebody is woken all the time")
+    raise AssertionError("a member is woken all the time")
 
 
-def test_a_member_that_was_gone_is_connected_again_and_catches_up(trio: Members) -> None:
+def test_returning_member_reconnects_and_catches_up(trio: Members) -> None:
     leader = trio.settle()
     gone = next(number for number in trio.up if number != leader.number)
     sent = propose(leader, 1, 50)
@@ -83,7 +83,7 @@ def test_a_lost_leader_is_replaced_and_no_answered_entry_is_lost(trio: Members) 
     trio.until(lambda: all(member.applied == sent for member in trio.up.values()))
 
 
-def test_nothing_is_forgotten_where_applies_are_delayed(tmp_path: Path) -> None:
+def test_delayed_applies_lose_no_entries(tmp_path: Path) -> None:
     trio = Members(tmp_path, apply_delay_ms=50)
     leader = trio.settle()
     followers = [member for member in trio.up.values() if member is not leader]
@@ -98,29 +98,29 @@ def test_nothing_is_forgotten_where_applies_are_delayed(tmp_path: Path) -> None:
     trio.close()
 
 
-def test_clocks_are_told_with_frames(trio: Members) -> None:
+def test_frames_carry_the_sender_clock(trio: Members) -> None:
     leader = trio.settle()
     others = {number for number in trio.up if number != leader.number}
     trio.until(lambda: {node for node, _, _ in leader.hub.peer_clocks()} == others)
     for _, wall_ms, heard_ms in leader.hub.peer_clocks():
-        assert abs(wall_ms - time.time_ns() // 1_000_000) < PATIENCE_MS
-        assert abs(heard_ms - time.monotonic_ns() // 1_000_000) < PATIENCE_MS
+        assert abs(wall_ms - time.time_ns() // 1_000_000) < TIMEOUT_MS
+        assert abs(heard_ms - time.monotonic_ns() // 1_000_000) < TIMEOUT_MS
 
 
-def test_peers_are_told_another_clock_than_the_systems(trio: Members) -> None:
+def test_clock_sent_to_peers_can_differ_from_system_clock(trio: Members) -> None:
     leader = trio.settle()
-    told = next(member for member in trio.up.values() if member is not leader)
-    told.hub.set_clock_offset(5_000_000)
+    skewed = next(member for member in trio.up.values() if member is not leader)
+    skewed.hub.set_clock_offset(5_000_000)
 
     def heard_ahead_ms() -> int:
         clocks = {node: (clock_ms, heard_ms) for node, clock_ms, heard_ms in leader.hub.peer_clocks()}
-        clock_ms, heard_ms = clocks.get(told.number, (0, 0))
+        clock_ms, heard_ms = clocks.get(skewed.number, (0, 0))
         return clock_ms - heard_ms
 
-    trio.until(lambda: abs(heard_ahead_ms() - 5_000_000) < PATIENCE_MS)
+    trio.until(lambda: abs(heard_ahead_ms() - 5_000_000) < TIMEOUT_MS)
 
 
-def test_a_put_is_answered_by_its_link_and_one_whose_link_has_ended_costs_nothing(tmp_path: Path) -> None:
+def test_put_is_answered_on_its_link_and_closed_links_are_harmless(tmp_path: Path) -> None:
     pair = Pair()
     host = native.RaftHost(1, str(tmp_path / "host"), applied={}, tick_ms=10, apply_delay_ms=20)
     host.create_group(GROUP, replica(1), [replica(1)])
@@ -130,7 +130,7 @@ def test_a_put_is_answered_by_its_link_and_one_whose_link_has_ended_costs_nothin
     applies: list[tuple[int, int, int, int, int, object]] = []
 
     def applied(count: int) -> None:
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + TIMEOUT_S
         while len(applies) < count:
             assert time.monotonic() < deadline, applies
             select.select([host.notify_fd()], [], [], 0.1)
@@ -159,18 +159,18 @@ def test_a_put_is_answered_by_its_link_and_one_whose_link_has_ended_costs_nothin
 
 
 def lone_host(root: Path, number: int = 1) -> native.RaftHost:
-    """A leader of three whose peers are whatever the test makes them; it knows nobody yet."""
+    """A leader of three whose peers are whatever the test makes them; it knows none of them yet."""
     host = native.RaftHost(number, str(root / f"lone-{number}"), applied={}, tick_ms=10)
     host.create_group(GROUP, replica(number), [replica(1), replica(2), replica(3)])
     return host
 
 
-def test_frames_nobody_polled_go_first_and_then_all_others(tmp_path: Path) -> None:
+def test_unpolled_frames_are_sent_first(tmp_path: Path) -> None:
     host, sink = lone_host(tmp_path), lone_host(tmp_path, 2)
     pair = Pair()
     pair.client.hub.attach_raft(host)
     pair.server.hub.attach_raft(sink)
-    link = pair.client.hub.connect(pair.address, "raft", b"", timeout_ms=PATIENCE_MS)
+    link = pair.client.hub.connect(pair.address, "raft", b"", timeout_ms=TIMEOUT_MS)
     pair.server.hub.accept_raft(pair.server.of(native.LINK_HELLO)[1], b"", 1)
     pair.client.of(native.LINK_UP, link)
     sink.start()
@@ -178,14 +178,14 @@ def test_frames_nobody_polled_go_first_and_then_all_others(tmp_path: Path) -> No
     host.status()
     host.poll()
     host.campaign(GROUP)
-    assert select.select([host.notify_fd()], [], [], PATIENCE_S)[0], "there are messages to unbound nodes"
+    assert select.select([host.notify_fd()], [], [], TIMEOUT_S)[0], "there are messages to unbound nodes"
     pair.client.hub.bind_raft(link, 2)
     messages = host.poll().messages
     while {node for node, _ in messages} != {3}:
         assert 2 not in {node for node, _ in messages}
-        assert select.select([host.notify_fd()], [], [], PATIENCE_S)[0]
+        assert select.select([host.notify_fd()], [], [], TIMEOUT_S)[0]
         messages += host.poll().messages
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + TIMEOUT_S
     while [node for node, _, _ in pair.server.hub.peer_clocks()] != [1]:
         assert time.monotonic() < deadline
         time.sleep(0.005)
@@ -194,7 +194,7 @@ def test_frames_nobody_polled_go_first_and_then_all_others(tmp_path: Path) -> No
     sink.stop()
 
 
-def test_a_failing_host_takes_its_links_along(tmp_path: Path) -> None:
+def test_failing_host_closes_its_links(tmp_path: Path) -> None:
     disk = native.SimDisk(1)
     host = native.RaftHost(1, "raft", applied={}, disk=disk, tick_ms=10)
     host.create_group(GROUP, replica(1), [replica(1)])
@@ -203,7 +203,7 @@ def test_a_failing_host_takes_its_links_along(tmp_path: Path) -> None:
     pair.client.hub.attach_raft(host)
     pair.client.hub.bind_raft(pair.link, 2)
     incoming = End()
-    link = incoming.hub.connect(f"127.0.0.1:{pair.client.listen()}", "raft", b"", timeout_ms=PATIENCE_MS)
+    link = incoming.hub.connect(f"127.0.0.1:{pair.client.listen()}", "raft", b"", timeout_ms=TIMEOUT_MS)
     served = pair.client.of(native.LINK_HELLO)[1]
     pair.client.hub.accept_raft(served, b"", 3)
     incoming.of(native.LINK_UP, link)
@@ -215,11 +215,11 @@ def test_a_failing_host_takes_its_links_along(tmp_path: Path) -> None:
     assert incoming.down(link).startswith(f"the peer closed the link: {reason}")
     assert pair.server.down(pair.served).startswith(f"the peer closed the link: {reason}")
     with pytest.raises(RuntimeError, match="no Raft host"):
-        pair.client.hub.bind_raft(pair.client.hub.connect(pair.address, "raft", b"", timeout_ms=PATIENCE_MS), 2)
+        pair.client.hub.bind_raft(pair.client.hub.connect(pair.address, "raft", b"", timeout_ms=TIMEOUT_MS), 2)
     host.stop()
 
 
-def test_a_peer_that_takes_nothing_loses_the_oldest_and_catches_up_later(tmp_path: Path) -> None:
+def test_stalled_peer_loses_oldest_frames_and_catches_up_later(tmp_path: Path) -> None:
     trio = Members(tmp_path, unsent_bytes_max=64 << 10)
     leader = trio.settle()
     stuck = next(member for member in trio.up.values() if member is not leader)
@@ -240,7 +240,7 @@ def test_a_peer_that_takes_nothing_loses_the_oldest_and_catches_up_later(tmp_pat
     trio.close()
 
 
-def test_a_frame_of_somebody_else_ends_the_link(tmp_path: Path) -> None:
+def test_frame_from_the_wrong_node_closes_the_link(tmp_path: Path) -> None:
     host = lone_host(tmp_path)
     pair = Pair()
     pair.server.hub.attach_raft(host)
@@ -254,7 +254,7 @@ def test_a_frame_of_somebody_else_ends_the_link(tmp_path: Path) -> None:
     host.stop()
 
 
-def test_hosts_driven_by_hand_and_second_hosts_are_refused(tmp_path: Path) -> None:
+def test_manual_hosts_and_second_hosts_are_refused(tmp_path: Path) -> None:
     hub = native.LinkHub()
     manual = native.RaftHost(1, "raft", applied={}, mode="manual", disk=native.SimDisk(1))
     with pytest.raises(RuntimeError, match="manual"):

@@ -1,4 +1,4 @@
-"""Links on the port of a gRPC server: beside calls, over TLS, and where nobody speaks them."""
+"""Links on the port of a gRPC server: alongside calls, over TLS, and on a server that does not support them."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import flotta_native as native
 import grpc
 import pytest
 from certificates import Authority
-from native_links import PATIENCE_MS, End
+from native_links import TIMEOUT_MS, End
 from rpc_harness import call_unary, served
 
 
@@ -30,7 +30,7 @@ def client_tls(authority: Authority, name: str = "") -> native.ClientTls:
 def test_calls_and_links_share_a_port() -> None:
     server, client = End(), End()
     with served(links=server.hub) as running:
-        link = client.hub.connect(running.address, "test", b"", timeout_ms=PATIENCE_MS)
+        link = client.hub.connect(running.address, "test", b"", timeout_ms=TIMEOUT_MS)
         served_link = server.of(native.LINK_HELLO)[1]
         server.hub.accept(served_link, b"")
         client.of(native.LINK_UP, link)
@@ -40,14 +40,14 @@ def test_calls_and_links_share_a_port() -> None:
             assert server.frames(served_link, 1) == [b"frame"]
 
 
-def test_links_over_tls_carry_everything_and_need_the_certificate_of_the_client(authority: Authority) -> None:
+def test_tls_links_work_and_require_a_client_certificate(authority: Authority) -> None:
     pair = authority.sign("server")
     tls = native.ServerTls(pair.cert.read_bytes(), pair.key.read_bytes(), authority.cert.read_bytes())
     server, client = End(), End()
     with served(links=server.hub, tls=tls) as running:
         address = f"localhost:{running.port}"
         named = client_tls(authority, "node-7")
-        link = client.hub.connect(address, "test", b"", timeout_ms=PATIENCE_MS, tls=named)
+        link = client.hub.connect(address, "test", b"", timeout_ms=TIMEOUT_MS, tls=named)
         served_link = server.of(native.LINK_HELLO)[1]
         server.hub.accept(served_link, b"")
         client.of(native.LINK_UP, link)
@@ -58,29 +58,29 @@ def test_links_over_tls_carry_everything_and_need_the_certificate_of_the_client(
         assert client.frames(link, len(sent)) == sent
         client.hub.close(link, "done")
         assert server.down(served_link) == "the peer closed the link: done"
-        unnamed = client.hub.connect(address, "test", b"", timeout_ms=PATIENCE_MS, tls=client_tls(authority))
+        unnamed = client.hub.connect(address, "test", b"", timeout_ms=TIMEOUT_MS, tls=client_tls(authority))
         assert client.down(unnamed) == "the connection broke: received fatal alert: CertificateRequired"
         assert not server.hub.poll()
 
 
-def test_a_link_with_tls_says_that_the_server_has_none(authority: Authority) -> None:
+def test_tls_link_reports_a_plaintext_server(authority: Authority) -> None:
     server, client = End(), End()
     with served(links=server.hub) as running:
-        link = client.hub.connect(running.address, "test", b"", timeout_ms=PATIENCE_MS, tls=client_tls(authority))
+        link = client.hub.connect(running.address, "test", b"", timeout_ms=TIMEOUT_MS, tls=client_tls(authority))
         assert client.down(link).endswith("it answers without TLS")
         assert [kind for kind, _, _ in running.server.notices()] == ["tls_unexpected"]
 
 
-def test_a_server_with_a_wrong_name_or_authority_is_not_spoken_to(authority: Authority, tmp_path: Path) -> None:
+def test_server_with_wrong_name_or_ca_is_rejected(authority: Authority, tmp_path: Path) -> None:
     pair = authority.sign("server")
     server, client = End(), End()
     with served(links=server.hub, tls=native.ServerTls(pair.cert.read_bytes(), pair.key.read_bytes())) as running:
         address = f"localhost:{running.port}"
         strange = client_tls(Authority(tmp_path, "other-ca"))
-        link = client.hub.connect(address, "test", b"", timeout_ms=PATIENCE_MS, tls=strange)
+        link = client.hub.connect(address, "test", b"", timeout_ms=TIMEOUT_MS, tls=strange)
         assert "cannot be reached: invalid peer certificate" in client.down(link)
         elsewhere = native.ClientTls(authority.cert.read_bytes(), server_name="elsewhere.example")
-        link = client.hub.connect(address, "test", b"", timeout_ms=PATIENCE_MS, tls=elsewhere)
+        link = client.hub.connect(address, "test", b"", timeout_ms=TIMEOUT_MS, tls=elsewhere)
         assert "cannot be reached: invalid peer certificate" in client.down(link)
         assert not server.hub.poll()
 
@@ -102,13 +102,13 @@ def python_server(credentials: grpc.ServerCredentials | None = None) -> Iterator
 def test_a_plain_grpc_server_does_not_speak_links(authority: Authority) -> None:
     client = End()
     with served() as running:
-        link = client.hub.connect(running.address, "test", b"", timeout_ms=PATIENCE_MS)
+        link = client.hub.connect(running.address, "test", b"", timeout_ms=TIMEOUT_MS)
         assert client.down(link) == native.LINK_NOT_SPOKEN
     with python_server() as port:
-        link = client.hub.connect(f"127.0.0.1:{port}", "test", b"", timeout_ms=PATIENCE_MS)
+        link = client.hub.connect(f"127.0.0.1:{port}", "test", b"", timeout_ms=TIMEOUT_MS)
         assert client.down(link) == native.LINK_NOT_SPOKEN
     pair = authority.sign("server")
     with python_server(grpc.ssl_server_credentials([(pair.key.read_bytes(), pair.cert.read_bytes())])) as port:
         address, tls = f"localhost:{port}", client_tls(authority)
-        link = client.hub.connect(address, "test", b"", timeout_ms=PATIENCE_MS, tls=tls)
+        link = client.hub.connect(address, "test", b"", timeout_ms=TIMEOUT_MS, tls=tls)
         assert client.down(link) == native.LINK_NOT_SPOKEN

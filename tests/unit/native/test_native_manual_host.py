@@ -30,7 +30,7 @@ def test_a_follower_refuses_proposals_with_a_hint() -> None:
     ]
 
 
-def test_a_power_cut_of_everybody_loses_nothing_acknowledged() -> None:
+def test_power_cut_on_all_hosts_loses_nothing_acknowledged() -> None:
     cluster = Cluster(3)
     leader = cluster.elect()
     for request in range(1, 30):
@@ -48,7 +48,7 @@ def test_a_power_cut_of_everybody_loses_nothing_acknowledged() -> None:
         assert {item[3] for item in cluster.nodes[number].applies} == {0}, "another incarnation's requests"
 
 
-def test_what_a_host_missed_comes_in_portions() -> None:
+def test_lagging_host_catches_up_in_batches() -> None:
     cluster = Cluster(1, poll_bytes_max=1000)
     cluster.elect()
     cluster.propose(1, *((request, b"%03d" % request * 50) for request in range(1, 50)))
@@ -69,7 +69,7 @@ def test_what_a_host_missed_comes_in_portions() -> None:
     assert max(map(len, portions)) == 4, "entries of 150 bytes, and what each takes beside them"
 
 
-def test_a_new_member_gets_a_snapshot_and_survives_a_crash_before_it_is_installed() -> None:
+def test_new_member_survives_a_crash_before_installing_its_snapshot() -> None:
     cluster = Cluster(4, voters=3)
     leader = cluster.elect()
     cluster.propose(leader, *((request, b"x" * 100) for request in range(1, 50)))
@@ -97,13 +97,13 @@ def test_a_new_member_gets_a_snapshot_and_survives_a_crash_before_it_is_installe
     assert cluster.values(4)[-1] == b"after"
 
 
-def test_a_follower_that_lacks_nothing_gets_a_snapshot_when_it_asks_and_the_others_go_on() -> None:
+def test_current_follower_can_request_a_snapshot_without_blocking_others() -> None:
     cluster = Cluster(3)
     leader = cluster.elect()
     follower, other = (number for number in (1, 2, 3) if number != leader)
     cluster.propose(leader, *((request, b"before") for request in range(1, 5)))
     cluster.tick(5)
-    cluster.host(leader).request_snapshot(GROUP)  # nobody could send it one
+    cluster.host(leader).request_snapshot(GROUP)  # no node could send it one
     cluster.host(follower).request_snapshot(GROUP)
     cluster.propose(leader, (9, b"meanwhile"))
     cluster.tick(5)
@@ -117,7 +117,7 @@ def test_a_follower_that_lacks_nothing_gets_a_snapshot_when_it_asks_and_the_othe
     assert cluster.status(follower).membership == cluster.status(leader).membership
 
 
-def test_membership_changes_one_at_a_time_or_jointly_and_leaders_hand_over() -> None:
+def test_simple_and_joint_membership_changes_and_leader_transfers_work() -> None:
     cluster = Cluster(4, voters=3)
     leader = cluster.elect()
     cluster.host(4).create_group(GROUP, replica(4), [])
@@ -177,7 +177,7 @@ def test_a_removed_replica_leaves_a_tombstone() -> None:
         host.create_group(GROUP, replica(gone), [])
 
 
-def test_a_failpoint_kills_the_simulated_process_and_what_left_before_stays() -> None:
+def test_failpoint_kills_the_process_but_keeps_earlier_output() -> None:
     cluster = Cluster(3)
     leader = cluster.elect()
     host = cluster.host(leader)
@@ -195,7 +195,7 @@ def test_a_failpoint_kills_the_simulated_process_and_what_left_before_stays() ->
         cluster.host(leader % 3 + 1).arm_failpoint("raft.nowhere")
 
 
-def test_a_failed_sync_ends_the_host() -> None:
+def test_failed_sync_stops_the_host() -> None:
     cluster = Cluster(1)
     cluster.host(1).campaign(GROUP)
     cluster.settle()
@@ -226,7 +226,7 @@ def test_corruption_names_the_file() -> None:
         cluster.start(1)
 
 
-def test_bad_input_names_itself_and_changes_nothing() -> None:
+def test_bad_input_is_named_and_changes_nothing() -> None:
     cluster = Cluster(1)
     host = cluster.host(1)
     host.campaign(GROUP)
@@ -272,7 +272,7 @@ def test_the_same_seed_makes_the_same_history() -> None:
     assert history() == history()
 
 
-def test_what_is_kept_back_leaves_when_the_hand_set_clock_says_so() -> None:
+def test_delayed_entries_are_released_by_the_manual_clock() -> None:
     cluster = Cluster(3, apply_delay_ms=20)
     leader = cluster.elect()
     follower = leader % 3 + 1

@@ -1,4 +1,4 @@
-"""A group's removal and the records about it that were still waiting share no frame: the log opens again."""
+"""A group's removal never shares a frame with its pending records, so the log can be reopened."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def remove_after(padding_bytes: int) -> bool:
     return began
 
 
-def test_a_compaction_and_a_removal_in_one_round() -> None:
+def test_log_reopens_after_compaction_and_removal_in_one_round() -> None:
     began = [remove_after(padding_bytes) for padding_bytes in range(1, 3_200, 16)]
     assert True in began, "no removal's frame was the first of its segment"
     assert False in began

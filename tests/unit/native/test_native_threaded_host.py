@@ -14,7 +14,7 @@ import flotta_native as native
 import pytest
 from native_cluster import GROUP, replica
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 
 
 class Loopback:
@@ -73,7 +73,7 @@ async def running(root: Path) -> AsyncIterator[Loopback]:
 
 
 async def test_three_threads_elect_replicate_and_read(tmp_path: Path) -> None:
-    async with running(tmp_path) as loopback, asyncio.timeout(PATIENCE_S):
+    async with running(tmp_path) as loopback, asyncio.timeout(TIMEOUT_S):
         leader = await loopback.leader
         host = loopback.hosts[leader]
         host.propose_many([(GROUP, request, b"%d" % request) for request in range(1, 501)])
@@ -86,7 +86,7 @@ async def test_three_threads_elect_replicate_and_read(tmp_path: Path) -> None:
         assert status.role == native.ROLE_LEADER
         await loopback.everywhere.wait()
         # Read one after the other, and one more may come in between.
-        while sum(host.sync_times()[0]) != host.log_stats().syncs:  # noqa: ASYNC110 - nobody signals it
+        while sum(host.sync_times()[0]) != host.log_stats().syncs:  # noqa: ASYNC110 - no event to await
             await asyncio.sleep(0.01)
         assert host.log_stats().syncs > 0
     assert list(loopback.applied.values()) == [[b"%d" % request for request in range(1, 501)]] * 3
@@ -97,11 +97,11 @@ async def test_three_threads_elect_replicate_and_read(tmp_path: Path) -> None:
 
 
 def wait_readable(host: native.RaftHost) -> None:
-    readable, _, _ = select.select([host.notify_fd()], [], [], PATIENCE_S)
-    assert readable, "nobody was told"
+    readable, _, _ = select.select([host.notify_fd()], [], [], TIMEOUT_S)
+    assert readable, "the eventfd was not signalled"
 
 
-def test_a_failed_sync_is_told_through_the_eventfd_and_nothing_hangs() -> None:
+def test_failed_sync_is_signalled_through_the_eventfd_without_hanging() -> None:
     disk = native.SimDisk(1)
     host = native.RaftHost(1, "raft", applied={}, disk=disk, tick_ms=10)
     host.create_group(GROUP, replica(1), [replica(1)])
@@ -185,11 +185,11 @@ def acknowledged(directory: Path, failpoints: str, *, lines: int) -> tuple[list[
             observed.append(line.strip())
             if len(observed) == lines:
                 child.send_signal(signal.SIGKILL)
-        return observed, child.wait(PATIENCE_S)
+        return observed, child.wait(TIMEOUT_S)
 
 
 @pytest.mark.parametrize("failpoint", ["raft.before_sync=abort@40", "raft.after_append=abort@60", ""])
-def test_what_was_acknowledged_survives_the_death_of_the_process(tmp_path: Path, failpoint: str) -> None:
+def test_acknowledged_entries_survive_process_death(tmp_path: Path, failpoint: str) -> None:
     seen, code = acknowledged(tmp_path, failpoint, lines=200)
     assert code == (86 if failpoint else -signal.SIGKILL)
     host = native.RaftHost(1, str(tmp_path), applied={}, mode="manual")

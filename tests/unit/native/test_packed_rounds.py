@@ -1,4 +1,4 @@
-"""Rounds of embedded databases, as the native half packs them."""
+"""Rounds of embedded databases, as the native module packs them."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ ROWS = st.dictionaries(st.binary(max_size=200), st.none() | st.binary(max_size=2
 
 
 @given(st.binary(max_size=20), st.binary(max_size=16), st.binary(max_size=16), ROWS, st.booleans())
-def test_a_packed_round_is_the_message_that_protobuf_makes(
+def test_packed_round_matches_the_protobuf_encoding(
     head: bytes, after: bytes, name: bytes, rows: dict[bytes, bytes | None], kept: bool
 ) -> None:
     message = Round(after=after, name=name, deleted=[key for key, value in rows.items() if value is None], kept=kept)

@@ -1,4 +1,4 @@
-"""A target that is no host, in `:authority`: what grpc's channels send for several addresses, or for a path."""
+"""`:authority` values that are not a host, which gRPC channels send for several addresses or for a path."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def test_a_channel_to_several_addresses_calls_them_all() -> None:
 
 
 @pytest.mark.parametrize("authority", ["", "a,b", "/run/x.sock", "%2Frun%2Fx.sock", "[::1]:1,[::1]:2", "a b", "ü"])
-def test_every_client_may_write_what_it_likes(authority: str) -> None:
+def test_unusual_authority_values_are_accepted(authority: str) -> None:
     with served() as running, raw(running.port) as client:
         client.send(
             h2.call(1, h2.call_headers(UNARY, authority), b"plain"),
@@ -36,7 +36,7 @@ def test_every_client_may_write_what_it_likes(authority: str) -> None:
             assert (client.code(1), running.unary[0][2]) == (0, b"plain")
 
 
-def test_the_table_of_headers_stays_in_step() -> None:
+def test_header_table_stays_in_sync() -> None:
     """What is written first is named by its index later, and evicts as much as the client thinks."""
     encoder = hpack.Encoder()
     with served() as running, raw(running.port) as client:
@@ -55,7 +55,7 @@ def test_the_table_of_headers_stays_in_step() -> None:
             assert metadata["x-number"] == "n" * (stream % 90) + f"{stream}"
 
 
-def test_a_host_in_huffmans_code_is_taken_and_several_are_not() -> None:
+def test_huffman_coded_authority_accepts_one_host_but_not_several() -> None:
     """What remains, as docs/troubleshooting.md says."""
     with served() as running, raw(running.port) as client:
         for stream, authority in ((1, "kv.example.com:7000"), (3, "10.0.0.1:7000,10.0.0.2:7000")):

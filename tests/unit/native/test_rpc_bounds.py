@@ -1,4 +1,4 @@
-"""Bounds: calls, bytes, connections, streams, metadata, resets; what is over them is refused early and counted."""
+"""Limits on calls, bytes, connections, streams, metadata and resets. Any excess is refused early and counted."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import socket
 import flotta_native as native
 import grpc
 import raw_http2 as h2
-from rpc_harness import PATIENCE_S, STREAM, UNARY, Served, call_unary, channel_to, code_of, served, until
+from rpc_harness import STREAM, TIMEOUT_S, UNARY, Served, call_unary, channel_to, code_of, served, until
 from rpc_raw import Raw, open_call, raw
 
 EXHAUSTED = grpc.StatusCode.RESOURCE_EXHAUSTED
@@ -22,10 +22,10 @@ def kinds(running: Served) -> set[str]:
     return {kind for kind, _, _ in running.server.notices()}
 
 
-def test_calls_over_the_cap_are_refused_at_once_and_there_is_room_again() -> None:
+def test_calls_over_the_cap_are_refused_until_capacity_frees() -> None:
     with served(echo=False, calls_max=5) as running, channel_to(running.address) as channel:
-        futures = [channel.unary_unary(UNARY).future(b"%d" % n, timeout=PATIENCE_S) for n in range(4)]
-        stream = channel.stream_stream(STREAM)(iter([]), timeout=PATIENCE_S)
+        futures = [channel.unary_unary(UNARY).future(b"%d" % n, timeout=TIMEOUT_S) for n in range(4)]
+        stream = channel.stream_stream(STREAM)(iter([]), timeout=TIMEOUT_S)
         running.opened()
         until(lambda: len(running.unary) == 4)
         for path in (UNARY, STREAM):
@@ -41,7 +41,7 @@ def test_calls_over_the_cap_are_refused_at_once_and_there_is_room_again() -> Non
         until(lambda: running.server.stats().calls == 0)
 
 
-def test_bytes_of_requests_in_work_are_bounded_over_all_connections() -> None:
+def test_in_flight_request_bytes_are_bounded_across_connections() -> None:
     with served(echo=False, request_bytes_max=100_000) as running, raw(running.port) as one, raw(running.port) as other:
         one.send(unary(1, b"a" * 60_000))
         until(lambda: len(running.unary) == 1)
@@ -61,7 +61,7 @@ def test_bytes_of_requests_in_work_are_bounded_over_all_connections() -> None:
         assert sum(event[0] == native.EVENT_CANCELLED for event in running.events) == 1
 
 
-def test_unpacked_bytes_count_too() -> None:
+def test_decompressed_bytes_count_towards_the_limit() -> None:
     with served(echo=False, request_bytes_max=100_000) as running, raw(running.port) as client:
         packed = gzip.compress(bytes(150_000))
         body = h2.data(1, h2.message(packed, compressed=True), end=True)
@@ -76,7 +76,7 @@ def test_connections_over_the_cap_are_closed() -> None:
             for client in (one, two):
                 client.send(unary(1))
                 assert client.code(1) == 0
-            with socket.create_connection(("127.0.0.1", running.port), timeout=PATIENCE_S) as third:
+            with socket.create_connection(("127.0.0.1", running.port), timeout=TIMEOUT_S) as third:
                 assert third.recv(1) == b""
             assert running.server.stats().refused_connections == 1
             assert "too_many_connections" in kinds(running)
@@ -85,7 +85,7 @@ def test_connections_over_the_cap_are_closed() -> None:
             assert call_unary(channel, b"x") == b"x"
 
 
-def test_streams_of_a_connection_are_advertised_and_more_are_refused() -> None:
+def test_stream_limit_is_advertised_and_enforced() -> None:
     with served(echo=False, streams_per_connection_max=3) as running, raw(running.port) as client:
         client.until(lambda: client.settings.get(h2.MAX_CONCURRENT_STREAMS) == 3)
         client.send(*(unary(stream) for stream in (1, 3, 5, 7)))
@@ -97,7 +97,7 @@ def test_streams_of_a_connection_are_advertised_and_more_are_refused() -> None:
         until(lambda: len(running.unary) == 4)
 
 
-def test_too_much_metadata_is_refused_by_gRPC_and_far_too_much_by_HTTP() -> None:
+def test_oversized_metadata_is_refused_by_grpc_or_http() -> None:
     with served(metadata_bytes_max=8_192) as running, raw(running.port) as client:
         client.send(open_call(1, x="y" * 9_000), h2.data(1, h2.message(b""), end=True))
         assert client.code(1) == EXHAUSTED.value[0]
@@ -115,7 +115,7 @@ def test_too_much_metadata_is_refused_by_gRPC_and_far_too_much_by_HTTP() -> None
         assert len(running.unary) == 1
 
 
-def test_a_burst_of_cancels_is_no_attack() -> None:
+def test_burst_of_cancels_is_not_an_attack() -> None:
     """h2's own bounds ended such connections."""
     with served(echo=False) as running, channel_to(running.address) as channel:
         for _ in range(2):
@@ -133,7 +133,7 @@ def test_a_burst_of_cancels_is_no_attack() -> None:
         assert not kinds(running)
 
 
-def test_calls_cancelled_before_they_are_looked_at_are_no_attack_either() -> None:
+def test_calls_cancelled_before_polling_are_not_an_attack() -> None:
     with served() as running, raw(running.port) as client:
         flood(client, 1, 2_000)
         client.send(unary(4_001))
@@ -150,7 +150,7 @@ def flood(client: Raw, first: int, count: int) -> None:
     client.send(*(h2.frame(h2.HEADERS, h2.END_HEADERS, stream, headers) + h2.reset(stream) for stream in streams))
 
 
-def test_a_flood_of_resets_ends_its_connection_and_no_other() -> None:
+def test_reset_flood_closes_only_its_own_connection() -> None:
     with served(resets_per_second_max=200) as running, channel_to(running.address) as quiet:
         assert call_unary(quiet, b"x") == b"x"
         with raw(running.port) as client:
@@ -165,7 +165,7 @@ def test_a_flood_of_resets_ends_its_connection_and_no_other() -> None:
         until(lambda: running.server.stats().calls == 0)
 
 
-def test_a_long_life_of_stray_frames_does_not_end_a_connection() -> None:
+def test_occasional_stray_frames_never_close_a_connection() -> None:
     """Frames for streams that are over are answered one by one; h2's own bound is over the life of a connection."""
     with served(message_bytes_max=10) as running, raw(running.port) as client:
         for stream in range(1, 3_001, 2):

@@ -11,8 +11,8 @@ import grpc
 import pytest
 from rpc_harness import (
     METHODS,
-    PATIENCE_S,
     STREAM,
+    TIMEOUT_S,
     UNARY,
     Served,
     call_unary,
@@ -24,10 +24,10 @@ from rpc_harness import (
 )
 
 
-def test_unary_calls_are_echoed_many_at_once_over_one_connection() -> None:
+def test_concurrent_unary_calls_share_one_connection() -> None:
     with served() as running, channel_to(running.address) as channel:
         payloads = [b"%d" % number * number for number in range(300)]
-        futures = [channel.unary_unary(UNARY).future(payload, timeout=PATIENCE_S) for payload in payloads]
+        futures = [channel.unary_unary(UNARY).future(payload, timeout=TIMEOUT_S) for payload in payloads]
         assert [future.result() for future in futures] == payloads
         stats = running.server.stats()
         assert (stats.connections, stats.calls_total, stats.messages_out) == (1, 300, 300)
@@ -37,7 +37,7 @@ def test_unary_calls_are_echoed_many_at_once_over_one_connection() -> None:
         assert len({id(call[5]) for call in running.unary}) == 1, "one peer object a connection"
         assert running.unary[0][5].address.startswith("ipv4:127.0.0.1:")
         assert all(call[3] is None for call in running.unary)
-        assert all(0 < call[4] <= PATIENCE_S * 1_100 for call in running.unary)
+        assert all(0 < call[4] <= TIMEOUT_S * 1_100 for call in running.unary)
 
 
 def test_metadata_statuses_and_trailers_come_through_both_ways() -> None:
@@ -55,7 +55,7 @@ def test_metadata_statuses_and_trailers_come_through_both_ways() -> None:
         assert sorted(running.unary[0][3]) == sorted(sent)
         assert running.unary[0][4] is None
         running.on_unary = lambda call: (call[0], 0, "", b"yes", (("note", "n"),))
-        reply, call = channel.unary_unary(UNARY).with_call(b"x", timeout=PATIENCE_S)
+        reply, call = channel.unary_unary(UNARY).with_call(b"x", timeout=TIMEOUT_S)
         assert (reply, [*call.trailing_metadata()]) == (b"yes", [("note", "n")])
 
 
@@ -65,7 +65,7 @@ def test_unknown_paths_are_unimplemented_and_name_the_path() -> None:
         assert running.unary == []
 
 
-def test_a_deadline_is_kept_by_the_server_and_the_call_named_as_ended() -> None:
+def test_server_enforces_deadlines_and_reports_the_ended_call() -> None:
     with served(echo=False) as running, channel_to(running.address) as channel:
         connected(channel)
         assert code_of(channel, b"", timeout=1)[0] == grpc.StatusCode.DEADLINE_EXCEEDED
@@ -79,7 +79,7 @@ def test_a_deadline_is_kept_by_the_server_and_the_call_named_as_ended() -> None:
         assert call_unary(channel, b"next") == b"next"
 
 
-def test_a_cancelled_call_is_named_as_ended_and_an_unseen_one_is_never_shown() -> None:
+def test_cancelled_call_is_reported_only_if_already_delivered() -> None:
     """A call that is given up counts in the durations, too: many slow calls end that way."""
     with served(echo=False) as running, channel_to(running.address) as channel:
         future = channel.unary_unary(UNARY).future(b"")
@@ -113,7 +113,7 @@ def test_bidirectional_streams_carry_messages_headers_half_close_and_trailers() 
                 running.server.finish(call, 5, "all gone", (("tail", "t"),))
 
         running.on_stream = echo
-        stream = channel.stream_stream(STREAM)(iter([b"a", b"", b"ccc"]), timeout=PATIENCE_S, metadata=(("k", "v"),))
+        stream = channel.stream_stream(STREAM)(iter([b"a", b"", b"ccc"]), timeout=TIMEOUT_S, metadata=(("k", "v"),))
         received: list[bytes] = []
         with pytest.raises(grpc.RpcError) as caught:
             received.extend(stream)
@@ -123,7 +123,7 @@ def test_bidirectional_streams_carry_messages_headers_half_close_and_trailers() 
         assert [*stream.trailing_metadata()] == [("tail", "t")]
         _, call, _, (metadata, remaining_ms, peer) = running.events[0]
         assert metadata == (("k", "v"),)
-        assert 0 < remaining_ms <= PATIENCE_S * 1_100
+        assert 0 < remaining_ms <= TIMEOUT_S * 1_100
         assert peer.address.startswith("ipv4:127.0.0.1:")
         message, half_close = native.EVENT_MESSAGE, native.EVENT_HALF_CLOSE
         assert running.events_of(call) == [native.EVENT_OPEN, message, message, message, half_close]
@@ -145,17 +145,17 @@ def test_client_streaming_and_server_streaming() -> None:
                 running.server.finish(call, 0)
 
         running.on_stream = answer
-        assert channel.stream_unary(STREAM)(iter([b"x" * 1_000] * 100), timeout=PATIENCE_S) == b"100000"
-        assert list(channel.unary_stream(STREAM)(b"1", timeout=PATIENCE_S)) == [b"1"] * 3
+        assert channel.stream_unary(STREAM)(iter([b"x" * 1_000] * 100), timeout=TIMEOUT_S) == b"100000"
+        assert list(channel.unary_stream(STREAM)(b"1", timeout=TIMEOUT_S)) == [b"1"] * 3
 
 
-def test_a_stream_that_its_client_leaves_is_cancelled_last() -> None:
+def test_abandoned_stream_ends_with_a_cancel_event() -> None:
     with served() as running, channel_to(running.address) as channel:
         stop = threading.Event()
 
         def requests():
             yield b"one"
-            stop.wait(PATIENCE_S)
+            stop.wait(TIMEOUT_S)
 
         stream = channel.stream_stream(STREAM)(requests())
         (call,) = running.opened()
@@ -176,15 +176,15 @@ def test_a_unary_call_with_two_messages_or_none_is_refused() -> None:
     with served() as running, channel_to(running.address) as channel:
         for messages in ([], [b"a", b"b"]):
             with pytest.raises(grpc.RpcError) as caught:
-                channel.stream_unary(UNARY)(iter(messages), timeout=PATIENCE_S)
+                channel.stream_unary(UNARY)(iter(messages), timeout=TIMEOUT_S)
             assert caught.value.code() == grpc.StatusCode.UNIMPLEMENTED  # as gRPC's table of status codes has it
             assert "one message" in caught.value.details()
         assert running.unary == []
 
 
-def test_malformed_answers_are_refused_whole() -> None:
+def test_malformed_answers_are_refused_entirely() -> None:
     with served(echo=False) as running, channel_to(running.address) as channel:
-        future = channel.unary_unary(UNARY).future(b"", timeout=PATIENCE_S)
+        future = channel.unary_unary(UNARY).future(b"", timeout=TIMEOUT_S)
         call = until(lambda: running.unary)[0][0]
         for bad in [(call, 1), (call, b"", 3), (call, 17, "", None, None), (call, 1, "", None, (("UP", "x"),))]:
             with pytest.raises((ValueError, TypeError)):
@@ -232,7 +232,7 @@ def test_all_addresses_of_a_name_are_served() -> None:
     addresses = {info[4][0] for info in socket.getaddrinfo("localhost", 0, type=socket.SOCK_STREAM)}
     with served(listen="localhost:0") as running:
         for address in addresses:
-            with socket.create_connection((address, running.port), timeout=PATIENCE_S):
+            with socket.create_connection((address, running.port), timeout=TIMEOUT_S):
                 pass
     with served(listen="[::]:0") as running:
         for address in ("127.0.0.1", "[::1]"):

@@ -1,4 +1,4 @@
-"""Ending in order: calls in flight finish, calls that race the goodbye are served, and nothing is lost or left."""
+"""Graceful shutdown: calls in flight finish, calls that race the GOAWAY are served, and nothing is lost or leaked."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import flotta_native as native
 import grpc
 import pytest
 import raw_http2 as h2
-from rpc_harness import METHODS, PATIENCE_S, STREAM, UNARY, Served, call_unary, channel_to, served, until
+from rpc_harness import METHODS, STREAM, TIMEOUT_S, UNARY, Served, call_unary, channel_to, served, until
 from rpc_raw import open_call, raw
 
 LAST_OF_ALL = (1 << 31) - 1
@@ -19,7 +19,7 @@ def unary(stream: int, payload: bytes = b"") -> bytes:
     return open_call(stream) + h2.data(stream, h2.message(payload), end=True)
 
 
-def test_calls_in_flight_finish_and_those_that_race_the_goodbye_are_served() -> None:
+def test_drain_serves_calls_in_flight_and_those_racing_goaway() -> None:
     with served(echo=False) as running, raw(running.port, attentive=False) as client:
         client.send(unary(1), open_call(3, STREAM))
         (stream,) = running.opened()
@@ -49,7 +49,7 @@ def test_calls_in_flight_finish_and_those_that_race_the_goodbye_are_served() -> 
 
 
 @pytest.mark.parametrize("piece_bytes", [1, 7, 1 << 20])
-def test_a_stream_that_comes_too_late_takes_nobody_with_it_however_much_is_said_about_it(piece_bytes: int) -> None:
+def test_frames_of_a_late_stream_affect_no_other_call(piece_bytes: int) -> None:
     """h2 takes window updates of a late stream for an error, which would end every call on the connection."""
     with served(echo=False) as running, raw(running.port, window=65_535) as client:
         client.send(unary(1))
@@ -71,13 +71,13 @@ def test_a_stream_that_comes_too_late_takes_nobody_with_it_however_much_is_said_
 
 def connects(port: int) -> bool:
     try:
-        socket.create_connection(("127.0.0.1", port), timeout=PATIENCE_S).close()
+        socket.create_connection(("127.0.0.1", port), timeout=TIMEOUT_S).close()
     except (ConnectionRefusedError, ConnectionResetError):  # reset: the port was closed before it was accepted
         return False
     return True
 
 
-def test_no_call_is_lost_while_one_server_after_the_other_takes_over_a_port() -> None:
+def test_no_call_is_lost_while_servers_hand_over_a_port() -> None:
     running = Served()
     port, outcomes, over = running.port, [], threading.Event()
     with channel_to(f"127.0.0.1:{port}", grpc__initial_reconnect_backoff_ms=10) as channel:
@@ -98,7 +98,7 @@ def test_no_call_is_lost_while_one_server_after_the_other_takes_over_a_port() ->
         for _ in range(5):
             known = len(outcomes)
             until(lambda known=known: len(outcomes) > known + 50)
-            running.server.stop(grace_ms=int(PATIENCE_S * 1_000))
+            running.server.stop(grace_ms=int(TIMEOUT_S * 1_000))
             assert running.ended == []
             running.close()
             running = Served(listen=f"127.0.0.1:{port}")
@@ -106,27 +106,27 @@ def test_no_call_is_lost_while_one_server_after_the_other_takes_over_a_port() ->
         until(lambda: len(outcomes) > known + 50)
         over.set()
         for thread in threads:
-            thread.join(PATIENCE_S)
+            thread.join(TIMEOUT_S)
     running.close()
     assert set(map(repr, outcomes)) == {"True"}
 
 
-def test_stop_waits_for_answers_and_cuts_what_never_gets_one() -> None:
-    """Python is told of each call that is cut: it would wait for the call for ever."""
+def test_stop_waits_for_answers_and_cancels_unanswered_calls() -> None:
+    """Python is notified of each call that is cut: it would wait for the call for ever."""
     with served(echo=False) as running, channel_to(running.address) as channel:
-        future = channel.unary_unary(UNARY).future(b"x", timeout=PATIENCE_S)
+        future = channel.unary_unary(UNARY).future(b"x", timeout=TIMEOUT_S)
         call = until(lambda: running.unary)[0][0]
-        stopping = threading.Thread(target=running.server.stop, args=(int(PATIENCE_S * 1_000),))
+        stopping = threading.Thread(target=running.server.stop, args=(int(TIMEOUT_S * 1_000),))
         stopping.start()
         until(lambda: not connects(running.port), "the end of listening")
         assert stopping.is_alive()
         running.server.reply_many([(call, b"in time")])
         assert future.result() == b"in time"
-        stopping.join(PATIENCE_S)
+        stopping.join(TIMEOUT_S)
         assert not stopping.is_alive()
     with served(echo=False) as running, channel_to(running.address) as channel:
-        future = channel.unary_unary(UNARY).future(b"x", timeout=PATIENCE_S)
-        stream = channel.stream_stream(STREAM)(iter([]), timeout=PATIENCE_S)
+        future = channel.unary_unary(UNARY).future(b"x", timeout=TIMEOUT_S)
+        stream = channel.stream_stream(STREAM)(iter([]), timeout=TIMEOUT_S)
         running.opened()
         call = until(lambda: running.unary)[0][0]
         running.server.stop(grace_ms=50)
@@ -139,7 +139,7 @@ def test_stop_waits_for_answers_and_cuts_what_never_gets_one() -> None:
         assert (stats.calls, stats.connections, stats.request_bytes) == (0, 0, 0)
 
 
-def test_a_server_that_is_let_go_of_ends_its_connections() -> None:
+def test_dropped_server_closes_its_connections() -> None:
     server = native.RpcServer(METHODS)
     port = server.start("127.0.0.1:0")
     with raw(port) as client:
@@ -149,7 +149,7 @@ def test_a_server_that_is_let_go_of_ends_its_connections() -> None:
     until(lambda: not connects(port), "the end of listening")
 
 
-def test_servers_that_never_started_or_stop_twice_end_as_well() -> None:
+def test_stop_works_before_start_and_when_called_twice() -> None:
     server = native.RpcServer(METHODS)
     server.stop(1_000)
     server.stop(1_000)

@@ -1,4 +1,5 @@
-"""Encodings and metadata on the wire: every encoding both ways, big ones, bombs, damage; base64 and percent signs."""
+"""Encodings and metadata on the wire: every encoding both ways, big ones, bombs, corruption; base64 and percent
+signs."""
 
 from __future__ import annotations
 
@@ -35,7 +36,7 @@ def call(stream: int, encoding: str, body: bytes, *, compressed: bool = True, ac
 
 
 @pytest.mark.parametrize("encoding", CODECS)
-def test_messages_are_unpacked_and_replies_packed_where_that_helps(encoding: str) -> None:
+def test_requests_are_decompressed_and_replies_compressed_when_useful(encoding: str) -> None:
     pack, unpack = CODECS[encoding]
     with served() as running, raw(running.port) as client:
         # Small, worth it, packed on the blocking pool, big and dense.
@@ -59,7 +60,7 @@ def test_messages_are_unpacked_and_replies_packed_where_that_helps(encoding: str
 
 
 @pytest.mark.parametrize("encoding", CODECS)
-def test_a_client_that_does_not_list_its_own_encoding_is_answered_plainly(encoding: str) -> None:
+def test_reply_is_uncompressed_unless_the_client_accepts_its_encoding(encoding: str) -> None:
     """Some compress what they send and cannot read such a reply."""
     pack, _ = CODECS[encoding]
     payload = b"ab" * 50_000
@@ -79,7 +80,7 @@ def test_a_client_that_does_not_list_its_own_encoding_is_answered_plainly(encodi
 
 
 @pytest.mark.parametrize("encoding", CODECS)
-def test_bombs_and_damage_are_refused_and_the_connection_goes_on(encoding: str) -> None:
+def test_bombs_and_corrupt_messages_are_refused_without_closing_the_connection(encoding: str) -> None:
     pack, _ = CODECS[encoding]
     with served(message_bytes_max=2 << 20) as running, raw(running.port) as client:
         bomb = pack(bytes(30 << 20))
@@ -120,7 +121,7 @@ def test_a_message_over_the_bound_is_refused_at_its_prefix() -> None:
         assert client.code(3) == 0
 
 
-def test_who_sends_too_long_a_message_is_told_how_long_a_value_may_be() -> None:
+def test_oversized_message_error_names_the_value_limit() -> None:
     pack, _ = CODECS["gzip"]
     with served(message_bytes_max=1_000, value_bytes_max=900) as running, raw(running.port) as client:
         client.send(open_call(1), h2.data(1, h2.message(b"", claimed_bytes=1_001)))
@@ -130,7 +131,7 @@ def test_who_sends_too_long_a_message_is_told_how_long_a_value_may_be() -> None:
     assert packed == "message is larger than max when unpacked: the limit is 1000, and that of value 900"
 
 
-def test_stream_messages_are_packed_and_unpacked_in_order() -> None:
+def test_compressed_stream_messages_stay_in_order() -> None:
     pack, unpack = CODECS["zstd"]
     payloads = [b"a" * 200_000, b"small", b"b" * 10_000, b"c" * 150_000]
     with served() as running, raw(running.port) as client:
@@ -167,7 +168,7 @@ def test_grpcio_compresses_both_ways(compression: grpc.Compression) -> None:
         assert stats.bytes_in < 100_000 > stats.bytes_out
 
 
-def test_binary_metadata_comes_in_every_spelling_and_goes_out_unpadded() -> None:
+def test_binary_metadata_accepts_any_padding_and_is_sent_unpadded() -> None:
     with served(echo=False) as running, raw(running.port) as client:
         running.on_unary = lambda call: (call[0], 3, "100%\tß", b"", (("a-bin", b"\x01\x02"), ("b-bin", b"")))
         fields = [("x-bin", "AQI="), ("x-bin", "AQI,AQID , /w=="), ("k", "a,b"), ("user-agent", "me"), ("k", "c")]
@@ -184,7 +185,7 @@ def test_binary_metadata_comes_in_every_spelling_and_goes_out_unpadded() -> None
         assert client.code(5) == INTERNAL
 
 
-def test_what_is_not_grpc_is_answered_by_http() -> None:
+def test_non_grpc_request_gets_an_http_error() -> None:
     with served() as running, raw(running.port) as client:
         fields = {":method": "GET", ":scheme": "http", ":path": "/", ":authority": "x"}
         get = b"".join(h2.literal(*field) for field in fields.items())

@@ -1,4 +1,4 @@
-"""Whoever sends much waits for himself: what Python takes in a turn is taken from every connection."""
+"""A busy connection delays only its own requests: each turn takes calls from every connection."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ def flooded(client: Raw) -> None:
     client.send(*(unary(stream, b"flood") for stream in range(1, 2 * FLOOD, 2)))
 
 
-def told(client: Raw) -> None:
+def wait_for_window(client: Raw) -> None:
     client.until(lambda: client.settings and client.granted.get(0), "room for more than HTTP/2 begins with")
 
 
-def test_a_quiet_client_is_in_the_next_turn_however_much_waits_before_it() -> None:
+def test_quiet_client_is_served_next_turn_despite_a_backlog() -> None:
     server = native.RpcServer(METHODS)
     port = server.start("127.0.0.1:0")
     with raw(port) as one, raw(port) as two, raw(port) as quiet:
@@ -50,7 +50,7 @@ def test_a_quiet_client_is_in_the_next_turn_however_much_waits_before_it() -> No
     server.stop(0)
 
 
-def test_nobody_is_shown_a_call_that_ended_while_it_waited() -> None:
+def test_call_that_ended_while_queued_is_never_delivered() -> None:
     server = native.RpcServer(METHODS)
     port = server.start("127.0.0.1:0")
     with raw(port) as client, raw(port) as other:
@@ -69,9 +69,9 @@ def test_nobody_is_shown_a_call_that_ended_while_it_waited() -> None:
     server.stop(0)
 
 
-def test_who_does_not_read_big_replies_is_sent_no_more_and_goes_on_when_it_reads() -> None:
+def test_slow_reader_gets_backpressure() -> None:
     with served() as running, channel_to(running.address) as quiet, raw(running.port, window=0) as client:
-        told(client)
+        wait_for_window(client)
         running.on_unary = lambda call: (call[0], bytes(BIG_BYTES) if call[2] == b"big" else call[2])
         client.send(*(unary(stream, b"big") for stream in range(1, 161, 2)))
         until(lambda: running.server.stats().waiting_calls and running.server.stats().reply_bytes > 8 * BIG_BYTES)

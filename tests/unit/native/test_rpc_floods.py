@@ -1,4 +1,4 @@
-"""Frames that move no call on: as many as calls need are taken, a flood of them ends its connection and no other."""
+"""Frames that advance no call are accepted in normal amounts. A flood of them closes only its own connection."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def unary(stream: int) -> bytes:
 
 
 @pytest.mark.parametrize("kind", FLOODS)
-def test_a_flood_of_frames_that_carry_nothing_ends_its_connection_and_no_other(kind: str) -> None:
+def test_empty_frame_flood_closes_only_its_own_connection(kind: str) -> None:
     with served() as running, channel_to(running.address) as quiet:
         assert call_unary(quiet, b"x") == b"x"
         with raw(running.port, window=65_535) as client:
@@ -37,7 +37,7 @@ def test_a_flood_of_frames_that_carry_nothing_ends_its_connection_and_no_other(k
         assert [notice[0] for notice in running.server.notices()] == ["frame_flood"]
 
 
-def test_streams_beyond_the_limit_are_refused_and_a_flood_of_them_is_cut() -> None:
+def test_excess_streams_are_refused_and_a_flood_disconnects() -> None:
     with served(echo=False, streams_per_connection_max=2) as running, raw(running.port) as client:
         headers = h2.call_headers(UNARY)
         for first in range(1, 1 << 24, 2_000):
@@ -50,7 +50,7 @@ def test_streams_beyond_the_limit_are_refused_and_a_flood_of_them_is_cut() -> No
         assert running.server.stats().frame_floods == 1
 
 
-def test_a_turn_of_one_connection_ends_though_more_could_be_read() -> None:
+def test_connection_yields_its_turn_with_data_left_to_read() -> None:
     """Frames come without end for as long as the quiet client needs."""
     with served(idle_frames_per_second_max=1 << 30) as running, channel_to(running.address) as quiet:
         over = threading.Event()
@@ -73,7 +73,7 @@ def test_a_turn_of_one_connection_ends_though_more_could_be_read() -> None:
         assert running.server.stats().frame_floods == 0
 
 
-def test_busy_connections_are_no_flood() -> None:
+def test_busy_connections_are_not_a_flood() -> None:
     """Every call with all the frames that an eager client may send for it, and far more calls than the bound."""
     options = {"idle_frames_per_second_max": 2_000, "streams_per_connection_max": 2_000}  # all may be open at once
     with served(**options) as running, raw(running.port, window=65_535) as client:
@@ -85,7 +85,7 @@ def test_busy_connections_are_no_flood() -> None:
         assert running.server.stats().frame_floods == 0
 
 
-def test_data_is_no_flood_however_small_the_pieces() -> None:
+def test_small_data_frames_are_not_a_flood() -> None:
     with served(idle_frames_per_second_max=100) as running, raw(running.port) as client:
         body = h2.message(b"x" * 20_000)
         pieces = [h2.frame(h2.DATA, 0, 1, body[at : at + 1]) for at in range(len(body))]

@@ -1,4 +1,4 @@
-"""Flow control both ways: slow handlers hold back their clients, slow clients their handlers, and nobody else."""
+"""Flow control both ways: slow handlers hold back only their clients, and slow clients only their handlers."""
 
 from __future__ import annotations
 
@@ -7,17 +7,17 @@ from typing import Any
 
 import flotta_native as native
 import raw_http2 as h2
-from rpc_harness import PATIENCE_S, STREAM, call_unary, channel_to, served, until
+from rpc_harness import STREAM, TIMEOUT_S, call_unary, channel_to, served, until
 from rpc_raw import open_call, raw
 
 WINDOW = 65_536
 
 
-def test_a_stream_is_taken_no_faster_than_its_handler_consumes() -> None:
+def test_stream_is_read_no_faster_than_its_handler_consumes() -> None:
     with served(stream_window_bytes=WINDOW) as running, channel_to(running.address) as channel:
         payload = b"x" * 10_000
         total = 200
-        future = channel.stream_unary(STREAM).future(iter([payload] * total), timeout=PATIENCE_S)
+        future = channel.stream_unary(STREAM).future(iter([payload] * total), timeout=TIMEOUT_S)
         (call,) = running.opened()
         window_count = WINDOW // len(payload)
         until(lambda: len(running.messages_of(call)) > window_count)
@@ -36,13 +36,13 @@ def test_a_stream_is_taken_no_faster_than_its_handler_consumes() -> None:
         until(lambda: running.server.stats().request_bytes == 0)
 
 
-def test_a_message_bigger_than_the_window_comes_whole() -> None:
+def test_message_larger_than_the_window_arrives_intact() -> None:
     with served(stream_window_bytes=WINDOW) as running, channel_to(running.address) as channel:
         running.on_stream = lambda event: (
             running.server.finish(event[1], 0) if event[0] == native.EVENT_HALF_CLOSE else None
         )
         big = bytes(range(256)) * 8_000
-        list(channel.stream_stream(STREAM)(iter([big]), timeout=PATIENCE_S))
+        list(channel.stream_stream(STREAM)(iter([big]), timeout=TIMEOUT_S))
         (call,) = running.opened()
         assert running.messages_of(call) == [big]
 
@@ -83,7 +83,7 @@ def test_empty_messages_are_covered_by_the_credit_of_a_later_one() -> None:
         running.server.finish(call, 0)
 
 
-def test_streams_with_slow_handlers_do_not_stop_other_calls_of_their_connection() -> None:
+def test_slow_stream_handlers_do_not_block_their_connection() -> None:
     with served(stream_window_bytes=1 << 20) as running, channel_to(running.address) as channel:
         # Together more than the window of a connection.
         streams = 24
@@ -92,7 +92,7 @@ def test_streams_with_slow_handlers_do_not_stop_other_calls_of_their_connection(
         def requests() -> Any:
             for _ in range(40):
                 yield b"y" * 100_000
-            stop.wait(PATIENCE_S)
+            stop.wait(TIMEOUT_S)
 
         calls = [channel.stream_stream(STREAM)(requests()) for _ in range(streams)]
         running.opened(streams)
@@ -105,14 +105,14 @@ def test_streams_with_slow_handlers_do_not_stop_other_calls_of_their_connection(
         until(lambda: running.server.stats().request_bytes == 0)
 
 
-def test_a_sender_is_told_to_wait_and_told_when_its_client_has_read() -> None:
+def test_sender_is_paused_until_its_client_reads() -> None:
     with served(stream_window_bytes=WINDOW) as running, raw(running.port, window=0) as client:
         client.send(open_call(1, STREAM), open_call(3, STREAM))
         slow, quick = running.opened(2)
         message = b"m" * 20_000
-        told = [running.server.send_many([(slow, message)]) for _ in range(5)]
+        results = [running.server.send_many([(slow, message)]) for _ in range(5)]
         # The first may be on its way already, and no longer queued.
-        assert told in ([[], [], [], [], [slow]], [[], [], [], [slow], [slow]])
+        assert results in ([[], [], [], [], [slow]], [[], [], [], [slow], [slow]])
         assert running.server.send_many([(slow, b""), (slow, b""), (quick, b"little"), (404, b"nobody")]) == [slow]
         until(lambda: running.server.stats().reply_bytes > 5 * len(message))
         client.send(h2.window_update(3, 1_000))
@@ -134,7 +134,7 @@ def test_a_sender_is_told_to_wait_and_told_when_its_client_has_read() -> None:
         assert client.data[1] == h2.message(message) * 5 + h2.message(b"") * 2 + h2.message(message)
 
 
-def test_a_big_reply_is_written_as_its_client_makes_room() -> None:
+def test_large_reply_follows_the_client_window() -> None:
     with served() as running, raw(running.port, window=1_000) as client:
         payload = bytes(range(256)) * 2_000
         client.send(open_call(1), h2.data(1, h2.message(payload), end=True))
@@ -146,11 +146,11 @@ def test_a_big_reply_is_written_as_its_client_makes_room() -> None:
         assert client.message(1) == (False, payload)
 
 
-def test_a_server_stream_to_a_slow_reader_stays_within_its_mark() -> None:
+def test_stream_to_a_slow_reader_respects_its_high_water_mark() -> None:
     with served(stream_window_bytes=WINDOW) as running, channel_to(running.address) as channel:
         message = b"s" * 5_000
         total = 1_000
-        stream = channel.unary_stream(STREAM)(b"", timeout=PATIENCE_S)
+        stream = channel.unary_stream(STREAM)(b"", timeout=TIMEOUT_S)
         (call,) = running.opened()
         sent = threading.Event()
 
@@ -167,8 +167,8 @@ def test_a_server_stream_to_a_slow_reader_stays_within_its_mark() -> None:
         thread = threading.Thread(target=send)
         thread.start()
         assert list(stream) == [message] * total
-        assert sent.wait(PATIENCE_S)
-        thread.join(PATIENCE_S)
+        assert sent.wait(TIMEOUT_S)
+        thread.join(TIMEOUT_S)
         assert most, "the reader never held the sender back"
         # Its own queue, and what HTTP/2 has taken of it.
         assert max(most) <= WINDOW + 256 * 1024 + 4 * len(message)

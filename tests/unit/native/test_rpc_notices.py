@@ -1,4 +1,4 @@
-"""The log has a sentence for everything that a native port notices."""
+"""Every notice from a native port has a log message."""
 
 from __future__ import annotations
 
@@ -11,6 +11,6 @@ SOURCES = Path(__file__).parents[3] / "native" / "src" / "rpc"
 KIND = re.compile(r"""server\.notices\.note\(\s*"(\w+)""")
 
 
-def test_every_notice_has_a_sentence() -> None:
+def test_every_notice_has_a_log_message() -> None:
     kinds = {kind for path in SOURCES.glob("*.rs") for kind in KIND.findall(path.read_text("utf-8"))}
     assert "tls_failed" in kinds and kinds <= native_stats._WORDS.keys()

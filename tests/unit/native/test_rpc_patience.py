@@ -8,7 +8,7 @@ import socket
 import flotta_native as native
 import grpc
 import raw_http2 as h2
-from rpc_harness import PATIENCE_S, STREAM, Served, call_unary, channel_to, served, until
+from rpc_harness import STREAM, TIMEOUT_S, Served, call_unary, channel_to, served, until
 from rpc_raw import Raw, open_call, raw
 
 CANCELLED, UNIMPLEMENTED = grpc.StatusCode.CANCELLED.value[0], grpc.StatusCode.UNIMPLEMENTED.value[0]
@@ -18,7 +18,7 @@ def kinds(running: Served) -> set[str]:
     return {kind for kind, _, _ in running.server.notices()}
 
 
-def test_half_a_message_and_then_nothing_is_given_up() -> None:
+def test_incomplete_message_times_out() -> None:
     with served(stall_ms=200) as running, raw(running.port) as client:
         half = h2.message(b"", claimed_bytes=5_000) + b"x" * 100
         client.send(open_call(1), h2.data(1, half))
@@ -39,7 +39,7 @@ def test_a_stream_that_is_silent_between_messages_is_left_alone() -> None:
         client.send(open_call(1, STREAM), h2.data(1, h2.message(b"one")))
         (call,) = running.opened()
         client.send(open_call(3), h2.data(3, h2.message(b"", claimed_bytes=9)))
-        # Somebody else is given up meanwhile, so time passed.
+        # Another client times out meanwhile, so time passed.
         assert client.code(3) == CANCELLED
         client.send(h2.data(1, h2.message(b"two"), end=True))
         until(lambda: native.EVENT_HALF_CLOSE in running.events_of(call))
@@ -47,7 +47,7 @@ def test_a_stream_that_is_silent_between_messages_is_left_alone() -> None:
         assert client.code(1) == 0
 
 
-def test_a_reply_whose_client_makes_no_room_is_given_up_with_its_memory() -> None:
+def test_unread_reply_times_out_and_frees_its_memory() -> None:
     with served(stall_ms=200) as running, raw(running.port, window=100) as client:
         client.send(open_call(1, STREAM))
         (call,) = running.opened()
@@ -64,7 +64,7 @@ def test_a_reply_whose_client_makes_no_room_is_given_up_with_its_memory() -> Non
         assert client.code(5) == 0
 
 
-def test_an_answered_call_counts_once_though_its_client_leaves_before_it_has_the_reply() -> None:
+def test_answered_call_counts_once_if_its_client_leaves_early() -> None:
     with served() as running, raw(running.port, window=100) as client:
         client.send(open_call(1), h2.data(1, h2.message(b"r" * 5_000), end=True))
         client.until(lambda: client.data.get(1), "the first bytes of the reply")
@@ -77,7 +77,7 @@ def test_an_answered_call_counts_once_though_its_client_leaves_before_it_has_the
         assert sum(counts) == 2
 
 
-def test_a_stream_that_is_not_read_goes_soon_once_others_need_the_room() -> None:
+def test_unread_stream_is_dropped_early_under_memory_pressure() -> None:
     with served(stall_ms=500, reply_bytes_max=1 << 20) as running, contextlib.ExitStack() as clients:
         for count in range(1, 7):  # each has its share, an eighth
             client = clients.enter_context(raw(running.port, window=100))
@@ -87,7 +87,7 @@ def test_a_stream_that_is_not_read_goes_soon_once_others_need_the_room() -> None
         assert running.server.stats().reply_bytes > 300_000
 
 
-def test_a_connection_that_takes_nothing_is_cut_with_its_memory() -> None:
+def test_stalled_connection_is_closed_and_frees_its_memory() -> None:
     with served(stall_ms=300) as running, channel_to(running.address) as quiet:
         client = Raw(running.port, read=False)
         client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4_096)
@@ -101,7 +101,7 @@ def test_a_connection_that_takes_nothing_is_cut_with_its_memory() -> None:
         client.close()
 
 
-def test_who_does_not_read_is_refused_when_replies_fill_their_room_and_others_are_not() -> None:
+def test_full_reply_buffer_refuses_only_clients_that_do_not_read() -> None:
     with served(reply_bytes_max=1 << 20) as running, channel_to(running.address) as quiet:
         with raw(running.port, window=0) as client:
             client.until(lambda: client.settings and client.granted.get(0), "room for more than HTTP/2 begins with")
@@ -117,7 +117,7 @@ def test_who_does_not_read_is_refused_when_replies_fill_their_room_and_others_ar
         until(lambda: running.server.stats().reply_bytes == 0)
 
 
-def test_a_peer_that_answers_no_ping_is_given_up_and_one_that_does_is_kept() -> None:
+def test_peer_is_dropped_only_if_it_ignores_pings() -> None:
     with (
         served(keepalive_ms=100, keepalive_timeout_ms=2_000) as running,
         raw(running.port) as awake,
@@ -126,7 +126,7 @@ def test_a_peer_that_answers_no_ping_is_given_up_and_one_that_does_is_kept() -> 
         for client in (awake, asleep):
             client.send(open_call(1), h2.data(1, h2.message(b""), end=True))
             assert client.code(1) == 0
-        # Half a frame: nobody can answer a ping within it.
+        # Half a frame: a ping cannot be answered within it.
         asleep.send(h2.data(3, b"x" * 1_000)[:500])
         awake.until(lambda: running.server.stats().keepalive_timeouts, "the end of the silent one")
         asleep.until(lambda: asleep.closed)
@@ -135,11 +135,11 @@ def test_a_peer_that_answers_no_ping_is_given_up_and_one_that_does_is_kept() -> 
         assert awake.code(3) == 0
 
 
-def test_a_connection_that_never_begins_is_closed() -> None:
+def test_connection_without_a_handshake_is_closed() -> None:
     with served(stall_ms=100) as running:
         for beginning in (b"", h2.PREFACE[:10], b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"):
             with (
-                socket.create_connection(("127.0.0.1", running.port), timeout=PATIENCE_S) as client,
+                socket.create_connection(("127.0.0.1", running.port), timeout=TIMEOUT_S) as client,
                 contextlib.suppress(ConnectionError),  # what it said may not have been read, or have come too late
             ):
                 client.sendall(beginning)
@@ -149,19 +149,19 @@ def test_a_connection_that_never_begins_is_closed() -> None:
         until(lambda: running.server.stats().connections == 0)
 
 
-def test_an_answer_before_the_end_of_the_request_is_not_lost_under_a_reset() -> None:
+def test_early_answer_is_not_lost_to_a_reset() -> None:
     with served() as running, raw(running.port) as client:
         body = h2.message(b"u" * 500_000)
         client.send(open_call(1, "/no/Such"), h2.data(1, body[:1_000]))
         assert client.code(1) == UNIMPLEMENTED
-        # The client goes on until it has said everything; only then is its stream over.
+        # The client continues until it has sent everything; only then is its stream over.
         client.send(h2.data(1, body[1_000:], end=True), open_call(3), h2.data(3, h2.message(b""), end=True))
         assert client.code(3) == 0
         assert client.resets == {}
         until(lambda: running.server.stats().calls == 0)
 
 
-def test_draining_a_request_that_nobody_wants_is_bounded() -> None:
+def test_draining_an_unwanted_request_is_bounded() -> None:
     with served() as running, raw(running.port) as client:
         client.send(open_call(1, "/no/Such"), h2.data(1, b"u" * 100))
         assert client.code(1) == UNIMPLEMENTED
@@ -178,11 +178,11 @@ def test_draining_a_request_that_nobody_wants_is_bounded() -> None:
         assert client.goaways == []
 
 
-def test_curl_like_uploads_to_a_wrong_path_get_their_answer_every_time() -> None:
+def test_uploads_to_a_wrong_path_always_get_an_answer() -> None:
     with served() as running, channel_to(running.address) as channel:
         for _ in range(30):
             try:
-                channel.unary_unary("/no/Such")(b"u" * 900_000, timeout=PATIENCE_S)
+                channel.unary_unary("/no/Such")(b"u" * 900_000, timeout=TIMEOUT_S)
             except grpc.RpcError as error:
                 assert error.code() == grpc.StatusCode.UNIMPLEMENTED, error
             else:
@@ -191,7 +191,7 @@ def test_curl_like_uploads_to_a_wrong_path_get_their_answer_every_time() -> None
 
 def test_deadlines_of_finished_calls_leave_nothing_behind() -> None:
     with served() as running, raw(running.port) as client:
-        # Deadlines beyond any test's patience: only their calls' end can drop the timers.
+        # Deadlines beyond any test's timeout: only their calls' end can drop the timers.
         for stream in range(1, 4_001, 2):
             client.send(open_call(stream, grpc_timeout="99999999H"), h2.data(stream, h2.message(b""), end=True))
             if stream % 500 == 1:

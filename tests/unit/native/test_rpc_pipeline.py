@@ -15,7 +15,7 @@ from flotta._async.channels import AsyncChannels
 from flotta._sync.channels import Channels
 from flotta.transport.calls import Kind, Rpc
 from flotta_proto.flotta.pipeline_pb2 import Header, ReplyFrame, Request, RequestFrame
-from rpc_harness import METHODS, PATIENCE_S, STREAM, UNARY, Served, channel_to, served, until
+from rpc_harness import METHODS, STREAM, TIMEOUT_S, UNARY, Served, channel_to, served, until
 
 OPEN = "/flotta.pipeline.v1.Pipeline/Open"
 ALL = [*METHODS, (OPEN, True)]
@@ -29,7 +29,7 @@ class Pipeline:
         method = channel.stream_stream(
             OPEN, request_serializer=RequestFrame.SerializeToString, response_deserializer=ReplyFrame.FromString
         )
-        self.call: Any = method(iter(self._said.get, None), metadata=metadata, timeout=PATIENCE_S)
+        self.call: Any = method(iter(self._said.get, None), metadata=metadata, timeout=TIMEOUT_S)
         self.first = next(self.call)
 
     def send(self, *requests: Request, cancelled: Sequence[int] = ()) -> None:
@@ -106,7 +106,7 @@ def test_metadata_of_the_stream_and_of_the_request_arrive_together() -> None:
         ]
 
 
-def test_a_deadline_ends_its_request_alone() -> None:
+def test_deadline_affects_only_its_own_request() -> None:
     with served(echo=False, methods=ALL) as running, pipeline(running) as client:
         client.send(ask(1, timeout_ms=30), ask(2))
         assert client.replies(1) == {1: (4, "the deadline has passed", b"")}
@@ -117,7 +117,7 @@ def test_a_deadline_ends_its_request_alone() -> None:
         assert first[4] <= 30 and second[4] is None
 
 
-def test_a_cancelled_request_is_told_and_its_number_is_free() -> None:
+def test_cancelled_request_is_reported_and_its_number_freed() -> None:
     with served(echo=False, methods=ALL) as running, pipeline(running) as client:
         client.send(ask(1), ask(2))
         until(lambda: len(running.unary) == 2)
@@ -129,7 +129,7 @@ def test_a_cancelled_request_is_told_and_its_number_is_free() -> None:
         assert client.replies(2) == {2: (0, "", b""), 1: (0, "", b"again")}
 
 
-def test_what_cannot_be_served_is_refused_and_the_others_go_on() -> None:
+def test_unservable_request_is_refused_and_others_continue() -> None:
     with served(echo=False, methods=ALL, streams_per_connection_max=2) as running, pipeline(running) as client:
         client.send(ask(1, method="/test.Echo/Other"), ask(2, method=STREAM), ask(3, method=OPEN))
         client.send(ask(4), ask(5), ask(6))
@@ -149,7 +149,7 @@ def test_what_cannot_be_served_is_refused_and_the_others_go_on() -> None:
         ([ask(1, metadata=[Header(name="a b", value=b"x")])], '"a b" cannot be the name of metadata'),
     ],
 )
-def test_a_client_that_breaks_the_protocol_is_told(requests: list[Request], text: str) -> None:
+def test_protocol_violation_is_reported_to_the_client(requests: list[Request], text: str) -> None:
     with served(echo=False, methods=ALL) as running, pipeline(running) as client:
         client.send(*requests)
         with pytest.raises(grpc.RpcError) as error:
@@ -158,15 +158,15 @@ def test_a_client_that_breaks_the_protocol_is_told(requests: list[Request], text
         until(lambda: is_idle(running) and len(running.ended) == len(running.unary))
 
 
-def test_a_frame_of_something_else_is_refused() -> None:
+def test_malformed_frame_is_refused() -> None:
     with served(methods=ALL) as running, channel_to(running.address) as channel:
-        call: Any = channel.stream_stream(OPEN)(iter([b"\x0a\x05abc"]), timeout=PATIENCE_S)
+        call: Any = channel.stream_stream(OPEN)(iter([b"\x0a\x05abc"]), timeout=TIMEOUT_S)
         with pytest.raises(grpc.RpcError) as error:
             list(call)
         assert error.value.details() == "a frame is no flotta.pipeline.v1.RequestFrame"
 
 
-def test_a_long_reply_leaves_turns_to_others() -> None:
+def test_long_reply_yields_to_others() -> None:
     """Also where the client takes only what fits its window."""
     long = bytes(range(256)) * 40_000
     with served(echo=False, methods=ALL) as running, pipeline(running) as client:
@@ -189,7 +189,7 @@ def test_a_cancelled_request_gets_no_more_of_its_reply() -> None:
         until(lambda: running.server.stats().reply_bytes < 1 << 20)
 
 
-def test_who_reads_no_replies_has_no_further_requests_taken() -> None:
+def test_unread_replies_pause_further_requests() -> None:
     """More replies than a client of grpc takes unread."""
     with served(methods=ALL, streams_per_connection_max=10) as running, pipeline(running) as client:
         for frame in range(200):
@@ -199,7 +199,7 @@ def test_who_reads_no_replies_has_no_further_requests_taken() -> None:
         until(lambda: running.server.stats().request_bytes == 0)
 
 
-def test_the_metadata_of_a_request_has_the_bound_of_a_call() -> None:
+def test_request_metadata_has_the_same_limit_as_a_call() -> None:
     with served(echo=False, methods=ALL, metadata_bytes_max=1_024) as running, pipeline(running) as client:
         client.send(ask(1, metadata=[Header(name="a", value=b"x")] * 100), ask(2, metadata=[Header(name="a")] * 20))
         assert client.replies(1) == {1: (8, "the request has 3800 bytes of metadata: the limit is 1024", b"")}
@@ -207,16 +207,16 @@ def test_the_metadata_of_a_request_has_the_bound_of_a_call() -> None:
         assert running.server.stats().request_bytes > 20 * 32
 
 
-def test_a_frame_has_a_bound_for_its_requests() -> None:
+def test_requests_per_frame_are_limited() -> None:
     with served(methods=ALL) as running, channel_to(running.address) as channel:
         for empty in (b"\x0a\x00" * 200_000, b"\x10\x07" * 200_000, b"\x12\xc0\x9a\x0c" + b"\x07" * 200_000):
-            call: Any = channel.stream_stream(OPEN)(iter([empty]), timeout=PATIENCE_S)
+            call: Any = channel.stream_stream(OPEN)(iter([empty]), timeout=TIMEOUT_S)
             with pytest.raises(grpc.RpcError) as error:
                 list(call)
             assert error.value.details() == "a frame has too many requests: the limit is 131072"
 
 
-def test_who_goes_leaves_nothing_behind() -> None:
+def test_disconnected_client_leaves_nothing_behind() -> None:
     with served(echo=False, methods=ALL) as running:
         with pipeline(running) as client:
             client.send(*(ask(number, b"x" * 1_000, timeout_ms=60_000) for number in range(1, 101)))
@@ -226,7 +226,7 @@ def test_who_goes_leaves_nothing_behind() -> None:
         assert running.server.stats().timers == 0
 
 
-def test_nothing_is_sent_on_a_stream_that_ended_while_nobody_read() -> None:
+def test_nothing_is_sent_on_a_stream_that_ended_unread() -> None:
     """A blocking client that is idle answers no pings, nor does a loop that is busy: these are there before the end."""
     with served(methods=ALL, keepalive_ms=500, keepalive_timeout_ms=500) as running:
 
@@ -235,7 +235,7 @@ def test_nothing_is_sent_on_a_stream_that_ended_while_nobody_read() -> None:
             return (stats.keepalive_timeouts, stats.connections) == (count, 0)
 
         def request() -> Rpc:
-            return Rpc(Kind.SHORT, UNARY, b"echo", time.monotonic() + PATIENCE_S)
+            return Rpc(Kind.SHORT, UNARY, b"echo", time.monotonic() + TIMEOUT_S)
 
         async def call_twice() -> None:
             channels = AsyncChannels(None)
@@ -264,7 +264,7 @@ def test_open_requests_are_answered_after_the_client_has_half_closed() -> None:
         assert client.call.code() is grpc.StatusCode.OK
 
 
-def test_a_server_that_stops_answers_what_is_open_and_says_so() -> None:
+def test_stopping_server_answers_open_requests_and_notifies_the_client() -> None:
     with served(echo=False, methods=ALL) as running, pipeline(running) as busy, pipeline(running) as idle:
         busy.send(ask(1))
         (call,) = until(lambda: running.unary)

@@ -1,4 +1,4 @@
-"""TLS on the native server: identity of clients, replacement of certificates, and what is turned away."""
+"""TLS on the native server: client identity, certificate rotation, and rejected connections."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import flotta_native as native
 import grpc
 import pytest
 from certificates import Authority, Pair
-from rpc_harness import PATIENCE_S, UNARY, call_unary, channel_to, code_of, served, until
+from rpc_harness import TIMEOUT_S, UNARY, call_unary, channel_to, code_of, served, until
 
 
 @pytest.fixture(scope="module")
@@ -38,29 +38,25 @@ def secure(port: int, ca: Path, pair: Pair | None = None) -> Iterator[grpc.Chann
         yield channel
 
 
-def test_calls_come_over_tls_without_a_certificate_where_none_is_asked_for(
-    authority: Authority, server_pair: Pair
-) -> None:
+def test_tls_works_without_client_certificate_unless_required(authority: Authority, server_pair: Pair) -> None:
     with served(tls=server_tls(server_pair)) as running, secure(running.port, authority.cert) as channel:
         big = b"x" * 3_000_000
         assert call_unary(channel, big) == big
 
 
-def test_a_verified_client_is_served_and_others_are_turned_away(
-    authority: Authority, server_pair: Pair, tmp_path: Path
-) -> None:
-    known, stranger = authority.sign("node-7"), Authority(tmp_path, "other-ca").sign("stranger")
+def test_only_verified_clients_are_served(authority: Authority, server_pair: Pair, tmp_path: Path) -> None:
+    known, untrusted = authority.sign("node-7"), Authority(tmp_path, "other-ca").sign("stranger")
     with served(tls=server_tls(server_pair, authority.cert)) as running:
         with secure(running.port, authority.cert, known) as channel:
             assert call_unary(channel, b"x") == b"x"
-        for pair in (None, stranger):
+        for pair in (None, untrusted):
             with secure(running.port, authority.cert, pair) as channel:
                 assert code_of(channel, b"")[0] == grpc.StatusCode.UNAVAILABLE
         assert len(running.unary) == 1
         until(lambda: "tls_failed" in {kind for kind, _, _ in running.server.notices()})
 
 
-def test_a_replaced_certificate_is_shown_to_new_connections_and_old_ones_go_on(
+def test_new_certificate_serves_new_connections_and_old_ones_continue(
     authority: Authority, server_pair: Pair, tmp_path: Path
 ) -> None:
     tls = server_tls(server_pair)
@@ -87,10 +83,10 @@ def test_no_call_fails_while_certificates_are_replaced_under_load(authority: Aut
         for turn in range(5):
             pair = authority.sign(f"server-{turn}")
             with secure(running.port, authority.cert, client) as channel:
-                before = [channel.unary_unary(UNARY).future(b"x", timeout=PATIENCE_S) for _ in range(50)]
+                before = [channel.unary_unary(UNARY).future(b"x", timeout=TIMEOUT_S) for _ in range(50)]
                 tls.replace(pair.cert.read_bytes(), pair.key.read_bytes(), authority.cert.read_bytes())
                 with secure(running.port, authority.cert, client) as another:
-                    after = [another.unary_unary(UNARY).future(b"x", timeout=PATIENCE_S) for _ in range(50)]
+                    after = [another.unary_unary(UNARY).future(b"x", timeout=TIMEOUT_S) for _ in range(50)]
                     assert {future.result() for future in before + after} == {b"x"}
 
 
@@ -99,13 +95,13 @@ def test_plain_text_silence_and_another_protocol_on_a_tls_port_are_counted(serve
         with channel_to(running.address) as channel:
             assert code_of(channel, b"")[0] == grpc.StatusCode.UNAVAILABLE
         failed = until(lambda: running.server.stats().failed_handshakes)
-        with socket.create_connection(("127.0.0.1", running.port), timeout=PATIENCE_S) as silent:
+        with socket.create_connection(("127.0.0.1", running.port), timeout=TIMEOUT_S) as silent:
             assert silent.recv(1) == b""
         until(lambda: running.server.stats().failed_handshakes > failed)
         until(lambda: running.server.stats().connections == 0)
 
 
-def test_pem_that_cannot_be_used_is_named(authority: Authority, server_pair: Pair, tmp_path: Path) -> None:
+def test_unusable_pem_is_named(authority: Authority, server_pair: Pair, tmp_path: Path) -> None:
     cert, key = server_pair.cert.read_bytes(), server_pair.key.read_bytes()
     other = Authority(tmp_path).sign("other")
     broken = b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"

@@ -1,4 +1,4 @@
-"""Rows of scans, as the native half takes them."""
+"""Scan rows, as the native module encodes them."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ NUMBERS = st.integers(0, (1 << 64) - 1)
 
 
 @given(st.binary(min_size=1, max_size=1024), st.binary(max_size=300), NUMBERS, NUMBERS, NUMBERS, NUMBERS)
-def test_a_row_is_the_message_that_protobuf_makes(
+def test_row_matches_the_protobuf_encoding(
     key: bytes, value: bytes, version: int, created: int, updated: int, expires: int
 ) -> None:
     row = encode_row(version, created, updated, expires, value)
