@@ -12,7 +12,7 @@ from bench import ROOT
 from bench.commands import COMMANDS, main
 
 
-def test_the_index_has_a_line_for_each_command_and_imports_none() -> None:
+def test_index_lists_every_command_without_importing_it() -> None:
     command = [sys.executable, "-v", "-m", "bench", "--help"]  # -v logs every import
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=60, check=True)
     lines = [line.split(maxsplit=1) for line in done.stdout.splitlines()]

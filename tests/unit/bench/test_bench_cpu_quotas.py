@@ -18,7 +18,7 @@ def files_of(group):
     return {path.name: path.read_text() for path in group.iterdir()}
 
 
-def test_version_1_gets_a_new_cgroup_below_the_own_one(tmp_path):
+def test_version_1_creates_a_child_of_the_current_cgroup(tmp_path):
     (tmp_path / "cpu" / "job").mkdir(parents=True)
     (tmp_path / "cpuset").mkdir()
     mounts = f"cgroup {tmp_path}/cpuset cgroup rw,cpuset 0 0\ncgroup {tmp_path}/cpu cgroup rw,cpu,cpuacct 0 0\n"
@@ -30,7 +30,7 @@ def test_version_1_gets_a_new_cgroup_below_the_own_one(tmp_path):
     assert files_of(group)["cpu.cfs_quota_us"] == "-1"
 
 
-def test_version_2_uses_the_nearest_cgroup_that_offers_the_controller_and_never_enables_it(tmp_path):
+def test_version_2_uses_nearest_cgroup_with_controller_already_enabled(tmp_path):
     root = tmp_path / "unified"
     (root / "slice" / "job").mkdir(parents=True)
     for group in (root, root / "slice", root / "slice" / "job"):

@@ -18,7 +18,7 @@ def ghz_report(rows: list[tuple[float, str]], total_ns: int) -> str:
     return json.dumps({"count": len(rows), "total": total_ns, "details": details})
 
 
-def test_ghz_calls_that_failed_have_no_latency_and_no_share_in_the_rate():
+def test_failed_ghz_calls_are_excluded_from_latency_and_rate():
     load = parse_ghz(ghz_report([(1.0, "OK"), (900.0, "DeadlineExceeded"), (3.0, "OK")], total_ns=2_000_000_000))
     assert (load.calls, load.succeeded, load.rate, load.p50_ms, load.p99_ms) == (3, 2, 1.0, 1.0, 3.0)
 
@@ -80,7 +80,7 @@ def test_json_and_protobuf_encodings_agree(system: str, operation: str, message:
 
 
 @pytest.mark.parametrize("operation", ["put", "get"])
-def test_batches_hold_every_key_once_and_are_what_a_gateway_parses(operation: str):
+def test_batches_hold_each_key_once_and_a_gateway_parses_them(operation: str):
     keys = shuffled_keys(1_000, seed=7)
     groups = Work(operation, keys, b"value", calls=1, concurrency=1, connections=1, batch=100).groups()
     assert [len(group) for group in groups] == [100] * 10

@@ -42,7 +42,7 @@ def stand_in(folder: Path, name: str, script: str) -> None:
     path.chmod(path.stat().st_mode | stat.S_IXUSR)
 
 
-def test_only_the_status_ok_is_a_success_of_ghz() -> None:
+def test_ghz_success_requires_status_ok() -> None:
     check_ghz(GHZ.format(good=200, more=""), 200)
     with pytest.raises(Failed, match="199 of 200"):
         check_ghz(GHZ.format(good=199, more="  [Unavailable]   1 responses"), 200)
@@ -51,7 +51,7 @@ def test_only_the_status_ok_is_a_success_of_ghz() -> None:
 
 
 @pytest.mark.parametrize("codes", [{"200": 9, "409": 1}, {"0": 10}, {}, {"200": 9, "302": 1}])
-def test_only_the_status_200_is_a_success_of_vegeta(codes: dict[str, int]) -> None:
+def test_vegeta_success_requires_status_200(codes: dict[str, int]) -> None:
     check_vegeta(json.dumps({"status_codes": {"200": 10}, "errors": []}))
     with pytest.raises(Failed, match="not every request"):
         check_vegeta(json.dumps({"status_codes": codes, "errors": ["a", "b"]}))
@@ -97,7 +97,7 @@ def test_a_crossed_threshold_of_k6_fails_the_run(
     assert "k6 ended with 99" in capfd.readouterr().err
 
 
-def test_vegeta_is_told_what_to_read_and_its_report_is_judged(
+def test_vegeta_gets_its_targets_and_its_report_is_checked(
     tools: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     report = json.dumps({"status_codes": {"200": 3}, "errors": []})

@@ -108,7 +108,7 @@ def test_errors_of_a_run_are_published(results, root):
     assert "No call failed" not in pages(root)
 
 
-def test_an_incomplete_run_and_one_from_two_machines_are_not_published(results, root):
+def test_incomplete_or_mixed_machine_runs_are_not_published(results, root):
     before = pages(root)
     with pytest.raises(SystemExit, match="different machines"):
         publish({**results, "gets": replace(results["gets"], machine={"cores": 4, "model": "m"})}, root)
@@ -144,6 +144,6 @@ def test_a_failed_part_fails_the_run_but_the_others_are_saved(results, tmp_path,
     assert printed.out.count("not measured") == 11
 
 
-def test_figures_are_rounded_alike():
+def test_results_are_rounded_consistently():
     assert [rounded(value) for value in (7.4, 104, 999, 3050, 273_469)] == ["7", "100", "1,000", "3,100", "273,500"]
     assert [milliseconds(value) for value in (0.04, 0.94, 9.94, 9.96, 193.6)] == ["< 0.1", "0.9", "9.9", "10", "190"]

@@ -37,14 +37,14 @@ def measure(system: str, number: int, rate: float, errors: int = 0) -> Measure:
 MEASURES = [measure(system, n, rate * (n + 1)) for n in range(3) for system, rate in (("flotta", 30.0), ("etcd", 20.0))]
 
 
-def test_a_table_is_aligned_on_the_screen_and_markdown_in_docs():
+def test_table_renders_as_aligned_text_and_as_markdown():
     assert TABLE.text() == "Speed\n  system  ops/s\n  flotta   1000\n  etcd        9\n  measured"
     assert TABLE.markdown() == (
         "**Speed**\n\n| system | ops/s |\n|---|---|\n| flotta | 1000 |\n| etcd | 9 |\n\nmeasured"
     )
 
 
-def test_a_result_survives_its_file(tmp_path: Path):
+def test_result_round_trips_through_its_file(tmp_path: Path):
     result = Result("core", [TABLE], {"a": once(1.5)}, MEASURES, ["one failed"])
     saved = save(result, tmp_path)
     assert replace(saved, when="", machine={}) == result
@@ -63,7 +63,7 @@ def test_the_earlier_names_of_parts_still_work(tmp_path: Path):
     assert load_all(tmp_path) == {"deletions": newer}
 
 
-def test_the_newer_of_two_equal_facts_counts():
+def test_newer_duplicate_fact_wins():
     old = Result("core", [], {"a": once(1.0), "b": once(2.0)}, when="2026-01-01T00:00:00")
     new = Result("idle", [], {"a": once(3.0)}, when="2026-02-01T00:00:00")
     facts = merged_facts([new, old])
@@ -120,12 +120,12 @@ def test_every_goal_has_a_row_even_if_not_measured():
     assert len({goal.fact for goal in GOALS}) == len(GOALS)
 
 
-def test_the_part_core_makes_the_facts_of_the_goals():
+def test_core_part_produces_the_facts_for_its_goals():
     facts = ratio_facts([replace(run, cell="put c=1 conn=1") for run in MEASURES], "flotta", "etcd")
     assert "put c=1 conn=1: p50 flotta ÷ etcd" in {goal.fact for goal in GOALS} & set(facts)
 
 
-def test_runs_with_other_settings_are_no_records():
+def test_runs_with_custom_settings_are_not_recorded():
     assert not arguments([]).quick
     assert arguments(["--only", "put"]).quick
     assert arguments(["--only", "put"]).parts == "core"

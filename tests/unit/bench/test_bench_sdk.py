@@ -109,7 +109,7 @@ class Placed:
         (self.nodes[shard],) = nodes
 
 
-def test_one_node_has_the_last_shard_alone() -> None:
+def test_only_one_node_holds_the_last_shard() -> None:
     cluster: Any = Placed()
     place(cluster)
     assert [shard for shard, node in cluster.nodes.items() if node == "node-3"] == ["shard-7"]
@@ -117,7 +117,7 @@ def test_one_node_has_the_last_shard_alone() -> None:
     assert "shard-7" not in cluster.moved
 
 
-def test_a_program_has_the_variables_that_it_is_given(tmp_path: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_program_receives_its_environment_variables(tmp_path: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     script = tmp_path / "print_variable.py"
     script.write_text("import json, os\nprint(json.dumps(os.environ['FLOTTA_PIPELINE']), flush=True)\ninput()\n")
     monkeypatch.setattr("bench.harness.programs.ROOT", tmp_path)

@@ -84,7 +84,7 @@ def requests(target: Target, operation: str, shape: str, calls: int = 3) -> list
 
 
 @pytest.mark.parametrize(("operation", "shape"), SHAPES)
-def test_each_request_has_its_key_and_is_what_a_gateway_parses(target: Target, operation: str, shape: str) -> None:
+def test_each_request_has_its_key_and_a_gateway_parses_it(target: Target, operation: str, shape: str) -> None:
     built = requests(target, operation, shape)
     assert [item.key for item in built] == KEYS
     if operation == "put":

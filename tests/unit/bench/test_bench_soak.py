@@ -46,19 +46,19 @@ def test_a_write_with_an_unknown_outcome_may_be_found_or_not() -> None:
     ("found", "asked", "allowed"),
     [(b"v", 20, True), (None, 20, False), (None, 30.5, True), (b"v", 30.5, True), (b"v", 40, False), (None, 40, True)],
 )
-def test_a_value_is_there_until_its_ttl_is_over_and_not_after(found: bytes | None, asked: float, allowed: bool) -> None:
+def test_value_exists_exactly_until_its_ttl_expires(found: bytes | None, asked: float, allowed: bool) -> None:
     ledger = Ledger(ttl_s=20)
     ledger.acknowledged(KEY, b"v", 10, 10.5)
     assert (ledger.objection(KEY, found, asked, asked) == "") is allowed
 
 
 @pytest.mark.parametrize(("minutes", "restarts"), [(7, []), (10, [5]), (16, [5]), (18, [5, 15]), (40, [5, 15, 25, 35])])
-def test_no_node_is_restarted_in_or_just_before_a_minute_that_is_compared(minutes: int, restarts: list[int]) -> None:
+def test_no_restart_disturbs_a_compared_minute(minutes: int, restarts: list[int]) -> None:
     assert [number for number in range(1, minutes + 1) if restart_in(number, minutes)] == restarts
     assert not {1, 2, 8, 9, 29, 30, minutes - 1, minutes} & set(restarts)
 
 
-def test_the_minutes_around_30_or_the_last_ones_stand_beside_those_around_2() -> None:
+def test_late_minutes_are_compared_with_early_ones() -> None:
     minutes = [replace(MINUTE, number=n, keys_per_s=1000.0 - n, get_p50=float(n)) for n in range(1, 41)]
     facts_found = facts(minutes, 2.0, 3.0)
     assert facts_found == {RATE: once(970 / 998), GETS: once(15), IDS: once(0.8), QUEUE: once(1.5)}

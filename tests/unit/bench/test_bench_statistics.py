@@ -33,7 +33,7 @@ def test_a_percentile_is_a_value_that_was_seen():
     assert math.isnan(percentile([], 50))
 
 
-def test_only_what_succeeded_counts_as_rate():
+def test_rate_counts_only_successes():
     load = load_from([3.0, 1.0, 2.0], calls=5, seconds=0.5)
     assert (load.succeeded, load.rate, load.p50_ms, load.p999_ms) == (3, 6.0, 2.0, 3.0)
 
@@ -53,13 +53,13 @@ def test_rounds_of_one_system_alone_give_no_ratio():
     assert (ratio.low, ratio.high) == (2.0, 2.0)
 
 
-def test_cpu_is_that_of_all_processes_together():
+def test_cpu_time_sums_all_processes():
     ratio = ratios([measure("flotta", 0, 1.0, cpu_us=30.0)], [measure("etcd", 0, 1.0, cpu_us=120.0)], "cpu_us_total")
     assert ratio is not None
     assert ratio.middle == 0.25
 
 
-def test_spread_says_middle_and_ends():
+def test_spread_reports_median_min_and_max():
     assert spread([5.0, 1.0, 2.0]).text(1) == "2.0 (1.0–5.0)"
     with pytest.raises(ValueError, match="a spread needs at least one value"):
         spread([])

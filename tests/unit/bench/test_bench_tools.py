@@ -36,7 +36,7 @@ def test_an_axis_ends_at_a_round_number(value: float, top: float):
     assert nice_ceiling(value) == pytest.approx(top)
 
 
-def test_bars_are_as_high_as_their_values_and_missing_ones_are_left_out():
+def test_bars_scale_with_values_and_skip_missing_ones():
     panel = Bars("ops", ["a", "b"], {"one": [Spread(50, 40, 100), None], "two": [Spread(25, 25, 25), once(100)]})
     svg = chart("Title <x>", "note", [panel])
     flotta_bars, etcd_bars = bars_of(svg, "#2f6f9f"), bars_of(svg, "#d9822b")
@@ -46,14 +46,14 @@ def test_bars_are_as_high_as_their_values_and_missing_ones_are_left_out():
     assert {"Title <x>", "note", "ops", "a", "b", "one", "two"} <= set(texts(svg))
 
 
-def test_lines_stand_on_a_logarithmic_axis():
+def test_lines_use_a_logarithmic_axis():
     svg = chart("t", "n", [Lines("p99", "ops/s", {"one": [(0, 1.0), (50, 10.0), (100, 100.0)]})])
     line = next(ElementTree.fromstring(svg).iter(f"{SVG}polyline"))
     heights = [float(point.split(",")[1]) for point in line.get("points", "").split()]
     assert heights[0] - heights[1] == pytest.approx(heights[1] - heights[2])
 
 
-def test_charts_are_made_of_what_was_measured():
+def test_charts_use_the_measured_results():
     measures = [measure(s, c, r) for s, r in (("flotta", 10.0), ("etcd", 20.0)) for c in ("put c=1 conn=1", "put 40/s")]
     result = Result("core", [], {}, measures, when="2026-11-21T00:00:00", machine={"cores": 2})
     assert saturation_chart(result).count("<circle") == 2
@@ -94,14 +94,12 @@ def test_growth_is_judged_after_the_warm_up():
         ("asyncio tasks", 25.0, 46.0, True),
     ],
 )
-def test_the_bounds_of_a_soak(figure: str, first: float, last: float, too_much: bool):
+def test_soak_growth_limits_apply(figure: str, first: float, last: float, too_much: bool):
     assert Growth("p", figure, first, last, 0.0).too_much is too_much
 
 
 @pytest.mark.parametrize("last", ["answer", "next frame"])
-def test_the_time_of_a_link_may_end_between_an_answer_and_the_next_frame(
-    last: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_link_run_may_end_between_a_reply_and_the_next_frame(last: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The benchmark must end then too, though no further answer will come."""
     now = 100.0
     monkeypatch.setattr("bench.request_path.links.time.perf_counter", lambda: now)
@@ -115,7 +113,7 @@ def test_the_time_of_a_link_may_end_between_an_answer_and_the_next_frame(
     assert not clock.sends() and clock.done.is_set()
 
 
-def test_a_link_is_not_done_while_a_frame_is_under_way(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_link_run_waits_for_a_frame_in_flight(monkeypatch: pytest.MonkeyPatch) -> None:
     now = 100.0
     monkeypatch.setattr("bench.request_path.links.time.perf_counter", lambda: now)
     clock = Clock(2, 2.0)
