@@ -1,4 +1,4 @@
-"""The Helm chart makes objects that Kubernetes knows and services that start, and refuses wrong values."""
+"""The Helm chart renders valid Kubernetes objects and services that start, and refuses invalid values."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ EVERYTHING: dict[str, Any] = {
 
 
 @pytest.mark.parametrize("values", [{}, EVERYTHING], ids=["nothing chosen", "everything chosen"])
-def test_kubernetes_knows_what_the_chart_makes(
+def test_chart_renders_valid_kubernetes_objects(
     tmp_path: Path, values: dict[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     validator = kubernetes_validate.utils
@@ -88,7 +88,9 @@ def test_kubernetes_knows_what_the_chart_makes(
 
 
 @pytest.mark.parametrize("values", [{}, EVERYTHING], ids=["nothing chosen", "everything chosen"])
-def test_services_take_their_settings(tmp_path: Path, values: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_services_accept_their_settings(
+    tmp_path: Path, values: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
     """With the files that the containers have, and as much memory."""
     monkeypatch.setattr("flotta_storage.settings.available_bytes", lambda **_: 1 << 32)
     token = tmp_path / "token"
@@ -133,7 +135,7 @@ def test_services_take_their_settings(tmp_path: Path, values: dict[str, Any], mo
 
 
 def test_pods_run_as_compose_runs_them(tmp_path: Path) -> None:
-    """With a read-only root and no rights, as the user that the image has."""
+    """With a read-only root and no privileges, as the user that the image has."""
     (user,) = re.findall(r"^USER (\d+):\d+$", (ROOT / "deploy" / "Dockerfile").read_text(), re.MULTILINE)
     compose = yaml.safe_load((ROOT / "docker-compose.yml").read_text())["services"]
     for found in rendered(tmp_path, EVERYTHING).values():
@@ -156,7 +158,7 @@ def test_the_image_has_bytecode_of_the_standard_library() -> None:
     assert "--no-compile" not in dockerfile
 
 
-def test_probes_ask_the_ports_that_services_open(tmp_path: Path) -> None:
+def test_probes_use_the_ports_that_services_open(tmp_path: Path) -> None:
     """The HTTP port is that of gRPC + 10000. A pod gets more time to stop than the service takes."""
     found = rendered(tmp_path, EVERYTHING)
     for name, port, seconds in (("coordinator", 19001, 30), ("storage", 18001, 80), ("gateway", 17000, 30)):
@@ -185,7 +187,7 @@ def test_every_selector_finds_its_pods_and_no_others(tmp_path: Path) -> None:
         assert chosen == ["flotta-gateway" if name == "flotta-gateways" else name], (kind, name)
 
 
-def test_the_alarms_ask_for_metrics_that_exist(tmp_path: Path) -> None:
+def test_alerts_use_metrics_that_exist(tmp_path: Path) -> None:
     rule = rendered(tmp_path, EVERYTHING)["PrometheusRule", "flotta"]
     known = set(re.findall(r"`(flotta_\w+)", (ROOT / "docs" / "metrics.md").read_text("utf-8")))
     rules = [one for group in rule["spec"]["groups"] for one in group["rules"]]
@@ -219,21 +221,21 @@ def test_only_clients_are_kept_from_pods_that_are_not_ready(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("name", ["flotta-coordinator", "flotta-storage"])
-def test_the_readiness_probe_makes_the_pause_between_restarts(tmp_path: Path, name: str) -> None:
+def test_readiness_probe_spaces_out_restarts(tmp_path: Path, name: str) -> None:
     """Evictions ignore minReadySeconds, and so do rolling updates of older Kubernetes with Parallel pods."""
     (container,) = pod_of(rendered(tmp_path)["StatefulSet", name])["spec"]["containers"]
     probe = container["readinessProbe"]
     assert (probe["successThreshold"] - 1) * probe["periodSeconds"] == 10
 
 
-def test_a_gateway_that_hangs_soon_leaves_its_service(tmp_path: Path) -> None:
+def test_hung_gateway_soon_leaves_its_service(tmp_path: Path) -> None:
     """The kubelet starts a probe only when the previous one has ended."""
     (container,) = pod_of(rendered(tmp_path)["Deployment", "flotta-gateway"])["spec"]["containers"]
     probe = container["readinessProbe"]
     assert probe["failureThreshold"] * max(probe["periodSeconds"], probe["timeoutSeconds"]) <= 20
 
 
-def test_the_port_for_clients_of_armada_is_open_like_that_of_other_clients(tmp_path: Path) -> None:
+def test_armada_port_is_exposed_like_other_client_ports(tmp_path: Path) -> None:
     found = rendered(tmp_path, EVERYTHING)
     assert [port["port"] for port in found["Service", "flotta-gateway"]["spec"]["ports"]] == [7000, 8443]
     ingress = found["NetworkPolicy", "flotta-gateway"]["spec"]["ingress"]
@@ -246,7 +248,7 @@ def test_the_port_for_clients_of_armada_is_open_like_that_of_other_clients(tmp_p
 
 
 @pytest.mark.parametrize(("value", "setting"), [(False, None), (True, "archive"), ("s3://b/f", "s3://b/f")])
-def test_the_archive_is_beside_the_backups_or_in_a_bucket(tmp_path: Path, value: object, setting: str | None) -> None:
+def test_archive_is_stored_with_the_backups_or_in_a_bucket(tmp_path: Path, value: object, setting: str | None) -> None:
     admin = rendered(tmp_path, {"backups": {"archive": value}})["Deployment", "flotta-admin"]
     assert variables_of(admin).get("FLOTTA_ADMIN_ARCHIVE") == setting
 
@@ -280,19 +282,19 @@ def test_clients_of_the_admin_service_follow_the_tls_mode(
     assert found["ServiceMonitor", "flotta"]["spec"]["endpoints"][1].get("scheme", "http") == scheme
 
 
-def test_the_commands_of_the_page_do_not_hang_or_ask() -> None:
+def test_documented_commands_never_hang_or_prompt() -> None:
     """`kubectl exec` has no terminal, and a claim stays until its pod is gone."""
     page = (ROOT / "docs" / "kubernetes.md").read_text("utf-8")
     assert {"--yes" in command for command in re.findall(r"flotta drain .*--remove.*", page)} == {True}
     assert set(re.findall(r"delete pvc \S+(.*)\n.*delete pod", page)) == {" --wait=false"}
 
 
-def test_names_fit_whatever_the_release_is_called(tmp_path: Path) -> None:
+def test_names_fit_for_any_release_name(tmp_path: Path) -> None:
     assert ("StatefulSet", "shop-flotta-storage") in rendered(tmp_path, release="shop")
     assert max(len(name) for _, name in rendered(tmp_path, release="a" * 53)) <= 63
 
 
-def test_the_digest_changes_the_jobs_name_with_its_pod(tmp_path: Path) -> None:
+def test_job_name_changes_with_its_pod_digest(tmp_path: Path) -> None:
     """Kubernetes refuses changes of a Job."""
 
     def job(**values: Any) -> str:

@@ -1,6 +1,6 @@
-"""The commands of docs/systemd.md install units that systemd takes, and settings that the services take.
+"""The commands of docs/systemd.md install units that systemd accepts, and settings that the services accept.
 
-They run as the page has them, on a copy of /etc that only they see.
+They run as written, on a private copy of /etc.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def commands() -> str:
 
 
 @pytest.mark.system
-def test_the_page_installs_services_that_systemd_and_they_themselves_accept(tmp_path: Path) -> None:
+def test_documented_install_gives_valid_units_and_settings(tmp_path: Path) -> None:
     script = f"""
         set -e
         mount -t tmpfs none {tmp_path}
@@ -83,7 +83,7 @@ def test_each_service_may_write_where_its_settings_say() -> None:
     assert " --data-dir /var/lib/flotta/node-%i\nStateDirectory=flotta/node-%i\n" in template
 
 
-def test_a_wrong_setting_ends_a_service_with_the_code_after_which_systemd_starts_it_no_more(tmp_path: Path) -> None:
+def test_bad_setting_exits_with_a_code_that_prevents_restart(tmp_path: Path) -> None:
     file = tmp_path / "gateway.toml"
     file.write_text((UNITS / "gateway.toml").read_text().replace("coordinators", "cordinators"))
     done = forks.run(forks.SERVICES, forks.EXECUTABLES["flotta-gateway"], ["--config", str(file)], os.environ)
