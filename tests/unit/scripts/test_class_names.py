@@ -18,7 +18,7 @@ SHARED_NAMES = {
         "gRPC's status codes name the errors of services, and the public errors of `flotta.primatomic` and "
         "`flotta_embedded`"
     ),
-    "Change": "`flotta` and `flotta_embedded` are public, and each calls what its watches tell so",
+    "Change": "`flotta` and `flotta_embedded` are public, and each uses this name for watch events",
     "Credential Decision Grant Node Operation Shard Table": (
         "models of the admin API have the names of the coordinators' records, which the admin service cannot import"
     ),

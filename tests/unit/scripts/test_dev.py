@@ -1,4 +1,4 @@
-"""`make dev` takes the shortest way that is there to a `flotta dev` of these sources."""
+"""`make dev` takes the fastest available route to a `flotta dev` of these sources."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def done(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return results
 
 
-def test_packages_of_these_sources_are_installed_once(done: list[str]) -> None:
+def test_packages_matching_the_sources_are_installed_once(done: list[str]) -> None:
     dev.get_ready()
     assert done == ["tools python", "venv", "install"]
     dev.get_ready()
@@ -47,13 +47,13 @@ def test_packages_of_other_sources_are_left_alone(done: list[str], tmp_path: Pat
     assert done == ["tools", "build"]
 
 
-def test_what_was_built_here_is_brought_up_to_date(done: list[str], tmp_path: Path) -> None:
+def test_local_build_is_updated(done: list[str], tmp_path: Path) -> None:
     (tmp_path / ".packages").touch()
     dev.get_ready()
     assert done == ["tools", "build"]
 
 
-def test_packages_for_another_machine_are_no_obstacle(
+def test_incompatible_packages_fall_back_to_a_build(
     done: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def unfit(*words: object) -> None:

@@ -20,7 +20,7 @@ SOURCES = (
 )
 
 
-def test_every_source_file_that_the_manual_names_is_there() -> None:
+def test_every_source_file_named_in_the_manual_exists() -> None:
     paths = [str(path) for folder in SOURCES for path in (ROOT / folder).rglob("*") if path.suffix in (".py", ".rs")]
     pages = [ROOT / "CONTRIBUTING.md", *(ROOT / "docs").rglob("*.md")]
     named = {

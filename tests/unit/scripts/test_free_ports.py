@@ -1,4 +1,4 @@
-"""Ports for tests are never the system's to give away, nor another process's, and do not run out."""
+"""Test ports are never ephemeral or shared with another process, and do not run out."""
 
 import socket
 import subprocess

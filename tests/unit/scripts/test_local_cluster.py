@@ -1,4 +1,4 @@
-"""The local cluster's script signals the processes it was asked to, and no others; KvDB's users find what they know."""
+"""The local cluster's script signals the processes it was asked to, and no others; it keeps KvDB's conventions."""
 
 import importlib.util
 import os
@@ -52,7 +52,7 @@ def test_local_nodes_take_little_memory_unless_the_user_chooses(tmp_path):
     assert run_part(tmp_path, used, FLOTTA_STORAGE_CONFIG="storage.toml") == ["None"]
 
 
-def test_kvdb_s_scripts_find_the_token(tmp_path):
+def test_kvdb_scripts_find_the_token(tmp_path):
     ours, theirs = tmp_path / "internal-grpc-token", tmp_path / ".internal-grpc-token"
     used = "print(environment(layout)['KVDB_INTERNAL_GRPC_TOKEN'])"
     (made,) = run_part(tmp_path, used)
@@ -67,7 +67,7 @@ def test_kvdb_s_scripts_find_the_token(tmp_path):
     assert ours.read_text() == "made-by-kvdb\n"
 
 
-def test_commands_at_the_same_time_agree_on_the_files_that_they_share(tmp_path):
+def test_concurrent_commands_agree_on_shared_files(tmp_path):
     """Else each member may get a token of its own, or a command fails at a file that another one has just moved."""
     code = """
 from concurrent.futures import ThreadPoolExecutor
@@ -117,7 +117,7 @@ def members(tmp_path):
         process.wait()
 
 
-def test_stop_with_a_name_ends_that_member_only(members, tmp_path):
+def test_stop_with_a_name_stops_only_that_member(members, tmp_path):
     done = run(tmp_path, "stop", "node-2")
     assert (done.returncode, done.stdout) == (0, "stopped 1 processes\n")
     assert members["node-2"].wait(10) == -15
@@ -132,13 +132,13 @@ def test_stop_with_a_name_ends_that_member_only(members, tmp_path):
         (("wipe", "node-1"), "error: wipe applies to all members; omit the names\n"),
     ],
 )
-def test_a_command_that_is_refused_ends_nothing(members, tmp_path, words, message):
+def test_refused_command_stops_nothing(members, tmp_path, words, message):
     done = run(tmp_path, *words)
     assert (done.returncode, done.stderr) == (1, message)
     assert [process.poll() for process in members.values()] == [None, None]
 
 
-def test_a_folder_that_cannot_be_used_is_one_sentence(tmp_path):
+def test_unusable_folder_gives_a_one_sentence_error(tmp_path):
     (tmp_path / "pids").touch()
     done = run(tmp_path, "start")
     assert (done.returncode, done.stderr) == (1, f"error: {tmp_path / 'pids'}: File exists\n")
@@ -161,7 +161,7 @@ def test_every_member_listens_on_loopback(script, monkeypatch):
         assert listen == f"127.0.0.1:{member.port}", member.name
 
 
-def test_a_log_can_be_read_by_who_may_read_its_folder(script, tmp_path):
+def test_log_is_as_readable_as_its_folder(script, tmp_path):
     tmp_path.chmod(0o750)
     script.open_log(tmp_path / "node-1.log").close()
     assert stat.S_IMODE((tmp_path / "node-1.log").stat().st_mode) == 0o640
@@ -187,7 +187,7 @@ def layout(script, tmp_path, monkeypatch):
         yield script.Layout.from_environment()
 
 
-def test_a_node_that_was_removed_holds_up_no_start(script, layout, tmp_path, capsys):
+def test_removed_node_does_not_block_startup(script, layout, tmp_path, capsys):
     node = script.Member("node-3", "flotta_storage", 1)
     log = tmp_path / "node-3.log"
     log.write_text(f"started\n{REMOVED}\n")
@@ -200,14 +200,14 @@ def test_a_node_that_was_removed_holds_up_no_start(script, layout, tmp_path, cap
 
 
 @pytest.mark.parametrize(
-    ("words", "ended", "told"),
+    ("words", "ended", "expected_message"),
     [
         (REMOVED, 1, "ended: it was removed from this cluster; "),
         ("started\nwelcomed by the coordinators", 0, "started, pid "),
     ],
 )
-def test_a_node_whose_port_is_open_has_started_once_the_cluster_wants_it(
-    script, layout, tmp_path, capsys, words, ended, told
+def test_listening_node_counts_as_started_once_the_cluster_accepts_it(
+    script, layout, tmp_path, capsys, words, ended, expected_message
 ):
     earlier = "started\nwelcomed by the coordinators\n"
     (tmp_path / "node-3.log").write_text(earlier)
@@ -226,11 +226,11 @@ def test_a_node_whose_port_is_open_has_started_once_the_cluster_wants_it(
         timer = threading.Timer(0.5, answer)
         timer.start()
         assert script.wait_until_up(layout, [node], {"node-3": len(earlier)}) == ended
-        assert capsys.readouterr().out.startswith(f"  node-3          {told}")
+        assert capsys.readouterr().out.startswith(f"  node-3          {expected_message}")
         timer.join()
 
 
-def test_two_stops_at_once_end_well(members, tmp_path):
+def test_concurrent_stops_succeed(members, tmp_path):
     takes_its_time = "trap 'sleep 1; exit' TERM; while :; do sleep 0.1; done"  # so that both wait for it
     members["node-3"] = started(tmp_path, "node-3", "sh", "-c", takes_its_time)
     words = [sys.executable, str(SCRIPT), "stop"]
@@ -239,7 +239,7 @@ def test_two_stops_at_once_end_well(members, tmp_path):
     assert [(stop.communicate(timeout=60)[1], stop.returncode) for stop in both] == [(b"", 0), (b"", 0)]
 
 
-def test_a_reader_of_logs_may_go(tmp_path):
+def test_logs_tolerates_a_closed_pipe(tmp_path):
     (tmp_path / "logs").mkdir()
     (tmp_path / "logs" / "node-1.log").write_text("ready\n")
     ours, theirs = os.pipe()
@@ -250,12 +250,12 @@ def test_a_reader_of_logs_may_go(tmp_path):
     assert (done.returncode, done.stderr) == (-signal.SIGPIPE, b"")
 
 
-def test_stop_without_a_name_ends_all(members, tmp_path):
+def test_stop_without_a_name_stops_all_members(members, tmp_path):
     assert run(tmp_path, "stop").returncode == 0
     assert [process.wait(10) for process in members.values()] == [-15, -15]
 
 
-def test_the_command_line_finds_it_by_its_data_directory(tmp_path):
+def test_command_line_finds_the_cluster_by_its_data_directory(tmp_path):
     ports = {"GATEWAY_PORT": "1", "ADMIN_PORT": "2", "COORDINATOR_BASE_PORT": "3", "N_COORDINATORS": "1"}
     run_part(tmp_path, "write_endpoints(layout)", **ports)
     found = look(tmp_path)

@@ -1,4 +1,4 @@
-"""What `make` says where something is missing that a target needs, before it builds for minutes."""
+"""`make` reports a target's missing prerequisites before it spends minutes building."""
 
 import importlib.util
 import os
@@ -12,14 +12,14 @@ ROOT = Path(__file__).resolve().parents[3]
 
 
 def make(folder, *words):
-    """Without what a `make` that runs these tests has told its children."""
+    """Without the variables that an enclosing `make` passes to its children."""
     not_ours = ("MAKE", "MFLAGS", "DATA_DIR", "LOG_DIR")
     environ = {name: value for name, value in os.environ.items() if not name.startswith(not_ours)}
     command = ["make", "--no-print-directory", *words]
     return subprocess.run(command, cwd=folder, env=environ, capture_output=True, text=True, timeout=60, check=False)
 
 
-def test_where_nothing_was_built_it_says_so(tmp_path):
+def test_missing_build_is_reported(tmp_path):
     """In a fresh clone."""
     for name in ("Makefile", "scripts/local_cluster.py"):
         copy = tmp_path / name
@@ -42,13 +42,13 @@ def test_where_nothing_was_built_it_says_so(tmp_path):
         ("vegeta-admin-bench", "scripts/go_tools.sh vegeta"),
     ],
 )
-def test_tools_are_looked_for_before_anything_is_built(target, first):
+def test_tools_are_checked_before_building(target, first):
     would_do = make(ROOT, "--dry-run", target).stdout.splitlines()
     assert would_do[0] == first
     assert any("build.py" in line for line in would_do[1:])
 
 
-def test_help_lists_every_public_target_in_groups_and_the_everyday_ones_first():
+def test_help_groups_all_public_targets_with_everyday_ones_first():
     groups = [group.splitlines() for group in make(ROOT, "help").stdout.split("\n\n")]
     targets = {title: [line.split()[0] for line in lines] for title, *lines in groups}
     assert next(iter(targets.items())) == ("Every day", ["dev", "up", "stop", "test-quick", "test", "format"])
@@ -75,7 +75,7 @@ def test_sim_and_its_deprecated_targets_select_the_world(command, options, monke
     assert shlex.split(recipe) == options.split()
 
 
-def test_without_a_container_engine_it_says_what_to_install(monkeypatch):
+def test_missing_container_engine_says_what_to_install(monkeypatch):
     found = importlib.util.spec_from_file_location("compose_test", ROOT / "scripts" / "compose_test.py")
     script = importlib.util.module_from_spec(found)
     found.loader.exec_module(script)

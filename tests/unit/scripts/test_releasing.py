@@ -1,4 +1,4 @@
-"""docs/releasing.md makes a release, as its commands stand there, in a clone."""
+"""The commands of docs/releasing.md, run as written in a clone, make a release."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_the_documented_commands_make_a_release(clone: Path) -> None:
     assert re.search(r"## Unreleased\n\n## 0\.3\.0 - \d{4}-\d\d-\d\d\n\n- News\.\n\n## 0\.2\.0", changelog), changelog
 
 
-def test_what_is_no_next_release_changes_nothing(clone: Path) -> None:
+def test_invalid_next_version_changes_nothing(clone: Path) -> None:
     before = run("git diff", clone).stdout
     for number in ("", "0.2", "0.2.0", "0.1.9", "v0.3.0", "0.3.0-rc1", "0.03.0"):
         done = run(f"make release VERSION={number}", clone)

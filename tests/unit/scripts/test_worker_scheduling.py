@@ -1,4 +1,4 @@
-"""How tests are dealt out to workers."""
+"""How tests are distributed to workers."""
 
 import pytest
 from worker_scheduling import OWN_CLUSTER, group_of, next_group
@@ -16,11 +16,11 @@ from worker_scheduling import OWN_CLUSTER, group_of, next_group
         (f"{OWN_CLUSTER[0]}::test_a", OWN_CLUSTER[0]),
     ],
 )
-def test_tests_that_share_something_go_together(test, group):
+def test_tests_that_share_fixtures_run_together(test, group):
     assert group_of(test) == group
 
 
-def test_each_worker_has_its_kind_and_all_help_in_the_end():
+def test_workers_run_their_own_kind_first_then_help_others():
     computes, works, waits = "tests/unit/test_a.py", "tests/e2e/test_b.py::test_c", "tests/integration/x/test_d.py"
     for order in ([computes, works, waits], [waits, works, computes]):
         assert [next_group(order, worker) for worker in range(5)] == [computes, works, waits, waits, works]
