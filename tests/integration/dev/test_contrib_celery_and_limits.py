@@ -62,7 +62,7 @@ def application(url: str, **settings: object) -> celery.Celery:
     return app
 
 
-def test_the_examples_of_the_celery_page(gateway: str, tmp_path: Path) -> None:
+def test_celery_page_examples_work(gateway: str, tmp_path: Path) -> None:
     module = examples("celery.md", "python", gateway).replace("redis://localhost:6379", "memory://")
     (tmp_path / "tasks.py").write_text(module)
     (tmp_path / "examples.txt").write_text(examples("celery.md", "pycon", gateway))
@@ -119,7 +119,7 @@ def test_one_of_several_beats_sends_a_due_task(gateway: str) -> None:
         assert send.call_count == sends
 
 
-def test_the_examples_of_the_rate_limits_page(gateway: str) -> None:
+def test_rate_limits_page_examples_work(gateway: str) -> None:
     test = doctest.DocTestParser().get_doctest(examples("rate-limits.md", "pycon", gateway), {}, "page", "page", 0)
     assert test.examples
     assert doctest.DocTestRunner().run(test).failed == 0
@@ -137,7 +137,7 @@ def test_concurrent_hits_get_exactly_the_limit(gateway: str, strategy: str) -> N
     assert limiter.get_window_stats(limit, LONG).remaining == 5
 
 
-def test_a_cluster_that_is_down_fails_calls_and_shows_no_token(caplog: pytest.LogCaptureFixture) -> None:
+def test_cluster_outage_fails_calls_without_leaking_the_token(caplog: pytest.LogCaptureFixture) -> None:
     hosts = f"{free_address()},{free_address()}"
     storage = Storage(f"flotta://s3cret@{hosts}/limits", wrap_exceptions=True)
     with pytest.raises(limits.errors.StorageError) as failure:

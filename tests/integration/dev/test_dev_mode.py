@@ -51,7 +51,7 @@ def flotta(run: Dev, *arguments: str, **variables: str) -> Any:
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Dev, str]]:
     """One run for all tests that leave it serving, and what it said; in a directory whose name needs quotes, with more
-    memory than usual, behind a proxy for the web that refuses everybody, without the configuration of whoever tests."""
+    memory than usual, behind a proxy for the web that refuses everybody, without the developer's configuration."""
     folder = tmp_path_factory.mktemp("shared")
     variables = {"FLOTTA_STORAGE_MEMORY_BYTES": "100MiB", "XDG_CONFIG_HOME": str(folder)}
     with web_proxy() as proxy, dev(folder / "my data", "--shards", "2", **variables, **proxy) as run:
@@ -59,7 +59,7 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Dev, str]
 
 
 @pytest.mark.timeout(300)
-async def test_data_is_kept_between_runs_however_they_end(tmp_path: Path) -> None:
+async def test_data_survives_any_kind_of_exit(tmp_path: Path) -> None:
     rows = {b"plain": b"v", b"with space": b"a\nb\0\xff", b"\xff\0": b"x" * 100_000}
     versions: dict[bytes, int] = {}
     for shards, end in ((3, signal.SIGINT), (5, signal.SIGTERM), (5, signal.SIGKILL), (5, signal.SIGKILL)):
@@ -83,7 +83,7 @@ async def test_data_is_kept_between_runs_however_they_end(tmp_path: Path) -> Non
 
 
 class Silent:
-    """Stands in for a coordinator that nobody reaches: its port is held, and refuses everybody."""
+    """Stands in for an unreachable coordinator: its port is held, and refuses all connections."""
 
     def __init__(self, port: int) -> None:
         self._held = socket.socket()
@@ -96,22 +96,22 @@ class Silent:
         self._held.close()
 
 
-async def test_the_error_of_a_service_decides_how_the_process_ends(tmp_path: Path) -> None:
+async def test_service_error_determines_how_the_process_exits(tmp_path: Path) -> None:
     class Refused:
         async def wait(self) -> None:
-            raise TaskFailed("storage", RestartNeeded("a file is damaged"))
+            raise TaskFailed("storage", RestartNeeded("a file is corrupt"))
 
         async def stop(self) -> None:
             return
 
     cluster = app.DevCluster(DevSettings(data_dir=tmp_path))
     cluster._running = [Refused()]
-    with pytest.raises(TaskFailed, match="a file is damaged") as failed:
+    with pytest.raises(TaskFailed, match="a file is corrupt") as failed:
         await cluster.wait()
     assert isinstance(failed.value.__cause__, RestartNeeded)
 
 
-async def test_a_start_that_gets_nowhere_ends_with_the_reason(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_stalled_start_fails_with_the_reason(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def start(settings: CoordinatorSettings) -> Silent:
         return Silent(split_address(settings.listen)[1])
 
@@ -121,9 +121,7 @@ async def test_a_start_that_gets_nowhere_ends_with_the_reason(tmp_path: Path, mo
         await app.DevCluster(settings).start()
 
 
-async def test_a_port_for_armada_that_is_taken_at_the_last_moment(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_armada_port_taken_during_startup_is_handled(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.socket() as other:
         other.bind(("127.0.0.1", 0))
         other.listen()
@@ -140,7 +138,7 @@ async def test_a_port_for_armada_that_is_taken_at_the_last_moment(
         await cluster.stop()
 
 
-def test_the_command_line_beside_it(shared: tuple[Dev, str]) -> None:
+def test_command_line_works_with_dev_mode(shared: tuple[Dev, str]) -> None:
     run, _ = shared
     assert run.cli("put", "bytes", "--file", "-", stdin=b"a\nb\0\xff").returncode == 0
     assert run.cli("get", "bytes", "--raw").stdout == b"a\nb\0\xff"
@@ -150,7 +148,7 @@ def test_the_command_line_beside_it(shared: tuple[Dev, str]) -> None:
 
 
 @pytest.mark.system
-def test_git_ignores_the_data_but_no_other_file_beside_it(shared: tuple[Dev, str], tmp_path: Path) -> None:
+def test_git_ignores_only_the_data(shared: tuple[Dev, str], tmp_path: Path) -> None:
     run, _ = shared
     git = ["git", "-C", str(run.data), f"--git-dir={tmp_path}", "--work-tree=."]  # the data folder is shared
     subprocess.run([*git, "init", "-q"], check=True)
@@ -159,7 +157,7 @@ def test_git_ignores_the_data_but_no_other_file_beside_it(shared: tuple[Dev, str
     assert git_status.stdout == b"?? mine.txt\n"
 
 
-def test_status_secrets_and_the_admin_api(shared: tuple[Dev, str]) -> None:
+def test_status_secrets_and_admin_api_work(shared: tuple[Dev, str]) -> None:
     run, output = shared
     endpoints = run.endpoints()
     assert endpoints["gateway"] in output
@@ -189,7 +187,7 @@ def test_status_secrets_and_the_admin_api(shared: tuple[Dev, str]) -> None:
         assert address.startswith("127.0.0.1:")
 
 
-def test_what_it_says_works_as_pasted_in_any_terminal_and_directory(shared: tuple[Dev, str], tmp_path: Path) -> None:
+def test_printed_commands_work_in_any_terminal_and_directory(shared: tuple[Dev, str], tmp_path: Path) -> None:
     _, output = shared
     pasted = [line.strip() for line in output.splitlines() if line.strip().startswith(("export ", "flotta "))]
     assert len(pasted) == 3
@@ -202,7 +200,7 @@ def test_what_it_says_works_as_pasted_in_any_terminal_and_directory(shared: tupl
     assert b"\nworld\n" in done.stdout and b"shard-1" in done.stdout
 
 
-def test_its_tables_have_one_replica_and_nothing_is_wrong_with_them(shared: tuple[Dev, str]) -> None:
+def test_tables_have_one_replica_and_are_healthy(shared: tuple[Dev, str]) -> None:
     run, _ = shared
     client = Client(run.endpoints()["gateway"], timeout_ms=30_000)
     try:
@@ -217,24 +215,24 @@ def test_its_tables_have_one_replica_and_nothing_is_wrong_with_them(shared: tupl
         client.close()
 
 
-def test_the_verbs_of_operators_find_it_by_themselves(shared: tuple[Dev, str]) -> None:
+def test_operator_commands_find_dev_mode_automatically(shared: tuple[Dev, str]) -> None:
     run, _ = shared
 
-    def told(*arguments: str) -> Any:
+    def run_json(*arguments: str) -> Any:
         done = flotta(run, *arguments, "--json")
         assert done.exit_code == 0, done.output
         return json.loads(done.stdout)
 
-    cluster = told("cluster")
+    cluster = run_json("cluster")
     assert (cluster["num_shards"], cluster["nodes"]) == (2, {"ALIVE": 1})
-    assert [node["shards_led"] for node in told("nodes")] == [2]
-    assert [shard["shard_id"] for shard in told("shards", "--node", "node-1")] == ["shard-0", "shard-1"]
-    assert told("why", "shard-1")["health"] == "HEALTHY"
-    assert told("why", "node-1")["status"] == "ALIVE"
+    assert [node["shards_led"] for node in run_json("nodes")] == [2]
+    assert [shard["shard_id"] for shard in run_json("shards", "--node", "node-1")] == ["shard-0", "shard-1"]
+    assert run_json("why", "shard-1")["health"] == "HEALTHY"
+    assert run_json("why", "node-1")["status"] == "ALIVE"
     assert flotta(run, "rebalance").exit_code == 0
-    number = told("drain", "node-1")["operation"]["id"]  # nothing can leave it: under way until it is cancelled
-    assert number in [operation["id"] for operation in told("ops")]
-    assert told("ops", str(number), "--cancel")["operation"]["status"] == "CANCELLED"
+    number = run_json("drain", "node-1")["operation"]["id"]  # nothing can leave it: under way until it is cancelled
+    assert number in [operation["id"] for operation in run_json("ops")]
+    assert run_json("ops", str(number), "--cancel")["operation"]["status"] == "CANCELLED"
     assert flotta(run, "ops", str(number), "--wait").exit_code == 3
     assert flotta(run, "transfer", "shard-0", "node-1").exit_code == 0
     unknown = flotta(run, "drain", "node-9")
@@ -244,7 +242,7 @@ def test_the_verbs_of_operators_find_it_by_themselves(shared: tuple[Dev, str]) -
     assert flotta(run, "why", "shard-7").exit_code == 1
 
 
-def test_a_second_process_on_the_same_data_ends_with_one_sentence(shared: tuple[Dev, str]) -> None:
+def test_second_process_on_the_same_data_exits_with_one_sentence(shared: tuple[Dev, str]) -> None:
     run, _ = shared
     with dev(run.data) as second:
         assert second.announced() == ""
@@ -297,7 +295,7 @@ def test_a_secret_that_others_can_read_stops_the_start(tmp_path: Path) -> None:
     assert not (tmp_path / "coordinator-1").exists()
 
 
-def test_status_tells_that_a_token_is_not_checked_before_the_first_credential(shared: tuple[Dev, str]) -> None:
+def test_status_reports_tokens_are_unchecked_before_the_first_credential(shared: tuple[Dev, str]) -> None:
     run, _ = shared
 
     def warns() -> bool:
@@ -310,7 +308,7 @@ def test_status_tells_that_a_token_is_not_checked_before_the_first_credential(sh
         time.sleep(0.3)
 
 
-def test_it_archives_as_an_admin_service_does(tmp_path: Path) -> None:
+def test_dev_mode_archives_like_an_admin_service(tmp_path: Path) -> None:
     variables = {"FLOTTA_ADMIN_ARCHIVE": "archive", "FLOTTA_ADMIN_ARCHIVE_KEEP": "2h"}
     with dev(tmp_path / "data", "--shards", "1", **variables) as run:
         run.announced()

@@ -76,7 +76,7 @@ class Site:
         return f"localhost:{self.cluster.gateway.port}"
 
     async def restart(self, **settings: Any) -> None:
-        """Start the gateway anew, with other settings."""
+        """Restart the gateway with other settings."""
         await self.cluster.stop_gateway()
         self.cluster.of_gateway = settings
         await self.cluster.start_gateway()

@@ -86,7 +86,7 @@ def test_every_kind_of_read_decodes(client, name):
     assert orders.delete_range() == 3
 
 
-def test_a_value_that_does_not_fit_blocks_no_other_and_is_not_lost(client, name):
+def test_undecodable_value_is_kept_and_blocks_no_others(client, name):
     orders, raw = client.table(name, Order), client.table(name)
     with orders.watch() as changes, orders.live() as copy:
         raw.put("bad", "{}")
@@ -217,7 +217,7 @@ def test_if_value_gets_its_turn_at_a_hot_key(client, name, monkeypatch):
     assert table.get("b").value == Order(7) and all(put.result() for put in puts)
 
 
-def test_any_number_of_keys_in_several_shards(client):
+def test_many_key_calls_span_shards(client):
     keys = [f"many:{number}" for number in range(2_100)]
     client.put_many({key: key for key in keys[::2]})
     assert values(client.get_many(iter(keys))) == [None if at % 2 else key.encode() for at, key in enumerate(keys)]
@@ -228,7 +228,7 @@ def test_any_number_of_keys_in_several_shards(client):
     assert (client.delete_many(keys), client.count("many:"), client.get_many([])) == (1_050, 0, [])
 
 
-def test_values_that_exceed_one_response(client, name):
+def test_values_can_exceed_one_response(client, name):
     table, large = client.table(name), bytes(9 << 20)
     table.put("a", large)
     assert values(table.get_many(["a", "x", "a"])) == [large, None, large]
@@ -295,7 +295,7 @@ def test_threads_and_tasks_take_turns_at_a_hot_key(client, address, name):
     assert not client._calls.cluster.queues
 
 
-def test_what_a_turn_passes_on_is_checked_against_other_processes(address, name):
+def test_value_passed_between_turns_is_checked_against_other_processes(address, name):
     clients = [Client(address, timeout_ms=60_000) for _ in range(2)]
     at_once(8, lambda at: [clients[at % 2].table(name, int).update("n", lambda n: n + 1, default=0) for _ in range(10)])
     assert clients[0].table(name, int).get("n").value == 80
@@ -303,7 +303,7 @@ def test_what_a_turn_passes_on_is_checked_against_other_processes(address, name)
         client.close()
 
 
-def test_a_conditional_commit_does_one_branch(client, name):
+def test_conditional_commit_runs_one_branch(client, name):
     table = client.table(name, int)
     version = table.put("a", 1)
 
@@ -326,7 +326,7 @@ def test_a_conditional_commit_does_one_branch(client, name):
         steps.if_exists("a")
 
 
-def test_a_scan_in_a_conditional_commit_is_never_cut_silently(client, name):
+def test_scan_in_a_conditional_commit_is_never_silently_truncated(client, name):
     table = client.table(name)
     table.put_many({key: bytes(600_000) for key in "abc"})
     whole, first = table.conditional().scan().scan(limit=1).commit().results
@@ -367,7 +367,7 @@ def test_a_caller_that_never_leaves_its_turn_loses_it(client, name, monkeypatch)
     assert not queues
 
 
-def test_turns_are_taken_at_the_key_that_conflicts_and_only_by_its_writers(client, name):
+def test_only_writers_of_the_conflicting_key_take_turns(client, name):
     table, queues, seen = client.table(name, int), client._calls.cluster.queues, []
     table.put_many({"config": 0, "own": 0, "hot": 0})
 
@@ -384,7 +384,7 @@ def test_turns_are_taken_at_the_key_that_conflicts_and_only_by_its_writers(clien
     assert seen == [[], [], [], [(name, b"hot")]] and not queues
 
 
-def test_a_slow_answer_about_the_time_does_not_shorten_a_ttl(client, name, monkeypatch):
+def test_slow_time_response_does_not_shorten_a_ttl(client, name, monkeypatch):
     table, until_known, ahead_s = client.table(name, int), transactions.until_known, [0.0]
     table.put("n", 1, ttl_ms=3_600_000)
 

@@ -65,7 +65,7 @@ def client(gateway: str) -> Iterator[primatomic.Client]:
         yield client
 
 
-def test_threads_that_share_a_client_keep_each_other_out(client: primatomic.Client) -> None:
+def test_threads_sharing_a_client_exclude_each_other(client: primatomic.Client) -> None:
     client.put_key(APP, "counter", b"0")
 
     def count() -> None:
@@ -81,7 +81,7 @@ def test_threads_that_share_a_client_keep_each_other_out(client: primatomic.Clie
     assert client.get_key(APP, "counter") == b"40"
 
 
-def test_a_client_that_waits_for_long_gets_the_lock_when_it_is_released(client: primatomic.Client) -> None:
+def test_long_waiter_gets_the_lock_on_release(client: primatomic.Client) -> None:
     client.create_lock(APP, "long")
     first = client.acquire_lock(APP, "long")
     with pytest.raises(primatomic.FailedPrecondition, match="already"):
@@ -104,7 +104,7 @@ def test_a_client_that_waits_for_long_gets_the_lock_when_it_is_released(client: 
         client.release_lock(APP, "long")
 
 
-def test_a_lock_that_is_not_free_in_time_is_no_lock(client: primatomic.Client, gateway: str) -> None:
+def test_acquiring_a_busy_lock_times_out(client: primatomic.Client, gateway: str) -> None:
     with client.lock(APP, "busy"), primatomic.Client(gateway) as other:
         assert other.acquire_lock(APP, "busy", timeout_ms=0) == other.acquire_lock(APP, "busy", timeout_ms=100) == 0
         with pytest.raises(primatomic.DeadlineExceeded), other.lock(APP, "busy", timeout_ms=100):
@@ -113,7 +113,7 @@ def test_a_lock_that_is_not_free_in_time_is_no_lock(client: primatomic.Client, g
         assert held.is_held
 
 
-def test_a_lock_that_was_lost_is_no_secret(client: primatomic.Client) -> None:
+def test_using_a_lost_lock_raises(client: primatomic.Client) -> None:
     with pytest.raises(primatomic.FailedPrecondition), client.lock(APP, "lost") as held:
         assert client.force_release_lock(APP, "lost")
         with pytest.raises(primatomic.FailedPrecondition):
@@ -122,7 +122,7 @@ def test_a_lock_that_was_lost_is_no_secret(client: primatomic.Client) -> None:
             held.delete_key("k")
 
 
-def test_others_see_who_has_a_lock_and_its_holder_hears_that_it_is_lost(client: primatomic.Client) -> None:
+def test_holder_is_visible_and_is_notified_of_loss(client: primatomic.Client) -> None:
     lost = threading.Event()
     with pytest.raises(primatomic.FailedPrecondition), client.lock(APP, "seen", on_lost=lost.set) as held:
         description = client.describe_lock(APP, "seen")
@@ -144,14 +144,14 @@ def test_a_closed_client_has_no_locks(client: primatomic.Client, gateway: str) -
     assert client.acquire_lock(APP, "closed", timeout_ms=0)
 
 
-def test_a_lock_with_a_life_span_is_renewed(client: primatomic.Client, gateway: str) -> None:
+def test_lock_with_a_ttl_is_renewed(client: primatomic.Client, gateway: str) -> None:
     with client.lock(APP, "renewed", ttl_ms=2_500) as held, primatomic.Client(gateway) as other:
         assert other.acquire_lock(APP, "renewed", timeout_ms=3_000) == 0
         assert held.is_held
         held.put_key("k", b"v")
 
 
-def test_a_plain_client_has_its_locks_as_long_as_its_connection(client: primatomic.Client, gateway: str) -> None:
+def test_plain_client_holds_locks_while_connected(client: primatomic.Client, gateway: str) -> None:
     client.create_lock(APP, "plain")
     ask = AcquireLockRequest(namespace=APP, key="plain")
     with grpc.insecure_channel(gateway) as channel:
@@ -163,7 +163,7 @@ def test_a_plain_client_has_its_locks_as_long_as_its_connection(client: primatom
     assert client.acquire_lock(APP, "plain", timeout_ms=8_000)
 
 
-def test_readers_and_writers(client: primatomic.Client, gateway: str) -> None:
+def test_read_locks_are_shared_and_write_locks_exclusive(client: primatomic.Client, gateway: str) -> None:
     client.create_rw_lock(APP, "data")
     with primatomic.Client(gateway) as other:
         assert client.acquire_rw_lock(APP, "data") and other.acquire_rw_lock(APP, "data")
@@ -174,7 +174,7 @@ def test_readers_and_writers(client: primatomic.Client, gateway: str) -> None:
             assert writer.acquire_rw_lock(APP, "data", timeout_ms=0, write=True)
 
 
-def test_a_wait_that_is_cancelled_keeps_nobody_waiting(gateway: str) -> None:
+def test_cancelled_wait_blocks_no_other_waiter(gateway: str) -> None:
     gave_up = asyncio.Event()
 
     class Observed(primatomic.AsyncClient):
@@ -203,7 +203,7 @@ def test_a_wait_that_is_cancelled_keeps_nobody_waiting(gateway: str) -> None:
     asyncio.run(run())
 
 
-def test_many_that_wait_hold_up_no_other_call(gateway: str) -> None:
+def test_many_waiters_block_no_other_call(gateway: str) -> None:
     """Of one connection."""
 
     async def run() -> None:
@@ -223,7 +223,7 @@ def test_many_that_wait_hold_up_no_other_call(gateway: str) -> None:
     asyncio.run(run())
 
 
-def test_the_asynchronous_client_has_the_same(gateway: str) -> None:
+def test_async_client_supports_locks(gateway: str) -> None:
     async def run() -> list[int]:
         order: list[int] = []
         async with primatomic.AsyncClient(gateway) as client:
@@ -245,7 +245,7 @@ def test_the_asynchronous_client_has_the_same(gateway: str) -> None:
 @pytest.mark.parametrize(
     "imported", ["", "import flotta.primatomic"], ids=["patched first", "as gunicorn --preload does"]
 )
-def test_greenlets_that_wait_let_the_holder_go_on(gateway: str, imported: str) -> None:
+def test_waiting_greenlets_do_not_block_the_holder(gateway: str, imported: str) -> None:
     program = f"{imported}\nfrom gevent import monkey\nmonkey.patch_all()\n{GREENLETS}"
     command = [sys.executable, "-W", "ignore", "-c", program, gateway]  # gevent warns of a late patch
     done = subprocess.run(command, capture_output=True, text=True, timeout=60)
@@ -319,7 +319,7 @@ def test_copies_and_children_do_not_inherit_client_lock(sdk: flotta.Client) -> N
         assert os.waitpid(child, 0)[1] == 0 and held.is_held
 
 
-def test_client_lock_is_not_renewed_after_an_interrupt_has_skipped_its_exit(sdk: flotta.Client) -> None:
+def test_client_lock_stops_renewing_if_an_interrupt_skips_its_exit(sdk: flotta.Client) -> None:
     block = sdk.lock("interrupted", ttl_ms=1_000)
     exit_of_statement = block.__exit__  # as `with` looks it up
     first = block.__enter__()
@@ -351,7 +351,7 @@ def test_a_cancelled_task_gives_up_client_lock(gateway: str) -> None:
     asyncio.run(run())
 
 
-def test_client_lock_says_what_is_wrong(sdk: flotta.Client, gateway: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_lock_errors_name_the_problem(sdk: flotta.Client, gateway: str, monkeypatch: pytest.MonkeyPatch) -> None:
     wrong: list[dict[str, Any]] = [{"name": ""}, {"name": "x" * 1_001}, {"name": 7}, {"ttl_ms": -1}, {"on_lost": 1}]
     for given in (*wrong, {"timeout_ms": "1"}):
         with pytest.raises(flotta.InvalidArgumentError, match=f"^{next(iter(given))}"):

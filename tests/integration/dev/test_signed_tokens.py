@@ -1,4 +1,4 @@
-"""Programs with signed tokens while the key server is away, and while it renews its keys."""
+"""Programs with signed tokens while the key server is down, and while it rotates its keys."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def token(key: rsa.RSAPrivateKey, kid: str) -> str:
     return jwt.encode({"sub": "billing", "exp": int(time.time()) + 3_600}, key, "RS256", headers={"kid": kid})
 
 
-def test_no_program_notices_that_keys_come_late_or_are_renewed(tmp_path: Path) -> None:
+def test_late_or_rotated_keys_do_not_affect_programs(tmp_path: Path) -> None:
     old, new = (rsa.generate_private_key(65537, 2048) for _ in range(2))
     with (
         web_answers(body("", "503 Not Yet")) as server,
@@ -46,7 +46,7 @@ def test_no_program_notices_that_keys_come_late_or_are_renewed(tmp_path: Path) -
             return httpx.get(f"{where['admin']}/admin/nodes", headers=headers, trust_env=False, timeout=30)
 
         answer = looks_at_nodes()
-        assert (answer.status_code, answer.headers["retry-after"]) == (503, "1"), "nobody can say that it is bad"
+        assert (answer.status_code, answer.headers["retry-after"]) == (503, "1"), "it is not known to be invalid"
         with Client(where["gateway"], token=lambda: shown[0], timeout_ms=30_000) as client:
             late = threading.Timer(0.5, setattr, (server, "answer", body(key_set(old, "old"))))
             late.start()
