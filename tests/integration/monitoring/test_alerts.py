@@ -293,7 +293,7 @@ def evaluate(folder: Path, every: str, tests: Sequence[Mapping[str, Any]]) -> No
 
 
 @pytest.mark.system
-def test_every_alert_says_how_urgent_it_is_and_what_to_do() -> None:
+def test_every_alert_has_a_severity_and_an_action() -> None:
     promtool("check", "rules", RULES)
     for name, rule in BY_NAME.items():
         assert rule["labels"]["severity"] in ("critical", "warning"), name
@@ -392,7 +392,7 @@ def test_a_cluster_without_any_target_fires_one_alert(tmp_path: Path) -> None:
 
 
 @pytest.mark.system
-def test_another_cluster_on_the_same_machines_does_not_hide_one_without_labels(tmp_path: Path) -> None:
+def test_colocated_cluster_does_not_hide_an_unlabelled_one(tmp_path: Path) -> None:
     series = [{"series": UP, "values": "0x20"}, *of_cluster(SHOP, HEALTHY)]
     firing = {
         "expr": 'count(ALERTS{alertname="FlottaClusterUnreachable",alertstate="firing",namespace=""})',
