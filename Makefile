@@ -31,7 +31,7 @@ COLLECT := $(PYTHON) -m pytest --collect-only --quiet --quiet
 
 ##@ Every day
 
-dev: ## run Flotta in one process, building it if needed; ARGS="--data DIR …" passes options to `flotta dev`
+dev: python-version ## run Flotta in one process, building it if needed; ARGS="--data DIR …" passes options to `flotta dev`
 	@python3 scripts/dev.py $(ARGS)
 
 up: setup build run-cluster bootstrap-cluster smoke-test ## build, start and bootstrap a local cluster, and run a smoke test
@@ -44,7 +44,7 @@ stop: ## stop the local cluster and keep its data
 test-quick: build ## run the tests of `make test` that need no cluster
 	$(PYTHON) -m pytest $(SIDE_BY_SIDE) -m fast tests/unit tests/transcripts tests/in_process tests/releases
 
-test: ## build, and run the fast suite; needs only what `make dev` needs
+test: python-version ## build, and run the fast suite; needs only what `make dev` needs
 	@python3 scripts/run_tests.py test
 
 format: build ## format all sources
@@ -82,11 +82,16 @@ setup: ## check the tools and create the virtual environment
 	@test -x $(PYTHON) || python3 -m venv $(VENV)
 	@$(PYTHON) -m pip --version >/dev/null
 
-build: ## install the Python packages and the native module into the virtual environment, if they changed
+build: python-version ## install the Python packages and the native module into the virtual environment, if they changed
 	@python3 scripts/build.py
 
 build-release: ## build with an optimised native module, for benchmarks and wheels
 	@python3 scripts/build.py --release
+
+# An old Python, such as that of macOS, cannot import the scripts that would check it.
+.PHONY: python-version
+python-version:
+	@python3 -c 'import tomllib' 2>/dev/null || scripts/check_tools.sh python
 
 built:
 	@test -x $(PYTHON) || { echo 'nothing was built here: `make up` builds a cluster and starts it' >&2; exit 1; }

@@ -82,3 +82,11 @@ def test_without_a_container_engine_it_says_what_to_install(monkeypatch):
     monkeypatch.setattr(script, "answers", lambda *command, **how: False)
     with pytest.raises(SystemExit, match="needs a container engine with compose; on Debian: apt-get install"):
         script.check_tools()
+
+
+@pytest.mark.parametrize("target", ["dev", "test", "test-dev"])
+def test_old_python_is_named(target, tmp_path, monkeypatch):
+    (tmp_path / "python3").write_text('#!/bin/sh\n[ "$1" = --version ] && echo Python 3.9.6\n')
+    (tmp_path / "python3").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+    assert "Python 3.11 to 3.14; this one is Python 3.9.6" in make(ROOT, target).stderr
