@@ -57,3 +57,11 @@ def test_tracked_files_contain_the_plain_release(name, prefix):
 
 def test_changelog_has_the_release():
     assert f"\n## {version.RELEASE} " in (version.ROOT / "CHANGELOG.md").read_text()
+
+
+@pytest.mark.parametrize(("folder", "sources"), [("", version.all_sources), ("native", version.native_sources)])
+def test_uv_watches_all_files_that_change_the_version(folder, sources):
+    project = version.ROOT / folder
+    patterns = tomllib.loads((project / "pyproject.toml").read_text())["tool"]["uv"]["cache-keys"]
+    watched = {path.resolve() for pattern in patterns for path in project.glob(pattern)}
+    assert {*sources(), version.ROOT / "version.py"} <= watched
