@@ -302,7 +302,7 @@ def _is_locked(lock: int) -> bool:
 
 
 def _refuse_foreign_files(path: Path) -> None:
-    ours = {LOCK_FILE, IDENTITY_FILE + ".new", "lost+found"}
+    ours = {LOCK_FILE, IDENTITY_FILE + ".new", "lost+found", ".DS_Store"}
     found = sorted(entry.name for entry in path.iterdir() if entry.name not in ours)
     if found:
         raise IdentityError(

@@ -217,6 +217,7 @@ def test_an_archive_is_checked(run: Run, tmp_path: Path) -> None:
     assert found.exit_code == 1 and lost in found.stdout
     path.write_bytes(path.read_bytes()[:-1])
     (archive.folder / "notes.txt").write_text("not of the archive")
+    (archive.folder / ".DS_Store").touch()
     found = run("check", str(archive.folder), "--json")
     wrong = [f"{path.name}: it ends too early", "notes.txt does not belong to the backup", lost]
     *problems, newest = json.loads(found.stdout)["problems"]

@@ -193,3 +193,9 @@ def test_a_file_is_no_data_directory(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with pytest.raises(IdentityError, match="file is a file; name a directory"):
         DataDirectory.open(tmp_path / "file", "n")
+
+
+def test_directory_viewed_in_finder_counts_as_empty(tmp_path: Path) -> None:
+    (tmp_path / ".DS_Store").touch()
+    DataDirectory.open(tmp_path, "node-1").close()
+    assert (tmp_path / "identity.json").exists()
