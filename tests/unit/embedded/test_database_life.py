@@ -340,3 +340,12 @@ def test_databases_serve_threads_that_outlive_the_main_thread(tmp_path: Path) ->
         threading.Thread(target=work).start()
     """
     assert run(tmp_path, program).split("\n") == ["True", "True", "[True, False]", ""]
+
+
+@pytest.mark.parametrize(("limit", "files"), [(256, 128), (4096, 512)])
+def test_database_leaves_descriptors_for_the_program(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: int, files: int
+) -> None:
+    monkeypatch.setattr("resource.getrlimit", lambda _: (limit, limit))
+    with Database(tmp_path):
+        assert f"max_open_files={files}" in max(tmp_path.glob("state/OPTIONS-*[0-9]")).read_text().split()

@@ -32,6 +32,7 @@ from flotta_runtime.links import open_links
 from flotta_runtime.logging import get_logger
 from flotta_runtime.metrics import Metrics
 from flotta_runtime.own_cluster import OwnCluster
+from flotta_runtime.process.descriptors import database_files_max
 from flotta_runtime.process.tasks import Supervisor
 from flotta_runtime.rpc.grpcio_tls import open_channel
 from flotta_runtime.rpc.server import GrpcServer, GrpcService, build_server, dialer, service_of
@@ -187,7 +188,9 @@ class GroupNode:
         await self.transport.starts.check(self.directory.peers.numbers())
         await self.transport.starts.announce(self.directory.peers.numbers())
         try:
-            tuning = RocksTuning(write_buffer_bytes=self._options.write_buffer_bytes)
+            # At most half of the descriptors: a library does not raise the limit, which is 256 on macOS.
+            files_max = min(RocksTuning().open_files_max, 2 * database_files_max())
+            tuning = RocksTuning(write_buffer_bytes=self._options.write_buffer_bytes, open_files_max=files_max)
             self._engine = RocksEngine(self.directory.path / "state", tuning=tuning, failpoints=self._failpoints)
             if self._options.is_library:
                 lower_compaction_priority()
