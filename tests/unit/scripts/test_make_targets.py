@@ -90,3 +90,11 @@ def test_old_python_is_named(target, tmp_path, monkeypatch):
     (tmp_path / "python3").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
     assert "Python 3.11 to 3.14; this one is Python 3.9.6" in make(ROOT, target).stderr
+
+
+@pytest.mark.system
+def test_windows_checkout_keeps_scripts_executable(tmp_path):
+    (tmp_path / ".gitattributes").write_bytes((ROOT / ".gitattributes").read_bytes())
+    (tmp_path / "run.sh").write_text("#!/bin/sh\n")
+    commands = "git init -q && git add run.sh && git -c core.autocrlf=true cat-file --filters :run.sh"
+    assert subprocess.check_output(commands, shell=True, cwd=tmp_path) == b"#!/bin/sh\n"
