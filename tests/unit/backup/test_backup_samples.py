@@ -139,3 +139,15 @@ def test_the_newest_backup_that_could_be_restored_is_told(tmp_path: Path) -> Non
     remember(tmp_path / "made", Trial("", 10, NOW_MS, "it is damaged"))
     remember(tmp_path / "gone", Trial("", 11, NOW_MS))
     assert newest_tried_ms(tmp_path) == 5
+
+
+def test_armada_backup_works_if_file_names_ignore_case(tmp_path: Path) -> None:
+    made = [MadeTable("users", "t10001"), MadeTable("Users", "t10009")]
+    made[1].put(NOW_MS, b"key", b"value")
+    folder = backup(tmp_path, made)
+    (folder / "Users.bak").symlink_to("users.bak")  # two names for one file
+    packing = armada.Packing(folder, files.read_manifest(folder))
+    list(packing.steps())
+    (folder / "manifest.json").write_bytes(packing.document())
+    found = make_sample(folder, tmp_path / "small", NOW_MS + 2_000)
+    assert found.tables == [SampledTable("Users", 1, 1), SampledTable("users", 0, 0)]

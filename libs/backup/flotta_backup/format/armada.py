@@ -41,7 +41,9 @@ class Packing:
     def steps(self) -> Iterator[None]:
         """PreconditionFailed for a row that Armada could not read."""
         for number, table in enumerate(self._saved.tables, start=1):
-            yield from self._table(table, armada_manifest.file_of(table.name, number))
+            name = armada_manifest.file_of(table.name, number)
+            is_taken = (self._growing / name).exists()  # macOS ignores case and Unicode normalisation
+            yield from self._table(table, f"table-{number}.rows" if is_taken else name)
             files.remove_rows(self._growing, [shard.shard_id for shard in table.shards])
 
     def document(self) -> bytes:
