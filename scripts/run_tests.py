@@ -9,6 +9,7 @@ standard library, because it runs before anything is installed.
 from __future__ import annotations
 
 import os
+import platform
 import re
 import subprocess
 import sys
@@ -125,9 +126,12 @@ def main() -> int:
     if suite not in SUITES:
         print(f"usage: run_tests.py {'|'.join(SUITES)}", file=sys.stderr)
         return 2
+    if platform.system() != "Linux":
+        print(f"`make {suite}` needs Linux; on macOS, run `make test-dev`", file=sys.stderr)
+        return 2
     os.environ.pop("PYTEST_ADDOPTS", None)  # it could leave out tests, or change the line of totals
     os.environ["PIP_COMPILE"] = "0"  # most installed files are never imported; the others are compiled when they are
-    if sys.platform == "linux" and os.sched_getscheduler(0) == os.SCHED_OTHER:
+    if os.sched_getscheduler(0) == os.SCHED_OTHER:
         os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))  # fewer context switches between many processes
     try:
         return 0 if run_suite(suite, SUITES[suite]) else 1

@@ -4,7 +4,7 @@ import shlex
 
 import pytest
 
-from scripts.run_tests import Step, run_suite, verdict
+from scripts.run_tests import Step, main, run_suite, verdict
 
 CARGO = "test result: ok. 7 passed; 0 failed; 0 ignored; 0 measured; 0 filtered out; finished in 0.15s\n"
 PYTEST = "=========== 20 passed, 3 deselected in 75.10s (0:01:15) ============\n"
@@ -46,3 +46,11 @@ def test_a_failed_parallel_step_ends_the_run_and_is_not_retried(tmp_path, capsys
     output = capsys.readouterr().out
     assert "unused import" in output
     assert output.endswith("20 passed, 0 failed, 0 skipped; lint exited with 4\n")
+
+
+def test_mac_is_told_which_suite_to_run(monkeypatch, capsys):
+    monkeypatch.setattr("platform.system", lambda: "Darwin")
+    monkeypatch.setattr("sys.argv", ["run_tests.py", "test"])
+    monkeypatch.setattr("scripts.run_tests.SUITES", {"test": ()})
+    assert main() == 2
+    assert "run `make test-dev`" in capsys.readouterr().err
