@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import flotta
+import flotta_pytest
 import pytest
 from certificates import Authority
 from flotta import AsyncClient, Client, InvalidArgumentError, OutcomeUnknownError, UnavailableError
@@ -202,3 +203,9 @@ def test_import_error_names_its_cause(monkeypatch):
     monkeypatch.setattr(flotta, "import_module", lambda _: socket.NO_SUCH_CONSTANT)
     with pytest.raises(ImportError, match="NO_SUCH_CONSTANT"):
         exec("from flotta import Client", {})
+
+
+def test_fixtures_on_windows_ask_for_a_url(monkeypatch, tmp_path):
+    monkeypatch.setattr("platform.system", lambda: "Windows")
+    with pytest.raises(pytest.fail.Exception, match="need --flotta-url on Windows"):
+        next(flotta_pytest._run_server(tmp_path))

@@ -6,6 +6,7 @@ pytest loads this module in every project of the environment, so it is apart fro
 from __future__ import annotations
 
 import os
+import platform
 import subprocess
 import sys
 import time
@@ -140,6 +141,8 @@ def _run_server(folder: Path) -> Iterator[str]:
 
     from flotta.local_cluster import look
 
+    if platform.system() == "Windows":
+        pytest.fail("Flotta's fixtures need --flotta-url on Windows: run a server in WSL or a container", pytrace=False)
     if find_spec("flotta_native") is None or find_spec("fastapi") is None:
         pytest.fail("Flotta's fixtures need a server: install the extra `server`, or pass --flotta-url", pytrace=False)
     data, log_path = folder / "data", folder / "log"
