@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from importlib import import_module
+from pathlib import Path
 
 import pytest
 
@@ -40,3 +41,10 @@ def test_earlier_imports_still_work(module: str) -> None:
     import_module(module)
     for name in NAMES[module].split():
         exec(f"from {module} import {name}", {})
+
+
+@pytest.mark.parametrize("module", NAMES)
+def test_type_checkers_find_public_modules(module: str) -> None:
+    """They derive the file from the module's name, and ignore changes to `__path__`."""
+    path = Path(import_module(module).__file__).with_suffix("").as_posix()
+    assert path.removesuffix("/__init__").endswith(module.replace(".", "/"))

@@ -1,1 +1,1 @@
-"""Import paths of earlier releases. This folder is on `flotta.__path__`, so `x.py` here is `flotta.x`."""
+"""Module names in older pickles. This folder is on `flotta.__path__`, so `x.py` here is `flotta.x`."""
