@@ -66,7 +66,7 @@ class TxnKind(enum.IntEnum):
 
 @dataclass(slots=True)
 class TxnOutcome:
-    """`encoded`: a part of a `CommitResponse` if the transaction is DONE, and a `Why` with its key if it is REFUSED."""
+    """`encoded`: part of a `CommitResponse` if the transaction is DONE, and a `StepFailure` and its key if REFUSED."""
 
     kind: TxnKind
     revision: int

@@ -148,7 +148,7 @@ class History:
 class Histories:
     """The histories of a node's replicas, by group.
 
-    For the groups in `awaited`, `on_news(group)` is called in the step that applies entries, and when a history
+    For the groups in `awaited`, `on_change(group)` is called in the step that applies entries, and when a history
     restarts or ends. `on_sealed(group, history, revision)` takes over the history of a sealed shard."""
 
     def __init__(self, bytes_max: int = HISTORY_BYTES) -> None:
