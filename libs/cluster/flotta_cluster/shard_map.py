@@ -157,8 +157,9 @@ class ShardMap(TableRoutes):
             version=state.map_version,
             cluster_id=state.cluster_id or self.cluster_id,
             default=state.partitioning,
-            nodes=dict(state.nodes),
-            shards=dict(state.shards),
+            # Protobuf orders a map differently in each process, and work is started in the order of these two.
+            nodes={node_id: state.nodes[node_id] for node_id in sorted(state.nodes)},
+            shards={shard_id: state.shards[shard_id] for shard_id in sorted(state.shards)},
             tables={table.table_id: table for table in state.tables},
             dropped=tuple(state.dropped),
             touched=None,
@@ -202,7 +203,7 @@ class ShardMap(TableRoutes):
             shards=shards,
             tables=tables,
             dropped=tuple(delta.dropped) or self.dropped,  # the list only grows
-            touched=touched if nodes is self.nodes else None,
+            touched=sorted(touched) if nodes is self.nodes else None,
         )
 
     def _check_cluster(self, cluster_id: str) -> None:

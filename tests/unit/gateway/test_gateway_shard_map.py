@@ -44,6 +44,17 @@ def seen(view: ShardMap) -> tuple[object, ...]:
     )
 
 
+def test_records_have_the_same_order_in_every_process() -> None:
+    """Otherwise a simulator's seed cannot be replayed."""
+    names = [f"t{n}" for n in range(10, 40)]
+    state = cp.ClusterState(map_version=1, nodes={n: node(n) for n in names}, shards={n: shard(n) for n in names})
+    view = ShardMap().with_state(state)
+    assert list(view.nodes) == list(view.shards) == names
+    tables = [cp.TableRecord(table_id=name, name=name) for name in names]
+    after = view.with_delta(cp.ShardMapDelta(previous_map_version=1, new_map_version=2, tables=tables))
+    assert after is not None and list(after.others) == names
+
+
 changes = st.one_of(
     st.builds(node, st.sampled_from(NODES), st.sampled_from([cp.ALIVE, cp.SUSPECT, cp.DEAD]), st.integers(1, 3)),
     st.builds(
