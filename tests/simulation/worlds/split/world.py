@@ -183,6 +183,10 @@ class SplitWorld:
 
         async def manage() -> None:
             await self.manager.recover(machines)
+            # Checked now, because the next copy for the same children would delete the remains.
+            groups = {None, *records.state.replicas}
+            if left := [space for space in self.engine.spaces() if group_of_space(space) not in groups]:
+                raise SafetyViolation(f"the copies {left} have survived a restart")
             await self.manager.run()
 
         self.processes.append(process := Process(self.scheduler, 1))
