@@ -220,6 +220,16 @@ def test_who_waits_is_sent_elsewhere_when_the_shard_or_its_leader_changes() -> N
     assert waits[0].code == node.ask(1)[0].code == Status.SHARD_MOVED
 
 
+def test_a_request_waits_at_a_follower_only_if_its_leader_responds() -> None:
+    node = Node()
+    node.groups.leads = False
+    node.groups.read_outcome = Unknown("deadline")
+    assert [reply.code for reply in node.ask(node.revision)] == [Status.TIMEOUT]
+    assert node.groups.barriers == [watch_requests.FOLLOWER_BARRIER_MS] and len(node.watches) == 0
+    node.groups.read_outcome = None
+    assert node.ask(node.revision) == [] and len(node.watches) == 1
+
+
 def split(node: Node, former_count: int, count: int) -> int:
     """Split the shard, and prune it. Returns the revision of the split."""
     children = tuple(Child(f"shard-{index}", 9 + index, index, 1) for index in range(former_count, count, former_count))
