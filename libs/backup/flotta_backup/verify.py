@@ -40,7 +40,7 @@ class StoredBackup:
         for shard in self._manifest.shards if self._armada is None else ():
             yield _read(files.read_rows(self._directory, shard), shard.file, shard.rows, shard.file_bytes)
 
-    def strangers(self) -> list[str]:
+    def foreign_files(self) -> list[str]:
         """Files in the directory that do not belong to the backup."""
         if self._armada is None:
             named = {shard.file for shard in self._manifest.shards}

@@ -72,7 +72,7 @@ class StoredArchive:
             self._coverage = self._reader.survey()
         self._coverage = self._reader.survey()
 
-    def strangers(self) -> list[str]:
+    def foreign_files(self) -> list[str]:
         """Complete files that do not belong to the archive. Unfinished files and backups are left out, because an
         archiver may be writing them."""
         full_backups = self._coverage.full_backups

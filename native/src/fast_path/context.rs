@@ -1,6 +1,6 @@
 //! The context of a request: the caller, the request id, and the trace (`kvdb.gateway.RequestContext`).
 //!
-//! Invariant: a context that `flotta_cluster/request_checks.py` refuses is `None`, and Python reports the error.
+//! Invariant: a context that `flotta_cluster/requests/request_checks.py` refuses is `None`, and Python reports the error.
 
 use crate::proto::{once, Fields};
 use crate::schema::{request_context, NAME_BYTES_MAX, REQUEST_ID_BYTES_MAX, STATE_CHARS_MAX};

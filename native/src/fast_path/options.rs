@@ -1,6 +1,6 @@
 //! Reads the options of a client's read or write, and writes them for a storage node.
 //!
-//! Invariant: options that `flotta_cluster/request_checks.py` refuses are `None`, and Python reports the error.
+//! Invariant: options that `flotta_cluster/requests/request_checks.py` refuses are `None`, and Python reports the error.
 //! Only a missing request id is left to `request.rs`.
 
 use crate::proto::{once, Fields};

@@ -1,4 +1,4 @@
-//! Turns the reply to a get, put or delete into the response to the client, as `flotta_cluster/replies.py` does. Python
+//! Turns the reply to a get, put or delete into the response, as `flotta_cluster/requests/replies.py` does. Python
 //! handles refusals and unusual replies.
 
 use super::request::Kind;

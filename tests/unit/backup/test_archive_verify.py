@@ -34,7 +34,7 @@ def test_concurrently_joined_changes_are_read(archive: MadeArchive) -> None:
     join(archive)
     found += files
     assert [one.rows for one in found] == [0, 1, 1, 1, 10]
-    assert [one.wrong for one in found if one.wrong] == checked.missing() == checked.strangers() == []
+    assert [one.wrong for one in found if one.wrong] == checked.missing() == checked.foreign_files() == []
 
 
 def test_concurrently_expired_files_are_not_reported_missing(archive: MadeArchive) -> None:
@@ -44,7 +44,7 @@ def test_concurrently_expired_files_are_not_reported_missing(archive: MadeArchiv
         path.unlink()
     found = list(checked.look_through())
     assert [one.rows for one in found] == [1] * 7
-    assert [one.wrong for one in found if one.wrong] == checked.missing() == checked.strangers() == []
+    assert [one.wrong for one in found if one.wrong] == checked.missing() == checked.foreign_files() == []
 
 
 def test_missing_file_is_reported_with_its_period(archive: MadeArchive) -> None:

@@ -210,7 +210,7 @@ def test_limits_count_live_rows_and_cannot_be_suppressed() -> None:
         for number in range(STEPS_MAX + 1):
             txn.get(b"none %d" % number)
     txn.put(b"caught", b"")
-    assert "went on after it had been told" in txn.end()
+    assert "continued after the error" in txn.end()
     assert b"caught" not in its.written
 
 

@@ -262,7 +262,7 @@ class CallTxn:
         if touched <= STEPS_MAX and written <= min(longest, MESSAGE_BYTES_MAX) and not self._too_much:
             return ""  # nearly always
         if self._too_much:
-            return f"went on after it had been told that {self._too_much}"
+            return f"continued after the error that {self._too_much}"
         if touched > STEPS_MAX:
             return f"read and wrote {touched} keys; the limit is {STEPS_MAX}"
         if written > MESSAGE_BYTES_MAX:

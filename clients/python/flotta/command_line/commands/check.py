@@ -114,7 +114,7 @@ def _backup(directory: str, json_: bool) -> tuple[list[str], str, bool]:
         shown.add_row(found.name, rows, str(found.file_bytes), is_so)
         if found.wrong:
             problems.append(f"{found.name}: {found.wrong}")
-    extra = [name for name in backup.strangers() if Path(name).name != ".DS_Store"]  # macOS' Finder creates these
+    extra = [name for name in backup.foreign_files() if Path(name).name != ".DS_Store"]  # macOS' Finder creates these
     problems += [f"{name} does not belong to the backup" for name in extra]
     problems += backup.missing() if isinstance(backup, StoredArchive) else []
     good = f"{backup.what}: nothing is wrong"
