@@ -5,7 +5,7 @@ Invariants:
 - Callers that need a connection at the same time share one attempt to open it.
 - A call that a connection provably did not send is retried at once on another one. No other call is retried here.
 - Once this client has noticed new TLS files, new calls get new connections, and running calls keep theirs.
-- After `close` no connection is open or opened, and pauses between attempts end.
+- After `close` no connection is open or opened, and backoff waits are interrupted.
 """
 
 from __future__ import annotations

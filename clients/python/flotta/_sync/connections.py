@@ -2,7 +2,7 @@
 """The connections of a client, kept apart for each event loop (Client) or process (Client).
 
 An event loop or process is the *owner* of the connections that were made in it. Only the owner uses or closes them.
-Those of a closed event loop are forgotten when another one makes its own. A pickled client has no connections.
+Those of a closed event loop are discarded when another one opens its own. A pickled client has no connections.
 """
 
 from __future__ import annotations

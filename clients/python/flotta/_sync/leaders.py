@@ -3,10 +3,10 @@
 reads go to any replica of the shard, all other requests to its leader if one is known.
 
 Invariants:
-- Requests of a batch about one key are sent one at a time, in order. If the outcome of one is unknown, or it could
-  still succeed when it is sent again, the later ones about that key are not sent.
+- A batch's requests for one key are sent one at a time, in order. If the outcome of one is unknown, or it could
+  still succeed on a retry, the later ones for that key are not sent.
 - A request that follows a node's hint carries no epoch: the node checks that it owns the key.
-- A table counts as missing only if it is not on a map that was asked for after the call began: the table may be new.
+- A table counts as missing only if it is not on a map that was requested after the call began: the table may be new.
 """
 
 from __future__ import annotations

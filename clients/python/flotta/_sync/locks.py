@@ -5,13 +5,16 @@ While a client holds locks, it sends a heartbeat every few seconds. If it is sil
 if that is less, the cluster gives the lock to others. Each `lock(...)` counts as a client of its own, so threads that
 share a client exclude each other.
 
-Invariants: a client takes the lock of a `lock(...)` for lost no later than the cluster may give it to others, unless
-`force_release_lock` ended it: of that the client learns from the next heartbeat. An acquisition carries an id
-(`claim`), so it counts once, however often it is sent. An acquisition that fails or is cancelled leaves no lock behind,
-and neither does a cancelled release; while no gateway answers, that takes 10 s. A forked process releases none of its
-parent's locks. Once nothing refers to a client or its locks, they are no longer renewed.
+Invariants:
+- A client considers a `lock(...)` lost no later than the cluster may grant it to others. The exception is
+  `force_release_lock`, which the client detects at the next heartbeat.
+- An acquisition carries an id (`claim`), so retries are idempotent.
+- A failed or cancelled acquisition leaves no lock behind, and neither does a cancelled release. If no gateway
+  answers, that takes 10 s.
+- A forked process releases none of its parent's locks.
+- Once nothing refers to a client or its locks, they are no longer renewed.
 
-If a lock of `acquire_lock` has a `ttl_ms`, that is not renewed. If it is 10 s or more, the client learns of its end
+If a lock of `acquire_lock` has a `ttl_ms`, that is not renewed. If it is 10 s or more, the client detects expiry
 only from the next heartbeat.
 """
 

@@ -5,10 +5,10 @@ Invariants:
 - `current` never goes back to an older map, whichever coordinator responded. `on_change` is called for each newer one.
 - Any coordinator can return the map, and only the leader serves the watch. A leader that one names is asked next; one
   that does not answer is skipped.
-- Callers that fetch at about the same time share one answer.
+- Callers that fetch at about the same time share one request (single-flight).
 - Calls for keys wait for a coordinator only while the map does not show where their keys are.
 - Before the first map, all coordinators are asked which cluster they belong to. If they name several clusters, no map
-  is followed, and `mixed` has the error. Later, coordinators of another cluster are passed over.
+  is followed, and `mixed` has the error. Later, coordinators of another cluster are ignored.
 """
 
 from __future__ import annotations

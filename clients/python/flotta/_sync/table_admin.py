@@ -3,7 +3,7 @@
 
 Invariant: a create or drop that is sent twice is carried out once. A create carries a token by which the cluster
 recognises it while the table exists. A drop names the id of the table, so it never drops a newer table with the same
-name. A change of options that is sent again may undo a change that another client made meanwhile.
+name. A retried change of options may undo a change that another client made meanwhile.
 """
 
 from __future__ import annotations
