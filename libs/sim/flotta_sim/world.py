@@ -48,7 +48,7 @@ class RaftProfile:
     in_step: bool = False  # all leaders of a host send their heartbeats at the same time
 
     def describe_delays(self) -> str:
-        delay_note = f"; commits told within {self.apply_delay_ms} ms" if self.apply_delay_ms else ""
+        delay_note = f"; commits reported within {self.apply_delay_ms} ms" if self.apply_delay_ms else ""
         return delay_note + ("; leaders in step" if self.in_step else "")
 
 

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from flotta_cluster.health.overview import NodeRow, ShardRow
+from flotta_cluster.health.processes import REPORTING
 from flotta_cluster.size_display import COLUMNS, size_cells
 from flotta_proto.flotta.sizes_pb2 import Size
 from rich.console import Console
@@ -22,7 +23,7 @@ _COLOURS = {
     "HEALTHY": "green",
     "DONE": "green",
     "serving": "green",
-    "heard of": "green",
+    REPORTING: "green",
     "FOLLOWING": "green",
     "leader": "bold green",
     "follower": "green",
