@@ -89,7 +89,7 @@ class Sites:
         for node in self.rome.world.storages:
             for replica in node.table:
                 history = node.table.histories.of(replica.group)
-                history.let_go(history.size)
+                history.evict(history.size)
 
     def order_copy(self) -> None:
         channel = self.rome.channel(self.paris.world.coordinators[0].address, TOKEN)

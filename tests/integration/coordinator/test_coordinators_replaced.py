@@ -85,13 +85,13 @@ async def test_next_leader_resumes_an_interrupted_replacement(tmp_path: Path) ->
     """Five coordinators; the leader puts it on record, and dies before the group has changed."""
     cluster = Coordinators(tmp_path, 5)
     busy = asyncio.Event()
-    look = MemberChanges._look
+    look = MemberChanges._reconcile
 
     async def unless_idle(changes: MemberChanges, targets: MemberTargets, members: Members) -> None:
         if busy.is_set():
             await look(changes, targets, members)
 
-    with mock.patch.object(MemberChanges, "_look", unless_idle):
+    with mock.patch.object(MemberChanges, "_reconcile", unless_idle):
         try:
             await cluster.start()
             first = await cluster.leader()

@@ -6,8 +6,8 @@ import errno
 import re
 from pathlib import Path
 
-import flotta_embedded
 import flotta_replica
+import flotta_sim
 import pytest
 from flotta_embedded.testing import SimEngine
 from flotta_replica.failpoints import FAILPOINTS
@@ -105,7 +105,7 @@ def test_crash_reports_what_was_lost() -> None:
 
 
 def test_every_failpoint_of_the_package_is_declared() -> None:
-    simulated_engine = Path(flotta_embedded.__file__).parent / "testing" / "engine.py"
+    simulated_engine = Path(flotta_sim.__file__).parent / "engine.py"
     sources = [*Path(flotta_replica.__file__).parent.rglob("*.py"), simulated_engine]
     reached = {name for source in sources for name in re.findall(r'reach\("([a-z_.]+)"\)', source.read_text())}
     assert reached == set(FAILPOINTS)

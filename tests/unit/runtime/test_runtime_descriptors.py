@@ -38,7 +38,7 @@ def test_the_soft_limit_becomes_the_hard_one(limits: Limits) -> None:
 def test_a_soft_limit_that_is_higher_than_needed_stays(limits: Limits, monkeypatch: pytest.MonkeyPatch) -> None:
     _, hard = limits
     resource.setrlimit(resource.RLIMIT_NOFILE, (512, hard))
-    monkeypatch.setattr(descriptors, "ENOUGH", 256)
+    monkeypatch.setattr(descriptors, "open_files_max", lambda: 256)
     descriptors.raise_soft_limit()
     assert resource.getrlimit(resource.RLIMIT_NOFILE) == (512, hard)
 

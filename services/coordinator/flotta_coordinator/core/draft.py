@@ -270,7 +270,9 @@ class Draft:
         self.counters = replace(self.counters, replica_sequence=sequence + 1)
         return sequence
 
-    def finish(self, message: str, *, node_num: int = 0, new_epoch: int = 0, operation: int = 0) -> Applied:
+    def finish(
+        self, message: str, *, node_num: int = 0, new_epoch: int = 0, taken: int = 0, operation: int = 0
+    ) -> Applied:
         base = self.base
         removed = self._gone or self._removed_shards or self._dropped
         visible = bool(self.nodes or self.shards or self.tables or removed or self.leap_to)
@@ -281,7 +283,7 @@ class Draft:
             or self.cluster_id != base.cluster_id
         )
         version = self.leap_to or base.map_version + (1 if visible else 0)
-        reply = Reply(message, version, node_num=node_num, new_epoch=new_epoch, operation=operation)
+        reply = Reply(message, version, node_num=node_num, new_epoch=new_epoch, taken=taken, operation=operation)
         if not changed:
             return Applied(base, reply)
         first = self.counters.decision

@@ -45,6 +45,7 @@ class Reply:
     node_num: int = 0  # the number of a node or coordinator that was welcomed
     new_epoch: int = 0  # the shard's epoch once its move is done, or the least one after its recovery
     operation: int = 0  # number of the operation that the command began or belongs to
+    taken: int = 0  # how many reports had something new
 
 
 @dataclass(frozen=True, slots=True)

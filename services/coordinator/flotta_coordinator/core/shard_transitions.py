@@ -158,11 +158,13 @@ def report_shards(draft: Draft, command: ReportShards) -> Applied:
     """Take the new ones of a node's reports. Late and repeated ones are skipped."""
     checks.check_id("node_id", command.node_id)
     reporter = draft.base.gone.get(command.node_id) or draft.node(command.node_id)
+    taken = 0
     for report in command.reports:
         before = draft.shards.get(report.shard_id) or draft.base.shards.get(report.shard_id)
         after = before and shard_after_report(draft.base, before, reporter, report)
         if before is None or after is None:
             continue
+        taken += 1
         _recall_needed(draft, after)
         draft.put_shard(_with_fresh_targets(draft, before, after))
         _record_changes(draft, before, after)
@@ -171,7 +173,7 @@ def report_shards(draft: Draft, command: ReportShards) -> Applied:
     merge_transitions.settle(draft)
     table_transitions.settle(draft)
     staged_tables.settle(draft)
-    return draft.finish("reported")
+    return draft.finish("reported", taken=taken)
 
 
 def _recall_needed(draft: Draft, shard: Shard) -> None:
@@ -205,7 +207,7 @@ def report_shard_leader(draft: Draft, command: ReportShardLeader) -> Applied:
     after = _led_by(shard, member.node_id, command.term)
     draft.put_shard(after)
     _record_changes(draft, shard, after)
-    return draft.finish("reported")
+    return draft.finish("reported", taken=1)
 
 
 def shard_after_report(state: ClusterState, shard: Shard, reporter: Node, report: ShardReport) -> Shard | None:

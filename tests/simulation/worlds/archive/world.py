@@ -377,7 +377,7 @@ class ArchiveWorld:
 
 def _discard_histories(node: Any) -> None:
     for history in node.table.histories._by_group.values() if node.alive else ():
-        history.let_go(history.size)
+        history.evict(history.size)
 
 
 def _is_offered(offer: Archive, time_ms: int) -> bool:
