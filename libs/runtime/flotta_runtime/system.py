@@ -1,4 +1,4 @@
-"""System calls of the servers and the embedded database that differ between Linux and macOS.
+"""System calls that differ between Linux and macOS. The command line also imports this module on Windows.
 
 The portable branches also work on Linux, where tests select them by setting `IS_LINUX` to False.
 """
@@ -23,7 +23,10 @@ _CHUNK_BYTES: Final = 1 << 20
 
 def sync_file(descriptor: int) -> None:
     """Make a file durable. On macOS, fsync leaves the data in the drive's cache."""
-    import fcntl  # Windows lacks it, and imports this module to verify backups
+    if os.name == "nt":
+        os.fsync(descriptor)
+        return
+    import fcntl  # Windows lacks it
 
     if full_sync := getattr(fcntl, "F_FULLFSYNC", None):
         try:

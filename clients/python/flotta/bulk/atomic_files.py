@@ -10,6 +10,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
+from flotta_runtime.system import sync_directory, sync_file
+
 _REPLACE_PAUSES_S = (0.01, 0.04, 0.15, 0.3, 0.5, 1.0) if sys.platform == "win32" else ()
 
 
@@ -23,12 +25,13 @@ def atomic_file(path: Path) -> Iterator[BinaryIO]:
         with beside.open("wb") as file:
             yield file
             file.flush()
-            _sync(file.fileno())
+            sync_file(file.fileno())
         _replace(beside, path)
     except BaseException:
         beside.unlink(missing_ok=True)
         raise
-    _sync_names(path.parent)
+    if os.name != "nt":  # Windows cannot sync a directory
+        sync_directory(path.parent)
 
 
 def _replace(source: Path, target: Path) -> None:
@@ -38,22 +41,3 @@ def _replace(source: Path, target: Path) -> None:
             return os.replace(source, target)
         time.sleep(pause_s)
     return os.replace(source, target)
-
-
-def _sync_names(folder: Path) -> None:
-    if os.name == "nt":  # Windows cannot sync a folder
-        return
-    descriptor = os.open(folder, os.O_RDONLY)
-    try:
-        _sync(descriptor)
-    finally:
-        os.close(descriptor)
-
-
-def _sync(descriptor: int) -> None:
-    os.fsync(descriptor)
-    if sys.platform == "darwin":  # fsync leaves the data in the drive's cache there
-        import fcntl
-
-        with suppress(OSError):  # not all file systems support it
-            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
