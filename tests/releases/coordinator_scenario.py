@@ -19,7 +19,8 @@ ALIVE, DEAD = 1, 3
 ACTIVE, AWAITED = 2, 3
 SEQUENCE_BITS = 32
 MARK_EVERY = 20
-STEPS = 5_000  # enough for the rarest command to take effect
+STEPS = 5_000
+EXTRA_STEPS, EXTRA_SEEDS = 600, 200  # of short logs, for commands that had no effect in the long ones
 CHANGES_MIN = 1
 """Of every command, by itself in its entry."""
 
@@ -737,6 +738,12 @@ def record_coordinators() -> dict[str, CoordinatorLog]:
         cluster = record_log(seed, STEPS, restored=restored)
         changes += cluster.changes
         logs[name] = CoordinatorLog(cluster.entries, cluster.marks)
-    if few := sorted(name for name in command_names() if changes[name] < CHANGES_MIN):
-        raise ValueError(f"too seldom did these change anything: {', '.join(few)}")
-    return logs
+    for seed in range(len(logs), EXTRA_SEEDS):
+        missing = sorted(name for name in command_names() if changes[name] < CHANGES_MIN)
+        if not missing:
+            return logs
+        cluster = record_log(seed, EXTRA_STEPS, restored=False)
+        if any(cluster.changes[name] for name in missing):
+            changes += cluster.changes
+            logs[f"seed-{seed}"] = CoordinatorLog(cluster.entries, cluster.marks)
+    raise ValueError(f"these commands never took effect: {', '.join(missing)}")
