@@ -17,6 +17,7 @@ class Command(NamedTuple):
 
 COMMANDS = {
     "run": Command("bench.suite", "the suite, compared with etcd and Redis (make bench, make bench-full)"),
+    "counts": Command("bench.counts.run", "instructions, system calls and wake-ups per operation (make counts)"),
     "soak": Command("bench.soak.run", "speed and memory of a loaded cluster, minute by minute (make soak)"),
     "load-tools": Command(
         "bench.load_tools.run", "KvDB's load tests with k6, ghz and vegeta (make k6-gateway-bench, …)"

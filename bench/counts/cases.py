@@ -1,0 +1,39 @@
+"""The counted workloads."""
+
+from __future__ import annotations
+
+from typing import Literal, NamedTuple
+
+LARGE = 256 << 10
+
+
+class Case(NamedTuple):
+    operation: Literal["get", "put", "scan", "transact"]
+    calls: int  # of each caller, spread over the counted time
+    tasks: int = 0  # 0: the blocking client
+    threads: int = 1
+    shards: int = 1
+    value_bytes: int = 256
+
+    @property
+    def callers(self) -> int:
+        return self.tasks or self.threads
+
+
+# Cases with the same number of shards share a cluster. Reads come first, so that they always find the same rows.
+CASES = {
+    "get": Case("get", 100),
+    "get-tasks": Case("get", 10, tasks=50),
+    "get-threads": Case("get", 25, threads=8),
+    "scan-1": Case("scan", 25),
+    "put": Case("put", 100),
+    "put-threads": Case("put", 25, threads=8),
+    "put-tasks": Case("put", 20, tasks=50),
+    "transaction": Case("transact", 50),
+    "get-large": Case("get", 20, value_bytes=LARGE),
+    "put-large": Case("put", 20, value_bytes=LARGE),
+    "scan-8": Case("scan", 25, shards=8),
+    "put-8": Case("put", 20, tasks=50, shards=8),
+    "scan-64": Case("scan", 25, shards=64),
+    "put-64": Case("put", 20, tasks=50, shards=64),
+}

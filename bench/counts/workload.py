@@ -1,0 +1,119 @@
+"""The SDK's process: runs a case, first to warm up and then while callgrind counts."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import random
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from functools import partial
+from typing import Any
+
+from flotta import AsyncClient, Client, Transaction
+
+from bench.counts import lockstep
+from bench.counts.cases import LARGE, Case
+
+KEYS = [b"key-%08d" % number for number in range(2_000)]
+LARGE_KEYS = [b"large-%d" % number for number in range(4)]
+SCANNED_ROWS = 100
+# After `lockstep.skip`, the counted time includes one Raft heartbeat and none of the slower timers.
+WARM_UP_US, COUNTED_US = 40_000, 100_000
+
+
+def value_of(size: int) -> bytes:
+    return random.Random(size).randbytes(size)
+
+
+def fill(address: str, keys: list[bytes], value_bytes: int) -> None:
+    with Client(address) as client:
+        client.put_many(dict.fromkeys(keys, value_of(value_bytes)), atomic=False)
+
+
+class Callers:
+    """Each caller makes its next call as soon as it has a reply. The first one also moves the clock."""
+
+    def __init__(self, case: Case, client: Any) -> None:
+        self._case, self._client = case, client
+        self._keys = LARGE_KEYS if case.value_bytes == LARGE else KEYS
+        self._value = value_of(case.value_bytes)
+        self._random = random.Random(0)
+
+    def prepare(self, calls: int) -> list[Callable[[], Any]]:
+        """A function for each caller."""
+        step = lockstep.pace(COUNTED_US // self._case.calls)
+        rows = range(len(self._keys) - (SCANNED_ROWS if self._case.operation == "scan" else 0))
+        work = self._task if self._case.tasks else self._thread
+        return [
+            partial(work, self._random.choices(rows, k=calls), None if caller else step)
+            for caller in range(self._case.callers)
+        ]
+
+    async def _task(self, rows: list[int], step: Callable[[], object] | None) -> None:
+        for row in rows:
+            if self._case.operation == "put":
+                await self._client.put(self._keys[row], self._value)
+            else:
+                assert len((await self._client.get(self._keys[row])).value) == len(self._value)
+            if step:
+                step()
+
+    def _thread(self, rows: list[int], step: Callable[[], object] | None) -> None:
+        client, keys = self._client, self._keys
+        for row in rows:
+            match self._case.operation:
+                case "get":
+                    assert len(client.get(keys[row]).value) == len(self._value)
+                case "put":
+                    client.put(keys[row], self._value)
+                case "scan":
+                    assert len(list(client.scan(start=keys[row], end=keys[row + SCANNED_ROWS]))) == SCANNED_ROWS
+                case "transact":
+                    client.transact(partial(_exchange, keys[row - 1], keys[row]))
+            if step:
+                step()
+
+
+def _exchange(first: bytes, second: bytes, transaction: Transaction[bytes]) -> None:
+    one, other = transaction.get_many([first, second])
+    transaction.put(first, other.value)
+    transaction.put(second, one.value)
+
+
+async def _gather(works: list[Callable[[], Any]]) -> None:
+    await asyncio.gather(*(work() for work in works))
+
+
+def run(case: Case, address: str) -> None:
+    if case.value_bytes == LARGE:
+        fill(address, LARGE_KEYS, LARGE)
+    lockstep.skip(2)
+    with ExitStack() as stack:
+        if case.tasks:
+            runner, client = stack.enter_context(asyncio.Runner()), AsyncClient(address)
+            stack.callback(lambda: runner.run(client.close()))
+        else:
+            pool, client = stack.enter_context(ThreadPoolExecutor(case.threads)), stack.enter_context(Client(address))
+
+        def call(works: list[Callable[[], Any]]) -> None:
+            if case.tasks:
+                runner.run(_gather(works))
+                return
+            others = [pool.submit(work) for work in works[1:]]
+            works[0]()
+            for other in others:
+                other.result()
+
+        callers = Callers(case, client)
+        call(callers.prepare(case.calls * WARM_UP_US // COUNTED_US))
+        works = callers.prepare(case.calls)
+        gc.collect()
+        lockstep.order(lockstep.ZERO)
+        began_s = time.monotonic()
+        call(works)
+        lockstep.order(lockstep.DUMP)
+        if (took_us := (time.monotonic() - began_s) * 1e6) > 1.5 * COUNTED_US:
+            raise RuntimeError(f"{case} waited for timers: it took {took_us:.0f} virtual µs instead of {COUNTED_US}")
