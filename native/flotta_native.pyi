@@ -917,7 +917,8 @@ class RaftHost:
 
         - `applied`: the durable applied index of each group's state machine. So much is certainly committed.
         - `apply_delay_ms`: longest time until a follower learns of a commit, and again until its `poll` has the
-          entry. Entries with a waiter are not delayed. In manual mode the time is that given to `drive`.
+          entry (see `note_reader`). Entries with a waiter are not delayed. In manual mode the time is that given to
+          `drive`.
         - `unapplied_bytes_max`: a follower drops appends while it installs a snapshot and its log is larger than this.
           It drops appends of committed entries while more than this waits for `poll`.
         - `poll_bytes_max`: one `poll` returns at most so many bytes of entries, or one larger entry.
@@ -970,6 +971,9 @@ class RaftHost:
         `messages` and `answers`, of whichever group."""
     def want_next(self, group: int) -> bool:
         """Like `release`. If the group has no delayed entries, its next ones are not delayed."""
+    def note_reader(self, group: int) -> bool:
+        """For the next second, deliver the group's entries within `apply_delay_ms` even if many groups have some.
+        True: some may have been overdue, and the next polls have them."""
     def read_index_many(self, reads: Sequence[tuple[int, int]]) -> None:
         """Begin (group, read_id) for each, at leaders and followers. A change of leaders can lose a read: repeat it
         with a new id after a timeout."""

@@ -160,11 +160,17 @@ class Groups(ABC):
         self._driver.propose_many(group, payloads, done, deadline_ms, plan)
         self._ask()
 
-    def catch_up(self, group: int) -> None:
+    def catch_up(self, *groups: int) -> None:
         """Call this before a read without a barrier: a leader then applies the delayed entries whose clients already
-        have their answers, as many as fit into a turn. Must not be called inside a turn."""
-        if self._driver.must_catch_up(group):
+        have their answers, and a follower those older than `apply_delay_ms`, as many as fit into one turn. Must not be
+        called inside a turn."""
+        if sum(map(self._driver.must_catch_up, groups)):
             self._turn_now()
+
+    def note_reader(self, group: int) -> None:
+        """For the next second, have the group's entries applied within `apply_delay_ms`."""
+        if self._host.note_reader(group):
+            self._wake()
 
     def want_next(self, group: int) -> None:
         """Have the delayed entries of a group applied soon. If there are none, the next ones are applied as soon as

@@ -51,7 +51,7 @@ pub fn check(input: &[u8]) {
     assert_eq!(routed, received);
     sorted.puts.iter().for_each(check_write);
     for gets in sorted.gets {
-        check_gets(&gets.with_barrier(5).frame);
+        check_gets(&gets.with_barrier(&[5]).frame);
     }
 }
 

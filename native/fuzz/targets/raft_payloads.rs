@@ -1,5 +1,5 @@
 //! The input is the data of an entry in a Raft message, which `wire::decode` leaves opaque: the context of a
-//! ReadIndex request, or a membership change.
+//! ReadIndex request, a membership change, or the claims of a node beat.
 
 use flotta_native::fast_path::host::{Host, Out};
 use flotta_native::raft::failpoints::Failpoints;
@@ -20,14 +20,31 @@ const FOLLOWER: u64 = 2 << 32 | 1;
 pub fn check(input: &[u8]) {
     check_read_context(input);
     check_membership_change(input);
+    check_beat(input);
+}
+
+/// No claim commits an entry that the follower lacks, and a response is never longer than its beat.
+fn check_beat(input: &[u8]) {
+    let mut host = follower();
+    let valid_start = [GROUP, FOLLOWER, 1].map(u64::to_le_bytes).concat();
+    for claims in [input.to_vec(), [&valid_start[..], input].concat()] {
+        for msg_type in [MessageType::MsgHeartbeat, MessageType::MsgHeartbeatResponse] {
+            let context = claims.clone().into();
+            let beat = Message { msg_type, to: FOLLOWER, index: 1, context, ..Message::default() };
+            let frame = Outbound::single(1, 0, &beat);
+            host.step(&frame.clone().into());
+            assert!(host.out().messages.take().iter().all(|(_, response)| response.len() <= frame.len()));
+        }
+    }
+    assert_eq!(host.status(None)[0].committed, 1);
 }
 
 /// Only its own context answers a read. With any other, the read could be stale.
 fn check_read_context(input: &[u8]) {
-    let mut reads = Reads::<()>::default();
+    let mut reads = Reads::default();
     let context = reads.ask(FOLLOWER, 3, 0, vec![7]);
-    assert_eq!(reads.answered(FOLLOWER, 3, input).reads == [7], input == context);
-    assert_eq!(reads.answered(FOLLOWER, 3, &context).reads == [7], input != context);
+    assert_eq!(reads.answered(FOLLOWER, 3, input) == [7], input == context);
+    assert_eq!(reads.answered(FOLLOWER, 3, &context) == [7], input != context);
 }
 
 /// A committed change takes effect, or stops the host with an error that names it. It is never skipped.

@@ -10,10 +10,10 @@ use super::ticket::Ticket;
 use crate::proto::{put_message, Fields, Value};
 use crate::schema::{consistency, kind, operation, operation_frame, read_barrier};
 
-/// The gets of one frame for one shard.
+/// The gets of one frame for one shard, or a request that reads several shards.
 #[derive(Default)]
 pub struct FastPathGets {
-    pub group: u64,
+    pub groups: Vec<u64>,
     pub link: u64,
     /// The gets as received, in a frame.
     pub operations: Vec<u8>,
@@ -21,8 +21,8 @@ pub struct FastPathGets {
 }
 
 impl FastPathGets {
-    pub fn new(group: u64, link: u64) -> FastPathGets {
-        FastPathGets { group, link, operations: Vec::new(), tickets: Vec::new() }
+    pub fn new(groups: Vec<u64>, link: u64) -> FastPathGets {
+        FastPathGets { groups, link, operations: Vec::new(), tickets: Vec::new() }
     }
 
     /// Give the gets to the application, which asks for a ReadIndex itself.
@@ -30,9 +30,11 @@ impl FastPathGets {
         Answer::request(self.link, self.operations)
     }
 
-    /// Give the gets to the application with a barrier: a state that has applied the entry at `index` can answer them.
-    pub fn with_barrier(mut self, index: u64) -> Answer {
-        put_barrier(&mut self.operations, self.group, index);
+    /// Give the gets to the application with a barrier for each group: states that have applied `indexes` can answer them.
+    pub fn with_barrier(mut self, indexes: &[u64]) -> Answer {
+        for (group, index) in self.groups.iter().zip(indexes) {
+            put_barrier(&mut self.operations, *group, *index);
+        }
         Answer { has_barrier: true, ..self.without_barrier() }
     }
 }
@@ -69,12 +71,12 @@ pub mod tests {
     use crate::proto::{put_bytes, put_number};
 
     pub fn gets(link: u64) -> FastPathGets {
-        FastPathGets { operations: b"\x0a\x01x".to_vec(), ..FastPathGets::new(4, link) }
+        FastPathGets { operations: b"\x0a\x01x".to_vec(), ..FastPathGets::new(vec![4], link) }
     }
 
     #[test]
     fn ready_gets_carry_their_read_barrier() {
-        assert_eq!(gets(3).with_barrier(300).frame, b"\x0a\x01x\x12\x05\x08\x04\x10\xac\x02");
+        assert_eq!(gets(3).with_barrier(&[300]).frame, b"\x0a\x01x\x12\x05\x08\x04\x10\xac\x02");
         let without_barrier = gets(3).without_barrier();
         assert_eq!(
             (without_barrier.link, &without_barrier.frame[..], without_barrier.is_request),

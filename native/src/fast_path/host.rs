@@ -41,8 +41,8 @@ impl Responder for FastPath {
         (write.group, &write.payload)
     }
 
-    fn describe_read(gets: &FastPathGets) -> (u64, usize) {
-        (gets.group, gets.operations.len())
+    fn describe_read(gets: &FastPathGets) -> (&[u64], usize) {
+        (&gets.groups, gets.operations.len())
     }
 
     fn begin(&mut self, term: u64, last: u64) {
@@ -78,7 +78,7 @@ impl Responder for FastPath {
             Outcome::WriteLost(answer) => answer.lost(),
             Outcome::WriteUnknown(answer) => answer.unknown(),
             Outcome::ReadRefused(gets) => gets.without_barrier(),
-            Outcome::ReadReady(gets, index) => gets.with_barrier(index),
+            Outcome::ReadReady(gets, indexes) => gets.with_barrier(&indexes),
         }
     }
 }

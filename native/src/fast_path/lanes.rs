@@ -124,7 +124,7 @@ impl Lanes {
             {
                 puts.push(put);
             } else if let Some(group) = self.led_group(operation, now_us) {
-                let some = gets.entry(group).or_insert_with(|| FastPathGets::new(group, link));
+                let some = gets.entry(group).or_insert_with(|| FastPathGets::new(vec![group], link));
                 some.operations.extend_from_slice(raw);
                 some.tickets.push(Ticket::new(&self.in_work, operation.len()));
             } else {
@@ -389,7 +389,7 @@ mod tests {
             ([get(2, b"t"), operation(3, b"s", &[])].concat().into(), 0)
         );
         let [gets] = &sorted.gets[..] else { panic!("one shard") };
-        assert_eq!((gets.group, gets.link), (4, 3));
+        assert_eq!((&gets.groups, gets.link), (&vec![4], 3));
         assert_eq!(gets.operations, [get(1, b"s"), get(4, b"s")].concat());
         assert_eq!(
             lanes.sort(3, frame.clone(), 2_000).gets[0].operations,

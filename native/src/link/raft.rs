@@ -257,15 +257,18 @@ mod tests {
     #[test]
     fn barriers_are_not_shared_with_other_requests() {
         let answers = vec![
-            gets(3).with_barrier(5),
+            gets(3).with_barrier(&[5]),
             gets(3).without_barrier(),
             gets(4).without_barrier(),
-            gets(3).with_barrier(6),
+            gets(3).with_barrier(&[6]),
         ];
         let (requests, replies) = joined(answers);
         let links: Vec<u64> = requests.iter().map(|(link, _)| *link).collect();
         assert_eq!((links, replies.len()), (vec![3, 3, 4], 0));
         assert_eq!(requests[0].1, gets(3).without_barrier().frame);
-        assert_eq!(requests[1].1, [gets(3).with_barrier(5).frame, gets(3).with_barrier(6).frame].concat());
+        assert_eq!(
+            requests[1].1,
+            [gets(3).with_barrier(&[5]).frame, gets(3).with_barrier(&[6]).frame].concat()
+        );
     }
 }

@@ -350,6 +350,10 @@ impl RaftHost {
         self.runner.mailbox.want_next(group)
     }
 
+    fn note_reader(&self, group: u64) -> bool {
+        self.runner.mailbox.note_reader(group)
+    }
+
     fn salvage(&self, py: Python<'_>) -> PyResult<Polled> {
         self.manual_only("salvage")?;
         let (frames, out) = py.detach(|| {

@@ -5,7 +5,7 @@
 //! - A follower drops appends that it cannot apply soon, so that they wait on the leader's disk and not in the
 //!   follower's memory. To Raft they are lost messages. Heartbeats still pass, and make the leader retry.
 //! - A follower that installs a snapshot says so in its responses. It uses the field `priority`, which the core reads
-//!   only in vote requests, so older releases ignore it.
+//!   only in vote requests, so older releases ignore it. In the same way, `commit_term` says that it knows `node_beats`.
 
 use super::group::Group;
 use super::options::Options;
@@ -16,12 +16,16 @@ use std::collections::BTreeMap;
 
 const SPILL_INFLIGHT_MESSAGES_MAX: usize = 8;
 const INSTALLING: i64 = 1;
+const TAKES_BEATS: u64 = 1;
 
 /// The last response of a follower.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub struct Response {
     tick: u64,
     installing: bool,
+    pub takes_beats: bool,
+    /// The highest number of a beat that it has responded to.
+    pub confirmed: u64,
 }
 
 /// A follower or learner, as its leader sees it.
@@ -49,8 +53,9 @@ impl<R: Responder> Group<R> {
     }
 
     pub fn mark_responses(&self, messages: &mut [Message]) {
-        if self.installing.is_some() {
-            for message in messages.iter_mut().filter(|message| is_response(message)) {
+        for message in messages.iter_mut().filter(|message| is_response(message)) {
+            message.commit_term = TAKES_BEATS;
+            if self.installing.is_some() {
                 message.priority = INSTALLING;
             }
         }
@@ -73,7 +78,9 @@ impl<R: Responder> Group<R> {
             progress.become_probe();
         }
         progress.ins.set_cap(window);
-        self.responses.insert(message.from, Response { tick, installing: message.priority == INSTALLING });
+        let response = self.responses.entry(message.from).or_default();
+        (response.tick, response.installing) = (tick, message.priority == INSTALLING);
+        response.takes_beats = message.commit_term == TAKES_BEATS;
     }
 
     pub fn followers(&self, tick: u64, options: &Options) -> BTreeMap<u64, FollowerStatus> {

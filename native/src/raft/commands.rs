@@ -8,10 +8,11 @@ use super::group::Group;
 use super::guard::{self, Change, Refusal};
 use super::host::{first_state, Host};
 use super::live_entries;
+use super::node_beats::NO_GROUP;
 use super::node_of;
 use super::out::Reason;
 use super::record::{Base, Hard};
-use super::responder::{Outcome, Responder};
+use super::responder::Responder;
 use super::store::Store;
 use super::wire;
 use bytes::Bytes;
@@ -29,23 +30,11 @@ impl<R: Responder> Host<R> {
             // Most ticks only change a count, and then the round can skip the group.
             let mut changed = group.tick(self.ticks, &self.options);
             changed |= group.age_snapshots(self.options.snapshot_timeout_ticks);
-            self.out.drop_reads::<R>(id, group.reads.drop_older(oldest), Reason::NoLeader, group.leader());
+            self.out.drop_reads(id, group.reads.drop_older(oldest), Reason::NoLeader, group.leader());
+            self.direct_reads.retry(group, oldest, &mut self.out);
             if changed {
                 self.touch(id);
             }
-        }
-    }
-
-    /// Take direct reads, which the application gets back once their states can be read.
-    pub fn read_direct(&mut self, reads: Vec<R::Read>) {
-        for read in reads {
-            let (id, _) = R::describe_read(&read);
-            let leads = |group: &&mut Group<R>| group.is_leader() && group.node.raft.commit_to_current_term();
-            match self.groups.get_mut(&id).filter(leads) {
-                Some(group) => group.reads.add_direct(read),
-                None => self.out.answers.push(R::answer(Outcome::ReadRefused(read))),
-            }
-            self.touch(id);
         }
     }
 
@@ -86,6 +75,9 @@ impl<R: Responder> Host<R> {
     }
 
     fn step_one(&mut self, from_node: u32, id: u64, message: Message) {
+        if id == NO_GROUP {
+            return self.step_beat(from_node, &message);
+        }
         let (from, to) = (message.from, message.to);
         let Some(group) = self.groups.get_mut(&id) else {
             self.out.event_once(id, "unknown_group", from, || format!("a message to replica {to}"));
@@ -213,7 +205,7 @@ impl<R: Responder> Host<R> {
 
     fn may_create(&self, id: u64, replica: u64, voters: &[u64]) -> Result<(), String> {
         let own = self.options.node_num;
-        if id == 0 {
+        if id == NO_GROUP {
             return Err("group must not be 0".to_owned());
         }
         if node_of(replica) != own {
@@ -250,7 +242,8 @@ impl<R: Responder> Host<R> {
         }
         self.failpoints.pass(points::BEFORE_REMOVE_RECORD)?;
         if let Some(mut group) = self.groups.remove(&id) {
-            self.out.drop_reads::<R>(id, group.reads.drop_all(), Reason::UnknownGroup, 0);
+            self.out.drop_reads(id, group.reads.drop_all(), Reason::UnknownGroup, 0);
+            self.direct_reads.refuse_all(&mut group, &mut self.out);
             for (request, answer) in group.pending.jumped_over(u64::MAX) {
                 self.out.unknown::<R>(id, request, answer, "the group was removed here");
             }

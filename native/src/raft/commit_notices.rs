@@ -1,11 +1,14 @@
 //! How followers learn of a commit.
 //!
 //! Every message with entries carries the leader's commit index, so a follower usually learns of a commit with the next
-//! entries. If none follow within `apply_delay_ms`, the leader sends the index alone (`send_commits_if_due`). With a
-//! delay of 0 the Raft core sends it at once. A follower that misses it gets it with the next heartbeat.
+//! entries. If none follow within `apply_delay_ms`, the leader sends the index alone, in one message for all groups
+//! (`node_beats`). With a delay of 0 the Raft core sends it at once. A follower that misses it gets it with the next
+//! heartbeat.
 
 use super::group::Group;
 use super::host::Host;
+use super::node_beats::{Beats, Claim};
+use super::node_of;
 use super::options::Options;
 use super::out::Out;
 use super::responder::Responder;
@@ -29,12 +32,25 @@ impl<R: Responder> Group<R> {
         self.is_leader() && self.node.raft.raft_log.committed > self.sent_commit
     }
 
-    fn send_commit(&mut self) {
+    fn send_commit(&mut self, beats: &mut Beats) {
         self.is_commit_due = false;
-        if self.has_unsent_commit() {
-            self.sent_commit = self.node.raft.raft_log.committed;
-            self.node.raft.bcast_append();
+        if !self.has_unsent_commit() {
+            return;
         }
+        let raft = &mut self.node.raft;
+        let (group, term, commit) = (self.id, raft.term, raft.raft_log.committed);
+        self.sent_commit = commit;
+        let mut others = Vec::new();
+        for (&replica, progress) in raft.prs().iter().filter(|(replica, _)| **replica != self.replica) {
+            // Above `matched`, a follower may have entries of another leader. Only an append checks that.
+            if progress.matched >= commit && self.responses.get(&replica).is_some_and(|last| last.takes_beats)
+            {
+                beats.add(node_of(replica), Claim { group, replica, term, commit });
+            } else {
+                others.push(replica);
+            }
+        }
+        others.into_iter().for_each(|replica| raft.send_append(replica));
     }
 }
 
@@ -57,11 +73,12 @@ impl<R: Responder> Host<R> {
             return;
         }
         self.commits_due_at = None;
+        let mut beats = Beats::default();
         for id in std::mem::take(&mut self.unsent_commits) {
-            if let Some(group) = self.groups.get_mut(&id) {
-                group.send_commit();
-                self.touch(id);
-            }
+            let Some(group) = self.groups.get_mut(&id) else { continue };
+            group.send_commit(&mut beats);
+            self.touch(id);
         }
+        self.send_beats(MessageType::MsgHeartbeat, 0, beats);
     }
 }

@@ -1,6 +1,7 @@
 //! One replica of a group: the Raft core, its part of the log, and its open requests.
 
 use super::catch_up::Response;
+use super::direct_reads::ReadQueue;
 use super::mix;
 use super::options::Options;
 use super::out::{Out, Payload, Reason, RoleChange};
@@ -26,7 +27,8 @@ pub struct Group<R: Responder> {
     pub applied_at_open: u64,
     pub pending: Pending<R::Answer>,
     pub responder: R,
-    pub reads: Reads<R::Read>,
+    pub reads: Reads,
+    pub read_queue: ReadQueue,
     /// The highest index that an answered read waits for.
     pub read_index: u64,
     /// Listed in `Host::dirty`.
@@ -117,6 +119,7 @@ impl<R: Responder> Group<R> {
             pending: Pending::default(),
             responder: R::default(),
             reads: Reads::default(),
+            read_queue: ReadQueue::default(),
             read_index: 0,
             dirty: false,
             commit_unsaved: false,
@@ -185,7 +188,7 @@ impl<R: Responder> Group<R> {
             return;
         }
         if self.seen.is_some_and(|(_, term, leader)| (term, leader) != (now.1, now.2)) {
-            out.drop_reads::<R>(self.id, self.reads.drop_all(), Reason::NoLeader, now.2);
+            out.drop_reads(self.id, self.reads.drop_all(), Reason::NoLeader, now.2);
         }
         self.seen = Some(now);
         if !self.is_leader() {

@@ -4,6 +4,7 @@
 //! `Fatal` error the host does nothing more.
 
 use super::catch_up::FollowerStatus;
+use super::direct_reads::DirectReads;
 use super::error::{Fatal, OpenError};
 use super::failpoints::Failpoints;
 use super::files::Files;
@@ -40,6 +41,7 @@ pub struct Host<R: Responder> {
     /// Groups led here whose followers may not know the newest commit index (`commit_notices`).
     pub(super) unsent_commits: Vec<u64>,
     pub(super) commits_due_at: Option<Instant>,
+    pub(super) direct_reads: DirectReads<R>,
     pub(super) incarnation: u64,
     pub(super) ticks: u64,
     /// Bytes in the outbox that the application has not polled yet.
@@ -162,6 +164,7 @@ impl<R: Responder> Host<R> {
             commits_unsaved: Vec::new(),
             unsent_commits: Vec::new(),
             commits_due_at: None,
+            direct_reads: DirectReads::default(),
             incarnation,
             ticks: 0,
             backlog_bytes: 0,

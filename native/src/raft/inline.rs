@@ -8,6 +8,7 @@ use super::error::Fatal;
 use super::group::Group;
 use super::host::Host;
 use super::mailbox::Command;
+use super::node_beats::NO_GROUP;
 use super::options::OUTBOX_BYTES_MAX;
 use super::out::Out;
 use super::responder::Responder;
@@ -27,7 +28,7 @@ impl<R: Responder> Host<R> {
                 if frames.iter().map(|frame| frame.len()).sum::<usize>() <= FRAME_BYTES_MAX =>
             {
                 let is_light = |(id, message): &(u64, Message)| {
-                    self.groups.get(id).is_some_and(|group| group.is_light(message))
+                    *id == NO_GROUP || self.groups.get(id).is_some_and(|group| group.is_light(message))
                 };
                 frames.iter().all(|frame| {
                     wire::decode(frame, self.options.node_num)

@@ -172,6 +172,10 @@ impl<R: Responder> Mailbox<R> {
         lock(&self.outbox).outbox.want_next(group)
     }
 
+    pub fn note_reader(&self, group: u64) -> bool {
+        lock(&self.outbox).outbox.note_reader(group, &self.clock)
+    }
+
     fn notify(&self, held: &mut Held<R>) {
         if !held.is_notified {
             held.is_notified = true;

@@ -4,6 +4,7 @@
 //! - What the I/O thread runs itself: `inline`.
 //! - Answers that need no application: `responder`.
 //! - The log: `log`, `segment`, `frame`, `record`, and `recover` at the start.
+//! - Read barriers for many groups at once: `direct_reads` and `node_beats`.
 //! - How a follower learns of a commit: `commit_notices`.
 //! - How a replica that is far behind gets its entries: `spill` and `catch_up`.
 
@@ -12,6 +13,7 @@ pub mod clock;
 pub mod commands;
 pub mod commit_notices;
 pub mod delayed_entries;
+pub mod direct_reads;
 pub mod error;
 pub mod failpoints;
 pub mod files;
@@ -23,6 +25,7 @@ pub mod inline;
 pub mod live_entries;
 pub mod log;
 pub mod mailbox;
+pub mod node_beats;
 pub mod options;
 pub mod out;
 pub mod outbox;

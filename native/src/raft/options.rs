@@ -29,8 +29,8 @@ pub struct Options {
     pub poll_bytes_max: u64,
     /// A snapshot for a follower is given up after so long without progress.
     pub snapshot_timeout_ticks: u64,
-    /// Longest time until a leader notifies its followers of a commit (`commit_notices`), and until any replica gets an
-    /// entry without a waiter from its host (`delayed_entries`). 0: no delay.
+    /// Longest time until a leader notifies its followers of a commit (`commit_notices`), and until a replica with
+    /// readers gets an entry without a waiter from its host (`delayed_entries`). 0: no delay.
     pub apply_delay_ms: u64,
     /// All leaders of the host send heartbeats at the same ticks.
     pub in_step: bool,

@@ -1,7 +1,6 @@
 //! The output of a host: messages, entries to apply, and results. In each list, the items of a group keep their order.
 
 use super::node_of;
-use super::reads::ReadRequest;
 use super::responder::{Outcome, Responder};
 use super::wire::Outbound;
 use bytes::Bytes;
@@ -209,23 +208,8 @@ impl<A: Default> Out<A> {
         self.dropped.push(Dropped { group, request, reason, leader });
     }
 
-    /// Report dropped reads, and return the direct ones to the application.
-    pub fn drop_reads<R: Responder<Answer = A>>(
-        &mut self,
-        group: u64,
-        dropped: ReadRequest<R::Read>,
-        reason: Reason,
-        leader: u64,
-    ) {
-        for read in dropped.reads {
-            self.drop_one(group, read, reason, leader);
-        }
-        self.answers.extend(dropped.direct.into_iter().map(Outcome::ReadRefused).map(R::answer));
-    }
-
-    pub fn release_reads<R: Responder<Answer = A>>(&mut self, ready: Vec<(u64, R::Read)>) {
-        self.answers
-            .extend(ready.into_iter().map(|(index, read)| R::answer(Outcome::ReadReady(read, index))));
+    pub fn drop_reads(&mut self, group: u64, reads: Vec<u64>, reason: Reason, leader: u64) {
+        reads.into_iter().for_each(|read| self.drop_one(group, read, reason, leader));
     }
 
     /// Another entry was committed at the index of a proposal. The application notifies its client. The host notifies

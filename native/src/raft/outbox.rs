@@ -63,7 +63,11 @@ impl<A: Default> Outbox<A> {
     pub fn take(&mut self, all: bool, clock: &Clock) -> Out<A> {
         if all || self.delayed.due_at().is_some_and(|at| clock.now() >= at) {
             let mut late = Out::default();
-            self.delayed.release(&mut late);
+            if all {
+                self.delayed.release(&mut late);
+            } else {
+                self.delayed.release_due(clock.now(), &mut late);
+            }
             self.add(&mut late);
         }
         let mut out = self.portions.pop_front().unwrap_or_default();
@@ -101,6 +105,11 @@ impl<A: Default> Outbox<A> {
     pub fn want_next(&mut self, group: u64) -> bool {
         self.delayed.want_next(group);
         self.release(group)
+    }
+
+    /// See `DelayedEntries::note_reader`. True if it has moved entries into the portions.
+    pub fn note_reader(&mut self, group: u64, clock: &Clock) -> bool {
+        self.delayed.note_reader(group, clock.now()) && self.release(group)
     }
 
     /// Take everything at once.

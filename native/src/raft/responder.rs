@@ -18,8 +18,8 @@ pub trait Responder: Default + Send + 'static {
 
     /// The group and the log entry of a direct write.
     fn describe_write(write: &Self::Write) -> (u64, &Bytes);
-    /// The group of a direct read, and its size in bytes.
-    fn describe_read(read: &Self::Read) -> (u64, usize);
+    /// The groups of a direct read, and its size in bytes.
+    fn describe_read(read: &Self::Read) -> (&[u64], usize);
 
     /// Called before each batch of appends, with the log's last index.
     fn begin(&mut self, term: u64, last: u64);
@@ -44,6 +44,6 @@ pub enum Outcome<R: Responder> {
     /// This replica will never learn whether it was committed.
     WriteUnknown(R::Answer),
     ReadRefused(R::Read),
-    /// All entries up to this read index have been delivered.
-    ReadReady(R::Read, u64),
+    /// The read index of each group. All entries up to these have been delivered.
+    ReadReady(R::Read, Vec<u64>),
 }

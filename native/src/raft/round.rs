@@ -14,7 +14,6 @@ use super::host::Host;
 use super::live_entries::Change;
 use super::options::OUTBOX_BYTES_MAX;
 use super::out::{Applied, Out, Payload};
-use super::reads::ReadRequest;
 use super::record::{Base, Hard};
 use super::responder::Responder;
 use super::store::sorted;
@@ -46,6 +45,7 @@ impl<R: Responder> Host<R> {
 
     /// Run one round. False if nothing was ready. `publish` gets what may leave before the sync.
     pub(super) fn round(&mut self, publish: &mut dyn FnMut(&mut Out<R::Answer>)) -> Result<bool, Fatal> {
+        self.confirm_leadership();
         let dirty = std::mem::take(&mut self.dirty);
         if dirty.is_empty() && !self.must_flush {
             return Ok(false);
@@ -85,9 +85,6 @@ impl<R: Responder> Host<R> {
         group.dirty = false;
         group.note_role(&mut self.out);
         group.note_snapshot_request(self.ticks, &self.options, &mut self.out);
-        if let Some(context) = group.reads.ask_for_direct(group.replica, self.incarnation, self.ticks) {
-            group.node.read_index(context);
-        }
         if !*sync {
             // A thousand idle groups have only heartbeats and their answers. These need nothing but to be sent.
             let messages = std::mem::take(&mut group.node.raft.msgs);
@@ -102,14 +99,11 @@ impl<R: Responder> Host<R> {
         }
         let mut ready = group.node.ready();
         for state in ready.take_read_states() {
-            let ReadRequest { reads, direct, .. } =
-                group.reads.answered(group.replica, self.incarnation, &state.request_ctx);
-            if !reads.is_empty() || !direct.is_empty() {
+            let reads = group.reads.answered(group.replica, self.incarnation, &state.request_ctx);
+            if !reads.is_empty() {
                 group.read_index = group.read_index.max(state.index);
             }
             self.out.reads.extend(reads.into_iter().map(|read| (id, read, state.index)));
-            group.reads.hold(state.index, direct);
-            self.out.release_reads::<R>(group.reads.take_held(group.delivered));
         }
         group.send(ready.take_messages(), &self.options, &mut self.out);
         let mut installed = None;
@@ -171,7 +165,7 @@ impl<R: Responder> Host<R> {
         for entry in committed {
             group.deliver(entry, &mut self.out).map_err(Fatal::Broken)?;
         }
-        self.out.release_reads::<R>(group.reads.take_held(group.delivered));
+        self.direct_reads.settle(group, &mut self.out);
         let last = group.node.raft.raft_log.last_index();
         group.node.advance_apply();
         if group.is_leader() && group.node.raft.raft_log.last_index() > last {

@@ -41,7 +41,8 @@ impl<R: Responder> Host<R> {
         }
         self.failpoints.pass(points::BEFORE_CREATE_RECORD)?;
         let Some(mut old) = self.groups.remove(&id) else { return Ok(Ok(())) };
-        self.out.drop_reads::<R>(id, old.reads.drop_all(), Reason::NoLeader, 0);
+        self.direct_reads.refuse_all(&mut old, &mut self.out);
+        self.out.drop_reads(id, old.reads.drop_all(), Reason::NoLeader, 0);
         for (request, answer) in old.pending.jumped_over(u64::MAX) {
             self.out.unknown::<R>(id, request, answer, "the group was recovered here");
         }

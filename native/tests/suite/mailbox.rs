@@ -201,7 +201,7 @@ fn gets_are_released_once_a_quorum_confirms_the_leader() {
     let links = Arc::new(Taking::default());
     mailbox.set_links(Some(links.clone()));
     let read = |cluster: &mut Cluster, node: u32, link: u64| {
-        cluster.host(node).read_direct(vec![FastPathGets::new(GROUP, link)]);
+        cluster.host(node).read_direct(vec![FastPathGets::new(vec![GROUP], link)]);
     };
     let take_answers = || std::mem::take(&mut *links.answers.lock().unwrap());
     let last = cluster.host(leader).status(None)[0].last_index;
@@ -410,7 +410,7 @@ fn commit_index_is_piggybacked_or_sent_on_time() {
     cluster.host(leader).tick();
     assert_eq!(sent_kinds(&mut cluster, leader), vec![], "it is not time");
     cluster.host(leader).send_commits_if_due(due);
-    assert_eq!(sent_kinds(&mut cluster, leader), vec![MessageType::MsgAppend; 2]);
+    assert_eq!(sent_kinds(&mut cluster, leader), vec![MessageType::MsgHeartbeat; 2]);
     for follower in others(leader) {
         assert_eq!(committed(&mut cluster, follower), before + 3);
     }

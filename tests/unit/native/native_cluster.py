@@ -23,6 +23,7 @@ class Node:
     reads: list[tuple[int, int, int]] = field(default_factory=list)
     events: list[tuple[int, str, int, str]] = field(default_factory=list)
     snapshots: list[tuple[int, int, bytes]] = field(default_factory=list)
+    answers: list[bytes] = field(default_factory=list)
     applied: dict[int, int] = field(default_factory=dict)
     up: bool = True
 
@@ -97,6 +98,7 @@ class Cluster:
             node.applied[item[0]] = item[1]
         node.applies += polled.applies
         node.dropped += polled.dropped
+        node.answers += [frame for _, frame, _ in polled.answers]
         node.reads += polled.reads
         node.events += polled.events
         for group, minimum, _ in polled.snapshots_wanted:

@@ -67,6 +67,7 @@ class ScriptedGroups:
         self.plans: list[AnswerPlan] = []
         self.caught_up: list[int] = []
         self.wanted: list[int] = []
+        self.with_readers: set[int] = set()
         self.index_offset = 0  # what the host's answers are off by
         self.lag_entries = 0
 
@@ -99,8 +100,11 @@ class ScriptedGroups:
         self.on_barrier()
         done(self.read_outcome or ReadReady(self.machine.applied_index()))
 
-    def catch_up(self, group: int) -> None:
-        self.caught_up.append(group)
+    def catch_up(self, *groups: int) -> None:
+        self.caught_up += groups
+
+    def note_reader(self, group: int) -> None:
+        self.with_readers.add(group)
 
     def want_next(self, group: int) -> None:
         self.wanted.append(group)

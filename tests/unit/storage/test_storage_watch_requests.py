@@ -351,6 +351,7 @@ def test_watched_changes_apply_at_once_unless_the_shard_is_busy() -> None:
     node.ask(node.revision)
     node.pass_time(15)
     assert len(wanted) == seen, "a busy shard is applied as usual"
+    assert node.groups.with_readers == {GROUP}
     node.pass_time(20)
     node.pass_time(20)
     assert len(wanted) > seen, "it is no longer busy"

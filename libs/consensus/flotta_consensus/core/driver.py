@@ -330,8 +330,8 @@ class Driver(GroupSnapshots):
         self._on_undecided = applied
 
     def must_catch_up(self, group: int) -> bool:
-        """Have a leader's host give out the entries that it delays. True: the next turn may apply some."""
-        return group in self._led and self._host.release(group)
+        """Have the host give out the delayed entries that a read needs. True: the next turn may apply some."""
+        return self._host.release(group) if group in self._led else self._host.note_reader(group)
 
     def want_next(self, group: int) -> bool:
         """Have the host give out the entries of a group that it delays, or else the next ones without a delay. True:

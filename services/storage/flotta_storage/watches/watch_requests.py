@@ -20,7 +20,7 @@ Invariants:
 - A `strong` request waits only at a leader. For `SEALED_MS` after a shard was sealed, it gets the shard's last changes,
   also if the replica is gone.
 - While a request waits, the shard's next change is applied at once, which is otherwise delayed (`apply_delay_ms`). If
-  the node's watched shards change fast, they are applied as if no request were waiting.
+  the node's watched shards change fast, they are applied after that delay.
 """
 
 from __future__ import annotations
@@ -353,6 +353,7 @@ class ShardWatches:
         self._counted[group] = revision
         if self._rate.is_fast(self._groups.now_ms()):
             self._planned.add(group)
+            self._groups.note_reader(group)
             self._timer(REST_MS / 1000, lambda: self._retry_apply_early(group))
         else:
             self._groups.want_next(group)

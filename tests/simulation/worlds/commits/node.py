@@ -59,7 +59,7 @@ class QueuedLogs:
     def role(self, group: int) -> RoleChange | None:
         return RoleChange(group, True, 1, 1) if self.has_leader and self._replicas.of_group(group) else None
 
-    def catch_up(self, group: int) -> None:
+    def catch_up(self, *groups: int) -> None:
         """All that is committed is applied."""
 
     def last_barrier_ms(self, group: int) -> None:

@@ -246,6 +246,8 @@ class Node:
     def now_ms(self) -> int:
         return 0
 
+    def note_reader(self, group: int) -> None: ...
+
     def want_next(self, group: int) -> None: ...
 
     def read_barrier_with(self, group: int, done: Callable[[Any], None], timeout_ms: int) -> None:

@@ -1,0 +1,154 @@
+//! Read barriers of direct reads, each over one or many groups that are led here. This is Raft's ReadIndex, except that
+//! all groups confirm their leadership with one message to each node (`node_beats`).
+//!
+//! Reads are numbered as they arrive, and a beat carries the newest number. A leader's term never outlasts its process,
+//! so a response in that term cannot have a number of an earlier process. Each group has one beat in flight, and
+//! repeats it at every tick.
+//!
+//! Invariant: a read is ready only if, in each of its groups, a quorum was still in the leader's term after the read
+//! had arrived. Every other read is refused, and the application asks for a ReadIndex itself.
+
+use super::group::Group;
+use super::host::Host;
+use super::node_beats::{Beats, Claim};
+use super::node_of;
+use super::out::Out;
+use super::responder::{Outcome, Responder};
+use raft::eraftpb::MessageType;
+use std::collections::{BTreeMap, VecDeque};
+
+struct OpenRead<D> {
+    read: D,
+    /// The commit index of each group at the read's arrival.
+    indexes: Vec<u64>,
+    groups_left: usize,
+    since_tick: u64,
+}
+
+#[derive(Default)]
+pub struct DirectReads<R: Responder> {
+    newest: u64,
+    open: BTreeMap<u64, OpenRead<R::Read>>,
+    /// Groups that may need a beat.
+    asking: Vec<u64>,
+}
+
+/// The direct reads that wait for one group.
+#[derive(Default)]
+pub struct ReadQueue {
+    /// The number, the term and the index of each.
+    waiting: VecDeque<(u64, u64, u64)>,
+    /// The number of the last beat.
+    asked: u64,
+}
+
+impl<R: Responder> Group<R> {
+    /// The term and the index of a read that arrives now. None: beats cannot confirm it.
+    fn read_point(&self) -> Option<(u64, u64)> {
+        let raft = &self.node.raft;
+        let takes_beats = self.responses.values().all(|response| response.takes_beats);
+        (self.is_leader() && takes_beats && raft.commit_to_current_term())
+            .then_some((raft.term, raft.raft_log.committed))
+    }
+
+    fn is_confirmed(&self, number: u64) -> bool {
+        let confirms = |voter: &&u64| {
+            **voter == self.replica || self.responses.get(voter).is_some_and(|last| last.confirmed >= number)
+        };
+        let has_majority = |voters: &[u64]| voters.iter().filter(confirms).count() > voters.len() / 2;
+        let conf = self.store().conf().1;
+        has_majority(&conf.voters) && (conf.voters_outgoing.is_empty() || has_majority(&conf.voters_outgoing))
+    }
+}
+
+impl<R: Responder> DirectReads<R> {
+    /// A follower has responded to a beat of the group's present term.
+    pub fn confirm(&mut self, group: &mut Group<R>, replica: u64, number: u64, out: &mut Out<R::Answer>) {
+        if let Some(response) = group.responses.get_mut(&replica).filter(|_| number <= self.newest) {
+            response.confirmed = response.confirmed.max(number);
+            self.settle(group, out);
+        }
+    }
+
+    /// End the waits that are over. Call this after a change of the group's role, members or delivered entries.
+    pub fn settle(&mut self, group: &mut Group<R>, out: &mut Out<R::Answer>) {
+        while let Some(&(number, term, index)) = group.read_queue.waiting.front() {
+            if !group.is_leader() || term != group.node.raft.term {
+                self.refuse(number, out);
+            } else if let Some(open) = self.open.get_mut(&number) {
+                if index > group.delivered || !group.is_confirmed(number) {
+                    return self.asking.extend((number > group.read_queue.asked).then_some(group.id));
+                }
+                open.groups_left -= 1;
+                if open.groups_left == 0 {
+                    let ready =
+                        self.open.remove(&number).map(|open| Outcome::ReadReady(open.read, open.indexes));
+                    out.answers.extend(ready.map(R::answer));
+                }
+            }
+            group.read_queue.waiting.pop_front();
+        }
+    }
+
+    /// Refuse the group's reads that arrived before `oldest_tick`, and repeat the beat for the others.
+    pub fn retry(&mut self, group: &mut Group<R>, oldest_tick: u64, out: &mut Out<R::Answer>) {
+        for (number, ..) in &group.read_queue.waiting {
+            let is_late = self.open.get(number).is_some_and(|open| open.since_tick < oldest_tick);
+            if is_late || group.read_point().is_none() {
+                self.refuse(*number, out);
+            }
+        }
+        group.read_queue.asked = 0;
+        self.settle(group, out);
+    }
+
+    pub fn refuse_all(&mut self, group: &mut Group<R>, out: &mut Out<R::Answer>) {
+        group.read_queue.waiting.drain(..).for_each(|(number, ..)| self.refuse(number, out));
+    }
+
+    fn refuse(&mut self, number: u64, out: &mut Out<R::Answer>) {
+        out.answers.extend(self.open.remove(&number).map(|open| R::answer(Outcome::ReadRefused(open.read))));
+    }
+}
+
+impl<R: Responder> Host<R> {
+    /// Take direct reads, which the application gets back once their states can be read.
+    pub fn read_direct(&mut self, reads: Vec<R::Read>) {
+        for read in reads {
+            let ids = R::describe_read(&read).0.iter();
+            let points: Option<Vec<_>> =
+                ids.map(|id| Some((*id, self.groups.get(id)?.read_point()?))).collect();
+            let Some(points) = points.filter(|points| !points.is_empty()) else {
+                self.out.answers.push(R::answer(Outcome::ReadRefused(read)));
+                continue;
+            };
+            let all = &mut self.direct_reads;
+            all.newest += 1;
+            let indexes = points.iter().map(|(_, (_, index))| *index).collect();
+            let open = OpenRead { read, indexes, groups_left: points.len(), since_tick: self.ticks };
+            all.open.insert(all.newest, open);
+            for (id, (term, index)) in points {
+                let Some(group) = self.groups.get_mut(&id) else { continue };
+                group.read_queue.waiting.push_back((all.newest, term, index));
+                all.settle(group, &mut self.out);
+            }
+        }
+    }
+
+    /// Send one beat to each node, for all groups whose first waiting read is in none yet.
+    pub(super) fn confirm_leadership(&mut self) {
+        let (number, mut beats) = (self.direct_reads.newest, Beats::default());
+        for id in self.direct_reads.asking.drain(..) {
+            let must_ask = |group: &&mut Group<R>| group.is_leader() && group.read_queue.asked < number;
+            let Some(group) = self.groups.get_mut(&id).filter(must_ask) else { continue };
+            group.read_queue.asked = number;
+            for (&replica, _) in group.responses.iter().filter(|(_, response)| response.takes_beats) {
+                beats.add(
+                    node_of(replica),
+                    Claim { group: id, replica, term: group.node.raft.term, commit: 0 },
+                );
+            }
+        }
+        self.send_beats(MessageType::MsgHeartbeat, number, beats);
+    }
+}
