@@ -13,6 +13,7 @@
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
+#include <fcntl.h>
 #include <limits.h>
 #include <linux/futex.h>
 #include <poll.h>
@@ -23,6 +24,7 @@
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/epoll.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
@@ -47,6 +49,7 @@ enum Order { INSTRUMENT = 1, ZERO, DUMP };
 
 typedef struct {
     int has_turn, process, spins;
+    int is_grpcs; /* gRPC's idle threads wake at random times, so their timers wait while callgrind counts */
     enum State state;
     const void *address; /* WAITING: for a wake-up at this address */
     int64_t deadline, parked_at;
@@ -86,9 +89,10 @@ static Thread *next_thread(void) {
         do {
             if (++one == world->thread + world->threads) one = world->thread;
             if (one->state == ENDED) continue;
-            if (one->state == READY || one->deadline <= world->now) return one;
+            int64_t deadline = one->is_grpcs && world->order == ZERO ? NEVER : one->deadline;
+            if (one->state == READY || deadline <= world->now) return one;
             if (one->state == POLLING && one->parked_at != world->turns) return one;
-            if (one->deadline < earliest) earliest = one->deadline;
+            if (deadline < earliest) earliest = deadline;
         } while (one != me);
         if (earliest == NEVER) die("all threads wait forever");
         world->now = (earliest + world->grain - 1) / world->grain * world->grain;
@@ -204,6 +208,19 @@ ssize_t getrandom(void *buffer, size_t length, unsigned flags) {
         ((uint8_t *)buffer)[index] = (seed = seed * 6364136223846793005ULL + 1442695040888963407ULL) >> 56;
     return length;
 }
+int getentropy(void *buffer, size_t length) { return getrandom(buffer, length, 0), 0; }
+/* gRPC seeds its timers' jitter from these two. The first is `std::random_device`. */
+unsigned _ZNSt13random_device9_M_getvalEv(void *device) {
+    unsigned value;
+    return getrandom(&value, sizeof value, 0), value;
+}
+int open(const char *path, int flags, ...) {
+    va_list words;
+    va_start(words, flags);
+    int mode = va_arg(words, int);
+    va_end(words);
+    return REAL(open)(strcmp(path, "/dev/urandom") ? path : "/dev/zero", flags, mode);
+}
 
 /* Descriptors */
 
@@ -318,6 +335,8 @@ int pthread_create(pthread_t *handle, const pthread_attr_t *attributes, void *(*
     if (!me) return REAL(pthread_create)(handle, attributes, start, argument);
     Thread *thread = add_thread(me->process);
     thread->start = start, thread->argument = argument;
+    Dl_info origin;
+    thread->is_grpcs = dladdr(start, &origin) && strstr(origin.dli_fname, "cygrpc");
     if (REAL(pthread_create)(handle, attributes, begin_thread, thread)) die("could not start a thread");
     handles[thread - world->thread] = *handle;
     return 0;
