@@ -99,13 +99,14 @@ LIMITS = {
         "TTL_MS_MAX": "u64",
     },
     "flotta_cluster.trace_context": {"STATE_CHARS_MAX": "usize"},
-    "flotta_gateway.core.scans": {"COUNT_ROWS": "u64"},
+    "flotta_gateway.core.scans": {"COUNT_ROWS": "u64", "SHARE_BYTES_MIN": "u64"},
     "flotta_gateway.faces.flotta.scans": {"PAGE_BYTES_DEFAULT": "u64", "ROWS_DEFAULT": "u64"},
     "flotta_replica.dedup": {"FINGERPRINT_BYTES": "usize", "SWEPT_PER_RECORD": "usize"},
     "flotta_storage.core.dedup": {"SKEW_MS": "u64", "WINDOW_MS": "u64"},
     "flotta_storage.core.ledger": {"ATTEMPT_ID_BYTES": "usize"},
     "flotta_storage.core.timed_ids": {"PROMPT_MS": "u64"},
     "flotta_storage.cross_shard.part_commands": {"PARTS_BYTES_MAX": "u64", "PARTS_MAX": "usize"},
+    "flotta_storage.scans.merged_scans": {"MERGED_SHARDS_MAX": "usize"},
 }
 
 

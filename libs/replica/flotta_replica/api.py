@@ -19,6 +19,10 @@ from flotta_replica.view import View as View
 class LiveView(View, Protocol):
     """The rows of a machine, as they are at each call."""
 
+    def stream(self, low: bytes, high: bytes, *, reverse: bool) -> Iterator[Row]:
+        """Like `scan`, but cheap to begin, for the machine's own thread. Take the first row at once: that freezes the
+        state."""
+
     def due(self, low: bytes, high: bytes, end: bytes, limit: int) -> list[bytes]:
         """The first keys with low <= key < high of an index that lies between `low` and `end`. It is made for an index
         that is asked often with a growing `high`, such as the current time. After the first call, calls seldom read
@@ -73,7 +77,14 @@ class EngineView(View, Protocol):
         rows."""
 
 
+SlowStep = Callable[[bytes, bytes, int], None]
+"""(low, high, took_ns): a stream took long to find that this range has no row."""
+
+
 class LiveEngineView(EngineView, Protocol):
+    def stream(self, low: bytes, high: bytes, on_slow: SlowStep, *, reverse: bool) -> Iterator[Row]:
+        """As `LiveView.stream`."""
+
     def first_keys(self, low: bytes, high: bytes, limit: int) -> list[bytes]:
         """The first `limit` keys with low <= key < high."""
 

@@ -183,7 +183,7 @@ class Machine:
         revision of the newest entry never goes back, also over splits and restores."""
         return self._header.revision_base + index
 
-    def view(self) -> View:
+    def view(self) -> LiveView:
         """The live state. Take a new view after a restore. Each call on it sees whole batches, but a batch may come
         between two calls; `freeze` prevents that."""
         return self._view

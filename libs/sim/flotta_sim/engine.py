@@ -18,7 +18,7 @@ from functools import partial
 from itertools import chain
 
 from flotta_consensus.api import Failpoints, NoFailpoints
-from flotta_replica.api import GapSource, Row
+from flotta_replica.api import GapSource, Row, SlowStep
 from flotta_replica.engine.gaps import LONG_SEARCH_NS
 
 LEARNT_ROWS_MAX = 8
@@ -130,6 +130,9 @@ class SimView:
         ):
             known.learn(start, end, LONG_SEARCH_NS)
         return iter(found)
+
+    def stream(self, low: bytes, high: bytes, on_slow: SlowStep, *, reverse: bool) -> Iterator[Row]:
+        return self.scan(low, high, reverse=reverse)
 
     def first_keys(self, low: bytes, high: bytes, limit: int) -> list[bytes]:
         return [key for key, _ in self.scan(low, high, limit=limit)]

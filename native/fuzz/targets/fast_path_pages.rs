@@ -3,6 +3,7 @@
 
 use super::input::{items, split_fields};
 use flotta_native::fast_path::page::{Page, Pages};
+use flotta_native::fast_path::page_merge::{merge, Chunk};
 use flotta_native::fast_path::reply::Reply;
 use flotta_native::proto::{bytes_in, bytes_of, number_in, put_bytes, put_number};
 use flotta_native::schema::KEY_BYTES_MAX;
@@ -11,12 +12,13 @@ const TOKEN: u64 = 10;
 
 /// The page has the shard's rows, stays within its limits, and its token resumes where the shard stopped.
 pub fn check(input: &[u8]) {
+    check_merge(&items(input));
     let [request, part, ..] = items(input)[..] else { return };
     let Some((page, range)) = read(request) else { return };
     let (mut reply, mut response) = (Vec::new(), Vec::new());
     put_number(&mut reply, 2, 1);
     put_bytes(&mut reply, 4, part);
-    if page.put_response(&mut response, &Reply::read(&reply).unwrap()).is_none() {
+    if page.put_response(&mut response, &[Reply::read(&reply).unwrap()]).is_none() {
         return;
     }
     assert!(split_fields(&response).is_some() && bytes_of(&response, 2).eq(bytes_of(part, 3)));
@@ -40,11 +42,24 @@ pub fn check(input: &[u8]) {
     assert!(read(&next_request).is_none(), "a corrupt token is accepted");
 }
 
+/// A merge of any parts stays within its limits, and drops no row without saying where to resume.
+fn check_merge(parts: &[&[u8]]) {
+    let chunks: Vec<_> = parts.iter().filter_map(|part| Chunk::read(part)).collect();
+    for reverse in [false, true] {
+        let Some((entries, rest)) = merge(&chunks, reverse, 4, 64) else { return };
+        assert!(entries.len() <= 4 && entries.concat().len() <= 64);
+        assert!(
+            !rest.is_empty()
+                || entries.len() == chunks.iter().map(|chunk| chunk.entries.len()).sum::<usize>()
+        );
+    }
+}
+
 /// The page, and the `flotta.storage.v1.ScanRange` that its shard is asked for.
 fn read(request: &[u8]) -> Option<(Page, Vec<u8>)> {
     let mut pages = Pages::default();
     (pages.rows_max, pages.page_bytes_max) = (4, 64);
-    let (page, request) = Page::read(request, &pages)?;
-    let range = page.complete(request).value.to_vec();
+    let (page, _) = Page::read(request, &pages)?;
+    let range = page.range(1.0);
     Some((page, range))
 }

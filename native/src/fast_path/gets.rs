@@ -45,14 +45,16 @@ pub fn put_barrier(frame: &mut Vec<u8>, group: u64, index: u64) {
     put_message(frame, operation_frame::BARRIERS, fields);
 }
 
-/// The shard of an operation, if that is a plain get or a STRONG scan.
+/// The first shard of an operation, if that is a plain get or a STRONG scan.
 pub fn shard_of(operation: &[u8]) -> Option<&[u8]> {
     let (mut kind, mut shard_id, mut expected) = (0, None, kind::GET);
     for field in Fields(operation) {
         match field? {
+            (operation::KIND, Value::Number(kind::SCAN_SHARDS)) => kind = kind::SCAN,
             (operation::KIND, Value::Number(number)) => kind = number,
             (operation::SHARD_ID, Value::Bytes(found)) => shard_id = Some(found),
             (operation::CONSISTENCY, Value::Number(consistency)) if consistency <= consistency::STRONG => {}
+            (operation::MORE_SHARD_IDS, Value::Bytes(_)) | (operation::MORE_EPOCHS, _) => {}
             (operation::SCAN, Value::Bytes(_)) => expected = kind::SCAN,
             (
                 operation::CALL | operation::EPOCH | operation::DEADLINE_MS | operation::HEAD_ONLY,

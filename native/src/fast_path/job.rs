@@ -58,7 +58,7 @@ pub struct Job<T> {
     pub is_batch: bool,
     /// Its requests may be sent again.
     pub is_retryable: bool,
-    /// Set for a scan, which has one part.
+    /// Set for a scan.
     pub page: Option<Box<Page>>,
     /// Set for a transaction across shards. `parts` are the requests of its present stage.
     pub commit: Option<Box<Commit>>,
@@ -122,10 +122,11 @@ impl<T> Job<T> {
         let mut out = Vec::with_capacity(bytes_max);
         out.extend_from_slice(&[0; PREFIX_BYTES]);
         let mut item = Vec::new();
-        for (part, reply) in self.parts.iter().zip(&replies) {
-            if let Some(page) = &self.page {
-                page.put_response(&mut out, reply)?;
-            } else if self.is_batch {
+        if let Some(page) = &self.page {
+            page.put_response(&mut out, &replies)?;
+        }
+        for (part, reply) in self.parts.iter().zip(&replies).filter(|_| self.page.is_none()) {
+            if self.is_batch {
                 item.clear();
                 reply.put_into(&mut item, part.kind, &part.key, part.route.shard_count);
                 let head_bytes = varint_len((part.kind as u64) << 3) + varint_len(item.len() as u64);

@@ -20,6 +20,8 @@ pub struct Frame {
 pub struct Link {
     pub address: Arc<str>,
     pub has_answered: bool,
+    /// The node runs a release without SCAN_SHARDS.
+    pub lacks_merged_scans: bool,
     frame: Vec<u8>,
     numbers: Vec<u64>,
     /// Requests whose replies are awaited, and their bytes.

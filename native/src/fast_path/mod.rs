@@ -2,7 +2,7 @@
 //! behaviour, and handles every unusual case. The I/O is in `rpc::router_driver` and `link::lanes`.
 //!
 //! At a gateway, `router` handles a call from its arrival to its response:
-//! - `request` parses it, with `context` and `options`. `page` does that for scans.
+//! - `request` parses it, with `context` and `options`. `page` does that for scans, with `page_merge`.
 //! - `permissions` and `rates` admit it. `counts` and `callers` record its metrics.
 //! - `routes` finds its shards, and `links` batches the requests for each node.
 //! - `job` tracks those requests, and `reply` turns their replies into the response.
@@ -31,6 +31,7 @@ pub mod links;
 pub mod log_tail;
 pub mod options;
 pub mod page;
+pub mod page_merge;
 pub mod permissions;
 pub mod puts;
 pub mod rates;

@@ -1,12 +1,12 @@
-//! A page of a scan that one shard has completely: its table has one shard, or its range lies within one tag. This
-//! module reads the client's request, and turns the shard's reply into the response. `faces/flotta/scans.py` and
-//! `scanner.py` define both.
+//! A page of a scan. This module reads the client's request, and turns the nodes' replies into the response.
+//! `faces/flotta/scans.py` and `scanner.py` define both.
 //!
 //! Invariant: anything that Python would refuse, or would ask a shard about again, is `None`. Python then makes the
 //! page from the start.
 
 use super::context::{Caller, Context};
 use super::options::ReadOptions;
+use super::page_merge::{merge, Chunk, Layout, NodeShards};
 use super::reply::Reply;
 use super::request::{Kind, Request};
 use super::routes::Table;
@@ -14,8 +14,8 @@ use super::ticket::{InFlight, Ticket};
 use crate::hash::{self, tag};
 use crate::proto::{once, put_bytes, put_head, put_message, put_number, Fields, Value};
 use crate::schema::{
-    code, read_options, scan_part, scan_range, scan_request, scan_response, shard_read, status, COUNT_ROWS,
-    KEY_BYTES_MAX, PAGE_BYTES_DEFAULT, ROWS_DEFAULT,
+    code, read_options, scan_range, scan_request, scan_response, shard_read, status, COUNT_ROWS,
+    KEY_BYTES_MAX, PAGE_BYTES_DEFAULT, ROWS_DEFAULT, SHARE_BYTES_MIN,
 };
 use std::sync::Arc;
 
@@ -44,9 +44,12 @@ impl Pages {
 /// Has its memory reserved until it is dropped.
 #[derive(Debug)]
 pub struct Page {
-    /// The first key of the range, and the serialised `flotta.storage.v1.ScanRange`.
-    start: Vec<u8>,
+    pub start: Vec<u8>,
+    /// The serialised `flotta.storage.v1.ScanRange`, without its limits.
     range: Vec<u8>,
+    /// Empty if one shard has the whole page.
+    layout: Layout,
+    reverse: bool,
     is_within_one_tag: bool,
     count_only: bool,
     rows: u64,
@@ -57,11 +60,11 @@ pub struct Page {
     token_table: Option<Vec<u8>>,
     tenant: Box<str>,
     principal: Box<str>,
-    _reserved: Ticket,
+    reserved: Ticket,
 }
 
 impl Page {
-    /// Read a `flotta.kv.v1.ScanRequest`. The request lacks its range, which `complete` adds.
+    /// Read a `flotta.kv.v1.ScanRequest`. The request lacks its range.
     pub fn read<'a>(message: &'a [u8], pages: &Pages) -> Option<(Page, Request<'a>)> {
         let (mut request, mut seen) = (Request { kind: Kind::Scan, ..Request::default() }, 0);
         let (mut keys, mut numbers, mut token) = ([&b""[..]; 3], [0; 5], &b""[..]);
@@ -127,14 +130,16 @@ impl Page {
         let mut range = Vec::with_capacity(start.len() + end.len() + 24);
         put_bytes(&mut range, scan_range::START, &start);
         put_bytes(&mut range, scan_range::END, &end);
-        let numbers = [reverse, keys_only, count_only, rows, bytes];
-        (scan_range::REVERSE..=scan_range::BYTES_MAX)
+        let numbers = [reverse, keys_only, count_only];
+        (scan_range::REVERSE..=scan_range::COUNT_ONLY)
             .zip(numbers)
             .for_each(|(field, number)| put_number(&mut range, field, number));
         let page = Page {
             is_within_one_tag: is_within_one_tag(&start, &end),
             start,
             range,
+            layout: Layout::new(),
+            reverse: reverse == 1,
             count_only: count_only == 1,
             rows,
             bytes,
@@ -142,14 +147,46 @@ impl Page {
             token_table,
             tenant: request.caller.tenant.into(),
             principal: request.caller.principal.into(),
-            _reserved: Ticket::new(&pages.routed, bytes as usize),
+            reserved: Ticket::new(&pages.routed, bytes as usize),
         };
         Some((page, request))
     }
 
-    /// The request with the key that finds its shard, and with its range.
-    pub fn complete<'a>(&'a self, request: Request<'a>) -> Request<'a> {
-        Request { key: &self.start, value: &self.range, ..request }
+    /// The serialised `flotta.storage.v1.ScanRange` for shards that have this share of the keys.
+    pub fn range(&self, share: f64) -> Vec<u8> {
+        // Their rows in a page are binomially distributed, and hardly ever three standard deviations above the mean.
+        let mean = self.rows as f64 * share;
+        let rows = (mean + 3.0 * (mean * (1.0 - share)).sqrt() + 3.0) as u64;
+        let mut range = self.range.clone();
+        put_number(
+            &mut range,
+            scan_range::ROWS_MAX,
+            if self.count_only { self.rows } else { rows.min(self.rows) },
+        );
+        put_number(&mut range, scan_range::BYTES_MAX, self.bytes_for(share));
+        range
+    }
+
+    fn bytes_for(&self, share: f64) -> u64 {
+        ((self.bytes as f64 * 2.0 * share) as u64).max(SHARE_BYTES_MIN).min(self.bytes)
+    }
+
+    /// Reserve memory for the replies of these nodes, and return their ranges. A count with a token is too long for them.
+    pub fn spread(&mut self, nodes: &[NodeShards], layout: Layout, pages: &Pages) -> Option<Vec<Vec<u8>>> {
+        self.layout = layout;
+        let shares = nodes.iter().map(|node| node.shards as f64 / self.layout.len() as f64);
+        let bytes: u64 = shares.clone().map(|share| self.bytes_for(share)).sum();
+        if (self.count_only && self.token_table.is_some())
+            || !pages.has_capacity(bytes.saturating_sub(self.bytes))
+        {
+            return None;
+        }
+        self.reserved = Ticket::new(&pages.routed, bytes as usize);
+        Some(shares.map(|share| self.range(share)).collect())
+    }
+
+    pub fn is_merged(&self) -> bool {
+        !self.layout.is_empty()
     }
 
     pub fn is_in_one_shard(&self, table: &Table) -> bool {
@@ -160,53 +197,75 @@ impl Page {
         Caller { tenant: &self.tenant, principal: &self.principal }
     }
 
-    /// Write the `flotta.kv.v1.ScanResponse` for a reply that has a `flotta.storage.v1.ScanPart`.
-    pub fn put_response(&self, out: &mut Vec<u8>, reply: &Reply<'_>) -> Option<()> {
-        reply.is_done().then_some(())?;
-        put_message(out, scan_response::STATUS, [(status::CODE, Value::Number(code::OK))]);
-        let (mut rest, mut shard_id) = (&b""[..], &b""[..]);
-        let [mut count, mut shard_index, mut shard_count, mut revision, mut guarantee] = [0; 5];
-        let (mut rows, mut bytes) = (0, 0);
-        for field in Fields(reply.value) {
-            match field? {
-                (scan_part::KEYS, _) => {} // each entry has its key, too
-                (scan_part::ENTRIES, entry) => {
-                    let entry = entry.bytes()?;
-                    put_head(out, scan_response::ENTRIES, entry.len());
-                    out.extend_from_slice(entry);
-                    (rows, bytes) = (rows + 1, bytes + entry.len() as u64);
-                }
-                (scan_part::REST, value) => rest = value.bytes()?,
-                (scan_part::SHARD_ID, value) => shard_id = value.bytes()?,
-                (scan_part::COUNT, value) => count = value.number()?,
-                (scan_part::SHARD_INDEX, value) => shard_index = value.number()?,
-                (scan_part::SHARD_COUNT, value) => shard_count = value.number()?,
-                (scan_part::REVISION, value) => revision = value.number()?,
-                (scan_part::GUARANTEE, value) => guarantee = value.number()?,
-                _ => return None,
-            }
+    /// Write the `flotta.kv.v1.ScanResponse` for the replies, each of which has a `flotta.storage.v1.ScanPart`.
+    pub fn put_response(&self, out: &mut Vec<u8>, replies: &[Reply<'_>]) -> Option<()> {
+        let chunks = replies.iter().map(|reply| Chunk::read(reply.value).filter(|_| reply.is_done()));
+        let chunks: Vec<_> = chunks.collect::<Option<_>>()?;
+        let Some((first, _)) = self.layout.first() else {
+            let chunk = chunks.first()?;
+            let table = table_of(chunk.shard_id);
+            let has_all_keys = chunk.shard_count == 1
+                || (self.is_within_one_tag
+                    && table.starts_with(b"g")
+                    && hash::shard_index(&self.start, true, chunk.shard_count)? == chunk.shard_index);
+            self.put_rows(out, table, &chunk.entries, chunk.count, chunk.rest)?;
+            put_shard(out, chunk.shard_id, chunk.revision, chunk.guarantee);
+            return has_all_keys.then_some(());
+        };
+        chunks.iter().all(|chunk| chunk.shard_count == self.layout.len() as u64).then_some(())?;
+        let (entries, rest) = merge(&chunks, self.reverse, self.rows, self.bytes)?;
+        let count = match self.count_only {
+            true if !rest.is_empty() => return None, // the nodes have counted up to different keys
+            true => chunks.iter().try_fold(0, |sum, chunk| chunk.count.checked_add(sum))?,
+            false => entries.len() as u64,
+        };
+        self.put_rows(out, table_of(first.shard_id()), &entries, count, &rest)?;
+        let mut revisions: Vec<_> = chunks.iter().map(|chunk| Fields(chunk.revisions)).collect();
+        for (route, place) in &self.layout {
+            put_shard(
+                out,
+                route.shard_id(),
+                revisions.get_mut(*place)?.read_number()?,
+                chunks[*place].guarantee,
+            );
         }
-        let table = table_of(shard_id);
-        let has_all_keys = shard_count == 1
-            || (self.is_within_one_tag
-                && table.starts_with(b"g")
-                && hash::shard_index(&self.start, true, shard_count)? == shard_index);
+        Some(())
+    }
+
+    fn put_rows(
+        &self,
+        out: &mut Vec<u8>,
+        table: &[u8],
+        entries: &[&[u8]],
+        count: u64,
+        rest: &[u8],
+    ) -> Option<()> {
+        let (rows, bytes) =
+            (entries.len() as u64, entries.iter().map(|entry| entry.len() as u64).sum::<u64>());
         // No row, but more to come: the next row is larger than a page, or lies behind many expired ones.
         let is_stuck = !self.count_only && rows == 0 && !rest.is_empty();
         let fits = rows <= self.rows && bytes <= self.bytes && (self.count_only || rows == count);
-        if !has_all_keys || is_stuck || !fits || self.token_table.as_ref().is_some_and(|id| id != table) {
+        if is_stuck || !fits || self.token_table.as_ref().is_some_and(|id| id != table) {
             return None;
+        }
+        put_message(out, scan_response::STATUS, [(status::CODE, Value::Number(code::OK))]);
+        for entry in entries {
+            put_head(out, scan_response::ENTRIES, entry.len());
+            out.extend_from_slice(entry);
         }
         put_number(out, scan_response::COUNT, count);
         put_bytes(out, scan_response::NEXT_PAGE_TOKEN, &token_of(&self.identity, table, rest)?);
-        let shard = [
-            (shard_read::SHARD_ID, Value::Bytes(shard_id)),
-            (shard_read::REVISION, Value::Number(revision)),
-            (shard_read::GUARANTEE, Value::Number(guarantee)),
-        ];
-        put_message(out, scan_response::SHARDS, shard);
         Some(())
     }
+}
+
+fn put_shard(out: &mut Vec<u8>, shard_id: &[u8], revision: u64, guarantee: u64) {
+    let shard = [
+        (shard_read::SHARD_ID, Value::Bytes(shard_id)),
+        (shard_read::REVISION, Value::Number(revision)),
+        (shard_read::GUARANTEE, Value::Number(guarantee)),
+    ];
+    put_message(out, scan_response::SHARDS, shard);
 }
 
 /// The bounds of the keys in [start, end) that begin with the prefix. An empty end is no end.

@@ -23,6 +23,8 @@ pub enum Kind {
     Delete = batch_item::DELETE,
     /// Never in a batch.
     Scan = kind::SCAN,
+    /// Only on the wire: it is permitted and counted as a `Scan`.
+    ScanShards = kind::SCAN_SHARDS,
     /// A simple transaction. Never in a batch.
     Txn = kind::TXN,
     /// The steps of a transaction across shards.
@@ -102,7 +104,6 @@ pub struct Limits {
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Request<'a> {
     pub kind: Kind,
-    /// Of a scan: a key in its shard.
     pub key: &'a [u8],
     /// Of a scan: its serialised range.
     pub value: &'a [u8],
@@ -277,9 +278,9 @@ impl<'a> Request<'a> {
             absence,
             (operation::TICKET, self.ticket),
         ];
-        let is_scan = self.kind == Kind::Scan;
+        let is_scan = matches!(self.kind, Kind::Scan | Kind::ScanShards);
         let texts = [
-            (operation::KEY, if is_scan { &[][..] } else { self.key }),
+            (operation::KEY, self.key),
             (if is_scan { operation::SCAN } else { operation::VALUE }, self.value),
             (operation::TRACEPARENT, self.trace.parent.as_bytes()),
             (operation::TRACESTATE, self.trace.state.as_bytes()),

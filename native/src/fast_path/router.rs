@@ -3,7 +3,7 @@
 //!
 //! A call has one request, or several of different keys in a batch. The router answers a call when each request was
 //! done or found no such key. A call with any other reply, a lost link, a late reply or too long a response goes to
-//! Python with the attempts so far. Python begins a scan again, so the router leaves it half of the call's time.
+//! Python with the attempts so far.
 //!
 //! Invariants: each call is answered or given to Python once, unless its client or its deadline ends it first. Attempts
 //! of the router have odd numbers and those of Python even ones, so the number in a reply identifies which of them
@@ -18,10 +18,10 @@ use super::page::Pages;
 use super::permissions::Permissions;
 use super::rates::Rates;
 use super::reply::Reply;
-use super::request::{read, read_scan, Kind, Limits, Method, Request};
+use super::request::{read, Kind, Limits, Method, Request};
 use super::routes::Table;
-use crate::proto::{Fields, Value};
-use crate::schema::{reply, reply_frame};
+use crate::proto::{number_in, Fields, Value};
+use crate::schema::{code, reply, reply_frame};
 use bytes::Bytes;
 pub use commits::Commit;
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -130,21 +130,13 @@ impl<T> Router<T> {
         if method.is_cross_shard() {
             return self.begin_commit(arrival, now_us);
         }
-        let mut page = None;
-        let (name, mut requests) = if method.is_scan() {
-            let (name, read, request) =
-                read_scan(method, arrival.message, self.bounds.requests, &self.pages)?;
-            page = Some(Box::new(read));
-            (name, vec![page.as_ref()?.complete(request)])
-        } else {
-            read(method, arrival.message, self.bounds.requests)?
-        };
+        if method.is_scan() {
+            return self.begin_scan(method, arrival, now_us);
+        }
+        let (name, mut requests) = read(method, arrival.message, self.bounds.requests)?;
         let name = name.unwrap_or(DEFAULT_TABLE);
         let allowed_us = self.allowed_us(arrival, requests.iter().map(Request::bytes).sum())?;
         let table = self.tables.get_mut(name)?;
-        if page.as_ref().is_some_and(|page| !page.is_in_one_shard(table)) {
-            return None;
-        }
         let mut parts = Vec::with_capacity(requests.len());
         let mut bytes = 0;
         for request in &mut requests {
@@ -180,22 +172,19 @@ impl<T> Router<T> {
         if !are_admitted(&mut self.rates, &requests, now_us) {
             return None;
         }
-        table.requests += if page.is_some() { 0 } else { requests.len() as u64 };
-        let time_us = if page.is_some() { allowed_us / 2 } else { allowed_us }.min(attempt_us);
+        table.requests += requests.len() as u64;
+        let time_us = allowed_us.min(attempt_us);
         for (place, (part, request)) in parts.iter_mut().zip(&requests).enumerate() {
             part.number = self.next_number;
             self.next_number += 2;
             self.attempts.insert(part.number, (arrival.call, place));
             self.links.put(part.link, request, &part.route, part.number, time_us.div_ceil(1_000));
-            if page.is_none() {
-                self.counts.callers.add(request.caller);
-            }
+            self.counts.callers.add(request.caller);
         }
         self.bytes += bytes;
         Some(Job {
             is_batch: method.is_batch(),
             is_retryable,
-            page,
             until_us: now_us + time_us,
             left: parts.len(),
             parts,
@@ -259,6 +248,11 @@ impl<T> Router<T> {
         let is_accepted = matches!(&delivery, Delivery::Replied(reply) if Reply::read(reply).is_some());
         let is_news = job.commit.is_some() && (is_unknown(&delivery) || success(&delivery).is_some());
         let health = is_news.then(|| (part.route.group, is_unknown(&delivery)));
+        if let (false, Some(page), Delivery::Replied(reply)) = (is_accepted, &job.page, &delivery) {
+            if let Some(link) = self.links.get_mut(part.link).filter(|_| page.is_merged()) {
+                link.lacks_merged_scans |= number_in(reply, reply::CODE) == code::INVALID_ARGUMENT;
+            }
+        }
         part.delivery = Some(delivery);
         let (link, bytes) = (part.link, part.bytes);
         job.left -= 1;
@@ -312,11 +306,18 @@ impl<T> Router<T> {
         let mut done = std::mem::take(&mut self.done);
         for call in std::mem::take(&mut self.changed) {
             let Some(job) = self.jobs.get_mut(&call) else { continue };
+            if let Some(page) = job.page.take() {
+                // Python makes the page from the start, and needs no further replies.
+                self.rates.give_back(page.caller());
+                for part in job.parts.iter().filter(|part| part.delivery.is_none()) {
+                    self.attempts.remove(&part.number);
+                    self.links.settle(part.link, part.bytes);
+                    self.bytes -= part.bytes;
+                }
+                job.left = 0;
+            }
             let (tried, is_over) = (job.tried(), job.left == 0);
             let held = job.held.take();
-            if let Some(page) = job.page.take() {
-                self.rates.give_back(page.caller());
-            }
             if held.is_some() && !is_over {
                 // From here on Python counts the call.
                 self.given += 1;
@@ -441,6 +442,7 @@ fn number_of(reply: &[u8]) -> u64 {
 }
 
 mod commits;
+mod scans;
 mod setup;
 #[cfg(test)]
 mod tests;

@@ -183,8 +183,8 @@ class RequestPath:
 def request_parts(
     shards: ShardAccess, calls: Calls, views: Views, locks: Locks, watches: ShardWatches
 ) -> dict[str, RequestPart]:
-    """The parts by the names that `request_kinds.py` gives them, without those for keys and reservations, which
-    `RequestHandler` has itself."""
+    """The parts by the names that `request_kinds.py` gives them, without those for keys, merged scans and reservations,
+    which `RequestHandler` has itself."""
     return {
         "transactions": Transactions(shards),
         "parts": PartRequests(shards),

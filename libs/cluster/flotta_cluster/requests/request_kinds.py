@@ -54,11 +54,13 @@ class RequestKind(NamedTuple):
 
 
 KEYS: Final = "keys"
+MERGED_SCANS: Final = "merged scans"
 KINDS: Final[dict[int, RequestKind]] = {
     pb.GET: RequestKind(KEYS, Right.READ, AtLock.WAITS),
     pb.PUT: RequestKind(KEYS, Right.WRITE, AtLock.WAITS, is_write=True),
     pb.DELETE: RequestKind(KEYS, Right.WRITE, AtLock.WAITS, is_write=True),
     pb.SCAN: RequestKind(KEYS, Right.READ, AtLock.WAITS),
+    pb.SCAN_SHARDS: RequestKind(MERGED_SCANS, Right.READ, AtLock.REPORTS),
     pb.TXN: RequestKind("transactions", Right.WRITE, AtLock.WAITS, is_write=True, entries=TXN_ENTRIES),
     pb.READ_TXN: RequestKind("transactions", Right.READ, AtLock.WAITS, entries=TXN_ENTRIES),
     pb.CALL: RequestKind("calls", Right.WRITE, AtLock.WAITS, is_write=True, waits_for_turn=True, entries=CALL_ENTRIES),

@@ -69,7 +69,7 @@ def scan_up(
         if ask:
             gap, ask = gaps.above(key + _NEXT_KEY), False
             if gap is not None and (high is None or gap[0] <= high):
-                _seek_below(rows, gap[0])  # finds at least the current row
+                seek_below(rows, gap[0])  # finds at least the current row
                 edge = _key_of(rows)
                 gaps.learn(edge + _NEXT_KEY, gap[0], clock() - began_ns)
                 if edge != key:
@@ -148,7 +148,7 @@ def scan_down(
     sought = high if gaps is None or high is None else _past_down(has_row, low, high, gaps)
     valid, key_of, value_of, step, clock = rows.valid, rows.key, rows.value, rows.prev, perf_counter_ns
     cpu_ns, began_ns = thread_time_ns(), clock()
-    _seek_below(rows, sought)
+    seek_below(rows, sought)
     while True:
         now_ns = clock()
         if now_ns - began_ns >= long_ns and gaps is not None:
@@ -183,7 +183,7 @@ def scan_down(
         if key == edge and gaps is not None:
             sought, ask = _past_down(has_row, low, key, gaps), True
             began_ns = clock()
-            _seek_below(rows, sought)
+            seek_below(rows, sought)
         else:
             step()
 
@@ -194,7 +194,7 @@ def _learn_down(rows: RdictIter, low: bytes, sought: bytes, high: bytes, long: _
         low = rows.key() + _NEXT_KEY
     else:
         rows.status()
-    took_ns = _tombstones_ns(long, partial(_seek_below, rows), sought, low) if low < sought else 0
+    took_ns = _tombstones_ns(long, partial(seek_below, rows), sought, low) if low < sought else 0
     if took_ns >= LONG_STEP_NS:
         gaps.learn(low, high, took_ns)
     return took_ns >= LONG_STEP_NS
@@ -232,7 +232,7 @@ def _key_of(rows: RdictIter) -> bytes:
     return key
 
 
-def _seek_below(rows: RdictIter, high: bytes | None) -> None:
+def seek_below(rows: RdictIter, high: bytes | None) -> None:
     """Go to the last row whose key is less than `high`."""
     if high is None:
         rows.seek_to_last()

@@ -13,6 +13,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from itertools import islice
 from time import perf_counter_ns
 from typing import Final
@@ -23,6 +24,7 @@ GAPS_MAX: Final = 256  # most gaps that are remembered for one replica
 TOMBSTONE_NS: Final = 100  # the time that a scan takes to pass one deleted row
 LONG_SEARCH_NS: Final = 1_000_000
 """When a search in a frozen state took this long, and the live state has changed since, that one is searched too."""
+UNREPEATED_NS: Final = 50_000_000  # a step of a stream that took this long is taken for a gap without a second search
 RECHECKED_ROWS: Final = 8
 READAHEAD_ROWS: Final = 512
 
@@ -154,6 +156,10 @@ class Gaps:
         at = bisect_right(self._highs, high) - 1
         return (self._lows[at], self._highs[at]) if at >= 0 else None
 
+    def touch(self, low: bytes, high: bytes) -> bool:
+        at = bisect_left(self._highs, low)
+        return at < len(self._lows) and self._lows[at] <= high
+
     def cleared(self, stretches: Sequence[tuple[bytes, bytes]]) -> None:
         """Called before `wrote` for a batch that deletes whole ranges."""
         self.readahead = None
@@ -239,6 +245,19 @@ class GapView:
         return self._view.scan(
             low, high, reverse=reverse, limit=limit, gaps=lambda: gaps if gaps.writes == writes else None
         )
+
+    def stream(self, low: bytes, high: bytes, *, reverse: bool) -> Iterator[Row]:
+        if not self._gaps.touch(low, high):
+            return self._view.stream(low, high, partial(self._check_gap, self._gaps.writes), reverse=reverse)
+        frozen = FrozenGaps(self._gaps, self)
+        return self._view.scan(low, high, reverse=reverse, gaps=lambda: frozen)
+
+    def _check_gap(self, writes: int, low: bytes, high: bytes, took_ns: int) -> None:
+        """A scan finds out whether tombstones made a step slow, and not the disk or the scheduler."""
+        if took_ns >= UNREPEATED_NS and writes == self._gaps.writes:
+            self._gaps.learn(low, high, took_ns)
+        else:
+            next(self.scan(low, high, limit=1), None)
 
     def due(self, low: bytes, high: bytes, end: bytes, limit: int) -> list[bytes]:
         """The range before the first key of the index is a gap like any other."""

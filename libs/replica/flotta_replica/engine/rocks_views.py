@@ -16,9 +16,10 @@ from typing import Any
 
 from rocksdict import ColumnFamily, Rdict, RdictIter, ReadOptions
 
-from flotta_replica.api import GapSource, Row
+from flotta_replica.api import GapSource, Row, SlowStep
 from flotta_replica.engine.block_scans import scan_down, scan_up
 from flotta_replica.engine.read_errors import ReadErrors
+from flotta_replica.engine.row_streams import stream_rows
 
 BLOCK_ROWS = 256
 
@@ -92,6 +93,9 @@ class RocksView:
         with self._errors.reading("scanning"):
             now = RocksFrozenView(self._family.live(), self._errors, high)
         return now.scan(low, high, reverse=reverse, limit=limit, gaps=gaps)
+
+    def stream(self, low: bytes, high: bytes, on_slow: SlowStep, *, reverse: bool) -> Iterator[Row]:
+        return stream_rows(self._family.live(), self._errors, None, low, high, on_slow, reverse=reverse)
 
     def first_keys(self, low: bytes, high: bytes, limit: int) -> list[bytes]:
         """rocksdict returns many keys in one call, but ends silently at a corrupt block. So if there are fewer than

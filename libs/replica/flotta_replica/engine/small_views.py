@@ -14,9 +14,10 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Protocol
 
-from flotta_replica.api import GapSource, KnownGaps, Row
+from flotta_replica.api import GapSource, KnownGaps, Row, SlowStep
 from flotta_replica.engine.read_errors import ReadErrors
 from flotta_replica.engine.rocks_views import Family, RocksFrozenView, RocksView
+from flotta_replica.engine.row_streams import stream_rows
 
 _PREFIX = struct.Struct(">I")
 PREFIX_BYTES = _PREFIX.size
@@ -167,6 +168,10 @@ class SmallView:
         with self._space.errors.reading("scanning"):
             now = SmallFrozenView(location, self._space.errors, high)
         return now.scan(low, high, reverse=reverse, limit=limit, gaps=gaps)
+
+    def stream(self, low: bytes, high: bytes, on_slow: SlowStep, *, reverse: bool) -> Iterator[Row]:
+        location, errors = self._space.location, self._space.errors
+        return stream_rows(location.family.live(), errors, location, low, high, on_slow, reverse=reverse)
 
     def first_keys(self, low: bytes, high: bytes, limit: int) -> list[bytes]:
         location = self._space.location

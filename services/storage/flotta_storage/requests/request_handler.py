@@ -19,7 +19,7 @@ from functools import partial
 from itertools import groupby
 from typing import Final, Protocol
 
-from flotta_cluster.requests.request_kinds import KEYS, KINDS
+from flotta_cluster.requests.request_kinds import KEYS, KINDS, MERGED_SCANS
 from flotta_consensus.api import AnsweredByHost, Committed, Outcome, Unknown
 from flotta_native import FastPathLanes, simple_txn_keys
 from flotta_proto.flotta.cross_shard_pb2 import Verdict
@@ -119,6 +119,10 @@ class RequestHandler:
             else:
                 text = f"kind is {request.kind}, which this release does not know"
                 answer([Reply(call=request.call, code=Status.INVALID_ARGUMENT, message=text)], 0)
+        # By group: the entry that a state must have to answer reads of this frame. The highest index counts.
+        read_indexes = dict(sorted([(barrier.group_id, barrier.index) for barrier in barriers])) if barriers else {}
+        if merged := by_part.pop(MERGED_SCANS, None):
+            scanner.merged.take(merged, answer, read_indexes, self._lanes.open_for_gets if self._lanes else None)
         for part, for_part in by_part.items():
             self._pass_to(self.parts[part], for_part, answer)
 
@@ -127,9 +131,6 @@ class RequestHandler:
         lanes = self._lanes if link and not self.no_puts else None  # a lane takes puts, whatever write has opened it
         if lanes is not None and by_part:
             self._open_for_txns(lanes, [*by_part.get("transactions", ()), *by_part.get("parts", ())], stamps)
-        read_indexes: dict[int, int] = {}  # by group: the entry that a state must have to answer gets of this frame
-        for barrier in barriers:
-            read_indexes[barrier.group_id] = max(barrier.index, read_indexes.get(barrier.group_id, 0))
         for shard_id, for_shard in by_shard.items():
             replica = shards.replicas.of_shard(shard_id)
             state = replica.state() if replica is not None else None

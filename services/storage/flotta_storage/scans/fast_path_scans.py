@@ -14,10 +14,10 @@ from flotta_consensus.api import StateCorrupt
 from flotta_proto.flotta.storage_pb2 import LINEARIZABLE, Operation, Reply, ReplyFrame
 
 from flotta_storage.cluster.stamps import StampSource
-from flotta_storage.core.key_locks import first_unreadable
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
-from flotta_storage.scans.scan_cursor import Cursor, check_scan
+from flotta_storage.scans.merged_cursor import MergedCursor, MergeDeclined
+from flotta_storage.scans.scan_cursor import check_scan
 
 FRAME_SCANS_MAX: Final = 8  # other requests wait for these steps; further scans of a frame take turns with them
 
@@ -25,22 +25,17 @@ FRAME_SCANS_MAX: Final = 8  # other requests wait for these steps; further scans
 def one_step_reply(request: Operation, replica: Replica, stamp_ms: StampSource) -> bytes | None:
     """A `ReplyFrame` from a replica that has applied the barrier's entry; None: the request handler has to decide.
     It is assembled by hand, because protobuf would copy the rows three times."""
-    machine, state, scan = replica.machine, replica.state(), request.scan
-    if state is None or state.sealed or state.epoch != request.epoch or check_scan(scan) is not None:
+    if check_scan(request.scan) is not None:
         return None
-    cursor = Cursor(machine.view(), state, scan, machine.group_time_ms(), stamp_ms(replica))
     try:
-        cursor.step()
-        locked = first_unreadable(
-            machine.view(), replica.ledger(), scan.start, scan.end, machine.group_time_ms(), reverse=scan.reverse
-        )
-    except StateCorrupt:
+        cursor = MergedCursor((replica,), (request.epoch,), request.scan, LINEARIZABLE, stamp_ms)
+        if not cursor.step():
+            return None
+    except (MergeDeclined, StateCorrupt):
         return None
-    if cursor.overdue or not cursor.ended or (locked is not None and cursor.has_passed(locked)):
-        return None
-    part = cursor.part
-    part.revision, part.guarantee = replica.applied_revision(), LINEARIZABLE
-    rows = cursor.serialised()
+    part, state = cursor.part, cursor.first
+    part.shard_id, part.shard_index, part.revision = state.shard_id, state.shard_index, replica.applied_revision()
+    rows = b"".join((*cursor.blocks, part.SerializeToString()))
     head = replies.done(request, revision=part.revision, guarantee=LINEARIZABLE).SerializeToString()
     head += field_head(Reply.VALUE_FIELD_NUMBER, len(rows))
     return b"".join((field_head(ReplyFrame.REPLIES_FIELD_NUMBER, len(head) + len(rows)), head, rows))

@@ -5,7 +5,7 @@ Each request asks one shard for one chunk of a scan. Invariants:
   has no row that had expired by then, by the clocks as this node knows them.
 - In that state, no key of the chunk is locked exclusively. Session and bounded scans wait only for the parts that are
   open when they first meet a lock, because a follower cannot keep new ones away.
-- Other requests wait for one step at most, besides those of `fast_path_scans.py`.
+- Other requests wait for one step at most, besides those of `fast_path_scans.py` and `merged_scans.py`.
 - After half of the time that its sender waits, a chunk ends with its next step, and has the rows found by then.
 - The numbers of frozen views and of waiting scans are bounded.
 """
@@ -33,6 +33,7 @@ from flotta_storage.requests.budget import Admitted
 from flotta_storage.requests.connection import Answer
 from flotta_storage.requests.replies import NOT_SERVING
 from flotta_storage.requests.shard_access import ShardAccess
+from flotta_storage.scans.merged_scans import MergedScans
 from flotta_storage.scans.scan_cursor import Cursor, end_of
 from flotta_storage.views.client_view import ClientView, KeyFilter
 
@@ -65,6 +66,7 @@ class ShardScanner:
         self._shards = shards
         self._groups = shards.groups
         self._later = later
+        self.merged = MergedScans(shards, later)
         self._running: deque[_Scan] = deque()
         self._waiting: deque[_Scan] = deque()
         self._scheduled = False
@@ -98,6 +100,7 @@ class ShardScanner:
     def close(self) -> None:
         """Refuse all scans that are not done, and all later ones."""
         self._closed = True
+        self.merged.close()
         for scan in (*self._running, *self._waiting):
             self._answer(scan, replies.unavailable(scan.request, NOT_SERVING))
         self._running.clear()

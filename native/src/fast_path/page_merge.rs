@@ -1,0 +1,112 @@
+//! A page from all shards of a table: one SCAN_SHARDS request for each node, and the merge of their replies.
+//! `page_of` in `core/scans.py` defines the merge.
+//!
+//! Invariant: the replies cover each key once, because each shard is asked once and reports the table's shard count.
+
+use super::links::Links;
+use super::request::Request;
+use super::routes::{Route, Table};
+use crate::proto::{put_bytes, put_optional, Fields};
+use crate::schema::{operation, scan_part, MERGED_SHARDS_MAX};
+use std::sync::Arc;
+
+/// The shards that one request asks for.
+pub struct NodeShards {
+    pub link: u64,
+    pub head: Vec<u8>,
+    pub shards: usize,
+}
+
+/// Each shard, with the position of its request.
+pub type Layout = Vec<(Arc<Route>, usize)>;
+
+/// `None`: the table is being resharded, or a node has no link or runs an older release.
+pub fn group_by_node(
+    table: &Table,
+    request: &Request<'_>,
+    links: &mut Links,
+) -> Option<(Vec<NodeShards>, Layout)> {
+    let count = table.places.len();
+    (count > 0 && table.routes.len() == count).then_some(())?;
+    let (mut nodes, mut layout) = (Vec::<NodeShards>::new(), Vec::with_capacity(count));
+    for route in &table.routes {
+        let link = links.choose(request, route).filter(|_| route.shard_count == count as u64)?;
+        let place = nodes.iter().rposition(|node| node.link == link && node.shards < MERGED_SHARDS_MAX);
+        layout.push((route.clone(), place.unwrap_or(nodes.len())));
+        if let Some(node) = place.map(|place| &mut nodes[place]) {
+            put_bytes(&mut node.head, operation::MORE_SHARD_IDS, route.shard_id());
+            put_optional(&mut node.head, operation::MORE_EPOCHS, route.epoch());
+            node.shards += 1;
+        } else {
+            links.get(link).filter(|link| !link.lacks_merged_scans)?;
+            nodes.push(NodeShards { link, head: route.head.clone(), shards: 1 });
+        }
+    }
+    Some((nodes, layout))
+}
+
+/// A `flotta.storage.v1.ScanPart`.
+#[derive(Default)]
+pub struct Chunk<'a> {
+    keys: Vec<&'a [u8]>,
+    pub entries: Vec<&'a [u8]>,
+    pub count: u64,
+    pub rest: &'a [u8],
+    pub shard_id: &'a [u8],
+    pub shard_index: u64,
+    pub shard_count: u64,
+    pub revision: u64,
+    /// Packed.
+    pub revisions: &'a [u8],
+    pub guarantee: u64,
+}
+
+impl<'a> Chunk<'a> {
+    pub fn read(message: &'a [u8]) -> Option<Self> {
+        let mut chunk = Chunk::default();
+        for field in Fields(message) {
+            match field? {
+                (scan_part::KEYS, value) => chunk.keys.push(value.bytes().filter(|key| !key.is_empty())?),
+                (scan_part::ENTRIES, value) => chunk.entries.push(value.bytes()?),
+                (scan_part::REST, value) => chunk.rest = value.bytes()?,
+                (scan_part::SHARD_ID, value) => chunk.shard_id = value.bytes()?,
+                (scan_part::COUNT, value) => chunk.count = value.number()?,
+                (scan_part::SHARD_INDEX, value) => chunk.shard_index = value.number()?,
+                (scan_part::SHARD_COUNT, value) => chunk.shard_count = value.number()?,
+                (scan_part::REVISION, value) => chunk.revision = value.number()?,
+                (scan_part::REVISIONS, value) => chunk.revisions = value.bytes()?,
+                (scan_part::GUARANTEE, value) => chunk.guarantee = value.number()?,
+                _ => return None,
+            }
+        }
+        Some(chunk)
+    }
+}
+
+/// The entries before the first key that some node did not reach, within the limits, and where the next page begins.
+pub fn merge<'a>(
+    chunks: &[Chunk<'a>],
+    reverse: bool,
+    rows_max: u64,
+    bytes_max: u64,
+) -> Option<(Vec<&'a [u8]>, Vec<u8>)> {
+    let order = |a: &[u8], b: &[u8]| if reverse { b.cmp(a) } else { a.cmp(b) };
+    let rests = chunks.iter().map(|chunk| chunk.rest).filter(|rest| !rest.is_empty());
+    let frontier = rests.min_by(|a, b| order(a, b));
+    let mut rows = Vec::new();
+    for chunk in chunks {
+        (chunk.keys.len() == chunk.entries.len()).then_some(())?;
+        rows.extend(chunk.keys.iter().copied().zip(chunk.entries.iter().copied()));
+    }
+    rows.retain(|(key, _)| frontier.is_none_or(|frontier| (*key < frontier) != reverse));
+    rows.sort_by(|a, b| order(a.0, b.0));
+    let (mut entries, mut bytes) = (Vec::with_capacity(rows.len()), 0);
+    for (key, entry) in rows {
+        bytes += entry.len() as u64;
+        if entries.len() as u64 == rows_max || bytes > bytes_max {
+            return Some((entries, [key, &[0][..usize::from(reverse)]].concat()));
+        }
+        entries.push(entry);
+    }
+    Some((entries, frontier.unwrap_or_default().to_vec()))
+}

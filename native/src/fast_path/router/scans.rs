@@ -1,0 +1,68 @@
+//! Sends the requests for a page of a scan. Python begins a failed page again, so it is left half of the call's time.
+
+use super::{Arrival, Router, DEFAULT_TABLE};
+use crate::fast_path::job::{Job, Part};
+use crate::fast_path::page_merge::group_by_node;
+use crate::fast_path::request::{read_scan, Kind, Method, Request};
+use crate::fast_path::routes::Route;
+use bytes::Bytes;
+use std::sync::Arc;
+
+impl<T> Router<T> {
+    /// Like `begin`.
+    pub(super) fn begin_scan(
+        &mut self,
+        method: Method,
+        arrival: &Arrival<'_>,
+        now_us: u64,
+    ) -> Option<Job<T>> {
+        let (name, mut page, mut request) =
+            read_scan(method, arrival.message, self.bounds.requests, &self.pages)?;
+        let name = name.unwrap_or(DEFAULT_TABLE);
+        self.permissions.has(arrival.authorization, name, Kind::Scan, now_us).then_some(())?;
+        let table = self.tables.get(name)?;
+        let targets: Vec<(u64, Arc<Route>, Vec<u8>)> = if page.is_in_one_shard(table) {
+            let route = table.route(&page.start)?;
+            vec![(self.links.choose(&request, route)?, route.clone(), page.range(1.0))]
+        } else {
+            request.kind = Kind::ScanShards;
+            let (nodes, layout) = group_by_node(table, &request, &mut self.links)?;
+            let ranges = page.spread(&nodes, layout, &self.pages)?;
+            let route = |head| Arc::new(Route { head, ..Route::default() });
+            nodes.into_iter().zip(ranges).map(|(node, range)| (node.link, route(node.head), range)).collect()
+        };
+        let bytes = targets.iter().map(|(_, _, range)| range.len()).sum();
+        let time_us = (self.allowed_us(arrival, bytes)? / 2).min(self.bounds.attempt_us);
+        let addresses = targets.iter().map(|(link, ..)| {
+            let link = self.links.get(*link)?;
+            self.bounds.link_has_capacity(link, targets.len(), bytes).then(|| link.address.clone())
+        });
+        let addresses: Vec<_> = addresses.collect::<Option<_>>()?;
+        self.rates.admit_all(request.caller, 1, now_us).then_some(())?;
+        self.bytes += bytes;
+        let mut job = Job::new(arrival.method, now_us);
+        for ((link, route, range), address) in targets.into_iter().zip(addresses) {
+            let (kind, number, bytes) = (Kind::Scan, self.next_number, range.len());
+            self.next_number += 2;
+            self.attempts.insert(number, (arrival.call, job.parts.len()));
+            self.links.put(
+                link,
+                &Request { value: &range, ..request },
+                &route,
+                number,
+                time_us.div_ceil(1_000),
+            );
+            job.parts.push(Part {
+                kind,
+                key: Bytes::new(),
+                bytes,
+                link,
+                address,
+                route,
+                number,
+                delivery: None,
+            });
+        }
+        Some(Job { page: Some(Box::new(page)), until_us: now_us + time_us, left: job.parts.len(), ..job })
+    }
+}

@@ -1,0 +1,130 @@
+"""A cursor over several shards of one table: a k-way merge, which reads one row more from each shard than it uses.
+
+It handles only the common case, and `scan_cursor.py` defines the right rows. Invariants:
+- Each shard is read in the state that it had when the cursor was made, under the epoch by which it was routed.
+- Whatever needs a wait or a log entry raises `MergeDeclined`: a locked key, or a row that has expired only by the clock.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterator, Sequence
+from itertools import chain, islice
+from typing import Final
+
+from flotta_cluster.hashing import hashed_parts
+from flotta_native import key_hashes, take_rows
+from flotta_proto.flotta.storage_pb2 import ANY, LINEARIZABLE, ReadGuarantee, ScanPart, ScanRange
+from flotta_replica.view import Row
+
+from flotta_storage.cluster.stamps import StampSource
+from flotta_storage.core.key_locks import first_unreadable
+from flotta_storage.core.keys import DATA_PREFIX
+from flotta_storage.core.rows import header_of
+from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.scans.scan_cursor import SCAN_BYTES_MAX, STEP_BYTES, STEP_ROWS, end_of
+
+COUNTED_ROWS_MAX: Final = 1_024  # of one shard; beyond that, a request for each shard adds little to the cost
+_KEY_AT: Final = len(DATA_PREFIX)
+_END_OF_TIME_MS: Final = (1 << 64) - 1
+
+
+class MergeDeclined(Exception):
+    """Each shard has to be scanned by itself. The text says why."""
+
+
+class MergedCursor:
+    """`part` describes the rows found so far, and `blocks` has them as serialised fields of a `ScanPart`."""
+
+    def __init__(
+        self,
+        replicas: Sequence[Replica],
+        epochs: Sequence[int],
+        scan: ScanRange,
+        guarantee: ReadGuarantee.ValueType,
+        stamp_ms: StampSource,
+    ) -> None:
+        self._scan, self._stamp_ms, self._bytes_left = scan, stamp_ms, scan.bytes_max
+        self._shards: dict[int, tuple[Replica, int]] = {}  # by shard index, with the group time
+        self._walls_ms: dict[int, int] = {}
+        self._locked: list[bytes] = []
+        self.blocks: list[bytes] = []
+        low, high, reverse = DATA_PREFIX + scan.start, end_of(scan), scan.reverse
+        streams: list[Iterator[Row]] = []
+        first, held_bytes = replicas[0].state(), 0
+        if first is None:
+            raise MergeDeclined("a replica is empty")
+        for replica, epoch in zip(replicas, epochs, strict=True):
+            machine, state = replica.machine, replica.state()
+            if state is None or state.epoch != epoch or state.sealed or replica.has_foreign_keys():
+                raise MergeDeclined("a shard is moving, splitting or merging")
+            if state.shard_count != first.shard_count or state.table != first.table:
+                raise MergeDeclined("the shards differ in their table or shard count")
+            view, group_ms = machine.view(), machine.group_time_ms()
+            self._shards[state.shard_index] = replica, group_ms
+            if state.has_ledger and guarantee != ANY:
+                locked = first_unreadable(view, replica.ledger(), scan.start, scan.end, group_ms, reverse=reverse)
+                self._locked += () if locked is None else (locked,)
+            stream = view.stream(low, high, reverse=reverse)
+            if (head := next(stream, None)) is not None:  # this freezes the state
+                streams.append(chain((head,), stream))
+                if (held_bytes := held_bytes + len(head[1])) > SCAN_BYTES_MAX:
+                    raise MergeDeclined("the rows are too large")
+        self.first, self.part = first, ScanPart(shard_count=first.shard_count, guarantee=guarantee)
+        self._is_ordered = len(replicas) == 1 or not scan.count_only
+        if not self._is_ordered:
+            self._rows: Iterator[Row] = chain.from_iterable(map(_limit_count, streams))
+        else:
+            self._rows = streams[0] if len(streams) == 1 else heapq.merge(*streams, reverse=reverse)
+
+    def step(self, *, is_last: bool = False) -> bool:
+        """Read some rows, and return whether the chunk has ended."""
+        scan, part, size = self._scan, self.part, 0
+        rows: list[Row] = []
+        wanted = min(STEP_ROWS, scan.rows_max - part.count + 1)
+        for row in islice(self._rows, wanted):
+            rows.append(row)
+            if (size := size + len(row[1])) > STEP_BYTES:
+                break
+        limits = scan.rows_max - part.count, self._bytes_left, not part.count, scan.keys_only, scan.count_only
+        # Most rows never expire, so their shards and clocks are looked up only if one may.
+        block, count, taken_bytes, end, has_ttl = take_rows(rows, _KEY_AT, (), 0, _END_OF_TIME_MS, *limits)
+        if has_ttl:
+            block, count, taken_bytes, end, _ = take_rows(rows, _KEY_AT, self._are_live(rows), 0, None, *limits)
+        self.blocks.append(block)
+        part.count += count
+        self._bytes_left -= taken_bytes
+        rest = b""
+        if end < len(rows):
+            rest = rows[end][0][_KEY_AT:] + (b"\x00" if scan.reverse else b"")
+        elif len(rows) == wanted or size > STEP_BYTES:
+            if not is_last:
+                return False
+            rest = rows[-1][0][_KEY_AT:] + (b"" if scan.reverse else b"\x00")
+        if rest and not self._is_ordered:
+            raise MergeDeclined("the count is too long")
+        for key in self._locked:
+            if not rest or (rest <= key if scan.reverse else key < rest):
+                raise MergeDeclined("a key is locked")
+        part.rest = rest
+        return True
+
+    def _are_live(self, rows: list[Row]) -> list[bool]:
+        hashes = key_hashes(hashed_parts(self.first.table, [key[_KEY_AT:] for key, _ in rows]))
+        are_live, is_strong = [], self.part.guarantee == LINEARIZABLE
+        for key_hash, (_, row) in zip(hashes, rows, strict=True):
+            replica, group_ms = self._shards[index := key_hash % self.first.shard_count]
+            expire_ms = header_of(row).expire_ms
+            if is_strong and expire_ms > group_ms:
+                if index not in self._walls_ms:
+                    self._walls_ms[index] = self._stamp_ms(replica)
+                if expire_ms <= self._walls_ms[index]:
+                    raise MergeDeclined("a row has just expired")
+            are_live.append(not 0 < expire_ms <= group_ms)
+        return are_live
+
+
+def _limit_count(stream: Iterator[Row]) -> Iterator[Row]:
+    yield from islice(stream, COUNTED_ROWS_MAX)
+    if next(stream, None) is not None:
+        raise MergeDeclined("the count is too long")
