@@ -4,8 +4,8 @@ All shards are asked at once, through the dispatcher. A range within one tag nee
 names the keys that its shard had. While shards split or merge, the answers may overlap or leave a gap: then missing
 shards are asked, or the page is made again.
 
-The native router makes most pages of `Kv/Scan` that need one shard (`native/src/fast_path/page.rs`), and must agree
-with this module.
+The native router makes most pages of `Kv/Scan`, with one request for each node (`native/src/fast_path/page.rs`), and
+must agree with this module.
 
 Invariants: memory for the rows of a page is reserved before its shards are asked, except those that a split adds
 meanwhile, and is released with the page; no page takes longer than its deadline; a page that failed returns no rows.

@@ -20,7 +20,7 @@ from flotta_gateway.storage_link import Attempt
 from flotta_gateway.tenant_rates import TenantRates
 from flotta_native import FastPathRouter
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
-from flotta_proto.flotta.storage_pb2 import LINEARIZABLE, Operation, Reply
+from flotta_proto.flotta.storage_pb2 import LINEARIZABLE, SCAN_SHARDS, Operation, Reply
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.clock import SYSTEM_CLOCK
@@ -153,6 +153,8 @@ class ScanWorld:
         if said is not None:
             said.call = request.call
             return said
+        if request.kind == SCAN_SHARDS:  # as an older release answers
+            return Reply(call=request.call, code=Status.INVALID_ARGUMENT)
         if request.shard_id not in self.classes or request.epoch not in (0, self.epochs[request.shard_id]):
             return Reply(call=request.call, code=Status.SHARD_MOVED, shard_id=request.shard_id)
         index, count = self.classes[request.shard_id]

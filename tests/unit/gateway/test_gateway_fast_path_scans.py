@@ -115,7 +115,9 @@ async def test_a_range_within_one_tag_asks_one_shard():
 )
 async def test_other_ranges_ask_all_shards(table, fields):
     world = RoutedWorld(3, table)
-    assert not world.offer(**fields)
+    assert world.offer(**fields)
+    ((_, frame),) = world.router.take_frames()
+    assert [len(request.more_shard_ids) for request in OperationFrame.FromString(frame).operations] == [2]
     assert len((await world.page(**fields)).shards) == 3
 
 

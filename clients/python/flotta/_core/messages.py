@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import base64
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from operator import attrgetter
 from typing import Any, Generic
 
 from flotta_proto.flotta import kv_pb2
-from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
+from flotta_proto.flotta.kv_pb2 import ScanColumns, ScanRequest, ScanResponse
 from flotta_proto.kvdb import gateway_pb2 as pb
 
 from flotta import errors
@@ -20,6 +21,9 @@ from flotta._core.values import Values
 from flotta.models import Consistency, Data, Duration, Entry, Get, Guarantee, Page, Put, V
 from flotta.models import Request as Operation
 
+_ROW_FIELDS: Final = ("key", "value", "version", "create_time_ms", "update_time_ms", "expire_time_ms")
+_row_fields: Final = attrgetter(*_ROW_FIELDS)
+_COLUMN_ROWS_MIN: Final = 32
 PAGE_ROWS = 1_000
 PAGE_ROWS_MAX = 10_000  # what a gateway takes unless it is set otherwise
 Request = pb.GetRequest | pb.PutRequest | pb.DeleteRequest
@@ -230,6 +234,21 @@ class _EntryDraft(Generic[V]):
     __slots__ = Entry.__slots__
 
 
+def _rows_of(response: ScanResponse) -> Iterator[tuple[Any, ...]]:
+    """The `_ROW_FIELDS` of each entry. Reading a field of a message is slow, so long pages are read by column."""
+    entries, count = response.entries, len(response.entries)
+    if count < _COLUMN_ROWS_MIN:
+        return map(_row_fields, entries)
+    columns = []
+    merged = ScanColumns.FromString(response.SerializeToString()).entries
+    for name, column in zip(_ROW_FIELDS, _row_fields(merged), strict=True):
+        if not column:
+            columns.append([getattr(entries[0], name)] * count)
+        else:
+            columns.append(column[:] if len(column) == count else list(map(attrgetter(name), entries)))
+    return zip(*columns, strict=True)
+
+
 def page_of(
     response: ScanResponse,
     values: Values | None = None,
@@ -240,20 +259,20 @@ def page_of(
     weakest = max((shard.guarantee for shard in response.shards), default=0)
     guarantee = GUARANTEES.get(weakest, Guarantee.UNKNOWN)
     entries = []
-    for kv in response.entries:
+    for key, value, version, create_time_ms, update_time_ms, expire_time_ms in _rows_of(response):
         entry: Any = _EntryDraft()
-        entry.key = kv.key
+        entry.key = key
         try:
-            entry.value = kv.value if values is None else values.decode(entry.key, kv.value)
+            entry.value = value if values is None else values.decode(key, value)
         except errors.DecodeError as error:
             if on_decode_error is None:
                 raise
             on_decode_error(error)
             continue
-        entry.version = kv.version
-        entry.create_time_ms = kv.create_time_ms
-        entry.update_time_ms = kv.update_time_ms
-        entry.expire_time_ms = kv.expire_time_ms
+        entry.version = version
+        entry.create_time_ms = create_time_ms
+        entry.update_time_ms = update_time_ms
+        entry.expire_time_ms = expire_time_ms
         entry.guarantee, entry.shard_id, entry.revision = guarantee, "", 0
         entry.__class__ = Entry
         entries.append(entry)

@@ -1,5 +1,5 @@
 """Keeps the router of the native transport up to date, which answers most simple requests there without Python. Simple
-requests are gets, puts and deletes of single keys, batches of these, scans of one shard, and simple transactions within
+requests are gets, puts and deletes of single keys, batches of these, pages of scans, and simple transactions within
 and across shards.
 
 At each change of the map, the router gets the new routes of the tables that clients may name. `storage_link.py`

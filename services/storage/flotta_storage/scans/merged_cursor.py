@@ -2,7 +2,7 @@
 
 It handles only the common case, and `scan_cursor.py` defines the right rows. Invariants:
 - Each shard is read in the state that it had when the cursor was made, under the epoch by which it was routed.
-- Whatever needs a wait or a log entry raises `MergeDeclined`: a locked key, or a row that has expired only by the clock.
+- Whatever needs a wait or a log entry raises `MergeDeclined`: a locked key, or a row that only the clock has expired.
 """
 
 from __future__ import annotations

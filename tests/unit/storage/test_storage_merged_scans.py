@@ -1,0 +1,226 @@
+"""Pages that the native router makes with one request for each node, from real request handlers."""
+
+import random
+from dataclasses import replace
+from unittest import mock
+
+import pytest
+from flotta_cluster.hashing import key_hash
+from flotta_consensus.api import EntryKind, LogEntry, Members, ReadReady, Unknown
+from flotta_embedded.testing import SimEngine
+from flotta_native import FastPathRouter
+from flotta_proto.flotta import storage_pb2 as pb
+from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
+from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, Status
+from flotta_replica.machine import Machine
+from flotta_storage.command_registry import new_registry
+from flotta_storage.core.commands import new_shard_rows
+from flotta_storage.core.shard_state import Stage
+from flotta_storage.core.writes import write_payload
+from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.scans import merged_cursor
+from handler_setup import Setup
+
+KEYS = [b"%03d" % number for number in range(400)]
+
+
+class MergingNodes:
+    def __init__(self, shards=8, nodes=3):
+        self.nodes, self.replicas, self.replies = [Setup(bytes_max=64 << 20) for _ in range(nodes)], [], []
+        self.router = FastPathRouter()
+        self.router.limit_pages(10_000, 4 << 20, 256 << 20)
+        self.router.serve(["/flotta.kv.v1.Kv/Scan"])
+        self.router.allow_all(True)
+        for index in range(shards):
+            rows = new_shard_rows(f"shard-{index}", "default", index, shards)
+            machine = Machine.create(SimEngine(), "g", new_registry(), members=Members((1,)), rows=rows)
+            self.replicas.append(Replica(f"shard-{index}", 100 + index, 1, machine))
+            self.nodes[index % nodes].replicas.add(self.replicas[-1])
+            self.router.add_link(index % nodes, str(index % nodes))
+        self.route(shards)
+        for key in KEYS:
+            self.put(key, key)
+
+    def route(self, shards):
+        heads = [pb.Operation(shard_id=f"shard-{index}", epoch=1).SerializeToString() for index in range(shards)]
+        addresses = [str(index % len(self.nodes)) for index in range(shards)]
+        routes = [(head, address, (address,), shards, 0) for head, address in zip(heads, addresses, strict=True)]
+        self.router.set_table("default", False, routes, list(range(shards)))
+
+    def put(self, key, value, ttl_ms=0):
+        machine = self.replicas[key_hash(key) % len(self.replicas)].machine
+        payload = write_payload(self.nodes[0].stamps.now_ms(), key, value, False, 1, ttl_ms, 0, False, "")
+        machine.apply_many([LogEntry(machine.applied_index() + 1, 2, EntryKind.NORMAL, payload)])
+
+    def advance(self, ms):
+        for node in self.nodes:
+            node.clock.advance(ms)
+
+    def offer(self, **fields):
+        return self.router.offer(1, 0, ScanRequest(**fields).SerializeToString(), now_us=0)
+
+    def page(self, after_step=lambda: None, barriers=(), **fields):
+        """None if the gateway's Python has to make the page."""
+        assert self.offer(**fields)
+        self.replies = []
+        for link, frame in self.router.take_frames():
+            node, replies = self.nodes[link], []
+            node.handler.handle(pb.OperationFrame.FromString(frame).operations, node.into(replies), 0, barriers)
+            while node.passes:
+                node.passes.pop(0)()
+                after_step()
+            assert (node.budget.requests, node.budget.bytes) == (0, 0)
+            self.router.replied(link, pb.ReplyFrame(replies=replies).SerializeToString(), 0)
+            self.replies += replies
+        ((_, response, _),) = self.router.take_done()
+        assert (self.router.calls_open(), self.router.bytes_open(), self.router.page_bytes()) == (0, 0, 0)
+        return response and ScanResponse.FromString(response)
+
+    def pages(self, **fields):
+        pages = [self.page(**fields)]
+        while token := pages[-1].next_page_token:
+            pages.append(self.page(page_token=token, **fields))
+        return pages
+
+
+def keys_in(pages):
+    return [entry.key for page in pages for entry in page.entries]
+
+
+@pytest.mark.parametrize(("shards", "nodes", "requests"), [(2, 3, 2), (8, 3, 3), (40, 1, 2)])
+def test_pages_have_each_row_once_and_in_order(shards, nodes, requests):
+    world, rng = MergingNodes(shards, nodes), random.Random(shards)
+    skewed = [key for key in (b"2-%d" % number for number in range(1_500)) if key_hash(key) % shards == 1][:60]
+    for key in skewed:
+        world.put(key, key)
+    revisions = [(replica.shard_id, replica.applied_revision()) for replica in world.replicas]
+    for _ in range(20):
+        start, end = sorted(rng.sample(KEYS, 2))
+        reverse, keys_only = rng.random() < 0.5, rng.random() < 0.3
+        rows, size = rng.choice([7, 40, 1_000]), rng.choice([700, 1 << 20])
+        expected = sorted((key for key in KEYS + skewed if start <= key < end), reverse=reverse)
+        pages = world.pages(start=start, end=end, reverse=reverse, keys_only=keys_only, limit=rows, limit_bytes=size)
+        assert keys_in(pages) == expected
+        for page in pages:
+            assert page.count == len(page.entries) <= rows and sum(entry.ByteSize() for entry in page.entries) <= size
+            assert all(entry.value == (b"" if keys_only else entry.key) for entry in page.entries)
+            assert [(shard.shard_id, shard.revision) for shard in page.shards] == revisions
+        assert world.page(start=start, end=end, count_only=True).count == len(expected)
+        assert len(world.replies) == requests
+
+
+def test_nodes_return_little_more_than_the_page():
+    world = MergingNodes(64)
+    assert world.page(limit=100).count == 100
+    assert sum(pb.ScanPart.FromString(reply.value).count for reply in world.replies) <= 152
+
+
+@pytest.mark.parametrize("count_only", [False, True])
+def test_later_steps_read_the_same_state(count_only):
+    world = MergingNodes(nodes=1)
+    page = world.page(lambda: [world.put(b"new%d" % number, b"") for number in range(8)], count_only=count_only)
+    assert page.count == len(KEYS)
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_a_slow_node_returns_the_rows_so_far(reverse):
+    world = MergingNodes(nodes=1)
+    pages = world.pages(after_step=lambda: world.advance(60_000), reverse=reverse)
+    assert len(pages) > 1 and keys_in(pages) == sorted(KEYS, reverse=reverse)
+    assert world.page(lambda: world.advance(60_000), count_only=True) is None
+
+
+def test_each_row_expires_by_the_time_of_its_shard():
+    world = MergingNodes(2, 1)
+    world.put(b"x0", b"", ttl_ms=500)
+    world.put(b"x1", b"", ttl_ms=500)
+    assert world.page(prefix=b"x").count == 2
+    world.advance(501)
+    world.put(b"x2", b"")  # to the shard of x0
+    assert world.page(prefix=b"x") is None
+    assert keys_in(world.pages(prefix=b"x", options={"consistency": EVENTUAL})) == [b"x1", b"x2"]
+    world.put(b"x3", b"")
+    assert keys_in(world.pages(prefix=b"x")) == [b"x2", b"x3"]
+
+
+@pytest.mark.parametrize(
+    "change", [{"epoch": 2}, {"stage": Stage.SEALED}, {"stage": Stage.TARGET}, {"shard_count": 16}, {"table": "t1"}]
+)
+def test_a_changed_shard_is_left_to_python(change):
+    world, state_of = MergingNodes(), Replica.state
+
+    def changed(replica):
+        return replace(state_of(replica), **change) if replica is world.replicas[7] else state_of(replica)
+
+    with mock.patch.object(Replica, "state", changed):
+        assert world.page() is None
+
+
+def test_a_map_from_before_a_split_hides_no_rows():
+    world = MergingNodes()
+    world.route(4)
+    assert world.page() is None
+
+
+@pytest.mark.parametrize("limit", ["COUNTED_ROWS_MAX", "SCAN_BYTES_MAX"])
+def test_too_much_work_is_left_to_python(limit, monkeypatch):
+    monkeypatch.setattr(merged_cursor, limit, 40)
+    assert MergingNodes().page(count_only=True) is None
+
+
+def test_each_shard_needs_an_applied_barrier():
+    world = MergingNodes(nodes=1)
+    barriers = [
+        pb.ReadBarrier(group_id=replica.group, index=replica.machine.applied_index()) for replica in world.replicas
+    ]
+    groups = world.nodes[0].groups
+    groups.read_outcome = Unknown("no quorum")
+    assert world.page(barriers=barriers).count == len(KEYS)
+    assert world.page(barriers=barriers[:-1]) is None
+    barriers[5].index += 1
+    assert world.page(barriers=barriers) is None
+    outcomes = iter([ReadReady(1), Unknown("no quorum")] * 4)
+    groups.read_barrier_with = lambda _group, done, _timeout_ms: done(next(outcomes))
+    assert world.page() is None and len(world.replies) == 1
+
+
+def test_bounded_scans_need_a_recent_barrier():
+    world, options = MergingNodes(nodes=1), {"consistency": EVENTUAL, "max_staleness_ms": 100}
+    groups = world.nodes[0].groups
+    groups.fresh = groups.now_ms()
+    assert world.page(options=options).shards[0].guarantee == pb.BOUNDED and not groups.barriers
+    world.advance(101)
+    assert world.page(options=options).count == len(KEYS) and len(groups.barriers) == 8
+
+
+def test_a_stopping_node_ends_its_scans():
+    world = MergingNodes(nodes=1)
+    assert world.page(world.nodes[0].handler.detach) is None
+
+
+@pytest.mark.parametrize(("code", "is_asked_again"), [(Status.INVALID_ARGUMENT, False), (Status.UNAVAILABLE, True)])
+def test_one_refusal_ends_the_page_and_an_older_node_is_not_asked_again(code, is_asked_again):
+    world, ends = MergingNodes(), []
+    assert world.offer()
+    for link, frame in world.router.take_frames():
+        reply = pb.Reply(call=pb.OperationFrame.FromString(frame).operations[0].call, code=code)
+        world.router.replied(link, pb.ReplyFrame(replies=[reply]).SerializeToString(), 0)
+        ends.append([response for _, response, _ in world.router.take_done()])
+        assert (world.router.calls_open(), world.router.bytes_open(), world.router.page_bytes()) == (0, 0, 0)
+    assert ends == [[None], [], []]
+    assert world.offer() == is_asked_again
+
+
+@pytest.mark.parametrize(
+    ("fields", "named"),
+    [
+        ({"more_shard_ids": ["shard-1"]}, "more_shard_ids"),
+        ({"more_shard_ids": ["shard-0"], "more_epochs": [1]}, "more_shard_ids"),
+        ({"more_shard_ids": list(map(str, range(32))), "more_epochs": [1] * 32}, "32"),
+        ({"scan": {"rows_max": 1}}, "bytes_max"),
+        ({"scan": {"bytes_max": 1}}, "rows_max"),
+    ],
+)
+def test_invalid_requests_name_the_field(fields, named):
+    (reply,) = Setup().run(pb.Operation(kind=pb.SCAN_SHARDS, **{"scan": {"rows_max": 1, "bytes_max": 9}, **fields}))
+    assert reply.code == Status.INVALID_ARGUMENT and named in reply.message
