@@ -111,6 +111,7 @@ def request_at(node, kind, key):
     at_home = cross.Attempt(id=bytes(16), home_group=node.replica().group, fence=node.replica().ledger().fence)
     return {
         pb.SCAN: {"scan": scan},
+        pb.SCAN_SHARDS: {"scan": scan},
         pb.CLEAR: {"scan": scan},
         pb.TXN: {"key": key, "message": Txn(success=[{"add": {"key": key, "number": 1}}])},
         pb.READ_TXN: {"key": key, "message": Txn(success=[{"get": {"key": key}}])},
@@ -144,6 +145,19 @@ def test_each_request_kind_handles_a_locked_key_as_declared(node, name):
         assert early is not None and (at_lock is AtLock.PASSES or early.code != Status.OK)
     after = {pb.PUT: b"", pb.DELETE: b"", pb.CLEAR: b"", pb.TXN: b"3", pb.CALL: b"1", pb.CALL_MANY: b"1"}
     assert node.ask(pb.GET, key=key).value == after.get(kind, b"2")
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_merged_scan_reports_only_a_lock_that_it_reaches(node, reverse):
+    keys, attempt = [new_key(index) for index in (0, 1, 1, 1, 0)], node.attempt()
+    for position in (0, 1, 3, 4):
+        node.ask(pb.PUT, shard_index(keys[position], 2), key=keys[position])
+    node.prepare(attempt, puts(keys[2]))
+    others = {"more_shard_ids": ["shard-1"], "more_epochs": [node.replica().state().epoch]}
+    scan = {"start": keys[0], "end": keys[-1] + b"\0", "reverse": reverse, "bytes_max": 999}
+    short, long = (node.ask(pb.SCAN_SHARDS, 0, scan={**scan, "rows_max": rows}, **others) for rows in (1, 2))
+    node.finish(attempt)
+    assert short.code == Status.OK and long.locked
 
 
 def test_shared_locks_block_only_writes(node):

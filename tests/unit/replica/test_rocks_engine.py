@@ -82,6 +82,8 @@ def test_corrupt_table_file_raises_instead_of_shortening_a_scan(tmp_path: Path) 
     for read in (
         lambda: rows_of(view),
         lambda: list(view.scan(b"", None, reverse=True)),
+        lambda: list(view.stream(b"", b"z", lambda *_: None, reverse=False)),
+        lambda: list(view.stream(b"", b"z", lambda *_: None, reverse=True)),
         lambda: rows_of(frozen),
         lambda: view.multi_get(keys),
         lambda: frozen.multi_get(keys),
@@ -283,4 +285,22 @@ def test_few_keys_are_read_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     engine.write("s", [(b"1", b""), (b"2", b"")], [])
     assert engine.view("s").first_keys(b"", b"9", 5) == [b"1", b"2"]
     assert lows == [b"2\x00"]
+    engine.close()
+
+
+@pytest.mark.parametrize("small", [False, True])
+@pytest.mark.parametrize("reverse", [False, True])
+def test_stream_is_frozen_and_reports_only_empty_ranges(tmp_path, monkeypatch, small, reverse) -> None:
+    monkeypatch.setattr("flotta_replica.engine.row_streams.SLOW_STEP_NS", 0)
+    engine, keys, slow = RocksEngine(tmp_path / "db"), [b"b", b"c", b"d", b"e"], []
+    for space in "rstuvw":
+        engine.create(space, small=small)
+        engine.write(space, [(key, space.encode()) for key in keys], ())
+    for space, low, high in (("r", b"c", b"e"), ("w", b"", b"z")):
+        stream = engine.view(space).stream(low, high, lambda *step: slow.append(step), reverse=reverse)
+        first = next(stream)
+        engine.write(space, [(b"cc", b"")], keys)
+        engine.drop(space)
+        assert [first, *stream] == sorted(((key, space.encode()) for key in keys if low <= key < high), reverse=reverse)
+    assert len(slow) == 8 and not [key for key in keys for low, high, _ in slow if low <= key < high]
     engine.close()

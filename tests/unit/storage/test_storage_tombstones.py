@@ -158,3 +158,15 @@ def test_queue_scans_stay_fast_after_many_jobs(shard: Shard, reverse: bool) -> N
     ):
         assert shard.scan(**action, reverse=reverse) == found
         assert shard.passed(lambda: shard.scan(**action, reverse=reverse)) < MARKS_PER_LOOK, action  # noqa: B023
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_streams_find_and_skip_gaps(shard: Shard, reverse: bool) -> None:
+    shard.write(range(ROWS))
+    shard.write(range(1, ROWS - 1), delete=True)
+
+    def read() -> None:
+        assert len(list(shard.machine.view().stream(b"d", b"e", reverse=reverse))) == 2
+
+    read()
+    assert shard.passed(read) < MARKS_PER_LOOK

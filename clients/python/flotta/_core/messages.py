@@ -21,9 +21,9 @@ from flotta._core.values import Values
 from flotta.models import Consistency, Data, Duration, Entry, Get, Guarantee, Page, Put, V
 from flotta.models import Request as Operation
 
-_ROW_FIELDS: Final = ("key", "value", "version", "create_time_ms", "update_time_ms", "expire_time_ms")
-_row_fields: Final = attrgetter(*_ROW_FIELDS)
-_COLUMN_ROWS_MIN: Final = 32
+_ROW_FIELDS = ("key", "value", "version", "create_time_ms", "update_time_ms", "expire_time_ms")
+_row_fields = attrgetter(*_ROW_FIELDS)
+_COLUMN_ROWS_MIN = 32
 PAGE_ROWS = 1_000
 PAGE_ROWS_MAX = 10_000  # what a gateway takes unless it is set otherwise
 Request = pb.GetRequest | pb.PutRequest | pb.DeleteRequest

@@ -33,6 +33,10 @@ class MergeDeclined(Exception):
     """Each shard has to be scanned by itself. The text says why."""
 
 
+class MergeLocked(MergeDeclined):
+    """A transaction across shards has locked a key of the chunk."""
+
+
 class MergedCursor:
     """`part` describes the rows found so far, and `blocks` has them as serialised fields of a `ScanPart`."""
 
@@ -105,7 +109,7 @@ class MergedCursor:
             raise MergeDeclined("the count is too long")
         for key in self._locked:
             if not rest or (rest <= key if scan.reverse else key < rest):
-                raise MergeDeclined("a key is locked")
+                raise MergeLocked
         part.rest = rest
         return True
 

@@ -27,7 +27,7 @@ from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES
 from flotta_storage.requests.connection import Answer
 from flotta_storage.requests.shard_access import ShardAccess
-from flotta_storage.scans.merged_cursor import MergedCursor, MergeDeclined
+from flotta_storage.scans.merged_cursor import MergedCursor, MergeDeclined, MergeLocked
 from flotta_storage.scans.scan_cursor import check_scan
 
 MERGED_SHARDS_MAX: Final = 32  # the first step seeks in all of them
@@ -144,6 +144,8 @@ class MergedScans:
             cursor = scan.cursor = scan.cursor or self._open_cursor(scan)
             if not cursor.step(is_last=self._shards.groups.now_ms() >= scan.stop_ms):
                 return True
+        except MergeLocked:
+            scan.finish(replies.locked(request))
         except (MergeDeclined, StateCorrupt) as reason:
             scan.finish(replies.unavailable(request, str(reason)))
         except Exception as error:  # the node's own error: the sender gets a reply, and other scans continue
