@@ -6,6 +6,7 @@ pub const REQUEST_ID_BYTES_MAX: usize = 256;
 pub const TTL_MS_MAX: u64 = 4_398_046_511_104;
 pub const STATE_CHARS_MAX: usize = 512;
 pub const COUNT_ROWS: u64 = 65_536;
+pub const SHARE_BYTES_MIN: u64 = 65_536;
 pub const PAGE_BYTES_DEFAULT: u64 = 1_048_576;
 pub const ROWS_DEFAULT: u64 = 1_000;
 pub const FINGERPRINT_BYTES: usize = 16;
@@ -16,6 +17,7 @@ pub const ATTEMPT_ID_BYTES: usize = 16;
 pub const PROMPT_MS: u64 = 10_000;
 pub const PARTS_BYTES_MAX: u64 = 67_108_864;
 pub const PARTS_MAX: usize = 1_000;
+pub const MERGED_SHARDS_MAX: usize = 32;
 /// mvcc.v1.KeyValue
 pub mod armada_key_value {
     pub const KEY: u64 = 1;
@@ -76,6 +78,7 @@ pub mod change_row {
 /// kvdb.gateway.Status.Code
 pub mod code {
     pub const OK: u64 = 1;
+    pub const INVALID_ARGUMENT: u64 = 2;
     pub const NOT_FOUND: u64 = 3;
     pub const UNAVAILABLE: u64 = 9;
     pub const TIMEOUT: u64 = 10;
@@ -205,6 +208,7 @@ pub mod kind {
     pub const PUT: u64 = 2;
     pub const DELETE: u64 = 3;
     pub const SCAN: u64 = 4;
+    pub const SCAN_SHARDS: u64 = 50;
     pub const TXN: u64 = 5;
     pub const PREPARE: u64 = 19;
     pub const DECIDE: u64 = 20;
@@ -232,6 +236,8 @@ pub mod operation {
     pub const REQUEST_ID: u64 = 23;
     pub const TICKET: u64 = 40;
     pub const SCAN: u64 = 30;
+    pub const MORE_SHARD_IDS: u64 = 34;
+    pub const MORE_EPOCHS: u64 = 35;
 }
 /// flotta.storage.v1.OperationFrame
 pub mod operation_frame {
@@ -364,12 +370,15 @@ pub mod scan_part {
     pub const SHARD_ID: u64 = 8;
     pub const REVISION: u64 = 9;
     pub const GUARANTEE: u64 = 10;
+    pub const REVISIONS: u64 = 11;
 }
 /// flotta.storage.v1.ScanRange
 pub mod scan_range {
     pub const START: u64 = 1;
     pub const END: u64 = 2;
     pub const REVERSE: u64 = 3;
+    pub const COUNT_ONLY: u64 = 5;
+    pub const ROWS_MAX: u64 = 6;
     pub const BYTES_MAX: u64 = 7;
 }
 /// flotta.kv.v1.ScanRequest
