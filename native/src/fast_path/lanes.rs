@@ -14,7 +14,7 @@ use super::host::Command;
 use super::host::FastPathWrite;
 use super::puts::Put;
 use super::ticket::{InFlight, Ticket};
-use crate::proto::{Fields, Value};
+use crate::proto::{bytes_of, Fields, Value};
 use crate::raft::error::Fatal;
 use crate::schema::{operation, operation_frame};
 use bytes::Bytes;
@@ -105,7 +105,7 @@ impl Lanes {
             return Sorted::nothing(body);
         }
         let (mut rest, mut puts) = (Vec::new(), Vec::new());
-        let mut gets: BTreeMap<u64, FastPathGets> = BTreeMap::new();
+        let mut gets: BTreeMap<Vec<u64>, FastPathGets> = BTreeMap::new();
         let mut plans: HashMap<&[u8], Arc<Plan>> = HashMap::new();
         let mut fields = Fields(&body);
         loop {
@@ -123,8 +123,9 @@ impl Lanes {
             } else if let Some(put) = self.write(operation, || body.slice_ref(raw), link, now_us, &mut plans)
             {
                 puts.push(put);
-            } else if let Some(group) = self.led_group(operation, now_us) {
-                let some = gets.entry(group).or_insert_with(|| FastPathGets::new(vec![group], link));
+            } else if let Some(groups) = self.led_groups(operation, now_us) {
+                let some =
+                    gets.entry(groups).or_insert_with_key(|groups| FastPathGets::new(groups.clone(), link));
                 some.operations.extend_from_slice(raw);
                 some.tickets.push(Ticket::new(&self.in_work, operation.len()));
             } else {
@@ -145,10 +146,14 @@ impl Lanes {
         requests < self.requests_max && (bytes == 0 || bytes + operation_bytes as u64 <= self.bytes_max)
     }
 
-    /// The group of a plain get that the host may take.
-    fn led_group(&self, operation: &[u8], now_us: u64) -> Option<u64> {
-        let (group, opened_us) = self.led.get(shard_of(operation)?)?;
-        (now_us.saturating_sub(*opened_us) < OPEN_US).then_some(*group)
+    /// The groups of a plain get or a scan that the host may take.
+    fn led_groups(&self, operation: &[u8], now_us: u64) -> Option<Vec<u64>> {
+        let shards = [shard_of(operation)?].into_iter().chain(bytes_of(operation, operation::MORE_SHARD_IDS));
+        let groups = shards.map(|shard_id| {
+            let (group, opened_us) = self.led.get(shard_id)?;
+            (now_us.saturating_sub(*opened_us) < OPEN_US).then_some(*group)
+        });
+        groups.collect()
     }
 
     /// A write that the host may take. `raw`: the operation as a frame of its own.
