@@ -84,9 +84,9 @@ def main(folder: Path, cases: list[str]) -> None:
         addresses = {name: f"127.0.0.1:{base + number}" for number, name in enumerate(PROCESSES)}
         programs = services(folder / f"data-{shards}", addresses) | {"sdk": partial(drive, folder, addresses, names)}
         pids = lockstep.run_together(programs, COUNTED)
-        for number, name in enumerate(names, 1):
+        for number, name in enumerate(names, 1):  # odd dumps have the warm-ups
             for process in COUNTED:
-                (folder / f"dump.{pids[process]}.{number}").rename(folder / f"{name}.{process}.callgrind")
+                (folder / f"dump.{pids[process]}.{2 * number}").rename(folder / f"{name}.{process}.callgrind")
 
 
 if __name__ == "__main__":

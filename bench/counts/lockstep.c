@@ -45,7 +45,7 @@
 #define REAL(name) ({ static void *found; (__typeof__(&name))(found ?: (found = find(#name))); })
 
 enum State { ENDED, READY, WAITING, POLLING };
-enum Order { INSTRUMENT = 1, ZERO, DUMP };
+enum Order { INSTRUMENT = 1, BEGIN, END };
 
 typedef struct {
     int has_turn, process, spins;
@@ -89,7 +89,7 @@ static Thread *next_thread(void) {
         do {
             if (++one == world->thread + world->threads) one = world->thread;
             if (one->state == ENDED) continue;
-            int64_t deadline = one->is_grpcs && world->order == ZERO ? NEVER : one->deadline;
+            int64_t deadline = one->is_grpcs && world->order == BEGIN ? NEVER : one->deadline;
             if (one->state == READY || deadline <= world->now) return one;
             if (one->state == POLLING && one->parked_at != world->turns) return one;
             if (deadline < earliest) earliest = deadline;
@@ -113,8 +113,8 @@ static void await_turn(void) {
     if (!is_counted || obeyed == world->order) return;
     switch (obeyed = world->order) {
     case INSTRUMENT: CALLGRIND_START_INSTRUMENTATION; break;
-    case ZERO: CALLGRIND_ZERO_STATS; tally = (Tally){0}; break;
-    case DUMP: CALLGRIND_DUMP_STATS; world->dumped[me->process] = tally; break;
+    case BEGIN: CALLGRIND_DUMP_STATS; tally = (Tally){0}; break; /* ZERO_STATS would keep the system calls */
+    case END: CALLGRIND_DUMP_STATS; world->dumped[me->process] = tally; break;
     }
 }
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import NoReturn
 
 LIBRARY = "lockstep.so"
-INSTRUMENT, ZERO, DUMP = 1, 2, 3
+INSTRUMENT, BEGIN, END = 1, 2, 3
 _process = ctypes.CDLL(None)
 
 
@@ -76,5 +76,5 @@ def order(what: int) -> None:
 
 
 def tally(number: int) -> tuple[int, int]:
-    """The replaced system calls, and the wake-ups, of a process between ZERO and DUMP."""
+    """The replaced system calls, and the wake-ups, of a process between BEGIN and END."""
     return _process.lockstep_system_calls(number), _process.lockstep_wakeups(number)

@@ -29,6 +29,7 @@ from bench.counts.cases import CASES
 from bench.counts.profiles import OwnCosts
 
 ROLES = {"sdk": ["sdk"], "gateway": ["gateway"], "nodes": ["node-1", "node-2", "node-3"]}
+NOT_COMPARABLE = 3  # the exit code
 TIMEOUT_S = 1_800
 VARIABLES = {
     "PYTHONHASHSEED": "0",
@@ -81,7 +82,7 @@ def arguments(words: Sequence[str]) -> argparse.Namespace:
     parser = command_parser(__name__, __doc__)
     parser.add_argument("--cases", default=",".join(CASES), help=f"with commas between them: {', '.join(CASES)}")
     parser.add_argument("--against", type=Path, metavar="FILE", help="compare with these counts, not the stored ones")
-    parser.add_argument("--check", action="store_true", help="fail on a rise, or if the counts are not comparable")
+    parser.add_argument("--check", action="store_true", help="exit with 1 on a rise, and with 3 if the setups differ")
     parser.add_argument("--save", type=Path, nargs="?", const=stored.PATH, metavar="FILE", help="write the counts")
     parser.add_argument("--profile", type=Path, metavar="DIR", help="keep callgrind's files, and summaries, here")
     given = parser.parse_args(words)
@@ -102,7 +103,8 @@ def main(words: Sequence[str]) -> int:
     setup = stored.this_setup()
     earlier, mismatch = stored.load(given.against or stored.PATH, setup)
     if mismatch and given.check:
-        raise SystemExit(f"error: {mismatch}")
+        print(f"not compared: {mismatch}", file=sys.stderr)
+        return NOT_COMPARABLE
     for output in filter(None, (given.profile, given.save and given.save.parent)):
         output.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="flotta-counts-") as folder:
@@ -116,4 +118,6 @@ def main(words: Sequence[str]) -> int:
     errors = stored.rises(counts, earlier) if given.check else []
     for error in errors:
         print(f"error: {error}", file=sys.stderr)
+    if given.check:
+        print(f"{len(counts)} cases checked, {len(errors)} errors")
     return 1 if errors else 0

@@ -111,9 +111,9 @@ def run(case: Case, address: str) -> None:
         call(callers.prepare(case.calls * WARM_UP_US // COUNTED_US))
         works = callers.prepare(case.calls)
         gc.collect()
-        lockstep.order(lockstep.ZERO)
+        lockstep.order(lockstep.BEGIN)
         began_s = time.monotonic()
         call(works)
-        lockstep.order(lockstep.DUMP)
+        lockstep.order(lockstep.END)
         if (took_us := (time.monotonic() - began_s) * 1e6) > 1.5 * COUNTED_US:
             raise RuntimeError(f"{case} waited for timers: it took {took_us:.0f} virtual µs instead of {COUNTED_US}")
