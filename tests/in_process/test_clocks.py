@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from calm_cluster import CalmCluster, small_cluster
 from flotta._async.calls import AsyncCalls
-from flotta._core.messages import get_request
+from flotta._async.sessions import AsyncKeyCalls
 from flotta._core.request_ids import WriteIds
-from flotta.models import Entry, Put
+from flotta.models import Entry
 from flotta_cluster.hashing import shard_index
 from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
@@ -32,7 +32,7 @@ class Sdk:
         self._cluster = cluster
         self.sent = 0
         ids = WriteIds(ClientClock(cluster.world, off_ms))
-        self._calls = AsyncCalls(self, 5_000, ids)  # type: ignore[arg-type]  # it has one way to the cluster
+        self._keys = AsyncKeyCalls(AsyncCalls(self, 5_000, ids))  # type: ignore[arg-type]  # it has one way to the cluster
 
     def here(self) -> "Sdk":
         return self
@@ -46,10 +46,10 @@ class Sdk:
         return True
 
     def put(self, key: str, ttl_ms: int = 0) -> int | None:
-        return self._cluster.run(self._calls.write(Put(key, "v", ttl_ms), None))
+        return self._cluster.run(self._keys.put(key, "v", ttl_ms=ttl_ms))
 
     def get(self, key: str) -> Entry | None:
-        return self._cluster.run(self._calls.get(get_request(key), None))
+        return self._cluster.run(self._keys.get(key))
 
 
 @pytest.fixture(scope="module")

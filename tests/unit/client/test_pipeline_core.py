@@ -3,6 +3,7 @@
 import random
 
 import pytest
+from flotta.transport.calls import CallQueue, Kind, Rpc
 from flotta.transport.liveness import TICK_S
 from flotta.transport.pipeline import CALL_BYTES_MAX, GREETING_S, PAUSE_S, SOON_S, STALL_S, UNKNOWN_PAUSE_S
 from flotta.transport.status import Code
@@ -114,6 +115,28 @@ def test_open_calls_respect_gateway_limit_and_lanes_take_turns():
     wired.peer.echo(other.number)
     assert wired.settle() == [other]
     assert list(wired.peer.requests) == [busy[0].number, busy[1].number]
+
+
+@given(st.lists(st.sampled_from("abc") | st.integers(0, 20), max_size=40))
+def test_queue_keeps_each_call_until_it_is_removed_and_serves_lanes_in_rounds(steps):
+    """A letter adds a call to that lane. A number removes a call, which may have left already."""
+    queue, calls, removed = CallQueue(), [], set()
+    for step in steps:
+        if isinstance(step, str):
+            calls.append(Rpc(Kind.SHORT, step, b"", 0))
+            queue.add(calls[-1])
+        elif calls:
+            removed.add(call := calls[step % len(calls)])
+            queue.remove(call)
+    waiting, served = [call for call in calls if call not in removed], []
+    assert sorted(queue, key=calls.index) == waiting
+    while call := queue.first:
+        served.append(call)
+        queue.remove(call)
+    assert sorted(served, key=calls.index) == waiting
+    rounds = [[other for other in waiting if other.lane == call.lane].index(call) for call in served]
+    assert rounds == sorted(rounds)
+    assert not queue._lanes
 
 
 def test_abandoned_call_frees_its_slot_and_gets_no_reply():

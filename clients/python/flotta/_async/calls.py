@@ -21,6 +21,7 @@ from flotta._core.values import UNREAD, Values
 from flotta.errors import FlottaError, OutcomeUnknownError, PayloadTooLargeError
 from flotta.models import AnyRequest, Delete, Duration, Entry, Get, Put
 
+_RATE_LIMITED = pb.Status.RATE_LIMITED
 BATCH_ITEMS = 1_000  # what a gateway takes by default
 
 
@@ -69,15 +70,14 @@ class AsyncCalls:
 
     async def get(self, request: pb.GetRequest, timeout_ms: Duration | None) -> Entry[Any] | None:
         """The entry that a read found."""
-        response = cast("pb.GetResponse", await self._call(request, "", timeout_ms))
-        return entry_of(response, self.values and self.decoder(request.head_only))
+        return entry_of(await self.send(request, "", timeout_ms), self.values and self.decoder(request.head_only))
 
-    async def write(self, write: Put | Delete, timeout_ms: Duration | None) -> int | None:
-        """The version that a write made."""
-        if write.request_id and self.connections.salts_request_ids():
-            write = replace(write, request_id=salt_request_id(write.request_id))
-        response = await self._call(request_of(write, self.ids), write.request_id, timeout_ms)
-        return version_of(cast("pb.PutResponse | pb.DeleteResponse", answer_to(write, response)))
+    async def delete(self, delete: Delete, timeout_ms: Duration | None) -> int | None:
+        """The version of the deletion; None if there was no key."""
+        if delete.request_id and self.connections.salts_request_ids():
+            delete = replace(delete, request_id=salt_request_id(delete.request_id))
+        response = await self.send(request_of(delete, self.ids), delete.request_id, timeout_ms)
+        return version_of(cast("pb.DeleteResponse", answer_to(delete, response)))
 
     async def batch(
         self, operations: Iterable[AnyRequest], timeout_ms: Duration | None
@@ -171,7 +171,7 @@ class AsyncCalls:
             again: list[int] = []
             for position, response in zip(waiting, responses, strict=True):
                 results[position], must_resend = settle(position, response)
-                if response.status.code == pb.Status.RATE_LIMITED:
+                if response.status.code == _RATE_LIMITED:
                     attempts.pause_at_least(response.status.retry_after_ms)
                     again.append(position)
                 elif must_resend:
@@ -186,13 +186,13 @@ class AsyncCalls:
         cluster = self.cluster
         while True:
             response = await send()
-            if response.status.code != pb.Status.RATE_LIMITED:
+            if response.status.code != _RATE_LIMITED:
                 return response
             attempts.pause_at_least(response.status.retry_after_ms)
             if not await cluster.rest(attempts):
                 return response
 
-    async def _call(self, request: Request, own_id: str, timeout_ms: Duration | None) -> Response:
+    async def send(self, request: Request, own_id: str, timeout_ms: Duration | None) -> Any:
         """The response to one request. `own_id`: the request id that the caller gave, which is never replaced."""
         if self._session is not None:
             self._session.prepare((request,))
@@ -204,9 +204,8 @@ class AsyncCalls:
             except FlottaError:
                 self._forget((request,))
                 raise
-            status = response.status
-            if status.code == pb.Status.RATE_LIMITED:
-                attempts.pause_at_least(status.retry_after_ms)
+            if response.status.code == _RATE_LIMITED:
+                attempts.pause_at_least(response.status.retry_after_ms)
                 if await cluster.rest(attempts):
                     continue
             elif self._must_resend(own_id, request, response, attempts):
@@ -224,13 +223,13 @@ class AsyncCalls:
                 if not isinstance(request, pb.GetRequest):
                     self._session.forget(request.key)
 
-    def _must_resend(self, own_id: str, request: Request, response: Response, attempts: Attempts) -> bool:
+    def _must_resend(self, own_id: str, request: Any, response: Any, attempts: Attempts) -> bool:
         """Whether the request was changed and is to be sent again. A write has another request id then, because a
         shard refused it only for the time in its id. A read is STRONG then, because the shard had not reached the
         session's revision. After an overload, requests are sent again unchanged."""
-        if self.ids is not None and not isinstance(response, pb.GetResponse):
+        if self.ids is not None and type(response) is not pb.GetResponse:
             if own_id:
                 self.ids.heard(response)
-            elif renewed_id(self.ids, cast("pb.PutRequest", request), response, attempts):
+            elif renewed_id(self.ids, request, response, attempts):
                 return True
         return self._session is not None and self._session.is_ahead(request, response)

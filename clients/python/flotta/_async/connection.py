@@ -22,7 +22,7 @@ import weakref
 from collections.abc import Callable
 from functools import partial
 
-from flotta.transport.calls import Kind, Rpc
+from flotta.transport.calls import SHORT, Kind, Rpc
 from flotta.transport.liveness import TICK_S
 from flotta.transport.socket_watcher import SocketWatcher
 from flotta.transport.wire import BaseConnection, Job, Wire
@@ -79,7 +79,7 @@ class AsyncConnection(BaseConnection):
 
     def post(self, job: Job, call: Rpc) -> None:
         self._wire.jobs.append((job, call))
-        if self._is_lone or (call.kind is not Kind.SHORT and call.stream is None):  # `is_usable` must count it
+        if self._is_lone or (call.kind is not SHORT and call.stream is None):  # `is_usable` must count it
             self._is_lone = False
             self.work()
         elif not self._is_flushing and not self._loop.is_closed():

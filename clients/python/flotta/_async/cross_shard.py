@@ -53,7 +53,8 @@ async def answer_to(
             return await _across_shards(calls, txns, attempts, options)
         except (InvalidArgumentError, PreconditionFailedError):
             layouts.pop(table, None)  # the keys may be in one shard by now, where fewer limits apply
-    request = pb.CommitRequest(table=table, txn=txn, ticket=options.ticket)
+    request = pb.CommitRequest(table=table, ticket=options.ticket)
+    request.txn.CopyFrom(txn)
     is_spread = partial(is_refused_as_spread, txn)
     response: pb.CommitResponse = await until_known(
         calls, COMMIT, request, attempts, writes=bool(txn.success), proves_nothing=is_spread

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from functools import partial
 from itertools import pairwise
 from typing import Any, cast
@@ -29,7 +29,7 @@ from flotta._core.rpc_failures import LOST, UNANSWERED, is_overload, is_refusal,
 from flotta._core.token_file import TokenFile
 from flotta._core.tracing import add_trace, trace_headers
 from flotta.errors import FlottaError, InternalError, OutcomeUnknownError, UnavailableError
-from flotta.transport.calls import Kind, Metadata, Rpc
+from flotta.transport.calls import SHORT, Kind, Metadata, Rpc
 from flotta.transport.methods import HEALTH, Method, service
 from flotta.transport.pipeline import CALL_BYTES_MAX
 from flotta.transport.status import Code, RpcError
@@ -38,9 +38,14 @@ REACH_S = 1.5  # then the next gateway is tried, while connecting continues in t
 FAILOVER_REACH_S = 0.25  # the same soon after a failover: calls have lost time, and the next gateway may be dead too
 FAILOVER_LASTS_S = 5.0
 FAILOVER_BACKOFF_S = 4.0
-_METHODS: dict[type[Request], str] = {pb.GetRequest: "Get", pb.PutRequest: "Put", pb.DeleteRequest: "Delete"}
 _DEFAULT_TABLE = service(pb, "KvGateway") | service(kv_pb2, "Kv")
 _NAMED_TABLE = service(kv_tables_pb2, "Kv", "tables")
+_FORMS: dict[type[Request], tuple[str, str, Any]] = {
+    pb.GetRequest: ("Get", "get", kv_tables_pb2.GetRequest),
+    pb.PutRequest: ("Put", "put", kv_tables_pb2.PutRequest),
+    pb.DeleteRequest: ("Delete", "delete", kv_tables_pb2.DeleteRequest),
+}
+"""The method of a request, its field in an enclosing message, and that message for a named table."""
 
 
 class AsyncGateways:
@@ -49,6 +54,7 @@ class AsyncGateways:
     def __init__(self, addresses: Sequence[str], tls: Tls | None, token: Token = "") -> None:
         self._addresses = tuple(addresses)
         self._token = token
+        self._authorization = None if callable(token) else auth_metadata(token)
         self._channels = AsyncChannels(tls)
         self.rest, self.close = self._channels.rest, self._channels.close
         self._address, self._successors = addresses[0], dict(pairwise([*dict.fromkeys(addresses), addresses[0]]))
@@ -68,28 +74,25 @@ class AsyncGateways:
             if not await self.rest(attempts):
                 raise UnavailableError(f"the gateway at {self._address} reports that it is not serving")
 
-    async def call(self, table: str, request: Request, attempts: Attempts) -> Response:
+    def call(self, table: str, request: Request, attempts: Attempts) -> Awaitable[Any]:
         """The response to a request about one key."""
-        method = _METHODS[type(request)]
-        response: Response
+        method, field, enclosing = _FORMS[type(request)]
         if table == DEFAULT_TABLE:
-            response = await self.exchange(_DEFAULT_TABLE[method], request, attempts, (request,))
-        else:
-            in_table = getattr(kv_tables_pb2, f"{method}Request")(table=table, **{method.lower(): request})
-            response = await self.exchange(_NAMED_TABLE[method], in_table, attempts, (request,), table=table)
-        return response
+            return self.exchange(_DEFAULT_TABLE[method], request, attempts, (request,))
+        in_table = enclosing(table=table)
+        getattr(in_table, field).CopyFrom(request)
+        return self.exchange(_NAMED_TABLE[method], in_table, attempts, (request,), table=table)
 
     async def call_many(self, table: str, requests: Sequence[Request], attempts: Attempts) -> list[Response]:
         """The response to each request of a batch, in order."""
-        items = [kv_pb2.BatchItem(**{_METHODS[type(one)].lower(): cast("Any", one)}) for one in requests]
-        if table == DEFAULT_TABLE:
-            answer = await self.exchange(_DEFAULT_TABLE["Batch"], kv_pb2.BatchRequest(items=items), attempts, requests)
-        else:
-            batch = kv_tables_pb2.BatchRequest(table=table, items=items)
-            answer = await self.exchange(_NAMED_TABLE["Batch"], batch, attempts, requests, table=table)
-        if len(answer.results) != len(requests):
-            raise InternalError(f"the gateway returned {len(answer.results)} results for {len(requests)} requests")
-        return [response_of(result) for result in answer.results]
+        batch = kv_pb2.BatchRequest() if table == DEFAULT_TABLE else kv_tables_pb2.BatchRequest(table=table)
+        methods, add = _DEFAULT_TABLE if table == DEFAULT_TABLE else _NAMED_TABLE, batch.items.add
+        for request in requests:
+            getattr(add(), _FORMS[type(request)][1]).CopyFrom(request)
+        results = (await self.exchange(methods["Batch"], batch, attempts, requests, table=table)).results[:]
+        if len(results) != len(requests):
+            raise InternalError(f"the gateway returned {len(results)} results for {len(requests)} requests")
+        return [response_of(result) for result in results]
 
     async def scan(self, table: str, request: kv_pb2.ScanRequest, attempts: Attempts) -> Any:
         """One page of a scan."""
@@ -122,17 +125,21 @@ class AsyncGateways:
         """
         if (trace := trace_headers()) and hasattr(message, "ctx"):
             add_trace(message)
-        data = message if isinstance(message, bytes) else message.SerializeToString()
-        kind = Kind.WAITING if waits else Kind.ALONE if len(data) > CALL_BYTES_MAX else Kind.SHORT
+        data = message.SerializeToString() if isinstance(message, Message) else message
+        kind = Kind.WAITING if waits else Kind.ALONE if len(data) > CALL_BYTES_MAX else SHORT
         lane, metadata = "" if table == DEFAULT_TABLE else table, metadata + trace
-        check_age = partial(check_request_age, requests, attempts)
-        is_safe, failovers = safe and all(map(is_safe_to_retry, requests)), 0
+        is_safe, writes, failovers = safe, False, 0
+        for request in requests:
+            if type(request) is not pb.GetRequest:
+                is_safe, writes = is_safe and is_safe_to_retry(request), True
+        check_age = partial(check_request_age, requests, attempts) if writes else None
         while True:
             if len(self._addresses) > 1 and self._channels.must_leave(self._address):
                 self.switch_from(self._address)
             address = self._address
             body = data + retry_fields if attempts.in_doubt else data
-            call = Rpc(kind, method.path, body, attempts.deadline_s, auth_metadata(self._token), metadata, lane)
+            authorization = auth_metadata(self._token) if self._authorization is None else self._authorization
+            call = Rpc(kind, method.path, body, attempts.deadline_s, authorization, metadata, lane)
             call.may_fail_over = is_safe
             if failovers > len(self._addresses):  # all gateways may be cut off, or by now only this one
                 call.failover_delay_s = FAILOVER_BACKOFF_S * (failovers - len(self._addresses))
@@ -166,7 +173,6 @@ class AsyncGateways:
                     if (attempts.in_doubt or outlasts_overload) and is_overload(error) and await self.rest(attempts):
                         continue  # only an answer ends the doubt
                     raise_transport(error, address, later=method.feature, in_doubt=attempts.in_doubt, changes=changes)
-                writes = any(not isinstance(request, pb.GetRequest) for request in requests)
                 attempts.in_doubt = attempts.in_doubt or changes or (writes and not is_refusal(error))
                 if not await self.rest(attempts):
                     raise_transport(error, address, later=method.feature, in_doubt=attempts.in_doubt)

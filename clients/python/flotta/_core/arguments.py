@@ -34,7 +34,7 @@ def data(name: str, given: object) -> bytes:
     if type(given) is bytes:  # nearly always, so it comes first
         return given
     if isinstance(given, str):
-        return _utf8(name, given, "; pass it as bytes")
+        return given.encode() if given.isascii() else _utf8(name, given, "; pass it as bytes")
     if isinstance(given, _BYTES):
         return bytes(given)
     empty = '; write "" for an empty one' if given is None else ""
@@ -164,7 +164,7 @@ def invocations(given: Iterable[Call]) -> tuple[Call, ...]:
 def keys(given: Iterable[Data]) -> list[bytes]:
     if isinstance(given, Data) or not isinstance(given, Iterable):
         raise InvalidArgumentError(f"keys is {_shown(given)}; it must be a list of keys")
-    found = [data(f"keys[{place}]", key) for place, key in enumerate(given)]
+    found = [key if type(key) is bytes else data(f"keys[{place}]", key) for place, key in enumerate(given)]
     for place, key in enumerate(found):  # before the first batch, so that a bad key changes nothing
         if not 0 < len(key) <= KEY_BYTES_MAX:
             raise InvalidArgumentError(f"keys[{place}] is {len(key)} bytes long; it must have 1 to {KEY_BYTES_MAX}")
@@ -321,6 +321,8 @@ def _whole(
     limits: str = "",
 ) -> int:
     """A whole number within limits. numpy's integers and floats such as 5.0 count, too; True and False do not."""
+    if type(given) is int and least <= given <= most:
+        return given
     whole: int | None = None
     if isinstance(given, float) and given.is_integer():
         whole = int(given)

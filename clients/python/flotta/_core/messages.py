@@ -1,4 +1,8 @@
-"""Converts the caller's operations into gateway messages, and responses into results and errors."""
+"""Converts the caller's operations into gateway messages, and responses into results and errors.
+
+This runs for every call, so fields are assigned in place. Protobuf's keyword arguments cost twice as much, and
+serialise and parse a nested message to copy it.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +10,7 @@ import base64
 import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from operator import attrgetter
 from typing import Any, Generic
 
@@ -18,7 +23,7 @@ from flotta._core import arguments
 from flotta._core.request_ids import WriteIds
 from flotta._core.tracing import add_trace
 from flotta._core.values import Values
-from flotta.models import Consistency, Data, Duration, Entry, Get, Guarantee, Page, Put, V
+from flotta.models import Consistency, Data, Delete, Duration, Entry, Get, Guarantee, Page, Put, V
 from flotta.models import Request as Operation
 
 _ROW_FIELDS = ("key", "value", "version", "create_time_ms", "update_time_ms", "expire_time_ms")
@@ -30,6 +35,10 @@ Request = pb.GetRequest | pb.PutRequest | pb.DeleteRequest
 Response = pb.GetResponse | pb.PutResponse | pb.DeleteResponse
 
 GUARANTEES = {guarantee.value: guarantee for guarantee in Guarantee}
+_OK = pb.Status.OK
+_STRONG = Consistency.STRONG
+_STRONG_READ = pb.ReadOptions(consistency=pb.STRONG)
+_STRONG_GET = partial(pb.GetRequest.FromString, pb.GetRequest(options=_STRONG_READ).SerializeToString())
 _ARGUMENTS = {
     "if_not_exists": "if_absent",
     "if_version_equals": "if_version",
@@ -57,29 +66,36 @@ ERRORS: dict[int, type[errors.FlottaError]] = {
 
 def request_of(operation: Operation, ids: WriteIds | None) -> Request:
     """The message for an operation. With `ids`, a write without a request id gets one."""
-    if not isinstance(operation, Operation):
+    if isinstance(operation, Get):
+        return get_request(operation.key, operation.consistency, operation.max_staleness_ms, operation.head_only)
+    if isinstance(put := operation, Put):
+        return put_request(put.key, put.value, put.ttl_ms, put.if_version, put.if_absent, put.request_id, ids)
+    if not isinstance(operation, Delete):
         raise errors.InvalidArgumentError(
             f"a request is of type {type(operation).__name__}; it must be Get, Put or Delete"
         )
-    if isinstance(operation, Get):
-        return get_request(operation.key, operation.consistency, operation.max_staleness_ms, operation.head_only)
     key = arguments.data("key", operation.key)
     version = arguments.version(operation.if_version)
-    if isinstance(operation, Put):
-        put = pb.PutRequest(key=key)
-        options = _write_options(put, version, operation.request_id, ids)
-        if ttl_ms := arguments.ttl_ms(operation.ttl_ms):
-            options.ttl_ms = ttl_ms
-        if operation.if_absent or version == 0:
-            options.if_not_exists = True
-        put.value = arguments.value(operation.value)
-        return put
     if version == 0:
         # Deleting a missing key changes nothing, so a read is enough to check whether the condition holds.
-        return pb.GetRequest(key=key, head_only=True, options=pb.ReadOptions(consistency=pb.STRONG))
+        return pb.GetRequest(key=key, head_only=True, options=_STRONG_READ)
     delete = pb.DeleteRequest(key=key)
     _write_options(delete, version, operation.request_id, ids)
     return delete
+
+
+def put_request(
+    key: Data, value: object, ttl_ms: Duration, version: int | None, if_absent: bool, own_id: str, ids: WriteIds | None
+) -> pb.PutRequest:
+    put = pb.PutRequest()
+    put.key, version = arguments.data("key", key), arguments.version(version)
+    options = _write_options(put, version, own_id, ids)
+    if ttl := arguments.ttl_ms(ttl_ms):
+        options.ttl_ms = ttl
+    if if_absent or version == 0:
+        options.if_not_exists = True
+    put.value = arguments.value(value)
+    return put
 
 
 def get_request(
@@ -88,10 +104,12 @@ def get_request(
     max_staleness_ms: Duration = 0,
     head_only: bool = False,
 ) -> pb.GetRequest:
-    request = pb.GetRequest(key=arguments.data("key", key))
+    request = _STRONG_GET()
+    request.key = arguments.data("key", key)
     if head_only:
         request.head_only = True
-    set_reading(request.options, consistency, max_staleness_ms)
+    if consistency is not _STRONG or type(max_staleness_ms) is not int or max_staleness_ms:
+        set_reading(request.options, consistency, max_staleness_ms)
     add_trace(request)
     return request
 
@@ -138,7 +156,7 @@ def answer_to(operation: Operation, response: Response) -> Response:
         return response
     status = response.status
     if isinstance(response, pb.GetResponse):
-        if status.code == pb.Status.OK:
+        if status.code == _OK:
             message = f"if_version is 0, but the key has version {response.kv.version}"
             status = pb.Status(code=pb.Status.VERSION_MISMATCH, message=message, shard_id=status.shard_id)
         return pb.DeleteResponse(status=status)
@@ -158,14 +176,20 @@ def response_of(result: kv_pb2.BatchResult) -> Response:
 def entry_in(
     kv: pb.KeyValue, values: Values | None, guarantee: Guarantee = Guarantee.UNKNOWN, shard: str = "", at: int = 0
 ) -> Entry[Any]:
-    key, value = kv.key, kv.value if values is None else values.decode(kv.key, kv.value)
-    return Entry(key, value, kv.version, kv.create_time_ms, kv.update_time_ms, kv.expire_time_ms, guarantee, shard, at)
+    entry: Any = _EntryDraft()
+    entry.key, entry.value = kv.key, kv.value if values is None else values.decode(kv.key, kv.value)
+    entry.version, entry.expire_time_ms = kv.version, kv.expire_time_ms
+    entry.create_time_ms, entry.update_time_ms = kv.create_time_ms, kv.update_time_ms
+    entry.guarantee, entry.shard_id, entry.revision = guarantee, shard, at
+    entry.__class__ = Entry
+    finished: Entry[Any] = entry
+    return finished
 
 
 def entry_of(response: pb.GetResponse, values: Values | None = None) -> Entry[Any] | None:
     """The entry that a get found; None if there is none."""
     status = response.status
-    if status.code != pb.Status.OK:
+    if status.code != _OK:
         if status.code == pb.Status.NOT_FOUND:
             return None
         raise_unless_ok(status)
@@ -176,15 +200,16 @@ def entry_of(response: pb.GetResponse, values: Values | None = None) -> Entry[An
 def version_of(response: pb.PutResponse | pb.DeleteResponse) -> int | None:
     """The version that a write made; None if there was no key to delete."""
     status = response.status
-    if isinstance(response, pb.DeleteResponse) and status.code == pb.Status.NOT_FOUND:
-        return None
-    raise_unless_ok(status)
+    if status.code != _OK:
+        if isinstance(response, pb.DeleteResponse) and status.code == pb.Status.NOT_FOUND:
+            return None
+        raise_unless_ok(status)
     return response.version
 
 
 def raise_unless_ok(status: pb.Status) -> None:
     code = status.code
-    if code == pb.Status.OK:
+    if code == _OK:
         return
     if code == pb.Status.RATE_LIMITED:
         raise errors.RateLimitedError(status.message, shard_id=status.shard_id, retry_after_ms=status.retry_after_ms)

@@ -35,6 +35,7 @@ from flotta._core.messages import ERRORS, Request, response_of
 from flotta._core.request_ids import REMEMBERED_MS, TIMED, WriteIds, WriteResponse
 from flotta.errors import OutcomeUnknownError
 
+_UNANSWERED = (pb.Status.UNAVAILABLE, pb.Status.TIMEOUT)
 _PROVE_NOTHING = (
     *(errors.UnavailableError, errors.NoTableError, errors.PermissionDeniedError),
     *(errors.PreconditionFailedError, errors.PayloadTooLargeError),
@@ -44,7 +45,7 @@ _PROVE_NOTHING = (
 
 def is_safe_to_retry(request: Request) -> bool:
     """Whether the request may be sent again after an attempt in doubt."""
-    return isinstance(request, pb.GetRequest) or request.options.require_idempotency
+    return type(request) is pb.GetRequest or request.options.require_idempotency
 
 
 def is_forgotten(requests: Iterable[Request], age_ms: int) -> bool:
@@ -90,9 +91,9 @@ def nothing_written(words: str = "nothing was done") -> Iterator[None]:
 
 def may_be_cut_off(reply: Any) -> bool:
     """Whether the gateway got no answer from storage. If the shard itself is down, failing over is harmless."""
-    if isinstance(reply, kv_pb2.BatchResponse):
+    if type(reply) is kv_pb2.BatchResponse:
         return any(may_be_cut_off(response_of(result)) for result in reply.results)
-    return hasattr(reply, "status") and reply.status.code in (pb.Status.UNAVAILABLE, pb.Status.TIMEOUT)
+    return (status := getattr(reply, "status", None)) is not None and status.code in _UNANSWERED
 
 
 def check_request_age(requests: Sequence[Request], attempts: Attempts) -> None:

@@ -24,13 +24,17 @@ class TableAccesses:
     absent: dict[bytes, bool] = field(default_factory=dict)  # keys put with `if_absent`; False: after its own put
 
     def txn(self, *, write: bool) -> pb.Txn:
-        txn = pb.Txn(success=self.written.values() if write else ())
+        txn = pb.Txn()
+        steps, compares = txn.success, txn.compares
+        for step in self.written.values() if write else ():
+            steps.add().CopyFrom(step)
         for key, entry in self.read.items():
-            txn.compares.add(key=key, target=_VERSION, version=entry.version if entry is not None else 0)
+            compare = compares.add()
+            compare.key, compare.target, compare.version = key, _VERSION, entry.version if entry is not None else 0
         for key in self.absent if write else ():
             if self.read.get(key, True) is not None:  # another task has put it during the commit
-                txn.compares.add(key=key, target=_VERSION)
-        txn.compares.extend(self.ranges)
+                compares.add(key=key, target=_VERSION)
+        compares.extend(self.ranges)
         return txn
 
 
@@ -67,6 +71,12 @@ class RunAccesses:
 
 def step_count(txns: dict[str, pb.Txn]) -> int:
     return sum(len(txn.compares) + len(txn.success) for txn in txns.values())
+
+
+def put_step(key: bytes, value: bytes, ttl_ms: int) -> pb.Step:
+    put = (step := pb.Step()).put
+    put.key, put.value, put.ttl_ms = key, value, ttl_ms
+    return step
 
 
 def written_entry(step: pb.Step) -> Entry | None:

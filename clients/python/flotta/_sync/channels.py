@@ -25,7 +25,7 @@ from flotta_runtime.tls.process_tls import Tls, TlsError
 from flotta._core.attempts import Attempts
 from flotta._sync.connection import Connection
 from flotta._sync.primitives import Event, from_any_thread
-from flotta.transport.calls import Kind, Rpc
+from flotta.transport.calls import SHORT, Kind, Rpc
 from flotta.transport.dial import dial
 from flotta.transport.status import Code, RpcError, lost, not_sent, too_long
 from flotta.transport.wire import Wire
@@ -110,7 +110,7 @@ class Channels:
 
     def must_leave(self, address: str) -> bool:
         """Whether the server has announced that it stops soon. True once, so that a single call fails over."""
-        pool = self._pools.get((address, Kind.SHORT))
+        pool = self._pools.get((address, SHORT))
         for connection in pool.connections if pool is not None else ():
             if connection.core.is_leaving and not connection.core.was_left:
                 connection.core.was_left = True

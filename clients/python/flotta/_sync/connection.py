@@ -86,11 +86,12 @@ class Connection(BaseConnection):
             while not is_ready() and not self.core.ended and (left_s := until_s - (now_s := time.monotonic())) > 0:
                 if self._roles.setdefault(_POLLER, me) is me:
                     self._polled_s = now_s
-                    self._poll(me, is_ready, min(left_s, TICK_S))
+                    self._poll(me, is_ready, left_s if left_s < TICK_S else TICK_S)
                 elif not me.acquire(timeout=min(left_s, nap_s)):
                     nap_s = min(2 * nap_s, TICK_S)
                     self._work(me, read=True)
-                if now_s - min(self._polled_s, self._wire.ticked_s) > _STALLED_S and not self._survives_stall(call):
+                is_stalled = now_s - self._polled_s > _STALLED_S or now_s - self._wire.ticked_s > _STALLED_S
+                if is_stalled and not self._survives_stall(call):
                     break
             self._leave(me)
         except BaseException:
@@ -115,12 +116,12 @@ class Connection(BaseConnection):
             if not self.core.ended:
                 if self._woken > 1 and not read:
                     self._let_others_call()
-                readers = [self._readers.pop() for _ in range(len(self._readers))] if self._readers else []
-                finished = wire.exchange(read=read or bool(readers))
+                readers = _take_all(self._readers) if self._readers else None
+                finished = wire.exchange(read=read or readers is not None)
                 if read:
                     self._woken = len(finished)
-                for waiter in readers:
-                    wake(waiter)
+                while readers:
+                    wake(readers.pop())
                 for call in finished:
                     if call.waiter is not me and call.waiter is not None:
                         wake(call.waiter)
@@ -170,6 +171,11 @@ class Connection(BaseConnection):
         if self._sleeper is not None and self._wire.process == os.getpid():
             self._sleeper = None  # once is enough, so the bell is never full
             self._bell_push.send(b"\0")
+
+
+def _take_all(waiters: list[Waiter]) -> list[Waiter]:
+    """Other threads may append meanwhile."""
+    return [waiters.pop() for _ in range(len(waiters))]
 
 
 def _keep(reference: weakref.ref[Connection]) -> None:

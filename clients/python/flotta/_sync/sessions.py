@@ -8,7 +8,8 @@ from contextlib import suppress
 from typing import Generic, Self
 
 from flotta._core import arguments
-from flotta._core.messages import get_request
+from flotta._core.isolation import salt_request_id
+from flotta._core.messages import answer_to, get_request, put_request, version_of
 from flotta._core.retries import nothing_written
 from flotta._sync.calls import Calls
 from flotta.errors import FlottaError, UnavailableError, VersionMismatchError
@@ -62,15 +63,21 @@ class KeyCalls(Generic[V]):
         `request_id` is your own idempotency key. If another process sends the same write with the same id within ten
         minutes, it gets the same result and the write is applied only once.
         """
-        data = value if self._calls.values is None else self._calls.encode(key, value)
-        request = Put(key, data, ttl_ms, if_version, if_absent, request_id)
-        return self._calls.write(request, timeout_ms) or 0
+        calls = self._calls
+        data = value if calls.values is None else calls.encode(key, value)
+        if request_id and calls.connections.salts_request_ids():
+            request_id = salt_request_id(request_id)
+        request = put_request(key, data, ttl_ms, if_version, if_absent, request_id, calls.ids)
+        response = calls.send(request, request_id, timeout_ms)
+        if if_version == 0:
+            response = answer_to(Put(key, data, ttl_ms, if_version, if_absent), response)
+        return version_of(response) or 0
 
     def delete(
         self, key: Data, *, if_version: int | None = None, request_id: str = "", timeout_ms: Duration | None = None
     ) -> int | None:
         """Delete `key`. Returns the version of the deletion, or None if the key did not exist."""
-        return self._calls.write(Delete(key, if_version, request_id), timeout_ms)
+        return self._calls.delete(Delete(key, if_version, request_id), timeout_ms)
 
     def get_many(
         self, keys: Iterable[Data], *, consistency: Consistency = Consistency.STRONG, timeout_ms: Duration | None = None
@@ -95,7 +102,7 @@ class KeyCalls(Generic[V]):
             if entry is None:
                 return None
             with suppress(VersionMismatchError):
-                if self._calls.write(Delete(key, entry.version), attempts.left_s() * 1000) is not None:
+                if self._calls.delete(Delete(key, entry.version), attempts.left_s() * 1000) is not None:
                     return entry
         raise UnavailableError("nothing was done: other clients kept changing the key until the timeout")
 

@@ -33,7 +33,7 @@ from flotta._core.attempts import Attempts
 from flotta._core.kept_results import NO_RESULT, AlreadyCommitted, decode_result, encode_result
 from flotta._core.messages import entry_in, get_request, raise_unless_ok, scan_request, sizes
 from flotta._core.retries import nothing_written
-from flotta._core.txn_accesses import RunAccesses, TableAccesses, step_count, written_entry
+from flotta._core.txn_accesses import RunAccesses, TableAccesses, put_step, step_count, written_entry
 from flotta._core.txn_fields import KeyErrors, describe, incremented, name_large_value
 from flotta._core.values import values_of
 from flotta._interruptions import is_interruption
@@ -220,10 +220,10 @@ class Transaction(Generic[V]):
         """Store `value` under `key` when the transaction commits. With `if_absent`, if the key exists, the commit
         raises AlreadyExistsError and writes nothing."""
         with KeyErrors(self._table, key) as name:
-            put = pb.PutStep(key=name, value=self._encode(name, value), ttl_ms=arguments.ttl_ms(ttl_ms))
+            step = put_step(name, self._encode(name, value), arguments.ttl_ms(ttl_ms))
         with self._lock:
             earlier = self._written.get(name)
-            self._write(name, pb.Step(put=put))
+            self._write(name, step)
             if if_absent and (earlier is None or earlier.HasField("put")):
                 self._state.tables[self._table].absent[name] = earlier is None
 
@@ -270,7 +270,7 @@ class Transaction(Generic[V]):
                 left_ms = _ttl_left_ms(self._calls, self, entry) if own is None else own.put.ttl_ms
             with self._lock:
                 if self._written.get(name) is own:  # otherwise another task has written the key since the read
-                    self._write(name, pb.Step(put=pb.PutStep(key=name, value=data, ttl_ms=left_ms)))
+                    self._write(name, put_step(name, data, left_ms))
                     return cast("V", data if self._values is None else value)
             self._new_attempts()  # raises after the deadline
 
@@ -313,7 +313,7 @@ class Transaction(Generic[V]):
         """For one request. Requests run concurrently, so they share only the deadline."""
         if self._attempts.is_over():
             raise UnavailableError("nothing was done: the transaction timed out before it could commit")
-        return copy.copy(self._attempts)
+        return self._attempts.__copy__()
 
     def _run(self, function: Callable[[Transaction[Any]], R]) -> R:
         """The result of the function. Reads that are still in flight afterwards raise an error."""
@@ -413,9 +413,8 @@ class Transaction(Generic[V]):
         self, txns: dict[str, pb.Txn], attempts: Attempts, ticket: int = 0, kept_result: bytes = b""
     ) -> pb.CommitResponse | pb.CrossShardResponse:
         state = self._state
-        options = pb.CrossShardRequest(
-            scanned=state.listed_rows(), ticket=ticket, idempotency_key=state.request_id, answer=kept_result
-        )
+        options = pb.CrossShardRequest(scanned=state.listed_rows()) if state.scanned else pb.CrossShardRequest()
+        options.ticket, options.idempotency_key, options.answer = ticket, state.request_id, kept_result
         response = cross_shard.answer_to(state.calls, state.reservation.with_hot_key_first(txns), attempts, options)
         if response.answer:
             earlier = AlreadyCommitted("a transaction with this request_id has already committed")

@@ -8,8 +8,9 @@ tables share one.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from enum import IntEnum
+from itertools import chain
 from typing import Any
 
 from flotta.transport.http2 import Metadata as Metadata
@@ -26,19 +27,16 @@ class Kind(IntEnum):
     STREAM = 3  # many replies
 
 
+SHORT = Kind.SHORT  # for the path of each call: Python 3.11 is slow to look up a member of an enum
+
+
 class Rpc:
     """One attempt of a call. `authorization` is the metadata that a pipeline sends once for all its calls."""
 
-    number = 0  # unique on its connection
-    stream: Stream | None = None  # set once a server may have the request
-    is_abandoned = False
     may_fail_over = False  # its caller can retry it at another gateway, even after it was sent
     failover_delay_s = 0.0  # but not before it has been open for so long
     submitted_s = 0.0
-    parts: list[bytes] | None = None  # of a long reply
-    reply: bytes | None = None
     trailers: Mapping[str, str] = {}
-    failure: RpcError | None = None  # of a stream: also the status OK
     waiter: Any = None  # wakes the caller
     source: Callable[[], bytes | None] | None = None  # of a stream with many requests: returns the next one
 
@@ -59,6 +57,12 @@ class Rpc:
         self.authorization = authorization
         self.metadata = metadata
         self.lane = lane or path
+        self.number = 0  # unique on its connection
+        self.stream: Stream | None = None  # set once a server may have the request
+        self.is_abandoned = False
+        self.parts: list[bytes] | None = None  # of a long reply
+        self.reply: bytes | None = None
+        self.failure: RpcError | None = None  # of a stream: also the status OK
 
     def is_done(self) -> bool:
         return self.reply is not None or self.failure is not None
@@ -74,27 +78,31 @@ class CallQueue:
     """Bounded by its callers: each waits for its call, and removes it at the deadline."""
 
     def __init__(self) -> None:
-        self.lanes: OrderedDict[str, OrderedDict[Rpc, None]] = OrderedDict()  # none is empty
+        self.first: Rpc | None = None  # the call whose turn it is; a lone call needs no lane
+        self._lanes: OrderedDict[str, OrderedDict[Rpc, None]] = OrderedDict()  # all other calls; none is empty
+
+    def __iter__(self) -> Iterator[Rpc]:
+        return chain([self.first] if self.first else (), *self._lanes.values())
 
     def add(self, call: Rpc) -> None:
-        lane = self.lanes.get(call.lane)
-        if lane is None:
-            lane = self.lanes[call.lane] = OrderedDict()
-        lane[call] = None
-
-    def first(self) -> Rpc | None:
-        """The call whose turn it is."""
-        for lane in self.lanes.values():
-            for call in lane:
-                return call
-        return None
+        if self.first is None:
+            self.first = call
+        elif call.lane in self._lanes:
+            self._lanes[call.lane][call] = None
+        else:
+            self._lanes[call.lane] = OrderedDict.fromkeys((call,))
 
     def remove(self, call: Rpc) -> None:
-        """Its lane goes to the back."""
-        lane = self.lanes.get(call.lane)
-        if lane is not None and call in lane:
-            del lane[call]
-            if lane:
-                self.lanes.move_to_end(call.lane)
-            else:
-                del self.lanes[call.lane]
+        """If it was `first`, its lane goes to the back."""
+        lanes, name = self._lanes, call.lane
+        if call is self.first:
+            self.first = None
+            if name in lanes:
+                lanes.move_to_end(name)
+            if lanes:
+                name = next(iter(lanes))
+                self.first = lanes[name].popitem(False)[0]
+        elif name in lanes:
+            lanes[name].pop(call, None)
+        if name in lanes and not lanes[name]:
+            del lanes[name]

@@ -12,13 +12,11 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 from flotta_cluster.health.health_call import CHECK, CUT_OFF, ISOLATED, RELEASE
 from google.protobuf.message import DecodeError
 from h2.exceptions import ProtocolError
 
-from flotta.transport.calls import CallQueue, Kind, Rpc
+from flotta.transport.calls import SHORT, CallQueue, Kind, Rpc
 from flotta.transport.http2 import Http2, Stream
 from flotta.transport.liveness import DEAD_S, SLOW_S, ServerLiveness
 from flotta.transport.pipeline import PIPELINE, CallPipeline
@@ -46,7 +44,7 @@ class Core:
         self.is_unresponsive = False  # the same because it did not answer
         self.was_left = False  # the client has reacted to `is_leaving`
         self._kind = kind
-        self._pipelines = pipelines and kind is Kind.SHORT
+        self._pipelines = pipelines and kind is SHORT
         self._pipeline = CallPipeline(self.http2, self.finished)
         self._queue = CallQueue()
         self._alone: dict[Stream, Rpc] = {}  # calls with a stream of their own
@@ -61,11 +59,11 @@ class Core:
 
     @property
     def is_idle(self) -> bool:
-        return not (self._pipeline.open or self._queue.lanes or self._alone)
+        return not (self._pipeline.open or self._queue.first or self._alone)
 
     def is_usable(self) -> bool:
         """Whether a new call belongs here. Short calls wait for room; others need another connection. Any thread."""
-        return not (self.ended or self.is_retired) and (self._kind is Kind.SHORT or self.http2.room > 0)
+        return not (self.ended or self.is_retired) and (self._kind is SHORT or self.http2.room > 0)
 
     def end(self, reason: str) -> None:
         """The owner then wakes all callers, which `abandon` their calls. Any thread."""
@@ -138,7 +136,7 @@ class Core:
             self._fail_over(problem, now_s, now_s)
         elif self._asked > 1 and self._check is None:  # 1 is the probe
             oldest = [next(iter(calls.values()), None) for calls in (self._pipeline.open, self._alone)]
-            oldest.append(self._queue.first())
+            oldest.append(self._queue.first)
             oldest_s = min((call.submitted_s for call in oldest if call is not None), default=now_s)
             # A full connection has no stream for a check, so a reply to any call has to do. Lock waits owe none.
             is_owed = http2.room > 0 or self._kind is not Kind.WAITING
@@ -148,7 +146,7 @@ class Core:
 
     def _fail_over(self, reason: str, submitted_s: float, now_s: float) -> None:
         """End the calls that were submitted by then, and can continue at another gateway."""
-        for call in list(self._calls()):
+        for call in [*self._pipeline.open.values(), *self._alone.values(), *self._queue]:
             is_due = reason == ISOLATED or now_s - call.submitted_s >= call.failover_delay_s
             is_movable = (call.may_fail_over and is_due) or call.stream is None
             if is_movable and call.submitted_s <= submitted_s and call.deadline_s - now_s > FAILOVER_S:
@@ -157,10 +155,6 @@ class Core:
                 call.failure = failure
                 self.forget(call, now_s)
                 self.finished.append(call)
-
-    def _calls(self) -> Iterator[Rpc]:
-        for calls in (self._pipeline.open.values(), self._alone.values(), *self._queue.lanes.values()):
-            yield from calls
 
     def to_send(self, now_s: float) -> bytes:
         """Bytes for the server, with the calls that it takes now. Empty: there is nothing more."""
@@ -171,14 +165,14 @@ class Core:
             self._check, self._liveness.checked_s = http2.open(CHECK, ()), now_s
             http2.write(self._check, b"")
             http2.close(self._check)
-        while self._queue.lanes and not self.is_retired and (call := self._queue.first()):
+        while (call := self._queue.first) is not None and not self.is_retired:
             if self._pipelines and call.number > 1 and self._pipeline.takes(call, now_s):  # 1 is the probe
                 if not self._pipeline.write(self._queue, now_s):
                     break
             elif http2.room > 0:
                 self._start(call, now_s)
             else:
-                if self._kind is not Kind.SHORT:
+                if self._kind is not SHORT:
                     self._refuse_waiting("the connection is full")
                 break
         if self._sending:
@@ -207,7 +201,7 @@ class Core:
             if self._asked == 1:
                 self._take_probe(self.finished[-1], now_s)
             self._answered_s, self._asked_then = now_s, self._asked
-            self._owed_s = 0.0 if self._kind is Kind.STREAM or self.is_idle else now_s
+            self._owed_s = 0.0 if self.is_idle or self._kind is Kind.STREAM else now_s
         if self._check is not None and (status := self._check.status) is not None:
             self._check, liveness.is_checking, self._cut_off = None, False, status.trailers.get(CUT_OFF, "")
             if self._cut_off:
@@ -270,7 +264,7 @@ class Core:
         self.finished.append(call)
 
     def _refuse_waiting(self, reason: str) -> None:
-        while call := self._queue.first():
+        while call := self._queue.first:
             self._queue.remove(call)
             call.failure = not_sent(reason)
             self.finished.append(call)

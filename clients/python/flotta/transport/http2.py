@@ -13,6 +13,7 @@ Invariants:
 from __future__ import annotations
 
 from collections import deque
+from struct import Struct
 from typing import Any
 from urllib.parse import unquote
 
@@ -37,6 +38,9 @@ _SEND_BYTES = 256 << 10  # `to_send` adds no DATA frame beyond this
 _STREAM_ID_MAX = 1 << 30  # the protocol ends at twice as much
 _HEADER_BYTES = 9
 _PREFIX_BYTES = 5  # before each gRPC message: whether it is compressed, and its length
+_HEADER = Struct(">IBI")  # length << 8 | type, flags, stream
+_PREFIX = Struct(">BI")
+_HEADER_AND_PREFIX = Struct(">IBIBI")
 _UPLOAD_PING_BYTES = 64 << 10
 _UPLOAD_PING, _UPLOAD_PONG = (b"\0\0\x08\x06%c\0\0\0\0uploaded" % flags for flags in (0, 1))
 _DATA, _WINDOW_UPDATE = 0, 8
@@ -82,6 +86,7 @@ class Http2:
         self._unacknowledged = 0
         self._writing: dict[Stream, None] = {}  # in the order of their turns
         self._inbox = bytearray()  # an incomplete frame
+        self._awaited_bytes = 0  # its size, once its header is complete
         scheme = "https" if is_secure else "http"
         self._pseudo_headers = ((":method", "POST"), (":scheme", scheme), (":authority", authority))
         config = H2Configuration(
@@ -98,7 +103,8 @@ class Http2:
         self._h2.encoder = _LiteralEncoder()
         self._h2.max_inbound_frame_size = _FRAME_BYTES_MAX
         self._h2.initiate_connection()
-        self._frames = [self._h2.data_to_send(), _window_update(0, _CONNECTION_WINDOW_BYTES - _INITIAL_WINDOW_BYTES)]
+        self._frames: list[bytes | memoryview] = [self._h2.data_to_send()]
+        self._frames.append(_window_update(0, _CONNECTION_WINDOW_BYTES - _INITIAL_WINDOW_BYTES))
         self._streams_max = self._frame_bytes_max = 0
         self._take_settings()
 
@@ -123,10 +129,10 @@ class Http2:
         if size <= self._window and size <= stream.window and size <= self._frame_bytes_max:
             self._window -= size
             stream.window -= size
-            self._frames.append(_header(size, _DATA, stream.number) + len(message).to_bytes(5, "big") + message)
+            self._frames.append(_HEADER_AND_PREFIX.pack(size << 8, 0, stream.number, 0, len(message)) + message)
             self._count_upload(size)
         else:
-            stream.unsent = memoryview(len(message).to_bytes(5, "big") + message)
+            stream.unsent = memoryview(_PREFIX.pack(0, len(message)) + message)
             self._writing[stream] = None
 
     def close(self, stream: Stream) -> None:
@@ -161,10 +167,16 @@ class Http2:
         self._collect()
 
     def to_send(self) -> bytes:
+        has_more = self._frame_uploads() if self._writing else False
+        data, self._frames, self.has_bytes = b"".join(self._frames), [], has_more
+        return data
+
+    def _frame_uploads(self) -> bool:
+        """Add frames for the `unsent` parts of messages. True: only `_SEND_BYTES` has stopped it."""
         room = _SEND_BYTES
         for stream in list(self._writing):
             while (size := min(len(stream.unsent), self._window, stream.window, self._frame_bytes_max, room)) > 0:
-                self._frames += (_header(size, _DATA, stream.number), stream.unsent[:size].tobytes())
+                self._frames += (_header(size, _DATA, stream.number), stream.unsent[:size])
                 stream.unsent = stream.unsent[size:]
                 self._window -= size
                 stream.window -= size
@@ -177,8 +189,7 @@ class Http2:
                 self.close(stream)
             if not room or self._window <= 0:
                 break
-        data, self._frames, self.has_bytes = b"".join(self._frames), [], not room
-        return data
+        return not room
 
     def _count_upload(self, size: int) -> None:
         self._unpinged_bytes += size
@@ -186,36 +197,38 @@ class Http2:
             self._unpinged_bytes = 0
             self._frames.append(_UPLOAD_PING)
 
-    def receive(self, data: bytes, changed: list[Stream]) -> None:
+    def receive(self, data: bytes | memoryview, changed: list[Stream]) -> None:
         """Take bytes from the server, and add the streams with news to `changed`. Raises h2's ProtocolError."""
-        if not self._inbox and len(data) == _HEADER_BYTES + int.from_bytes(data[:3], "big"):
-            self._take(data, changed)  # the usual case: one complete frame
-            return
-        inbox, begin = self._inbox, 0
-        inbox += data
-        while len(inbox) - begin >= _HEADER_BYTES:
-            size = int.from_bytes(inbox[begin : begin + 3], "big")
-            if size > _FRAME_BYTES_MAX:
-                raise ProtocolError("it speaks HTTP/1" if inbox.startswith(b"HTTP/1") else f"a frame of {size} bytes")
-            end = begin + _HEADER_BYTES + size
-            if len(inbox) < end:
+        if self._inbox:
+            self._inbox += data
+            if len(self._inbox) < self._awaited_bytes:
+                return
+            data, self._inbox = memoryview(self._inbox), bytearray()
+        begin, end, total = 0, 0, len(data)
+        while (body := begin + _HEADER_BYTES) <= total:
+            size_and_type, flags, number = _HEADER.unpack_from(data, begin)
+            if (size := size_and_type >> 8) > _FRAME_BYTES_MAX:
+                raise ProtocolError("it speaks HTTP/1" if data[:6] == b"HTTP/1" else f"a frame of {size} bytes")
+            if (end := body + size) > total:
                 break
-            self._take(bytes(inbox[begin:end]), changed)
+            stream = self.streams.get(number := number & 0x7FFFFFFF)
+            if size_and_type & 0xFF == _DATA:
+                self._unacknowledged += size
+                if stream is not None:
+                    self._take_data(stream, flags, data[body:end])
+                    changed.append(stream)
+            else:
+                self._take_control(bytes(data[begin:end]), number, stream, changed)
             begin = end
-        del inbox[:begin]
+        if begin < total:
+            self._inbox += data[begin:]
+            self._awaited_bytes = end - begin
+        if self._unacknowledged > _CONNECTION_WINDOW_BYTES // 2:
+            self._frames.append(_window_update(0, self._unacknowledged))
+            self._unacknowledged, self.has_bytes = 0, True
 
-    def _take(self, frame: bytes, changed: list[Stream]) -> None:
-        number = int.from_bytes(frame[5:9], "big") & 0x7FFFFFFF
-        stream = self.streams.get(number)
-        if frame[3] == _DATA:
-            self._unacknowledged += len(frame) - _HEADER_BYTES
-            if self._unacknowledged > _CONNECTION_WINDOW_BYTES // 2:
-                self._frames.append(_window_update(0, self._unacknowledged))
-                self._unacknowledged, self.has_bytes = 0, True
-            if stream is not None:
-                self._take_data(stream, frame[4], frame[_HEADER_BYTES:])
-                changed.append(stream)
-        elif frame[3] == _WINDOW_UPDATE:
+    def _take_control(self, frame: bytes, number: int, stream: Stream | None, changed: list[Stream]) -> None:
+        if frame[3] == _WINDOW_UPDATE:
             if len(frame) != _HEADER_BYTES + 4:
                 raise ProtocolError("a WINDOW_UPDATE of the wrong size")
             size = int.from_bytes(frame[_HEADER_BYTES:], "big") & 0x7FFFFFFF
@@ -231,31 +244,36 @@ class Http2:
                 self._see(event, stream, changed)
             self._collect()
 
-    def _take_data(self, stream: Stream, flags: int, data: bytes) -> None:
+    def _take_data(self, stream: Stream, flags: int, data: bytes | memoryview) -> None:
         stream.unacknowledged += len(data)
         if flags & _PADDED:
             if not data or data[0] >= len(data):
                 raise ProtocolError("a DATA frame with more padding than bytes")
             data = data[1 : len(data) - data[0]]
-        partial, begin = stream.partial, 0
-        if not partial and len(data) == _PREFIX_BYTES + int.from_bytes(data[:_PREFIX_BYTES], "big"):
-            stream.messages.append(data[_PREFIX_BYTES:])  # the usual case: one complete message
+        size = len(data) - _PREFIX_BYTES
+        if not stream.partial and size >= 0 and _PREFIX.unpack_from(data) == (0, size):  # one complete message
+            message = data[_PREFIX_BYTES:]
+            stream.messages.append(message if type(message) is bytes else bytes(message))
         else:
-            partial += data
-        while len(partial) - begin >= _PREFIX_BYTES:
-            body = begin + _PREFIX_BYTES
-            size = int.from_bytes(partial[begin + 1 : body], "big")
-            if partial[begin]:
+            stream.partial += data
+            self._split_messages(stream)
+        if flags & _END_STREAM:
+            self.end(stream, lost("the server ended the stream without a status"))
+
+    def _split_messages(self, stream: Stream) -> None:
+        partial, begin = stream.partial, 0
+        while (body := begin + _PREFIX_BYTES) <= len(partial):
+            is_compressed, size = _PREFIX.unpack_from(partial, begin)
+            if is_compressed:
                 self.end(stream, RpcError(Code.INTERNAL, "the reply is compressed, or is not a gRPC message"))
             elif size > MESSAGE_BYTES_MAX:
                 self.end(stream, too_long(size, MESSAGE_BYTES_MAX))
             if stream.status is not None or len(partial) < body + size:
                 break
-            stream.messages.append(bytes(partial[body : body + size]))
             begin = body + size
-        del partial[:begin]
-        if flags & _END_STREAM:
-            self.end(stream, lost("the server ended the stream without a status"))
+            stream.messages.append(bytes(memoryview(partial)[body:begin]))
+        if begin:
+            stream.partial = partial[begin:]
 
     def _see(self, event: events.Event, stream: Stream | None, changed: list[Stream]) -> None:
         if isinstance(event, events.RemoteSettingsChanged):
@@ -291,7 +309,7 @@ class Http2:
 
 
 def _header(size: int, kind: int, number: int) -> bytes:
-    return (size << 48 | kind << 40 | number).to_bytes(_HEADER_BYTES, "big")
+    return _HEADER.pack(size << 8 | kind, 0, number)
 
 
 def _window_update(number: int, size: int) -> bytes:

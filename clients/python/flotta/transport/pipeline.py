@@ -33,6 +33,7 @@ PAUSE_S = 5.0  # without a pipeline, after one that was refused or cut
 UNKNOWN_PAUSE_S = 180.0  # the same if the gateway knows no pipelines
 _FRAME_BYTES = 64 << 10  # a frame of this size takes no further call
 _CALL_OVERHEAD_BYTES = 100
+_parse_frame = ReplyFrame.FromString
 _NOT_NEEDED = lost("the pipeline is no longer needed")
 
 
@@ -83,19 +84,19 @@ class CallPipeline:
             return False
         frame, size, room = RequestFrame(), 0, leg.calls_max - len(self.open)
         add = frame.requests.add
-        while room and size < _FRAME_BYTES and (call := queue.first()) and call.authorization == self._authorization:
+        while (call := queue.first) and room and size < _FRAME_BYTES and call.authorization == self._authorization:
             queue.remove(call)
             call.stream = leg.stream
-            if call.is_abandoned:  # checked after `stream` is set: see `Core.abandon`
-                continue
-            timeout_ms = max(1, int((call.deadline_s - now_s) * 1000))
-            added = add(number=call.number, method=call.path, timeout_ms=timeout_ms, message=call.message)
-            for name, value in call.metadata:
-                added.metadata.add(name=name, value=value.encode())
-                size += len(name) + len(value)
-            self.open[call.number] = call
-            size += len(call.message) + _CALL_OVERHEAD_BYTES
-            room -= 1
+            if not call.is_abandoned:  # checked after `stream` is set: see `Core.abandon`
+                added, left_ms = add(), (call.deadline_s - now_s) * 1000
+                added.number, added.method, added.message = call.number, call.path, call.message
+                added.timeout_ms = math.floor(left_ms) if left_ms > 1.0 else 1
+                for name, value in call.metadata:
+                    added.metadata.add(name=name, value=value.encode())
+                    size += len(name) + len(value)
+                self.open[call.number] = call
+                size += len(call.message) + _CALL_OVERHEAD_BYTES
+                room -= 1
         if leg.stalls_s == math.inf:
             leg.stalls_s = now_s + STALL_S
         self._write(leg, frame)
@@ -123,7 +124,7 @@ class CallPipeline:
     def read(self, stream: Stream, now_s: float) -> None:
         """Take the news of one of its streams. Raises protobuf's DecodeError."""
         while stream.messages:
-            frame = ReplyFrame.FromString(stream.messages.popleft())
+            frame = _parse_frame(stream.messages.popleft())
             if self._next is not None and stream is self._next.stream:
                 if frame.leaving:  # a stopping gateway may still serve single calls
                     self._stop(now_s + PAUSE_S)
@@ -133,7 +134,7 @@ class CallPipeline:
                     self._replace(leg)
             elif frame.leaving:
                 self.is_leaving = True
-            for reply in frame.replies:
+            for reply in frame.replies[:]:  # protobuf ends an iteration with a costly IndexError
                 call = self.open.get(reply.number)
                 if call is None:
                     continue  # the caller has given up

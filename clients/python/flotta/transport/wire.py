@@ -8,7 +8,6 @@ Invariants:
 
 from __future__ import annotations
 
-import math
 import os
 import select
 import socket
@@ -31,7 +30,7 @@ if TYPE_CHECKING:
     from flotta.transport.tls_layer import TlsLayer
 
 _READ_BYTES = 64 << 10  # above 128 KiB the C library asks the kernel for memory each time, which takes 18 µs
-_READS_MAX = 16  # in one exchange
+_READS = range(16)  # at most, in one exchange
 _TICK_S = 0.01  # so often the core ticks, after a read: the connection may have ended unnoticed
 Job = Callable[[Rpc, float], None]
 _open: weakref.WeakSet[Wire] = weakref.WeakSet()
@@ -49,6 +48,7 @@ class Wire:
         self.sockets = [sock]  # all that are closed with it
         sock.setblocking(False)
         self._tls = tls
+        self._output = core.to_send if tls is None else lambda now_s: tls.encrypt(core.to_send(now_s))
         self.ticked_s = time.monotonic()
         # For programs that close nothing. This runs before the socket's own warning; `__del__` could run after it.
         weakref.finalize(self, _close_all, self.sockets).atexit = False
@@ -59,7 +59,7 @@ class Wire:
         for sock in self.sockets:
             sock.close()
 
-    def exchange(self, *, read: bool) -> list[Rpc]:
+    def exchange(self, *, read: bool) -> tuple[Rpc, ...]:
         """Read if asked to, do the jobs, and write. Returns the calls that have news."""
         core, now_s, jobs = self.core, time.monotonic(), self.jobs
         if now_s - self.ticked_s > _TICK_S:
@@ -87,7 +87,9 @@ class Wire:
                 self.unsent = memoryview(unsent)[sent:]
                 break
             self.unsent = b""
-        finished = core.finished.copy()
+        if not core.finished:
+            return ()
+        finished = tuple(core.finished)
         core.finished.clear()
         return finished
 
@@ -102,11 +104,13 @@ class Wire:
                     raise
                 return False  # a forked child has inherited this greenlet, and closed its sockets
         poll = select.poll()
-        poll.register(self.socket, select.POLLIN | select.POLLOUT if self.unsent else select.POLLIN)
+        poll.register(self.socket.fileno(), select.POLLIN | select.POLLOUT if self.unsent else select.POLLIN)
         if other is not None:
-            poll.register(other, select.POLLIN)
-        ready = poll.poll(math.ceil(timeout_s * 1000))
-        return other is not None and other.fileno() in dict(ready)
+            poll.register(other.fileno(), select.POLLIN)
+        for descriptor, _ in poll.poll(timeout_s * 1000):  # noqa: SIM110 - a generator costs more than the loop
+            if other is not None and descriptor == other.fileno():
+                return True
+        return False
 
     def wakeup_pair(self) -> tuple[socket.socket, socket.socket]:
         """Sockets that are closed with this one. A byte sent on the second ends a `wait` for the first."""
@@ -126,12 +130,9 @@ class Wire:
                 self.socket.shutdown(socket.SHUT_RDWR)  # a child that was forked without Python's hooks has a copy
         _close_all(self.sockets)
 
-    def _output(self, now_s: float) -> bytes:
-        return self.core.to_send(now_s) if self._tls is None else self._tls.encrypt(self.core.to_send(now_s))
-
     def _read(self, now_s: float, more_after_bytes: int) -> None:
         core = self.core
-        for _ in range(_READS_MAX):
+        for _ in _READS:
             try:
                 data = self.socket.recv(_READ_BYTES)
                 for plain in self._tls.decrypt(data) if self._tls is not None and data else (data,):
