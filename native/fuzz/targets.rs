@@ -36,7 +36,7 @@ use bytes::{Bytes, BytesMut};
 use flotta_native::fast_path::commit_request::CommitRequest;
 use flotta_native::fast_path::page::{Page, Pages};
 use flotta_native::fast_path::puts::Put;
-use flotta_native::fast_path::request::{read, Limits, Method};
+use flotta_native::fast_path::request::{read, Limits, Method, Request};
 use flotta_native::fast_path::routes::Table;
 use flotta_native::kv::commit_messages::{read_finish, Decide, Part};
 use flotta_native::kv::stored::Outcome;
@@ -278,7 +278,8 @@ pub fn fast_path_requests(input: &[u8]) {
     (pages.rows_max, pages.page_bytes_max) = (100, 1 << 10);
     if let Some((page, request)) = Page::read(message, &pages) {
         let mut frame = Vec::new();
-        page.complete(request).put_into(&mut frame, b"\x1a\x01s\x20\x07", 5, 900);
+        let range = page.range(1.0);
+        Request { value: &range, ..request }.put_into(&mut frame, b"\x1a\x01s\x20\x07", 5, 900);
         assert!(Fields(&frame).all(|field| field.is_some()) && pages.bytes() > 0);
     }
     assert_eq!(pages.bytes(), 0);

@@ -21,11 +21,13 @@ from flotta_storage.cluster.stamps import StampSource
 from flotta_storage.core.key_locks import first_unreadable
 from flotta_storage.core.keys import DATA_PREFIX
 from flotta_storage.core.rows import header_of
+from flotta_storage.core.shard_state import Stage
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.scans.scan_cursor import SCAN_BYTES_MAX, STEP_BYTES, STEP_ROWS, end_of
 
 COUNTED_ROWS_MAX: Final = 1_024  # of one shard; beyond that, a request for each shard adds little to the cost
 _KEY_AT: Final = len(DATA_PREFIX)
+_SERVES: Final = Stage.SERVES
 _END_OF_TIME_MS: Final = (1 << 64) - 1
 
 
@@ -60,7 +62,8 @@ class MergedCursor:
             raise MergeDeclined("a replica is empty")
         for replica, epoch in zip(replicas, epochs, strict=True):
             machine, state = replica.machine, replica.state()
-            if state is None or state.epoch != epoch or state.sealed or replica.has_foreign_keys():
+            # A shard that passes has no foreign keys, so no key needs to be hashed.
+            if state is None or state.epoch != epoch or state.stage is not _SERVES or replica.open_split() is not None:
                 raise MergeDeclined("a shard is moving, splitting or merging")
             if state.shard_count != first.shard_count or state.table != first.table:
                 raise MergeDeclined("the shards differ in their table or shard count")
