@@ -972,7 +972,7 @@ class RaftHost:
     def want_next(self, group: int) -> bool:
         """Like `release`. If the group has no delayed entries, its next ones are not delayed."""
     def note_reader(self, group: int) -> bool:
-        """For the next second, deliver the group's entries within `apply_delay_ms` even if many groups have some.
+        """For the next second, deliver the group's entries within `apply_delay_ms`, instead of up to 16 times that.
         True: some may have been overdue, and the next polls have them."""
     def read_index_many(self, reads: Sequence[tuple[int, int]]) -> None:
         """Begin (group, read_id) for each, at leaders and followers. A change of leaders can lose a read: repeat it

@@ -5,6 +5,7 @@ use super::gets::FastPathGets;
 use super::log_tail::LogTail;
 use super::puts::without_values;
 use super::ticket::Ticket;
+use crate::kv::effects::keeps_shard_state;
 use crate::raft::out::Payload;
 use crate::raft::responder::{Outcome, Responder};
 use bytes::Bytes;
@@ -43,6 +44,11 @@ impl Responder for FastPath {
 
     fn describe_read(gets: &FastPathGets) -> (&[u64], usize) {
         (&gets.groups, gets.operations.len())
+    }
+
+    /// Other entries may be awaited: the children of a split have no quorum until followers apply it.
+    fn can_postpone(entry: &[u8]) -> bool {
+        keeps_shard_state(entry, |_, _| ())
     }
 
     fn begin(&mut self, term: u64, last: u64) {

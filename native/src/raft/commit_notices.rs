@@ -77,7 +77,9 @@ impl<R: Responder> Host<R> {
         for id in std::mem::take(&mut self.unsent_commits) {
             let Some(group) = self.groups.get_mut(&id) else { continue };
             group.send_commit(&mut beats);
-            self.touch(id);
+            if !group.node.raft.msgs.is_empty() {
+                self.touch(id);
+            }
         }
         self.send_beats(MessageType::MsgHeartbeat, 0, beats);
     }

@@ -6,6 +6,7 @@
 //! - When the host ends, the reason stays here, and the `Wakeup` becomes readable.
 
 use super::clock::Clock;
+use super::delayed_entries::DelayedEntries;
 use super::error::Fatal;
 use super::host::Host;
 use super::options::{Options, OUTBOX_BYTES_MAX};
@@ -101,7 +102,7 @@ impl<R: Responder> Mailbox<R> {
             wake: Condvar::new(),
             outbox: Mutex::new(Held {
                 outbox: Outbox::new(
-                    Duration::from_millis(options.apply_delay_ms),
+                    DelayedEntries::new(Duration::from_millis(options.apply_delay_ms), R::can_postpone),
                     options.poll_bytes_max,
                     options.message_bytes_max as usize,
                 ),

@@ -13,9 +13,8 @@ use super::delayed_entries::DelayedEntries;
 use super::out::{Applied, Out};
 use super::wire::Outbound;
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-#[derive(Default)]
 pub struct Outbox<A> {
     messages: Outbound,
     answers: Vec<A>,
@@ -26,13 +25,9 @@ pub struct Outbox<A> {
 }
 
 impl<A: Default> Outbox<A> {
-    pub fn new(apply_delay: Duration, portion_bytes: u64, frame_bytes_max: usize) -> Outbox<A> {
-        Outbox {
-            delayed: DelayedEntries::new(apply_delay),
-            portion_bytes,
-            frame_bytes_max,
-            ..Outbox::default()
-        }
+    pub fn new(delayed: DelayedEntries, portion_bytes: u64, frame_bytes_max: usize) -> Outbox<A> {
+        let (messages, answers, portions) = Default::default();
+        Outbox { messages, answers, portions, delayed, portion_bytes, frame_bytes_max }
     }
 
     pub fn bytes(&self) -> u64 {
@@ -171,13 +166,15 @@ mod tests {
     use super::super::out::{Applied, Payload, RoleChange};
     use super::*;
     use bytes::Bytes;
+    use std::time::Duration;
 
     fn entry(group: u64, index: u64) -> Applied {
         Applied { group, index, term: 1, request: 0, payload: Payload::Normal(Bytes::from(vec![0; 36])) }
     }
 
     fn outbox() -> Outbox<()> {
-        Outbox::new(Duration::ZERO, 300, 1 << 20) // three entries of a hundred bytes
+        Outbox::new(DelayedEntries::new(Duration::ZERO, |_| false), 300, 1 << 20)
+        // three entries of a hundred bytes
     }
 
     fn indexes(out: &Out<()>) -> Vec<u64> {
@@ -215,7 +212,8 @@ mod tests {
 
     #[test]
     fn oversized_entry_gets_its_own_portion() {
-        let (mut outbox, clock) = (Outbox::new(Duration::ZERO, 1, 1 << 20), Clock::System);
+        let (mut outbox, clock) =
+            (Outbox::new(DelayedEntries::new(Duration::ZERO, |_| false), 1, 1 << 20), Clock::System);
         let mut out = Out::<()>::default();
         (2..5).for_each(|index| out.apply(entry(1, index)));
         outbox.put(&mut out, &clock);

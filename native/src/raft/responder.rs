@@ -20,6 +20,8 @@ pub trait Responder: Default + Send + 'static {
     fn describe_write(write: &Self::Write) -> (u64, &Bytes);
     /// The groups of a direct read, and its size in bytes.
     fn describe_read(read: &Self::Read) -> (&[u64], usize);
+    /// Whether only readers of its group notice when this entry is applied (`delayed_entries`).
+    fn can_postpone(entry: &[u8]) -> bool;
 
     /// Called before each batch of appends, with the log's last index.
     fn begin(&mut self, term: u64, last: u64);

@@ -233,6 +233,50 @@ fn gets_are_released_once_a_quorum_confirms_the_leader() {
 }
 
 #[test]
+fn read_of_several_groups_needs_all_of_them() {
+    let (mut cluster, leader) = trio();
+    let (mailbox, alone) = (mailbox(NEVER_MS), GROUP + 1);
+    let read = || FastPathGets::new(vec![alone, GROUP], 5);
+    let answers =
+        || -> Vec<_> { mailbox.poll().unwrap().answers.into_iter().map(|answer| answer.frame).collect() };
+    cluster.host(leader).read_direct(vec![read()]);
+    settle_through(&mut cluster, leader, &mailbox);
+    assert_eq!(answers(), [read().without_barrier().frame]);
+    cluster.host(leader).create_group(alone, replica(leader), &[replica(leader)]).unwrap().unwrap();
+    cluster.host(leader).campaign(alone);
+    cluster.put(leader, 1, b"x");
+    cluster.settle();
+    cluster.host(leader).read_direct(vec![read()]);
+    settle_but(&mut cluster, leader, &mailbox, |_| true);
+    assert!(answers().is_empty());
+    cluster.host(leader).tick();
+    settle_through(&mut cluster, leader, &mailbox);
+    assert_eq!(answers(), [read().with_barrier(&[2, cluster.status(leader).committed]).frame]);
+}
+
+#[test]
+fn follower_of_an_older_release_gets_no_beats() {
+    let (mut cluster, leader) = trio_with(|options| options.apply_delay_ms = 5);
+    propose(&mut cluster, leader, 1);
+    sent_kinds(&mut cluster, leader);
+    let (old, term) = (others(leader)[0], cluster.status(leader).term);
+    let unmarked = message(MessageType::MsgHeartbeatResponse, replica(old), replica(leader), term);
+    let (host, now) = (cluster.host(leader), Instant::now());
+    host.step(&frame(old, &unmarked));
+    host.read_direct(vec![FastPathGets::new(vec![GROUP], 5)]);
+    assert!(!host.out().answers[0].has_barrier);
+    host.delay_commits(|| now);
+    host.send_commits_if_due(now + Duration::from_millis(5));
+    host.drive(&mut |_| ()).unwrap();
+    let frames = host.out().messages.take();
+    assert_eq!(frames.len(), 2);
+    for (to, sent) in frames {
+        let messages = decode(&sent.into(), to).unwrap().messages;
+        assert!(messages.iter().all(|(group, _)| (*group == GROUP) == (to == old)));
+    }
+}
+
+#[test]
 fn follower_read_releases_delayed_entries() {
     let (mut cluster, leader) = trio();
     let follower = others(leader)[0];

@@ -196,7 +196,8 @@ class StorageSettings(TracedSettings):
         le=1_000,
         description="Maximum time a follower may wait before it learns of a commit, and again before it applies it, so "
         "that it can apply more entries at once. A leader may wait as long before it applies puts that are answered "
-        "already. EVENTUAL reads can be up to twice this much older. Writes and STRONG reads are not delayed.",
+        "already. EVENTUAL reads can be up to twice this much older. Writes and STRONG reads are not delayed. "
+        "A replica without readers may wait about 16 times as long, and catches up before a read.",
     )
 
     @classmethod

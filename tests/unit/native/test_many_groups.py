@@ -7,10 +7,13 @@ from collections.abc import Iterable
 import flotta_native as native
 import pytest
 from flotta_proto.flotta.storage_pb2 import GET, Operation, OperationFrame
+from flotta_storage.core.writes import Write
+from kv_writes import encode_payload, encode_write
 from native_cluster import GROUP, Cluster, replica
 
 DELAY_MS = 20
 LINK = 3
+WRITE = encode_payload(0, encode_write(Write(b"k", b"v")))
 
 
 class ManyGroups(Cluster):
@@ -52,7 +55,7 @@ class ManyGroups(Cluster):
         return [frame.barriers[0].index if frame.barriers else 0 for frame in frames]
 
     def write_to_all(self, entries: int = 1) -> None:
-        self.host(1).propose_many([(group, 1 + n, b"x") for group in self.groups for n in range(entries)])
+        self.host(1).propose_many([(group, 1 + n, WRITE) for group in self.groups for n in range(entries)])
         self.settle()
 
     def current_groups(self, number: int) -> set[int]:
@@ -166,16 +169,28 @@ def test_groups_without_readers_take_turns() -> None:
     assert not cluster.host(2).note_reader(early)
     cluster.write_to_all()
     cluster.pass_delays(2)
-    assert cluster.current_groups(2) == {*cluster.groups[:3], early}
+    assert cluster.current_groups(2) == {early}
+    cluster.pass_delays(3)
+    assert cluster.current_groups(2) == {*cluster.groups[:16], early}
     assert cluster.host(2).note_reader(late)
     cluster.settle()
     assert late in cluster.current_groups(2)
-    cluster.pass_delays(15)
+    cluster.pass_delays(12)
     assert cluster.current_groups(2) == set(cluster.groups)
     cluster.pass_delays(50)
+    for _ in range(2):
+        cluster.write_to_all()
+        cluster.pass_delays(2)
+    assert not cluster.current_groups(2), "the readers have gone"
+
+
+def test_only_writes_are_postponed() -> None:
+    cluster = ManyGroups(20)
     cluster.write_to_all()
-    cluster.pass_delays(2)
-    assert cluster.current_groups(2) == set(cluster.groups[:4]), "the readers have gone"
+    cluster.host(1).propose_many([(cluster.groups[-1], 2, WRITE.replace(b"kv.write", b"kv.split"))])
+    cluster.settle()
+    cluster.pass_delays(3)
+    assert cluster.current_groups(2) == {cluster.groups[-1]}
 
 
 def test_postponed_entries_are_bounded() -> None:

@@ -156,6 +156,30 @@ def test_lane_opens_on_writes_and_closes_when_conditions_may_change() -> None:
     assert not lanes.open
 
 
+@pytest.mark.parametrize("obstacle", ["unused", "closed", "deposed", "too early"])
+def test_only_busy_lanes_are_renewed(obstacle: str) -> None:
+    setup, lanes = Setup(), Lanes()
+    setup.handler.open_lanes(lanes)
+    request = put(epoch=1)
+    request.shard_id = "shard-0"
+    setup.handler.handle([request], setup.into([]), link=3)
+
+    def renews(after_ms: int) -> bool:
+        lanes.open.clear()
+        setup.clock.advance(after_ms)
+        setup.handler.fast_path_applied([], [])
+        return bool(lanes.open)
+
+    assert renews(700)
+    if obstacle != "unused":
+        setup.run(put())
+    if obstacle == "closed":
+        setup.handler.close_lanes()
+    setup.groups.leads = obstacle != "deposed"
+    assert not renews(699 if obstacle == "too early" else 700)
+    assert renews(1) == (obstacle == "too early")
+
+
 def test_a_simple_transaction_opens_the_lane_if_its_shard_admits_it() -> None:
     setup, lanes = Setup(), Lanes()
     setup.handler.open_lanes(lanes)

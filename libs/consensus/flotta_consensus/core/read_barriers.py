@@ -1,5 +1,5 @@
 """Read barriers (Raft's ReadIndex), which make STRONG reads linearizable. The native code handles those of most plain
-gets (`raft/reads.rs`).
+gets (`raft/direct_reads.rs`).
 
 The steps of a barrier:
 1. It waits for the next ReadIndex request of its group, which all barriers of a turn share.

@@ -2,8 +2,8 @@
 Python. The Raft host answers puts whose result is certain. The other writes are *undecided*: Python answers them once
 it has applied them. The host also does the read barriers of most plain gets, whose rows Python then reads
 (`reads/fast_path_gets.py`). Python opens a lane when such a request comes to it on the shard's leader. The lane closes
-after a second at the latest. It also takes the steps of two-phase commits, unless the shard is held or a waiting
-request has claimed keys.
+after a second at the latest, unless Python renews it because it is in use. It also takes the steps of two-phase
+commits, unless the shard is held or a waiting request has claimed keys.
 
 Invariant: the host answers no put whose request id the shard may have seen. The host knows the newest ids in its log.
 Python gives it the time up to which there may be others, from merges or from the time when the table was a mirror.
@@ -12,6 +12,7 @@ Python gives it the time up to which there may be others, from merges or from th
 from __future__ import annotations
 
 from functools import partial
+from typing import Final
 
 from flotta_cluster.requests.request_kinds import TXN_ENTRIES, WAITING_ENTRIES
 from flotta_consensus.api import StateCorrupt
@@ -23,6 +24,8 @@ from flotta_storage.cluster.stamps import FrameStamps
 from flotta_storage.core.dedup import SKEW_MS
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests.shard_access import ShardAccess
+
+RENEWAL_MS: Final = 700  # well before the lanes close
 
 
 class MergedIds:
@@ -51,7 +54,25 @@ class FastPathControl:
         self._lanes = lanes
         self._merged_ids = MergedIds()
         self.in_work = lanes.in_work
-        self.close = lanes.close_lanes  # closes all; the next requests may open them again
+        self._opened: dict[str, int] = {}  # by shard, since the last renewal: the applied index at that time
+        self._renewal_ms = 0
+
+    def close(self) -> None:
+        """Close all lanes. The next requests may open them again."""
+        self._opened.clear()
+        self._lanes.close_lanes()
+
+    def take_renewals(self) -> list[str]:
+        """Once in `RENEWAL_MS`: the shards that have applied entries since their lanes were opened."""
+        now_ms, replicas = self._shards.groups.now_ms(), self._shards.replicas
+        if now_ms < self._renewal_ms:
+            return []
+        opened, self._opened, self._renewal_ms = self._opened, {}, now_ms + RENEWAL_MS
+        return [
+            shard_id
+            for shard_id, index in opened.items()
+            if (replica := replicas.of_shard(shard_id)) is not None and replica.machine.applied_index() > index
+        ]
 
     def open_for_writes(self, replica: Replica, epoch: int, stamps: FrameStamps, value_bytes_max: int) -> None:
         """Call this when a write was admitted in the replica's present state, which has this epoch."""
@@ -62,6 +83,7 @@ class FastPathControl:
             ids_until_ms = self._merged_ids.until_ms(replica.group, epoch, machine)
         except StateCorrupt:
             return  # writes keep coming to Python
+        self._opened[replica.shard_id] = machine.applied_index()
         stamp_ms, promoted_ms = stamps.ms(replica), replica.promoted_ms()
         level = replica.level(self._shards.levels)
         takes_parts = level >= WAITING_ENTRIES.level and self._takes_any_part(replica)
@@ -92,6 +114,7 @@ class FastPathControl:
         return is_in_use and not self._shards.is_held(replica) and not self._shards.parking.has_claims(replica)
 
     def close_to_writes(self, replica: Replica) -> None:
+        self._opened.pop(replica.shard_id, None)
         self._lanes.close_lane(replica.shard_id)
 
     def open_for_gets(self, replica: Replica) -> None:

@@ -27,6 +27,7 @@ from flotta_proto.flotta.storage_pb2 import (
     DECIDE,
     FINISH,
     PREPARE,
+    PUT,
     TXN,
     Operation,
     OperationFrame,
@@ -171,12 +172,24 @@ class RequestHandler:
     def _open_for_txns(self, lanes: FastPathControl, requests: Sequence[Operation], stamps: FrameStamps) -> None:
         """Open the lanes of shards that admit a simple transaction, or a part of one across shards, now."""
         for request in {one.shard_id: one for one in requests if one.kind in (TXN, PREPARE, DECIDE)}.values():
-            may_fit = request.kind != TXN or simple_txn_keys(request.value) is not None
-            if may_fit and not isinstance(found := self._shards.admit(request), Reply):
-                replica, state, limits = found
-                if limits.value_bytes_max >= 0 and not self._admission.no_puts_for(request.shard_id):
-                    stamps.next_shard()
-                    lanes.open_for_writes(replica, state.epoch, stamps, limits.value_bytes_max)
+            if request.kind != TXN or simple_txn_keys(request.value) is not None:
+                self._open_if_admitted(lanes, request, stamps, has_key=True)
+
+    def _renew_lanes(self) -> None:
+        """Keep busy lanes open. Otherwise each shard would send some writes through Python every second."""
+        if self._lanes is not None and (shard_ids := self._lanes.take_renewals()):
+            stamps = FrameStamps(self._shards.stamps)
+            for shard_id in shard_ids:
+                self._open_if_admitted(self._lanes, Operation(kind=PUT, shard_id=shard_id), stamps, has_key=False)
+
+    def _open_if_admitted(
+        self, lanes: FastPathControl, request: Operation, stamps: FrameStamps, *, has_key: bool
+    ) -> None:
+        if not isinstance(found := self._shards.admit(request, has_key=has_key), Reply):
+            replica, state, limits = found
+            if limits.value_bytes_max >= 0 and not self._admission.no_puts_for(request.shard_id):
+                stamps.next_shard()
+                lanes.open_for_writes(replica, state.epoch, stamps, limits.value_bytes_max)
 
     def undecided_applied(
         self, group: int, operations: bytes, results: Mapping[int, WriteResult | TxnOutcome | Verdict | None]
@@ -199,6 +212,7 @@ class RequestHandler:
             else:
                 found.append(replies.written(request, result, hints, now_ms, group_ms))
         self._observer.answered(found)
+        self._renew_lanes()
         return ReplyFrame(replies=found).SerializeToString()
 
     def _answer_writes(
@@ -234,6 +248,7 @@ class RequestHandler:
                 if result.kind is not WriteKind.OK or result.revision != revision or result.duplicate:
                     raise RuntimeError(f"a put was answered with revision {revision}, but its result is {result}")
         self._observer.done(len(results))
+        self._renew_lanes()
 
     @property
     def no_puts(self) -> str:

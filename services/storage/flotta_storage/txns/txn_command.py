@@ -175,7 +175,7 @@ def _run_simple(overlay: Overlay, command: Command, txn: bytes) -> tuple[TxnOutc
     row_keys = simple_txn_keys(txn)
     if row_keys is None:
         return None
-    done = run_simple_txn(txn, [overlay.peek(key) for key in row_keys], command.revision, command.now_ms)
+    done = run_simple_txn(txn, overlay.peek_many(row_keys), command.revision, command.now_ms)
     if done is None:
         return None
     encoded, changed, index = done
