@@ -24,7 +24,7 @@ COLLECT := $(PYTHON) -m pytest --collect-only --quiet --quiet
 	logs wipe-data setup build build-release built wheels proto sync-client clean test-system lint test-native \
 	test-python test-python-system compile-tests container-engine compose-test installing kvdb-sequences \
 	mixed-releases sim bank \
-	bank-cross-shard bank-mirrored bank-embedded self-care overload fuzz bench-tools bench bench-full soak profile k6-gateway-bench \
+	bank-cross-shard bank-mirrored bank-embedded self-care overload fuzz bench-tools bench bench-full counts soak profile k6-gateway-bench \
 	k6-admin-bench ghz-gateway-bench vegeta-admin-bench docs site console-pictures release help \
 	test-frameworks kubernetes-test alerts-test growth limits \
 	nightly network-test
@@ -259,6 +259,9 @@ bench: bench-tools build-release ## compare with etcd, and measure scale-out and
 bench-full: bench-tools build-release ## run all benchmark parts (over an hour); PARTS=sdk,core selects parts
 	scripts/setup_bench.sh  # PySyncObj is installed into the built environment
 	$(PYTHON) -m bench run $(if $(PARTS),--parts $(PARTS),--full)
+
+counts: build-release ## count instructions, system calls and wake-ups per operation (needs valgrind); CASES=get,put selects cases, ARGS=--help lists options
+	$(PYTHON) -m bench counts $(CASES:%=--cases %) $(ARGS)
 
 soak: build-release ## run a mixed workload, track throughput and memory, and verify the writes; MINUTES=10 TTL=0
 	$(PYTHON) -m bench soak --minutes $(or $(MINUTES),10) --ttl $(or $(TTL),0)

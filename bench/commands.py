@@ -24,7 +24,6 @@ COMMANDS = {
     ),
     "publish": Command("bench.reporting.publish", "write the newest results to the manual and the README"),
     "profile": Command("bench.request_path.profiles", "where a loaded cluster spends its CPU time (make profile)"),
-    "request-path": Command("bench.request_path.stages", "CPU time of each stage of a request, in one process"),
     "links": Command("bench.request_path.links", "round trips over a native link and over a gRPC stream"),
     "typed-values": Command("bench.clients.typed_values", "CPU time of typed and plain gets and updates"),
     "contention": Command("bench.throughput.contention", "transactions beside writers, hot keys and a dead table"),

@@ -1,6 +1,7 @@
 """Flotta versus etcd and Redis: same machine, same run. Each part can run alone.
 
     python -m bench run                                     what `make bench` runs: the Performance page
+    python -m bench run --brief                             the same records from shorter, noisier rounds
     python -m bench run --full                              what `make bench-full` runs: all parts
     python -m bench run --only put --conc 50 --rounds 3     one change, measured quickly
     python -m bench run --parts failover --kills 5
@@ -25,7 +26,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from bench.clients import everyday, locks, sdk, watches
+from bench.clients import everyday, locks, sdk, sharded, watches
 from bench.cluster import failover, idle, mirrors, scale_out, startup
 from bench.commands import command_parser
 from bench.embedded import comparison
@@ -39,6 +40,7 @@ from bench.throughput import batches, core, cross_shard, kvdb, regatta, request_
 
 PARTS: dict[str, Callable[[argparse.Namespace, Path], Result]] = {
     "everyday": everyday.run,
+    "sharded": sharded.run,
     "gets": kvdb.gets,
     "requests": request_costs.writes,
     "sizes": kvdb.sizes,
@@ -65,7 +67,7 @@ PARTS: dict[str, Callable[[argparse.Namespace, Path], Result]] = {
     "watches": watches.run,
     "mirrors": mirrors.run,
 }
-BENCH = ("everyday", "gets", "requests", "sizes", "cross-shard", "scale-out", "failover")
+BENCH = ("everyday", "sharded", "gets", "requests", "sizes", "cross-shard", "scale-out", "failover")
 
 
 def make_parser() -> argparse.ArgumentParser:
@@ -74,6 +76,7 @@ def make_parser() -> argparse.ArgumentParser:
         "--parts", default=",".join(BENCH), help=f"parts to run, with commas between them: {', '.join(PARTS)}"
     )
     parser.add_argument("--full", action="store_true", help="all parts")
+    parser.add_argument("--brief", action="store_true", help="1 s for a workload, 5 kills, and 3 and 9 nodes only")
     parser.add_argument("--smoke", action="store_true", help="tiny counts, only to see that everything runs")
     parser.add_argument("--results", type=Path, default=RESULTS, help="directory of the JSON files")
     parser.add_argument("--rounds", type=int, default=5)
@@ -110,9 +113,11 @@ CORE_ONLY = ("only", "systems", "conc", "conn", "tools", "value_bytes", "keys", 
 def arguments(words: Sequence[str] | None = None) -> argparse.Namespace:
     """The arguments, and `quick`: whether they differ from the parts' own settings."""
     parser = make_parser()
+    if parser.parse_args(words).brief:
+        parser.set_defaults(seconds=1.0, kills=5)
     given = parser.parse_args(words)
     changed = {name for name, value in vars(given).items() if value != parser.get_default(name)}
-    given.quick = bool(changed - {"parts", "full", "results"})
+    given.quick = bool(changed - {"parts", "full", "brief", "results"})
     if given.full:
         given.parts = ",".join(PARTS)
     elif changed & set(CORE_ONLY):

@@ -26,6 +26,8 @@ PYTHON = ".venv/bin/python"
 OUTPUT = Path("build/nightly")
 OTHER_RELEASE = OUTPUT / "other-release"
 FUZZ_CORPUS = Path("native/fuzz/corpus")
+STORED_COUNTS = "bench/counts/stored.json"
+COUNTS_NOT_COMPARABLE = 3  # an exit code of `python -m bench counts`
 
 WORLDS = sorted(path.parent.name for path in ROOT.glob("tests/simulation/worlds/*/world.py"))
 FULL_CAMPAIGN_SEEDS = 200
@@ -74,6 +76,7 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
         mixed = f"{PYTHON} scripts/nightly.py --build-other-release && {mixed}"
     # `make soak` would replace the installed native module and the benchmark's record.
     soak = f"{PYTHON} -m bench soak --minutes {minutes} --results {OUTPUT}/soak"
+    counts = f"{PYTHON} scripts/nightly.py --check-counts"
     return [
         *(Part(f"sim-{name}", sim + flag, 20 + seeds, campaign) for name, flag in flags.items()),
         Part("sim-scenarios", scenarios, 20 + seeds, r"^\d+ passed"),
@@ -86,6 +89,7 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
         Part("network", "make network-test", 45, r"^\d+ faults, .*"),
         Part("frameworks", frameworks, 120 + seeds, r"^.+: \d+ passed(?=, \d+ failed, .* left out$)"),
         Part("mixed-releases", mixed, 60, r"^other release: .*|^a live copy has all \d+ rows"),
+        Part("counts", counts, 90, r"^compared with .*|^\d+ cases checked.*|^error: .* rose .*"),
         Part("soak", soak, 15 + 2 * minutes, r"\d+ calls, \d+ failed|\d+ keys read back"),
     ]
 
@@ -106,21 +110,44 @@ def git(*arguments: str | Path) -> str:
     return subprocess.check_output(["git", *arguments], text=True).strip()
 
 
-def build_other_release() -> None:
-    """Builds the last release before HEAD, in a clone: a worktree would stay registered after `make clean`."""
-    # In a shallow clone, the oldest commit appears to set the version.
+def last_commit(*filters: str) -> str:
+    """Empty without the full history: in a shallow clone, the oldest commit appears to change every file."""
     has_history = Path(".git").exists() and git("rev-parse", "--is-shallow-repository") == "false"
-    commit = git("log", "-1", "--format=%h", "-G^RELEASE = ", "HEAD^", "--", "version.py") if has_history else ""
-    if not commit:
+    return git("log", "-1", "--format=%h", *filters) if has_history else ""
+
+
+def build_commit(commit: str, folder: Path, kind: str = "quick") -> None:
+    """Builds in a clone: a worktree would stay registered after `make clean`."""
+    if not (folder / ".git").exists():
+        git("clone", "--quiet", "--shared", "--no-checkout", ".", folder)
+    git("-C", folder, "--git-dir=.git", "checkout", "--quiet", "--force", "--detach", commit)
+    libraries = Path("native/target", kind)
+    if libraries.exists() and not (folder / libraries).exists():  # saves a cold build of the dependencies
+        shutil.copytree(libraries, folder / libraries, ignore=shutil.ignore_patterns("*flotta*"))
+    subprocess.run(["make", "setup", "build-release" if kind == "release" else "build"], cwd=folder, check=True)
+
+
+def build_other_release() -> None:
+    """Builds the last release before HEAD."""
+    if not (commit := last_commit("-G^RELEASE = ", "HEAD^", "--", "version.py")):
         raise SystemExit("error: found no earlier release; fetch the full git history, or set OTHER=/path")
-    if not (OTHER_RELEASE / ".git").exists():
-        git("clone", "--quiet", "--shared", "--no-checkout", ".", OTHER_RELEASE)
-    git("-C", OTHER_RELEASE, "--git-dir=.git", "checkout", "--quiet", "--force", "--detach", commit)
     print(f"other release: {commit}", flush=True)
-    libraries = Path("native/target/quick")
-    if libraries.exists() and not (OTHER_RELEASE / libraries).exists():  # saves a cold build of the dependencies
-        shutil.copytree(libraries, OTHER_RELEASE / libraries, ignore=shutil.ignore_patterns("*flotta*"))
-    subprocess.run(["make", "setup", "build"], cwd=OTHER_RELEASE, check=True)
+    build_commit(commit, OTHER_RELEASE)
+
+
+def check_counts() -> int:
+    """If the stored counts are from another setup, the commit that stored them is counted here instead."""
+    counts = [PYTHON, "-m", "bench", "counts"]
+    if (status := subprocess.call([*counts, "--check"])) != COUNTS_NOT_COMPARABLE:
+        return status
+    if not (commit := last_commit("--", STORED_COUNTS)):
+        raise SystemExit(f"error: found no commit of {STORED_COUNTS}; fetch the full git history")
+    print(f"compared with a build of {commit}", flush=True)
+    kind = Path(".venv/.native").read_text().split()[0]
+    folder = OUTPUT / f"counted-{kind}"
+    build_commit(commit, folder, kind)
+    subprocess.run([*counts, "--save", "counts.json"], cwd=folder, check=True)
+    return subprocess.call([*counts, "--check", "--against", str(folder / "counts.json")])
 
 
 def child_pids() -> set[int]:
@@ -249,6 +276,7 @@ def argument_parser() -> argparse.ArgumentParser:
     parser.add_argument("--base", type=positive, default=time.time_ns() // 10**6 % 2**40, help="the first seed")
     parser.add_argument("--other", type=built_checkout, help="the other release (default: built from git history)")
     parser.add_argument("--build-other-release", action="store_true", help=f"only build {OTHER_RELEASE}")
+    parser.add_argument("--check-counts", action="store_true", help="only run the part `counts`, without a log")
     return parser
 
 
@@ -259,6 +287,8 @@ def main() -> int:
     if options.build_other_release:
         build_other_release()
         return 0
+    if options.check_counts:
+        return check_counts()
     try:
         parts = select_parts(list_parts(options), options.only)
     except ValueError as error:

@@ -13,7 +13,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix: # a job may run for six hours at most
-        only: [sim, planted, fuzz platforms frameworks, bank growth limits network mixed soak]
+        only: [sim, planted, fuzz platforms frameworks counts, bank growth limits network mixed soak]
     runs-on: ubuntu-24.04
     timeout-minutes: 350
     steps:
@@ -24,7 +24,7 @@ jobs:
       - uses: actions/setup-python@a309ff8b426b58ec0e2a45f0f869d46889d02405 # v6.2.0
         with:
           python-version: "3.11"
-      - run: sudo apt-get update && sudo apt-get install --yes redis-server
+      - run: sudo apt-get update && sudo apt-get install --yes redis-server valgrind
       - name: make nightly, as root for the network faults
         run: sudo env "PATH=$PATH" "HOME=$HOME" make nightly "ONLY=$ONLY"
         env:

@@ -34,8 +34,8 @@ class Row(NamedTuple):
 
 
 ROWS = [
-    Row("scan of 100 rows", Call("scan", 1), 1.0, 1.0),
-    Row("scan of 100 rows", Call("scan", 8), 1.0, 1.0),
+    Row("scan of 100 rows", Call("scan", 1), 1.1, 1.0),
+    Row("scan of 100 rows", Call("scan", 8), 1.2, 1.0),
     Row("read two keys and write both", Call("transact", 1), 1.1, 1.0),
     Row("read two keys and write both", Call("transact", 32), 2.0, 0.45),
     Row("get", Call("read", 1), 1.2, 0.8),

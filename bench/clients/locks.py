@@ -8,6 +8,8 @@ that syncs each write; the others have three copies.
 from __future__ import annotations
 
 import contextlib
+import os
+import signal
 import time
 from argparse import Namespace
 from collections.abc import Iterator, Mapping, Sequence
@@ -50,7 +52,7 @@ class WithClient(Programs):
         self.pids |= self._service.pids
 
     def resume(self) -> None:
-        super().resume()
+        os.kill(self.pids["program"], signal.SIGCONT)
         self._service.resume()
         self.programs["program"].ask("connect", address=self._service.address)
 

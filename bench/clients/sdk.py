@@ -62,9 +62,9 @@ def _pair(what: str, cell: Cell, ours: str, theirs: str, least: float, aim: floa
 
 
 OF_PROGRAMS = [
-    _pair("puts, 50 tasks at once ÷ redis-py's", PUTS[50], "flotta", "redis", 0.95, 1.5),
+    _pair("puts, 50 tasks at once ÷ redis-py's", PUTS[50], "flotta", "redis", 0.95, 1.2),
     _pair("puts, 50 tasks at once ÷ grpcio's for etcd", PUTS[50], "flotta", "etcd", 2, 3),
-    _pair("gets, 50 tasks at once ÷ redis-py's", GETS[50], "flotta", "redis", 1.5, 2.5),
+    _pair("gets, 50 tasks at once ÷ redis-py's", GETS[50], "flotta", "redis", 1.5, 2),
     _pair("gets, 50 tasks at once ÷ grpcio's for etcd", GETS[50], "flotta", "etcd", 3, 5),
     _pair("puts, 50 threads of a Client ÷ with FLOTTA_PIPELINE=0", PUTS[50], THREADS, SINGLE_CALLS, 2, 4),
     _pair("gets, 50 threads of a Client ÷ with FLOTTA_PIPELINE=0", GETS[50], THREADS, SINGLE_CALLS, 2, 4),

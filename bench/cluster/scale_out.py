@@ -37,6 +37,7 @@ VALUE_BYTES = 256
 TIMEOUT_MS = 60_000
 NINE_BY_THREE = "puts with nine nodes ÷ with three"
 SMOKE = "--nodes 3 9 --percent 50 --callers 5 --warm-up 1 --rounds 1 --seconds 1"
+BRIEF = "--nodes 3 9 --seconds 3"
 HEADER = ["nodes", "puts/s", "min to max", "ratio", "entries per sync", "node CPU, µs", "quota used", "machine busy"]
 NOTE = (
     "All nodes ran on one machine: a CPU quota for each stands in for several machines. They shared one disk, and had "
@@ -139,7 +140,7 @@ def run(given: Namespace, folder: Path) -> Result:
     except SystemExit as refusal:
         reason = str(refusal).removeprefix("error: ")
         return Result("scale-out", [Table("Scale-out", HEADER, [], f"Not measured: {reason}.")], {})
-    return compare(make_parser().parse_args(SMOKE.split() if given.smoke else []))
+    return compare(make_parser().parse_args((SMOKE if given.smoke else BRIEF if given.brief else "").split()))
 
 
 def make_parser() -> ArgumentParser:

@@ -34,7 +34,7 @@ TIMEOUT_S = 1_800
 VARIABLES = {
     "PYTHONHASHSEED": "0",
     "UV_USE_IO_URING": "0",
-    # Callgrind counts `rep movsb` once for each byte, which would make a copy look 20 times as expensive as it is.
+    # Callgrind counts `rep movsb` once for each byte, which would make a copy look far more expensive than it is.
     "GLIBC_TUNABLES": ":".join(f"glibc.cpu.x86_rep_{name}_threshold={1 << 30}" for name in ("movsb", "stosb")),
     "FLOTTA_STORAGE_MEMORY_BYTES": "1GiB",  # the default depends on the machine
 }

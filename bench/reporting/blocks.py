@@ -1,4 +1,4 @@
-"""The generated blocks of docs/performance.md and the README, as Markdown."""
+"""The generated blocks of docs/performance.md and the READMEs, as Markdown."""
 
 from __future__ import annotations
 
@@ -49,13 +49,13 @@ def of_suite(results: Mapping[str, Result]) -> dict[str, str]:
         "fail-over": _failover(failover),
         "requests": _columns(requests, "client", "request", "rate ÷ plain", "CPU ÷ plain"),
         "ghz": _versus_etcd(by_ghz),
-        "cross-shard": of_cross_shard(results["cross-shard"]),
+        "cross-shard": "\n\n".join(_untitled(results["cross-shard"])),
+        **dict(zip(("scans", "redis"), _untitled(results["sharded"]), strict=True)),
     }
 
 
-def of_cross_shard(result: Result) -> str:
-    tables = [replace(table, title="").markdown() for table in result.tables]
-    return "\n\n".join([*tables, _measured([result])])
+def _untitled(result: Result) -> list[str]:
+    return [replace(table, title="").markdown() for table in result.tables]
 
 
 def of_soak(result: Result) -> str:

@@ -1,4 +1,4 @@
-"""The goals of single parts, with the measured results. `headline.py` has those of `make bench`.
+"""The goals of single parts, with the measured results. `headline.py` has the main ratios to etcd.
 
 A ratio is Flotta's result divided by the other system's in the same round; the median of the rounds counts. Flotta's
 results include the hop through a gateway, while etcd's load goes straight to its leader. With 50 and 200 clients, both
@@ -72,6 +72,16 @@ def _core() -> list[Goal]:
     return [*goals, Goal("Put, 1 client: p50 ÷ etcd's", put_1, 1.5, 1.0, False)]
 
 
+SCAN_CPU = {
+    shards: Goal(
+        f"scan of 100 rows: servers' CPU with {shards} shards ÷ with 1", f"scan CPU {shards} ÷ 1", *most, False
+    )
+    for shards, most in ((8, (2.5, 2)), (64, (4, 3)))
+}
+VERSUS_REDIS = {
+    operation: Goal(f"{operation}s, 50 tasks: rate ÷ redis-py's", f"{operation} c=50 ÷ redis-py", *least, True)
+    for operation, least in (("put", (0.95, 1.2)), ("get", (1.5, 2)))
+}
 GOALS = [
     *_core(),
     Goal(
@@ -125,6 +135,8 @@ GOALS = [
     Goal("idle cluster with 64 shards: CPU of a storage node", "idle storage CPU percent", 2, 1, False, "% of a core"),
     Goal("kill -9 of a shard's leader: time until writes succeed again, p99", "fail-over p99 s", 1.5, 0.8, False, "s"),
     Goal("idle cluster with 64 shards: memory of a storage node", "idle storage MB", 120, 70, False, "MB"),
+    *SCAN_CPU.values(),
+    *VERSUS_REDIS.values(),
 ]
 
 

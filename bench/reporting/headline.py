@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 
 from bench.clients.everyday import ROWS
@@ -10,14 +11,16 @@ from bench.harness.stats import Spread, ratios
 from bench.reporting.goals import NOT_MEASURED
 from bench.reporting.records import Result, Table
 from bench.reporting.tables import by_cell
-from bench.throughput.kvdb import GETS
+from bench.throughput.kvdb import GETS, LARGE, SMALL
 
-PARTS = ("everyday", "gets", "scale-out")
+PARTS = ("everyday", "gets", "sizes", "scale-out")
 # Part, label, workload, min rate and max CPU time, both as ratios to etcd.
 VERSUS_ETCD = [
     *(("everyday", row.label, row.cell, row.rate_min, row.cpu_max) for row in ROWS),
     ("gets", "KvDB's get by ghz, 8 shards", GETS[0], 1.05, 0.7),
     ("gets", "KvDB's get by ghz, 8 shards", GETS[1], 1.3, 0.7),
+    ("sizes", "KvDB's put by ghz, 64 shards", SMALL[0], 1.1, math.inf),
+    *(("sizes", f"KvDB's {cell.operation} by ghz, 256 KiB", cell, 1.0, math.inf) for cell in LARGE),
 ]
 NINE_BY_THREE_MIN = 2.5
 
@@ -29,7 +32,8 @@ def headline_table(results: Mapping[str, Result]) -> Table:
         ours, theirs = systems.get("flotta", []), systems.get("etcd", [])
         rate, cpu = ratios(ours, theirs, "rate"), ratios(ours, theirs, "servers_cpu_us")
         verdict = _verdict(rate.middle >= rate_min and cpu.middle <= cpu_max) if rate and cpu else NOT_MEASURED
-        rows.append([f"{label}, {cell.concurrency}", _text(rate), _text(cpu), f"{rate_min:g}; {cpu_max:g}", verdict])
+        goal = "; ".join(f"{limit:g}" for limit in (rate_min, cpu_max) if limit < math.inf)
+        rows.append([f"{label}, {cell.concurrency}", _text(rate), _text(cpu), goal, verdict])
     gain = results["scale-out"].facts.get(NINE_BY_THREE) if "scale-out" in results else None
     verdict = _verdict(gain.middle >= NINE_BY_THREE_MIN) if gain else NOT_MEASURED
     rows.append([NINE_BY_THREE, _text(gain), "–", f"{NINE_BY_THREE_MIN:g}", verdict])

@@ -1,4 +1,4 @@
-"""Writes the results of `make bench` and `make soak` to docs/performance.md, its chart and the README.
+"""Writes the results of `make bench` and `make soak` to docs/performance.md, its chart and the READMEs.
 
     python -m bench publish
 
@@ -19,7 +19,7 @@ from bench.reporting.charts import CHART, everyday_chart
 from bench.reporting.records import RESULTS, Result, load_all
 from bench.suite import BENCH
 
-PAGES = ("docs/performance.md", "README.md")
+PAGES = ("docs/performance.md", "README.md", "bench/README.md")
 MARKED = re.compile(r"(<!-- results: ([\w-]+) -->\n).*?(<!-- end of results -->)", re.DOTALL)
 
 

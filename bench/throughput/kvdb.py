@@ -16,23 +16,21 @@ from bench.reporting.tables import failures, quietness, rate_table, ratio_table
 GETS = [Cell("get", 50, 8), Cell("get", 200, 8)]
 SMALL = [Cell("put", 50, 8), Cell("get", 50, 8)]
 LARGE = [replace(cell, value_bytes=256 << 10, keys=256) for cell in SMALL]
-SIZES_ROUNDS_MAX = 3
 SMOKE_KEYS = 64
 
 
 def gets(given: Namespace, folder: Path) -> Result:
     """Gets from a table with 8 shards."""
-    return _result("gets", "Gets, 8 shards", _measure(given, folder, 8, GETS, given.rounds))
+    return _result("gets", "Gets, 8 shards", _measure(given, folder, 8, GETS))
 
 
 def sizes(given: Namespace, folder: Path) -> Result:
     """Small values in 64 shards, and values of 256 KiB in 8."""
-    rounds = min(given.rounds, SIZES_ROUNDS_MAX)
-    measures = [*_measure(given, folder, 64, SMALL, rounds), *_measure(given, folder, 8, LARGE, rounds)]
+    measures = [*_measure(given, folder, 64, SMALL), *_measure(given, folder, 8, LARGE)]
     return _result("sizes", "Small values in 64 shards, and large ones in 8", measures)
 
 
-def _measure(given: Namespace, folder: Path, shards: int, cells: Sequence[Cell], rounds: int) -> list[Measure]:
+def _measure(given: Namespace, folder: Path, shards: int, cells: Sequence[Cell]) -> list[Measure]:
     if given.smoke:
         cells = [replace(cell, keys=SMOKE_KEYS) for cell in cells]
     with (
@@ -42,7 +40,7 @@ def _measure(given: Namespace, folder: Path, shards: int, cells: Sequence[Cell],
         targets: list[Target] = [ours, theirs]
         for target in targets:
             target.pause()
-        bench = Bench(folder, Plan(rounds, given.seconds, given.calls))
+        bench = Bench(folder, Plan(given.rounds, given.seconds, given.calls))
         return bench.run({target.name: (target, cells) for target in targets})
 
 

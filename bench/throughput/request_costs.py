@@ -26,7 +26,7 @@ from bench.reporting.tables import by_cell, failures, quietness
 from bench.throughput.regatta import AsArmada
 
 CLIENTS, CONNECTIONS = 50, 8
-CALLS, SMOKE_CALLS = 5_000, 64
+CALLS_PER_S, SMOKE_CALLS = 2_000, 64
 CPU_MOST = 1.5
 PLAIN = "flotta"
 TIMEOUT_S = 30
@@ -96,7 +96,7 @@ def others(given: Namespace, folder: Path) -> Result:
 
 
 def _run(part: str, requests: Sequence[Request], given: Namespace, folder: Path) -> Result:
-    rounds, calls = (1, SMOKE_CALLS) if given.smoke else (given.rounds, given.calls or CALLS)
+    rounds, calls = (1, SMOKE_CALLS) if given.smoke else (given.rounds, given.calls or int(CALLS_PER_S * given.seconds))
     options = {"shards": 1, "coordinators": given.coordinators, "transport": given.transport}
     with contextlib.ExitStack() as stack:
         cluster = stack.enter_context(

@@ -5,10 +5,12 @@ from dataclasses import replace
 import pytest
 
 from bench import ROOT, suite
+from bench.clients import sharded
 from bench.clients.everyday import ROWS
 from bench.cluster import failover, scale_out
 from bench.harness.stats import Measure
 from bench.reporting.blocks import OF_SOAK, milliseconds, rounded
+from bench.reporting.goals import GOALS
 from bench.reporting.headline import headline_table
 from bench.reporting.publish import MARKED, PAGES, publish
 from bench.reporting.records import Result, Table, load_all, once
@@ -42,7 +44,11 @@ def results(monkeypatch):
         for _, _, system, operation, shape in request_costs.WRITES
     ]
     kills = Table("", failover.HEADER, [["slowest", "10", "0.81", "0.89", "0.94", "0.95"]])
+    programs = [measure(str(shards), sharded.SCAN, 500.0, 90.0 + 10 * shards) for shards in sharded.SHARDS]
+    for cell in sharded.TASKS.values():
+        programs += [measure("flotta", cell, 1100.0, 1), measure("redis", cell, 1000.0, 1)]
     parts = [
+        replace(sharded.result_of(programs), **STAMP),
         versus_etcd("everyday", [row.cell for row in ROWS]),
         versus_etcd("gets", kvdb.GETS),
         versus_etcd("sizes", [*kvdb.SMALL, *kvdb.LARGE]),
@@ -71,10 +77,21 @@ def pages(root):
 
 def test_a_goal_needs_both_its_rate_and_its_cpu_time(results):
     verdicts = {row[0]: row[-1] for row in headline_table(results).rows}
-    assert len(verdicts) == 13
+    assert len(verdicts) == 16
     assert verdicts["put, 1"] == verdicts["KvDB's get by ghz, 8 shards, 200"] == "met"
     assert verdicts["read two keys and write both, 32"] == verdicts[scale_out.NINE_BY_THREE] == "NOT MET"
     assert {row[-1] for row in headline_table({}).rows} == {"not measured"}
+
+
+def test_scans_and_tasks_are_judged_by_their_goals(results):
+    facts = results["sharded"].facts
+    verdicts = [goal.verdict(facts[goal.fact].middle) for goal in GOALS if goal.fact in facts]
+    assert verdicts == ["aim met", "NOT MET", "met", "NOT MET"]
+
+
+def test_a_brief_run_is_a_record_unless_it_has_other_settings():
+    brief, other = suite.arguments(["--brief"]), suite.arguments(["--brief", "--seconds", "2"])
+    assert (brief.quick, brief.rounds, brief.seconds, other.quick, other.seconds) == (False, 5, 1, True, 2)
 
 
 def test_publishing_fills_every_block_and_draws_the_chart(results, root):
@@ -87,6 +104,8 @@ def test_publishing_fills_every_block_and_draws_the_chart(results, root):
         "| 9 | 2,700 | 2,700 to 2,700 | 1.80 | 30.0 | 900 | 100% |",
         "| 10 | 0.81 | 0.95 |",
         "| latency | 1.70 |",
+        "| 64 | 500 | 730 | 7.30 |",
+        "| put, 50 | 1,100 | 1.10 | 999 | 999 |",
         "| SDK | delete | 1.00 | 1.20 |",
         "| put, 8 shards, 256 KiB, 50 | 2,500 |",
         "| keys/s at the end ÷ in minute 2 | 0.97 |",
@@ -141,7 +160,7 @@ def test_a_failed_part_fails_the_run_but_the_others_are_saved(results, tmp_path,
     saved, printed = load_all(tmp_path), capsys.readouterr()
     assert saved["gets"].measures == results["gets"].measures and not saved["everyday"].tables
     assert "error: part everyday failed" in printed.err
-    assert printed.out.count("not measured") == 11
+    assert printed.out.count("not measured") == 14
 
 
 def test_results_are_rounded_consistently():

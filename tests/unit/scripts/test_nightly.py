@@ -123,3 +123,27 @@ def test_other_release_is_the_last_one_before_head(tmp_path, monkeypatch):
     assert build() == "RELEASE = 1\n"
     commit("RELEASE = 2\n# edited\n")
     assert build() == "RELEASE = 2\n"
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(("first_status", "cost", "status"), [(0, "2", 0), (1, "1", 1), (3, "1", 0), (3, "2", 1)])
+def test_counts_of_another_setup_are_replaced_by_counting_their_commit(
+    tmp_path, monkeypatch, first_status, cost, status
+):
+    monkeypatch.chdir(tmp_path)
+    files = {
+        nightly.PYTHON: f'#!/bin/sh\ncase $# in 4) exit {first_status};; 5) cp built "$5";; 6) cmp cost "$6";; esac',
+        nightly.STORED_COUNTS: "{}",
+        ".venv/.native": "release 1",
+        "Makefile": "setup:\nbuild-release:\n\tcp cost built\n",
+        "cost": "1",
+    }
+    nightly.git("init", "--quiet")
+    for changes in (files, {"cost": cost, "later": ""}):
+        for name, text in changes.items():
+            (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+            (tmp_path / name).write_text(text)
+            (tmp_path / name).chmod(0o755)
+        nightly.git("add", "--force", ".")
+        nightly.git("-c", "user.name=test", "-c", "user.email=test@example.com", "commit", "--message", "change")
+    assert nightly.check_counts() == status
