@@ -5,6 +5,7 @@
 //! the runtime. The thread lives as long as the process. A forked child has no such thread, and must not use this
 //! module.
 
+use crate::memory;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::OnceLock;
 use tokio::runtime::{Builder, Handle};
@@ -32,10 +33,18 @@ pub fn handle() -> &'static Handle {
         let handle = runtime.handle().clone();
         std::thread::Builder::new()
             .name("flotta-io".to_owned())
-            .spawn(move || runtime.block_on(std::future::pending::<()>()))
+            .spawn(move || runtime.block_on(release_memory()))
             .expect("the I/O thread can be started");
         handle
     })
+}
+
+async fn release_memory() {
+    memory::retain();
+    loop {
+        tokio::time::sleep(memory::RELEASE_EVERY).await;
+        memory::release();
+    }
 }
 
 #[cfg(test)]

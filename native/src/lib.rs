@@ -2,8 +2,8 @@
 //!
 //! A module imports only from those in earlier lines of this list. `tests/suite/layers.rs` enforces that.
 //!
-//! 1. `hash`, `io`, `locks`, `metrics`, `os`, `peer`, `proto`, `ranges`, `schema`, `socket`: shared basics.
-//! 2. `tls`: TLS configuration.
+//! 1. `hash`, `locks`, `memory`, `metrics`, `os`, `peer`, `proto`, `ranges`, `schema`, `socket`: shared basics.
+//! 2. `io`, `tls`: the I/O thread, and TLS configuration.
 //! 3. `chain`: certificate chain checks.
 //! 4. `raft`: all replicas of a process, and their log. Entries are opaque to it.
 //! 5. `kv`: the formats of entries and rows, and the loops over a batch of them.
@@ -19,6 +19,7 @@ pub mod io;
 pub mod kv;
 pub mod link;
 pub mod locks;
+pub mod memory;
 pub mod metrics;
 pub mod os;
 pub mod peer;

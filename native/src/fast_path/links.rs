@@ -5,7 +5,7 @@ use super::routes::Route;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// A frame of this size gets no more requests.
+/// A frame of this size gets no more requests. Nor does one with a large request, which growing would copy.
 const FRAME_BYTES: usize = 512 << 10;
 
 /// A frame to send: a `flotta.storage.v1.OperationFrame`, and the numbers of its attempts.
@@ -101,7 +101,7 @@ impl Links {
         }
         request.put_into(&mut chosen.frame, &route.head, number, deadline_ms);
         chosen.numbers.push(number);
-        if chosen.frame.len() >= FRAME_BYTES {
+        if chosen.frame.len() >= FRAME_BYTES || request.bytes() >= crate::memory::LARGE_BYTES {
             self.closed.extend(chosen.take_frame(link));
         }
     }

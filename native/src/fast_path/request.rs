@@ -289,6 +289,7 @@ impl<'a> Request<'a> {
         let of_numbers: usize = numbers.iter().map(|(field, number)| number_field_len(*field, *number)).sum();
         let of_texts: usize = texts.iter().map(|(field, text)| bytes_field_len(*field, text.len())).sum();
         put_head(frame, operation_frame::OPERATIONS, head.len() + of_numbers + of_texts);
+        frame.reserve(head.len() + of_numbers + of_texts);
         frame.extend_from_slice(head);
         numbers.iter().for_each(|(field, number)| put_number(frame, *field, *number));
         texts.iter().for_each(|(field, text)| put_bytes(frame, *field, text));

@@ -11,6 +11,7 @@ use super::endpoint::{Link, Phase, Role};
 use super::hub::{Event, EventKind, Hub};
 use super::pipe::Pipe;
 use super::wire::{self, Frame, Kind};
+use crate::memory::LARGE_BYTES;
 use bytes::{Bytes, BytesMut};
 use std::future::Future;
 use std::io;
@@ -370,8 +371,12 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
             }
             (Stage::Up, Frame::Raft { sender_wall_ms, frame }) if matches!(self.role, Role::RaftFrom(_)) => {
                 self.sender_wall_ms = sender_wall_ms;
-                // Log entries live long. A copy does not keep the whole read buffer in memory.
-                self.steps.push(Bytes::copy_from_slice(&frame));
+                // Log entries live long. A small frame must not keep the whole read buffer in memory.
+                self.steps.push(if frame.len() < LARGE_BYTES {
+                    Bytes::copy_from_slice(&frame)
+                } else {
+                    frame
+                });
             }
             (Stage::Greeting | Stage::Up, Frame::Ping) => self.pong(),
             (Stage::Greeting | Stage::Up, Frame::Pong) => {}

@@ -3,7 +3,7 @@
 //! The phase only moves forward. Data and Raft frames are queued only in the phase `Up`, under the lock of the link, so
 //! none is queued after the end was reported.
 
-use super::queue::Queue;
+use super::queue::{Body, Queue};
 use super::wire::Kind;
 use crate::locks::lock;
 use crate::peer::Peer;
@@ -94,7 +94,7 @@ impl Link {
     }
 
     /// Queue a data frame. False: the link is not up, or is full.
-    pub fn send(&self, body: &[u8], unsent_bytes_max: usize) -> bool {
+    pub fn send<'a>(&self, body: impl Into<Body<'a>>, unsent_bytes_max: usize) -> bool {
         let mut state = self.lock();
         if state.phase != Phase::Up {
             return false;

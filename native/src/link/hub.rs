@@ -7,6 +7,7 @@
 
 use super::endpoint::Link;
 use super::options::Options;
+use super::queue::Body;
 use super::raft::RaftLinks;
 use crate::locks::lock;
 use crate::metrics::Count;
@@ -161,25 +162,25 @@ impl Hub {
     }
 
     /// Queue data frames, each whole or not at all. Returns the positions of the refused ones.
-    pub fn send_many(&self, frames: &[(u64, &[u8])]) -> Vec<usize> {
-        let mut not_taken = Vec::new();
+    pub fn send_many(&self, frames: Vec<(u64, Body<'_>)>) -> Vec<usize> {
+        let (count, mut not_taken) = (frames.len(), Vec::new());
         let mut touched: Vec<Arc<Link>> = Vec::new();
-        for (place, (number, body)) in frames.iter().enumerate() {
-            if touched.last().is_none_or(|last| last.number != *number) {
-                let Some(link) = self.link(*number) else {
+        for (place, (number, body)) in frames.into_iter().enumerate() {
+            if touched.last().is_none_or(|last| last.number != number) {
+                let Some(link) = self.link(number) else {
                     not_taken.push(place);
                     continue;
                 };
                 touched.push(link);
             }
-            let taken = body.len() <= self.options.frame_bytes_max
+            let taken = body.bytes().len() <= self.options.frame_bytes_max
                 && touched.last().is_some_and(|link| link.send(body, self.options.unsent_bytes_max));
             if !taken {
                 not_taken.push(place);
             }
         }
         self.counters.not_taken.add(not_taken.len() as u64);
-        self.counters.frames_out.add((frames.len() - not_taken.len()) as u64);
+        self.counters.frames_out.add((count - not_taken.len()) as u64);
         self.write(touched);
         not_taken
     }

@@ -1,5 +1,7 @@
-//! The two buffers between a link and its socket. Their content is opaque.
+//! The two buffers between a link and its socket.
 
+use super::wire::{announced_bytes, HEADER_BYTES};
+use crate::memory::LARGE_BYTES;
 use bytes::{Buf, Bytes, BytesMut};
 use std::collections::VecDeque;
 use std::future::Future;
@@ -88,13 +90,24 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Pipe<IO> {
         }
     }
 
-    /// Read once into the inbox. The end of the stream is an error.
+    /// Read once into the inbox. The end of the stream is an error. The caller has checked the header of an
+    /// incomplete frame against its limit.
     pub fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         if self.grown && self.inbox.is_empty() {
             self.grown = false;
             self.inbox = BytesMut::new();
         }
-        if self.inbox.capacity() - self.inbox.len() < self.read_bytes / 2 {
+        let frame_bytes = announced_bytes(&self.inbox).unwrap_or(0);
+        if (LARGE_BYTES..=KEPT_BYTES_MAX).contains(&frame_bytes) && self.inbox.len() < frame_bytes {
+            // The frame is read straight into a buffer that ends with the next header. Short reads follow, so that
+            // little of the next large frame has to move.
+            self.read_bytes = READ_BYTES_FIRST;
+            if self.inbox.capacity() < frame_bytes {
+                let start =
+                    std::mem::replace(&mut self.inbox, BytesMut::with_capacity(frame_bytes + HEADER_BYTES));
+                self.inbox.extend_from_slice(&start);
+            }
+        } else if self.inbox.capacity() - self.inbox.len() < self.read_bytes / 2 {
             self.inbox.reserve(self.read_bytes);
         }
         let room = self.inbox.capacity() - self.inbox.len();
@@ -116,6 +129,22 @@ mod tests {
     use super::*;
     use std::task::Waker;
     use tokio::io::{join, sink, AsyncReadExt};
+
+    #[test]
+    fn large_frames_do_not_move_while_they_arrive() {
+        let mut wire = BytesMut::new();
+        for byte in 0..3 {
+            put(&mut wire, Kind::Data, &vec![byte; 4 * LARGE_BYTES]);
+        }
+        let mut pipe = Pipe::new(join(&wire[..], sink()));
+        let mut cx = Context::from_waker(Waker::noop());
+        assert!(matches!(pipe.poll_read(&mut cx), Poll::Ready(Ok(READ_BYTES_FIRST))));
+        for _ in 0..3 {
+            assert!(matches!(pipe.poll_read(&mut cx), Poll::Ready(Ok(_))));
+            assert!(take_frame(&mut pipe.inbox, 1 << 20).unwrap().is_some());
+            assert_eq!(pipe.inbox.capacity(), HEADER_BYTES);
+        }
+    }
 
     #[test]
     fn the_memory_of_a_big_frame_is_given_back() {

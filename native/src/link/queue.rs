@@ -14,6 +14,27 @@ const OWN_CHUNK_BYTES: usize = 16 << 10;
 /// Smaller data frames are joined into chunks of about this size.
 const CHUNK_BYTES: usize = 64 << 10;
 
+/// The body of a data frame. The queue keeps a long `Shared` one without a copy.
+pub enum Body<'a> {
+    Borrowed(&'a [u8]),
+    Shared(Bytes),
+}
+
+impl Body<'_> {
+    pub fn bytes(&self) -> &[u8] {
+        match self {
+            Body::Borrowed(bytes) => bytes,
+            Body::Shared(bytes) => bytes,
+        }
+    }
+}
+
+impl<'a, T: AsRef<[u8]> + ?Sized> From<&'a T> for Body<'a> {
+    fn from(bytes: &'a T) -> Self {
+        Body::Borrowed(bytes.as_ref())
+    }
+}
+
 #[derive(Default)]
 pub struct Queue {
     /// The rest of a frame whose beginning was written.
@@ -21,7 +42,8 @@ pub struct Queue {
     control: BytesMut,
     raft: VecDeque<Bytes>,
     raft_bytes: usize,
-    data: VecDeque<Bytes>,
+    /// Chunks of frames, each with the body of its last frame if that is long. No frame may come between the two.
+    data: VecDeque<(Bytes, Option<Bytes>)>,
     /// Small data frames, which follow those in `data`.
     tail: BytesMut,
     data_bytes: usize,
@@ -64,20 +86,21 @@ impl Queue {
 
     /// Add a data frame. False if there is no space. An empty queue accepts any frame, or a long one could never be
     /// sent.
-    pub fn put_data(&mut self, body: &[u8], unsent_bytes_max: usize) -> bool {
-        let unsent = self.unsent_bytes();
-        let bytes = wire::HEADER_BYTES + body.len();
+    pub fn put_data<'a>(&mut self, body: impl Into<Body<'a>>, unsent_bytes_max: usize) -> bool {
+        let body = body.into();
+        let (unsent, length) = (self.unsent_bytes(), body.bytes().len());
+        let bytes = wire::HEADER_BYTES + length;
         if unsent > 0 && unsent + bytes > unsent_bytes_max {
             return false;
         }
         self.data_bytes += bytes;
-        if body.len() > OWN_CHUNK_BYTES {
-            self.end_tail();
-            let mut chunk = BytesMut::with_capacity(bytes);
-            wire::put(&mut chunk, Kind::Data, body);
-            self.data.push_back(chunk.freeze());
+        if length > OWN_CHUNK_BYTES {
+            self.tail.extend_from_slice(&wire::header(Kind::Data, length));
+            let body =
+                if let Body::Shared(body) = body { body } else { Bytes::copy_from_slice(body.bytes()) };
+            self.data.push_back((self.tail.split().freeze(), Some(body)));
         } else {
-            wire::put(&mut self.tail, Kind::Data, body);
+            wire::put(&mut self.tail, Kind::Data, body.bytes());
             if self.tail.len() >= CHUNK_BYTES {
                 self.end_tail();
             }
@@ -87,7 +110,7 @@ impl Queue {
 
     fn end_tail(&mut self) {
         if !self.tail.is_empty() {
-            self.data.push_back(self.tail.split().freeze());
+            self.data.push_back((self.tail.split().freeze(), None));
         }
     }
 
@@ -121,10 +144,12 @@ impl Queue {
         self.end_tail();
         let mut taken: usize = out.iter().map(Bytes::len).sum();
         while taken < bytes_max {
-            let Some(chunk) = self.data.pop_front() else { break };
-            self.data_bytes -= chunk.len();
-            taken += chunk.len();
+            let Some((chunk, body)) = self.data.pop_front() else { break };
+            let bytes = chunk.len() + body.as_ref().map_or(0, Bytes::len);
+            self.data_bytes -= bytes;
+            taken += bytes;
             out.push_back(chunk);
+            out.extend(body);
         }
         self.in_flight_bytes += taken;
     }
@@ -201,6 +226,16 @@ mod tests {
         assert_eq!(found[..4], [Frame::Pong, raft(b"first"), raft(&big), raft(b"second")]);
         assert_eq!(found[4..], [data(b"one"), data(&big), data(b"two")]);
         assert!(queue.unsent_bytes() == 0 && unsent > 2 * big.len());
+    }
+
+    #[test]
+    fn shared_body_leaves_with_its_header_and_is_not_copied() {
+        let (mut queue, mut out) = (Queue::default(), VecDeque::new());
+        let body = Bytes::from(vec![7; OWN_CHUNK_BYTES + 1]);
+        assert!(queue.put_data(Body::Shared(body.clone()), MAX));
+        queue.take(&mut out, 1, 0);
+        assert_eq!((out[0].len(), out[1].as_ptr()), (wire::HEADER_BYTES, body.as_ptr()));
+        assert!(!queue.has_waiting());
     }
 
     #[test]

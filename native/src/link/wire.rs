@@ -115,12 +115,14 @@ pub fn take_preface(buffer: &mut BytesMut) -> Result<bool, WireError> {
     Ok(true)
 }
 
+/// The length of the next frame with its header. None: the header is incomplete.
+pub fn announced_bytes(buffer: &[u8]) -> Option<usize> {
+    Some(HEADER_BYTES + buffer.get(..HEADER_BYTES)?.get_u32_le() as usize)
+}
+
 /// Remove the next frame from the buffer. None: the buffer does not have all of it yet.
 pub fn take_frame(buffer: &mut BytesMut, frame_bytes_max: usize) -> Result<Option<Frame>, WireError> {
-    if buffer.len() < HEADER_BYTES {
-        return Ok(None);
-    }
-    let length = u32::from_le_bytes([buffer[0], buffer[1], buffer[2], buffer[3]]) as usize;
+    let Some(length) = announced_bytes(buffer).map(|bytes| bytes - HEADER_BYTES) else { return Ok(None) };
     let kind = kind_of(buffer[4]).ok_or(WireError::UnknownKind(buffer[4]))?;
     let bytes_max = bytes_max_of(kind, frame_bytes_max);
     if length > bytes_max {

@@ -4,9 +4,13 @@ use super::host::RaftHost;
 use super::tls::ClientTls;
 use crate::link::hub::{Event, EventKind, Hub};
 use crate::link::options::Options;
+use crate::link::queue::Body;
 use crate::link::{dial, wire};
+use crate::memory::LARGE_BYTES;
+use bytes::Bytes;
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
+use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyBool, PyBytes, PyList, PyString, PyTuple};
 use std::sync::Arc;
 use std::time::Duration;
@@ -136,9 +140,13 @@ impl LinkHub {
     }
 
     fn send_many(&self, py: Python<'_>, frames: Vec<(u64, Bound<'_, PyBytes>)>) -> Vec<u64> {
-        let frames: Vec<(u64, &[u8])> =
-            frames.iter().map(|(link, frame)| (*link, frame.as_bytes())).collect();
-        py.detach(|| self.hub.send_many(&frames)).into_iter().map(|place| frames[place].0).collect()
+        let bodies = frames.iter().map(|(link, frame)| match frame.as_bytes() {
+            small if small.len() < LARGE_BYTES => (*link, Body::Borrowed(small)),
+            // The I/O thread drops it without the GIL, so Python frees it during a later native call.
+            _ => (*link, Body::Shared(Bytes::from_owner(PyBackedBytes::from(frame.clone())))),
+        });
+        let bodies = bodies.collect();
+        py.detach(|| self.hub.send_many(bodies)).into_iter().map(|place| frames[place].0).collect()
     }
 
     fn unsent_bytes(&self, link: u64) -> usize {

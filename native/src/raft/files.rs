@@ -13,6 +13,10 @@ pub trait LogFile: Send {
     fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()>;
     /// Make the content and the length durable.
     fn sync(&self) -> io::Result<()>;
+    /// Grow an empty file by disk space that reads as zeros, without writing it. False: the caller must write zeros.
+    fn allocate(&self, _bytes: u64) -> bool {
+        false
+    }
 }
 
 pub trait Files: Send + Sync {
@@ -57,6 +61,12 @@ impl LogFile for File {
 
     fn sync(&self) -> io::Result<()> {
         self.sync_data()
+    }
+
+    #[cfg(target_os = "linux")]
+    fn allocate(&self, bytes: u64) -> bool {
+        // SAFETY: the call takes no pointers.
+        unsafe { libc::fallocate(std::os::fd::AsRawFd::as_raw_fd(self), 0, 0, bytes as libc::off_t) == 0 }
     }
 }
 

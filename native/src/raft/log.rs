@@ -41,6 +41,9 @@ const SEGMENTS_SPARED: usize = 2;
 const REWRITE_SHARE: u64 = 4;
 const WIPE_BYTES: usize = 1 << 20;
 const PAGE_BYTES: u64 = 4096;
+/// Written zeros spare each sync an update of the file's metadata, but double the bytes that reach the disk. After
+/// frames of this mean size, the next segment is only allocated. Smaller frames there write this many zeros ahead.
+const BULK_FRAME_BYTES: u64 = 128 << 10;
 
 #[cfg_attr(feature = "python", pyo3::pyclass(frozen, get_all, module = "flotta_native"))]
 #[derive(Debug, Default, Clone, Copy)]
@@ -64,7 +67,8 @@ pub trait Checkpoint {
     fn live_bytes(&self) -> u64;
 }
 
-type Spare = JoinHandle<io::Result<(Header, Box<dyn LogFile>)>>;
+/// The next segment, and whether its zeros were written.
+type Spare = JoinHandle<io::Result<(Box<dyn LogFile>, bool)>>;
 
 pub struct Log {
     files: Arc<dyn Files>,
@@ -75,6 +79,10 @@ pub struct Log {
     header: Header,
     file: Box<dyn LogFile>,
     offset: u64,
+    /// The active segment may be only allocated from here on.
+    written_until: u64,
+    /// The statistics when this process began to write the active segment.
+    stats_before: LogStats,
     next_sequence: u64,
     /// The active segment is empty, so the next frame needs a checkpoint.
     fresh: bool,
@@ -120,7 +128,7 @@ impl Log {
             None => {
                 let capacity = options.segment_bytes.min(FIRST_SEGMENT_BYTES);
                 let header = Header { number: 1, salt: super::mix(salt ^ 1), capacity };
-                (header, segment::create(&*files, header)?, segment::HEADER_BYTES as u64)
+                (header, segment::create(&*files, header, true)?, segment::HEADER_BYTES as u64)
             }
         };
         let Recovered {
@@ -136,6 +144,8 @@ impl Log {
             header,
             file,
             offset,
+            written_until: if options.background && header.number > 1 { offset } else { header.capacity },
+            stats_before: LogStats::default(),
             next_sequence,
             fresh: offset == segment::HEADER_BYTES as u64,
             segments,
@@ -228,7 +238,10 @@ impl Log {
         // zeros after the frame are written again, up to the end of their page.
         let length = self.buffer.len();
         let end = self.offset + length as u64;
-        let zeros = end.next_multiple_of(PAGE_BYTES).min(self.header.capacity).saturating_sub(end);
+        let pads_ahead = end > self.written_until && (length as u64) < BULK_FRAME_BYTES;
+        let padded_end = (end + if pads_ahead { BULK_FRAME_BYTES } else { 0 }).next_multiple_of(PAGE_BYTES);
+        let zeros = padded_end.min(self.header.capacity).saturating_sub(end);
+        self.written_until = self.written_until.max(padded_end);
         self.buffer.resize(length + zeros as usize, 0);
         self.file.write_at(self.offset, &self.buffer).map_err(|error| failed("writing", error))?;
         self.buffer.truncate(length);
@@ -255,16 +268,18 @@ impl Log {
         let next = self.next_header();
         let made = match self.spare.take() {
             Some(spare) => spare.join().unwrap_or_else(|_| Err(io::Error::other("preparing it panicked"))),
-            None => segment::create(&*self.files, next).map(|file| (next, file)),
+            None => segment::create(&*self.files, next, true).map(|file| (file, true)),
         };
-        let (header, file) = made.map_err(|error| {
+        let (file, has_zeros) = made.map_err(|error| {
             Fatal::disk(&format!("making {}", self.files.describe(&segment::name(next.number))), &error)
         })?;
-        self.header = header;
+        self.header = next;
+        self.written_until = if has_zeros { next.capacity } else { 0 };
+        self.stats_before = self.stats;
         self.file = file;
         self.offset = segment::HEADER_BYTES as u64;
         self.fresh = true;
-        self.segments.insert(header.number, 0);
+        self.segments.insert(next.number, 0);
         self.stats.rotations += 1;
         self.failpoints.pass(points::AFTER_ROTATE)
     }
@@ -336,7 +351,10 @@ impl Log {
     fn prepare_spare(&mut self) {
         if self.background && self.spare.is_none() && self.offset > self.header.capacity / 2 {
             let (files, header) = (self.files.clone(), self.next_header());
-            let make = move || segment::create(&*files, header).map(|file| (header, file));
+            let (now, before) = (self.stats, self.stats_before);
+            let writes_zeros = now.bytes - before.bytes < (now.frames - before.frames) * BULK_FRAME_BYTES;
+            let make =
+                move || segment::create(&*files, header, writes_zeros).map(|file| (file, writes_zeros));
             // If no thread can start, `rotate` makes the segment.
             self.spare = std::thread::Builder::new().name("flotta-log".into()).spawn(make).ok();
         }

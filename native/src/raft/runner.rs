@@ -11,6 +11,7 @@ use super::options::OUTBOX_BYTES_MAX;
 use super::out::Out;
 use super::responder::Responder;
 use crate::locks::lock;
+use crate::memory;
 use std::io;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::{mpsc, Arc, Mutex};
@@ -205,6 +206,7 @@ pub(super) fn handle<R: Responder>(host: &mut Host<R>, command: Command<R>) -> R
 fn run<R: Responder>(mailbox: &Mailbox<R>, tick: Duration) -> Result<(), Fatal> {
     let mut next_tick = Instant::now() + tick;
     let mut until = Instant::now();
+    let mut released_at = until;
     let publish = &mut |out: &mut Out<R::Answer>| mailbox.publish(out);
     loop {
         let commands = mailbox.wait(until);
@@ -231,5 +233,9 @@ fn run<R: Responder>(mailbox: &Mailbox<R>, tick: Duration) -> Result<(), Fatal> 
         publish(host.out());
         host.delay_commits(|| mailbox.clock.now());
         until = host.commits_due_at().map_or(next_tick, |at| at.min(next_tick));
+        if now >= released_at + memory::RELEASE_EVERY {
+            released_at = now;
+            memory::release();
+        }
     }
 }

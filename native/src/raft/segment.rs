@@ -1,8 +1,8 @@
 //! Segment files of the log: names, header and creation.
 //!
 //! A segment with its final name has a durable header and durable zeros up to its capacity. So later syncs write no
-//! file metadata, unless a frame is longer than the segment. Each segment has a random salt, which is part of the
-//! checksums of its frames.
+//! file metadata, unless a frame is longer than the segment, or the zeros were only allocated. Each segment has a
+//! random salt, which is part of the checksums of its frames.
 
 use super::files::{Files, LogFile};
 use std::io;
@@ -55,12 +55,12 @@ impl Header {
     }
 }
 
-/// Create a segment durably.
-pub fn create(files: &dyn Files, header: Header) -> io::Result<Box<dyn LogFile>> {
+/// Create a segment durably. Without `writes_zeros`, its space is only allocated if the file system can do that.
+pub fn create(files: &dyn Files, header: Header, writes_zeros: bool) -> io::Result<Box<dyn LogFile>> {
     let (temporary, name) = (format!("{}.new", name(header.number)), name(header.number));
     let file = files.create(&temporary)?;
     let zeros = vec![0u8; ZEROS_BYTES.min(header.capacity as usize)];
-    let mut offset = 0;
+    let mut offset = if !writes_zeros && file.allocate(header.capacity) { header.capacity } else { 0 };
     while offset < header.capacity {
         let length = zeros.len().min((header.capacity - offset) as usize);
         file.write_at(offset, &zeros[..length])?;

@@ -1,11 +1,12 @@
 //! Frames between hosts: `magic | from node | to node | crc32c`, then messages `group u64 | length u32 | protobuf`.
 //!
 //! Messages to all replicas of a node share frames. A corrupt frame is dropped as a whole. The message of a snapshot
-//! has a frame of its own.
+//! has a frame of its own. So has a large message, since a growing frame would copy it again.
 
 use super::node_of;
+use crate::memory::LARGE_BYTES;
 use bytes::{Buf, Bytes};
-use protobuf::{CodedInputStream, Message as _};
+use protobuf::{CodedInputStream, CodedOutputStream, Message as _};
 use raft::eraftpb::Message;
 use std::collections::BTreeMap;
 
@@ -34,8 +35,9 @@ impl Outbound {
     pub fn push(&mut self, from_node: u32, group: u64, message: &Message, frame_bytes_max: usize) {
         let to_node = node_of(message.to);
         let frames = self.nodes.entry(to_node).or_default();
+        let length = message.compute_size() as usize;
         let mut frame = match frames.pop() {
-            Some(last) if last.len() < frame_bytes_max => last,
+            Some(last) if last.len() < frame_bytes_max.min(LARGE_BYTES) && length < LARGE_BYTES => last,
             Some(full) => {
                 frames.push(full);
                 open(from_node, to_node)
@@ -43,20 +45,21 @@ impl Outbound {
             None => open(from_node, to_node),
         };
         let before = frame.len();
-        put(&mut frame, group, message);
+        put(&mut frame, group, message, length);
         self.bytes += (frame.len() - before) as u64;
         frames.push(frame);
     }
 
     pub fn single(from_node: u32, group: u64, message: &Message) -> Vec<u8> {
         let mut frame = open(from_node, node_of(message.to));
-        put(&mut frame, group, message);
+        put(&mut frame, group, message, message.compute_size() as usize);
         seal(&mut frame);
         frame
     }
 
     pub fn absorb(&mut self, later: Outbound, frame_bytes_max: usize) {
         self.bytes += later.bytes;
+        let frame_bytes_max = frame_bytes_max.min(LARGE_BYTES);
         for (node, frames) in later.nodes {
             let mine = self.nodes.entry(node).or_default();
             for frame in frames {
@@ -102,14 +105,14 @@ fn open(from_node: u32, to_node: u32) -> Vec<u8> {
     frame
 }
 
-fn put(frame: &mut Vec<u8>, group: u64, message: &Message) {
+/// `length` is from `compute_size`, which also caches the sizes of nested messages.
+fn put(frame: &mut Vec<u8>, group: u64, message: &Message, length: usize) {
+    frame.reserve(MESSAGE_HEADER_BYTES + length + 1); // protobuf's flush grows a full Vec
     frame.extend_from_slice(&group.to_le_bytes());
-    let at = frame.len();
-    frame.extend_from_slice(&[0; 4]);
-    // Writing into a Vec cannot fail; a message has no required fields to miss.
-    let _ = message.write_to_vec(frame);
-    let length = (frame.len() - at - 4) as u32;
-    frame[at..at + 4].copy_from_slice(&length.to_le_bytes());
+    frame.extend_from_slice(&(length as u32).to_le_bytes());
+    let mut stream = CodedOutputStream::vec(frame);
+    // Writing into a Vec cannot fail.
+    let _ = message.write_to_with_cached_sizes(&mut stream).and_then(|()| stream.flush());
 }
 
 fn seal(frame: &mut [u8]) {
@@ -162,8 +165,8 @@ fn decode_message(body: Bytes) -> Result<Message, String> {
         .merge_from(&mut CodedInputStream::from_carllerche_bytes(&body))
         .map_err(|error| format!("a message cannot be read: {error}"))?;
     for entry in message.mut_entries().iter_mut() {
-        // Copy an entry that is less than half of its message, since it would keep the whole frame in memory for long.
-        if entry.data.len() < body.len() / 2 {
+        // Copy a small entry that is less than half of its message, since it would keep the whole frame in memory.
+        if entry.data.len() < LARGE_BYTES.min(body.len() / 2) {
             entry.data = Bytes::copy_from_slice(&entry.data);
         }
         entry.context = Bytes::new();
@@ -196,6 +199,29 @@ mod tests {
         let found: Vec<_> = inbound.messages.iter().map(|(group, message)| (*group, message.term)).collect();
         assert_eq!((inbound.from_node, found), (1, vec![(10, 5), (12, 7)]));
         assert!(out.is_empty() && out.bytes() == 0);
+    }
+
+    #[test]
+    fn large_entries_travel_alone_and_are_decoded_in_place() {
+        let (small, mut large) = (message(2 << 32 | 1, 5), message(2 << 32 | 1, 6));
+        let entry = raft::eraftpb::Entry { data: vec![7; LARGE_BYTES].into(), ..Default::default() };
+        large.set_entries(vec![entry; 3].into());
+        let (mut out, mut later) = (Outbound::default(), Outbound::default());
+        for message in [&small, &large, &small] {
+            later.push(1, 10, message, 1 << 20);
+        }
+        out.absorb(later, 1 << 20);
+        let mut frames = out.take();
+        assert_eq!(frames.len(), 3);
+        assert!(frames[1].1.capacity() < 4 * LARGE_BYTES, "the frame never doubled");
+        let frame = Bytes::from(frames.remove(1).1);
+        let messages = decode(&frame, 2).unwrap().messages;
+        assert!(messages == [(10, large)]);
+        assert!(messages[0]
+            .1
+            .entries
+            .iter()
+            .all(|entry| frame.as_ptr_range().contains(&entry.data.as_ptr())));
     }
 
     #[test]

@@ -7,6 +7,9 @@ use super::codec::PREFIX_BYTES;
 use super::status::{Status, INTERNAL, RESOURCE_EXHAUSTED};
 use bytes::{Buf, Bytes, BytesMut};
 
+/// A message gets its whole buffer once this fraction of it has arrived. A length alone allocates nothing.
+const RESERVE_PARTS: usize = 8;
+
 #[derive(Debug, PartialEq, Eq)]
 pub struct Frame {
     pub compressed: bool,
@@ -69,6 +72,9 @@ impl Deframer {
         }
         if held.len() < PREFIX_BYTES + length {
             self.settle();
+            if self.buffer.len() >= length / RESERVE_PARTS {
+                self.buffer.reserve(PREFIX_BYTES + length - self.buffer.len());
+            }
             return Ok(None);
         }
         let payload = if self.chunk.is_empty() {
@@ -124,6 +130,17 @@ mod tests {
         assert_eq!((deframer.len(), deframer.chunk.len()), (6, 0));
         deframer.feed(Bytes::from_static(b"ater"));
         assert_eq!(taken(&mut deframer), vec![Bytes::from_static(b"later")]);
+    }
+
+    #[test]
+    fn buffer_is_reserved_once_and_in_proportion_to_received_bytes() {
+        let (mut deframer, wire) = (Deframer::new(1 << 20), frame(&BytesMut::zeroed(1 << 20)));
+        for chunk in wire.chunks_exact(16 << 10) {
+            deframer.feed(Bytes::copy_from_slice(chunk));
+            assert_eq!(deframer.take(), Ok(None));
+            assert!(deframer.buffer.capacity() <= (RESERVE_PARTS + 1) * deframer.len());
+        }
+        assert_eq!(deframer.buffer.capacity(), wire.len());
     }
 
     #[test]

@@ -9,6 +9,7 @@ use super::inbox::Unary;
 use super::server::{Command, Server};
 use crate::fast_path::router::{Arrival, Bounds, Done, Frame, Router};
 use crate::link::hub::{FrameTaker, Hub};
+use crate::link::queue::Body;
 use crate::locks::lock;
 use bytes::Bytes;
 use std::sync::{Mutex, MutexGuard, OnceLock, Weak};
@@ -113,18 +114,19 @@ impl RouterDriver {
             self.queue_commands(&mut router);
             (router.take_frames(), router.due_us())
         };
-        self.send(&frames);
+        self.send(frames);
         due_us.map(|due_us| self.began + Duration::from_micros(due_us))
     }
 
-    fn send(&self, frames: &[Frame]) {
+    fn send(&self, mut frames: Vec<Frame>) {
         if frames.is_empty() {
             return;
         }
-        let bodies: Vec<(u64, &[u8])> = frames.iter().map(|frame| (frame.link, &frame.body[..])).collect();
+        let bodies =
+            frames.iter_mut().map(|frame| (frame.link, Body::Shared(std::mem::take(&mut frame.body).into())));
         let hub = self.hub.get().and_then(Weak::upgrade);
         let not_taken = match hub {
-            Some(hub) => hub.send_many(&bodies),
+            Some(hub) => hub.send_many(bodies.collect()),
             None => (0..frames.len()).collect(),
         };
         if not_taken.is_empty() {

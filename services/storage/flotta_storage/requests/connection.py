@@ -20,6 +20,7 @@ from flotta_storage.requests.budget import OVERHEAD_BYTES, Budget
 
 UNSENT_BYTES_MAX: Final = 32 << 20  # unsent bytes of one connection; above that, nothing more is read from it
 FRAME_BYTES: Final = 1 << 20
+JOINED_BYTES: Final = 128 << 10  # joining larger frames would cost more in copies than it saves in writes
 STOPPING: Final = "the storage node is stopping"
 
 Answer = Callable[[list[Reply], int], None]
@@ -107,7 +108,7 @@ class Connection:
         """The next frame of serialised replies, to be `sent` or put back; empty if there is none."""
         end = size = 0
         for frame in self._frames:
-            if end and size + len(frame) > FRAME_BYTES:
+            if end and size + len(frame) > JOINED_BYTES:
                 break
             end += 1
             size += len(frame)

@@ -1,0 +1,35 @@
+//! Large buffers: which ones are not worth copying, and when their memory returns to the system.
+//!
+//! By default mimalloc returns free pages after 10 ms. The next large value then faults them in again, which costs
+//! several times as much as a copy. So a process with sockets keeps them longer. mimalloc has no thread of its own, so
+//! the threads that allocate most call `release`.
+
+use std::ffi::{c_int, c_long};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+/// A frame or entry of this size has a buffer of its own, which is passed on instead of copied.
+pub const LARGE_BYTES: usize = 128 << 10;
+pub const RELEASE_EVERY: Duration = Duration::from_secs(5);
+/// `mi_option_purge_delay` in mimalloc.h. The Rust binding has no name for it.
+const PURGE_DELAY: c_int = 15;
+
+static IS_RETAINING: AtomicBool = AtomicBool::new(false);
+
+unsafe extern "C" {
+    safe fn mi_option_set_default(option: c_int, value: c_long);
+    safe fn mi_collect(force: bool);
+}
+
+/// Keep free pages for reuse until the next `release`.
+pub fn retain() {
+    IS_RETAINING.store(true, Relaxed);
+    mi_option_set_default(PURGE_DELAY, RELEASE_EVERY.as_millis() as c_long);
+}
+
+/// Return the free pages of this thread, and those of no thread, to the system.
+pub fn release() {
+    if IS_RETAINING.load(Relaxed) {
+        mi_collect(true);
+    }
+}
