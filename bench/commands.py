@@ -37,6 +37,7 @@ COMMANDS = {
     "archive-restore": Command("bench.backups.archive_restore", "restore times of a full backup and of an archive"),
     "armada-backup": Command("bench.backups.armada", "speed of backups and restores in Armada's format"),
     "rocksdb-wal": Command("bench.storage.rocksdb_wal", "the cost of RocksDB's write-ahead log"),
+    "blob-files": Command("bench.storage.blob_files", "large values with and without blob files"),
     "shard-families": Command("bench.storage.shard_families", "the cost of one more shard on a node with many shards"),
     "bulk-apply": Command("bench.storage.bulk_apply", "the time to apply the rows of a mirror, a restore or a merge"),
 }
