@@ -146,8 +146,22 @@ pub fn bytes_field_len(field: u64, length: usize) -> usize {
 pub fn put_bytes(out: &mut Vec<u8>, field: u64, bytes: &[u8]) {
     if !bytes.is_empty() {
         put_head(out, field, bytes.len());
-        out.extend_from_slice(bytes);
+        append(out, bytes);
     }
+}
+
+/// `extend_from_slice` for a value. glibc copies long slices with `rep movsb`, which takes five times as long on some
+/// AMD processors if the target is 1 to 31 bytes further into its page than the source. That is common here: large
+/// buffers begin at a page, and their headers differ little.
+#[inline]
+pub fn append(out: &mut Vec<u8>, bytes: &[u8]) {
+    if bytes.len() < 16 << 10 {
+        return out.extend_from_slice(bytes);
+    }
+    out.reserve(bytes.len());
+    let distance = out.as_ptr_range().end.addr().wrapping_sub(bytes.as_ptr().addr()) % 4096;
+    let step = if (1..32).contains(&distance) { 2048 } else { bytes.len() };
+    bytes.chunks(step).for_each(|chunk| out.extend_from_slice(chunk));
 }
 
 /// Write the tag and the length of a field.
@@ -177,6 +191,17 @@ pub fn put_value(out: &mut Vec<u8>, field: u64, value: Value<'_>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn append_copies_at_every_page_offset() {
+        let value: Vec<u8> = (0..20_001).map(|at| (at % 251) as u8).collect();
+        let mut out = vec![0; 4096 + value.len()];
+        for offset in 0..4096 {
+            out.truncate(offset);
+            append(&mut out, &value);
+            assert!(out[offset..] == value, "{offset}");
+        }
+    }
 
     #[test]
     fn fields_round_trip_with_the_predicted_length() {

@@ -285,7 +285,7 @@ class Machine:
             return None
         after = Header(end - 1, entries[-1].term, made.now_ms, header.revision_base, header.members)
         state = encode_state(after.index, after.term, after.group_time_ms, after.revision_base)
-        made.puts.append((keys.META_STATE, state))
+        made.puts.insert(0, (keys.META_STATE, state))  # after a large row, it would make the batch grow by copying
         self._failpoints.reach("machine.apply_before_write")
         self._engine.write(self._space, made.puts, made.deletes)
         self._gaps.wrote(made.puts, made.deletes)

@@ -59,8 +59,9 @@ impl Responder for FastPath {
         self.0.append(payload, call)
     }
 
-    fn admit(&mut self, write: &mut FastPathWrite) -> bool {
-        write.is_certain = write.is_certain && self.0.admit(&write.payload, &write.asked.plan);
+    fn admit(&mut self, write: &mut FastPathWrite, awaits_apply: bool) -> bool {
+        write.is_certain =
+            write.is_certain && !awaits_apply && self.0.admit(&write.payload, &write.asked.plan);
         write.is_certain || self.0.admit_undecided(&write.payload, &write.asked.plan)
     }
 

@@ -3,6 +3,7 @@
 //! `Write::of` returns `None` for another command, another format or an unknown flag, and for an entry that ends before
 //! its value.
 
+use crate::proto::append;
 use crate::schema::FINGERPRINT_BYTES;
 
 /// The first byte of an entry. An entry has: format, stamp, length of the name, name. The arguments follow:
@@ -93,7 +94,7 @@ impl<'a> Write<'a> {
             entry.extend_from_slice(request_id);
             entry.extend_from_slice(&fingerprint(&entry[ARGS_AT..], value));
         }
-        entry.extend_from_slice(value);
+        append(&mut entry, value);
         entry
     }
 

@@ -12,9 +12,11 @@ use std::collections::BTreeMap;
 /// A proposal: group, request id, payload, and the client's call if the host may answer it.
 pub type Proposal<C> = (u64, u64, Bytes, Option<C>);
 
-/// If the outbox has more than this, the application cannot keep up. It then gets the writes, so that their clients
-/// wait for it.
-const BEHIND_BYTES: u64 = 8 << 20;
+/// If the outbox has more than this, the application cannot keep up. Direct writes are then answered only once they
+/// are applied, so that their clients wait for it.
+const AWAIT_APPLY_BYTES: u64 = 8 << 20;
+/// Above this, the application gets the writes and proposes them itself, which copies each value seven more times.
+const BEHIND_BYTES: u64 = 32 << 20;
 /// The same in entries. Reads wait for all of them, and each can cost a disk read if a table exceeds the memory.
 const BEHIND_ENTRIES: usize = 1_000;
 
@@ -49,9 +51,11 @@ impl<R: Responder> Host<R> {
             by_group.entry(R::describe_write(&write).0).or_default().push(write);
         }
         let is_behind = self.backlog_bytes > BEHIND_BYTES || self.backlog_entries > BEHIND_ENTRIES;
+        let awaits_apply = self.backlog_bytes > AWAIT_APPLY_BYTES;
+        let uncommitted_max = self.options.uncommitted_bytes_max as usize;
         for (id, writes) in by_group {
             let refused = match self.groups.get_mut(&id).filter(|_| !is_behind) {
-                Some(group) => propose_direct_to(group, writes, self.options.uncommitted_bytes_max as usize),
+                Some(group) => propose_direct_to(group, writes, uncommitted_max, awaits_apply),
                 None => writes,
             };
             self.out.answers.extend(refused.into_iter().map(Outcome::WriteRefused).map(R::answer));
@@ -65,6 +69,7 @@ fn propose_direct_to<R: Responder>(
     group: &mut Group<R>,
     writes: Vec<R::Write>,
     uncommitted_max: usize,
+    awaits_apply: bool,
 ) -> Vec<R::Write> {
     if !group.is_leader() || group.node.raft.lead_transferee.is_some() {
         return writes;
@@ -74,7 +79,7 @@ fn propose_direct_to<R: Responder>(
     let (mut admitted, mut refused) = (Vec::with_capacity(writes.len()), Vec::new());
     for mut write in writes {
         let bytes = R::describe_write(&write).1.len();
-        if bytes <= room && group.responder.admit(&mut write) {
+        if bytes <= room && group.responder.admit(&mut write, awaits_apply) {
             room -= bytes;
             admitted.push(write);
         } else {

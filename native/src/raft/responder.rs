@@ -27,8 +27,8 @@ pub trait Responder: Default + Send + 'static {
     fn begin(&mut self, term: u64, last: u64);
     /// A proposal was appended. Returns the answer to send on commit, if that is already certain.
     fn append(&mut self, payload: &[u8], call: Option<&Self::Call>) -> Option<Self::Answer>;
-    /// Whether a direct write may join this batch.
-    fn admit(&mut self, write: &mut Self::Write) -> bool;
+    /// Whether a direct write may join this batch. `awaits_apply`: it must not be answered before it is applied.
+    fn admit(&mut self, write: &mut Self::Write, awaits_apply: bool) -> bool;
     fn append_admitted(&mut self, write: Self::Write) -> Self::Answer;
 
     /// The entry of a prepared answer is committed. `request` is 0 for a direct write. Returns the `request` and

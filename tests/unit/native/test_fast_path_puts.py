@@ -308,6 +308,30 @@ def test_puts_wait_for_an_application_that_is_a_thousand_entries_behind(node: No
     assert [reply.call for reply in node.answered()] == [2_001]
 
 
+@pytest.mark.parametrize("backlog_mib", [9, 33])
+def test_puts_are_not_acknowledged_ahead_of_a_large_backlog(node: Node, backlog_mib: int) -> None:
+    payload = write_payload(GROUP_MS, b"k", bytes(1 << 20), False, 1, 0, 0, False, "")
+    for request in range(1, backlog_mib + 1):
+        last = node.host.status()[0].last_index
+        node.host.propose_many([(GROUP, request, payload)])
+        wait_until_delivered(node, last + 1)
+    node.open_lane()
+    node.send(put(7))
+    if backlog_mib > 32:
+        assert node.handed_on() == [put(7)]
+    else:
+        wait_until_delivered(node, last + 2)
+        node.applied(backlog_mib + 2)
+        assert [operation.call for operation in node.undecided.values()] == [7]
+
+
+def wait_until_delivered(node: Node, index: int) -> None:
+    """Wait without polling, which would shorten the backlog."""
+    deadline = time.monotonic() + TIMEOUT_S
+    while node.host.status()[0].delivered < index:
+        assert time.monotonic() < deadline
+
+
 def test_each_request_is_counted_once_on_either_path(node: Node) -> None:
     """Puts that come back from the host were counted when they came by the link."""
     metrics, stamps = Metrics("storage"), cast(Any, SimpleNamespace(problem=""))

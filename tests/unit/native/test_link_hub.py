@@ -5,6 +5,7 @@ import os
 import select
 import socket
 import struct
+import sys
 import time
 from pathlib import Path
 
@@ -34,6 +35,17 @@ def test_handshake_completes_and_frames_stay_in_order() -> None:
     stats = client.hub.stats()
     assert (stats.links, stats.frames_in, stats.frames_out, stats.not_taken) == (1, 1000, 1000, 1)
     assert stats.bytes_out == server.hub.stats().bytes_in
+
+
+def test_large_and_small_frames_stay_in_order_and_are_released() -> None:
+    pair = Pair()
+    edges = [edge + step for edge in (16 << 10, 128 << 10, 2 << 20) for step in (-6, -5, -4, 0, 1)]
+    sent = [os.urandom(size) for edge in edges for size in (edge, edge, 3)]
+    references = list(map(sys.getrefcount, sent))
+    assert pair.client.hub.send_many([(pair.link, frame) for frame in sent]) == []
+    assert pair.server.frames(pair.served, len(sent)) == sent
+    pair.client.hub.poll()
+    assert list(map(sys.getrefcount, sent)) == references
 
 
 def test_links_work_over_unix_sockets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

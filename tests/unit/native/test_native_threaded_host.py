@@ -101,6 +101,29 @@ def wait_readable(host: native.RaftHost) -> None:
     assert readable, "the eventfd was not signalled"
 
 
+def test_log_with_large_and_small_entries_survives_restarts(tmp_path: Path) -> None:
+    """After large entries a segment is only allocated, and small entries write zeros ahead."""
+    written: list[bytes] = []
+    for sizes in ([600_000] * 8 + [10, 5_000], [10, 200_000, 100_000, 10] * 8, []):
+        host = native.RaftHost(1, str(tmp_path), applied={}, tick_ms=10, segment_bytes=2 << 20)
+        if not written:
+            host.create_group(GROUP, replica(1), [replica(1)])
+        host.start()
+        host.campaign(GROUP)
+        while host.status()[0].role != native.ROLE_LEADER:
+            wait_readable(host)
+        applied: list[object] = []
+        for size in [1, *sizes]:
+            written.append(os.urandom(size))
+            host.propose_many([(GROUP, len(written), written[-1])])
+            while len(applied) < len(written):
+                wait_readable(host)
+                applied += [payload for *_, kind, payload in host.poll().applies if kind == native.APPLY_NORMAL]
+        host.stop()
+        assert applied == written
+    assert {file.stat().st_size for file in tmp_path.glob("*.log")} == {2 << 20}
+
+
 def test_failed_sync_is_signalled_through_the_eventfd_without_hanging() -> None:
     disk = native.SimDisk(1)
     host = native.RaftHost(1, "raft", applied={}, disk=disk, tick_ms=10)
