@@ -16,7 +16,7 @@ from flotta_storage.core.shard_state import Stage
 from flotta_storage.core.writes import write_payload
 from flotta_storage.reads.fast_path_gets import FastPathGets
 from flotta_storage.replicas.replica_table import Replica
-from flotta_storage.requests.connection import FRAME_BYTES, Connection
+from flotta_storage.requests.connection import FRAME_BYTES, JOINED_BYTES, Connection
 from flotta_storage.scans.scan_cursor import STEP_ROWS
 from handler_setup import Setup, Silent, get, put
 
@@ -129,7 +129,7 @@ def test_a_sealed_shard_answers_nothing() -> None:
 def test_answers_count_until_they_are_sent() -> None:
     setup = Setup()
     link = Gets(setup)
-    frame = b"x" * (FRAME_BYTES // 2)
+    frame = b"x" * (JOINED_BYTES // 2)
     for _ in range(3):
         link.connection.answer_frames([frame], 2)
     assert (setup.budget.requests, setup.budget.bytes) == (0, 3 * len(frame))
