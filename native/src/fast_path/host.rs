@@ -5,6 +5,7 @@ use super::gets::FastPathGets;
 use super::log_tail::LogTail;
 use super::puts::without_values;
 use super::ticket::Ticket;
+use crate::kv::effects::keeps_shard_state;
 use crate::raft::out::Payload;
 use crate::raft::responder::{Outcome, Responder};
 use bytes::Bytes;
@@ -41,8 +42,13 @@ impl Responder for FastPath {
         (write.group, &write.payload)
     }
 
-    fn describe_read(gets: &FastPathGets) -> (u64, usize) {
-        (gets.group, gets.operations.len())
+    fn describe_read(gets: &FastPathGets) -> (&[u64], usize) {
+        (&gets.groups, gets.operations.len())
+    }
+
+    /// Other entries may be awaited: the children of a split have no quorum until followers apply it.
+    fn can_postpone(entry: &[u8]) -> bool {
+        keeps_shard_state(entry, |_, _| ())
     }
 
     fn begin(&mut self, term: u64, last: u64) {
@@ -53,8 +59,9 @@ impl Responder for FastPath {
         self.0.append(payload, call)
     }
 
-    fn admit(&mut self, write: &mut FastPathWrite) -> bool {
-        write.is_certain = write.is_certain && self.0.admit(&write.payload, &write.asked.plan);
+    fn admit(&mut self, write: &mut FastPathWrite, awaits_apply: bool) -> bool {
+        write.is_certain =
+            write.is_certain && !awaits_apply && self.0.admit(&write.payload, &write.asked.plan);
         write.is_certain || self.0.admit_undecided(&write.payload, &write.asked.plan)
     }
 
@@ -78,7 +85,7 @@ impl Responder for FastPath {
             Outcome::WriteLost(answer) => answer.lost(),
             Outcome::WriteUnknown(answer) => answer.unknown(),
             Outcome::ReadRefused(gets) => gets.without_barrier(),
-            Outcome::ReadReady(gets, index) => gets.with_barrier(index),
+            Outcome::ReadReady(gets, indexes) => gets.with_barrier(&indexes),
         }
     }
 }

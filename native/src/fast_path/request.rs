@@ -23,6 +23,8 @@ pub enum Kind {
     Delete = batch_item::DELETE,
     /// Never in a batch.
     Scan = kind::SCAN,
+    /// Only on the wire: it is permitted and counted as a `Scan`.
+    ScanShards = kind::SCAN_SHARDS,
     /// A simple transaction. Never in a batch.
     Txn = kind::TXN,
     /// The steps of a transaction across shards.
@@ -102,7 +104,6 @@ pub struct Limits {
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Request<'a> {
     pub kind: Kind,
-    /// Of a scan: a key in its shard.
     pub key: &'a [u8],
     /// Of a scan: its serialised range.
     pub value: &'a [u8],
@@ -277,9 +278,9 @@ impl<'a> Request<'a> {
             absence,
             (operation::TICKET, self.ticket),
         ];
-        let is_scan = self.kind == Kind::Scan;
+        let is_scan = matches!(self.kind, Kind::Scan | Kind::ScanShards);
         let texts = [
-            (operation::KEY, if is_scan { &[][..] } else { self.key }),
+            (operation::KEY, self.key),
             (if is_scan { operation::SCAN } else { operation::VALUE }, self.value),
             (operation::TRACEPARENT, self.trace.parent.as_bytes()),
             (operation::TRACESTATE, self.trace.state.as_bytes()),
@@ -288,6 +289,7 @@ impl<'a> Request<'a> {
         let of_numbers: usize = numbers.iter().map(|(field, number)| number_field_len(*field, *number)).sum();
         let of_texts: usize = texts.iter().map(|(field, text)| bytes_field_len(*field, text.len())).sum();
         put_head(frame, operation_frame::OPERATIONS, head.len() + of_numbers + of_texts);
+        frame.reserve(head.len() + of_numbers + of_texts);
         frame.extend_from_slice(head);
         numbers.iter().for_each(|(field, number)| put_number(frame, *field, *number));
         texts.iter().for_each(|(field, text)| put_bytes(frame, *field, text));

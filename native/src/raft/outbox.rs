@@ -13,9 +13,8 @@ use super::delayed_entries::DelayedEntries;
 use super::out::{Applied, Out};
 use super::wire::Outbound;
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-#[derive(Default)]
 pub struct Outbox<A> {
     messages: Outbound,
     answers: Vec<A>,
@@ -26,13 +25,9 @@ pub struct Outbox<A> {
 }
 
 impl<A: Default> Outbox<A> {
-    pub fn new(apply_delay: Duration, portion_bytes: u64, frame_bytes_max: usize) -> Outbox<A> {
-        Outbox {
-            delayed: DelayedEntries::new(apply_delay),
-            portion_bytes,
-            frame_bytes_max,
-            ..Outbox::default()
-        }
+    pub fn new(delayed: DelayedEntries, portion_bytes: u64, frame_bytes_max: usize) -> Outbox<A> {
+        let (messages, answers, portions) = Default::default();
+        Outbox { messages, answers, portions, delayed, portion_bytes, frame_bytes_max }
     }
 
     pub fn bytes(&self) -> u64 {
@@ -63,7 +58,11 @@ impl<A: Default> Outbox<A> {
     pub fn take(&mut self, all: bool, clock: &Clock) -> Out<A> {
         if all || self.delayed.due_at().is_some_and(|at| clock.now() >= at) {
             let mut late = Out::default();
-            self.delayed.release(&mut late);
+            if all {
+                self.delayed.release(&mut late);
+            } else {
+                self.delayed.release_due(clock.now(), &mut late);
+            }
             self.add(&mut late);
         }
         let mut out = self.portions.pop_front().unwrap_or_default();
@@ -101,6 +100,11 @@ impl<A: Default> Outbox<A> {
     pub fn want_next(&mut self, group: u64) -> bool {
         self.delayed.want_next(group);
         self.release(group)
+    }
+
+    /// See `DelayedEntries::note_reader`. True if it has moved entries into the portions.
+    pub fn note_reader(&mut self, group: u64, clock: &Clock) -> bool {
+        self.delayed.note_reader(group, clock.now()) && self.release(group)
     }
 
     /// Take everything at once.
@@ -162,13 +166,15 @@ mod tests {
     use super::super::out::{Applied, Payload, RoleChange};
     use super::*;
     use bytes::Bytes;
+    use std::time::Duration;
 
     fn entry(group: u64, index: u64) -> Applied {
         Applied { group, index, term: 1, request: 0, payload: Payload::Normal(Bytes::from(vec![0; 36])) }
     }
 
     fn outbox() -> Outbox<()> {
-        Outbox::new(Duration::ZERO, 300, 1 << 20) // three entries of a hundred bytes
+        Outbox::new(DelayedEntries::new(Duration::ZERO, |_| false), 300, 1 << 20)
+        // three entries of a hundred bytes
     }
 
     fn indexes(out: &Out<()>) -> Vec<u64> {
@@ -206,7 +212,8 @@ mod tests {
 
     #[test]
     fn oversized_entry_gets_its_own_portion() {
-        let (mut outbox, clock) = (Outbox::new(Duration::ZERO, 1, 1 << 20), Clock::System);
+        let (mut outbox, clock) =
+            (Outbox::new(DelayedEntries::new(Duration::ZERO, |_| false), 1, 1 << 20), Clock::System);
         let mut out = Out::<()>::default();
         (2..5).for_each(|index| out.apply(entry(1, index)));
         outbox.put(&mut out, &clock);

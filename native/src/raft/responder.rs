@@ -18,15 +18,17 @@ pub trait Responder: Default + Send + 'static {
 
     /// The group and the log entry of a direct write.
     fn describe_write(write: &Self::Write) -> (u64, &Bytes);
-    /// The group of a direct read, and its size in bytes.
-    fn describe_read(read: &Self::Read) -> (u64, usize);
+    /// The groups of a direct read, and its size in bytes.
+    fn describe_read(read: &Self::Read) -> (&[u64], usize);
+    /// Whether only readers of its group notice when this entry is applied (`delayed_entries`).
+    fn can_postpone(entry: &[u8]) -> bool;
 
     /// Called before each batch of appends, with the log's last index.
     fn begin(&mut self, term: u64, last: u64);
     /// A proposal was appended. Returns the answer to send on commit, if that is already certain.
     fn append(&mut self, payload: &[u8], call: Option<&Self::Call>) -> Option<Self::Answer>;
-    /// Whether a direct write may join this batch.
-    fn admit(&mut self, write: &mut Self::Write) -> bool;
+    /// Whether a direct write may join this batch. `awaits_apply`: it must not be answered before it is applied.
+    fn admit(&mut self, write: &mut Self::Write, awaits_apply: bool) -> bool;
     fn append_admitted(&mut self, write: Self::Write) -> Self::Answer;
 
     /// The entry of a prepared answer is committed. `request` is 0 for a direct write. Returns the `request` and
@@ -44,6 +46,6 @@ pub enum Outcome<R: Responder> {
     /// This replica will never learn whether it was committed.
     WriteUnknown(R::Answer),
     ReadRefused(R::Read),
-    /// All entries up to this read index have been delivered.
-    ReadReady(R::Read, u64),
+    /// The read index of each group. All entries up to these have been delivered.
+    ReadReady(R::Read, Vec<u64>),
 }

@@ -19,7 +19,7 @@ from functools import partial
 from itertools import groupby
 from typing import Final, Protocol
 
-from flotta_cluster.requests.request_kinds import KEYS, KINDS
+from flotta_cluster.requests.request_kinds import KEYS, KINDS, MERGED_SCANS
 from flotta_consensus.api import AnsweredByHost, Committed, Outcome, Unknown
 from flotta_native import FastPathLanes, simple_txn_keys
 from flotta_proto.flotta.cross_shard_pb2 import Verdict
@@ -27,6 +27,7 @@ from flotta_proto.flotta.storage_pb2 import (
     DECIDE,
     FINISH,
     PREPARE,
+    PUT,
     TXN,
     Operation,
     OperationFrame,
@@ -119,6 +120,10 @@ class RequestHandler:
             else:
                 text = f"kind is {request.kind}, which this release does not know"
                 answer([Reply(call=request.call, code=Status.INVALID_ARGUMENT, message=text)], 0)
+        # By group: the entry that a state must have to answer reads of this frame. The highest index counts.
+        read_indexes = dict(sorted([(barrier.group_id, barrier.index) for barrier in barriers])) if barriers else {}
+        if merged := by_part.pop(MERGED_SCANS, None):
+            scanner.merged.take(merged, answer, read_indexes, self._lanes.open_for_gets if self._lanes else None)
         for part, for_part in by_part.items():
             self._pass_to(self.parts[part], for_part, answer)
 
@@ -127,9 +132,6 @@ class RequestHandler:
         lanes = self._lanes if link and not self.no_puts else None  # a lane takes puts, whatever write has opened it
         if lanes is not None and by_part:
             self._open_for_txns(lanes, [*by_part.get("transactions", ()), *by_part.get("parts", ())], stamps)
-        read_indexes: dict[int, int] = {}  # by group: the entry that a state must have to answer gets of this frame
-        for barrier in barriers:
-            read_indexes[barrier.group_id] = max(barrier.index, read_indexes.get(barrier.group_id, 0))
         for shard_id, for_shard in by_shard.items():
             replica = shards.replicas.of_shard(shard_id)
             state = replica.state() if replica is not None else None
@@ -170,12 +172,24 @@ class RequestHandler:
     def _open_for_txns(self, lanes: FastPathControl, requests: Sequence[Operation], stamps: FrameStamps) -> None:
         """Open the lanes of shards that admit a simple transaction, or a part of one across shards, now."""
         for request in {one.shard_id: one for one in requests if one.kind in (TXN, PREPARE, DECIDE)}.values():
-            may_fit = request.kind != TXN or simple_txn_keys(request.value) is not None
-            if may_fit and not isinstance(found := self._shards.admit(request), Reply):
-                replica, state, limits = found
-                if limits.value_bytes_max >= 0 and not self._admission.no_puts_for(request.shard_id):
-                    stamps.next_shard()
-                    lanes.open_for_writes(replica, state.epoch, stamps, limits.value_bytes_max)
+            if request.kind != TXN or simple_txn_keys(request.value) is not None:
+                self._open_if_admitted(lanes, request, stamps, has_key=True)
+
+    def _renew_lanes(self) -> None:
+        """Keep busy lanes open. Otherwise each shard would send some writes through Python every second."""
+        if self._lanes is not None and (shard_ids := self._lanes.take_renewals()):
+            stamps = FrameStamps(self._shards.stamps)
+            for shard_id in shard_ids:
+                self._open_if_admitted(self._lanes, Operation(kind=PUT, shard_id=shard_id), stamps, has_key=False)
+
+    def _open_if_admitted(
+        self, lanes: FastPathControl, request: Operation, stamps: FrameStamps, *, has_key: bool
+    ) -> None:
+        if not isinstance(found := self._shards.admit(request, has_key=has_key), Reply):
+            replica, state, limits = found
+            if limits.value_bytes_max >= 0 and not self._admission.no_puts_for(request.shard_id):
+                stamps.next_shard()
+                lanes.open_for_writes(replica, state.epoch, stamps, limits.value_bytes_max)
 
     def undecided_applied(
         self, group: int, operations: bytes, results: Mapping[int, WriteResult | TxnOutcome | Verdict | None]
@@ -198,6 +212,7 @@ class RequestHandler:
             else:
                 found.append(replies.written(request, result, hints, now_ms, group_ms))
         self._observer.answered(found)
+        self._renew_lanes()
         return ReplyFrame(replies=found).SerializeToString()
 
     def _answer_writes(
@@ -233,6 +248,7 @@ class RequestHandler:
                 if result.kind is not WriteKind.OK or result.revision != revision or result.duplicate:
                     raise RuntimeError(f"a put was answered with revision {revision}, but its result is {result}")
         self._observer.done(len(results))
+        self._renew_lanes()
 
     @property
     def no_puts(self) -> str:
