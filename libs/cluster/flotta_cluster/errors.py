@@ -13,7 +13,11 @@ Invariant: an error promises that the request was not carried out, except in the
 from __future__ import annotations
 
 import enum
-from typing import ClassVar
+from typing import ClassVar, Final
+
+# Begins the message of a PreconditionFailed, followed by the index's name in single quotes. Clients rely on this text,
+# because a message passes through every protocol and through gateways of every release.
+DUPLICATE_PREFIX: Final = "duplicate value in unique index "
 
 
 class KvCode(enum.IntEnum):

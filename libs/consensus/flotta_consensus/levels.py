@@ -16,7 +16,7 @@ from typing import Final
 
 from flotta_consensus.identity import DataDirectory
 
-LEVEL: Final = 21
+LEVEL: Final = 22
 """The level of this release. Each level added these commands:
 
 | level | coordinators | storage nodes |
@@ -44,6 +44,7 @@ LEVEL: Final = 21
 | 20 | `drop_lost_table` | `kv.prepare@2`, `kv.decide@2` |
 | 20 | the field `planned` of `observe_nodes`, fields of `commit_mirror` | `kv.expire@4`, `kv.seal@2` |
 | 21 | the field `leader_zone` of `create_table`, `set_table_options` and `restore_tables` | |
+| 22 | | `kv.index`, `kv.build_index` |
 """
 
 NOT_HEARD: Final = -1

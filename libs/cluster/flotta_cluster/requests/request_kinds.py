@@ -32,6 +32,7 @@ REOPEN_ENTRIES: Final = LogEntries(16, "tables that rejoin their source")
 SOURCE_SPLIT_ENTRIES: Final = LogEntries(17, "mirrors that follow splits")
 CROSS_SHARD_ENTRIES: Final = LogEntries(18, "transactions across shards")
 WAITING_ENTRIES: Final = LogEntries(20, "transactions with a request id or a scan of several shards")
+INDEX_ENTRIES: Final = LogEntries(22, "secondary indexes")
 
 
 class AtLock(enum.Enum):
@@ -59,6 +60,7 @@ KINDS: Final[dict[int, RequestKind]] = {
     pb.PUT: RequestKind(KEYS, Right.WRITE, AtLock.WAITS, is_write=True),
     pb.DELETE: RequestKind(KEYS, Right.WRITE, AtLock.WAITS, is_write=True),
     pb.SCAN: RequestKind(KEYS, Right.READ, AtLock.WAITS),
+    pb.SCAN_INDEX: RequestKind(KEYS, Right.READ, AtLock.WAITS),
     pb.TXN: RequestKind("transactions", Right.WRITE, AtLock.WAITS, is_write=True, entries=TXN_ENTRIES),
     pb.READ_TXN: RequestKind("transactions", Right.READ, AtLock.WAITS, entries=TXN_ENTRIES),
     pb.CALL: RequestKind("calls", Right.WRITE, AtLock.WAITS, is_write=True, waits_for_turn=True, entries=CALL_ENTRIES),
@@ -68,6 +70,7 @@ KINDS: Final[dict[int, RequestKind]] = {
     pb.CLEAR: RequestKind("clears", Right.WRITE, AtLock.WAITS, is_write=True, entries=CLEAR_ENTRIES),
     pb.OPEN_VIEW: RequestKind("views", Right.READ, AtLock.WAITS_FOR_ALL),
     pb.SCAN_VIEW: RequestKind("views", Right.READ, AtLock.PASSES),
+    pb.SCAN_INDEX_VIEW: RequestKind("views", Right.READ, AtLock.PASSES),
     pb.CLOSE_VIEW: RequestKind("views", Right.READ, AtLock.PASSES),
     # Not `is_write`: a repetition changes nothing. Transactions across shards are refused in namespaces.
     pb.LOCK: RequestKind("locks", Right.WRITE, AtLock.PASSES, entries=TXN_ENTRIES),
