@@ -20,11 +20,13 @@ from flotta.errors import (
     AlreadyExistsError,
     CompactedError,
     DecodeError,
+    DuplicateError,
     FlottaError,
     InternalError,
     InvalidArgumentError,
     LockLostError,
     LockTimeoutError,
+    NoIndexError,
     NoTableError,
     OutcomeUnknownError,
     PayloadTooLargeError,
@@ -44,6 +46,8 @@ from flotta.models import (
     Entry,
     Get,
     Guarantee,
+    IndexField,
+    IndexInfo,
     Outcome,
     Page,
     Put,
@@ -56,6 +60,7 @@ if TYPE_CHECKING:
     from flotta._async.client import AsyncClient
     from flotta._async.client_locks import AsyncHeldLock
     from flotta._async.conditional import AsyncConditional
+    from flotta._async.indexes import AsyncIndex
     from flotta._async.live import AsyncLive
     from flotta._async.scans import AsyncScan
     from flotta._async.sessions import AsyncSession
@@ -66,6 +71,7 @@ if TYPE_CHECKING:
     from flotta._sync.client import Client
     from flotta._sync.client_locks import HeldLock
     from flotta._sync.conditional import Conditional
+    from flotta._sync.indexes import Index
     from flotta._sync.live import Live
     from flotta._sync.scans import Scan
     from flotta._sync.sessions import Session
@@ -83,6 +89,7 @@ __all__ = [
     "AsyncClient",
     "AsyncConditional",
     "AsyncHeldLock",
+    "AsyncIndex",
     "AsyncLive",
     "AsyncScan",
     "AsyncSession",
@@ -100,17 +107,22 @@ __all__ = [
     "Data",
     "DecodeError",
     "Delete",
+    "DuplicateError",
     "Duration",
     "Entry",
     "FlottaError",
     "Get",
     "Guarantee",
     "HeldLock",
+    "Index",
+    "IndexField",
+    "IndexInfo",
     "InternalError",
     "InvalidArgumentError",
     "Live",
     "LockLostError",
     "LockTimeoutError",
+    "NoIndexError",
     "NoTableError",
     "Outcome",
     "OutcomeUnknownError",
@@ -141,6 +153,7 @@ _MODULES = {
     "Client": "client",
     "Conditional": "conditional",
     "HeldLock": "client_locks",
+    "Index": "indexes",
     "Live": "live",
     "Scan": "scans",
     "Session": "sessions",

@@ -34,8 +34,12 @@ class NoTableError(FlottaError):
     """The table does not exist."""
 
 
+class NoIndexError(FlottaError):
+    """The table has no such index."""
+
+
 class AlreadyExistsError(FlottaError):
-    """`if_absent` was set but the key exists, or a new table's name is already taken."""
+    """`if_absent` was set but the key exists, or the name of a new table or index is already taken."""
 
 
 class VersionMismatchError(FlottaError):
@@ -60,6 +64,14 @@ class PermissionDeniedError(FlottaError):
 class PreconditionFailedError(FlottaError):
     """The cluster or the data is not in the state that the request requires, or a server-side function failed. The
     message has the details."""
+
+
+class DuplicateError(PreconditionFailedError):
+    """Another row has the same value in the index named by `index`."""
+
+    def __init__(self, message: str, *, shard_id: str = "", index: str = "") -> None:
+        super().__init__(message, shard_id=shard_id)
+        self.index = index
 
 
 class RateLimitedError(FlottaError):

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import base64
+import builtins
 import enum
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta
-from typing import Any, Generic, Protocol
+from typing import Any, Generic, Literal, Protocol
 
 from typing_extensions import TypeVar
 
@@ -133,6 +134,39 @@ class TableInfo:
     """Whether the table splits by itself when its shards get large or busy."""
     leader_zone: str = ""
     """The zone that should lead the table's shards; empty if there is no preference."""
+
+
+@dataclass(frozen=True, slots=True)
+class IndexField:
+    """A field of an index. A typed table needs only the path, and takes the rest from its class."""
+
+    path: str
+    """A JSON member such as `address.city`, or `$created`, `$updated` or `$tag`."""
+    type: builtins.type | str = ""
+    """str, int, float, bool, date, datetime or UUID, or that name in lower case, as `IndexInfo` has it."""
+    default: Any = None
+    """The value of rows that lack the member."""
+
+
+@dataclass(frozen=True, slots=True)
+class IndexInfo:
+    """An index, and the progress of its build."""
+
+    name: str
+    fields: tuple[IndexField, ...]
+    unique: bool
+    state: Literal["building", "ready", "failed"]
+    """A unique index fails if existing rows have duplicates. It stays listed until it is dropped or created again."""
+    shards: int
+    shards_ready: int
+    rows: int
+    """The number of rows that the build has read."""
+    error: str
+    """Some rows with duplicate values, if there are any. A restore or promotion can leave some in a ready index."""
+    invalid_rows: int = 0
+    """The number of rows that do not fit the index, a few seconds ago. Each shard counts up to 1,000."""
+    waits_for: str = ""
+    """Why the build cannot continue now, such as a full disk."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -176,4 +176,6 @@ def _delete_all_data(client: Client) -> None:
             client.drop_table(table.name)
         elif defaults := {name: option.kind() for name, option in OPTIONS.items() if getattr(table, name)}:
             client.set_table_options(table.name, **defaults)
+    for index in client.indexes():
+        client.drop_index(index.name)
     client.delete_range(count=False)

@@ -11,11 +11,13 @@ from flotta_cluster.hashing import DEFAULT_TABLE, has_tags
 from flotta_cluster.namespaces import any_table_name_fault, is_of_namespace
 from flotta_cluster.table_options import OPTIONS, OptionValues
 from flotta_cluster.text_format import name_some
+from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition, TableOptions
+from google.protobuf.json_format import ParseDict, ParseError
 
 from flotta_backup.format.manifest import Manifest, SavedTable
 from flotta_backup.format.saved_permissions import saved_grants
 
-_SAVED_TYPES: Final = {name: option.kind for name, option in OPTIONS.items()} | {"rights": dict}
+_SAVED_TYPES: Final = {name: option.kind for name, option in OPTIONS.items()} | {"rights": dict, "indexes": list}
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +66,7 @@ def targets(manifest: Manifest, spec: RestoreSpec) -> list[Target]:
                 text = f"tables: {name} has the option {option}, which this release does not know"
                 raise PreconditionFailed(f"{text}; upgrade it, or restore the other tables")
         _check_permissions(there[name])
+        saved_indexes(there[name])
     for name in spec.names:
         if name not in chosen:
             raise InvalidArgument(f"names: {name!r:.100} is not among the tables to restore")
@@ -94,6 +97,15 @@ def targets(manifest: Manifest, spec: RestoreSpec) -> list[Target]:
         )
         for old, new in zip(chosen, named, strict=True)
     ]
+
+
+def saved_indexes(table: SavedTable) -> Sequence[IndexDefinition]:
+    """A backup has only the definitions. Storage nodes build the entries from the restored rows."""
+    try:
+        return ParseDict({"indexes": table.options.get("indexes", [])}, TableOptions()).indexes
+    except ParseError as error:
+        text = f"tables: {table.name} has an index that this release cannot read"
+        raise PreconditionFailed(f"{text}; upgrade it, or restore the other tables") from error
 
 
 def _check_permissions(table: SavedTable) -> None:

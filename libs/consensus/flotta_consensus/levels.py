@@ -45,6 +45,7 @@ LEVEL: Final = 22
 | 20 | the field `planned` of `observe_nodes`, fields of `commit_mirror` | `kv.expire@4`, `kv.seal@2` |
 | 21 | the field `leader_zone` of `create_table`, `set_table_options` and `restore_tables` | |
 | 22 | | `kv.index`, `kv.build_index` |
+| 22 | `create_index`, `drop_index`, `finish_index`, `mirror_indexes`, the field `indexes` of `restore_tables` | |
 """
 
 NOT_HEARD: Final = -1

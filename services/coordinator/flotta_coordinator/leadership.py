@@ -26,6 +26,7 @@ from flotta_coordinator.core.commands.copy_commands import RestoreTables
 from flotta_coordinator.core.commands.mirror_commands import CreateMirror
 from flotta_coordinator.core.commands.node_commands import NodeObservation, ObserveNodes
 from flotta_coordinator.core.failure_detector import FailureDetector, ReportedNotice, Timeouts, changes_record
+from flotta_coordinator.core.indexes.index_reports import IndexReports
 from flotta_coordinator.core.known_gateways import KnownGateways
 from flotta_coordinator.core.leader_checks import prepare_for_log, with_own_address
 from flotta_coordinator.core.node_addresses import NOT_FOUND, ClaimedAddress, NodeAddresses
@@ -56,6 +57,7 @@ class LeaderSession:
         self.links = BrokenLinks()
         self.memory = PlanMemory()
         self.sizes = SizeReports()
+        self.indexes = IndexReports()
         self.levels: dict[str, int] = {}  # release levels of storage nodes, from their heartbeats
         self.releases: dict[str, str] = {}  # the release of each storage node, for people
         self.map_versions: dict[str, int] = {}  # the map version of each storage node, from its heartbeats

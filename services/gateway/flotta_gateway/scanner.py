@@ -84,6 +84,8 @@ class _LiveShards:
 
     def tag_hash(self, plan: PagePlan) -> int | None:
         """The hash of all keys in the range, if it lies within one tag."""
+        if plan.tag is not None:
+            return key_hash(plan.tag) if plan.tag else None
         table = self.scanner.maps.current.table(self.table)
         if table is None or not has_tags(table.table_id) or not is_within_one_tag(plan.start, plan.end):
             return None

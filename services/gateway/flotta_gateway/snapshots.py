@@ -256,7 +256,7 @@ class SnapshotShards:
             if route is None:
                 text = f"{part.node_id[:64]!r}, which kept a part of the snapshot, has left the cluster"
                 raise Unavailable(text) if self.is_own else PreconditionFailed(text)
-            request.kind, request.view = pb.SCAN_VIEW, part.view
+            request.kind, request.view = pb.SCAN_INDEX_VIEW if request.scan.index_id else pb.SCAN_VIEW, part.view
             make.append(partial(_ViewCall, route, request, deadline_ms))
         try:
             return [pb.ScanPart.FromString(answer) for answer in await answers_to(self.dispatcher, make)]

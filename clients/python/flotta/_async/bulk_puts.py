@@ -22,6 +22,7 @@ from flotta._core.messages import raise_unless_ok
 from flotta._core.retries import nothing_written
 from flotta.errors import (
     AlreadyExistsError,
+    DuplicateError,
     FlottaError,
     InvalidArgumentError,
     OutcomeUnknownError,
@@ -89,6 +90,8 @@ async def _commit_whole(calls: AsyncCalls, txn: pb.Txn, attempts: Attempts) -> b
     while txn.ByteSize() <= ATOMIC_BYTES_MAX:
         try:
             response = await cross_shard.answer_to(calls, {calls.table or DEFAULT_TABLE: txn}, copy.copy(attempts))
+        except DuplicateError:
+            raise
         except (InvalidArgumentError, PreconditionFailedError) as error:
             if isinstance(error, PreconditionFailedError) or any(text in str(error) for text in _NOT_ACROSS_SHARDS):
                 break  # such as a mirror, or an older release

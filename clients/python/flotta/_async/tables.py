@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._async.sessions import AsyncKeyCalls, AsyncSession
-from flotta._core.arguments import data, flag
+from flotta._core.arguments import callback, data, flag
 from flotta._core.isolation import salt_request_id
 from flotta._core.messages import page_token, scan_request, sizes
-from flotta.errors import DecodeError
-from flotta.models import Call, Consistency, Data, Duration, V
+from flotta.errors import DecodeError, NoIndexError
+from flotta.models import Call, Consistency, Data, Duration, IndexField, IndexInfo, V
 
 if TYPE_CHECKING:
     from flotta._async.conditional import AsyncConditional
+    from flotta._async.indexes import AsyncIndex
     from flotta._async.live import AsyncLive
     from flotta._async.snapshots import AsyncSnapshot
     from flotta._async.transact import AsyncTransaction
@@ -81,6 +82,56 @@ class AsyncTable(AsyncKeyCalls[V]):
         request = scan_request(prefix, start, end, consistency=consistency, max_staleness_ms=max_staleness_ms)
         request.count_only = True
         return await AsyncPager(self._calls, timeout_ms).count(request)
+
+    def index(self, name: str) -> AsyncIndex[V]:
+        """Return a secondary index of the table, without checking that it exists."""
+        from flotta._async.indexes import AsyncIndex  # most programs have none
+
+        return AsyncIndex(self._calls, name)
+
+    async def create_index(
+        self,
+        name: str,
+        fields: Sequence[str | IndexField],
+        *,
+        unique: bool = False,
+        exist_ok: bool = False,
+        wait: bool = True,
+        on_progress: Callable[[IndexInfo], object] | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> AsyncIndex[V]:
+        """Create a secondary index over one to four fields of the table's JSON values. The table keeps serving.
+
+        A field is a path such as `address.city`, or `$created`, `$updated` or `$tag`. If the table's type does not
+        declare it, pass an `IndexField`. From now on, a typed handle refuses values that the index cannot hold.
+
+        With `unique`, a write that repeats another row's values raises DuplicateError; nulls are exempt. The table must
+        have one shard, or the index must begin with `$tag`.
+
+        Raises AlreadyExistsError if the name is taken, unless `exist_ok` is set and the definition is the same. With
+        `wait`, the call ends with `AsyncIndex.wait`, which gets `on_progress` and `timeout_ms`.
+        """
+        index, attempts = self.index(name), self._calls.attempts(timeout_ms)
+        if on_progress is not None:
+            callback("on_progress", on_progress, "that takes an IndexInfo")
+        await index._create(fields, unique, flag("exist_ok", exist_ok), attempts)
+        if wait:
+            await index.wait(on_progress=on_progress, timeout_ms=timeout_ms and attempts.left_s() * 1000)
+        return index
+
+    async def indexes(self, *, timeout_ms: Duration | None = None) -> list[IndexInfo]:
+        """List the table's secondary indexes, ordered by name."""
+        from flotta._async.indexes import list_indexes
+
+        return await list_indexes(self._calls, timeout_ms)
+
+    async def drop_index(self, name: str, *, missing_ok: bool = False, timeout_ms: Duration | None = None) -> None:
+        """Drop an index, or cancel its build. Raises NoIndexError if it does not exist, unless `missing_ok` is set."""
+        try:
+            await self.index(name)._drop(self._calls.attempts(timeout_ms))
+        except NoIndexError:
+            if not missing_ok:
+                raise
 
     def snapshot(self, *, timeout_ms: Duration | None = None) -> AsyncSnapshot[V]:
         """Take a point-in-time snapshot of the table. Use it as `async with table.snapshot() as view`, and read from
@@ -301,7 +352,8 @@ class AsyncTable(AsyncKeyCalls[V]):
         In a single-shard table, up to 10,000 keys and 64 MiB are deleted atomically; recently expired keys count toward
         this limit. Larger ranges are deleted in steps, and keys written concurrently may survive. With `count=False`,
         any number of keys is deleted atomically per shard, within milliseconds, and None is returned; during a split or
-        merge this also takes several steps. After an error, some keys may have been deleted: retry the call.
+        merge, or for a large part of a table with indexes, this also takes several steps. After an error, some keys may
+        have been deleted: retry the call.
         """
         from flotta._async import transactions
 

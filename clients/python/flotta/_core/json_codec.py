@@ -26,6 +26,7 @@ class JsonCodec:
             adapter.validate_python(None)  # raises if the type refers to one that is not defined
         except (pydantic.PydanticUserError, TypeError) as error:
             raise InvalidArgumentError(f"values of {kind!r} cannot be stored as JSON; give a codec: {error}") from error
+        self.schema = adapter.core_schema
         self.decode = partial(adapter.validator.validate_json, by_name=True)
         self._dump = partial(adapter.serializer.to_json, by_alias=False, round_trip=True)
         self._typed_dicts = set(typed_dicts_in(adapter.core_schema))

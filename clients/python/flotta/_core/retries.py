@@ -31,7 +31,7 @@ from flotta_proto.kvdb import gateway_pb2 as pb
 
 from flotta import errors
 from flotta._core.attempts import Attempts
-from flotta._core.messages import ERRORS, Request, response_of
+from flotta._core.messages import ERRORS, Request, is_duplicate, response_of
 from flotta._core.request_ids import REMEMBERED_MS, TIMED, WriteIds, WriteResponse
 from flotta.errors import OutcomeUnknownError
 
@@ -75,6 +75,8 @@ def raise_in_doubt(response: WriteResponse) -> None:
     if isinstance(response, CallResponse) and response.decided:
         return
     status = response.status
+    if is_duplicate(status):  # the shard records it under the request id
+        return
     if response.untimely or status.code == pb.Status.RATE_LIMITED or ERRORS.get(status.code) in _PROVE_NOTHING:
         raise errors.OutcomeUnknownError(f"an earlier attempt may have been carried out; {status.message}")
 

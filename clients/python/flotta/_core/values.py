@@ -30,6 +30,7 @@ class Values:
         self._encode: Callable[[Any], Any]
         self._decode: Callable[[bytes], Any]
         self.json: JsonCodec | None = None
+        self.index_checks: dict[str, Callable[[object], None]] = {}  # by index; replaced, since threads iterate it
         self.is_ordered = kind is str  # whether its bytes sort as its values do
         if kind is str:
             self._encode, self._decode = str.encode, bytes.decode
@@ -48,6 +49,8 @@ class Values:
         return Values, (self.kind,)
 
     def encode(self, key: object, value: object) -> bytes:
+        for check in self.index_checks.values():
+            check(value)
         return arguments.value(self._convert(key, value, self._encode))
 
     def update(self, key: bytes, stored: bytes, function: Callable[[Any], Any]) -> tuple[Any, bytes]:
@@ -56,6 +59,8 @@ class Values:
         if self.json is not None:
             encode = self._convert(key, value, partial(self.json.encoder_after, stored, matches=self.matches))
         value = function(value)
+        for check in self.index_checks.values():
+            check(value)
         return value, arguments.value(self._convert(key, value, encode))
 
     def matches(self, value: object, data: bytes) -> bool:

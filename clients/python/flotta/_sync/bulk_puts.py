@@ -23,6 +23,7 @@ from flotta._sync.primitives import run_all
 from flotta._sync.transactions import answer_to
 from flotta.errors import (
     AlreadyExistsError,
+    DuplicateError,
     FlottaError,
     InvalidArgumentError,
     OutcomeUnknownError,
@@ -90,6 +91,8 @@ def _commit_whole(calls: Calls, txn: pb.Txn, attempts: Attempts) -> bool:
     while txn.ByteSize() <= ATOMIC_BYTES_MAX:
         try:
             response = cross_shard.answer_to(calls, {calls.table or DEFAULT_TABLE: txn}, copy.copy(attempts))
+        except DuplicateError:
+            raise
         except (InvalidArgumentError, PreconditionFailedError) as error:
             if isinstance(error, PreconditionFailedError) or any(text in str(error) for text in _NOT_ACROSS_SHARDS):
                 break  # such as a mirror, or an older release

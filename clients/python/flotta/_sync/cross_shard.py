@@ -27,7 +27,13 @@ from flotta._core.txn_routing import (
 )
 from flotta._sync.calls import Calls
 from flotta._sync.transactions import COMMIT, until_known
-from flotta.errors import FlottaError, InvalidArgumentError, OutcomeUnknownError, PreconditionFailedError
+from flotta.errors import (
+    DuplicateError,
+    FlottaError,
+    InvalidArgumentError,
+    OutcomeUnknownError,
+    PreconditionFailedError,
+)
 from flotta.transport.methods import service
 from flotta.transport.status import Code, RpcError
 
@@ -52,6 +58,8 @@ def answer_to(
     if (layout := layouts.get(table)) is not None and spans_shards(txn, *layout):
         try:
             return _across_shards(calls, txns, attempts, options)
+        except DuplicateError:
+            raise
         except (InvalidArgumentError, PreconditionFailedError):
             layouts.pop(table, None)  # the keys may be in one shard by now, where fewer limits apply
     request = pb.CommitRequest(table=table, txn=txn, ticket=options.ticket)

@@ -6,7 +6,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Any, Generic, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, overload
 
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_proto.flotta import txn_pb2 as pb
@@ -21,6 +21,9 @@ from flotta._sync.scans import Pager, Scan
 from flotta.errors import DecodeError, FlottaError, InvalidArgumentError
 from flotta.models import Codec, Data, Duration, Entry, V
 from flotta.transport.methods import service
+
+if TYPE_CHECKING:
+    from flotta._sync.indexes import Index
 
 _SNAPSHOTS = service(pb, "Snapshots", "snapshots")
 _OPEN_TABLES = service(pb, "Snapshots", "snapshots of several tables")["OpenTables"]
@@ -138,6 +141,12 @@ class Snapshot(Generic[V]):
         request = scan_request(prefix, start, end)
         request.count_only = True
         return self._pager(timeout_ms).count(request)
+
+    def index(self, name: str) -> Index[V]:
+        """Return an index whose queries read the snapshot. It must have been ready when you entered the snapshot."""
+        from flotta._sync.indexes import Index
+
+        return Index(self._calls, name, self._snapshots[self._calls.table or DEFAULT_TABLE])
 
     def _pager(self, timeout_ms: Duration | None) -> SnapshotPager:
         snapshot = self._snapshots[self._calls.table or DEFAULT_TABLE]

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
+from flotta_cluster.indexes.definitions import definitions_of
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
 from flotta_cluster.table_options import (
     OPTIONS,
@@ -18,6 +19,7 @@ from flotta_cluster.table_options import (
 from flotta_proto.flotta import access_pb2 as access
 from flotta_proto.flotta import operator_pb2 as pb
 from flotta_proto.kvdb.coordinator_pb2 import TableRecord
+from google.protobuf.json_format import MessageToDict
 
 from flotta_backup.format.manifest import SavedCredential
 
@@ -88,10 +90,12 @@ def _limits(grant: access.Grant) -> dict[str, int]:
 
 
 def options_of(table: TableRecord, state: access.AccessState) -> dict[str, Any]:
-    """The options of a table for its backup: those in `OPTIONS`, and its permissions unless everybody may do everything
-    without limits. A mirror is saved as an ordinary table."""
+    """The options of a table for its backup: those in `OPTIONS`, its indexes, and its permissions unless everybody may
+    do everything without limits. A mirror is saved as an ordinary table."""
     ruled = {field.name: value for field, value in table.options.ListFields() if field.name in OPTIONS}
     if not is_read_only(table.options):
         ruled.pop("read_only", None)
+    if indexes := definitions_of(table.options):
+        ruled["indexes"] = [MessageToDict(index, preserving_proto_field_name=True) for index in indexes]
     permissions = permissions_of(state, table.table_id)
     return {**ruled, **({"rights": permissions} if permissions else {})}

@@ -49,7 +49,8 @@ GROWTH_WAITS: Final = "growth-waits"
 """It will split later, or more shards would not help."""
 TABLE_LARGE: Final = "table-large"
 """A table without that option has large shards."""
-ADVICE_KINDS: Final = frozenset({GROWTH_WAITS, TABLE_LARGE})
+INDEX_INVALID_ROWS: Final = "index-invalid-rows"
+ADVICE_KINDS: Final = frozenset({GROWTH_WAITS, TABLE_LARGE, INDEX_INVALID_ROWS})
 """Kinds of the coordinators' notes that they list as advice."""
 HARMLESS_KINDS: Final = ADVICE_KINDS.union(
     {NODE_DRAINED, NODE_FLAPPING, RESTORE_RUNNING, CERTIFICATE_IS_SHORT, MIRROR_LEFT_OUT, PLAINTEXT_ACCEPTED},

@@ -69,6 +69,7 @@ RULES: Final[AccessRules] = {
     "flotta.figures.v1.Figures": {},
     "flotta.sizes.v1.Sizes": {},
     "flotta.tables.v1.Tables": {},
+    "flotta.indexes.v1.Indexes": {},
     "flotta.access.v1.Access": {},
     "flotta.tables.v1.StagedTables": {},
     "flotta.tables.v1.Namespaces": {},

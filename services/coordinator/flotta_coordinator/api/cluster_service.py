@@ -9,6 +9,7 @@ from dataclasses import replace
 from flotta_cluster.errors import NotFound
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.health.findings import ADVICE_KINDS
+from flotta_cluster.requests.request_kinds import INDEX_ENTRIES
 from flotta_cluster.text_format import name_some
 from flotta_proto.flotta import cluster_pb2 as pb
 from flotta_proto.flotta import cluster_pb2_grpc
@@ -106,6 +107,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
         session.releases[node.node_id] = request.release[:RELEASE_CHARS_MAX]
         session.map_versions[node.node_id] = request.map_version
         session.advice[node.node_id] = wire.notices(request.advice)
+        session.indexes.take(node.node_id, request.indexes)
         self._take_links(LinkEnd(node.node_id, node.address), request)
         place = wire.place(request, self._member.level())
         planned = request.planned_restart and self._member.level() >= node_commands.PLANNED_RESTART_LEVEL
@@ -113,6 +115,8 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
             self._address_probe.new_address()
         await self._take_reports(node, request.reports)
         await split_switch.take_readiness(self._member, node.node_id, request.splits)
+        for finished in session.indexes.finished_builds(self._member.store.state()) if request.indexes else ():
+            await self._member.pipeline.submit(finished)
         state = self._member.store.state()
         reserved, shortages = session.exchange_disks(state, node.node_id, request.disk)
         return pb.NodeHeartbeatResponse(
@@ -238,6 +242,8 @@ def too_old(request: pb.NodeHeartbeatRequest, state: ClusterState) -> str:
         return f"some tables are closed to clients without a token, {text}"
     if request.level < mirrors.LEVEL and any(table.mirror is not None for table in state.tables.values()):
         return f"some tables are mirrors, {text}"
+    if request.level < INDEX_ENTRIES.level and any(table.indexes for table in state.tables.values()):
+        return f"some tables have indexes, {text}"
     return ""
 
 

@@ -19,6 +19,8 @@ from flotta_cluster.table_options import (
 from flotta_proto.flotta import mirror_pb2 as pb
 from flotta_proto.flotta import mirror_pb2_grpc
 
+from flotta_coordinator.api import wire
+from flotta_coordinator.api.indexes_service import check_index_level
 from flotta_coordinator.api.space_check import check_space
 from flotta_coordinator.api.tables_service import (
     ANSWER_MS,
@@ -33,6 +35,7 @@ from flotta_coordinator.api.tables_service import (
 )
 from flotta_coordinator.api.wait_for_nodes import submit_with_nodes
 from flotta_coordinator.core.commands import ClusterCommand, mirror_commands
+from flotta_coordinator.core.commands.index_commands import MirrorIndexes
 from flotta_coordinator.core.commands.table_commands import SetTableOptions
 from flotta_coordinator.core.copy_space import table_needs
 from flotta_coordinator.core.mirror_promotions import LEVEL as PROMOTIONS_LEVEL
@@ -74,6 +77,14 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
     async def Limit(self, request: pb.LimitMirrorRequest, context: Context) -> pb.MirrorResponse:
         command = mirror_commands.LimitMirror(request.table_id, request.anonymous)
         return _answer(await self._submit(command, LIMITS_LEVEL, _LIMITS))
+
+    @at_leader()
+    async def SetIndexes(self, request: pb.SetMirrorIndexesRequest, context: Context) -> pb.MirrorResponse:
+        await self._member.ready_session()
+        command = MirrorIndexes(request.table_id, wire.index_specs(request.indexes))
+        if not is_done(self._member, command):
+            check_index_level(self._member)
+        return _answer(await self._submit(command))
 
     async def _create(self, request: pb.CreateMirrorRequest, context: Context) -> pb.CreateMirrorResponse:
         member, source = self._member, request.source

@@ -18,6 +18,7 @@ from flotta_proto.flotta import operator_pb2_grpc
 from google.protobuf.message import Message
 
 from flotta_coordinator.api import split_switch, wire
+from flotta_coordinator.api.indexes_service import check_index_level
 from flotta_coordinator.api.space_check import check_space
 from flotta_coordinator.api.tables_service import (
     TAGS_LEVEL,
@@ -249,6 +250,8 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
         check_coordinators(self._member, RESTORES_LEVEL, RESTORES)
         for table in request.tables:
             check_option_levels(self._member, deprecated.read_options(table))
+            if table.indexes:
+                check_index_level(self._member)
         receivers = filter(may_take_replicas, self._member.store.state().nodes.values())
         check_nodes(self._member, receivers, credentials.LEVEL, "credentials")  # some tables may be closed
         command, sizes = wire.restore_tables(request), {table.name: table.file_bytes for table in request.tables}

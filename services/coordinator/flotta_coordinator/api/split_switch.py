@@ -64,7 +64,9 @@ def notes(member: CoordinatorMember, state: ClusterState) -> list[Note]:
         for number, found in preparations(member, state).items()
         if not (found.is_deferred and state.operations[number].by == AUTHOR)
     }
-    return standing(state, waits_for(blocked) | member.planner_loop.waits_for(state))
+    session = member.leadership.session
+    about_indexes = () if session is None else session.indexes.notes(state)
+    return [*standing(state, waits_for(blocked) | member.planner_loop.waits_for(state)), *about_indexes]
 
 
 def with_preparation(member: CoordinatorMember, state: ClusterState, explanation: ShardExplanation) -> ShardExplanation:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import fields, replace
 from functools import cache
 from typing import Any, TypeVar
 
+from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, table_of
+from flotta_cluster.indexes.definitions import INDEXES_MAX, check_definition
 from flotta_cluster.table_options import (
     decode_options,
 )
@@ -21,6 +23,7 @@ from flotta_coordinator.core.commands import copy_commands, shard_commands
 from flotta_coordinator.core.decision_messages import in_plain_words
 from flotta_coordinator.core.deltas import Delta
 from flotta_coordinator.core.failure_detector import ReportedNotice
+from flotta_coordinator.core.indexes.records import IndexedField, IndexRecord, IndexSpec
 from flotta_coordinator.core.node_addresses import MACHINES_LEVEL, ClaimedAddress
 from flotta_coordinator.core.operations.operations import left
 from flotta_coordinator.core.planner.plan_memory import ReportedProgress
@@ -157,13 +160,31 @@ def table_config(table: Table) -> pb.PartitioningConfig:
 def table_options(table: Table) -> pb.TableOptions | None:
     """None if all options have their defaults."""
     options, restoring, mirrored = table.options, table.restoring is not None, table.mirror is not None
-    if options == TableOptions() and not restoring and not mirrored and table.takeover is None:
+    if options == TableOptions() and not restoring and not mirrored and table.takeover is None and not table.indexes:
         return None
     read_only = options.read_only or restoring or mirrored
     takeover = None if table.takeover is None else message_of(pb.Takeover, table.takeover)
-    return message_of(
-        pb.TableOptions, options, read_only=read_only, restoring=restoring, mirror=_mirror_of(table), takeover=takeover
-    )
+    derived = {"mirror": _mirror_of(table), "takeover": takeover, "indexes": map(index_definition, table.indexes)}
+    return message_of(pb.TableOptions, options, read_only=read_only, restoring=restoring, **derived)
+
+
+def index_definition(index: IndexRecord) -> pb.IndexDefinition:
+    """The map is public, so its `error` names no rows."""
+    parts = [message_of(pb.IndexField, field, default_part=field.default_part.encode()) for field in index.spec.fields]
+    error = index.error and "some rows have duplicate values"
+    return message_of(pb.IndexDefinition, index.spec, id=index.id, fields=parts, ready=index.ready, error=error)
+
+
+def index_specs(indexes: Sequence[pb.IndexDefinition]) -> tuple[IndexSpec, ...]:
+    """The indexes of one table. Raises InvalidArgument."""
+    if not len({index.name for index in indexes}) == len(indexes) <= INDEXES_MAX:
+        raise InvalidArgument(f"indexes takes up to {INDEXES_MAX} indexes with different names")
+    specs = []
+    for index in indexes:
+        check_definition(index)
+        parts = tuple(IndexedField(field.path, field.type, field.default_part.decode()) for field in index.fields)
+        specs.append(IndexSpec(index.name, parts, index.unique))
+    return tuple(specs)
 
 
 def _mirror_of(table: Table) -> pb.MirrorOf | None:
@@ -300,7 +321,7 @@ def restore_tables(request: operator_pb2.RestoreTablesRequest) -> copy_commands.
     for table in request.tables:
         grants = tuple(record_of(copy_commands.SavedGrant, grant) for grant in table.grants)
         restored = record_of(copy_commands.RestoredTable, table, grants=grants if table.has_rights else None)
-        tables.append(replace(restored, **decode_options(table.options)))
+        tables.append(replace(restored, indexes=index_specs(table.indexes), **decode_options(table.options)))
     return record_of(copy_commands.RestoreTables, request, tables=tuple(tables))
 
 

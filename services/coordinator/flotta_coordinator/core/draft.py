@@ -265,7 +265,7 @@ class Draft:
         return PlacedReplica(node.node_id, node.node_num << REPLICA_SEQUENCE_BITS | self.new_sequence())
 
     def new_sequence(self) -> int:
-        """The low half of a replica id. It was never used before on any node."""
+        """The low half of a replica id, or the id of an index. It was never used before on any node."""
         sequence = self.counters.replica_sequence
         self.counters = replace(self.counters, replica_sequence=sequence + 1)
         return sequence

@@ -26,6 +26,7 @@ from flotta_cluster.hashing import DEFAULT_TABLE, shard_modulus, shard_name
 
 from flotta_coordinator.core.codec import later
 from flotta_coordinator.core.credentials import Credential
+from flotta_coordinator.core.indexes.records import IndexRecord, IndexSpec
 from flotta_coordinator.core.planner.quorum import has_quorum
 from flotta_coordinator.core.tables.option_fields import OptionFields
 
@@ -234,6 +235,15 @@ class Table:
     mirror: MirrorRecord | None = later(None)  # noqa: RUF009 - it is a field
     takeover: Takeover | None = later(None)  # noqa: RUF009 - it is a field
     last_copy: int = later(0)  # `MirrorRecord.copy` when it was last promoted after a rejoin
+    indexes: tuple[IndexRecord, ...] = later(())
+
+    @property
+    def index_specs(self) -> list[IndexSpec]:
+        """The indexes that its shards maintain."""
+        return [index.spec for index in self.indexes if not index.error]
+
+    def index_named(self, name: str) -> IndexRecord | None:
+        return next((index for index in self.indexes if index.spec.name == name), None)
 
     @property
     def table_id(self) -> str:

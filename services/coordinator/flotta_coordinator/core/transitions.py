@@ -28,6 +28,7 @@ from flotta_coordinator.core.commands import (
     access_commands,
     coordinator_commands,
     copy_commands,
+    index_commands,
     mirror_commands,
     node_commands,
     operation_commands,
@@ -36,6 +37,7 @@ from flotta_coordinator.core.commands import (
     table_commands,
 )
 from flotta_coordinator.core.draft import Draft
+from flotta_coordinator.core.indexes import index_transitions
 from flotta_coordinator.core.operations import (
     copy_transitions,
     operation_transitions,
@@ -84,6 +86,10 @@ COMMANDS: Final[dict[str, tuple[type[ClusterCommand], Callable[[Draft, Any], App
     "replace_table.1": (table_commands.ReplaceTable, staged_tables.replace_table),
     "unstage_table.1": (table_commands.UnstageTable, staged_tables.unstage_table),
     "set_table_options.1": (table_commands.SetTableOptions, table_options.set_table_options),
+    "create_index.1": (index_commands.CreateIndex, index_transitions.create_index),
+    "drop_index.1": (index_commands.DropIndex, index_transitions.drop_index),
+    "finish_index.1": (index_commands.FinishIndex, index_transitions.finish_index),
+    "mirror_indexes.1": (index_commands.MirrorIndexes, index_transitions.mirror_indexes),
     "create_credential.1": (access_commands.CreateCredential, access_transitions.create_credential),
     "drop_credential.1": (access_commands.DropCredential, access_transitions.drop_credential),
     "rotate_credential.1": (access_commands.RotateCredential, access_transitions.rotate_credential),

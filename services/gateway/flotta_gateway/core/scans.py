@@ -40,6 +40,7 @@ class PagePlan:
     reverse: bool = False
     keys_only: bool = False
     count_only: bool = False
+    tag: bytes | None = None  # set for a range of an index: the tag of all its rows, or empty if they differ
 
     @property
     def empty(self) -> bool:

@@ -46,7 +46,7 @@ from flotta_proto.flotta.storage_pb2 import (
     OperationKind,
     Reply,
 )
-from flotta_proto.flotta.txn_pb2 import CommitResponse, CrossShardRequest, CrossShardResponse
+from flotta_proto.flotta.txn_pb2 import CommitResponse, CrossShardRequest, CrossShardResponse, Txn
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.security.credentials import ALL_ALLOWED
 from google.protobuf.message import Message
@@ -57,6 +57,7 @@ from flotta_gateway.cross_shard.part_calls import (
     PartCall,
     failure_of_status,
     finish_of,
+    is_duplicate,
     is_unknown_kind,
     not_written,
     operation_of,
@@ -106,7 +107,7 @@ class CrossShardCommits:
             check_request(request, self._limits)
             return await commit.run(None if lost is None else pb.Attempt.FromString(lost.value))
         except (RequestFailed, ServiceError) as error:
-            if not commit.in_doubt:
+            if not commit.in_doubt or (isinstance(error, RequestFailed) and is_duplicate(error.failure)):
                 raise
             failure = error.failure if isinstance(error, RequestFailed) else failure_of_error(error)
             text = f"the transaction may have committed: {failure.message}"
@@ -145,6 +146,7 @@ class _Commit:
         self._renewal: asyncio.TimerHandle | None = None
         self._last_calls: list[PartCall] = []  # of `_ask`
         self._is_counted = self._has_queued = False
+        self._duplicate: Failure | None = None  # set if only a unique index kept the last attempt from being prepared
         self._ticket, self._hold_ms = request.ticket, request.hold_ms
         self._reserved: Sequence[ShardPart] = ()  # where the ticket may have a reservation that is ours to end
 
@@ -168,6 +170,8 @@ class _Commit:
             verdict = await work
             if verdict.kind != Verdict.STALE:
                 self._reserved = () if self._request_id else self._reserved  # prepares and decides have ended them
+                if verdict.kind == Verdict.CONFLICT:
+                    await self._raise_duplicate(parts[0])
                 return self._response(verdict, parts)
             self.release()
             if verdict.HasField("refusal"):
@@ -178,6 +182,14 @@ class _Commit:
                 self._ticket, has_met_lock = int.from_bytes(self._random()) | 1, True
             elif stale or not verdict.fence or verdict.is_held:  # a raised fence alone needs no pause
                 await gateway.scanner.pause(min(stale // 4, 3), self._deadline_ms, _CHANGING)
+
+    async def _raise_duplicate(self, home: ShardPart) -> None:
+        """A duplicate at a prepare is decided as a conflict, so the home recognises a retry of a committed request. It
+        remains a conflict if the home's compares fail, because the value may then come from a stale read."""
+        if self._duplicate is not None:
+            reads = [replace(home, txn=Txn(compares=home.txn.compares))] if home.txn.compares else []
+            if (await self._confirm(reads)).kind != Verdict.CONFLICT:
+                raise RequestFailed(self._duplicate)
 
     async def reserve(self) -> CrossShardResponse:
         tries = 0
@@ -378,14 +390,19 @@ class _Commit:
         asked = [
             (one, pb.Prepare(attempt=attempt, group=one.group, epoch=one.route.epoch, txn=one.txn)) for one in parts
         ]
-        verdicts = []
+        verdicts, duplicates = [], []
         for part, answer in zip(parts, await self._ask(PREPARE, asked, holds_locks=True), strict=True):
             if isinstance(answer, Reply):
                 verdicts.append(Verdict.FromString(answer.value))
+            elif is_duplicate(answer):
+                duplicates.append(answer)
+                verdicts.append(Verdict(kind=Verdict.CONFLICT))
             elif self._is_gone(part) or (answer.code in UNREACHED and self._has_time()):
                 verdicts.append(Verdict(kind=Verdict.STALE))
             else:
                 raise RequestFailed(not_written(answer))
+        conflicts = sum(verdict.kind == Verdict.CONFLICT for verdict in verdicts)
+        self._duplicate = duplicates[0] if 0 < len(duplicates) == conflicts else None
         return verdicts
 
     async def _end(

@@ -7,7 +7,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
-from flotta_cluster.errors import KvCode
+from flotta_cluster.errors import DUPLICATE_PREFIX, KvCode
 from flotta_cluster.permissions import Right
 from flotta_cluster.requests.node_requests import add_trace
 from flotta_cluster.retry import Failure, Fate
@@ -106,6 +106,10 @@ def finish_of(attempt: pb.Attempt, verdict: Verdict) -> pb.Finish:
 
 def is_unknown_kind(failure: Failure) -> bool:
     return failure.code is KvCode.INVALID_ARGUMENT and failure.message.startswith("kind is")
+
+
+def is_duplicate(failure: Failure) -> bool:
+    return failure.code is KvCode.PRECONDITION_FAILED and failure.message.startswith(DUPLICATE_PREFIX)
 
 
 def not_written(failure: Failure) -> Failure:

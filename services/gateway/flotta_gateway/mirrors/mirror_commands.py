@@ -20,6 +20,7 @@ from flotta_proto.flotta.mirror_pb2 import (
     Progress,
     PromoteMirrorRequest,
     RejoinMirrorRequest,
+    SetMirrorIndexesRequest,
     SourceTable,
 )
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
@@ -44,6 +45,7 @@ from flotta_gateway.mirrors.replication.table_plan import (
     Renewal,
     SourceTables,
     missing_mirrors,
+    new_indexes,
     renewal_of,
     replacement_of,
 )
@@ -157,6 +159,9 @@ class MirrorCommands:
             return True
         if mirror.is_hidden and table.is_whole:
             return await self._run_command(MirrorsStub, "Show", MirrorRequest(table_id=mirror.table.table_id))
+        if there is not None and (indexes := new_indexes(mirror, there)) is not None:
+            request = SetMirrorIndexesRequest(table_id=mirror.table.table_id, indexes=indexes)
+            return await self._run_command(MirrorsStub, "SetIndexes", request)
         return False
 
     async def _end_loop(self, table: TableMirror, there: SourceTables) -> bool:

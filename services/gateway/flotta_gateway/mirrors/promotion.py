@@ -17,12 +17,20 @@ from typing import Any, Final, TypeVar
 
 from flotta_cluster import deprecated
 from flotta_cluster.errors import KvCode, PreconditionFailed, ServiceError
+from flotta_cluster.indexes.definitions import definitions_of
 from flotta_cluster.table_options import (
     encode_options,
     moving_options,
     options_in,
 )
-from flotta_proto.flotta.mirror_pb2 import CommitMirrorRequest, MirrorRequest, Progress, RequestIds, Step
+from flotta_proto.flotta.mirror_pb2 import (
+    CommitMirrorRequest,
+    MirrorRequest,
+    Progress,
+    RequestIds,
+    SetMirrorIndexesRequest,
+    Step,
+)
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
 from flotta_proto.flotta.tables_pb2 import SetTableOptionsResponse
 from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
@@ -100,6 +108,9 @@ class MirrorPromotion:
         table.promotion = "making the source read-only"
         deadline_ms = self._in(COMMAND_TIMEOUT_MS)
         self._source = await self._parts.source.forbid_writes(of.cluster_id, source.name, self._own_id, deadline_ms)
+        if (indexes := definitions_of(self._source.table.options)) or table.mirror.indexes:
+            request = SetMirrorIndexesRequest(table_id=table.mirror.table.table_id, indexes=indexes)
+            await self._coordinators.call(MirrorsStub, "SetIndexes", request, deadline_ms)
         self._report_reached()
         await _all(self._reach_end(shard, cursor) for shard, cursor in zip(table.shards, cursors, strict=True))
 

@@ -17,6 +17,7 @@ from flotta_coordinator.api import (
     access_service,
     cluster_service,
     gateways_service,
+    indexes_service,
     mirrors_service,
     namespaces_service,
     operator_service,
@@ -41,6 +42,7 @@ from flotta_proto.flotta import (
     access_pb2_grpc,
     cluster_pb2_grpc,
     gateways_pb2_grpc,
+    indexes_pb2_grpc,
     mirror_pb2_grpc,
     operator_pb2_grpc,
     raft_pb2_grpc,
@@ -171,6 +173,7 @@ class CoordinatorNode(ClusterNode):
         access = access_service.AccessService(member, settings.watch_heartbeat_ms)
         access_pb2_grpc.add_AccessServicer_to_server(access, self.server)
         sizes_pb2_grpc.add_SizesServicer_to_server(sizes_service.SizesService(member), self.server)
+        indexes_pb2_grpc.add_IndexesServicer_to_server(indexes_service.IndexesService(member), self.server)
         directory.start.listen_at(self.address)
         await transport.starts.check(directory.peers.numbers())
         await transport.starts.announce(directory.peers.numbers())

@@ -9,6 +9,7 @@ from typing import Any
 from flotta_backup.restore_plan import Target
 from flotta_cluster.errors import AlreadyExists, PreconditionFailed
 from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.requests.request_kinds import INDEX_ENTRIES
 from flotta_cluster.table_options import (
     FIRST_LEVEL,
     OPTIONS,
@@ -44,9 +45,10 @@ def check_possible(wanted: Sequence[Target], state: ClusterState) -> None:
 def check_options(wanted: Sequence[Target], reported: pb.ListUnfinishedResponse) -> None:
     """PreconditionFailed if a table has an option that some coordinator would ignore."""
     kept = {"grow": reported.keeps_grow, "leader_zone": reported.keeps_leader_zone}
-    for name, option in OPTIONS.items():
-        tables = [target.saved.name for target in wanted if name in target.options]
-        if tables and option.level > max(reported.level, FIRST_LEVEL) and not kept.get(name):
+    levels = {name: option.level for name, option in OPTIONS.items()} | {"indexes": INDEX_ENTRIES.level}
+    for name, level in levels.items():
+        tables = [target.saved.name for target in wanted if target.saved.options.get(name)]
+        if tables and level > max(reported.level, FIRST_LEVEL) and not kept.get(name):
             text = f"tables: the option {name} of {name_some(tables)} cannot be restored"
             raise PreconditionFailed(f"{text}, because some coordinators run an older release: upgrade them first")
 

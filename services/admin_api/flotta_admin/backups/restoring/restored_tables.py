@@ -16,7 +16,7 @@ from typing import Any, Final
 from flotta_backup.format.files import compressed_bytes
 from flotta_backup.format.manifest import Manifest
 from flotta_backup.format.saved_permissions import saved_grants
-from flotta_backup.restore_plan import Target
+from flotta_backup.restore_plan import Target, saved_indexes
 from flotta_cluster import deprecated
 from flotta_cluster.errors import PreconditionFailed, ServiceError, Timeout, Unavailable
 from flotta_cluster.hashing import DEFAULT_TABLE
@@ -108,6 +108,7 @@ def _table(one: Target, manifest: Manifest, source_id: str) -> pb.RestoreTablesR
         saved_name=one.saved.name,
         source_id=source_id,
         has_rights=manifest.has_rights or "rights" in options,
+        indexes=saved_indexes(one.saved),
         grants=saved_grants(options.get("rights", {})),
     )
 

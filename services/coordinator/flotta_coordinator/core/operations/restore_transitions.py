@@ -31,6 +31,7 @@ from flotta_coordinator.core.commands.copy_commands import (
     RestoreTables,
 )
 from flotta_coordinator.core.draft import Draft
+from flotta_coordinator.core.indexes.index_transitions import inherit_indexes
 from flotta_coordinator.core.messages import count, name_some
 from flotta_coordinator.core.operations.operation_transitions import running_restore
 from flotta_coordinator.core.operations.operations import running
@@ -182,7 +183,7 @@ def _make(draft: Draft, one: RestoredTable, restoring: Restoring, command: Resto
         replaced = (shard for shard in draft.base.shards.values() if shard.table == table.table_id)
         above = max(above, *(shard.revision_base for shard in replaced))
         epoch = without_shards(draft, draft.base.tables[table.table_id], one.num_shards)
-    create(draft, table, above, epoch=epoch, avoid=command.avoid)
+    create(draft, inherit_indexes(draft, table, one.indexes), above, epoch=epoch, avoid=command.avoid)
     limit_restored_table(draft, table.table_id, one)
 
 
@@ -190,7 +191,7 @@ def _empty_default(draft: Draft, table: Table, avoid: tuple[str, ...]) -> None:
     shards = [shard for shard in draft.base.shards.values() if shard.table == table.table_id]
     above = max(shard.revision_base for shard in shards) + VERSIONS_SKIPPED
     epoch = without_shards(draft, table, table.num_shards)
-    create(draft, replace(table, restoring=None), above, epoch=epoch, avoid=avoid)
+    create(draft, replace(table, restoring=None, indexes=()), above, epoch=epoch, avoid=avoid)
     draft.decide("table-emptied", table.table_id, "an operator abandoned the restore of default, which is empty now")
 
 

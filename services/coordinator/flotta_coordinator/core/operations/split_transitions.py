@@ -29,6 +29,7 @@ from flotta_coordinator.core.commands.operation_commands import SwitchSplit
 from flotta_coordinator.core.commands.shard_commands import ShardReport
 from flotta_coordinator.core.commands.table_commands import SetShardCount
 from flotta_coordinator.core.draft import REPLICA_SEQUENCE_BITS, Draft
+from flotta_coordinator.core.indexes.index_transitions import prepare_resharding
 from flotta_coordinator.core.messages import count, name_some
 from flotta_coordinator.core.operations import merge_transitions
 from flotta_coordinator.core.operations.operations import running, running_copy
@@ -83,6 +84,7 @@ def change_shard_count(
         )
     if num_shards == table.num_shards:
         return f"{table.name} has {count(table.num_shards, 'shard')} already", 0
+    table = prepare_resharding(draft, table)
     shards = sorted((one for one in draft.base.shards.values() if one.table == table.table_id), key=_by_index)
     _check_at_rest(draft, shards)
     multiple = math.lcm(table.num_shards, num_shards)

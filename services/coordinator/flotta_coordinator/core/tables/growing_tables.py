@@ -11,6 +11,7 @@ from flotta_cluster.namespaces import is_of_namespace
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.planner_commands import GrowTable
 from flotta_coordinator.core.draft import Draft
+from flotta_coordinator.core.indexes.index_transitions import why_one_shard
 from flotta_coordinator.core.operations.split_transitions import change_shard_count
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import Prepare, Table
@@ -25,7 +26,7 @@ def why_never_grows(table: Table) -> str:
         return f"{table.name} is a mirror, which always has as many shards as its source"
     if table.restoring is not None or table.stands_for:
         return f"{table.name} is being restored"
-    return ""
+    return why_one_shard(table)
 
 
 def grow_table(draft: Draft, command: GrowTable) -> Applied:

@@ -19,6 +19,7 @@ from flotta_cluster.namespaces import restore_table_name
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.table_commands import ReplaceTable, StageTable, UnstageTable
 from flotta_coordinator.core.draft import Draft
+from flotta_coordinator.core.indexes.index_transitions import inherit_indexes
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import ClusterState, Table
 from flotta_coordinator.core.tables.table_grants import apply_limits_of_name, copy_grants
@@ -74,6 +75,7 @@ def stage_table(draft: Draft, command: StageTable) -> Applied:
     )
     if old is not None:
         copy_grants(draft, old.table_id, table.table_id)
+        table = inherit_indexes(draft, table, old.index_specs)
     newest = max(command.revision_base, draft.base.former.version_of(name))
     remark = create(draft, table, newest + WRITES_MEANWHILE, avoid=command.avoid)
     return draft.finish(f"{table.name} is created{remark}")
@@ -96,6 +98,8 @@ def replace_table(draft: Draft, command: ReplaceTable) -> Applied:
         check_free(draft.base, [name])
         _name(draft, table, Table(name, 1, 1))
     elif old.successor != table.table_id:
+        if table.index_specs != old.index_specs:
+            draft.put_table(inherit_indexes(draft, table, old.index_specs))
         seal(draft, old)
         draft.put_table(replace(old, successor=table.table_id))
         draft.decide("table-sealed", old.table_id, f"{table.table_id} is to take the place of {name}, which is sealed")

@@ -4,6 +4,7 @@
 - `flotta.txn.v1`: transactions, snapshots, functions, and deletion of whole ranges.
 - `flotta.tables.v1.Tables`: creating, listing and dropping tables.
 - `flotta.sizes.v1.TableSizes`: their sizes and request rates.
+- `flotta.indexes.v1`: their secondary indexes, and queries.
 - `flotta.watch.v1.Watches`: the changes of a table, as they happen.
 - `flotta.mirror.v1.Sources`: what gateways of other clusters need to mirror tables.
 """
@@ -18,6 +19,7 @@ from flotta_runtime.rpc.server import service_of
 from flotta_gateway.face_context import Face, FaceContext
 from flotta_gateway.faces.flotta.cross_shard import CrossShardService
 from flotta_gateway.faces.flotta.functions import FunctionHandlers
+from flotta_gateway.faces.flotta.indexes import FlottaIndexesService, IndexQueriesService
 from flotta_gateway.faces.flotta.kv_handlers import KvHandlers, TableKvHandlers
 from flotta_gateway.faces.flotta.named_tables import FlottaTablesService
 from flotta_gateway.faces.flotta.ranges import RangesService
@@ -38,6 +40,8 @@ def face(gateway: FaceContext) -> Face:
             (add_TableKvServicer_to_server, table_kv, "flotta.kv.v2.Kv"),
             service_of(FlottaTablesService(gateway)),
             service_of(TableSizesService(gateway)),
+            service_of(FlottaIndexesService(gateway)),
+            service_of(IndexQueriesService(gateway)),
             (txn_grpc.add_TransactionsServicer_to_server, transactions, "flotta.txn.v1.Transactions"),
             service_of(CrossShardService(gateway)),
             service_of(SnapshotsService(gateway)),

@@ -51,10 +51,32 @@ def _older(method: str) -> Any:
     return serve
 
 
-class FlottaTablesService(TablesServicer):
+class CoordinatorProxy:
+    """Base of services that pass requests on to the coordinators."""
+
+    _stub: type
+
     def __init__(self, gateway: FaceContext) -> None:
         self._gateway = gateway
         self._open = 0
+
+    async def _ask(self, method: str, request: Any, context: Any) -> Any:
+        """Send a request to the coordinators. Only a few run at a time, because any client may send them."""
+        if self._open >= CALLS_MAX:
+            raise RateLimited(
+                f"{CALLS_MAX} requests about tables are open on this gateway", retry_after_ms=RETRY_AFTER_MS
+            )
+        self._open += 1
+        try:
+            return await self._gateway.coordinators.call(
+                self._stub, method, request, self._gateway.deadline_ms(context)
+            )
+        finally:
+            self._open -= 1
+
+
+class FlottaTablesService(CoordinatorProxy, TablesServicer):
+    _stub = TablesStub
 
     Create = _older("Create")
     CreateWithTags = _older("CreateWithTags")
@@ -110,17 +132,3 @@ class FlottaTablesService(TablesServicer):
             del response.tables[:]
             response.tables.extend(shown)
         return response
-
-    async def _ask(self, method: str, request: Any, context: Any) -> Any:
-        """Send a request to the coordinators. Only a few run at a time, because any client may send them."""
-        if self._open >= CALLS_MAX:
-            raise RateLimited(
-                f"{CALLS_MAX} requests about tables are open on this gateway", retry_after_ms=RETRY_AFTER_MS
-            )
-        self._open += 1
-        try:
-            return await self._gateway.coordinators.call(
-                TablesStub, method, request, self._gateway.deadline_ms(context)
-            )
-        finally:
-            self._open -= 1

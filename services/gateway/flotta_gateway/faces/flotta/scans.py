@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import zlib
+from dataclasses import replace
 from typing import Any, Final, cast
 
 from flotta_cluster.errors import InvalidArgument, ServiceError
@@ -17,7 +18,7 @@ from flotta_cluster.requests.node_requests import add_trace
 from flotta_cluster.requests.request_checks import check_scan_options, check_size
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse, ShardRead
-from flotta_proto.flotta.storage_pb2 import SCAN, Operation, ScanPart
+from flotta_proto.flotta.storage_pb2 import SCAN, SCAN_INDEX, Operation, ScanPart
 from flotta_proto.kvdb.gateway_pb2 import READ_YOUR_WRITES, ServedGuarantee, Status
 
 from flotta_gateway.core.routing import make_strong
@@ -42,13 +43,19 @@ async def page(
     context: Any,
     table: str = DEFAULT_TABLE,
     source: ScanSource | None = None,
+    *,
+    index_id: int = 0,
+    tag: bytes = b"",
 ) -> ScanResponse:
-    """One page. Errors are in the status of the response."""
+    """One page. Errors are in the status of the response. With `index_id`, the range is one of positions in that
+    index. `tag`: as in `PagePlan`."""
     deadline_ms = gateway.deadline_ms(context)
     try:
-        plan = plan_of(request, gateway.settings)
+        plan, template = plan_of(request, gateway.settings), _node_request(request)
+        if index_id:
+            plan, template.kind, template.scan.index_id = replace(plan, tag=tag), SCAN_INDEX, index_id
         caller = (request.ctx.tenant_id, request.ctx.principal)
-        async with gateway.scanner.page(plan, _node_request(request), caller, deadline_ms, table, source) as found:
+        async with gateway.scanner.page(plan, template, caller, deadline_ms, table, source) as found:
             _check_same_table(request, found)
             return await _response(request, found)
     except (ServiceError, RequestFailed) as error:

@@ -8,11 +8,12 @@ from hashlib import blake2b
 from typing import Final, NamedTuple, Self
 
 from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, shard_name
+from flotta_cluster.indexes.definitions import definitions_of
 from flotta_cluster.namespaces import is_of_namespace
 from flotta_cluster.shard_map import ShardMap, TableRoutes
 from flotta_proto.flotta.gateways_pb2 import Gateway
 from flotta_proto.flotta.mirror_pb2 import DescribeResponse, SourceTable
-from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
+from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition, MirrorOf
 
 from flotta_gateway.dispatch.shard_calls import PinnedTable
 
@@ -29,6 +30,7 @@ class LocalMirror(NamedTuple):
     num_shards: int
     is_changing: bool  # its shards are being split or merged
     of: MirrorOf
+    indexes: Sequence[IndexDefinition] = ()
 
     @property
     def is_hidden(self) -> bool:
@@ -43,8 +45,8 @@ def mirrors_of(current: ShardMap) -> dict[str, LocalMirror]:
         if table.options is not None and table.options.HasField("mirror"):
             of, count = table.options.mirror, table.num_shards
             is_changing = len(table.routes) != count or shard_name(table.table_id, count) in current.shards
-            known = PinnedTable(name, table.table_id)
-            found[table.table_id] = LocalMirror(known, of.name or name, count, is_changing, of)
+            known, indexes = PinnedTable(name, table.table_id), tuple(definitions_of(table.options))
+            found[table.table_id] = LocalMirror(known, of.name or name, count, is_changing, of, indexes)
     return found
 
 
@@ -141,6 +143,14 @@ def renewal_of(mirror: LocalMirror, there: SourceTables) -> Renewal | None:
     if source is None or source.num_shards == mirror.num_shards or mirror.is_changing:
         return None
     return Renewal("", source.num_shards)
+
+
+def new_indexes(mirror: LocalMirror, there: SourceTables) -> Sequence[IndexDefinition] | None:
+    """The source's indexes, if the mirror has others. It first has to get the source's number of shards."""
+    source = there.by_id.get(mirror.of.table_id)
+    if source is None or not source.HasField("indexes") or source.num_shards != mirror.num_shards or mirror.is_changing:
+        return None
+    return None if tuple(source.indexes.definitions) == mirror.indexes else source.indexes.definitions
 
 
 def replacement_of(mirror: LocalMirror, there: SourceTables) -> Renewal | None:

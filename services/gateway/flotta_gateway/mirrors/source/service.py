@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from flotta_cluster.cluster_ids import wrong_cluster_reason
 from flotta_cluster.errors import InvalidArgument, OtherCluster, ServiceError, Unavailable
+from flotta_cluster.indexes.definitions import definitions_of
 from flotta_cluster.namespaces import is_restore_table
 from flotta_cluster.permissions import Right
 from flotta_cluster.retry import failure_of_error
@@ -92,7 +93,8 @@ def source_tables(current: ShardMap, caller_id: str = "") -> Iterator[pb.SourceT
 
 
 def _described(name: str, table: TableRoutes, caller_id: str) -> pb.SourceTable:
-    source = pb.SourceTable(name=name, table_id=table.table_id, num_shards=table.num_shards)
+    indexes = pb.SourceIndexes(definitions=definitions_of(table.options))
+    source = pb.SourceTable(name=name, table_id=table.table_id, num_shards=table.num_shards, indexes=indexes)
     if table.options is not None and caller_id:
         source.moved_to_caller = table.options.moved_to == caller_id
         if table.options.takeover.cluster_id == caller_id:

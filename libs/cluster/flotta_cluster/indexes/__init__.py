@@ -1,0 +1,1 @@
+"""Secondary indexes, as clients and services share them: definitions, field values and query ranges."""

@@ -1,0 +1,37 @@
+"""Commands about secondary indexes. Definitions are validated before they are logged."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from flotta_coordinator.core.commands import ClusterCommand
+from flotta_coordinator.core.indexes.records import IndexSpec
+
+
+@dataclass(frozen=True, slots=True)
+class CreateIndex(ClusterCommand):
+    table_id: str
+    spec: IndexSpec
+
+
+@dataclass(frozen=True, slots=True)
+class DropIndex(ClusterCommand):
+    table_id: str
+    index_id: int
+
+
+@dataclass(frozen=True, slots=True)
+class FinishIndex(ClusterCommand):
+    """All shards have built the index, or with `error`, one has found duplicates."""
+
+    table_id: str
+    index_id: int
+    error: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class MirrorIndexes(ClusterCommand):
+    """Give a mirror the indexes of its source."""
+
+    table_id: str
+    specs: tuple[IndexSpec, ...]

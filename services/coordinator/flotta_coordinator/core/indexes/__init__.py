@@ -1,0 +1,1 @@
+"""Secondary indexes: their definitions, and the progress of their builds."""

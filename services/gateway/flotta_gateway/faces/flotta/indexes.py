@@ -1,0 +1,108 @@
+"""`flotta.indexes.v1`: the coordinators manage indexes, and a query is a scan of positions instead of keys.
+
+The gateway checks the values of a query against the definition on its map, so clients need not cache definitions.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed, ServiceError
+from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.indexes.definitions import check_index_name
+from flotta_cluster.indexes.queries import range_of
+from flotta_cluster.permissions import Right
+from flotta_proto.flotta import indexes_pb2 as pb
+from flotta_proto.flotta.indexes_pb2_grpc import IndexesServicer, IndexesStub, IndexQueriesServicer
+from flotta_proto.flotta.kv_pb2 import ScanResponse
+from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
+
+from flotta_gateway.dispatch.node_call import status_after
+from flotta_gateway.face_context import FaceContext
+from flotta_gateway.faces.flotta.named_tables import CoordinatorProxy, checked
+from flotta_gateway.faces.flotta.scans import page
+from flotta_gateway.snapshots import TableSnapshots
+
+
+class FlottaIndexesService(CoordinatorProxy, IndexesServicer):
+    _stub = IndexesStub
+
+    async def Create(self, request: pb.CreateIndexRequest, context: Any) -> Any:
+        await self._authorize_change(request, context)
+        return await self._ask("Create", request, context)
+
+    async def Drop(self, request: pb.DropIndexRequest, context: Any) -> Any:
+        listed = await self._authorize_change(request, context)
+        ids = {status.index.name: status.index.id for status in listed.indexes}
+        request.index_id = request.index_id or ids.get(request.name, 0)  # the call below may be retried
+        return await self._ask("Drop", request, context)
+
+    async def List(self, request: pb.ListIndexesRequest, context: Any) -> pb.ListIndexesResponse:
+        return await self._list(request.table or DEFAULT_TABLE, Right.READ, context)
+
+    async def _authorize_change(
+        self, request: pb.CreateIndexRequest | pb.DropIndexRequest, context: Any
+    ) -> pb.ListIndexesResponse:
+        """Binds the request to the table whose permission was checked, because another one may take its name."""
+        request.table = request.table or DEFAULT_TABLE
+        listed = await self._list(request.table, Right.ADMIN, context)
+        if request.table_id not in ("", listed.table_id):
+            raise NotFound(f"table_id: another table is named {request.table!r} now")
+        request.table_id = listed.table_id
+        return listed
+
+    async def _list(self, table: str, right: Right, context: Any) -> pb.ListIndexesResponse:
+        caller, request = self._gateway.permissions.caller(), pb.ListIndexesRequest(table=checked(table))
+        try:
+            listed: pb.ListIndexesResponse = await self._ask("List", request, context)
+        except NotFound:
+            caller.require(right, "", table)  # other clients must not learn which tables exist
+            raise
+        caller.require(right, listed.table_id, table)
+        return listed
+
+
+class IndexQueriesService(IndexQueriesServicer):
+    def __init__(self, gateway: FaceContext) -> None:
+        self._gateway = gateway
+        self._snapshots = TableSnapshots(gateway.scanner)
+
+    async def Query(self, request: pb.QueryRequest, context: Any) -> ScanResponse:
+        table, scan = checked(request.table or DEFAULT_TABLE), request.scan
+        try:
+            if scan.prefix or scan.start or scan.end:
+                raise InvalidArgument("scan must have no prefix, start or end: use those of the query")
+            index = await self._ready_index(table, request.index, self._gateway.deadline_ms(context))
+            scan.start, scan.end, tag = range_of(index, request)
+            source = self._snapshots.shards_of(request.snapshot) if request.HasField("snapshot") else None
+            token_head = b"%d:" % index.id
+            if scan.page_token and not scan.page_token[:-1].startswith(token_head):
+                raise InvalidArgument("page_token is corrupt or from another index: start over without it")
+        except ServiceError as error:
+            return ScanResponse(status=status_after(error))
+        scan.page_token = scan.page_token.removeprefix(token_head)
+        response = await page(self._gateway, scan, context, table, source, index_id=index.id, tag=tag)
+        if response.next_page_token:
+            response.next_page_token = token_head + response.next_page_token
+        return response
+
+    async def _ready_index(self, table: str, name: str, deadline_ms: float) -> IndexDefinition:
+        """A query is refused only by a map that is newer than the query."""
+        check_index_name(name)
+        scanner, began_ms, pauses = self._gateway.scanner, self._gateway.clock.monotonic_ms(), 0
+        while True:
+            await scanner.shards(table, deadline_ms)
+            routes = scanner.maps.current.others.get(table, scanner.maps.current)
+            self._gateway.permissions.caller().require(Right.READ, routes.table_id, table)
+            indexes = () if routes.options is None else routes.options.indexes
+            index = next((index for index in indexes if index.name == name), None)
+            if index is not None and index.ready:
+                return index
+            if scanner.maps.asked_ms > began_ms:
+                break
+            await scanner.pause(pauses, deadline_ms, f"no coordinator reported in time whether index {name} is ready")
+            pauses += 1
+        if index is None:
+            raise NotFound(f"{table} has no index {name!r}")
+        state = f"was not built: {index.error}" if index.error else "is still being built"
+        raise PreconditionFailed(f"index {name} of {table} {state}; see `flotta index list`")
