@@ -38,6 +38,7 @@ OPEN_TABLE = "open"
 ROW = b"row"
 VALUE = b"plugh"
 """The secret in `ROW`. Errors may repeat the name of a table, so it differs from `SECRET`."""
+INDEX = {"name": "age", "fields": [{"path": "$created", "type": "DATETIME"}]}
 PERMISSIONS = ("read", "write", "admin")
 NOT_HERE = "another-cluster"
 NO_DIGEST = ReplicaDigest(applied_index=2**63)
@@ -198,6 +199,7 @@ class MatrixCluster:
                 not any(_is_worked_on(operation) for operation in self._running())
                 and not any(table.dropping for table in state.tables.values())
                 and not state.splitting()
+                and all(index.ready for table in state.tables.values() for index in table.indexes)
                 and all(shard.leader for shard in state.shards.values())
                 and {replica.shard_id for replica in self.node.replicas} == state.shards.keys()
                 and all(gateway.core.maps.current.version == state.map_version for gateway in self.gateways)
@@ -286,6 +288,12 @@ class MatrixCluster:
         name = self.unique("table")
         await self.call("v1.Tables/Create", name=name)
         return await self.protect(name)
+
+    async def index_id(self, table: str) -> int:
+        """Of the table's `INDEX`, which is created if it is missing."""
+        await self.call("v1.Indexes/Create", table=table, index=INDEX)
+        await self.settle()
+        return self.state.table_named(table).indexes[0].id
 
     async def new_row(self, table: str) -> bytes:
         key = self.unique("old").encode()

@@ -10,7 +10,7 @@ from flotta_cluster.namespace_rows import HELD_BOUNDS
 from flotta_cluster.namespaces import LOCK_NAMESPACE
 from flotta_proto.flotta import cross_shard_pb2, locks_pb2, storage_pb2, txn_pb2
 from flotta_runtime.armada_rows import Packer
-from matrix_cluster import IDLE_STEPS, NAMESPACE, NOT_HERE, OPEN_TABLE, ROW, SECRET, TABLE, VALUE, MatrixCluster
+from matrix_cluster import IDLE_STEPS, INDEX, NAMESPACE, NOT_HERE, OPEN_TABLE, ROW, SECRET, TABLE, VALUE, MatrixCluster
 from matrix_table import Row
 
 Fields = dict[str, Any]
@@ -39,6 +39,8 @@ async def grpc_request(cluster: MatrixCluster, row: Row, caller: str) -> GrpcReq
         request = {}
     elif service == "flotta.tables.v1.Tables":
         request = await _tables(cluster, method, variant)
+    elif service.startswith("flotta.indexes"):
+        request = await _indexes(cluster, method, variant)
     elif service == "flotta.sizes.v1.TableSizes":
         request = GrpcRequest([{"with_shards": True}], cluster.table_id(TABLE).encode())
     elif row.service == "coordinator":
@@ -227,6 +229,17 @@ async def _tables(cluster: MatrixCluster, method: str, variant: str) -> Fields |
     return {"name": cluster.unique()}
 
 
+async def _indexes(cluster: MatrixCluster, method: str, variant: str) -> Fields | GrpcRequest:
+    if method == "Create":
+        return {"table": await cluster.new_table(), "index": INDEX}
+    table = await cluster.new_table() if method == "Drop" else TABLE
+    await cluster.index_id(table)
+    if method == "Query":
+        snapshot = await _snapshot(cluster, "Scan", "") if variant else {}
+        return {**snapshot, "table": table, "index": INDEX["name"], "scan": {}}
+    return {"table": table, "name": INDEX["name"]} if method == "Drop" else GrpcRequest([{"table": table}], b"$created")
+
+
 async def _held_lock(cluster: MatrixCluster, caller: str, rw: str = "", *, held: bool = True) -> tuple[Fields, int]:
     """The fields that name a new lock, and its fencing token."""
     lock = {"namespace": NAMESPACE, "key": cluster.unique("lock")}
@@ -334,6 +347,7 @@ async def _mirror(cluster: MatrixCluster, method: str) -> Fields:
     mirror = cluster.state.tables[table_id].mirror
     return {
         "Promote": {"name": name},
+        "SetIndexes": {"table_id": table_id, "indexes": [INDEX]},
         "Rejoin": {"table_id": table_id, "cluster_id": "restored", "source": source, "confirmed": True},
         "Commit": {"table_id": table_id, "began": mirror.began, "has_request_ids": True},
         "Drop": {"table_id": table_id, "cluster_id": NOT_HERE, "source_id": mirror.table_id},

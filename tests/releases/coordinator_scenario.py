@@ -208,6 +208,28 @@ def set_table_options(cluster: Cluster) -> Fields:
     }
 
 
+def index_spec(cluster: Cluster) -> Fields:
+    field = {"path": "email", "type": 1, "default_part": cluster.random.choice(("", "s:none#"))}
+    return {"name": cluster.random.choice(("a", "b")), "fields": [field], "unique": cluster.random.random() < 0.3}
+
+
+def create_index(cluster: Cluster) -> Fields:
+    return {"table_id": id_of(cluster.random.choice(cluster.records("table/"))), "spec": index_spec(cluster)}
+
+
+def drop_index(cluster: Cluster) -> Fields:
+    table = cluster.random.choice([record for record in cluster.records("table/") if "indexes" in record])
+    return {"table_id": id_of(table), "index_id": cluster.random.choice(table["indexes"])["id"]}
+
+
+def finish_index(cluster: Cluster) -> Fields:
+    return {**drop_index(cluster), "error": cluster.random.choice(("", "", "a and b are duplicates"))}
+
+
+def mirror_indexes(cluster: Cluster) -> Fields:
+    return {"table_id": id_of(mirror(cluster)), "specs": cluster.random.choice(([], [index_spec(cluster)]))}
+
+
 def a_credential(cluster: Cluster) -> str:
     return str(cluster.random.choice(cluster.records("credential/"))["name"])
 
@@ -557,7 +579,7 @@ def restore_tables(cluster: Cluster) -> Fields:
             else None,
             "tags": False,
             "read_only": name == "closed",
-            **({"leader_zone": "c"} if name == "copied" else {}),
+            **({"leader_zone": "c", "indexes": [index_spec(cluster)]} if name == "copied" else {}),
             "value_bytes_max": 0,
         }
         for name in names
@@ -672,7 +694,7 @@ def admit_coordinator(cluster: Cluster) -> Fields:
 
 OFTEN = {
     report_shards: 60, observe_nodes: 14, hello_node: 6, end_job: 5, end_copy: 5, create_tables_for_restore: 20,
-    switch_split: 6, grow_table: 8,
+    switch_split: 6, grow_table: 8, finish_index: 4, drop_index: 2,
     remove_node: 4, hold_default: 6, restore_tables: 16, finish_restore: 8, abandon_restore: 8, begin_copy: 4,
     recover_shard: 2, create_mirror: 12, show_mirror: 8, copy_mirror: 4, promote_mirror: 10, commit_mirror: 12,
     cancel_mirror: 14, drop_mirror: 3, finish_mirror: 10, limit_mirror: 6, create_table: 16, rejoin_mirror: 3,
@@ -687,7 +709,8 @@ ASKED: list[Callable[[Cluster], Fields]] = [
     set_table_options, stage_table, replace_table, unstage_table, create_credential, drop_credential, drop_lost_table,
     rotate_credential, set_grant, create_namespace, hold_default, restore_tables, finish_restore, abandon_restore,
     note_starts, create_mirror, show_mirror, copy_mirror, promote_mirror, commit_mirror, cancel_mirror, drop_mirror,
-    finish_mirror, limit_mirror, rejoin_mirror, split_mirror, grow_table,
+    finish_mirror, limit_mirror, rejoin_mirror, split_mirror, grow_table, create_index, drop_index, finish_index,
+    mirror_indexes,
 ]  # fmt: skip
 WEIGHTS = [{**OFTEN, **SELDOM}.get(request, 1.0) for request in ASKED]
 

@@ -8,6 +8,7 @@ from typing import Final
 
 from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed
 from flotta_cluster.hashing import DEFAULT_TABLE, has_tags
+from flotta_cluster.indexes.definitions import TAG
 from flotta_cluster.namespaces import any_table_name_fault, is_of_namespace
 from flotta_cluster.table_options import OPTIONS, OptionValues
 from flotta_cluster.text_format import name_some
@@ -88,6 +89,9 @@ def targets(manifest: Manifest, spec: RestoreSpec) -> list[Target]:
         raise InvalidArgument("num_shards: it applies to default or to a single table; restore the tables one by one")
     if spec.num_shards > 1 and is_of_namespace(spec.names.get(sized, sized)):
         raise InvalidArgument(f"num_shards: {spec.num_shards} is too many, since a namespace has exactly 1 shard")
+    for index in saved_indexes(there[sized]) if spec.num_shards > 1 else ():
+        if index.unique and [field.path for field in index.fields[:1]] != [TAG]:
+            raise InvalidArgument(f"num_shards: the unique index {index.name} needs {sized} to have 1 shard")
     return [
         Target(
             saved=there[old],

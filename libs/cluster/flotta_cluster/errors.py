@@ -18,6 +18,7 @@ from typing import ClassVar, Final
 # Begins the message of a PreconditionFailed, followed by the index's name in single quotes. Clients rely on this text,
 # because a message passes through every protocol and through gateways of every release.
 DUPLICATE_PREFIX: Final = "duplicate value in unique index "
+SOURCE_PREFIX: Final = "the source of this mirror answers: "  # a mirror puts this before it
 
 
 class KvCode(enum.IntEnum):

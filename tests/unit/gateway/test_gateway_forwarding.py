@@ -8,12 +8,13 @@ from typing import Any
 
 import pytest
 from fake_cluster import wait_until
+from flotta_cluster.errors import SOURCE_PREFIX
 from flotta_cluster.retry import Failure
 from flotta_gateway.dispatch.kv_call import KvCall
 from flotta_gateway.dispatch.node_call import NodeCall, whole_reply
 from flotta_gateway.dispatch.shard_calls import ShardCall
 from flotta_gateway.mirrors.failures import MirrorStalled, NotReached, SourceLost
-from flotta_gateway.mirrors.forwarding import ANY_REVISION, SAYS, SourceLink
+from flotta_gateway.mirrors.forwarding import ANY_REVISION, SourceLink
 from flotta_proto.flotta.storage_pb2 import CALL, CALL_MANY, CLEAR, GET, PUT, READ_TXN, SCAN, TXN, Operation, Reply
 from flotta_proto.flotta.txn_pb2 import Compare, Txn
 from flotta_proto.kvdb import coordinator_pb2 as pb
@@ -200,7 +201,7 @@ async def test_refusal_without_revision_is_immediate_and_names_the_source() -> N
     )
     (await site.asked()).answer.set_result(refusal)
     status = (await site.answered()).status
-    assert (status.code, status.message) == (Status.PERMISSION_DENIED, f"{SAYS}credential paris may only read")
+    assert (status.code, status.message) == (Status.PERMISSION_DENIED, f"{SOURCE_PREFIX}credential paris may only read")
     assert not status.leader_hint, "a node that clients here cannot reach"
     assert not site.mirrors.waits
 
@@ -433,7 +434,7 @@ async def test_read_only_source_is_reported() -> None:
     site.asked_ms = site.clock.monotonic_ms() + 1
     again.answer.set_result(refusal)
     status = (await site.answered()).status
-    assert (status.code, status.message) == (Status.PRECONDITION_FAILED, f"{SAYS}table orders is read-only")
+    assert (status.code, status.message) == (Status.PRECONDITION_FAILED, f"{SOURCE_PREFIX}table orders is read-only")
 
 
 def refusal_of_node() -> dict[str, Any]:

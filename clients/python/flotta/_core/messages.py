@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any, Generic
 
-from flotta_cluster.errors import DUPLICATE_PREFIX
+from flotta_cluster.errors import DUPLICATE_PREFIX, SOURCE_PREFIX
 from flotta_proto.flotta import kv_pb2
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
 from flotta_proto.kvdb import gateway_pb2 as pb
@@ -180,7 +180,8 @@ def version_of(response: pb.PutResponse | pb.DeleteResponse) -> int | None:
 
 
 def is_duplicate(status: pb.Status) -> bool:
-    return status.code == pb.Status.PRECONDITION_FAILED and status.message.startswith(DUPLICATE_PREFIX)
+    message = status.message.removeprefix(SOURCE_PREFIX)
+    return status.code == pb.Status.PRECONDITION_FAILED and message.startswith(DUPLICATE_PREFIX)
 
 
 def raise_unless_ok(status: pb.Status) -> None:
@@ -190,7 +191,7 @@ def raise_unless_ok(status: pb.Status) -> None:
     if code == pb.Status.RATE_LIMITED:
         raise errors.RateLimitedError(status.message, shard_id=status.shard_id, retry_after_ms=status.retry_after_ms)
     if is_duplicate(status):
-        index = status.message.removeprefix(f"{DUPLICATE_PREFIX}'").partition("'")[0]
+        index = status.message.partition("'")[2].partition("'")[0]
         raise errors.DuplicateError(status.message, shard_id=status.shard_id, index=index)
     message = _OPTIONS.sub(lambda found: _ARGUMENTS[found.group(1)], status.message) or pb.Status.Code.Name(code)
     raise ERRORS.get(code, errors.InternalError)(message, shard_id=status.shard_id)

@@ -186,6 +186,7 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         await self._check_whole(request, context)
         if not request.unsafe:
             self._check_source(request.name, await self._member.fresh(context))
+            _check_indexes_built(self._member.store.state().table_named(request.name))
         level = self._member.level()
         command = mirror_commands.PromoteMirror(
             request.name,
@@ -213,6 +214,7 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         if self._member.level() < MOVED_OPTIONS_LEVEL:
             options = {}
         command = mirror_commands.CommitMirror(request.table_id, request.began, moved_at, **options)
+        _check_indexes_built(self._member.store.state().tables.get(request.table_id))
         if not request.has_request_ids and not is_done(self._member, command):
             raise PreconditionFailed(OLD_GATEWAY)
         return _answer(await self._submit(command, PROMOTIONS_LEVEL))
@@ -308,6 +310,13 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         """Mirrors that this leader has made so lately that no gateway may have reported about them."""
         made = self._member.leadership.require().new_mirrors
         return {table_id: made_ms for table_id, made_ms in made.items() if now_ms - made_ms < REPORTED_MS}
+
+
+def _check_indexes_built(table: Table | None) -> None:
+    """Otherwise the promoted table would refuse queries, and could take duplicates of rows that are not indexed yet."""
+    for index in table.indexes if table is not None and table.mirror is not None else ():
+        if index.is_building:
+            raise PreconditionFailed(f"the promotion has to wait until index {index.spec.name} is built")
 
 
 def _is_late(request: pb.CopyMirrorRequest, state: ClusterState) -> bool:

@@ -31,7 +31,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import replace
 from typing import Any, Final, Protocol
 
-from flotta_cluster.errors import KvCode
+from flotta_cluster.errors import SOURCE_PREFIX, KvCode
 from flotta_cluster.hashing import shard_name, table_of
 from flotta_cluster.requests.request_kinds import KINDS
 from flotta_cluster.retry import Failure, Fate
@@ -48,7 +48,6 @@ from flotta_gateway.mirrors.failures import MirrorStalled, NotReached, SourceLos
 from flotta_gateway.storage_link import Attempt, LinkEvents, Reason, Unanswered
 
 ANY_REVISION: Final = 1  # each shard of a mirror has reached this one as soon as it has any rows
-SAYS: Final = "the source of this mirror answers: "
 _UNDECIDED: Final = frozenset(
     {Status.UNAVAILABLE, Status.TIMEOUT, Status.NOT_LEADER, Status.SHARD_MOVED, Status.RATE_LIMITED, Status.INTERNAL}
 )
@@ -211,7 +210,7 @@ def _of_this_cluster(reply: Reply, shard_id: str) -> Reply:
     if found.code in (Status.NOT_LEADER, Status.SHARD_MOVED):
         found.code = Status.UNAVAILABLE
     if found.code not in _OF_REQUEST:
-        found.message = SAYS + found.message
+        found.message = SOURCE_PREFIX + found.message
     return found
 
 

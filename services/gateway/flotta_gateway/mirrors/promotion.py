@@ -12,7 +12,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Iterable
+from collections.abc import Coroutine, Iterable, Sequence
 from typing import Any, Final, TypeVar
 
 from flotta_cluster import deprecated
@@ -33,7 +33,7 @@ from flotta_proto.flotta.mirror_pb2 import (
 )
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
 from flotta_proto.flotta.tables_pb2 import SetTableOptionsResponse
-from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
+from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition, MirrorOf
 
 from flotta_gateway.coordinators import CoordinatorChannels
 from flotta_gateway.dispatch.node_call import RequestFailed
@@ -103,16 +103,21 @@ class MirrorPromotion:
             raise SourceDoubtful("the source has dropped this table: promote it with --unsafe to keep its rows")
         if source is None:
             raise PreconditionFailed("the source does not list this table, so it cannot be made read-only")
+        if source.HasField("indexes"):  # if this cluster refuses them, the source keeps taking writes
+            await self._set_indexes(source.indexes.definitions)
         table.promotion = "copying the source's request ids"
         cursors = await _all(self._import_ids(shard, b"", until_end=False) for shard in table.shards)
         table.promotion = "making the source read-only"
         deadline_ms = self._in(COMMAND_TIMEOUT_MS)
         self._source = await self._parts.source.forbid_writes(of.cluster_id, source.name, self._own_id, deadline_ms)
-        if (indexes := definitions_of(self._source.table.options)) or table.mirror.indexes:
-            request = SetMirrorIndexesRequest(table_id=table.mirror.table.table_id, indexes=indexes)
-            await self._coordinators.call(MirrorsStub, "SetIndexes", request, deadline_ms)
+        await self._set_indexes(definitions_of(self._source.table.options))
         self._report_reached()
         await _all(self._reach_end(shard, cursor) for shard, cursor in zip(table.shards, cursors, strict=True))
+
+    async def _set_indexes(self, indexes: Sequence[IndexDefinition]) -> None:
+        if indexes or self._table.mirror.indexes:
+            request = SetMirrorIndexesRequest(table_id=self._table.mirror.table.table_id, indexes=indexes)
+            await self._coordinators.call(MirrorsStub, "SetIndexes", request, self._in(COMMAND_TIMEOUT_MS))
 
     async def _commit(self, of: MirrorOf) -> None:
         table = self._table

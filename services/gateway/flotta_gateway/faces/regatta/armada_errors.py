@@ -7,11 +7,10 @@ from contextlib import contextmanager
 from typing import Final
 
 from flotta_cluster import errors, retry
-from flotta_cluster.errors import KvCode
+from flotta_cluster.errors import SOURCE_PREFIX, KvCode
 
 from flotta_gateway.dispatch.attempt_failures import SOURCE
 from flotta_gateway.dispatch.node_call import RequestFailed
-from flotta_gateway.mirrors.forwarding import SAYS
 
 NO_TABLE: Final = "table not found"
 BUSY: Final = "system is too busy try again later"
@@ -53,7 +52,7 @@ class UnknownError(errors.ServiceError):
 def from_failure(failure: retry.Failure) -> errors.ServiceError:
     """The error for a request that was refused or not answered."""
     kind, text = _ERRORS.get(failure.code, (errors.PreconditionFailed, ""))
-    error = kind(text or failure.message.removeprefix(SAYS))
+    error = kind(text or failure.message.removeprefix(SOURCE_PREFIX))
     return kind(_of_leader(error)) if failure.address == SOURCE else error
 
 

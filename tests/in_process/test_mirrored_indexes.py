@@ -1,0 +1,79 @@
+"""Mirrors follow the indexes of their sources, through splits and promotions."""
+
+import grpc.aio
+import pytest
+from flotta import DuplicateError
+from flotta._core.messages import raise_unless_ok
+from flotta_gateway.mirrors import mirror_commands
+from flotta_proto.flotta import indexes_pb2 as pb
+from flotta_proto.flotta import kv_tables_pb2, tables_pb2
+from flotta_proto.flotta.indexes_pb2_grpc import IndexesStub, IndexQueriesStub
+from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
+from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
+from flotta_proto.flotta.tables_pb2_grpc import TablesStub
+from test_there_and_back import paris, rome  # noqa: F401 - fixtures
+
+USERS = "users"
+
+
+@pytest.fixture
+def sites(rome, paris):  # noqa: F811
+    rome.order(TablesStub, "Create", tables_pb2.CreateTableRequest(name=USERS))
+    for key in b"abcd":
+        put(rome, bytes([key]), -key)
+    paris.follows(USERS)
+    return rome, paris
+
+
+def put(place, key, number):
+    request = kv_tables_pb2.PutRequest(table=USERS, put={"key": key, "value": b'{"n":%d}' % number})
+    raise_unless_ok(place._call("Put", request).status)
+
+
+def create(place, name, *, unique=False):
+    index = {"name": name, "fields": [{"path": "n", "type": "INT"}], "unique": unique}
+    place.order(IndexesStub, "Create", pb.CreateIndexRequest(table=USERS, index=index))
+    place.until(lambda: name in ready(place), USERS)
+
+
+def ready(place):
+    return [index.spec.name for index in place.table(USERS).indexes if index.ready]
+
+
+def query(place, name, **scan):
+    request = pb.QueryRequest(table=USERS, index=name, scan=scan)
+    page = place.cluster.call(IndexQueriesStub, "Query", request, address=place.address)
+    raise_unless_ok(page.status)
+    return b"".join(entry.key for entry in page.entries), page.next_page_token
+
+
+def test_mirror_follows_definitions_and_tokens_survive_a_split(sites):
+    source, mirror = sites
+    create(source, "plain")
+    create(source, "unique", unique=True)
+    mirror.until(lambda: ready(mirror) == ["plain", "unique"], USERS)
+    with pytest.raises(DuplicateError) as caught:
+        put(mirror, b"e", -ord("a"))
+    assert caught.value.index == "unique"
+    with pytest.raises(grpc.aio.AioRpcError, match="change them there"):
+        create(mirror, "own")
+    pages = [query(place, "plain", limit=2) for place in sites]
+    mirror.cut(source)  # so that it learns of the drop and the split together
+    source.order(IndexesStub, "Drop", pb.DropIndexRequest(table=USERS, name="unique"))
+    source.order(OperatorStub, "SetShardCount", SetShardCountRequest(table=USERS, num_shards=2))
+    source.until(source.is_at_rest)
+    source.world.world.network.heal()
+    mirror.until(lambda: mirror.table(USERS).num_shards == 2 and mirror.is_at_rest(), USERS)
+    assert ready(mirror) == ["plain"]
+    for place, (keys, token) in zip(sites, pages, strict=True):
+        assert (keys, query(place, "plain", page_token=token)) == (b"dc", (b"ba", b""))
+
+
+def test_promotion_enforces_an_index_that_the_mirror_had_not_seen(sites, monkeypatch):
+    source, mirror = sites
+    monkeypatch.setattr(mirror_commands, "new_indexes", lambda *_: None)
+    create(source, "unique", unique=True)
+    mirror.promote(USERS)
+    with pytest.raises(DuplicateError):
+        put(mirror, b"e", -ord("a"))
+    assert query(mirror, "unique") == (b"dcba", b"")

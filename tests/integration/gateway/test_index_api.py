@@ -1,0 +1,217 @@
+"""Indexes through the blocking client, and duplicates through every way to write."""
+
+import pickle
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta, timezone
+from functools import partial
+from unittest import mock
+
+import flotta
+import grpc
+import pytest
+from flotta import DuplicateError, IndexField, InvalidArgumentError, NoIndexError, PreconditionFailedError
+from flotta._core.retries import raise_in_doubt
+from flotta_coordinator.core.indexes.index_reports import IndexReports
+from flotta_proto.kvdb import gateway_pb2 as kv
+from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
+from flotta_proto.regatta import regatta_pb2, regatta_pb2_grpc
+from whole_cluster import running_in_thread
+
+NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
+
+
+@dataclass
+class User:
+    email: str | None
+    score: float | None = None
+    seen: datetime = NOON
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with running_in_thread(tmp_path_factory.mktemp("indexes"), nodes=1, backup_dir=None) as (loop, whole):
+        loop.run(whole.create(1, 1))
+        yield whole
+
+
+@pytest.fixture(scope="module")
+def client(cluster):
+    with flotta.Client(f"127.0.0.1:{cluster.gateway.port}", timeout_ms=20_000) as made:
+        yield made
+
+
+@pytest.fixture
+def new_table(client, request):
+    def create(**options):
+        return client.table(client.create_table(request.node.name, **options).name, User)
+
+    return create
+
+
+def keys(entries):
+    return "".join(entry.key.decode() for entry in entries)
+
+
+def test_queries_merge_shards_in_the_order_of_the_index(client, new_table, request):
+    users, progress = new_table(shards=3), []
+    users.put_many({"a": User("x", 2.5), "b": User("x", -1), "c": User("x"), "d": User("xy", 0), "e": User(None)})
+    client.table(request.node.name).put("f", "not JSON")
+    index = users.create_index("best", ["email", "score"], on_progress=progress.append)
+    assert (progress[-1].state, progress[-1].shards_ready, progress[-1].rows) == ("ready", 3, 6)
+    assert keys(index.scan(page_size=2)) == keys(index.scan(reverse=True, page_size=2))[::-1] == "ecbad"
+    assert [keys(index.scan("x", end=2.5)), keys(index.scan("x", start=0)), keys(index.scan(None))] == ["b", "a", "e"]
+    assert (index.count(), index.get("xy", -0.0).value, index.get("x", 7)) == (5, User("xy", 0), None)
+    assert [entry.value for entry in index.invalid()] == [b"not JSON"]
+    assert pickle.loads(pickle.dumps(index)).count("x", consistency=flotta.Consistency.EVENTUAL) == 3
+    with users.snapshot() as view:
+        users.put("a", User("x", -1))
+        assert (keys(view.index("best").scan("x")), keys(index.scan("x"))) == ("cba", "cab")
+    with pytest.raises(DuplicateError, match="b'a' and b'b'"):
+        index.get("x", -1)
+
+
+def test_bad_queries_and_values_are_refused(new_table):
+    users = new_table()
+    users.put_many({"a": User("x"), "b": User("x")})
+    index, other = users.create_index("seen", ["email", "seen"]), users.create_index("other", ["email"])
+    token, naive = next(index.scan("x", page_size=1).pages()).token_text, NOON.replace(tzinfo=None)
+    assert keys(index.scan("x", token=token)) == "b"
+    assert index.count("x", NOON.astimezone(timezone(timedelta(hours=2)))) == 2
+    for call, message in (
+        (lambda: index.count(5), "field 'email' is of type int; it must be str"),
+        (lambda: index.count("x", start=NOON.date()), "start for field 'seen' is of type date"),
+        (lambda: index.count("x", naive), "must have a time zone"),
+        (lambda: index.count("x", NOON, end=1), "a bound for another"),
+        (lambda: index.count(start="b", end="a"), "start comes after end"),
+        (lambda: index.count("x" * 600), "the limit is 512"),
+        (lambda: index.get("x"), "got values for 1"),
+        (lambda: list(index.scan("y", token=token)), "from another scan"),
+        (lambda: list(other.scan("x", token=token)), "from another index"),
+        (lambda: users.index("a b"), "index name"),
+        (lambda: users.put("c", User("x", seen=naive)), "field 'seen' of index seen must have a time zone"),
+        (lambda: users.update("a", lambda _: User("x" * 600)), "the limit is 512"),
+    ):
+        with pytest.raises(InvalidArgumentError, match=message):
+            call()
+
+
+def test_unique_index_fails_on_duplicates_until_they_are_repaired(client, new_table):
+    users = new_table()
+    users.put_many({"a": User("x"), "b": User("x")})
+    create = partial(users.create_index, "email", ["email"], unique=True)
+    with pytest.raises(DuplicateError, match="b'a' and b'b'"):
+        create()
+    assert [info.state for info in users.indexes()] == ["failed"]
+    with pytest.raises(PreconditionFailedError, match="was not built"):
+        users.index("email").count()
+    users.delete("b")
+    assert create().count() == create(exist_ok=True).count() == 1
+    for again in (create, partial(create, unique=False, exist_ok=True)):
+        with pytest.raises(flotta.AlreadyExistsError):
+            again()
+    users.drop_index("email")
+    users.put("b", User("x"))
+    users.drop_index("email", missing_ok=True)
+    for call in (users.index("email").count, users.index("email").wait, partial(users.drop_index, "email")):
+        with pytest.raises(NoIndexError):
+            call()
+    for call in (client.table("missing").indexes, client.table("missing").index("email").count):
+        with pytest.raises(flotta.NoTableError):
+            call()
+
+
+def test_build_continues_after_its_wait_times_out(new_table):
+    users = new_table()
+    with mock.patch.object(IndexReports, "finished_builds", return_value=()):
+        index = users.create_index("email", ["email"], wait=False)
+        with pytest.raises(flotta.UnavailableError):
+            index.wait(timeout_ms=1)
+        with pytest.raises(PreconditionFailedError, match="still being built"):
+            index.count()
+    assert index.wait().state == "ready"
+
+
+def test_half_upgraded_cluster_refuses_an_index(cluster, new_table):
+    users, member = new_table(), cluster.leader.member
+    old_nodes = mock.MagicMock(get=lambda *_: 21)
+    for older in (
+        mock.patch.object(member, "level", lambda: 21),
+        mock.patch.object(member.leadership.session, "levels", old_nodes),
+    ):
+        with older, pytest.raises(PreconditionFailedError, match="a release without secondary indexes"):
+            users.create_index("email", ["email"])
+    assert not users.indexes()
+
+
+def test_query_within_a_tag_reads_one_shard(new_table):
+    users = new_table(shards=3, tags=True)
+    index = users.create_index("email", ["$tag", "email"], unique=True)
+    rows = {"a": b"{a}1", "é b": "{é b}1".encode(), b"\xff": b"{\xff}1", flotta.key(tag=7): flotta.key(1, tag=7)}
+    users.put_many(dict.fromkeys(rows.values(), User("x")))
+    for tag, key in rows.items():
+        (page,) = index.scan(tag).pages()
+        assert ([entry.key for entry in page.entries], len(page.revisions)) == ([key], 1)
+    assert index.count() == len(rows)
+
+
+def test_duplicate_fails_every_write_whole_and_without_a_retry(new_table):
+    users, taken, runs = new_table(shards=3, tags=True), User("x"), []
+    users.put_many({"{a}1": taken, "{a}2": User("y")})
+    users.create_index("email", ["$tag", "email"], unique=True)
+
+    def write(names, t):
+        runs.append(names)
+        for name in names:
+            t.get(name)
+            t.put(name, taken)
+
+    groups = [["{a}3"], *[["{a}3", "{b}3"], ["{b}3", "{a}3"]] * 2]  # each shard decides, and the router has its fence
+    for call in (
+        partial(users.put, "{a}3", taken),
+        partial(users.session().put, "{a}3", taken),
+        partial(users.update, "{a}2", lambda _: taken),
+        users.conditional().if_exists("{a}1").put("{a}3", taken).commit,
+        *(partial(users.put_many, dict.fromkeys(names, taken)) for names in groups),
+        *(partial(users.transact, partial(write, names), request_id=key) for key in ("", "own") for names in groups),
+    ):
+        with pytest.raises(DuplicateError) as caught:
+            call()
+        assert pickle.loads(pickle.dumps(caught.value)).index == "email"
+        assert keys(users.scan()) == "{a}1{a}2"
+    assert runs == groups * 2
+    assert [type(result) for result in users.batch([flotta.Put(key, taken) for key in groups[1]])] == [
+        DuplicateError,
+        int,
+    ]
+
+
+def test_duplicate_that_comes_from_a_stale_read_is_a_conflict(new_table):
+    users, runs = new_table(shards=3, tags=True), []
+    users.create_index("number", ["$tag", "score"], unique=True)
+    users.put("{a}next", User(None, 1))
+
+    def take_number(t):
+        runs.append(number := t.get("{a}next").value.score)
+        if len(runs) == 1:
+            users.put_many({"{a}next": User(None, 2), "{b}rival": User(None, 1)})
+        t.put("{a}next", User(None, number + 1))
+        t.put("{b}mine", User(None, number))
+
+    users.transact(take_number)
+    assert runs == [1, 2]
+
+
+def test_other_faces_and_smart_clients_report_duplicates(cluster, client):
+    client.create_index("n", [IndexField("n", int)], unique=True)
+    client.put("a", value := b'{"n":1}')
+    with flotta.Client.smart(cluster.coordinator, internal_token="token") as smart, pytest.raises(DuplicateError):
+        smart.put("b", value)
+    with grpc.insecure_channel(f"127.0.0.1:{cluster.gateway.port}") as channel:
+        response, armada = (
+            KvGatewayStub(channel).Put(kv.PutRequest(key=b"b", value=value)),
+            regatta_pb2_grpc.KVStub(channel),
+        )
+        assert response.status.code == kv.Status.PRECONDITION_FAILED
+        raise_in_doubt(response)  # a duplicate settles the outcome of a retried write
+        with pytest.raises(grpc.RpcError, match="duplicate value in unique index 'n'"):
+            armada.Put(regatta_pb2.PutRequest(table=b"default", key=b"b", value=value))
