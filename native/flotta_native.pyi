@@ -50,6 +50,7 @@ __all__ = [
     "GetRun",
     "GroupStatus",
     "HostFailed",
+    "IndexEncoder",
     "LinkHub",
     "LinkStats",
     "LogCorruption",
@@ -154,6 +155,15 @@ def take_rows(
     Returns a serialised `ScanPart` with only keys and entries, the number of rows taken, their bytes, the position of
     the next pair, and whether the scan stopped at a row that has expired by `wall_ms`, but not by `group_ms`.
     ValueError if a row has an unknown format."""
+
+@final
+class IndexEncoder:
+    """Computes the entries of one secondary index."""
+
+    def __new__(cls, prefix: bytes, fields: Sequence[tuple[str, int, bytes]], is_unique: bool) -> IndexEncoder:
+        """`fields`: the path, type and default part of each `IndexField`. ValueError if they are not supported."""
+    def entries(self, rows: Sequence[tuple[bytes, bytes | None]]) -> list[bytes]:
+        """The prefix and the position of each (stored key, stored value) pair. Skips absent rows and non-data keys."""
 
 def encode_changes(
     entries: Sequence[bytes],
@@ -661,6 +671,7 @@ class FastPathLanes:
         stamp_ms: int,
         value_bytes_max: int,
         takes_parts: bool = False,
+        has_unique_index: bool = False,
         now_us: int | None = None,
     ) -> None:
         """Take the shard's writes for one second. `epoch`, `revision_base` and `group_ms` (group time) are those of
@@ -669,7 +680,8 @@ class FastPathLanes:
 
         Merges may have brought request ids that the host has not seen. So puts whose id has a time up to `ids_until_ms`
         are undecided. Writes whose id has a time before `promoted_ms` are left to Python. `takes_parts`: also take
-        the prepares, decides and finishes of simple parts of transactions across shards, as undecided writes."""
+        the prepares, decides and finishes of simple parts of transactions across shards, as undecided writes. With
+        `has_unique_index`, all writes are undecided."""
     def close_lane(self, shard_id: str) -> None:
         """Leave the shard's writes to Python until its lane is opened again."""
     def close_to_parts(self, shard_id: str) -> None:

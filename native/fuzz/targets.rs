@@ -13,6 +13,8 @@ pub mod fast_path_operations;
 pub mod fast_path_pages;
 #[path = "targets/fast_path_replies.rs"]
 pub mod fast_path_replies;
+#[path = "targets/index_entries.rs"]
+pub mod index_entries;
 #[path = "targets/input.rs"]
 mod input;
 #[path = "targets/kv_entries.rs"]
@@ -67,6 +69,7 @@ pub const ALL: &[(&str, Target)] = &[
     ("rpc_frames", rpc_frames),
     ("rpc_messages", rpc_messages),
     ("cross_shard_entries", cross_shard_entries::check),
+    ("index_entries", index_entries::check),
     ("kv_entries", kv_entries::check),
     ("kv_rows", kv_rows::check),
     ("fast_path_operations", fast_path_operations::check),

@@ -209,6 +209,7 @@ pub mod kind {
     pub const PREPARE: u64 = 19;
     pub const DECIDE: u64 = 20;
     pub const FINISH: u64 = 21;
+    pub const SCAN_INDEX: u64 = 60;
 }
 /// flotta.storage.v1.Operation
 pub mod operation {

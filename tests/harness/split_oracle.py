@@ -8,6 +8,7 @@ from flotta_replica.api import View
 from flotta_replica.machine import Machine
 from flotta_storage.core import keys, timed_ids
 from flotta_storage.core.rows import header_of
+from flotta_storage.indexes.catalog import read_catalog
 from flotta_storage.split.open_splits import OpenSplit
 
 
@@ -19,6 +20,7 @@ def child_rows(view: View, table: str, open_split: OpenSplit) -> dict[int, dict[
         if row_key.startswith(keys.DATA_PREFIX):
             key, expire_ms = row_key[1:], header_of(row).expire_ms
             index_rows = [keys.expiry_key(expire_ms, key)] if expire_ms else []
+            index_rows += read_catalog(view).entries([(row_key, row)])
         elif row_key.startswith(dedup.ROWS):
             key, index_rows = dedup.split_row_key(row_key)[1], [dedup.index_of(row_key, row)]
         elif row_key.startswith(timed_ids.TIMED_ROWS):

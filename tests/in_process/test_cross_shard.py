@@ -23,6 +23,8 @@ from flotta_runtime.security.method_access import token_metadata
 from flotta_sim.rpc import TOKEN
 from flotta_storage.cross_shard.holds import RESHAPING
 from flotta_storage.cross_shard.part_requests import PartRequests
+from flotta_storage.indexes.build_commands import build_payload, define_payload
+from flotta_storage.indexes.catalog import IndexSpec
 from flotta_storage.merge.merge_source import seal_payload
 
 NUMBERS = itertools.count()
@@ -67,6 +69,13 @@ class Node:
     def ask(self, kind, index=1, message=None, **fields):
         return self.reply(self.send(kind, index, message, **fields))
 
+    def set_indexes(self, *specs):
+        """Define and build them as if by a later map."""
+        payloads = [define_payload(ABSENT_HOME + next(NUMBERS), specs), *[build_payload(0, spec.id) for spec in specs]]
+        propose = self.process.handler._shards.groups.propose_many_with
+        self.process.loop.call_soon(propose, self.replica().group, payloads, lambda outcomes: None, 1_000)
+        self.cluster.wait(60)
+
     def attempt(self, *, has_home=False):
         home = self.replica(0)
         attempt = cross.Attempt(id=b"%016d" % next(NUMBERS), home_group=ABSENT_HOME, map_version=ABSENT_HOME)
@@ -106,7 +115,10 @@ def request_at(node, kind, key):
     """The fields of a request of this kind about the key."""
     scan = {"start": key, "end": key + b"\0", "rows_max": 9, "bytes_max": 999}
     call = {"function": "transfer", "arguments": [value_of(one) for one in (key, new_key(), 1, new_key())]}
-    if kind in (pb.SCAN_VIEW, pb.CLOSE_VIEW, pb.CONFIRM_VIEW):
+    if kind in (pb.SCAN_INDEX, pb.SCAN_INDEX_VIEW):
+        scan |= {"index_id": 1, "start": b"-:#" + key, "end": b"-:#" + key + b"\0"}
+        node.set_indexes(IndexSpec(1, "tag", False, (("$tag", 1, b""),)))
+    if kind in (pb.SCAN_VIEW, pb.SCAN_INDEX_VIEW, pb.CLOSE_VIEW, pb.CONFIRM_VIEW):
         return {"scan": scan, "view": pb.ViewOpened.FromString(node.ask(pb.OPEN_VIEW).value).view}
     at_home = cross.Attempt(id=bytes(16), home_group=node.replica().group, fence=node.replica().ledger().fence)
     return {
@@ -144,6 +156,24 @@ def test_each_request_kind_handles_a_locked_key_as_declared(node, name):
         assert early is not None and (at_lock is AtLock.PASSES or early.code != Status.OK)
     after = {pb.PUT: b"", pb.DELETE: b"", pb.CLEAR: b"", pb.TXN: b"3", pb.CALL: b"1", pb.CALL_MANY: b"1"}
     assert node.ask(pb.GET, key=key).value == after.get(kind, b"2")
+    if node.replica().indexes().indexes:
+        node.set_indexes()
+
+
+def test_writes_wait_for_a_locked_unique_value(node):
+    attempt, value, key = node.attempt(), b'{"a": "x"}', new_key()
+    node.ask(pb.PUT, key=key, value=b"1")
+    node.set_indexes(IndexSpec(2, "email", True, (("a", 1, b""),)))
+    vote = node.prepare(attempt, puts(new_key(), value=value)).vote
+    calls = [node.send(pb.PUT, key=key, value=value), node.send(pb.TXN, 1, puts(key, value=value), key=key)]
+    assert [node.reply(call, 100) for call in calls] == [None, None]
+    assert node.replica().applied_revision() <= vote.revision + 4, "they must not poll through the log"
+    assert node.ask(pb.SCAN_INDEX, scan={"index_id": 2, "end": b"s:x", "rows_max": 1}).code == Status.OK
+    node.finish(attempt, vote)
+    assert {node.reply(call).message for call in calls} == {"duplicate value in unique index 'email'"}
+    assert "does not fit unique index 'email'" in node.ask(pb.CALL, **request_at(node, pb.CALL, key)).message
+    node.set_indexes()
+    assert node.ask(pb.SCAN_INDEX, scan={"index_id": 2, "rows_max": 1}).code == Status.UNAVAILABLE
 
 
 def test_shared_locks_block_only_writes(node):

@@ -24,6 +24,7 @@ SUFFIX = ".log.xz"
 KINDS = {
     wire.OWN: "the machine's own rows",
     wire.DATA: "keys",
+    b"i": "index entries",
     wire.EXPIRY: "times of expiry",
     wire.ONCE: "request ids",
     wire.ONCE_INDEX: "times of request ids",

@@ -22,6 +22,7 @@ from machine_names import machines
 
 NAME = "shard"
 CHUNK_BYTES = 64 << 10
+LATER_FIELDS = ("violation", "vote")  # of results; earlier recordings lack them, so they count only when set
 
 Row = tuple[bytes, bytes]
 Voters = tuple[tuple[int, ...], tuple[int, ...], tuple[int, ...]]
@@ -152,7 +153,8 @@ def plain(result: Any) -> Any:
     if isinstance(result, Message):
         return result.SerializeToString(deterministic=True)
     if is_dataclass(result):
-        return [plain(getattr(result, field.name)) for field in fields(result)]
+        values = {field.name: getattr(result, field.name) for field in fields(result)}
+        return [plain(value) for name, value in values.items() if value or name not in LATER_FIELDS]
     if isinstance(result, list | tuple):
         return [plain(item) for item in result]
     return int(result) if isinstance(result, enum.IntEnum) else result

@@ -21,7 +21,7 @@ from flotta_proto.flotta.storage_pb2 import ShardSplit
 from flotta_proto.flotta.txn_pb2 import AddStep, Compare, DeleteStep, GetStep, PutStep, Step, TouchStep, Txn
 from flotta_proto.flotta.watch_pb2 import Range
 from flotta_proto.flotta.watch_pb2 import Row as Change
-from flotta_replica.codec import decode_value
+from flotta_replica.codec import decode_value, encode_value
 from release_log import RecordedLog
 from release_replica import Row, Start, plain
 from release_shards import Clients, Clock, Shard, busy, late_retries, next_page, start_of
@@ -423,11 +423,39 @@ def timed_ids(random: Random, folder: Path) -> Recorded:
     yield "timed-ids", shard.finish()
 
 
+def secondary_indexes(random: Random, folder: Path) -> Recorded:
+    """Indexes of every type are built under writes. Then a unique one replaces them, and is verified and enforced."""
+    clock = Clock()
+    shard = Shard(random, clock, start_of(0, 1, VOTERS, 50_000), folder / "indexes")
+    clients = Clients(random, 12)
+    fields = [b"null", b"true", b"-120", b"1.5e3", b"NaN", b"[", rb'"Zo\u00eb #{"', b'"2024-02-29"', b'"%032X"' % 255]
+    fields += [b'"2027-01-01 00:30:00.1234567+01:00"', b'"%s"' % (b"x" * 510)]
+    typed = [[kind, "typed", False, [["a.b", kind, b""], ["$updated", 6, b""]]] for kind in range(1, 8)]
+    unique = [8, "unique", True, [["a.b", 1, b""], ["missing", 2, b"i:a0#"]]]
+    for map_version, specs in enumerate((typed[:1], typed, [unique], [unique]), 1):
+        catalog = [1, map_version, [[spec, 0, 0, b"", 0, b"", []] for spec in specs]]
+        shard.do(wire.command("kv.index", 0, encode_value(catalog)))
+        for number, field in enumerate(fields * 3):
+            clock.now_ms += 100
+            value, ttl_ms = b'{"a": {"b": %s}}' % field, random.choice((0, 0, 900))
+            put = wire.Write(clients.key(shard), value, epoch=1, ttl_ms=ttl_ms, request_id=b"put-%d" % number)
+            step = random.choice(specs)[0].to_bytes(8, "big") + (4).to_bytes(4, "big")
+            shard.do(wire.write(shard.stamp(), put), wire.command("kv.build_index", 0, step))
+        _transact(shard, clients, 3)
+        _call(shard, clients, 3)
+        _load(shard, clients)
+        shard.do(wire.expire(shard.stamp(), version=2))
+        if specs is typed:
+            _across_shards(shard, clients, range(12), 2)
+    yield "secondary-indexes", shard.finish()
+
+
 SCENARIOS: dict[int, Callable[[Random, Path], Recorded]] = {
     1: one_shard,
     2: one_split,
     3: merge,
     4: mirror,
     5: timed_ids,
+    6: secondary_indexes,
 }
 """By seed."""

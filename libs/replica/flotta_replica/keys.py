@@ -8,6 +8,7 @@ from __future__ import annotations
 META = b"m"  # applied index, term, group time, revision base, members
 META_END = b"n"
 DATA = b"d"
+INDEX = b"i"
 DEDUP = b"q"
 TTL = b"t"
 TABLES = b"n"

@@ -42,6 +42,8 @@ pub struct Lane {
     pub takes_txns: bool,
     /// Whether Python would log any valid step of a two-phase commit as it is.
     pub takes_parts: bool,
+    /// Any put may then be a duplicate, so none is answered before it is applied.
+    pub has_unique_index: bool,
     /// The time of the cluster, and the clock stamp for entries, when the lane was opened.
     pub time_ms: u64,
     pub stamp_ms: u64,
@@ -186,7 +188,9 @@ impl Lanes {
             payload: payload.into(),
             asked: ClientCall { plan: plan.clone(), call: put.call },
             operation: raw(),
-            is_certain: put.is_unconditional_put() && put.may_be_new(lane.ids_until_ms),
+            is_certain: !lane.has_unique_index
+                && put.is_unconditional_put()
+                && put.may_be_new(lane.ids_until_ms),
         })
     }
 }
@@ -250,6 +254,7 @@ mod tests {
             promoted_ms: 0,
             takes_txns: true,
             takes_parts: true,
+            has_unique_index: false,
             time_ms: 4_995,
             stamp_ms: 5_000,
             value_bytes_max: 5,

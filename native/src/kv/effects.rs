@@ -5,7 +5,8 @@ use crate::proto::{bytes_in, bytes_of, Fields, Value};
 use crate::schema::{call_done, call_round, compare, decide, prepare, txn, txn_item};
 
 /// Entries that change nothing of their shard but rows, record no request ids, and lock no keys.
-const ROWS_ONLY: [&[u8]; 5] = [b"kv.expire@1", b"kv.expire@2", b"kv.clear@1", b"kv.finish@1", b"kv.fence@1"];
+const ROWS_ONLY: [&[u8]; 6] =
+    [b"kv.expire@1", b"kv.expire@2", b"kv.clear@1", b"kv.finish@1", b"kv.fence@1", b"kv.build_index@1"];
 
 /// The arguments of `kv.txn@1`: flags, epoch, length of the key, length of the request id, key, request id.
 const TXN_KEY_BYTES_AT: usize = 9;

@@ -6,6 +6,7 @@
 //!   transactions.
 //! - Two-phase commit: `commit_messages` parses its steps, and `commit_entries` applies them.
 //! - Scans: `scan` makes the messages of clients, and `armada` those of Armada's clients.
+//! - Secondary indexes: `index` computes the positions of rows.
 //! - Watches: `changes` makes the messages that report changes to clients.
 
 pub mod armada;
@@ -16,6 +17,7 @@ pub mod commit_messages;
 pub mod effects;
 pub mod entry;
 pub mod ids;
+pub mod index;
 pub mod rows;
 pub mod scan;
 pub mod stored;

@@ -5,6 +5,7 @@ mod disk;
 mod get_run;
 mod hash;
 mod host;
+mod index;
 mod lanes;
 mod link;
 mod parts;
@@ -120,6 +121,7 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<LogStats>()?;
     module.add_class::<polled::Polled>()?;
     module.add_class::<disk::SimDisk>()?;
+    module.add_class::<index::IndexEncoder>()?;
     module.add_class::<Peer>()?;
     module.add_class::<writes::WriteRun>()?;
     module.add_class::<writes::CallRows>()?;

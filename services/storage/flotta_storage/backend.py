@@ -50,6 +50,7 @@ from flotta_storage.disk.compaction import Compactor
 from flotta_storage.disk.full_disk import add_notices, close_engine, remedy
 from flotta_storage.disk.repairs import ReplicaRepairs
 from flotta_storage.disk.shared_files import SharedFiles
+from flotta_storage.indexes.builder import IndexBuilder
 from flotta_storage.merge.source_pages import fetch_page
 from flotta_storage.metrics.engine_stats import EngineStats
 from flotta_storage.metrics.size_reports import SizeReporter
@@ -119,11 +120,13 @@ class Backend:
         if disk is not None:
             add_notices(self.notices, disk)
         self._write_drain = WriteDrain(parts.model, parts.replicas, host, lambda: self.heartbeats.report_changes())
+        self.indexes = IndexBuilder(parts, host, lambda: self.heartbeats.soon())
         self.heartbeats = Heartbeats(
             *(parts, host, self.duties, self.notices.now, self.watch.expect),
             map_version=lambda: self._write_drain.confirmed,
             splits=lambda: self.copies.reports(),
             advice=self.notices.advice,
+            indexes=self.indexes.reports,
         )
         self.first_leaders = FirstLeaders(host, parts.replicas)
         catching_up = CatchUpTracker(host, parts.replicas, coming or {})
@@ -138,6 +141,7 @@ class Backend:
         self._add_replica_notices()
         self.sizes = SizeReporter(parts, host.is_leader, stats)
         host.on_role(self.heartbeats.role_changed)
+        host.on_role(lambda change: self.indexes.wake())
         host.on_event(self._event)
 
     def _add_replica_notices(self) -> None:
@@ -169,6 +173,7 @@ class Backend:
         supervisor.spawn("early copies", self.copies.run())
         supervisor.spawn("first leaders", self.first_leaders.run())
         supervisor.spawn("leader duties", self.duties.run())
+        supervisor.spawn("index builds", self.indexes.run())
         supervisor.spawn("transaction recovery", self.recovery.run())
         supervisor.spawn("heartbeats", self.heartbeats.run())
         supervisor.spawn("health", self.health.run())
@@ -206,6 +211,7 @@ class Backend:
         self.manager.map_changed()
         self._write_drain.map_changed()
         self.heartbeats.map_changed()
+        self.indexes.wake()
         self._connect_to_members()
 
     def _connect_to_members(self) -> None:

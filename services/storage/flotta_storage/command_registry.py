@@ -27,6 +27,8 @@ from flotta_storage.deletion.expire_command import (
     apply_expiries_with_timed_ids,
     sweep_held_shard,
 )
+from flotta_storage.indexes import build_commands
+from flotta_storage.indexes.maintenance import maintain_indexes
 from flotta_storage.merge import merge_source, merge_target
 from flotta_storage.mirrors import mirror_command
 from flotta_storage.mirrors.request_ids import IMPORT, IMPORT_VERSION, import_ids
@@ -82,6 +84,10 @@ def new_registry() -> Registry:
     registry.on_members(apply_members)
     for row_key in (keys.SHARD_KEY, keys.SPLIT_KEY, keys.HISTORY_KEY, keys.MERGE_KEY, keys.MIRROR_KEY, keys.TERMS_KEY):
         registry.keep_row(row_key)
+    registry.keep_row(keys.INDEXES_KEY)
+    maintain_indexes(registry)  # after all commands that write users' rows
+    registry.vector(build_commands.DEFINE)(one_by_one(build_commands.define_indexes))
+    registry.vector(build_commands.BUILD)(one_by_one(build_commands.build_index))
     return registry
 
 

@@ -227,7 +227,7 @@ class Calls:
             elif logged.waits_for is not None and again:
                 done = partial(self._unlocked, shard_id, logged.replica, again[0])
                 until_ms = again[0].until_ms - LOCK_MARGIN_MS
-                self._shards.parking.until_unlocked(logged.replica, logged.waits_for, until_ms, done)
+                self._shards.parking.until_unlocked(logged.replica, logged.waits_for, until_ms, done, logged.after_vote)
             else:
                 waiting.extend(again)
                 await asyncio.sleep(PAUSE_S)

@@ -11,10 +11,8 @@ its caller gets TIMEOUT, and the round continues: the call may still write.
 from __future__ import annotations
 
 import asyncio
-import struct
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
-from typing import Final
 
 from flotta_cluster.requests.request_kinds import CALL_ENTRIES
 from flotta_consensus.api import Committed, Outcome, Unknown
@@ -24,7 +22,14 @@ from flotta_replica.state_reads import StateReads
 from flotta_runtime.logging import get_logger
 
 from flotta_storage.calls.call_txn import Round
-from flotta_storage.calls.calls_command import RoundKind, RoundOutcome, calls_payload, done_of, footprint_of_round
+from flotta_storage.calls.calls_command import (
+    RoundKind,
+    RoundOutcome,
+    calls_payload,
+    done_of,
+    footprint_of_round,
+    round_name,
+)
 from flotta_storage.calls.functions import FunctionOutcome, Functions
 from flotta_storage.calls.waiting_calls import WaitingCall, separate_retries
 from flotta_storage.core.key_locks import Footprint
@@ -36,8 +41,6 @@ from flotta_storage.requests.connection import Outbox
 from flotta_storage.requests.shard_access import ShardAccess, request_limits
 from flotta_storage.txns.txn_command import TxnKind, TxnOutcome
 from flotta_storage.txns.txn_replies import txn_reply
-
-_NAME: Final = struct.Struct(">QQ")
 
 Offload = Callable[[Callable[[], list[FunctionOutcome | None]]], Awaitable[list[FunctionOutcome | None]]]
 """Runs a function in a thread, and returns its result."""
@@ -58,6 +61,7 @@ class ProposedRound:
         self.settled: asyncio.Future[list[WaitingCall]] = asyncio.get_running_loop().create_future()
         self.is_done = False
         self.waits_for: Footprint | None = None  # if it has failed at a lock
+        self.after_vote = 0
 
     @property
     def has_failed(self) -> bool:
@@ -111,8 +115,9 @@ class Rounds:
         try:
             earlier = before.joint if before is not None and before.replica is replica and not before.is_done else None
             self._begun += 1
-            # No two rounds have one name: a term has one leader, and a restarted leader leads only in a later term.
-            name = _NAME.pack(role.term, self._begun)
+            if is_single := bool(replica.indexes().unique):  # a unique index checks whole log entries
+                turn, retries = turn[:1], [*turn[1:], *retries]
+            name = round_name(role.term, self._begun, is_single=is_single)
             joint = Round(view, state, stamp_ms, request_limits(limits).value_bytes_max, name, earlier)
             self._out.send()
             self._running[shard_id] = turn
@@ -227,10 +232,10 @@ class Rounds:
             self._answer_moved(logged.calls)
             return []
         if result.kind is RoundKind.LOCKED:
-            logged.waits_for = footprint_of_round(logged.joint.entry())
+            logged.waits_for, logged.after_vote = footprint_of_round(logged.joint.entry()), result.vote
         group_ms = logged.replica.machine.group_time_ms()
         for place, earlier in result.earlier:
-            call = logged.guarded[place]
+            call = (logged.calls if result.kind is RoundKind.REFUSED else logged.guarded)[place]
             call.answer(self._reply_to_retry(call.as_request(), earlier, logged.now_ms, group_ms))
         return [call for call in logged.calls if not call.is_answered]
 

@@ -40,6 +40,7 @@ CALLS: Final = "kv.calls"
 CALLS_VERSION: Final = 1
 
 _encode = command_encoder(CALLS, CALLS_VERSION)
+_NAME = struct.Struct(">QQ")
 _REVISION = struct.Struct(">Q")
 
 
@@ -51,6 +52,7 @@ class RoundKind(enum.IntEnum):
     CHANGED = 3  # a row or range that the functions have read is different
     ANSWERED = 4  # some request ids were answered before, or are refused
     LOCKED = 5  # a transaction across shards has locked a key
+    REFUSED = 6  # its only call violates a unique index; the refusal is in `earlier`, and is recorded
 
 
 @dataclass(slots=True)
@@ -60,6 +62,17 @@ class RoundOutcome:
     kind: RoundKind
     revision: int
     earlier: tuple[tuple[int, TxnOutcome], ...] = ()
+    vote: int = 0  # of the part that has LOCKED a unique value
+
+
+def round_name(term: int, number: int, *, is_single: bool) -> bytes:
+    """No two rounds have one name: a term has one leader, and a restarted leader leads only in a later term."""
+    return _NAME.pack(term, number) + b"1" * is_single
+
+
+def is_single_call(calls: CallRound) -> bool:
+    """Whether the round is marked as having one call, which is then to blame for all of its writes."""
+    return len(calls.name) > _NAME.size
 
 
 def done_of(key: bytes, request_id: str, call: bytes, stored_answer: bytes) -> CallDone:

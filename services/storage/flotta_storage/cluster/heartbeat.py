@@ -128,6 +128,7 @@ class Heartbeats:
         map_version: Callable[[], int],
         splits: Callable[[], Sequence[pb.SplitReadiness]] = tuple,
         advice: Callable[[], Sequence[NodeNotice]] = tuple,
+        indexes: Callable[[], Sequence[pb.IndexReport]] = tuple,
     ) -> None:
         self._parts = parts
         self._replicas, self._model, self._clock = parts.replicas, parts.model, parts.clock
@@ -136,7 +137,7 @@ class Heartbeats:
         self._notices, self._advice = notices, advice
         self._on_version = on_version
         self._map_version = map_version
-        self._splits = splits
+        self._splits, self._indexes = splits, indexes
         self._heartbeat_ms = parts.settings.heartbeat_ms
         self._book = ReportSchedule(parts.settings.report_ms)
         self._seen: dict[int, tuple[_FactInputs, Facts]] = {}  # by group, as it was at the last beat
@@ -209,6 +210,7 @@ class Heartbeats:
             start_id=start.start_id,
             release=release(),
             splits=self._splits(),
+            indexes=self._indexes(),
             advice=self._advice(),
             unreachable=self._parts.unreachable(),
             reached_coordinators=self._parts.reached_coordinators(),

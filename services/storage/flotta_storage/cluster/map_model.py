@@ -59,10 +59,12 @@ class MapModel:
         record = self.map.tables.get(table_id)
         return record.name if record is not None else table_id
 
+    def options(self, table_id: str) -> pb.TableOptions:
+        return _options(self.map, table_id) or pb.TableOptions()
+
     def may_grow(self, table_id: str) -> bool:
         """Whether the table has the option `grow`."""
-        options = _options(self.map, table_id)
-        return options is not None and options.grow
+        return self.options(table_id).grow
 
     def home_of(self, key: bytes, table_id: str = DEFAULT_TABLE) -> str:
         """The shard of a key; empty if there is none."""

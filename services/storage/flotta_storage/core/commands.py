@@ -31,11 +31,17 @@ _OK = WriteKind.OK
 
 
 def new_shard_rows(
-    shard_id: str, table: str, shard_index: int, shard_count: int, *, has_timed_ids: bool = False
+    shard_id: str,
+    table: str,
+    shard_index: int,
+    shard_count: int,
+    *,
+    has_timed_ids: bool = False,
+    has_indexes: bool = False,
 ) -> list[tuple[bytes, bytes]]:
     """The rows that every first voter of a shard begins with."""
-    state = replace(new_shard_state(shard_id, table, shard_index, shard_count), has_timed_ids=has_timed_ids)
-    return [(keys.SHARD_KEY, encode_state(state))]
+    state = new_shard_state(shard_id, table, shard_index, shard_count)
+    return [(keys.SHARD_KEY, encode_state(replace(state, has_timed_ids=has_timed_ids, has_indexes=has_indexes)))]
 
 
 def apply_writes(overlay: Overlay, commands: Sequence[Command]) -> list[Any]:

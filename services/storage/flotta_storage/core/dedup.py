@@ -122,15 +122,19 @@ def earlier_result(run: DedupRun, row: bytes, command: Command, write: Write) ->
     """The result of a write that is not done, since its id is known or untimely; None: do it, and `record` its
     result."""
     seen = run.lookup(row, write.fingerprint, command.now_ms)
-    # An outcome of another size is a transaction's, whatever fingerprint another cluster has sent with it.
-    if seen is CONFLICT or (seen is not FRESH and len(seen.outcome) != OUTCOME_BYTES):
+    if seen is CONFLICT or (seen is not FRESH and not _is_write_outcome(seen.outcome)):
         return WriteResult(WriteKind.DEDUP_CONFLICT, command.revision)
     if seen is not FRESH:
-        kind, revision, version = _OUTCOME.unpack(seen.outcome)
-        return WriteResult(WriteKind(kind), revision, version, True)
+        kind, revision, version = _OUTCOME.unpack_from(seen.outcome)
+        return WriteResult(WriteKind(kind), revision, version, True, seen.outcome[OUTCOME_BYTES:])
     if is_untimely(write.request_id, command.now_ms):
         return WriteResult(WriteKind.DEDUP_UNTIMELY, command.revision)
     return None
+
+
+def _is_write_outcome(outcome: bytes) -> bool:
+    """Any other outcome is a transaction's, whatever fingerprint another cluster has sent with it."""
+    return len(outcome) == OUTCOME_BYTES or (len(outcome) > OUTCOME_BYTES and outcome[0] == WriteKind.VIOLATION)
 
 
 def is_untimely(request_id: bytes, now_ms: int) -> bool:
@@ -140,5 +144,8 @@ def is_untimely(request_id: bytes, now_ms: int) -> bool:
 
 
 def record(run: DedupRun, row: bytes, command: Command, write: Write, result: WriteResult) -> None:
-    outcome = _OUTCOME.pack(result.kind, result.revision, result.version)
-    run.record(row, write.fingerprint, outcome, command.now_ms)
+    run.record(row, write.fingerprint, kept_result(result), command.now_ms)
+
+
+def kept_result(result: WriteResult) -> bytes:
+    return _OUTCOME.pack(result.kind, result.revision, result.version) + result.violation

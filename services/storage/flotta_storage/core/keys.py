@@ -1,7 +1,7 @@
 """The keys of a shard's rows in its space of the engine.
 
-The state machine owns the prefixes `m` (its own state), `d` (data), `q` (request ids), `t` (expiry index) and `n`
-(named records). A shard has these rows:
+The state machine owns the prefixes `m` (its own state), `d` (data), `i` (index entries), `q` (request ids), `t` (expiry
+index) and `n` (named records). A shard has these rows:
 - users' rows under `d`, and an empty row under `t` for each key that expires
 - the outcomes of writes with request ids under `q`, ordered or indexed by time
 - its own record in `SHARD_KEY`
@@ -13,6 +13,7 @@ The state machine owns the prefixes `m` (its own state), `d` (data), `q` (reques
 - as a shard of a mirror, or of a promoted one, how far it has copied its source, in `MIRROR_KEY`
 - as the source of a mirror, its latest Raft terms in `TERMS_KEY`
 - for transactions across shards, its ledger in `LEDGER_KEY`, and rows for open parts, their locks, and decisions
+- for secondary indexes, its catalog in `INDEXES_KEY`, entries under `i`, and the pending entries of open parts
 
 Invariant: each `d` row that expires has its `t` row. There are no other `t` rows, unless there is the row
 `CLEARED_KEY`: then some may be left of rows that were deleted with a whole range.
@@ -42,6 +43,11 @@ LOCK_PREFIX = space_keys.table_prefix("flotta.locks")
 LOCK_END = space_keys.prefix_end(LOCK_PREFIX)
 RANGE_LOCK_PREFIX = space_keys.table_prefix("flotta.ranges")
 DECISION_PREFIX = space_keys.table_prefix("flotta.decisions")
+INDEXES_KEY = space_keys.table_prefix("flotta.indexes")
+ENTRY_PREFIX = space_keys.INDEX
+ENTRY_END = bytes((ENTRY_PREFIX[0] + 1,))
+PENDING_ENTRY_PREFIX = space_keys.table_prefix("flotta.pending")
+NAMED_END = bytes((space_keys.TABLES[0] + 1,))
 
 _TIME_BYTES = 8
 

@@ -29,6 +29,8 @@ FORMAT_STAGED = 2  # for all stages but SERVES; the stage comes before the table
 FORMAT_LEDGER = 3  # like FORMAT_STAGED; a node of an earlier release stops at it, instead of ignoring locks
 FORMAT_TIMED_IDS = 4  # like FORMAT_STAGED; an earlier release stops at it, instead of overlooking request ids
 FORMAT_TIMED_IDS_LEDGER = 5
+INDEXED_OFFSET = 4  # added to formats 2 to 5; an earlier release stops, instead of leaving index entries stale
+FORMAT_MAX = FORMAT_TIMED_IDS_LEDGER + INDEXED_OFFSET
 TABLE_BYTES_MAX = 255
 _HEADER = struct.Struct(">BQIIQB")
 
@@ -51,6 +53,7 @@ class ShardState:
     stage: Stage = Stage.SERVES
     has_ledger: bool = False  # it has taken part in a transaction across shards
     has_timed_ids: bool = False  # it stores request ids by their time (`timed_ids.py`)
+    has_indexes: bool = False  # it has, or once had, a secondary index
 
     @property
     def sealed(self) -> bool:
@@ -88,28 +91,33 @@ def new_shard_state(shard_id: str, table: str, shard_index: int, shard_count: in
 
 def encode_state(state: ShardState) -> bytes:
     table = state.table.encode()
-    staged = state.stage is not Stage.SERVES or state.has_ledger or state.has_timed_ids
+    staged = state.stage is not Stage.SERVES or state.has_ledger or state.has_timed_ids or state.has_indexes
     if state.has_timed_ids:
         found = FORMAT_TIMED_IDS_LEDGER if state.has_ledger else FORMAT_TIMED_IDS
     else:
         found = FORMAT_LEDGER if state.has_ledger else FORMAT_STAGED if staged else FORMAT
+    found += INDEXED_OFFSET * state.has_indexes
     header = _HEADER.pack(found, state.epoch, state.shard_index, state.shard_count, state.conf_index, len(table))
     return b"".join((header, bytes((state.stage,)) if staged else b"", table, state.shard_id.encode()))
 
 
 @lru_cache(maxsize=1024)  # every batch looks at its shard's record, and it hardly ever changes
 def decode_state(row: bytes) -> ShardState:
-    if len(row) <= _HEADER.size or not FORMAT <= row[0] <= FORMAT_TIMED_IDS_LEDGER:
-        formats = f"{FORMAT} to {FORMAT_TIMED_IDS_LEDGER}"
+    if len(row) <= _HEADER.size or not FORMAT <= row[0] <= FORMAT_MAX:
+        formats = f"{FORMAT} to {FORMAT_MAX}"
         raise ValueError(f"a shard record of {len(row)} bytes does not begin with format {formats}")
     found, epoch, shard_index, shard_count, conf_index, table_bytes = _HEADER.unpack_from(row)
+    has_indexes = found > FORMAT_TIMED_IDS_LEDGER
+    found -= INDEXED_OFFSET * has_indexes
     table_at = _HEADER.size + (found != FORMAT)
     stage = Stage.SERVES if found == FORMAT else Stage(row[_HEADER.size])
     id_at = table_at + table_bytes
     table = row[table_at:id_at].decode()
     shard_id = row[id_at:].decode()
     has_ledger, has_timed_ids = found in (FORMAT_LEDGER, FORMAT_TIMED_IDS_LEDGER), found >= FORMAT_TIMED_IDS
-    return ShardState(shard_id, table, epoch, shard_index, shard_count, conf_index, stage, has_ledger, has_timed_ids)
+    return ShardState(
+        shard_id, table, epoch, shard_index, shard_count, conf_index, stage, has_ledger, has_timed_ids, has_indexes
+    )
 
 
 def read_state(rows: View) -> ShardState | None:

@@ -67,12 +67,16 @@ class Parking:
     def __len__(self) -> int:
         return sum(map(len, self._waiting.values()))
 
-    def until_unlocked(self, replica: Replica, wanted: Footprint, until_ms: int, done: Done) -> None:
-        """Wait until no lock blocks the footprint, nor an earlier reservation its writes."""
+    def until_unlocked(
+        self, replica: Replica, wanted: Footprint, until_ms: int, done: Done, after_vote: int = 0
+    ) -> None:
+        """Wait until no lock blocks the footprint, nor an earlier reservation its writes. `after_vote`: also wait for
+        this part, which has locked a unique value."""
         replica.holds.close_lane()  # a lane would not look at the claim
         last_look_ms = until_ms - int(LOOK_EVERY_S * 1000)  # the write needs the time after `until_ms`
         yields_until_ms = min(last_look_ms, self._now_ms() + HOLD_MS_MAX) if wanted.writes or wanted.clears else 0
-        self._add(replica, Waiter(partial(blocking_vote, replica, wanted), until_ms, done, wanted, yields_until_ms))
+        find_blocker = partial(blocking_vote, replica, wanted)
+        self._add(replica, Waiter(find_blocker, until_ms, done, wanted, yields_until_ms, vote=after_vote))
 
     def until_finished(self, replica: Replica, vote: int, until_ms: int, done: Done) -> None:
         """Wait for one part."""

@@ -22,6 +22,7 @@ from flotta_storage.core.key_locks import Footprint, blocker
 from flotta_storage.core.ledger import read_ledger
 from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.shard_state import Stage, read_state
+from flotta_storage.indexes.catalog import read_catalog
 from flotta_storage.split.open_splits import DATA, holds_shard
 
 CLEAR: Final = "kv.clear"
@@ -37,7 +38,7 @@ class ClearKind(enum.IntEnum):
 
     DONE = 1
     SHARD_MOVED = 2
-    CHANGING = 3  # the shard splits, or takes part in a merge
+    CHANGING = 3  # the shard splits, takes part in a merge, or would have to rebuild its secondary indexes
     LOCKED = 4  # a transaction across shards has locked a key of the range
 
 
@@ -67,6 +68,8 @@ def _clear(overlay: Overlay, command: Command) -> ClearKind:
         return ClearKind.LOCKED
     low, high = keys.data_bounds(start, end)
     few = read_small_range(overlay, low, high, FEW_ROWS, FEW_BYTES)
+    if few is None and read_catalog(overlay).indexes and has_rows_outside(overlay, low, high):
+        return ClearKind.CHANGING
     if few is None:
         delete_range(overlay, low, high)
     else:
@@ -75,6 +78,10 @@ def _clear(overlay: Overlay, command: Command) -> ClearKind:
     if few is None or few:
         overlay.note(NotedChange(command.revision, command.now_ms, (), (start, end)))
     return ClearKind.DONE
+
+
+def has_rows_outside(overlay: Overlay, low: bytes, high: bytes) -> bool:
+    return any(any(overlay.pass_over(*bounds, limit=1)) for bounds in ((keys.DATA_PREFIX, low), (high, keys.DATA_END)))
 
 
 def read_small_range(

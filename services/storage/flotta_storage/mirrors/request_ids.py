@@ -129,6 +129,8 @@ def _is_outcome(outcome: bytes) -> bool:
     """Whether a write or a transaction can be answered with it."""
     if len(outcome) < _TXN_HEADER_BYTES:
         return False
+    if outcome[0] == WriteKind.VIOLATION:
+        return len(outcome) > OUTCOME_BYTES
     if outcome[0] == TxnKind.REFUSED:
         return len(outcome) > _TXN_HEADER_BYTES and outcome[_TXN_HEADER_BYTES] in tuple(StepFailure)
     return outcome[0] == TxnKind.DONE or (outcome[0] in _REJECTED and len(outcome) == OUTCOME_BYTES)

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from flotta_consensus.api import StateCorrupt
 from flotta_consensus.groups import Groups
 from flotta_native import GetRun
-from flotta_proto.flotta.storage_pb2 import SCAN, OperationFrame
+from flotta_proto.flotta.storage_pb2 import SCAN, SCAN_INDEX, OperationFrame
 
 from flotta_storage.cluster.stamps import StampSource
 from flotta_storage.core.key_locks import writers_of
@@ -74,7 +74,7 @@ class FastPathGets:
         if host is None:
             return True
         for place, request in enumerate(requests[:FRAME_SCANS_MAX]):
-            replica = self._replicas.of_shard(request.shard_id) if request.kind == SCAN else None
+            replica = self._replicas.of_shard(request.shard_id) if request.kind in (SCAN, SCAN_INDEX) else None
             if replica is None:
                 continue
             index = max([barrier.index for barrier in frame.barriers if barrier.group_id == replica.group], default=0)

@@ -21,6 +21,7 @@ from flotta_replica.view import Row
 from flotta_storage.core import keys
 from flotta_storage.core.rows import header_of
 from flotta_storage.core.shard_state import ShardState
+from flotta_storage.indexes.catalog import IndexPhase
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.split.open_splits import DATA, DEDUP, TIMED_IDS, RowKind, read_page
 
@@ -37,6 +38,7 @@ async def digest(replica: Replica) -> ReplicaDigest:
     view = machine.freeze()
     hashed, indexes = hashlib.sha256(), hashlib.sha256()
     count, wrong_index = 0, ""
+    checksums = {index.spec: 0 for index in replica.indexes().indexes if index.phase is not IndexPhase.FILLING}
     try:
         for kind, name in ((DATA, "TTL index"), (DEDUP, "index of request ids")):
             expected = _KeySet(kind, owner)
@@ -45,6 +47,8 @@ async def digest(replica: Replica) -> ReplicaDigest:
                 if kind is DEDUP:
                     indexes.update(_encoded(rows))
                     continue
+                for spec in checksums:
+                    checksums[spec] += sum(map(hash, spec.entries(rows)))
                 live = [row for row in rows if not header_of(row[1]).expired(now_ms)]
                 if state is not None and mixed:
                     owned = state.own([kind.key_of(key) for key, _ in live])
@@ -60,6 +64,11 @@ async def digest(replica: Replica) -> ReplicaDigest:
                 wrong_index = name
         async for rows in _slices(view, TIMED_IDS.low, TIMED_IDS.high):
             indexes.update(_encoded(rows))
+        for spec, checksum in checksums.items():
+            async for rows in _slices(view, *spec.bounds):
+                checksum -= sum(hash(entry) for entry, _ in rows)
+                indexes.update(_encoded(rows))
+            wrong_index = f"index {spec.name!r}" if checksum else wrong_index
     finally:
         view.close()
     return ReplicaDigest(

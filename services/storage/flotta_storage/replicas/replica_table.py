@@ -12,11 +12,12 @@ from dataclasses import dataclass, field
 from flotta_replica.group_time import GroupTime
 from flotta_replica.machine import Machine
 
-from flotta_storage.core.keys import HISTORY_KEY, LEDGER_KEY, MERGE_KEY, MIRROR_KEY, SHARD_KEY, SPLIT_KEY
+from flotta_storage.core.keys import HISTORY_KEY, INDEXES_KEY, LEDGER_KEY, MERGE_KEY, MIRROR_KEY, SHARD_KEY, SPLIT_KEY
 from flotta_storage.core.ledger import Ledger, decode_ledger
 from flotta_storage.core.shard_state import ShardState, Stage, decode_state
 from flotta_storage.cross_shard.holds import LeaderHolds
 from flotta_storage.history.files import ReplicaFiles
+from flotta_storage.indexes.catalog import IndexCatalog, decode_catalog
 from flotta_storage.merge.merge_target import OpenMerge, decode_open_merge
 from flotta_storage.mirrors.mirror_progress import MirrorProgress, decode_progress
 from flotta_storage.split.open_splits import OpenSplit, decode_open_split, holds_shard
@@ -45,6 +46,10 @@ class Replica:
     def ledger(self) -> Ledger:
         """The shard's part in transactions across shards, as applied here."""
         return decode_ledger(self.machine.kept_row(LEDGER_KEY))
+
+    def indexes(self) -> IndexCatalog:
+        """The shard's secondary indexes, as applied here."""
+        return decode_catalog(self.machine.kept_row(INDEXES_KEY))
 
     def unlocked_index(self) -> int:
         """A log index up to which no entry still holds a lock."""

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, REQUEST_ID_BYTES_MAX, TTL_MS_MAX
 from flotta_consensus.api import AnswerPlan, RoleChange
-from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT, SCAN, Operation, Reply
+from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT, SCAN, SCAN_INDEX, Operation, Reply
 
 from flotta_storage.cluster.stamps import FrameStamps
 from flotta_storage.core import limits as checks
@@ -21,6 +21,7 @@ from flotta_storage.requests.budget import OVERHEAD_BYTES, Admitted
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.scans.scan_cursor import check_scan
 
+_SCANS: Final = (SCAN, SCAN_INDEX)
 _NO_CONDITIONS: Final = (0, 0, False)
 _SHORT_ID: Final = REQUEST_ID_BYTES_MAX // 4
 """A character has at most four bytes, so an id of at most this many characters is never too long."""
@@ -29,7 +30,7 @@ _SHORT_ID: Final = REQUEST_ID_BYTES_MAX // 4
 def check_request(request: Operation, limits: Limits) -> Refusal | None:
     """The first field that is invalid for every shard of the table."""
     kind = request.kind
-    if kind == SCAN:
+    if kind in _SCANS:
         refusal = check_scan(request.scan) or checks.check_shard_id(request.shard_id)
         return refusal or checks.check_read(request.consistency, request.read_mode)
     refusal = checks.check_key(request.key) or checks.check_shard_id(request.shard_id)
@@ -108,7 +109,7 @@ class Admission:
         keys = [request.key for request in requests]
         for request, key, owned in zip(requests, keys, state.own(keys), strict=True):
             kind, value, epoch = request.kind, request.value, request.epoch
-            if kind == SCAN:
+            if kind in _SCANS:
                 self._admit_scan(request, state, scans, refused)
                 continue
             conditions, request_id = _NO_CONDITIONS, ""

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from flotta_cluster.errors import DUPLICATE_PREFIX
 from flotta_cluster.requests.request_kinds import KINDS
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, REQUEST_ID_BYTES_MAX
 from flotta_consensus.api import Rejected, RejectReason, RoleChange, StateCorrupt, Unknown
@@ -36,6 +37,7 @@ from flotta_storage.core.writes import WriteKind, WriteResult
 from flotta_storage.reads.guarantees import ReadConsistency
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests.hints import Hints
+from flotta_storage.txns.txn_steps import StepFailure
 
 NOT_SERVING: Final = "the storage node is starting or stopping"
 
@@ -82,6 +84,19 @@ def decided(request: Operation, message: str, *, spreads: bool, revision: int = 
     reply.revision = revision
     reply.decided = bool(request.request_id)
     return reply
+
+
+def violated(request: Operation, violation: bytes, revision: int) -> Reply:
+    """A unique index refused the write. `violation`: as in `UniqueObstacle`."""
+    name = violation[1:].decode(errors="replace")
+    code, text = Status.PRECONDITION_FAILED, f"{DUPLICATE_PREFIX}'{name}'"
+    if violation[0] != StepFailure.DUPLICATE:
+        code = Status.INVALID_ARGUMENT
+        text = (
+            f"a row does not fit unique index '{name}': its value must be a JSON object whose indexed fields have "
+            "their declared types and at most 512 encoded bytes, and `$tag` needs a key with a tag"
+        )
+    return _reply(request, code, text, revision=revision, decided=bool(request.request_id))
 
 
 def rate_limited(request: Operation) -> Reply:
@@ -222,6 +237,8 @@ def written(request: Operation, result: WriteResult, hints: Hints, now_ms: int, 
         return untimely(request, group_ms)
     if result.kind is WriteKind.LOCKED:
         return locked(request)
+    if result.kind is WriteKind.VIOLATION:
+        return violated(request, result.violation, result.revision)
     code, message = _WRITE_CODES[result.kind]
     version, revision, duplicate = result.version, result.revision, result.duplicate
     return _reply(request, code, message, version=version, revision=revision, duplicate=duplicate, time_ms=time_ms)

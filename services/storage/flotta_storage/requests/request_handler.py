@@ -216,7 +216,9 @@ class RequestHandler:
             elif outcome.result.kind is WriteKind.LOCKED:
                 size = len(request.key) + len(request.value) + OVERHEAD_BYTES
                 parked_size += size
-                self._shards.park(replica, request, size, answer, Footprint(writes=(request.key,)))
+                self._shards.park(
+                    replica, request, size, answer, Footprint(writes=(request.key,)), outcome.result.version
+                )
             else:
                 found.append(replies.written(request, outcome.result, hints, now_ms, group_ms))
         if answered:

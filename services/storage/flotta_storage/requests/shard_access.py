@@ -112,7 +112,9 @@ class ShardAccess:
         """How long a request waits for locks, so that its sender still learns why it failed."""
         return self.groups.now_ms() + self.deadlines.of(request) * 3 // 4
 
-    def park(self, replica: Replica, request: Operation, size: int, answer: Answer, wanted: Footprint) -> None:
+    def park(
+        self, replica: Replica, request: Operation, size: int, answer: Answer, wanted: Footprint, after_vote: int = 0
+    ) -> None:
         """Start an admitted request again when no lock or earlier reservation blocks it any more."""
         self.parking.release(replica, request.ticket)
         end_ms = self.groups.now_ms() + self.deadlines.of(request)
@@ -125,7 +127,7 @@ class ShardAccess:
             request.deadline_ms = max(1, end_ms - self.groups.now_ms())
             self.resubmit([request], answer)
 
-        self.parking.until_unlocked(replica, wanted, self.wait_until_ms(request), done)
+        self.parking.until_unlocked(replica, wanted, self.wait_until_ms(request), done, after_vote)
 
     def locked(self, request: Operation, replica: Replica, vote: int) -> Reply:
         """The reply to a request that has waited in vain for the part with this vote."""

@@ -11,10 +11,11 @@ from typing import Final
 
 from flotta_cluster.wire import field_head
 from flotta_consensus.api import StateCorrupt
-from flotta_proto.flotta.storage_pb2 import LINEARIZABLE, Operation, Reply, ReplyFrame
+from flotta_proto.flotta.storage_pb2 import LINEARIZABLE, SCAN_INDEX, Operation, Reply, ReplyFrame
 
 from flotta_storage.cluster.stamps import StampSource
 from flotta_storage.core.key_locks import first_unreadable
+from flotta_storage.indexes.index_cursor import IndexCursor, readable_index
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.scans.scan_cursor import Cursor, check_scan
@@ -28,7 +29,12 @@ def one_step_reply(request: Operation, replica: Replica, stamp_ms: StampSource) 
     machine, state, scan = replica.machine, replica.state(), request.scan
     if state is None or state.sealed or state.epoch != request.epoch or check_scan(scan) is not None:
         return None
-    cursor = Cursor(machine.view(), state, scan, machine.group_time_ms(), stamp_ms(replica))
+    if request.kind != SCAN_INDEX:
+        cursor = Cursor(machine.view(), state, scan, machine.group_time_ms(), stamp_ms(replica))
+    elif not replica.ledger().parts and (spec := readable_index(replica.indexes(), scan)):
+        cursor = IndexCursor(machine.view(), state, spec, scan, machine.group_time_ms(), stamp_ms(replica))
+    else:
+        return None
     try:
         cursor.step()
         locked = first_unreadable(

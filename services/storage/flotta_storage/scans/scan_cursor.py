@@ -26,6 +26,7 @@ STEP_ROWS: Final = 128  # about half a millisecond
 STEP_BYTES: Final = 256 << 10
 SCAN_ROWS_MAX: Final = 1 << 16
 SCAN_BYTES_MAX: Final = 8 << 20  # except for a single row; a reply is one message, and has each key twice
+POSITION_BYTES_MAX: Final = 2_048  # of a bound in a secondary index
 
 _KEY_AT: Final = len(keys.DATA_PREFIX)
 
@@ -36,9 +37,10 @@ def check_scan(scan: ScanRange) -> Refusal | None:
         return Refusal("scan.rows_max", f"scan.rows_max is {scan.rows_max}, it must be 1 to {SCAN_ROWS_MAX}")
     if scan.bytes_max > SCAN_BYTES_MAX:
         return Refusal("scan.bytes_max", f"scan.bytes_max is {scan.bytes_max}, the limit is {SCAN_BYTES_MAX}")
+    limit = POSITION_BYTES_MAX if scan.index_id else KEY_BYTES_MAX + 1  # the successor of a key has one byte more
     for name, bound in (("start", scan.start), ("end", scan.end)):
-        if len(bound) > KEY_BYTES_MAX + 1:  # the successor of the longest key has one byte more
-            return Refusal(f"scan.{name}", f"scan.{name} has {len(bound)} bytes, the limit is {KEY_BYTES_MAX + 1}")
+        if len(bound) > limit:
+            return Refusal(f"scan.{name}", f"scan.{name} has {len(bound)} bytes, the limit is {limit}")
     return None
 
 
@@ -93,10 +95,7 @@ class Cursor:
             self._end_before(rows[end][0][_KEY_AT:])
         else:
             self.ended = through
-            if rows and scan.reverse:
-                self._high = rows[-1][0]
-            elif rows:
-                self._low = rows[-1][0] + b"\x00"
+            self._advance(rows)
 
     def serialised(self) -> bytes:
         return b"".join((*self._blocks, self.part.SerializeToString()))
@@ -110,6 +109,10 @@ class Cursor:
         """The range that an ended piece has read."""
         scan, rest = self._scan, self.part.rest
         return (rest or scan.start, scan.end) if scan.reverse else (scan.start, rest or scan.end)
+
+    def locked_keys(self) -> list[bytes]:
+        """Only for other orders: in key order, `first_unreadable` finds locks in advance."""
+        return []
 
     def stop(self) -> None:
         """End the piece where it is, after at least one step."""
@@ -128,6 +131,12 @@ class Cursor:
             if size > STEP_BYTES:
                 return rows, False
         return rows, len(rows) < wanted
+
+    def _advance(self, rows: list[Row]) -> None:
+        if rows and self._scan.reverse:
+            self._high = rows[-1][0]
+        elif rows:
+            self._low = rows[-1][0] + b"\x00"
 
     def _position(self) -> bytes:
         bound = self._high if self._scan.reverse else self._low

@@ -19,12 +19,15 @@ from functools import partial
 from typing import Final
 
 from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, Rejected, StateCorrupt, Unknown
-from flotta_proto.flotta.storage_pb2 import ANY, Operation, Reply
+from flotta_proto.flotta.storage_pb2 import ANY, SCAN_INDEX, SCAN_INDEX_VIEW, Operation, Reply
 from flotta_replica.api import FrozenView
 
 from flotta_storage.core.key_locks import Footprint, first_unreadable
+from flotta_storage.core.keys import NAMED_END
 from flotta_storage.core.limits import Refusal
 from flotta_storage.deletion.expire_command import expire_payload
+from flotta_storage.indexes.catalog import read_catalog
+from flotta_storage.indexes.index_cursor import IndexCursor, entry_bounds, readable_index
 from flotta_storage.reads.guarantees import STRONG, Demand, ReadConsistency
 from flotta_storage.reads.turn_reads import Later, demand_of
 from flotta_storage.replicas.replica_table import Replica
@@ -162,13 +165,13 @@ class ShardScanner:
             cursor.stop()
         if not cursor.ended:
             return True
-        if scan.locked is not None and cursor.has_passed(scan.locked):
+        if (locked := _locked_footprint(scan, cursor)) is not None:
             if scan.kept is not None:
                 refusal = Refusal("view", "an undecided transaction had locked a row of the snapshot", unmet=True)
                 self._answer(scan, replies.refused(scan.request, refusal))
                 return False
             _release_view(scan)
-            self._wait(scan, Footprint(scans=[cursor.covered()]))
+            self._wait(scan, locked)
             return False
         part = cursor.part
         reply = replies.done(scan.request, cursor.serialised(), revision=part.revision, guarantee=part.guarantee)
@@ -178,6 +181,8 @@ class ShardScanner:
     def _open_cursor(self, scan: _Scan) -> Cursor | None:
         """A cursor over the present state; None: the scan got its reply, because this state cannot answer it."""
         replica, request, kept = scan.replica, scan.request, scan.kept
+        if kept is not None and request.kind == SCAN_INDEX_VIEW:
+            return self._open_kept_index(scan, kept)
         if kept is not None:
             rows = KeyFilter(kept.frozen, request.keys) if request.keys else kept.frozen
             if kept.strict_ledger is not None:
@@ -187,7 +192,7 @@ class ShardScanner:
             cursor.part.revision, cursor.part.guarantee = kept.revision, ANY
             return cursor
         try:
-            view = scan.view = replica.machine.freeze_below(end_of(request.scan))
+            view = scan.view = replica.machine.freeze_below(_view_end(scan))
         except KeyError:  # the replica was removed meanwhile
             self._answer(scan, replies.moved(request, self._shards.hints))
             return None
@@ -200,12 +205,31 @@ class ShardScanner:
             self._answer(scan, replies.unreached(request, revision))
             return None
         guarantee, wanted, scan.locked = scan.demand.guarantee, request.scan, None
-        if guarantee is ReadConsistency.LINEARIZABLE or not (guarantee is ReadConsistency.EVENTUAL or scan.has_waited):
-            live, ledger, now_ms = replica.machine.view(), replica.ledger(), replica.machine.group_time_ms()
-            scan.locked = first_unreadable(live, ledger, wanted.start, wanted.end, now_ms, reverse=wanted.reverse)
-        cursor = scan.cursor = Cursor(view, state, request.scan, replica.machine.group_time_ms(), scan.wall_ms)
+        live, ledger, now_ms = replica.machine.view(), replica.ledger(), replica.machine.group_time_ms()
+        may_pass = guarantee is ReadConsistency.EVENTUAL or scan.has_waited
+        checks_locks = bool(ledger.parts) and (guarantee is ReadConsistency.LINEARIZABLE or not may_pass)
+        if request.kind != SCAN_INDEX:
+            if checks_locks:
+                scan.locked = first_unreadable(live, ledger, wanted.start, wanted.end, now_ms, reverse=wanted.reverse)
+            cursor = Cursor(view, state, wanted, now_ms, scan.wall_ms)
+        elif spec := readable_index(replica.indexes(), wanted):
+            cursor = IndexCursor(view, state, spec, wanted, now_ms, scan.wall_ms, checks_locks=checks_locks)
+        else:
+            self._answer(scan, replies.unavailable(request, f"the index is not built yet in {replica.shard_id}"))
+            return None
+        scan.cursor = cursor
         cursor.part.revision = revision
         cursor.part.guarantee = replies.GUARANTEES[scan.demand.guarantee]
+        return cursor
+
+    def _open_kept_index(self, scan: _Scan, kept: ClientView) -> Cursor | None:
+        wanted, has_locks = scan.request.scan, bool(kept.strict_ledger and kept.strict_ledger.parts)
+        if (spec := readable_index(read_catalog(kept.frozen), wanted)) is None:
+            refusal = Refusal("view", "the index was not built yet when the snapshot was taken", unmet=True)
+            self._answer(scan, replies.refused(scan.request, refusal))
+            return None
+        cursor = scan.cursor = IndexCursor(kept.frozen, kept.state, spec, wanted, kept.time_ms, checks_locks=has_locks)
+        cursor.part.revision, cursor.part.guarantee = kept.revision, ANY
         return cursor
 
     def _wait(self, scan: _Scan, wanted: Footprint) -> None:
@@ -246,6 +270,25 @@ class ShardScanner:
     def _answer(self, scan: _Scan, reply: Reply) -> None:
         _release_view(scan)
         scan.answer([reply], scan.size)
+
+
+def _view_end(scan: _Scan) -> bytes:
+    """The key below which the scan finds all that it reads."""
+    wanted = scan.request.scan
+    if scan.request.kind != SCAN_INDEX:
+        return end_of(wanted)
+    return NAMED_END if scan.replica.ledger().parts else entry_bounds(wanted.index_id, wanted.start, wanted.end)[1]
+
+
+def _locked_footprint(scan: _Scan, cursor: Cursor) -> Footprint | None:
+    """What an ended chunk has to wait for, if it has met a lock."""
+    if scan.locked is not None and cursor.has_passed(scan.locked):
+        return Footprint(scans=[cursor.covered()])
+    if not (locked := cursor.locked_keys()):
+        return None
+    # Any key can move into a range of an index, so only a claim on all keys keeps new parts from starving the query.
+    is_starving = scan.has_waited and not scan.replica.holds.is_stuck
+    return Footprint(scans=[(b"", b"")]) if is_starving else Footprint(reads=set(locked))
 
 
 def _release_view(scan: _Scan) -> None:

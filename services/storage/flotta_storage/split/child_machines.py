@@ -18,9 +18,10 @@ from flotta_replica.new_machine import FIRST_INDEX, FIRST_TERM, NewMachine, begi
 from flotta_replica.registry import Registry
 
 from flotta_storage.core.commands import new_shard_rows
-from flotta_storage.core.keys import MIRROR_KEY, SHARD_KEY, SPLIT_KEY, TERMS_KEY
+from flotta_storage.core.keys import INDEXES_KEY, MIRROR_KEY, SHARD_KEY, SPLIT_KEY, TERMS_KEY
 from flotta_storage.core.replica_decisions import LocalReplica
 from flotta_storage.core.shard_state import decode_state
+from flotta_storage.indexes.catalog import decode_catalog
 from flotta_storage.mirrors.mirror_progress import row_for_children
 from flotta_storage.replicas.replica_spaces import group_of_space, space_name, spaces_of
 from flotta_storage.split.early_copy import ChildPlan, EarlyCopy
@@ -48,10 +49,13 @@ def complete_children(
     progress, terms = copy.parent.kept_row(MIRROR_KEY), copy.parent.kept_row(TERMS_KEY)
     inherited = [] if progress is None else [(MIRROR_KEY, row_for_children(progress, open_split.revision))]
     inherited += [] if terms is None else [(TERMS_KEY, terms)]
+    indexes = copy.parent.kept_row(INDEXES_KEY)
+    inherited += [] if indexes is None else [(INDEXES_KEY, decode_catalog(indexes).row_for_children())]
     children = [copy.children[record.shard_index] for record in records]
     has_timed_ids = decode_state(copy.parent.kept_row(SHARD_KEY) or b"").has_timed_ids
     for child, one in zip(children, records, strict=True):
-        rows = new_shard_rows(one.shard_id, one.table, one.shard_index, one.shard_count, has_timed_ids=has_timed_ids)
+        shard = (one.shard_id, one.table, one.shard_index, one.shard_count)
+        rows = new_shard_rows(*shard, has_timed_ids=has_timed_ids, has_indexes=indexes is not None)
         child.write(rows + inherited)
     return partial(_open, children, records, open_split, registry)
 

@@ -10,7 +10,7 @@ Invariants:
 - Index rows are derived, never copied: after a `kv.clear` the parent has index rows without data, which would make a
   child's sweep delete live keys. For the same reason a deleted range is not forwarded as a range.
 - The copy is valid only while it follows the machine. It is never resumed after a restart, because parent and children
-  are flushed at different times.
+  are flushed at different times. It also ends when a secondary index is created or dropped.
 
 All calls come from the machine's thread.
 """
@@ -28,7 +28,9 @@ from flotta_replica.machine import Machine
 from flotta_replica.new_machine import NewMachine
 from flotta_replica.view import Row
 
-from flotta_storage.split.open_splits import RowKind, read_page, row_kinds
+from flotta_storage.core.keys import ENTRY_PREFIX, INDEXES_KEY
+from flotta_storage.indexes.catalog import decode_catalog
+from flotta_storage.split.open_splits import DATA, RowKind, read_page, row_kinds
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +78,7 @@ class EarlyCopy:
         self.rows_read = 0
         self.bytes_read = 0
         self._has_stale_rows = False  # whether the children may have rows in pending ranges
+        self._catalog = decode_catalog(parent.kept_row(INDEXES_KEY))
         parent.follower = self
 
     @property
@@ -98,12 +101,16 @@ class EarlyCopy:
         current, *stale = ([row for row in rows if row[0] < end] for rows, _ in pages)
         self.bytes_read += sum(len(key) + len(row) for key, row in current)
         deletes = [(key, one) for rows in stale for key, row in rows for one in (key, kind.index_key(key, row)) if one]
+        deletes += [(row[0], entry) for rows in stale for row in rows for entry in self._catalog.entries([row])]
         self._store(kind, current, deletes)
         self.pending.remove_below(end)
         self.rows_read += len(current)
 
     def wrote(self, puts: Sequence[Row], deletes: Sequence[bytes], cleared: Sequence[tuple[bytes, bytes]]) -> None:
         """Forward a write of the parent."""
+        if decode_catalog(self.parent.kept_row(INDEXES_KEY)).specs != self._catalog.specs:
+            self.stop()
+            return
         pending = self.pending
         for kind in row_kinds():
             low, high = kind.low, kind.high
@@ -114,6 +121,9 @@ class EarlyCopy:
             gone = [(key, key) for key in deletes if low <= key < high]
             if kind.index_prefix is not None:
                 gone += [(kind.row_of_index(key), key) for key in deletes if key.startswith(kind.index_prefix)]
+            if kind is DATA:
+                entries = (key for key in deletes if key.startswith(ENTRY_PREFIX))
+                gone += [(row_key, entry) for entry in entries if (row_key := self._catalog.row_key_of(entry))]
             if gone:  # a sweep after the split deletes index rows alone, and the children must keep theirs
                 changed = {*deletes, *(key for key, _ in rows)}
                 gone = [pair for pair in gone if pair[0] in changed]
@@ -138,6 +148,7 @@ class EarlyCopy:
             if index in children:
                 gone[index].add(key)
         for index in sorted(new.keys() | gone.keys()):
+            new[index] += [(entry, b"") for entry in self._catalog.entries(new[index])]
             if gone[index]:  # a write must not both put and delete a key
                 gone[index].difference_update(key for key, _ in new[index])
             children[index].engine.write(children[index].space, new[index], sorted(gone[index]))

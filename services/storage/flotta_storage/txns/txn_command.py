@@ -73,6 +73,7 @@ class TxnOutcome:
     revision: int
     encoded: bytes = b""
     duplicate: bool = False
+    vote: int = 0  # of the part that has LOCKED a unique value
 
 
 @dataclass(frozen=True, slots=True)

@@ -33,6 +33,8 @@ def txn_reply(request: Operation, outcome: TxnOutcome, hints: Hints, now_ms: int
         return replies.untimely(request, group_ms)
     if outcome.kind is TxnKind.LOCKED:
         return replies.locked(request)
+    if outcome.kind is TxnKind.REFUSED and outcome.encoded[0] in (StepFailure.DUPLICATE, StepFailure.UNINDEXABLE):
+        return replies.violated(request, outcome.encoded, outcome.revision)
     reply = Reply(
         call=request.call,
         shard_id=request.shard_id,

@@ -184,7 +184,8 @@ class Transactions:
             if not isinstance(outcome, Committed):
                 found.append(replies.without_result(request, outcome, shards.hints))
             elif outcome.result.kind is TxnKind.LOCKED:
-                shards.park(replica, request, size, answer, footprint_of(Txn.FromString(request.value)))
+                wanted = footprint_of(Txn.FromString(request.value))
+                shards.park(replica, request, size, answer, wanted, outcome.result.vote)
                 continue
             else:
                 found.append(txn_reply(request, outcome.result, shards.hints, now_ms, group_ms))

@@ -39,6 +39,8 @@ class StepFailure(enum.IntEnum):
     TOO_GREAT = 2
     TOO_MUCH_READ = 3
     ANSWER_TOO_LARGE = 4
+    DUPLICATE = 5  # these two are followed by the name of a unique index, not by a key
+    UNINDEXABLE = 6
 
 
 class StepRefused(Exception):

@@ -1,0 +1,26 @@
+//! A client's value, under an index of each type. Its position must split into the parts and the key again, and must
+//! not depend on the space around the value.
+
+use flotta_native::kv::index::{Encoder, INVALID, PARTS_BYTES_MAX};
+use flotta_native::kv::stored::Head;
+
+const KEY: &[u8] = b"{#}k#";
+
+pub fn check(input: &[u8]) {
+    let create_ms = input.iter().take(input.len() % 9).fold(0, |time, byte| (time << 8) | u64::from(*byte));
+    let head = Head { version: 1, create_ms, update_ms: 0, expire_ms: 0 };
+    let rows = [head.row(input), head.row(&[&b" "[..], input, &b"\n"[..]].concat())];
+    for kind in 1..=7 {
+        let fields = ["a", "b.c", "$tag", "$created"].map(|path| (path.to_string(), kind, Vec::new()));
+        let encoder = Encoder::new(fields.to_vec(), true).unwrap();
+        let (mut position, mut padded) = (Vec::new(), Vec::new());
+        encoder.put_position(&mut position, KEY, &rows[0]);
+        encoder.put_position(&mut padded, KEY, &rows[1]);
+        assert_eq!(position, padded);
+        let parts = position.strip_suffix(KEY).unwrap();
+        if parts != [INVALID] {
+            assert!(parts.len() <= PARTS_BYTES_MAX && parts.ends_with(b"#"));
+            assert_eq!(parts.iter().filter(|byte| **byte <= b'#').count(), 4);
+        }
+    }
+}

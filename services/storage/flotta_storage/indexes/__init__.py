@@ -1,0 +1,1 @@
+"""Secondary indexes: their entries, builds, uniqueness and queries."""

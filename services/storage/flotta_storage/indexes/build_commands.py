@@ -1,0 +1,124 @@
+"""The commands `kv.index@1`, which sets a shard's indexes, and `kv.build_index@1`, one bounded step of a build. Pure.
+
+A step reads its rows when it is applied, from a replicated cursor, so it cannot race with writes or failovers.
+
+Invariants: definitions never go back to those of an older map, and stay while a split holds the shard, because its
+children inherit them. No two live rows of the shard share a value of a READY unique index.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import Final
+
+from flotta_replica.api import Command, Overlay, View
+from flotta_replica.codec import command_encoder
+
+from flotta_storage.core import keys
+from flotta_storage.core.key_locks import writers_of
+from flotta_storage.core.ledger import read_ledger
+from flotta_storage.core.rows import READ_AT_ONCE
+from flotta_storage.core.shard_state import ShardState, encode_state, read_state
+from flotta_storage.indexes.catalog import (
+    FIRST_VALID,
+    IndexCatalog,
+    IndexPhase,
+    IndexSpec,
+    ShardIndex,
+    decode_catalog,
+    read_catalog,
+)
+from flotta_storage.indexes.maintenance import pending_entries
+from flotta_storage.indexes.uniqueness import has_null, is_held, value_end
+from flotta_storage.split.open_splits import holds_shard, read_page
+from flotta_storage.txns.txn_steps import UncachedView
+
+DEFINE: Final = "kv.index"
+BUILD: Final = "kv.build_index"
+STEP_ROWS: Final = 1024
+DUPLICATES_MAX: Final = 5  # the verification stops at this many, until one is repaired
+
+_BUILD_ARGS: Final = struct.Struct(">QI")
+_encode_define: Final = command_encoder(DEFINE, 1)
+_encode_build: Final = command_encoder(BUILD, 1)
+
+
+def define_payload(map_version: int, specs: Iterable[IndexSpec]) -> bytes:
+    return _encode_define(0, IndexCatalog(map_version, map(ShardIndex, specs)).encode())
+
+
+def build_payload(stamp_ms: int, index_id: int, rows_max: int = STEP_ROWS) -> bytes:
+    return _encode_build(stamp_ms, _BUILD_ARGS.pack(index_id, rows_max))
+
+
+def define_indexes(overlay: Overlay, command: Command) -> bool:
+    """`kv.index@1`. Returns whether it took effect."""
+    wanted, current, state = decode_catalog(command.args), read_catalog(overlay), read_state(overlay)
+    if state is None or wanted.map_version <= current.map_version or holds_shard(overlay.get(keys.SPLIT_KEY)):
+        return False
+    for spec in current.specs:
+        if spec not in wanted.specs:
+            overlay.clear(*spec.bounds)
+    parts = overlay.peek_many([keys.part_key(part.vote) for part in read_ledger(overlay).parts])
+    overlay.write((), pending_entries(current, parts))
+    overlay.write(dict.fromkeys(pending_entries(wanted, parts), b""))
+    overlay.put(keys.INDEXES_KEY, wanted.encode(index for index in current.indexes if index.spec in wanted.specs))
+    overlay.put(keys.SHARD_KEY, encode_state(replace(state, has_indexes=True)))
+    return True
+
+
+def build_index(overlay: Overlay, command: Command) -> bool:
+    """`kv.build_index@1`. Returns whether it made progress."""
+    index_id, rows_max = _BUILD_ARGS.unpack(command.args)
+    catalog, state = read_catalog(overlay), read_state(overlay)
+    index = after = catalog.by_id.get(index_id)
+    if state is None or index is None:
+        return False
+    if index.phase is IndexPhase.FILLING:
+        after = _fill(overlay, index, rows_max, command.revision)
+    elif is_repaired(overlay, index, command.now_ms):
+        after = index.filled(0)._replace(cursor=index.spec.value_of(index.duplicates[0][0]))
+    elif index.phase is IndexPhase.VERIFYING and not read_ledger(overlay).oldest_until(index.checked_since):
+        after = _verify(UncachedView(overlay), state, index, rows_max, command.now_ms)
+    if after is None or after == index:
+        return False
+    overlay.put(keys.INDEXES_KEY, catalog.encode([after]))
+    return True
+
+
+def is_repaired(view: View, index: ShardIndex, now_ms: int) -> bool:
+    """Whether one of the listed duplicates is gone."""
+    return not all(is_held(view, index.spec, entry, now_ms) for pair in index.duplicates for entry in pair)
+
+
+def _fill(overlay: Overlay, index: ShardIndex, rows_max: int, revision: int) -> ShardIndex:
+    rows, ended = read_page(overlay, index.cursor or keys.DATA_PREFIX, keys.DATA_END, rows_max)
+    overlay.write(dict.fromkeys(index.spec.entries(rows), b""))
+    index = index._replace(rows=index.rows + len(rows))
+    return index.filled(revision) if ended else index._replace(cursor=rows[-1][0] + b"\x00")
+
+
+def _verify(view: View, state: ShardState, index: ShardIndex, rows_max: int, now_ms: int) -> ShardIndex:
+    """Look for neighbouring entries with one value, and read only their rows."""
+    spec, holder, compared = index.spec, index.holder, 0
+    low, high = spec.bounds
+    entries, ended = read_page(view, index.cursor or low + FIRST_VALID, high, rows_max)
+    for entry, _ in entries:
+        value = spec.value_of(entry)
+        if not holder.startswith(value) or has_null(value):
+            holder = entry
+            continue
+        pair, compared = (holder, entry), compared + 1
+        if compared > READ_AT_ONCE or any(writers_of(view, [spec.key_of(one) for one in pair], now_ms)):
+            return index._replace(cursor=entry, holder=holder)
+        first, second = (state.owns(spec.key_of(one)) and is_held(view, spec, one, now_ms) for one in pair)
+        if first and second:
+            duplicates = (*index.duplicates, pair)
+            phase = IndexPhase.VERIFYING if len(duplicates) < DUPLICATES_MAX else IndexPhase.DUPLICATES
+            return index._replace(phase=phase, cursor=value_end(value), duplicates=duplicates)
+        holder = holder if first else entry
+    if not ended:
+        return index._replace(cursor=entries[-1][0] + b"\x00", holder=holder)
+    return index._replace(phase=IndexPhase.DUPLICATES if index.duplicates else IndexPhase.READY, cursor=b"", holder=b"")

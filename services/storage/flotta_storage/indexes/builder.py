@@ -1,0 +1,199 @@
+"""Brings the indexes of the shards that this node leads in line with the shard map, and reports their state.
+
+Shards take turns, one log entry at a time, so the load does not grow with their number. All progress is replicated:
+a new leader continues where the last one stopped.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from flotta_cluster.requests.request_kinds import INDEX_ENTRIES
+from flotta_consensus.api import Committed, StateCorrupt
+from flotta_consensus.groups import Groups
+from flotta_consensus.tasks import wait_for_event
+from flotta_proto.flotta.cluster_pb2 import IndexReport
+from flotta_proto.kvdb.coordinator_pb2 import TableOptions
+from flotta_runtime.logging import get_logger
+
+from flotta_storage.cluster.stamps import NO_STAMP, upkeep_stamp_ms
+from flotta_storage.indexes.build_commands import STEP_ROWS, build_payload, define_payload, is_repaired
+from flotta_storage.indexes.catalog import (
+    FIRST_VALID,
+    POSITION_AT,
+    IndexPhase,
+    IndexSpec,
+    ShardIndex,
+    encoder_of,
+    entry_prefix,
+)
+from flotta_storage.node_parts import NodeParts
+from flotta_storage.replicas.replica_table import Replica
+
+STEP_TIMEOUT_MS: Final = 2_000
+REVIEW_MS: Final = 3_000  # between looks at all shards, unless the map or a leader changes
+DEBOUNCE_MS: Final = 20  # many shards change their leaders together
+PAUSE_MS: Final = 2
+REST_FACTOR: Final = 9  # so a node's builds take a tenth of its time while it serves requests
+REST_MS_MAX: Final = 500
+REST_POLL_MS: Final = 10
+INVALID_ROWS_MAX: Final = 1_000
+
+_BUILDING: Final = (IndexPhase.FILLING, IndexPhase.VERIFYING)
+
+
+class IndexBuilder:
+    """`run()` is its one task. `on_change` is called when an index has come, gone or changed its phase."""
+
+    def __init__(self, parts: NodeParts, groups: Groups, on_change: Callable[[], None]) -> None:
+        self._parts, self._groups, self._on_change = parts, groups, on_change
+        self._now_ms = parts.clock.monotonic_ms
+        self._wake = asyncio.Event()
+        self._options: dict[Replica, TableOptions] = {}  # of the led shards that have or need indexes
+        self._map_version = 0  # of those options
+        self._obstacles: dict[Replica, str] = {}
+        self._invalid: dict[Replica, tuple[int, dict[int, int]]] = {}  # applied index, and counts by index id
+        self._log = get_logger("storage.indexes")
+
+    def wake(self) -> None:
+        self._wake.set()
+
+    def reports(self) -> list[IndexReport]:
+        reports = []
+        for replica in filter(self._leads, self._parts.replicas):
+            if (options := self._options.get(replica)) is None and not replica.indexes().indexes:
+                continue
+            wanted = {spec.id: ShardIndex(spec) for spec in _specs(options or TableOptions())}
+            for index_id, index in (wanted | replica.indexes().by_id).items():
+                report = IndexReport(group_id=replica.group, index_id=index_id, rows=index.rows)
+                report.phase = IndexReport.Phase.Value(index.phase.name)
+                report.invalid_rows = self._invalid.get(replica, (0, {}))[1].get(index_id, 0)
+                report.waits_for = self._obstacles.get(replica, "") if index.phase is IndexPhase.FILLING else ""
+                for pair in index.duplicates:
+                    value = index.spec.value_of(pair[0])[POSITION_AT:]
+                    report.duplicates.add(value=value, keys=map(index.spec.key_of, pair))
+                reports.append(report)
+        return reports
+
+    async def run(self) -> None:
+        while True:
+            await asyncio.sleep(DEBOUNCE_MS / 1000)
+            self._wake.clear()
+            self._review()
+            until_ms, due = self._now_ms() + REVIEW_MS, list(self._options)
+            for replica in due:
+                self._count_invalid(replica)
+                await asyncio.sleep(0)
+            while True:
+                progress = [await self._step(replica, len(due)) for replica in due]
+                due = [replica for replica, made in zip(due, progress, strict=True) if made is not None]
+                if not any(progress):
+                    await wait_for_event(self._wake, (self._parts.settings.duties_ms if due else REVIEW_MS) / 1000)
+                if not due or self._wake.is_set() or self._now_ms() >= until_ms:
+                    break
+
+    def _leads(self, replica: Replica) -> bool:
+        return self._groups.is_leader(replica.group) and self._parts.replicas.of_group(replica.group) is replica
+
+    def _review(self) -> None:
+        model = self._parts.model
+        self._options, self._map_version = {}, model.version
+        for replica in filter(self._leads, self._parts.replicas):
+            state = replica.state()
+            if state is not None and not state.sealed and replica.group in model.view.shards:
+                options = model.options(state.table)
+                if options.indexes or replica.indexes().indexes:
+                    self._options[replica] = options
+        self._obstacles = {replica: text for replica, text in self._obstacles.items() if replica in self._options}
+        self._invalid = {replica: counts for replica, counts in self._invalid.items() if replica in self._options}
+
+    async def _step(self, replica: Replica, shards: int) -> bool | None:
+        """Whether the shard made progress; None if it has nothing to do."""
+        try:
+            payload = self._next_payload(replica) if self._leads(replica) else None
+        except StateCorrupt:
+            self._log.info("rows cannot be read; the next leader will continue", shard=replica.shard_id)
+            return None
+        if not payload:
+            return None if payload is None else False
+        before, began_ms, requests = replica.indexes().indexes, self._now_ms(), self._requests(replica)
+        outcome = await self._groups.propose(replica.group, payload, STEP_TIMEOUT_MS)
+        after, took_ms = replica.indexes().indexes, self._now_ms() - began_ms
+        if not isinstance(outcome, Committed) or not outcome.result:
+            return False
+        if [(index.spec, index.phase) for index in before] != [(index.spec, index.phase) for index in after]:
+            phases = {index.spec.name: index.phase.name for index in after}
+            self._log.info("indexes changed", shard=replica.shard_id, phases=phases)
+            self._count_invalid(replica)
+            self._on_change()
+            return True
+        await asyncio.sleep(PAUSE_MS / 1000)
+        if self._requests(replica) > requests + 1:
+            # An insert writes at least two rows, so a build that resumes by then outruns the inserts.
+            rows = sum(index.rows for index in after) - sum(index.rows for index in before) or STEP_ROWS
+            until_written = replica.machine.rows_written + max(1, rows // shards)
+            until_ms = self._now_ms() + min(REST_MS_MAX, REST_FACTOR * took_ms)
+            while self._now_ms() < until_ms and replica.machine.rows_written < until_written:  # noqa: ASYNC110
+                await asyncio.sleep(REST_POLL_MS / 1000)
+        return True
+
+    def _next_payload(self, replica: Replica) -> bytes | None:
+        """Empty if the shard has to wait; None if it has nothing to do."""
+        parts, catalog, options = self._parts, replica.indexes(), self._options[replica]
+        specs = _specs(options)
+        self._obstacles[replica] = _unsupported(replica, replica.level(parts.levels), specs)
+        if self._obstacles[replica] or replica.level(parts.levels) < INDEX_ENTRIES.level:
+            return b""
+        if specs != catalog.specs and self._map_version > catalog.map_version:
+            return b"" if replica.is_held_by_split() else define_payload(self._map_version, specs)
+        for index in catalog.indexes:
+            if index.phase is IndexPhase.FILLING:
+                job, nodes = f"the index build of {replica.shard_id}", parts.model.nodes_of(replica.shard_id)
+                self._obstacles[replica] = parts.disk_account.obstacle(job, nodes)
+                return b"" if self._obstacles[replica] else build_payload(NO_STAMP, index.spec.id, STEP_ROWS)
+        if options.restoring or options.HasField("mirror"):
+            return None  # unchecked rows still arrive
+        stamp_ms = upkeep_stamp_ms(parts.stamps.of, replica)
+        for index in catalog.indexes:
+            if index.phase is IndexPhase.VERIFYING or is_repaired(replica.machine.view(), index, stamp_ms):
+                is_draining = replica.ledger().oldest_until(index.checked_since)
+                return b"" if is_draining else build_payload(stamp_ms, index.spec.id, STEP_ROWS)
+        return None
+
+    def _requests(self, own: Replica) -> int:
+        """A counter of the node's reads and log entries, without the entries of other shards that build an index."""
+        total = 0
+        for replica in self._parts.replicas:
+            is_other_build = replica is not own and any(index.phase in _BUILDING for index in replica.indexes().indexes)
+            total += replica.reads + (0 if is_other_build else replica.machine.applied_index())
+        return total
+
+    def _count_invalid(self, replica: Replica) -> None:
+        view, applied, counts = replica.machine.view(), replica.machine.applied_index(), {}
+        if not self._leads(replica) or self._invalid.get(replica, (0, {}))[0] == applied:
+            return
+        try:
+            for index_id in replica.indexes().by_id:
+                prefix = entry_prefix(index_id)
+                counts[index_id] = len(list(view.scan(prefix, prefix + FIRST_VALID, limit=INVALID_ROWS_MAX)))
+        except StateCorrupt:  # the engine has recorded it, so the replica will be repaired
+            return
+        self._invalid[replica] = applied, counts
+
+
+def _specs(options: TableOptions) -> tuple[IndexSpec, ...]:
+    return tuple(IndexSpec.of(definition) for definition in options.indexes if not definition.error)
+
+
+def _unsupported(replica: Replica, level: int, specs: tuple[IndexSpec, ...]) -> str:
+    """Why these definitions must not be logged: they would stop a replica."""
+    if 0 <= level < INDEX_ENTRIES.level:
+        return f"a node of {replica.shard_id} runs a release without {INDEX_ENTRIES.name}: upgrade it"
+    try:
+        for spec in specs:
+            encoder_of(spec)
+    except ValueError as error:
+        return f"{error}: drop it, or upgrade the nodes of {replica.shard_id}"
+    return ""

@@ -1,0 +1,132 @@
+"""Keeps index entries in step with rows, by wrapping the handlers of all commands. Pure.
+
+On a shard with indexes, a handler writes to a layer of its own. Its rows are compared with the previous ones, and the
+changed entries join the same engine write. If a unique index objects, the layer is dropped instead.
+
+Invariant: the result does not depend on how log entries are batched.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
+from typing import Any, Final
+
+from flotta_proto.flotta.cross_shard_pb2 import Part
+from flotta_replica.api import BulkHandler, BulkResult, Command, LiveView, Overlay, VectorHandler
+from flotta_replica.overlay import Layer
+from flotta_replica.registry import Registry
+
+from flotta_storage.backups.restored_rows import LOAD
+from flotta_storage.core import keys
+from flotta_storage.core.ledger import decode_ledger
+from flotta_storage.core.rows import READ_AT_ONCE
+from flotta_storage.core.write_runs import WriteResults
+from flotta_storage.deletion.clear_command import CLEAR, has_rows_outside
+from flotta_storage.indexes.catalog import IndexCatalog, IndexPhase, Rows, ShardIndex, decode_catalog, read_catalog
+from flotta_storage.indexes.refusals import REFUSALS
+from flotta_storage.indexes.uniqueness import find_obstacle, is_uncontended
+from flotta_storage.merge.merge_target import MERGE
+from flotta_storage.mirrors.mirror_command import MIRROR
+
+_DELETE_UNREAD: Final = (CLEAR, MIRROR)
+_ADD_UNCHECKED: Final = (LOAD, MIRROR, MERGE)
+
+Writes = Mapping[bytes, bytes | None]
+ReadRows = Callable[[Sequence[bytes]], list[bytes | None]]
+
+
+def maintain_indexes(registry: Registry) -> None:
+    """Wrap all handlers that are registered so far."""
+    for wire, handler in registry.handlers.items():
+        registry.handlers[wire] = partial(_apply, wire.decode().partition("@")[0], handler)
+    registry.bulk_handlers[:] = [partial(_apply_bulk, handler) for handler in registry.bulk_handlers]
+
+
+def pending_entries(catalog: IndexCatalog, parts: Iterable[bytes | None]) -> list[bytes]:
+    """`parts`: as they are stored."""
+    return [keys.PENDING_ENTRY_PREFIX + entry for part in parts for entry in catalog.entries(_rows_of_part(part))]
+
+
+def _apply(name: str, handler: VectorHandler, overlay: Overlay, commands: Sequence[Command]) -> list[Any]:
+    row = overlay.get(keys.INDEXES_KEY)
+    if row is None or not (catalog := decode_catalog(row)).indexes:
+        return handler(overlay, commands)
+    if catalog.unique or name in _DELETE_UNREAD:
+        return [_apply_run(name, handler, overlay, [command])[0] for command in commands]
+    return _apply_run(name, handler, overlay, commands)
+
+
+def _apply_run(name: str, handler: VectorHandler, overlay: Overlay, commands: Sequence[Command]) -> list[Any]:
+    catalog, layer, last = read_catalog(overlay), Layer(overlay), commands[-1]
+    results = handler(layer, commands)
+    rows, parts = _written(layer.written(), keys.DATA_PREFIX), _written(layer.written(), keys.PART_PREFIX)
+    if catalog.unique and name in REFUSALS:
+        proposed = dict(_rows_of_part(parts[0][1]) if parts else rows)
+        if obstacle := find_obstacle(overlay, catalog.unique, proposed, last.now_ms):
+            return [REFUSALS[name](overlay, last, obstacle)]
+    changed = []
+    if name in _ADD_UNCHECKED and (rows or name == MERGE):
+        complete = (index for index in catalog.indexes if index.phase is not IndexPhase.FILLING)
+        changed = [index.filled(index.checked_since) for index in complete]
+    if cleared := [bounds for bounds in layer.cleared if bounds[0].startswith(keys.DATA_PREFIX)]:
+        layer.clear(keys.ENTRY_PREFIX, keys.ENTRY_END)
+        if has_rows_outside(overlay, *cleared[0]):
+            changed = [ShardIndex(spec) for spec in catalog.specs]
+    if any(index not in catalog.indexes for index in changed):
+        layer.put(keys.INDEXES_KEY, catalog.encode(changed))
+    layer.write(_entry_writes(catalog, overlay.peek_many, rows, parts, is_cleared=bool(cleared)))
+    layer.merge_into(overlay)
+    return results
+
+
+def _apply_bulk(
+    handler: BulkHandler, view: LiveView, kept: Writes, payloads: Sequence[bytes], revision: int, now_ms: int
+) -> BulkResult | None:
+    made, row = handler(view, kept, payloads, revision, now_ms), kept[keys.INDEXES_KEY]
+    if row is None or made is None or not (catalog := decode_catalog(row)).indexes:
+        return made
+    writes = dict.fromkeys(made.deletes) | dict(made.puts)
+    rows, results = _written(writes, keys.DATA_PREFIX), made.results
+    if catalog.unique:
+        has_distinct_keys = isinstance(results, WriteResults) and len(rows) == len(results) - len(results.others)
+        if not has_distinct_keys or decode_ledger(kept[keys.LEDGER_KEY]).parts:
+            return None
+        if not is_uncontended(view, catalog.unique, rows, made.now_ms):
+            return None
+    for entry, value in _entry_writes(catalog, view.multi_get, rows, _written(writes, keys.PART_PREFIX)).items():
+        if value is None:
+            made.deletes.append(entry)
+        else:
+            made.puts.append((entry, value))
+    return made
+
+
+def _entry_writes(
+    catalog: IndexCatalog, read: ReadRows, rows: Rows, parts: Rows, *, is_cleared: bool = False
+) -> Writes:
+    """The entries that change with these rows and parts. `read` returns the previous ones."""
+    old, new = list[bytes](), catalog.entries(rows)
+    for start in range(0, len(rows), READ_AT_ONCE):
+        row_keys = [row_key for row_key, _ in rows[start : start + READ_AT_ONCE]]
+        old += catalog.entries(list(zip(row_keys, read(row_keys), strict=True)))
+    for part_key, part in parts:
+        old += pending_entries(catalog, read([part_key]))
+        new += pending_entries(catalog, [part])
+    writes: dict[bytes, bytes | None] = dict.fromkeys(old)
+    has_old_entries = not is_cleared and all(index.phase is not IndexPhase.FILLING for index in catalog.indexes)
+    for entry in new:
+        if has_old_entries and entry in writes:
+            del writes[entry]
+        else:
+            writes[entry] = b""
+    return writes
+
+
+def _written(writes: Writes, prefix: bytes) -> Rows:
+    return [write for write in writes.items() if write[0].startswith(prefix)]
+
+
+def _rows_of_part(stored: bytes | None) -> Rows:
+    part = Part.FromString(stored or b"")
+    return [(keys.data_key(key), row or None) for key, row in zip(part.keys, part.rows, strict=True)]

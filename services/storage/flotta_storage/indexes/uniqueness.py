@@ -1,0 +1,96 @@
+"""Checks the final rows of a command against unique indexes. Pure.
+
+A live row *holds* its value, unless a field is null. It may keep that value even if a restore has duplicated it.
+`kv.finish` cannot fail, so an open part blocks the old and new values of its rows, whether or not they have expired.
+
+Invariant: everything here defines what log entries do, so it never changes.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+from flotta_replica.api import Overlay, View
+
+from flotta_storage.core import keys
+from flotta_storage.core.key_locks import writers_of
+from flotta_storage.core.ledger import read_ledger
+from flotta_storage.core.rows import READ_AT_ONCE, header_of
+from flotta_storage.indexes.catalog import INVALID, POSITION_AT, IndexSpec, Rows
+from flotta_storage.txns.txn_steps import StepFailure, UncachedView
+
+
+class UniqueObstacle(NamedTuple):
+    """Either a violation, or an open part to wait for."""
+
+    violation: bytes = b""  # a `StepFailure`, then the name of the index
+    vote: int = 0
+
+
+def find_obstacle(
+    overlay: Overlay, specs: Sequence[IndexSpec], proposed: Mapping[bytes, bytes | None], now_ms: int
+) -> UniqueObstacle | None:
+    view, rows, has_parts = UncachedView(overlay), list(proposed.items()), bool(read_ledger(overlay).parts)
+    for spec in specs:
+        for value, count in _claims(view, spec, rows, now_ms):
+            if value.startswith(INVALID, POSITION_AT):
+                return _violation(StepFailure.UNINDEXABLE, spec)
+            others = [entry for entry in _entries(view, value) if keys.data_key(spec.key_of(entry)) not in proposed]
+            if has_parts:
+                users = [spec.key_of(entry) for entry in others + _entries(view, value, keys.PENDING_ENTRY_PREFIX)]
+                if vote := max(writers_of(view, users, now_ms), default=0):
+                    return UniqueObstacle(vote=vote)
+            if count > 1 or any(is_held(view, spec, entry, now_ms) for entry in others):
+                return _violation(StepFailure.DUPLICATE, spec)
+    return None
+
+
+def is_uncontended(view: View, specs: Sequence[IndexSpec], rows: Rows, until_ms: int) -> bool:
+    """Whether separate writes of these rows pass in any order, at any time up to `until_ms`, if no part is open."""
+    return not any(
+        count > 1 or value.startswith(INVALID, POSITION_AT) or _entries(view, value)
+        for spec in specs
+        for value, count in _claims(view, spec, rows, until_ms)
+    )
+
+
+def is_held(view: View, spec: IndexSpec, entry: bytes, now_ms: int) -> bool:
+    """Whether the entry belongs to a live row."""
+    return spec.entries(_live_rows(view, [keys.data_key(spec.key_of(entry))], now_ms)) == [entry]
+
+
+def has_null(value: bytes) -> bool:
+    return b"-:" in value[POSITION_AT:].split(b"#")
+
+
+def value_end(value: bytes) -> bytes:
+    """The first key after all entries of a valid value."""
+    return value[:-1] + b"$"
+
+
+def _claims(view: View, spec: IndexSpec, rows: Rows, now_ms: int) -> Iterator[tuple[bytes, int]]:
+    """The values that are invalid or new to their rows, each with the number of these rows that have it."""
+    entries, held = spec.entries(rows), set[bytes]()
+    row_keys = [row_key for row_key, row in rows if row is not None]
+    for start in range(0, len(row_keys), READ_AT_ONCE):
+        held.update(spec.entries(_live_rows(view, row_keys[start : start + READ_AT_ONCE], now_ms)))
+    values = [spec.value_of(entry) for entry in entries]
+    counts = Counter(values)
+    for entry, value in zip(entries, values, strict=True):
+        if value.startswith(INVALID, POSITION_AT) or not (entry in held or has_null(value)):
+            yield value, counts[value]
+
+
+def _live_rows(view: View, row_keys: Sequence[bytes], now_ms: int) -> Rows:
+    rows = zip(row_keys, view.multi_get(row_keys), strict=True)
+    return [(row_key, row) for row_key, row in rows if row is not None and not header_of(row).expired(now_ms)]
+
+
+def _entries(view: View, value: bytes, prefix: bytes = b"") -> list[bytes]:
+    return [key[len(prefix) :] for key, _ in view.scan(prefix + value, prefix + value_end(value))]
+
+
+def _violation(failure: StepFailure, spec: IndexSpec) -> UniqueObstacle:
+    return UniqueObstacle(bytes((failure,)) + spec.name.encode())

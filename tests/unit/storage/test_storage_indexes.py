@@ -1,0 +1,322 @@
+"""Secondary indexes in a shard's state machine: maintenance, builds, uniqueness, splits and cursors."""
+
+import json
+from random import Random
+
+import pytest
+from flotta_consensus.api import Members, NoFailpoints
+from flotta_embedded.testing import SimEngine
+from flotta_proto.flotta import cross_shard_pb2 as cross
+from flotta_proto.flotta.calls_pb2 import CallRound
+from flotta_proto.flotta.mirror_pb2 import Step
+from flotta_proto.flotta.storage_pb2 import ScanPart, ScanRange
+from flotta_proto.flotta.txn_pb2 import Txn
+from flotta_proto.kvdb.gateway_pb2 import KeyValue
+from flotta_replica.machine import Machine
+from flotta_runtime import saved_rows
+from flotta_storage.backups.restored_rows import load_payload
+from flotta_storage.calls.calls_command import RoundKind, calls_payload, done_of, round_name
+from flotta_storage.core import keys
+from flotta_storage.core.commands import new_shard_rows
+from flotta_storage.core.rows import header_of, value_of
+from flotta_storage.core.shard_state import FORMAT_TIMED_IDS_LEDGER
+from flotta_storage.core.writes import WriteKind, write_payload
+from flotta_storage.cross_shard.home_commands import decide_payloads
+from flotta_storage.cross_shard.part_commands import finish_payload, prepare_payloads
+from flotta_storage.deletion.clear_command import ClearKind, clear_payload
+from flotta_storage.deletion.expire_command import expire_payload
+from flotta_storage.indexes.build_commands import DUPLICATES_MAX, build_payload, define_payload
+from flotta_storage.indexes.catalog import POSITION_AT, IndexPhase, IndexSpec
+from flotta_storage.indexes.index_cursor import IndexCursor
+from flotta_storage.mirrors.mirror_command import StepKind, begin_payload, mirror_payload
+from flotta_storage.replicas.digest import digest
+from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.split.child_machines import begin_children, complete_children
+from flotta_storage.split.early_copy import ChildPlan, EarlyCopy
+from flotta_storage.split.split_commands import Split, SplitKind, prune_payload, split_payload
+from flotta_storage.txns.txn_command import TxnKind, txn_payload
+from test_storage_child_machines import CHILDREN, REGISTRY, T0, VOTERS, content, entry, make, records
+
+PLAIN = IndexSpec(ord("#"), "name", False, (("a", 1, b""),))
+UNIQUE = PLAIN._replace(unique=True)
+PLAN = ChildPlan("default", 3, {child.shard_index: child.group for child in CHILDREN})
+
+
+def document(field):
+    return json.dumps({"a": field}).encode()
+
+
+def txn_of(ttl_ms=0, **rows):
+    return Txn(success=[{"put": {"key": k.encode(), "value": document(v), "ttl_ms": ttl_ms}} for k, v in rows.items()])
+
+
+def check_entries(machine):
+    expected = []
+    for row_key, row in machine.view().scan(keys.DATA_PREFIX, keys.DATA_END):
+        field = json.loads(value_of(row))["a"]
+        part = "-:#" if field is None else f"s:{field}#" if isinstance(field, str) else "!"
+        expected.append(part.encode() + row_key[1:])
+    assert [key[POSITION_AT:] for key, _ in machine.view().scan(b"i", b"j")] == sorted(expected)
+
+
+class Shard:
+    def __init__(self, spec=None):
+        self.engine, self.log, self.now_ms = SimEngine(1), [], T0
+        rows = new_shard_rows("shard-0", "default", 0, 1, has_timed_ids=True)
+        self.machine = Machine.create(self.engine, "group-10", REGISTRY, members=Members(VOTERS), rows=rows)
+        self.replica = Replica("shard-0", 10, VOTERS[0], self.machine)
+        if spec:
+            self.do(define_payload(1, [spec]))
+            self.build()
+
+    def do(self, *payloads):
+        entries = [entry(index, payload) for index, payload in enumerate(payloads, 2 + len(self.log))]
+        self.log += payloads
+        return self.machine.apply_many(entries)[-1]
+
+    @property
+    def index(self):
+        return self.replica.indexes().indexes[0]
+
+    def build(self, rows_max=2):
+        while self.do(build_payload(0, PLAIN.id, rows_max)):
+            pass
+        return self.index.phase
+
+    def put(self, key, field, ttl_ms=0, request_id=""):
+        return self.do(
+            write_payload(self.now_ms, key.encode(), document(field), False, 1, ttl_ms, 0, False, request_id)
+        )
+
+    def txn(self, request_id="", **rows):
+        return self.do(txn_payload(self.now_ms, 1, b"k", request_id, txn_of(**rows).SerializeToString()))
+
+    def call(self, key, field, request_id="", is_single=True):
+        name = round_name(1, len(self.log), is_single=is_single)
+        done = [done_of(b"k", request_id, b"", b"")] if request_id else []
+        calls = CallRound(epoch=1, put=[key.encode()], values=[document(field)], name=name, done=done)
+        return self.do(calls_payload(self.now_ms, calls))
+
+    def prepare(self, **rows):
+        asked = cross.Prepare(attempt={"id": b"%016d" % (len(self.log) + 2)}, group=10, epoch=1, txn=txn_of(**rows))
+        return self.do(prepare_payloads[2](self.now_ms, asked.SerializeToString()))
+
+    def finish(self, vote, commits=True):
+        asked = cross.Finish(attempt_id=b"%016d" % vote.revision, decision={"votes": [vote] * commits})
+        self.do(finish_payload(self.now_ms, asked.SerializeToString()))
+
+    def decide(self, request_id, **rows):
+        asked = cross.Decide(attempt={"id": bytes(16)}, key=b"k", epoch=1, txn=txn_of(**rows), fingerprint=bytes(16))
+        asked.request_id = request_id.encode()
+        return self.do(decide_payloads[2](self.now_ms, asked.SerializeToString()))
+
+    def load(self, **fields):
+        times = {"version": 1, "create_ms": 1, "update_ms": 1, "expire_ms": 0}
+        rows = [saved_rows.SavedRow(key=key.encode(), value=document(field), **times) for key, field in fields.items()]
+        self.do(load_payload(self.now_ms, b"".join(map(saved_rows.encode_row, rows))))
+
+    def cursor(self, **fields):
+        scan = ScanRange(**{"rows_max": 1_000, "bytes_max": 1 << 20} | fields)
+        view, state = self.machine.view(), self.replica.state()
+        cursor = IndexCursor(view, state, self.index.spec, scan, self.now_ms, checks_locks=True)
+        while not cursor.ended:
+            cursor.step()
+        return cursor
+
+    def churn(self, random, steps):
+        """Write in all ways, and yield after each step."""
+        votes = []
+        for _ in range(steps):
+            self.now_ms += random.randrange(5)
+            rows = {f"k{random.randrange(12)}": random.choice([*"abcdefghijklmn", None, 7]) for _ in range(3)}
+            (key, field), ttl_ms, request_id = rows.popitem(), random.choice((0, 20)), f"id{len(self.log)}"
+            match random.randrange(16):
+                case 0:
+                    self.txn(request_id, ttl_ms=ttl_ms, **rows)
+                case 1:
+                    self.call(key, field)
+                case 2:
+                    verdict = self.prepare(ttl_ms=ttl_ms, **rows)
+                    votes += [verdict.vote] if isinstance(verdict, cross.Verdict) and verdict.vote.revision else []
+                case 3 | 4 if votes:
+                    self.finish(votes.pop(0), random.random() < 0.8)
+                case 5:
+                    self.decide(request_id, **rows)
+                case 6:
+                    self.do(expire_payload(self.now_ms, 1), build_payload(0, PLAIN.id, 1))
+                case 7:
+                    self.do(clear_payload(self.now_ms, 1, key.encode(), key.encode() + b"9"))
+                case _:
+                    self.put(key, field, ttl_ms, request_id)
+            yield
+        for vote in votes:
+            self.finish(vote)
+
+
+@pytest.mark.parametrize("spec", [PLAIN, UNIQUE])
+@pytest.mark.parametrize("seed", range(3))
+def test_entries_follow_all_writers_however_the_log_is_batched(spec, seed):
+    shard, other, random, ready_steps = Shard(), Shard(), Random(seed), 0
+    for step, _ in enumerate(shard.churn(random, 900)):
+        if step == 40:
+            shard.do(define_payload(1, [spec]))
+        if random.random() < 0.2:
+            other.do(*shard.log[len(other.log) :])
+            assert content(other.machine) == content(shard.machine)
+        if step > 40 and shard.index.phase is IndexPhase.READY:
+            ready_steps += 1
+            check_entries(shard.machine)
+            rows = shard.machine.view().scan(keys.DATA_PREFIX, keys.DATA_END)
+            live = [
+                value_of(row) for _, row in rows if row.endswith(b'"}') and not header_of(row).expired(shard.now_ms)
+            ]
+            assert not spec.unique or len(live) == len(set(live))
+    assert ready_steps > 100
+    assert not any(key.startswith(keys.PENDING_ENTRY_PREFIX) for key, _ in content(shard.machine))
+
+
+def test_early_and_late_children_are_equal():
+    shard, late, random = Shard(), Shard(), Random(1)
+    shard.load(**{f"{letter}{number}": "a" for letter in "kz" for number in range(12)})
+    shard.do(define_payload(1, [PLAIN]))
+    copy = EarlyCopy(shard.machine, PLAN, begin_children(shard.engine, PLAN, NoFailpoints(), large=False))
+    for _ in shard.churn(random, 150):
+        if copy.pending:
+            copy.step(2)
+    assert shard.do(split_payload(T0, Split(3, 1, VOTERS, CHILDREN))) is SplitKind.SPLIT
+    assert shard.index.phase is IndexPhase.FILLING
+    children = complete_children(copy, records(shard.machine), REGISTRY)()
+    late.do(*shard.log)
+    assert not late.do(define_payload(2, []))
+    late.build()
+    assert list(map(content, make(late.engine, late.machine))) == list(map(content, children))
+    visible = late.cursor().part.count
+    assert late.do(prune_payload(0)).rows and late.cursor().part.count == visible
+    for machine in (late.machine, *children):
+        check_entries(machine)
+        assert machine.kept_row(keys.SHARD_KEY)[0] > FORMAT_TIMED_IDS_LEDGER
+
+
+def test_drop_removes_entries_and_is_not_undone_by_an_older_map():
+    shard = Shard(UNIQUE)
+    shard.put("x", "a")
+    shard.prepare(y="b")
+    copy = EarlyCopy(shard.machine, PLAN, {})
+    assert shard.do(define_payload(3, [])) and not shard.do(define_payload(2, [UNIQUE]))
+    assert not copy.is_valid
+    assert not any(key.startswith((b"i", keys.PENDING_ENTRY_PREFIX)) for key, _ in content(shard.machine))
+    assert shard.put("z", "a").kind is WriteKind.OK
+
+
+def test_large_clear_must_cover_all_rows():
+    shard = Shard(PLAIN)
+    shard.load(z="a", **{f"k{number}": "a" for number in range(1_001)})
+    assert shard.do(clear_payload(T0, 1, b"k", b"l")).kind is ClearKind.CHANGING
+    assert shard.do(clear_payload(T0, 1, b"k", b"")).kind is ClearKind.DONE
+    assert shard.index.phase is IndexPhase.READY
+    check_entries(shard.machine)
+
+
+@pytest.mark.parametrize(("end", "phase"), [(b"l", IndexPhase.FILLING), (b"", IndexPhase.READY)])
+def test_mirror_step_that_deletes_unread(end, phase):
+    shard = Shard(PLAIN)
+    shard.do(begin_payload(1))
+    shard.load(z="a", **{f"k{number}": "a" for number in range(1_001)})
+    step = Step(after={"copy": 1}, cleared={"end": end}, rows=[{"key": b"k1", "value": document("a"), "version": 1}])
+    assert shard.do(mirror_payload(T0, 1, step.SerializeToString())).kind is StepKind.DONE
+    assert shard.index.phase is phase
+    shard.build()
+    check_entries(shard.machine)
+
+
+def test_duplicates_are_refused_and_recorded():
+    shard = Shard(UNIQUE)
+    shard.put("holder", "a")
+    assert shard.prepare(x="a").encoded == b"\x05name"
+    assert shard.call("x", "a", "4", is_single=False).kind is RoundKind.CHANGED
+    for _ in range(2):
+        assert shard.put("x", "a", request_id="1").violation == b"\x05name"
+        outcomes = [shard.txn("2", x="a"), shard.decide("3", x="a"), shard.call("x", "a", "4").earlier[0][1]]
+        assert {(outcome.kind, outcome.encoded) for outcome in outcomes} == {(TxnKind.REFUSED, b"\x05name")}
+        shard.put("holder", "b")
+    assert shard.machine.view().get(b"dx") is None
+    assert shard.put("x", 7).violation == b"\x06name"
+
+
+def test_swaps_nulls_and_expired_rows_are_not_duplicates():
+    shard = Shard(UNIQUE)
+    assert shard.txn(x="a", y="a").kind is TxnKind.REFUSED
+    assert shard.txn(x="a", y="ab", v=None, w=None).kind is shard.txn(x="ab", y="a", ttl_ms=5).kind is TxnKind.DONE
+    shard.now_ms += 5
+    assert shard.put("z", "a").kind is WriteKind.OK
+    assert shard.put("y", "a").kind is WriteKind.VIOLATION
+
+
+def test_open_part_locks_its_old_and_new_values():
+    shard = Shard(UNIQUE)
+    shard.put("x", "a", ttl_ms=5)
+    vote = shard.prepare(x="c").vote
+    shard.now_ms += 5
+    for field in "ac":
+        assert shard.put("y", field, request_id=field).kind is WriteKind.LOCKED
+        assert shard.txn(y=field).vote == shard.call("y", field).vote == vote.revision
+        assert shard.prepare(y=field).is_locked
+    ranges = [(b"s:a", b"s:b"), (b"s:b", b"s:c"), (b"s:c", b"")]
+    assert [shard.cursor(start=start, end=end).locked_keys() for start, end in ranges] == [[b"x"], [], [b"x"]]
+    shard.finish(vote)
+    assert [shard.put("y", field, request_id=field).kind for field in "ac"] == [WriteKind.OK, WriteKind.VIOLATION]
+
+
+def test_verification_waits_for_parts_from_before_the_backfill_ended():
+    shard = Shard()
+    shard.put("x", "a")
+    shard.do(define_payload(1, [UNIQUE]))
+    vote = shard.prepare(y="a").vote
+    assert shard.build() is IndexPhase.VERIFYING
+    shard.finish(vote)
+    assert shard.build() is IndexPhase.DUPLICATES
+
+
+@pytest.mark.parametrize("rows_max", [1, 100])
+def test_restored_duplicates_are_listed_until_repaired(rows_max):
+    shard = Shard(UNIQUE)
+    for number in range(20):
+        shard.put(f"m{number}", "0", ttl_ms=1)
+        shard.now_ms += 1
+    shard.load(**{f"{side}{number}": str(number) for side in "az" for number in range(7)})
+    for number in range(7):
+        assert shard.build(rows_max) is IndexPhase.DUPLICATES
+        assert len(shard.index.duplicates) == min(DUPLICATES_MAX, 7 - number)
+        assert list(map(UNIQUE.key_of, shard.index.duplicates[0])) == [b"a%d" % number, b"z%d" % number]
+        assert shard.put("new", str(number)).kind is WriteKind.VIOLATION
+        assert shard.put(f"a{number}", str(number)).kind is shard.put(f"z{number}", None).kind is WriteKind.OK
+    assert shard.build(rows_max) is IndexPhase.READY
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+@pytest.mark.parametrize("limits", [{"rows_max": 7}, {"rows_max": 200}, {"bytes_max": 999}])
+def test_pages_return_each_live_row_once(reverse, limits):
+    shard, rows = Shard(PLAIN), {f"k#{number}": str(number % 11) for number in range(300)}
+    shard.load(bad=1, **rows)
+    shard.put("expired", "5", ttl_ms=1)
+    shard.now_ms += 1
+    seen, rest = [], b""
+    while rest or not seen:
+        cursor = shard.cursor(reverse=reverse, **limits, **{"end" if reverse else "start": rest})
+        part = ScanPart.FromString(cursor.serialised())
+        seen += zip(part.keys, [KeyValue.FromString(row).key.decode() for row in part.entries], strict=True)
+        rest = part.rest
+    assert seen == sorted(((f"s:{field}#{key}".encode(), key) for key, field in rows.items()), reverse=reverse)
+    assert shard.cursor(count_only=True).part.count == 300
+    assert ScanPart.FromString(shard.cursor(start=b"!", end=b'"').serialised()).keys == [b"!bad"]
+
+
+async def test_digest_finds_a_stale_entry():
+    shard = Shard(PLAIN)
+    shard.put("x", "a")
+    before = await digest(shard.replica)
+    shard.engine.write(shard.engine.spaces()[0], [(PLAIN.bounds[0] + b"s:b#x", b"")], [])
+    after = await digest(shard.replica)
+    assert (before.wrong_index, after.wrong_index) == ("", "index 'name'")
+    assert before.indexes_sha256 != after.indexes_sha256
+    assert shard.cursor().part.count == 1
