@@ -123,6 +123,7 @@ def request_at(node, kind, key):
     at_home = cross.Attempt(id=bytes(16), home_group=node.replica().group, fence=node.replica().ledger().fence)
     return {
         pb.SCAN: {"scan": scan},
+        pb.SCAN_INDEX: {"scan": scan},
         pb.CLEAR: {"scan": scan},
         pb.TXN: {"key": key, "message": Txn(success=[{"add": {"key": key, "number": 1}}])},
         pb.READ_TXN: {"key": key, "message": Txn(success=[{"get": {"key": key}}])},

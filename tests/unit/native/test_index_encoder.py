@@ -25,7 +25,7 @@ VALUES = {
     "STR": st.text(max_size=40),
     "INT": st.integers(1 - 10**26, 10**26 - 1),
     "DATE": st.dates(),
-    "DATETIME": st.datetimes(datetime.min + timedelta(1), datetime.max - timedelta(1), timezones=ZONES),
+    "DATETIME": st.datetimes(*map(datetime.fromisoformat, ("0001-01-02", "9999-12-30")), timezones=ZONES),
     "UUID": st.uuids(),
 }
 

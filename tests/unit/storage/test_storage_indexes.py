@@ -223,6 +223,7 @@ def test_mirror_step_that_deletes_unread(end, phase):
     shard.do(begin_payload(1))
     shard.load(z="a", **{f"k{number}": "a" for number in range(1_001)})
     step = Step(after={"copy": 1}, cleared={"end": end}, rows=[{"key": b"k1", "value": document("a"), "version": 1}])
+    step.before.copy = 1
     assert shard.do(mirror_payload(T0, 1, step.SerializeToString())).kind is StepKind.DONE
     assert shard.index.phase is phase
     shard.build()
