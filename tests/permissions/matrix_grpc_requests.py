@@ -111,6 +111,8 @@ async def _operation(cluster: MatrixCluster, name: str, *step: str) -> tuple[str
             fields = await _key_request(cluster, table, name.lower())
         case "SCAN" | "SCAN_VIEW":
             fields = {"scan": {"start": ROW, "rows_max": 100, "bytes_max": 10_000}}
+        case "SCAN_INDEX" | "SCAN_INDEX_VIEW":
+            fields = {"scan": {"index_id": await cluster.index_id(table), "rows_max": 100, "bytes_max": 10_000}}
         case "TXN" | "READ_TXN":
             fields = {"key": ROW, "value": txn_pb2.Txn(**await _txn(cluster, *step)).SerializeToString()}
         case "CALL":
@@ -140,7 +142,7 @@ async def _operation(cluster: MatrixCluster, name: str, *step: str) -> tuple[str
             if name == "DECIDE_KEYED":
                 asked.is_keyed = True
             fields = {"value": asked.SerializeToString()}
-    if name in ("SCAN_VIEW", "CONFIRM_VIEW", "CLOSE_VIEW"):
+    if name in ("SCAN_VIEW", "SCAN_INDEX_VIEW", "CONFIRM_VIEW", "CLOSE_VIEW"):
         fields["view"] = storage_pb2.ViewOpened.FromString((await cluster.execute(table, kind="OPEN_VIEW")).value).view
     return table, {"kind": name, **fields}
 

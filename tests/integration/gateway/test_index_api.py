@@ -15,7 +15,7 @@ from flotta_coordinator.core.indexes.index_reports import IndexReports
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_proto.regatta import regatta_pb2, regatta_pb2_grpc
-from whole_cluster import running_in_thread
+from whole_cluster import ANY, running_in_thread
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 
@@ -29,7 +29,8 @@ class User:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with running_in_thread(tmp_path_factory.mktemp("indexes"), nodes=1, backup_dir=None) as (loop, whole):
+    options = {"nodes": 1, "backup_dir": None, "of_gateway": {"regatta_listen": ANY}}
+    with running_in_thread(tmp_path_factory.mktemp("indexes"), **options) as (loop, whole):
         loop.run(whole.create(1, 1))
         yield whole
 
@@ -207,11 +208,8 @@ def test_other_faces_and_smart_clients_report_duplicates(cluster, client):
     with flotta.Client.smart(cluster.coordinator, internal_token="token") as smart, pytest.raises(DuplicateError):
         smart.put("b", value)
     with grpc.insecure_channel(f"127.0.0.1:{cluster.gateway.port}") as channel:
-        response, armada = (
-            KvGatewayStub(channel).Put(kv.PutRequest(key=b"b", value=value)),
-            regatta_pb2_grpc.KVStub(channel),
-        )
+        response = KvGatewayStub(channel).Put(kv.PutRequest(key=b"b", value=value))
         assert response.status.code == kv.Status.PRECONDITION_FAILED
         raise_in_doubt(response)  # a duplicate settles the outcome of a retried write
         with pytest.raises(grpc.RpcError, match="duplicate value in unique index 'n'"):
-            armada.Put(regatta_pb2.PutRequest(table=b"default", key=b"b", value=value))
+            regatta_pb2_grpc.KVStub(channel).Put(regatta_pb2.PutRequest(table=b"default", key=b"b", value=value))

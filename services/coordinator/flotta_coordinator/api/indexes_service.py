@@ -10,7 +10,7 @@ from flotta_proto.flotta import indexes_pb2_grpc
 
 from flotta_coordinator.api import tables_service, wire
 from flotta_coordinator.core.commands.index_commands import CreateIndex, DropIndex
-from flotta_coordinator.core.state import Table
+from flotta_coordinator.core.state import ClusterState, Table
 from flotta_coordinator.member import Context, CoordinatorMember, MemberService, at_leader, reply_of, time_left_ms
 
 
@@ -58,3 +58,7 @@ def check_index_level(member: CoordinatorMember) -> None:
     """The planner may move a shard to any node, so all must know indexes."""
     tables_service.check_coordinators(member, *INDEX_ENTRIES)
     tables_service.check_nodes(member, tables_service.living_nodes(member.store.state()), *INDEX_ENTRIES)
+
+
+def has_restored_indexes(state: ClusterState) -> bool:
+    return not any(index.is_building for table in state.tables.values() if table.restoring for index in table.indexes)

@@ -18,7 +18,7 @@ from flotta_proto.flotta import operator_pb2_grpc
 from google.protobuf.message import Message
 
 from flotta_coordinator.api import split_switch, wire
-from flotta_coordinator.api.indexes_service import check_index_level
+from flotta_coordinator.api.indexes_service import check_index_level, has_restored_indexes
 from flotta_coordinator.api.space_check import check_space
 from flotta_coordinator.api.tables_service import (
     TAGS_LEVEL,
@@ -261,6 +261,8 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
     @at_leader()
     async def FinishRestore(self, request: pb.FinishRestoreRequest, context: Context) -> pb.OrderResponse:
         check_coordinators(self._member, RESTORES_LEVEL, RESTORES)
+        # Rows are indexed as they arrive, so this is short. A stalled build must not keep the table from taking writes.
+        await self._member.wait_until(has_restored_indexes, time_left_ms(context) // 2)
         command = copy_commands.FinishRestore(request.number, request.outcome)
         result = refuse_bad_argument(await self._member.pipeline.submit(command))
         if isinstance(result, Applied):
