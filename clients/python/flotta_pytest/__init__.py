@@ -11,7 +11,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Generator, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -169,6 +169,7 @@ def _run_server(folder: Path) -> Iterator[str]:
 
 
 def _delete_all_data(client: Client) -> None:
+    from flotta import InvalidArgumentError
     from flotta_cluster.table_options import OPTIONS  # pytest loads this plugin in every run
 
     for table in client.tables():
@@ -176,6 +177,7 @@ def _delete_all_data(client: Client) -> None:
             client.drop_table(table.name)
         elif defaults := {name: option.kind() for name, option in OPTIONS.items() if getattr(table, name)}:
             client.set_table_options(table.name, **defaults)
-    for index in client.indexes():
-        client.drop_index(index.name)
+    with suppress(InvalidArgumentError):  # a server of an earlier release has no indexes
+        for index in client.indexes():
+            client.drop_index(index.name)
     client.delete_range(count=False)

@@ -15,9 +15,16 @@ from flotta_coordinator.core.indexes.index_reports import IndexReports
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_proto.regatta import regatta_pb2, regatta_pb2_grpc
+from flotta_replica.registry import Registry
 from whole_cluster import ANY, running_in_thread
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
+registry = Registry()
+
+
+@registry.command("register")
+def register(txn, key):
+    txn.put(key, b'{"email":"x"}')
 
 
 @dataclass
@@ -29,7 +36,12 @@ class User:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    options = {"nodes": 1, "backup_dir": None, "of_gateway": {"regatta_listen": ANY}}
+    options = {
+        "nodes": 1,
+        "backup_dir": None,
+        "of_gateway": {"regatta_listen": ANY},
+        "of_nodes": {"functions": __name__},
+    }
     with running_in_thread(tmp_path_factory.mktemp("indexes"), **options) as (loop, whole):
         loop.run(whole.create(1, 1))
         yield whole
@@ -94,6 +106,10 @@ def test_bad_queries_and_values_are_refused(new_table):
     ):
         with pytest.raises(InvalidArgumentError, match=message):
             call()
+    users.drop_index("seen")
+    with pytest.raises(NoIndexError):
+        index.count()
+    users.put("c", User("x", seen=naive))
 
 
 def test_unique_index_fails_on_duplicates_until_they_are_repaired(client, new_table):
@@ -169,6 +185,7 @@ def test_duplicate_fails_every_write_whole_and_without_a_retry(new_table):
     groups = [["{a}3"], *[["{a}3", "{b}3"], ["{b}3", "{a}3"]] * 2]  # each shard decides, and the router has its fence
     for call in (
         partial(users.put, "{a}3", taken),
+        partial(users.call, "register", b"{a}3", key="{a}"),
         partial(users.session().put, "{a}3", taken),
         partial(users.update, "{a}2", lambda _: taken),
         users.conditional().if_exists("{a}1").put("{a}3", taken).commit,
@@ -180,6 +197,8 @@ def test_duplicate_fails_every_write_whole_and_without_a_retry(new_table):
         assert pickle.loads(pickle.dumps(caught.value)).index == "email"
         assert keys(users.scan()) == "{a}1{a}2"
     assert runs == groups * 2
+    first, second = users.call_many([flotta.Call("register", key, key=key) for key in (b"{c}1", b"{c}2")])
+    assert (first, type(second)) == (None, DuplicateError)
     assert [type(result) for result in users.batch([flotta.Put(key, taken) for key in groups[1]])] == [
         DuplicateError,
         int,
@@ -203,8 +222,10 @@ def test_duplicate_that_comes_from_a_stale_read_is_a_conflict(new_table):
 
 
 def test_other_faces_and_smart_clients_report_duplicates(cluster, client):
-    client.create_index("n", [IndexField("n", int)], unique=True)
-    client.put("a", value := b'{"n":1}')
+    client.create_table("armada")
+    for table in (client, client.table("armada")):
+        table.create_index("n", [IndexField("n", int)], unique=True)
+        table.put("a", value := b'{"n":1}')
     with flotta.Client.smart(cluster.coordinator, internal_token="token") as smart, pytest.raises(DuplicateError):
         smart.put("b", value)
     with grpc.insecure_channel(f"127.0.0.1:{cluster.gateway.port}") as channel:
@@ -212,4 +233,4 @@ def test_other_faces_and_smart_clients_report_duplicates(cluster, client):
         assert response.status.code == kv.Status.PRECONDITION_FAILED
         raise_in_doubt(response)  # a duplicate settles the outcome of a retried write
         with pytest.raises(grpc.RpcError, match="duplicate value in unique index 'n'"):
-            regatta_pb2_grpc.KVStub(channel).Put(regatta_pb2.PutRequest(table=b"default", key=b"b", value=value))
+            regatta_pb2_grpc.KVStub(channel).Put(regatta_pb2.PutRequest(table=b"armada", key=b"b", value=value))

@@ -54,6 +54,12 @@ def test_late_commands_do_not_reach_a_newer_index(world):
     assert world.state == before
 
 
+def test_definitions_of_all_tables_share_a_limit(world, monkeypatch):
+    monkeypatch.setattr("flotta_coordinator.core.indexes.index_transitions.DEFINITIONS_BYTES_MAX", 100)
+    create(world, make(world, "users", 1), spec())
+    assert "exceed 100 bytes" in refused(world, CreateIndex(make(world, "more", 1).table_id, spec())).message
+
+
 def test_builds_and_resharding_exclude_each_other(world):
     table = make(world, "users", 2)
     index_id = create(world, table, spec())

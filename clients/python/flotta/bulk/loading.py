@@ -163,7 +163,7 @@ class Loading:
                 if isinstance(result, _PASSING):
                     waiting.append((row, put))
                     stuck = result
-                elif isinstance(result, errors.InvalidArgumentError):
+                elif isinstance(result, errors.InvalidArgumentError | errors.DuplicateError):
                     refused.append((row, result))
                 elif isinstance(result, errors.VersionMismatchError):
                     self.skipped += self._if_absent

@@ -20,6 +20,9 @@ from flotta_coordinator.core.operations.operations import running
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import OperationKind, Promotion, Table
 
+DEFINITIONS_BYTES_MAX = 2 << 20  # of all tables, because the whole map must fit into one message
+FIELD_BYTES = 64  # besides its path and default
+
 
 def create_index(draft: Draft, command: CreateIndex) -> Applied:
     table, spec = draft.existing_table(command.table_id), command.spec
@@ -34,6 +37,10 @@ def create_index(draft: Draft, command: CreateIndex) -> Applied:
         raise checks.unmet("name", f"{table.name} has {INDEXES_MAX} indexes, the limit; drop one first")
     if obstacle := _why_impossible(table, spec, grows=table.options.grow):
         raise checks.unmet("fields", obstacle)
+    specs = [spec, *(record.spec for owner in draft.base.tables.values() for record in owner.indexes)]
+    fields = (field for other in specs for field in other.fields)
+    if sum(FIELD_BYTES + len((field.path + field.default_part).encode()) for field in fields) > DEFINITIONS_BYTES_MAX:
+        raise checks.unmet("name", f"the cluster's indexes would exceed {DEFINITIONS_BYTES_MAX} bytes of definitions")
     draft.put_table(_with(table, [*others, IndexRecord(draft.new_sequence(), spec)]))
     return _decided(draft, table, "index-created", f"{index} is being built")
 

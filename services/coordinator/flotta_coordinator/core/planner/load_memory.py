@@ -160,7 +160,8 @@ class LoadMemory:
             )
         for table_id, shards in sorted(by_table.items()):
             table = state.tables[table_id]
-            if not (table.dropping or table.successor or why_never_grows(table)):
+            is_indexing = any(index.is_building for index in table.indexes)
+            if not (table.dropping or table.successor or is_indexing or why_never_grows(table)):
                 shards.sort(key=lambda shard: (-shard.bytes, shard.shard_id))
                 grow = table.options.grow
                 yield StrainedTable(table_id, table.name, table.num_shards, table.tags, grow, tuple(shards))

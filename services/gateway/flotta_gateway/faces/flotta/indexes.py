@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed, ServiceError
+from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed, ServiceError, Unavailable, Unfinished
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.indexes.definitions import check_index_name
 from flotta_cluster.indexes.queries import range_of
@@ -35,7 +35,15 @@ class FlottaIndexesService(CoordinatorProxy, IndexesServicer):
         listed = await self._authorize_change(request, context)
         ids = {status.index.name: status.index.id for status in listed.indexes}
         request.index_id = request.index_id or ids.get(request.name, 0)  # the call below may be retried
-        return await self._ask("Drop", request, context)
+        response, scanner = await self._ask("Drop", request, context), self._gateway.scanner
+        deadline_ms = self._gateway.deadline_ms(context)
+        # With an older map, the caller's next query would wait for shards to build the index.
+        while scanner.maps.current.version < response.map_version:
+            try:
+                await scanner.pause(0, deadline_ms, "the index is dropped, but this gateway still has an older map")
+            except Unavailable as late:
+                raise Unfinished(late.message) from None
+        return response
 
     async def List(self, request: pb.ListIndexesRequest, context: Any) -> pb.ListIndexesResponse:
         return await self._list(request.table or DEFAULT_TABLE, Right.READ, context)
