@@ -132,7 +132,7 @@ def test_shard_state_round_trips_and_invalid_states_are_refused() -> None:
         with pytest.raises(ValueError, match="needs an id"):
             new_shard_state(*names, 0, 1)
     with pytest.raises(ValueError, match="format"):
-        decode_state(b"\x07" + encode_state(state)[1:])
+        decode_state(b"\x0a" + encode_state(state)[1:])
 
 
 def test_limits_name_the_field_and_the_limit() -> None:

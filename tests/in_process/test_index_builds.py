@@ -1,0 +1,38 @@
+"""An index build waits for disk space, and continues under another leader."""
+
+from calm_cluster import small_cluster
+from flotta_proto.flotta import indexes_pb2 as pb
+from flotta_proto.flotta.indexes_pb2_grpc import IndexesStub, IndexQueriesStub
+from flotta_storage.indexes import builder
+from test_prepared_splits import KEYS, ask, put
+
+
+def test_build_waits_for_a_full_follower_and_resumes_after_a_failover(monkeypatch):
+    monkeypatch.setattr(builder, "STEP_ROWS", 1)
+    monkeypatch.setattr(builder, "PAUSE_MS", 200)
+    with small_cluster(nodes=3) as calm:
+
+        def status_after(wait_ms):
+            calm.wait(wait_ms)
+            return ask(calm, IndexesStub, "List", pb.ListIndexesRequest(table="default")).indexes[0]
+
+        for key in KEYS:
+            put(calm, key, b'{"a": 1}')
+        nodes = calm.world.storages
+        follower, _, leader = sorted(nodes, key=lambda node: node.backend.duties.leads(node.table.of_shard("shard-0")))
+        index = {"name": "a", "fields": [{"path": "a", "type": "INT"}]}
+        ask(calm, IndexesStub, "Create", pb.CreateIndexRequest(table="default", index=index))
+        calm.wait(1_000)
+        follower.backend.disk_account.spare_bytes = lambda: -(5 << 20)
+        stalled = status_after(3_000)
+        assert f"on {follower.name} needs at least another 5MiB" in stalled.waits_for
+        put(calm, KEYS[0], b"not JSON")
+        assert 0 < stalled.rows == status_after(1_000).rows < len(KEYS)
+
+        leader.pause()
+        del follower.backend.disk_account.spare_bytes
+        built = status_after(12_000)
+        assert (built.index.ready, built.rows, built.invalid_rows, built.waits_for) == (True, len(KEYS), 1, "")
+        page = calm.call(IndexQueriesStub, "Query", pb.QueryRequest(index="a"))
+        assert [entry.key for entry in page.entries] == sorted(KEYS[1:])
+        leader.resume()
