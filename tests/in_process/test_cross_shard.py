@@ -124,6 +124,7 @@ def request_at(node, kind, key):
     return {
         pb.SCAN: {"scan": scan},
         pb.SCAN_INDEX: {"scan": scan},
+        pb.SCAN_SHARDS: {"scan": scan},
         pb.CLEAR: {"scan": scan},
         pb.TXN: {"key": key, "message": Txn(success=[{"add": {"key": key, "number": 1}}])},
         pb.READ_TXN: {"key": key, "message": Txn(success=[{"get": {"key": key}}])},
@@ -175,6 +176,19 @@ def test_writes_wait_for_a_locked_unique_value(node):
     assert "does not fit unique index 'email'" in node.ask(pb.CALL, **request_at(node, pb.CALL, key)).message
     node.set_indexes()
     assert node.ask(pb.SCAN_INDEX, scan={"index_id": 2, "rows_max": 1}).code == Status.UNAVAILABLE
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_merged_scan_reports_only_a_lock_that_it_reaches(node, reverse):
+    keys, attempt = [new_key(index) for index in (0, 1, 1, 1, 0)], node.attempt()
+    for position in (0, 1, 3, 4):
+        node.ask(pb.PUT, shard_index(keys[position], 2), key=keys[position])
+    node.prepare(attempt, puts(keys[2]))
+    others = {"more_shard_ids": ["shard-1"], "more_epochs": [node.replica().state().epoch]}
+    scan = {"start": keys[0], "end": keys[-1] + b"\0", "reverse": reverse, "bytes_max": 999}
+    short, long = (node.ask(pb.SCAN_SHARDS, 0, scan={**scan, "rows_max": rows}, **others) for rows in (1, 2))
+    node.finish(attempt)
+    assert short.code == Status.OK and long.locked
 
 
 def test_shared_locks_block_only_writes(node):

@@ -1,7 +1,9 @@
 //! A client's value, under an index of each type. Its position must split into the parts and the key again, and must
-//! not depend on the space around the value.
+//! not depend on the space around the value. The input is also read as a query of that index.
 
-use flotta_native::kv::index::{Encoder, INVALID, PARTS_BYTES_MAX};
+use flotta_native::fast_path::query::Query;
+use flotta_native::fast_path::routes::Table;
+use flotta_native::kv::index::{is_part, Encoder, INVALID, PARTS_BYTES_MAX};
 use flotta_native::kv::stored::Head;
 
 const KEY: &[u8] = b"{#}k#";
@@ -21,6 +23,11 @@ pub fn check(input: &[u8]) {
         if parts != [INVALID] {
             assert!(parts.len() <= PARTS_BYTES_MAX && parts.ends_with(b"#"));
             assert_eq!(parts.iter().filter(|byte| **byte <= b'#').count(), 4);
+            assert!(is_part(kind, parts.split_inclusive(|byte| *byte == b'#').next().unwrap()));
+        }
+        let indexes = [("i".to_string(), (1, vec![("a".to_string(), kind), ("$tag".to_string(), 1)]))].into();
+        if let Some(query) = Query::read(input, &[("t".into(), Table { indexes, ..Table::default() })].into()) {
+            assert!(query.start[0] > INVALID && query.start.len().max(query.end.len()) <= 2 * PARTS_BYTES_MAX);
         }
     }
 }

@@ -36,6 +36,13 @@ def entry_bounds(index_id: int, start: bytes, end: bytes) -> tuple[bytes, bytes]
     return prefix + (start or FIRST_VALID), prefix + (end or POSITIONS_END)
 
 
+def with_positions(block: bytes, positions: dict[bytes, bytes]) -> bytes:
+    """Replace the `keys` of a serialised `ScanPart` by their positions."""
+    part = ScanPart.FromString(block)
+    part.keys[:] = map(positions.__getitem__, part.keys[:])
+    return part.SerializeToString()
+
+
 class IndexCursor(Cursor):
     """With `checks_locks`, the view must also have the locks and the pending entries."""
 
@@ -58,9 +65,7 @@ class IndexCursor(Cursor):
         self._locked: list[bytes] = []  # entries
 
     def serialised(self) -> bytes:
-        part = ScanPart.FromString(super().serialised())
-        part.keys[:] = map(self._positions.__getitem__, part.keys[:])
-        return part.SerializeToString()
+        return with_positions(super().serialised(), self._positions)
 
     def locked_keys(self) -> list[bytes]:
         """Keys whose open parts may change this chunk, once it has ended."""
