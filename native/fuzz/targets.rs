@@ -281,7 +281,13 @@ pub fn fast_path_requests(input: &[u8]) {
     (pages.rows_max, pages.page_bytes_max) = (100, 1 << 10);
     if let Some((page, request)) = Page::read(message, &pages) {
         let mut frame = Vec::new();
-        page.complete(request).put_into(&mut frame, b"\x1a\x01s\x20\x07", 5, 900);
+        let range = page.range(1.0);
+        flotta_native::fast_path::request::Request { value: &range, ..request }.put_into(
+            &mut frame,
+            b"\x1a\x01s\x20\x07",
+            5,
+            900,
+        );
         assert!(Fields(&frame).all(|field| field.is_some()) && pages.bytes() > 0);
     }
     assert_eq!(pages.bytes(), 0);

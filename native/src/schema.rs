@@ -308,6 +308,16 @@ pub mod put_step {
     pub const VALUE: u64 = 2;
     pub const TTL_MS: u64 = 3;
 }
+/// flotta.indexes.v1.QueryRequest
+pub mod query_request {
+    pub const TABLE: u64 = 1;
+    pub const INDEX: u64 = 2;
+    pub const VALUES: u64 = 3;
+    pub const START: u64 = 4;
+    pub const END: u64 = 5;
+    pub const ALL_FIELDS: u64 = 6;
+    pub const SCAN: u64 = 8;
+}
 /// flotta.storage.v1.ReadBarrier
 pub mod read_barrier {
     pub const GROUP_ID: u64 = 1;
@@ -381,6 +391,7 @@ pub mod scan_range {
     pub const COUNT_ONLY: u64 = 5;
     pub const ROWS_MAX: u64 = 6;
     pub const BYTES_MAX: u64 = 7;
+    pub const INDEX_ID: u64 = 60;
 }
 /// flotta.kv.v1.ScanRequest
 pub mod scan_request {

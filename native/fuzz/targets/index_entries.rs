@@ -26,8 +26,11 @@ pub fn check(input: &[u8]) {
             assert!(is_part(kind, parts.split_inclusive(|byte| *byte == b'#').next().unwrap()));
         }
         let indexes = [("i".to_string(), (1, vec![("a".to_string(), kind), ("$tag".to_string(), 1)]))].into();
-        if let Some(query) = Query::read(input, &[("t".into(), Table { indexes, ..Table::default() })].into()) {
-            assert!(query.start[0] > INVALID && query.start.len().max(query.end.len()) <= 2 * PARTS_BYTES_MAX);
+        if let Some(query) = Query::read(input, &[("t".into(), Table { indexes, ..Table::default() })].into())
+        {
+            assert!(
+                query.start[0] > INVALID && query.start.len().max(query.end.len()) <= 2 * PARTS_BYTES_MAX
+            );
         }
     }
 }

@@ -74,7 +74,11 @@ impl Page {
     }
 
     /// Like `read`, but a query gives the range.
-    pub fn read_with<'a>(message: &'a [u8], pages: &Pages, query: Option<&Query<'_>>) -> Option<(Page, Request<'a>)> {
+    pub fn read_with<'a>(
+        message: &'a [u8],
+        pages: &Pages,
+        query: Option<&Query<'_>>,
+    ) -> Option<(Page, Request<'a>)> {
         let (mut request, mut seen) = (Request { kind: Kind::Scan, ..Request::default() }, 0);
         let (mut keys, mut numbers, mut token) = ([&b""[..]; 3], [0; 5], &b""[..]);
         for field in Fields(message) {
@@ -150,7 +154,8 @@ impl Page {
             .for_each(|(field, number)| put_number(&mut range, field, number));
         put_number(&mut range, scan_range::INDEX_ID, query.map_or(0, |query| query.index_id));
         let page = Page {
-            is_within_one_tag: query.map_or(is_within_one_tag(&start, &end), |query| query.tagged_key.is_some()),
+            is_within_one_tag: query
+                .map_or(is_within_one_tag(&start, &end), |query| query.tagged_key.is_some()),
             start: query.and_then(|query| query.tagged_key.clone()).unwrap_or(start),
             token_head,
             range,
@@ -203,7 +208,11 @@ impl Page {
 
     /// Of the request to a single shard.
     pub fn kind(&self) -> Kind {
-        if self.token_head.is_empty() { Kind::Scan } else { Kind::ScanIndex }
+        if self.token_head.is_empty() {
+            Kind::Scan
+        } else {
+            Kind::ScanIndex
+        }
     }
 
     pub fn is_merged(&self) -> bool {

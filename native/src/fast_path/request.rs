@@ -65,8 +65,8 @@ impl Method {
             "Delete" => Some(Kind::Delete),
             "Scan" => Some(Kind::Scan),
             "Query" if service == "flotta.indexes.v1.IndexQueries" => {
- return Some(Method { kind: Some(Kind::ScanIndex), names_table: true });
-}
+                return Some(Method { kind: Some(Kind::ScanIndex), names_table: true });
+            }
             "Commit" => Some(Kind::Txn),
             "Batch" => None,
             _ => return None,

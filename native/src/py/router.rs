@@ -118,7 +118,15 @@ impl FastPathRouter {
             })
         });
         let places = places.into_iter().map(|place| place.unwrap_or(u32::MAX)).collect();
-        let table = Table { has_tags, is_mirror, writable_id, indexes, routes: routes.collect(), places, requests: 0 };
+        let table = Table {
+            has_tags,
+            is_mirror,
+            writable_id,
+            indexes,
+            routes: routes.collect(),
+            places,
+            requests: 0,
+        };
         self.driver.lock().set_table(name, table);
         Ok(())
     }

@@ -41,11 +41,11 @@ class MergingNodes:
         for key in KEYS:
             self.put(key, key)
 
-    def route(self, shards):
+    def route(self, shards, has_tags=False, **options):
         heads = [pb.Operation(shard_id=f"shard-{index}", epoch=1).SerializeToString() for index in range(shards)]
         addresses = [str(index % len(self.nodes)) for index in range(shards)]
         routes = [(head, address, (address,), shards, 0) for head, address in zip(heads, addresses, strict=True)]
-        self.router.set_table("default", False, routes, list(range(shards)))
+        self.router.set_table("default", has_tags, routes, list(range(shards)), **options)
 
     def put(self, key, value, ttl_ms=0):
         machine = self.replicas[key_hash(key) % len(self.replicas)].machine

@@ -46,10 +46,13 @@ fn decode_integer(body: &[u8]) -> Option<String> {
     (!digits.is_empty() && digits.iter().all(u8::is_ascii_digit)).then_some(())?;
     let is_negative = length.is_ascii_uppercase();
     let value = |digit: &u8| i128::from(*digit) - i128::from(if is_negative { b'9' } else { b'0' });
-    let number = digits.iter().try_fold(0_i128, |sum, digit| sum.checked_mul(10)?.checked_add(value(digit)))?;
+    let number =
+        digits.iter().try_fold(0_i128, |sum, digit| sum.checked_mul(10)?.checked_add(value(digit)))?;
     Some(number.to_string())
 }
 
 fn hex(digits: &[u8]) -> Option<u64> {
-    digits.iter().try_fold(0, |sum: u64, digit| Some((sum << 4) | u64::from(char::from(*digit).to_digit(16)?)))
+    digits
+        .iter()
+        .try_fold(0, |sum: u64, digit| Some((sum << 4) | u64::from(char::from(*digit).to_digit(16)?)))
 }

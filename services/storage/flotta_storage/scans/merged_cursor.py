@@ -165,7 +165,8 @@ def _rows_of_entries(
     for entry, _ in entries:
         key = spec.key_of(entry)
         index = key_hashes(hashed_parts(first.table, (key,)))[0] % count if len(shards) > 1 else first.shard_index
-        row = shards[index][0].machine.view().get(row_key := DATA_PREFIX + key)
+        row_key = DATA_PREFIX + key
+        row = shards[index][0].machine.view().get(row_key) if index in shards else None
         if row is None or entries_of([(row_key, row)]) != [entry]:
             raise MergeDeclined("an entry is stale")
         positions[key] = entry[POSITION_AT:]

@@ -1,0 +1,102 @@
+"""Index queries that the native router makes have the ranges, tokens and rows of those in Python."""
+
+from datetime import UTC, date, datetime
+from random import Random
+from uuid import UUID
+
+import pytest
+from flotta_cluster.errors import InvalidArgument
+from flotta_cluster.hashing import shard_index
+from flotta_cluster.indexes.queries import range_of
+from flotta_cluster.indexes.values import encode_part
+from flotta_consensus.api import EntryKind, LogEntry
+from flotta_gateway.faces.flotta.scans import token_of
+from flotta_proto.flotta import storage_pb2 as pb
+from flotta_proto.flotta.indexes_pb2 import QueryRequest
+from flotta_proto.flotta.kv_pb2 import ScanRequest
+from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
+from flotta_storage.indexes.build_commands import build_payload, define_payload
+from flotta_storage.indexes.catalog import IndexSpec
+from test_storage_merged_scans import KEYS, MergingNodes, keys_in
+
+SAMPLES = {
+    ("a", 1): ["", "Zoë #{%}", "x" * 300],
+    ("b", 2): [0, -120, 10**25],
+    ("c", 3): [0.0, -1.5, 1.7e308],
+    ("d", 4): [True, False],
+    ("e", 5): [date(2024, 2, 29)],
+    ("f", 6): [datetime(2024, 2, 29, 1, 2, 3, 4, UTC)],
+    ("g", 7): [UUID(int=255)],
+    ("$tag", 1): ["ann", "x{a b}", b"{s:\xff#}", "a}", ""],
+}
+
+
+class QueriedNodes(MergingNodes):
+    def __init__(self, shards, nodes):
+        super().__init__(shards, nodes)
+        self.router.serve(["/flotta.indexes.v1.IndexQueries/Query"])
+        self.route(shards, indexes={"i": (7, [("a", 2)])})
+
+    def apply(self, payload):
+        for machine in (replica.machine for replica in self.replicas):
+            machine.apply_many([LogEntry(machine.applied_index() + 1, 2, EntryKind.NORMAL, payload)])
+
+    def offer(self, **fields):
+        return self.router.offer(
+            1, 0, QueryRequest(table="default", index="i", scan=fields).SerializeToString(), now_us=0
+        )
+
+
+@pytest.mark.parametrize(("shards", "nodes"), [(1, 1), (8, 1), (8, 3)])
+def test_pages_follow_the_index(shards, nodes):
+    world, valid = QueriedNodes(shards, nodes), KEYS[:300]
+    for key in valid:
+        world.put(key, b'{"a": %d}' % (int(key) % 13))
+    world.apply(define_payload(1, [IndexSpec(7, "i", False, (("a", 2, b""),))]))
+    assert world.page() is None
+    world.apply(build_payload(0, 7))
+    expected = sorted(valid, key=lambda key: int(key) % 13)
+    for limits in ({"limit": 17}, {"limit_bytes": 2_000}, {}):
+        assert keys_in(world.pages(**limits)) == expected == keys_in(world.pages(reverse=True, **limits))[::-1]
+    assert world.page(count_only=True).count == len(valid)
+    token = world.page(limit=1).next_page_token
+    assert token == b"7:" + token_of(ScanRequest(start=b"-:#"), b"i:a0#013")
+    assert not world.offer(page_token=b"8" + token[1:]) and not world.offer(prefix=b"0")
+    if (shards, nodes) == (8, 1):
+        assert world.page(lambda: world.put(b"new", b"{}")) is None
+
+
+def test_router_takes_only_queries_with_the_range_that_python_computes():
+    world, random, taken, refused = QueriedNodes(4, 1), Random(1), 0, 0
+
+    def part_for(field):
+        part = bytearray(encode_part("", random.choice([None, *SAMPLES[field]])))
+        if random.random() < 0.3:
+            at = random.randrange(len(part))
+            part[at : at + random.randrange(2)] = random.choices(b"079afAZs#%~+-\xff", k=random.randrange(2))
+        return bytes(part)
+
+    for call in range(4_000):
+        fields = random.sample(list(SAMPLES), 3)
+        index = IndexDefinition(fields=[{"path": path, "type": kind} for path, kind in fields[:2]])
+        world.route(4, True, indexes={"i": (7, fields[:2])})
+        count = random.randrange(3)
+        bounds = {name: part_for(fields[count]) for name in ("start", "end") if random.random() < 0.3}
+        query = QueryRequest(table="default", index="i", values=map(part_for, fields[:count]), **bounds)
+        query.all_fields = random.random() < 0.1
+        is_taken = world.router.offer(call, 0, query.SerializeToString(), now_us=0)
+        try:
+            start, end, tag = range_of(index, query)
+        except InvalidArgument:
+            refused += 1
+            assert not is_taken, query
+            continue
+        assert is_taken or start >= end > b"" or ("$tag", 1) in fields, query
+        for _, frame in world.router.take_frames():
+            (sent,) = pb.OperationFrame.FromString(frame).operations
+            assert (sent.scan.start, sent.scan.end, sent.scan.index_id) == (start, end, 7)
+            assert sent.kind == (pb.SCAN_INDEX if tag else pb.SCAN_SHARDS)
+            assert not tag or sent.shard_id == f"shard-{shard_index(tag, 4)}"
+            taken += 1
+        world.router.forget(call, 0)
+    assert taken > 1_000 < refused
