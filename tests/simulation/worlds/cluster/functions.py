@@ -22,5 +22,10 @@ def transfer(txn: CallTxn, source: bytes, target: bytes, amount: int, name: byte
     return balances[0] - amount
 
 
+@FUNCTIONS.command("store")
+def store(txn: CallTxn, key: bytes, value: bytes) -> None:
+    txn.put(key, value)
+
+
 async def at_once(work: Callable[[], T]) -> T:
     return work()

@@ -1,0 +1,1 @@
+"""Secondary indexes in a whole cluster."""

@@ -1,0 +1,141 @@
+"""Checks what clients read from one table's indexes against what they wrote.
+
+A read may see a write that began before the read ended, unless a later write of that key was acknowledged before the
+read began. Every written value is different, so a row identifies its write. The checks run at the end, when it is known
+which writes were rejected.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import pairwise
+from typing import Any, NamedTuple
+
+from flotta import Entry
+from flotta_sim.checkers import SafetyViolation
+from flotta_storage.core.rows import RowHeader
+from index_oracle import IndexQuery, extract
+
+from worlds.indexes.schema import FIELDS
+
+CLOCK_SLACK_MS = 50  # nodes estimate each other's clocks from delayed messages
+
+
+class Period(NamedTuple):
+    began_ms: float
+    ended_ms: float
+
+
+@dataclass(eq=False)
+class RowWrite:
+    rows: Mapping[bytes, bytes | None]  # None: deleted
+    began_ms: float
+    ended_ms: float = math.inf  # of its acknowledgement
+    is_rejected: bool = False
+
+
+class ReadPage(NamedTuple):
+    period: Period
+    entries: Sequence[Entry[bytes]]
+    is_last: bool
+
+
+class TableHistory:
+    """`headers`: those that replicas have stored with each value. Clients do not learn them from their writes."""
+
+    def __init__(self, headers: Mapping[bytes, set[RowHeader]]) -> None:
+        self._headers = headers
+        self.writes: dict[bytes, list[RowWrite]] = defaultdict(list)
+
+    def begin(self, rows: Mapping[bytes, bytes | None], now_ms: float) -> RowWrite:
+        write = RowWrite(rows, now_ms)
+        for key in rows:
+            self.writes[key].append(write)
+        return write
+
+    def _values(self, key: bytes, period: Period) -> list[bytes | None]:
+        """The values that the key may have had in the period, if nothing expired."""
+        writes = [write for write in self.writes[key] if not write.is_rejected and write.began_ms <= period.ended_ms]
+        floor_ms = max((write.began_ms for write in writes if write.ended_ms < period.began_ms), default=0)
+        return [write.rows[key] for write in writes if write.ended_ms >= floor_ms] + [None] * (not floor_ms)
+
+    def _positions(self, index: str, query: IndexQuery, key: bytes, period: Period) -> Iterator[Any]:
+        """Where the key may have been in the result; None: nowhere."""
+        for value in self._values(key, period):
+            if value is None:
+                yield None
+                continue
+            for header in self._headers.get(value, ()):
+                if header.expired(period.ended_ms + CLOCK_SLACK_MS):
+                    yield None
+                if not header.expired(period.began_ms - CLOCK_SLACK_MS):
+                    yield query.position(key, extract(FIELDS[index], key, value, header.create_ms, header.update_ms))
+
+    def check_pages(self, index: str, query: IndexQuery, pages: Sequence[ReadPage]) -> None:
+        def precedes(first: Any, second: Any) -> bool:
+            return first is None or second is None or (first > second if query.reverse else first < second)
+
+        low, since_ms = None, pages[0].period.began_ms
+        for page in pages:
+            context = f"{index}, {query}, {page.period}"
+            positions = [low, *(self._check_entry(index, query, entry, page.period) for entry in page.entries)]
+            if not all(precedes(*pair) for pair in pairwise(positions)):
+                raise SafetyViolation(f"rows are repeated or out of order: {positions}; {context}")
+            high = None if page.is_last else positions[-1]
+            # The previous page may have read beyond its last row.
+            period = Period(since_ms, page.period.ended_ms)
+            for key in sorted(self.writes.keys() - {entry.key for entry in page.entries}):
+                possible = set(self._positions(index, query, key, period))
+                # A row that moves may evade a page that is read in several steps.
+                if len(possible) == 1 and all(at and precedes(low, at) and precedes(at, high) for at in possible):
+                    raise SafetyViolation(f"a page lacks {key}: {context}")
+            low, since_ms = high, page.period.began_ms
+
+    def _check_entry(self, index: str, query: IndexQuery, entry: Entry[bytes], period: Period) -> Any:
+        values = extract(FIELDS[index], entry.key, entry.value, entry.create_time_ms, entry.update_time_ms)
+        if entry.value not in self._values(entry.key, period):
+            problem = "a stale or unwritten"
+        elif 0 < entry.expire_time_ms <= period.began_ms - CLOCK_SLACK_MS:
+            problem = "an expired"
+        elif (position := query.position(entry.key, values)) is None:
+            problem = "a non-matching"
+        else:
+            return position
+        raise SafetyViolation(f"a page has {problem} row: {entry}; {index}, {query}, {period}")
+
+    def check_count(self, index: str, query: IndexQuery, period: Period, count: int) -> None:
+        possible = [set(self._positions(index, query, key, period)) for key in self.writes]
+        low = sum(len(positions) == 1 and None not in positions for positions in possible)
+        high = sum(len(positions - {None}) for positions in possible)
+        if not low <= count <= high:
+            raise SafetyViolation(f"a count is {count}, not {low} to {high}: {index}, {query}, {period}")
+
+    def check_duplicate(self, index: str, rows: Mapping[bytes, bytes | None], period: Period) -> None:
+        """A write of `rows` was rejected, so another row held one of their values."""
+        wanted = _unique_values(index, list(rows.items()))
+        if len(set(wanted)) == len(wanted) and not any(
+            set(wanted) & self._held(index, key, period) for key in self.writes if key not in rows
+        ):
+            raise SafetyViolation(f"a DuplicateError, but no other row held {wanted}: {index}, {period}")
+
+    def check_failed_build(self, index: str, period: Period) -> None:
+        held = [values for key in self.writes for values in self._held(index, key, period)]
+        if len(set(held)) == len(held):
+            raise SafetyViolation(f"the build of {index} failed without duplicates: {period}")
+
+    def _held(self, index: str, key: bytes, period: Period) -> set[Any]:
+        def is_live(value: bytes) -> bool:
+            headers = self._headers.get(value)  # none if it was replaced within one batch of entries
+            return not headers or not all(header.expired(period.began_ms - CLOCK_SLACK_MS) for header in headers)
+
+        return {
+            *_unique_values(index, [(key, value) for value in self._values(key, period) if value and is_live(value)])
+        }
+
+
+def _unique_values(index: str, rows: Sequence[tuple[bytes, bytes | None]]) -> list[Any]:
+    extracted = (extract(FIELDS[index], key, value) for key, value in rows if value)
+    return [values for values in extracted if values and None not in values]

@@ -1,0 +1,90 @@
+"""Compares a replica's index entries with its rows, each time that it has applied log entries or restarted."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from functools import lru_cache
+from typing import Any
+from unittest.mock import patch
+
+from flotta_consensus.api import LogEntry
+from flotta_sim.checkers import SafetyViolation
+from flotta_sim.clock import stream
+from flotta_storage.core.rows import RowHeader, header_of, value_of
+from flotta_storage.indexes import builder, index_cursor
+from flotta_storage.indexes.catalog import IndexPhase, ShardIndex
+from flotta_storage.replicas.replica_table import Replica
+from index_oracle import encode, extract
+
+from worlds.cluster.world import ClusterWorld
+from worlds.indexes.schema import FIELDS
+
+
+@contextmanager
+def small_steps(seed: int) -> Iterator[None]:
+    """Builds and queries of a few rows take several steps, so that writes and faults meet them."""
+    rng = stream(seed, "indexes/steps")
+    with (
+        patch.multiple(builder, STEP_ROWS=rng.choice((2, 5)), PAUSE_MS=rng.choice((2, 30))),
+        patch.object(index_cursor, "STEP_ROWS", rng.choice((3, index_cursor.STEP_ROWS))),
+    ):
+        yield
+
+
+@lru_cache(maxsize=4_096)
+def _indexed(name: str, key: bytes, row: bytes) -> tuple[Any, bytes]:
+    """The row's values, and its position."""
+    header = header_of(row)
+    values = extract(FIELDS[name], key, value_of(row), header.create_ms, header.update_ms)
+    return values, (b"!" if values is None else encode(values)) + key
+
+
+class ReplicaChecks:
+    def __init__(self, cluster: ClusterWorld) -> None:
+        self.headers: dict[bytes, set[RowHeader]] = defaultdict(set)  # by value
+        self._cluster = cluster
+        self._nodes = {node.number: node for node in cluster.storages}
+        self._checked: set[tuple[int, int]] = set()  # the observer demands equal rows at one log index
+        self._verified_at: dict[tuple[int, int], int] = {}  # log indexes, by group and index id
+        cluster.observer.on_applied = self._applied
+
+    def _applied(self, node: int, group: int, entries: Sequence[LogEntry]) -> None:
+        self._cluster.shard_rules.applied(node, group, entries)
+        replica = self._nodes[node].table.of_group(group)
+        if replica is None or (group, replica.machine.applied_index()) in self._checked:
+            return
+        self._checked.add((group, replica.machine.applied_index()))
+        view = replica.machine.view()
+        rows = {key[1:]: row for key, row in view.scan(b"d", b"e")}
+        for row in rows.values():
+            self.headers[value_of(row)].add(header_of(row))
+        stored = {key for key, _ in view.scan(b"i", b"j")}
+        for index in replica.indexes().indexes:
+            prefix = b"i" + index.spec.id.to_bytes(8)
+            expected = {prefix + _indexed(index.spec.name, key, row)[1] for key, row in rows.items()}
+            if index.phase is not IndexPhase.FILLING and (missing := expected - stored):
+                raise _violation(replica, f"{index.spec.name} lacks the entries {sorted(missing)}")
+            stored -= expected
+            self._check_unique(replica, index, rows)
+            self._cluster.world.transcript.count("indexes_recomputed")
+        if stored:
+            raise _violation(replica, f"entries without a row or an index: {sorted(stored)}")
+
+    def _check_unique(self, replica: Replica, index: ShardIndex, rows: dict[bytes, bytes]) -> None:
+        """Loads and merges start another verification, but here they bring no duplicates."""
+        name, applied = (replica.group, index.spec.id), replica.machine.applied_index()
+        if index.spec.unique and index.phase is IndexPhase.READY:
+            self._verified_at.setdefault(name, applied)
+        if applied < self._verified_at.get(name, applied + 1):
+            return
+        state, now_ms = replica.state(), replica.machine.group_time_ms()
+        live = [(key, row) for key, row in rows.items() if state.owns(key) and not header_of(row).expired(now_ms)]
+        for values, count in Counter(_indexed(index.spec.name, *row)[0] for row in live).items():
+            if count > 1 and values is not None and None not in values:
+                raise _violation(replica, f"{count} live rows share {values} in the unique index {index.spec.name}")
+
+
+def _violation(replica: Replica, problem: str) -> SafetyViolation:
+    return SafetyViolation(f"{replica.shard_id} at {replica.machine.applied_index()}: {problem}")

@@ -1,0 +1,17 @@
+"""The events that a campaign of this world must trigger, and the other counts that it reports."""
+
+from __future__ import annotations
+
+from campaign import Simulator
+
+from worlds.indexes.world import run_indexes
+
+_DEMANDED = (
+    "builds", "unique_builds", "builds_failed", "builds_over_open_parts", "drops", "indexes_recomputed",
+    "states_compared", "puts", "deletes", "touches", "transactions", "calls", "clears", "loads", "duplicates_rejected",
+    "invalid_rows_rejected", "pages", "snapshot_pages", "counts", "rows_read", "invalid_rows_listed",
+    "scans_across_resharding", "children_compared", "merges", "move_ordered", "crashes", "partitions",
+    "snapshots_installed",
+)  # fmt: skip
+
+SIMULATOR = Simulator("indexes", run_indexes, {name: name.replace("_", " ") for name in _DEMANDED}, ("queries_failed",))

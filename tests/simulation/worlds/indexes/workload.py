@@ -1,0 +1,231 @@
+"""Writes of every kind, and index queries, through the SDK."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections import deque
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from itertools import count
+from typing import Any
+
+import flotta
+import grpc.aio
+from flotta import AsyncClient
+from flotta_proto.flotta.storage_pb2 import LoadRequest
+from flotta_proto.flotta.storage_pb2_grpc import BackupsStub
+from flotta_runtime.saved_rows import SavedRow, encode_row
+from flotta_sim.clock import US_PER_MS, stream
+from flotta_sim.rpc import TOKEN, SimChannel
+from flotta_storage.core.rows import RowHeader
+from index_oracle import BROKEN_VALUES, IndexQuery, draw_document, draw_query, extract
+
+from worlds.cluster.world import ClusterWorld
+from worlds.indexes.history import CLOCK_SLACK_MS, Period, ReadPage, TableHistory
+from worlds.indexes.schema import FIELDS, KEYS, LOADED_KEYS, SINGLE, TAGGED, TWIN_KEYS, UNIQUE
+from worlds.sdk.process import ClientProcess
+
+FAULTS = (flotta.UnavailableError, flotta.OutcomeUnknownError, flotta.RateLimitedError)
+REFUSALS = (flotta.NoIndexError, flotta.PreconditionFailedError)  # an index is dropped or building, a snapshot is lost
+TTLS_MS = (0, 0, 0, 0, 100, 600)
+Rows = Mapping[str, Mapping[bytes, bytes | None]]  # by table
+
+
+class IndexWorkload:
+    def __init__(self, cluster: ClusterWorld, process: ClientProcess, headers: Mapping[bytes, set[RowHeader]]) -> None:
+        self.histories = {table: TableHistory(headers) for table in KEYS}
+        self.indexes: dict[str, list[str]] = {table: [] for table in KEYS}  # those that may exist
+        self.contested: set[str] = set()  # tables whose writers try to break the unique index
+        self.checks: list[Callable[[], None]] = []
+        self._cluster, self._process = cluster, process
+        self._transcript = cluster.world.transcript
+        self._rng = rng = stream(cluster.world.seed, "indexes/workload")
+        self._serials = count(1)
+        self._recent = {table: deque[tuple[bytes, bytes]](maxlen=8) for table in KEYS}
+        self._codes: dict[bytes, str | None] = {}  # of each key's last acknowledged write
+        self._hot = {table: deque[tuple[bytes, str | None]](maxlen=4) for table in KEYS}  # just claimed or released
+        rare = (self._delete, self._touch, self._clear, self._load, self._swap, self._call, self._inherit)
+        self._writes = [self._put] * 4 + [self._transact] * rng.choice((1, 5))
+        self._writes += [write for write in rare if rng.random() < 0.7]
+
+    def now_ms(self) -> float:
+        world = self._cluster.world
+        return world.wall_ms + world.scheduler.now_us % US_PER_MS / US_PER_MS
+
+    def value(self, code: str | None = None) -> bytes:
+        document = draw_document(self._rng) | {"code": code, "serial": next(self._serials)}
+        return json.dumps(document, ensure_ascii=self._rng.random() < 0.5).encode()
+
+    def _neighbours(self, table: str, key: bytes = b"") -> list[bytes]:
+        """A key, and another one with its tag."""
+        key = key or self._rng.choice(KEYS[table])
+        return [key, self._rng.choice([other for other in KEYS[table] if other[:-1] == key[:-1] and other != key])]
+
+    def _draw_row(self, table: str, reuse: float = 0.15) -> tuple[bytes, bytes]:
+        """`reuse`: the probability of a code that another row has just claimed or released."""
+        rng = self._rng
+        key, code = rng.choice(KEYS[table]), f"c{next(self._serials)}" if rng.random() < 0.9 else None
+        if rng.random() < 0.04:
+            return key, rng.choice(BROKEN_VALUES) % next(self._serials)
+        if table in self.contested and self._hot[table] and rng.random() < reuse:
+            holder, code = rng.choice(self._hot[table])
+            key = self._neighbours(table, holder)[1]
+        self._hot[table].extend([(key, code), (key, self._codes.get(key))])
+        return key, self.value(code)
+
+    async def record(self, kind: str, rows: Rows, call: Awaitable[Any]) -> bool:
+        """Makes a write, and returns whether it was acknowledged."""
+        began_ms = self.now_ms()
+        writes = [self.histories[table].begin(some, began_ms) for table, some in rows.items()]
+        for table, some in rows.items():
+            self._recent[table].extend((key, value) for key, value in some.items() if value)
+        try:
+            await call
+        except (*FAULTS, grpc.aio.AioRpcError, flotta.DuplicateError, flotta.InvalidArgumentError) as error:
+            self._transcript.note("indexes", f"{kind} since {began_ms:.1f} {rows}: {type(error).__name__}")
+            self._check_error(error, rows, Period(began_ms, self.now_ms()))
+            for write in writes:
+                write.is_rejected = kind not in ("clears", "loads") and not isinstance(
+                    error, flotta.OutcomeUnknownError
+                )
+            return False
+        self._transcript.note("indexes", f"{kind} since {began_ms:.1f} {rows}")
+        self._transcript.count(kind)
+        for write in writes:
+            write.ended_ms = self.now_ms()
+            self._codes |= {key: (_code(value) or (None,))[0] for key, value in write.rows.items()}
+        return True
+
+    def _check_error(self, error: Exception, rows: Rows, period: Period) -> None:
+        if isinstance(error, flotta.DuplicateError):
+            (table,) = (table for table in rows if UNIQUE[table] == error.index)
+            self.checks.append(partial(self.histories[table].check_duplicate, error.index, rows[table], period))
+            self._transcript.count("duplicates_rejected")
+        elif isinstance(error, flotta.InvalidArgumentError):
+            # A touch has no rows here, and is rejected if the stored row is invalid.
+            if rows and all(_code(value) for some in rows.values() for value in some.values()):
+                raise error
+            self._transcript.count("invalid_rows_rejected")
+
+    async def write(self, client: AsyncClient) -> None:
+        await self._rng.choice(self._writes)(client, self._rng.choice((SINGLE, TAGGED, TAGGED)))
+
+    async def _put(self, client: AsyncClient, table: str, reuse: float = 0.4) -> None:
+        key, value = self._draw_row(table, reuse)
+        put = client.table(table).put(key, value, ttl_ms=self._rng.choice(TTLS_MS))
+        await self.record("puts", {table: {key: value}}, put)
+
+    async def _delete(self, client: AsyncClient, table: str) -> None:
+        key = self._rng.choice(KEYS[table])
+        await self.record("deletes", {table: {key: None}}, client.table(table).delete(key))
+
+    async def _touch(self, client: AsyncClient, table: str) -> None:
+        key, ttl_ms = self._rng.choice(KEYS[table]), self._rng.choice((0, 300))
+        await self.record("touches", {}, client.table(table).touch(key, ttl_ms=ttl_ms))
+
+    async def _call(self, client: AsyncClient, table: str) -> None:
+        key, value = self._draw_row(table)
+        await self.record("calls", {table: {key: value}}, client.table(table).call("store", key, value, key=key))
+
+    async def _swap(self, client: AsyncClient, table: str) -> None:
+        keys = self._neighbours(table)
+        codes = [self._codes.get(key) if table in self.contested else None for key in reversed(keys)]
+        await self.commit(client, {table: dict(zip(keys, map(self.value, codes), strict=True))})
+
+    async def _inherit(self, client: AsyncClient, table: str) -> None:
+        """Takes the code of a row that has expired, usually before it is swept."""
+        code = f"c{next(self._serials)}"
+        for key, ttl_ms in zip(self._neighbours(table), (20, 0), strict=True):
+            value = self.value(code)
+            await self.record("puts", {table: {key: value}}, client.table(table).put(key, value, ttl_ms=ttl_ms))
+            await asyncio.sleep(ttl_ms and (ttl_ms + CLOCK_SLACK_MS + 1) / 1_000)
+
+    async def _transact(self, client: AsyncClient, table: str) -> None:
+        """A rival put and a query follow while parts of the transaction may be open."""
+        rows: dict[str, dict[bytes, bytes | None]] = {}
+        for name in (table, TAGGED, self._rng.choice(list(KEYS))):
+            key, value = self._draw_row(name)
+            rows.setdefault(name, {})[key] = value if self._rng.random() < 0.85 else None
+        rival = asyncio.ensure_future(self._contest(client, name))
+        await self.commit(client, rows)
+        await self.read(client)
+        await rival
+
+    async def _contest(self, client: AsyncClient, table: str) -> None:
+        if table in self.contested:
+            await asyncio.sleep(self._rng.random() * 0.006)
+            await self._put(client, table, reuse=1)
+
+    async def commit(self, client: AsyncClient, rows: Rows) -> bool:
+        async def write_all(t: Any) -> None:
+            for table, some in rows.items():
+                for key, value in some.items():
+                    t.table(table).put(key, value) if value else t.table(table).delete(key)
+
+        return await self.record("transactions", rows, client.table(next(iter(rows))).transact(write_all))
+
+    async def _clear(self, client: AsyncClient, table: str) -> None:
+        start, end = sorted(self._rng.sample(KEYS[table], 2)) if self._rng.random() < 0.8 else (b"", b"")
+        keys = [key for key in KEYS[table] if start <= key < end] if end else [*KEYS[table], *LOADED_KEYS, *TWIN_KEYS]
+        clear = client.table(table).delete_range(start=start, end=end, count=False)
+        await self.record("clears", {table: dict.fromkeys(keys)}, clear)
+
+    async def _load(self, client: AsyncClient, table: str) -> None:
+        """As a restore does. Loads are not checked for duplicates, so the row has no code."""
+        state, now_ms = self._cluster.map_rules.newest, self._cluster.world.wall_ms
+        key, value = self._rng.choice(LOADED_KEYS), self.value()
+        table_id = state.table_named(table).table_id
+        shard = self._rng.choice([shard for _, shard in sorted(state.shards.items()) if shard.table == table_id])
+        if shard.leader:
+            channel = SimChannel(self._cluster.wires, self._process, state.nodes[shard.leader].address, TOKEN)
+            row = encode_row(SavedRow(key, value, 1, now_ms - 5_000, now_ms - 1_000, 0))
+            request = LoadRequest(shard_id=shard.shard_id, rows=row, group_time_ms=now_ms)
+            load = BackupsStub(channel).Load(request, timeout=1, metadata=channel.metadata)
+            await self.record("loads", {table: {key: value}}, load)
+
+    async def read(self, client: AsyncClient) -> None:
+        rng, began_ms = self._rng, self.now_ms()
+        table = rng.choice((SINGLE, TAGGED, TAGGED))
+        if not self.indexes[table]:
+            return
+        name = rng.choice(self.indexes[table])
+        times_ms = (int(began_ms) - rng.randrange(2_000) for _ in count())
+        rows = [extract(FIELDS[name], *row, next(times_ms), next(times_ms)) for row in self._recent[table]]
+        query = draw_query(rng, [*filter(None, rows)]) if any(rows) and rng.random() < 0.9 else IndexQuery(invalid=True)
+        try:
+            if rng.random() < 0.1:
+                async with client.table(table).snapshot() as view:
+                    await self.scan(table, view.index(name), query, Period(began_ms, self.now_ms()))
+            elif rng.random() < 0.2 and not query.invalid:
+                total = await client.table(table).index(name).count(*query.values, start=query.start, end=query.end)
+                period = Period(began_ms, self.now_ms())
+                self.checks.append(partial(self.histories[table].check_count, name, query, period, total))
+                self._transcript.count("counts")
+            else:
+                await self.scan(table, client.table(table).index(name), query)
+        except (*FAULTS, *REFUSALS) as error:
+            self._transcript.note("indexes", f"query of {table}/{name}: {error!r}")
+            self._transcript.count("queries_failed")
+
+    async def scan(self, table: str, index: Any, query: IndexQuery, snapshot: Period | None = None) -> None:
+        """`snapshot`: when the snapshot that `index` reads was taken."""
+        size, began_ms, pages = self._rng.choice((2, 4, 50, 50)), self.now_ms(), list[ReadPage]()
+        scan = partial(index.scan, *query.values, start=query.start, end=query.end, reverse=query.reverse)
+        shard_counts = set()
+        async for page in (index.invalid if query.invalid else scan)(page_size=size).pages():
+            if not pages:  # the list grows, so a scan that fails later is checked too
+                self.checks.append(partial(self.histories[table].check_pages, index.name, query, pages))
+            pages.append(ReadPage(snapshot or Period(began_ms, self.now_ms()), page.entries, not page.token))
+            keys = [entry.key for entry in page.entries]
+            self._transcript.note("indexes", f"page of {table}/{index.name} since {began_ms:.1f}: {keys}")
+            self._transcript.count("snapshot_pages" if snapshot else "pages")
+            self._transcript.count("invalid_rows_listed" if query.invalid else "rows_read", len(keys))
+            shard_counts.add(len(page.revisions))
+            await asyncio.sleep(self._rng.choice((0, 0, 0.1)) if page.token else 0)
+            began_ms = self.now_ms()
+        self._transcript.count("scans_across_resharding", len(shard_counts) > 1)
+
+
+def _code(value: bytes | None) -> tuple[Any, ...] | None:
+    return extract(FIELDS["code"], b"", value or b"{}")

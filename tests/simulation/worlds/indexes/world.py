@@ -1,0 +1,219 @@
+"""The SDK against the cluster simulator's processes, with indexes that are built, queried and dropped under faults.
+
+`replicas.py` checks stored entries after every apply, and `history.py` checks what the clients saw. The cluster's own
+observer compares the replicas with each other. Once the faults stop, every build must finish. Clocks are right
+throughout, so that the checks know which rows have expired.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from calm_cluster import small
+from flotta import AsyncClient, DuplicateError
+from flotta_cluster.errors import ServiceError
+from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
+from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
+from flotta_runtime.rpc.coordinator_link import CoordinatorLink
+from flotta_sim.clock import US_PER_MS, stream
+from flotta_sim.muted_logs import muted_logs
+from flotta_sim.network import NetworkProfile, PartitionMode
+from flotta_sim.rpc import sim_dial
+from flotta_storage.core.key_locks import writers_of
+from index_oracle import IndexQuery
+from sim.profile import FaultProfile, draw_delays, draw_raft
+from sim.result import RunResult
+
+from worlds.cluster.clears import few_rows_are_many
+from worlds.cluster.profile import ClusterProfile
+from worlds.cluster.splits import check_indexes, slow_pruning
+from worlds.cluster.world import ClusterWorld
+from worlds.indexes.history import Period
+from worlds.indexes.replicas import ReplicaChecks, small_steps
+from worlds.indexes.schema import FIELDS, KEYS, ORDERED, SINGLE, TAGGED, TWIN_KEYS, UNIQUE
+from worlds.indexes.workload import FAULTS, REFUSALS, IndexWorkload
+from worlds.sdk.front import Front, FrontProfile
+from worlds.sdk.process import ClientProcess, simulated_sdk
+from worlds.sdk.tcp import PathProfile
+
+RUN_MS = 3_500
+THINK_S = 0.25
+
+
+def draw_profile(seed: int) -> ClusterProfile:
+    """Faults are milder than in the world `cluster`, because a query needs all shards of its table at once."""
+    rng = stream(seed, "indexes/profile")
+    faults = FaultProfile(
+        crash_every_ms=rng.choice((0, 2_000, 4_000)),
+        crash_all_every_ms=rng.choice((0, 0, 0, 6_000)),
+        failpoint_every_ms=rng.choice((0, 2_000)),
+        pause_every_ms=rng.choice((0, 3_000)),
+        disk_full_every_ms=rng.choice((0, 0, 0, 4_000)),
+        pause_mean_ms=600,
+        down_mean_ms=400,
+    )
+    network = NetworkProfile(
+        delay_mean_us=rng.choice((1_000, 4_000)),
+        loss=rng.choice((0, 0.003)),
+        partition_mode=rng.choice(list(PartitionMode)),
+        partition_symmetric=rng.random() < 0.6,
+        partition=rng.choice((0, 0.08)),
+        heal=0.2,
+        tick_us=100_000,
+    )
+    raft = replace(draw_delays(draw_raft(rng), seed, plain=False), tick_ms=130, election_ticks=4, heartbeat_ticks=1)
+    profile = replace(small(nodes=4, gateways=2), seed=seed, factor=3, slowdown=1, run_ms=RUN_MS, event_every_ms=2_000)
+    return replace(
+        profile, events=("move", "move", "lead", "restart_gateway"), network=network, faults=faults, raft=raft
+    )
+
+
+class IndexWorld:
+    def __init__(self, cluster: ClusterWorld) -> None:
+        self._cluster, self._transcript = cluster, cluster.world.transcript
+        self._rng = stream(cluster.world.seed, "indexes/schema")
+        fronts = [Front(gateway, FrontProfile()) for gateway in cluster.gateways]
+        self._process = ClientProcess(cluster, 0, fronts, PathProfile())
+        self._workload = IndexWorkload(cluster, self._process, ReplicaChecks(cluster).headers)
+        self._clients: list[AsyncClient] = []  # one for each gateway
+        self._waits_for = "the tables"
+        self._is_over = False
+
+    def run(self) -> None:
+        cluster = self._cluster
+        cluster.scans.stop()
+        cluster.nemesis.wait()
+        for node in cluster.world.nodes.values():
+            node.wall_offset_ms = node.right_offset_ms = 0
+        with simulated_sdk(cluster, [self._process]):
+            cluster.spawn(self._process, self._program())
+            cluster.pass_until(lambda: self._waits_for, "still waiting")
+        for check in self._workload.checks:
+            check()
+        for node in cluster.storages:
+            for replica in node.table:
+                check_indexes(node, replica)
+        self._transcript.count("states_compared", cluster.observer.states.compared)
+        self._transcript.count("merges", sum(len(shard.absorbed) for shard in cluster.map_rules.newest.shards.values()))
+
+    async def _program(self) -> None:
+        workload, (near, far) = self._workload, (gateway.address for gateway in self._cluster.gateways)
+        while self._cluster.map_rules.newest.default_table is None:  # noqa: ASYNC110 - no event to await
+            await asyncio.sleep(0.1)
+        async with AsyncClient(near, timeout_ms=3_000) as first, AsyncClient(far, timeout_ms=3_000) as second:
+            self._clients = [first, second]
+            await first.create_table(TAGGED, shards=self._rng.choice((1, 2, 2)), replicas=3, tags=True)
+            await asyncio.gather(*map(self._reset_rows, KEYS))
+            steps = [partial(step, client) for client in self._clients for step in (workload.write, workload.write)]
+            steps += [partial(workload.read, client) for client in self._clients]
+            await asyncio.gather(self._inject_faults(), *map(self._manage, KEYS), *map(self._repeat, steps))
+            self._waits_for = "the last queries"
+            for table, names in workload.indexes.items():
+                for name in names:
+                    await self._retry(partial(workload.scan, table, first.table(table).index(name), IndexQuery()))
+        self._waits_for = ""
+
+    async def _inject_faults(self) -> None:
+        self._cluster.nemesis.resume()
+        await asyncio.sleep(RUN_MS / 1_000)
+        self._is_over, self._waits_for = True, "a build or a drop"
+        self._cluster.operator.stop()
+        self._cluster.world.scheduler.after(0, self._cluster.nemesis.stop)
+
+    async def _repeat(self, step: Callable[[], Awaitable[None]]) -> None:
+        while not self._is_over:
+            await step()
+            await asyncio.sleep(self._rng.random() * THINK_S)
+
+    async def _retry(self, call: Callable[[], Awaitable[Any]]) -> None:
+        while True:
+            try:
+                await call()
+                return
+            except DuplicateError:
+                raise
+            except (*FAULTS, *REFUSALS) as error:
+                self._transcript.note("indexes", f"retrying after {error!r}")
+                await asyncio.sleep(0.2)
+
+    async def _reset_rows(self, table: str) -> None:
+        rows = {key: self._workload.value() for key in KEYS[table]} | dict.fromkeys(TWIN_KEYS)
+        await self._workload.commit(self._clients[1], {table: rows})
+
+    async def _manage(self, table: str) -> None:
+        """Creates and drops the table's indexes, and reshards it in between."""
+        rng, existing = self._rng, self._workload.indexes[table]
+        while not self._is_over:
+            name = rng.choice((UNIQUE[table], rng.choice(ORDERED[table])))
+            if name not in existing:
+                await self._create(table, name)
+            elif rng.random() < 0.5:
+                await self._drop(table, name)
+            if table == TAGGED and not self._is_over and rng.random() < 0.7:
+                await self._reshard()
+            await asyncio.sleep(rng.random())
+
+    async def _create(self, table: str, name: str) -> None:
+        workload, unique = self._workload, name == UNIQUE[table]
+        began_ms = workload.now_ms()
+        if unique and self._rng.random() < 0.2:
+            await self._leave_duplicates_prepared(table)
+        workload.indexes[table].append(name)
+        create = partial(self._clients[1].table(table).create_index, name, list(FIELDS[name]), unique=unique)
+        try:
+            await self._retry(partial(create, exist_ok=True))
+        except DuplicateError:
+            period = Period(began_ms, workload.now_ms())
+            workload.checks.append(partial(workload.histories[table].check_failed_build, name, period))
+            self._transcript.count("builds_failed")
+            await self._drop(table, name)
+            await self._reset_rows(table)
+            return
+        self._transcript.note("indexes", f"{table}/{name} is ready")
+        self._transcript.count("unique_builds" if unique else "builds")
+        if unique:
+            workload.contested.add(table)
+
+    async def _leave_duplicates_prepared(self, table: str) -> None:
+        """Starts a transaction that writes duplicates, and pauses its gateway once a shard has prepared it."""
+        workload, gateway = self._workload, self._cluster.gateways[0]
+        home = SINGLE if table == TAGGED else TAGGED
+        rows = {home: {KEYS[home][0]: workload.value()}}
+        rows[table] = {key: workload.value("twice") for key in TWIN_KEYS}
+        self._cluster.spawn(self._process, workload.commit(self._clients[0], rows))
+        for _ in range(100):
+            await asyncio.sleep(0.0005)
+            views = (replica.machine.view() for node in self._cluster.storages for replica in node.table)
+            if any(any(writers_of(view, TWIN_KEYS, 0)) for view in views):
+                gateway.pause()
+                self._cluster.world.scheduler.after(700 * US_PER_MS, gateway.resume)
+                self._transcript.count("builds_over_open_parts")
+                return
+
+    async def _drop(self, table: str, name: str) -> None:
+        if name == UNIQUE[table]:
+            self._workload.contested.discard(table)
+        await self._retry(partial(self._clients[1].table(table).drop_index, name, missing_ok=True))
+        self._workload.indexes[table].remove(name)
+        self._transcript.count("drops")
+
+    async def _reshard(self) -> None:
+        link = CoordinatorLink(self._cluster.coordinator_addresses, sim_dial(self._cluster.wires, self._process))
+        shards = self._cluster.map_rules.newest.table_named(TAGGED).num_shards
+        request = SetShardCountRequest(table=TAGGED, num_shards=self._rng.choice((1, 1, 4)) if shards == 2 else 2)
+        try:
+            outcome = await link.call(OperatorStub, lambda stub: stub.SetShardCount, request, timeout_ms=1_500)
+        except ServiceError as error:
+            outcome = error
+        self._transcript.note("indexes", f"reshard: {outcome.message}")
+
+
+def run_indexes(seed: int, echo: Callable[[str], None] | None = None) -> RunResult:
+    """Run one seed to its end, or to the step that broke something."""
+    with muted_logs(), few_rows_are_many(), slow_pruning(), small_steps(seed):
+        cluster = ClusterWorld(draw_profile(seed), echo)
+        return cluster.run_to_result(IndexWorld(cluster).run)
