@@ -27,7 +27,7 @@ COLLECT := $(PYTHON) -m pytest --collect-only --quiet --quiet
 	bank-cross-shard bank-mirrored bank-embedded self-care overload fuzz bench-tools bench bench-full soak profile k6-gateway-bench \
 	k6-admin-bench ghz-gateway-bench vegeta-admin-bench docs site console-pictures release help \
 	test-frameworks kubernetes-test alerts-test growth limits \
-	nightly network-test
+	nightly network-test indexes-test
 
 ##@ Every day
 
@@ -217,6 +217,9 @@ bank-mirrored: build ## check bank transfers at two mirrored sites that fail, ar
 
 growth: build ## fill a table until it has split twice and spread to six nodes, beside a bank, a watch, a mirror and an archive
 	$(PYTHON) -m pytest -q -s tests/robustness/growing_day.py
+
+indexes-test: build ## compare indexes with SQLite, and race for a unique value, while leaders are killed; MINUTES=5
+	INDEXES_SECONDS=$$(($(or $(MINUTES),5) * 60)) $(PYTHON) -m pytest -q -s tests/robustness/indexes_under_faults.py
 
 limits: build ## try the limits of docs/limits.md at their stated sizes, under writes; CHECKS="batch watches" selects checks
 	$(PYTHON) tests/limits/run.py $(CHECKS)

@@ -28,6 +28,7 @@ COMMANDS = {
     "links": Command("bench.request_path.links", "round trips over a native link and over a gRPC stream"),
     "typed-values": Command("bench.clients.typed_values", "CPU time of typed and plain gets and updates"),
     "contention": Command("bench.throughput.contention", "transactions beside writers, hot keys and a dead table"),
+    "indexes": Command("bench.throughput.indexes", "puts, pages and builds of a table with a secondary index"),
     "many-tables": Command("bench.cluster.many_tables", "the time to create a table, and the cost of idle tables"),
     "table-lifecycle": Command("bench.cluster.table_lifecycle", "create, back up, drop and restore many tables"),
     "growth": Command("bench.cluster.growth", "the pause of a split, the cost of history files, the time of a move"),

@@ -68,6 +68,7 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
     # In pytest's default directory, the next part would delete the logs and data of a failed cluster.
     keep_files = "PYTEST_ADDOPTS=--basetemp=build/nightly"
     bank = f"{keep_files}-bank BANK_SEED={base} make bank-cross-shard MINUTES={minutes}"
+    indexes = f"{keep_files}-indexes INDEXES_SEED={base} make indexes-test MINUTES={minutes}"
     frameworks = f"make test-frameworks SEEDS={seeds} SIM_BASE={base}"
     mixed = f"make mixed-releases OTHER={shlex.quote(str(options.other or OTHER_RELEASE))}"
     if not options.other:
@@ -81,6 +82,7 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
         Part("fuzz", fuzz, 60 + 2 * fuzz_minutes, r"^\S+: \d+ runs"),
         Part("bank-cross-shard", bank, 15 + minutes, r"\d+ requests in serial order"),
         Part("growth", f"{keep_files}-growth make growth", 35, r"[\d,]+ rows, \d+ transfers, .* restores"),
+        Part("indexes", indexes, 15 + 2 * minutes, r"equal to SQLite: .*|\d+ failovers"),
         Part("platforms", "make check-platforms", 45, r"no issues found in \d+ source files"),
         Part("limits", "make limits", 90, r"^\d+ limits hold.*"),
         Part("network", "make network-test", 45, r"^\d+ faults, .*"),

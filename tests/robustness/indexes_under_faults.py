@@ -1,0 +1,211 @@
+"""Secondary indexes on real processes, while leaders are killed.
+
+This is a campaign for `make indexes-test`. In CI, the simulated world `indexes` covers the same faults.
+"""
+
+import asyncio
+import itertools
+import json
+import os
+import sqlite3
+import time
+from collections import Counter
+from contextlib import AsyncExitStack, closing
+from datetime import UTC, date, datetime
+from random import Random
+from uuid import UUID
+
+import pytest
+from flotta import AsyncClient, DuplicateError, IndexField
+from index_oracle import DAY, NAME, OWNER, PAID, RANK, SCORE, SEEN, draw_document, draw_query, extract
+from process_cluster import QUICK_PLANS, check_agrees, operation_ends, running, until
+
+SECONDS = int(os.environ.get("INDEXES_SECONDS", "20"))
+SEED = int(os.environ.get("INDEXES_SEED", "7"))
+TIMEOUT_MS = 60_000  # outlasts every fault, so each write has a known outcome
+SETTINGS = {**QUICK_PLANS, "FLOTTA_COORDINATOR_DISK_PERCENT_MAX": "95"}  # whatever else fills this machine's disk
+CLIENTS = 30
+KEYS = [b"{t%d}%d" % (tag, number) for tag in range(40) for number in range(10)]
+UNIQUE = "code"
+INDEXES = {
+    UNIQUE: (IndexField("$tag"), IndexField("code", "int")),
+    "name": (NAME, RANK),
+    "seen": (SEEN,),
+    "wide": (PAID, SCORE, DAY, OWNER),
+}
+
+pytestmark = pytest.mark.timeout(SECONDS + 420)
+
+
+def to_sql(value):
+    if isinstance(value, datetime):
+        return value.astimezone(UTC).isoformat(timespec="microseconds")
+    return str(value) if isinstance(value, date | UUID) else value
+
+
+class SqliteRows:
+    """The same table, with a column for each indexed field, and one for each index that says if the row is valid."""
+
+    def __init__(self):
+        self.db = sqlite3.connect(":memory:")
+        self._columns = {name: [f"{name}{at}" for at in range(len(fields))] for name, fields in INDEXES.items()}
+        columns = ", ".join(f"{name}_valid, {', '.join(names)}" for name, names in self._columns.items())
+        self.db.execute(f"CREATE TABLE t (key PRIMARY KEY, value, {columns})")
+        for name, names in self._columns.items():
+            self.db.execute(f"CREATE {'UNIQUE' * (name == UNIQUE)} INDEX {name} ON t ({', '.join(names)})")
+
+    def put_many(self, rows):
+        with self.db:
+            self.db.executemany("DELETE FROM t WHERE key = ?", [(key,) for key in rows])
+            for key, value in rows.items():
+                cells = [key, value]
+                for fields in INDEXES.values():
+                    values = extract(fields, key, value)
+                    cells += [values is not None, *map(to_sql, values or [None] * len(fields))]
+                self.db.execute(f"INSERT INTO t VALUES ({', '.join('?' * len(cells))})", cells)
+
+    def delete_range(self, start, end):
+        with self.db:
+            self.db.execute("DELETE FROM t WHERE key >= ? AND key < ?", (start, end))
+
+    def scan(self, name, query):
+        terms = {f"{name}{at} IS ?": value for at, value in enumerate(query.values)}
+        bounds = {">=": query.start, "<": query.end}
+        terms |= {f"{name}{len(query.values)} {sign} ?": value for sign, value in bounds.items() if value is not None}
+        where = " AND ".join([f"{name}_valid", *terms])
+        order = ", ".join(column + " DESC" * query.reverse for column in (*self._columns[name], "key"))
+        sql = f"SELECT key, value FROM t INDEXED BY {name} WHERE {where} ORDER BY {order}"
+        return self.db.execute(sql, [*map(to_sql, terms.values())]).fetchall()
+
+    def invalid(self, name):
+        return self.db.execute(f"SELECT key, value FROM t WHERE NOT {name}_valid ORDER BY key").fetchall()
+
+
+def draw_value(random, code):
+    return json.dumps(draw_document(random) | {"code": code}).encode()
+
+
+async def write_both(table, reference, random):
+    """Returns what happened."""
+    if random.random() < 0.1:
+        start = random.choice(KEYS)
+        end = start[:-1] + bytes([start[-1] + random.randint(1, 4)])
+        reference.delete_range(start, end)
+        await table.delete_range(start=start, end=end, count=random.random() < 0.5)
+        return "deletes"
+    keys = random.sample(KEYS, random.choice((1, 1, 5)))
+    rows = {key: draw_value(random, random.choice((None, random.randrange(12)))) for key in keys}
+    write = table.put_many(rows) if len(keys) > 1 else table.put(keys[0], rows[keys[0]])
+    try:
+        reference.put_many(rows)
+    except sqlite3.IntegrityError:
+        with pytest.raises(DuplicateError):
+            await write
+        return "duplicates"
+    await write
+    return "writes"
+
+
+async def query_both(table, reference, random):
+    """Returns the number of rows that were compared."""
+    name = random.choice(list(INDEXES))
+    samples = [extract(INDEXES[name], random.choice(KEYS), draw_value(random, code)) for code in range(12)]
+    index, query = table.index(name), draw_query(random, [*filter(None, samples)])
+    expected, bounds, limit = (
+        reference.scan(name, query),
+        {"start": query.start, "end": query.end},
+        random.choice((0, 9)),
+    )
+    scan = index.scan(*query.values, **bounds, reverse=query.reverse, limit=limit, page_size=random.choice((0, 70)))
+    rows = [(entry.key, entry.value) async for entry in scan]
+    assert rows == expected[: limit or None], (name, query)
+    assert await index.count(*query.values, **bounds) == len(expected), (name, query)
+    assert [(entry.key, entry.value) async for entry in index.invalid()] == reference.invalid(name)
+    return len(rows)
+
+
+async def leader_of(cluster, table, random):
+    async def leader():
+        return random.choice((await cluster.admin("GET", f"/admin/tables/{table}"))[1]["shards"])["leader"]
+
+    return await until(leader, f"{table} has a leader")
+
+
+async def reshard_and_kill(cluster, random, counts):
+    """A leader dies during each change. There are at least two splits and a merge."""
+    end_s = time.monotonic() + SECONDS
+    for shards in itertools.cycle((2, 4, 1)):
+
+        async def accepted(shards=shards):
+            answer = await cluster.admin("POST", "/admin/tables/rows/shards", {"num_shards": shards})
+            return answer[0] == 200 and answer
+
+        victim = await leader_of(cluster, "rows", random)
+        answer = await until(accepted, f"the table changes to {shards} shards")
+        await asyncio.sleep(random.uniform(0, 0.6))
+        cluster.kill(victim)
+        await asyncio.sleep(random.uniform(0, 2))
+        await cluster.command("start", victim)
+        assert (await operation_ends(cluster, answer))["status"] == "DONE"
+        counts.update(["kills", "merges" if shards == 1 else "splits"])
+        await asyncio.sleep(1)
+        if counts["merges"] and time.monotonic() > end_s:
+            return
+
+
+async def test_queries_match_sqlite_through_kills_and_splits(tmp_path):
+    random, counts, reference = Random(SEED), Counter(), SqliteRows()
+    with closing(reference.db):
+        async with (
+            running(tmp_path, coordinators=1, shards=1, gateways=1, settings=SETTINGS) as cluster,
+            AsyncClient(cluster.gateway_address(), timeout_ms=TIMEOUT_MS) as client,
+        ):
+            await client.create_table("rows", tags=True)
+            table, rows = client.table("rows"), {key: draw_value(random, int(key[-1:])) for key in KEYS}
+            reference.put_many(rows)
+            await table.put_many(rows)
+            for name, fields in INDEXES.items():
+                await table.create_index(name, list(fields), unique=name == UNIQUE)
+            async with asyncio.TaskGroup() as tasks:
+                faults = tasks.create_task(reshard_and_kill(cluster, Random(SEED), counts))
+                while not faults.done():
+                    counts[await write_both(table, reference, random)] += 1
+                    counts.update(queries=1, rows=await query_both(table, reference, random))
+            await check_agrees(cluster)
+    print("equal to SQLite:", ", ".join(f"{number} {what}" for what, number in sorted(counts.items())))
+    assert counts["rows"] and counts["duplicates"] and counts["deletes"]
+
+
+async def register(client, user, email, delay_s):
+    await asyncio.sleep(delay_s)
+    try:
+        await client.table("users", dict).put(user, {"email": email})
+    except DuplicateError:
+        return None
+    return user.encode()
+
+
+async def test_one_of_thirty_registrations_succeeds_through_failover(tmp_path):
+    random, winners = Random(SEED), []
+    async with running(tmp_path, coordinators=1, shards=1, settings=SETTINGS) as cluster, AsyncExitStack() as stack:
+        addresses = [cluster.gateway_address(1 + number % 2) for number in range(CLIENTS)]
+        clients = [await stack.enter_async_context(AsyncClient(one, timeout_ms=TIMEOUT_MS)) for one in addresses]
+        await clients[0].create_table("users")
+        users = clients[0].table("users", dict)
+        index = await users.create_index("email", [IndexField("email", str)], unique=True)
+        await asyncio.gather(*(client.ping() for client in clients))
+        end_s = time.monotonic() + SECONDS / 4
+        while len(winners) < 3 or time.monotonic() < end_s:
+            email, victim = f"ann{len(winners)}@example.com", await leader_of(cluster, "users", random)
+            # The leader dies while the first puts are in flight, and before the last ones are sent.
+            calls = (register(client, f"{len(winners)}/{n}", email, n // 10 * 0.01) for n, client in enumerate(clients))
+            outcomes = asyncio.gather(*calls)
+            await asyncio.sleep(random.uniform(0, 0.008))
+            cluster.kill(victim)
+            (winner,) = filter(None, await outcomes)
+            assert (await index.get(email)).key == winner
+            winners.append(winner)
+            await cluster.command("start", victim)
+            await check_agrees(cluster)
+        assert [entry.key async for entry in users.scan()] == sorted(winners)
+    print(f"{len(winners)} failovers, each with one registration of {CLIENTS}")
