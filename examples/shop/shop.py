@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Annotated
 
-from fastapi import Body, Depends, FastAPI, HTTPException, Request
+from fastapi import Body, Depends, FastAPI, HTTPException, Query, Request
 from fastapi.responses import JSONResponse
 from flotta import AlreadyExistsError, AsyncClient, InvalidArgumentError, LockTimeoutError
 
@@ -19,6 +19,7 @@ class Product:
 
 @dataclass
 class Order:
+    customer: str
     items: dict[str, int]
     cents: int
     placed: datetime
@@ -39,7 +40,8 @@ async def lifespan(app: FastAPI) -> AsyncIterator[None]:
         await client.create_table("orders", grow=True, exist_ok=True)
         for name in ("products", "reports"):
             await client.create_table(name, exist_ok=True)
-        app.state.shop = Shop(client)
+        app.state.shop = shop = Shop(client)
+        await shop.orders.create_index("recent", ["customer", "placed"], exist_ok=True)
         yield
 
 
@@ -50,6 +52,7 @@ def get_shop(request: Request) -> Shop:
 
 app = FastAPI(lifespan=lifespan)
 ShopDep = Annotated[Shop, Depends(get_shop)]
+Customer = Annotated[str, Query(max_length=100)]
 
 
 @app.exception_handler(InvalidArgumentError)
@@ -75,18 +78,20 @@ async def list_products(shop: ShopDep, after: str = "") -> Catalog:
 
 
 @app.put("/orders/{order_id}")
-async def place_order(order_id: str, items: Annotated[dict[str, int], Body()], shop: ShopDep) -> Order:
+async def place_order(
+    order_id: str, customer: Customer, items: Annotated[dict[str, int], Body()], shop: ShopDep
+) -> Order:
     cents = 0
     for (sku, count), product in zip(items.items(), await shop.products.get_many(items), strict=True):
         if product is None or count < 1:
             raise HTTPException(422, f"cannot order {count} of {sku}")
         cents += count * product.value.cents
-    order = Order(items, cents, datetime.now(UTC))
+    order = Order(customer, items, cents, datetime.now(UTC))
     try:
         await shop.orders.put(order_id, order, if_absent=True)
     except AlreadyExistsError:
         order = await load_order(order_id, shop)
-        if order.items != items:
+        if (order.customer, order.items) != (customer, items):
             raise HTTPException(409, "order id already in use") from None
     return order
 
@@ -96,6 +101,12 @@ async def load_order(order_id: str, shop: Shop) -> Order:
     if entry is None:
         raise HTTPException(404, "order not found")
     return entry.value
+
+
+@app.get("/orders")
+async def recent_orders(customer: Customer, shop: ShopDep) -> dict[str, Order]:
+    newest_first = shop.orders.index("recent").scan(customer, reverse=True, limit=20)
+    return {entry.key.decode(): entry.value async for entry in newest_first}
 
 
 async def charge(cents: int, idempotency_key: str) -> str:

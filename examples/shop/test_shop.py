@@ -16,7 +16,7 @@ def web(flotta_client):
 
 def test_an_order_is_paid_once(web, flotta_client, monkeypatch):
     monkeypatch.setattr(shop, "charge", charge := AsyncMock(return_value="r-1"))
-    assert web.put("/orders/7", json={"pear": 3}).json()["cents"] == 120
+    assert web.put("/orders/7?customer=ann", json={"pear": 3}).json()["cents"] == 120
     assert web.post("/orders/7/payment").json() == web.post("/orders/7/payment").json()
     assert charge.await_count == 1
     assert flotta_client.table("orders", shop.Order).get("7").value.receipt == "r-1"
@@ -24,14 +24,20 @@ def test_an_order_is_paid_once(web, flotta_client, monkeypatch):
 
 
 def test_a_retry_places_no_second_order(web):
-    first = web.put("/orders/7", json={"pear": 1}).json()
-    assert web.put("/orders/7", json={"pear": 1}).json() == first
-    assert web.put("/orders/7", json={"pear": 2}).status_code == 409
-    assert web.put("/orders/8", json={"fig": 1}).status_code == 422
+    first = web.put("/orders/7?customer=ann", json={"pear": 1}).json()
+    assert web.put("/orders/7?customer=ann", json={"pear": 1}).json() == first
+    assert web.put("/orders/7?customer=ann", json={"pear": 2}).status_code == 409
+    assert web.put("/orders/8?customer=ann", json={"fig": 1}).status_code == 422
+
+
+def test_a_customer_sees_the_newest_order_first(web):
+    for order_id, customer in (("5", "ann"), ("6", "bob"), ("4", "ann")):
+        web.put(f"/orders/{order_id}?customer={customer}", json={"pear": 1})
+    assert list(web.get("/orders?customer=ann").json()) == ["4", "5"]
 
 
 def test_bad_input_is_rejected(web):
-    assert web.put("/orders/7", json={"": 1}).status_code == 422
+    assert web.put("/orders/7?customer=ann", json={"": 1}).status_code == 422
     assert web.get("/products?after=nonsense").status_code == 422
 
 

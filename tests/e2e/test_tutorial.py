@@ -60,8 +60,8 @@ def test_tutorial_runs_as_printed_on_free_ports(tmp_path: Path) -> None:
         with serving(uvicorn.replace("8000", "0"), "running on", tmp_path, environ) as line:
             (address,) = re.findall(r"http://(\S+)", line)
             (tmp_path / "requests").write_text(requests.replace("localhost:8000", address))
-            assert "7 passed" in output_of("python -m doctest -v requests", tmp_path, environ)
-        assert "5 passed" in output_of(tests, tmp_path, environ | {"FLOTTA_TOKEN": "of-another-cluster"})
+            assert "8 passed" in output_of("python -m doctest -v requests", tmp_path, environ)
+        assert "6 passed" in output_of(tests, tmp_path, environ | {"FLOTTA_TOKEN": "of-another-cluster"})
 
 
 def test_fixtures_import_flotta_lazily() -> None:

@@ -6,7 +6,15 @@ from contextlib import AsyncExitStack
 from datetime import timedelta
 
 import grpc
-from flotta import CompactedError, FlottaError, PayloadTooLargeError, PreconditionFailedError, Put, RateLimitedError
+from flotta import (
+    CompactedError,
+    FlottaError,
+    IndexField,
+    PayloadTooLargeError,
+    PreconditionFailedError,
+    Put,
+    RateLimitedError,
+)
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta_proto.flotta.kv_pb2_grpc import KvStub
 from flotta_proto.kvdb import gateway_pb2 as kvdb
@@ -40,6 +48,40 @@ async def value(target, size):
         await table.put(b"k", data + b"x")
     assert (await table.get(b"k")).value == data and await read_all(table) == {b"k": data}
     return "as stated: put, get, scan, watch"
+
+
+@check("indexes per table")
+async def indexes(target, count):
+    table = await target.new_table()
+    await table.put("k", "{}")
+    for number in range(count):
+        index = await table.create_index(f"i{number}", [IndexField(f"f{number}", int, number)])
+        assert await index.count(number) == 1
+    with refused(count, PreconditionFailedError):
+        await table.create_index("more", ["$created"])
+    return "as stated"
+
+
+@check("fields per index")
+async def index_fields(target, count):
+    table, fields = await target.new_table(), [IndexField(f"f{number}", int, number) for number in range(count + 1)]
+    index = await table.create_index("wide", fields[:count])
+    await table.put("k", "{}")
+    assert await index.count(*range(count)) == 1
+    with refused(count):
+        await table.create_index("wider", fields)
+    return "as stated"
+
+
+@check("indexed fields of a row")
+async def indexed_bytes(target, size):
+    table, text = await target.new_table(), "x" * (size - len("s:#"))
+    index = await table.create_index("text", [IndexField("text", str)], unique=True)
+    await table.put("k" * 1_024, f'{{"text": "{text}"}}')
+    assert await index.count(text) == 1
+    with refused(size):
+        await table.put("k", f'{{"text": "{text}x"}}')
+    return "as stated"
 
 
 @check("TTL")

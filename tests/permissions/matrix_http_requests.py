@@ -107,6 +107,8 @@ async def _console(cluster: MatrixCluster, page: str) -> tuple[dict[str, str], d
     match page:
         case "keys" | "key" | "key-value" | "edit-key":
             return {"table": TABLE, "prefix": ROW.decode()} | ({} if page == "keys" else {"key": ROW.decode()}), {}
+        case "indexes":
+            return {"table": TABLE}, {}
         case "delete-key":
             key = await cluster.new_row(TABLE)
             version = (await cluster.execute(TABLE, kind="GET", key=key)).version

@@ -52,6 +52,7 @@ SECTIONS = {
     },
     "Tables": {
         "table": "tables.group",
+        "index": "indexes.group",
         "reshard": "operations.reshard",
         "compact": "operations.compact",
         "mirror": "mirrors.group",

@@ -37,6 +37,7 @@ REFUSED_HINT = (
 USAGE_HINT = "nothing was done; correct the value above; `flotta COMMAND --help` describes each option"
 TOO_LONG_HINT = "nothing was done; split it across several keys"
 TABLE_HINT = "nothing was done; `flotta table list` shows the tables that your FLOTTA_TOKEN may read"
+INDEX_HINT = "`flotta index list --table TABLE` shows the fields and state of each index"
 PERMISSION_HINT = (
     "nothing was done; the token is from FLOTTA_TOKEN, or from `mirror_token` if a mirror's source rejected it; "
     "`flotta credential list` shows each credential's permissions there, and `flotta credential grant` adds one"
@@ -108,6 +109,8 @@ def explained(
         EndpointError: (Exit.USAGE, CONFIG_HINT),
         errors.NotFoundError: (Exit.NOT_FOUND, not_found_hint),
         errors.NoTableError: (Exit.NOT_FOUND, TABLE_HINT),
+        errors.NoIndexError: (Exit.NOT_FOUND, INDEX_HINT),
+        errors.DuplicateError: (Exit.CONDITION, INDEX_HINT),
         errors.PermissionDeniedError: (Exit.USAGE, PERMISSION_HINT),
         errors.NotAllowedError: (Exit.USAGE, ADMIN_KEY_HINT),
         errors.InvalidArgumentError: (Exit.USAGE, USAGE_HINT),

@@ -20,6 +20,7 @@ from uuid import UUID
 from flotta_cluster.errors import InvalidArgument
 
 NULL: Final = b"-:#"
+NULL_TEXT: Final = r"\N"  # on the command line and in the console
 PARTS_BYTES_MAX: Final = 512  # of all indexed fields of a row
 DIGITS_MAX: Final = 26  # one letter gives the length
 _SIGN_BIT, _ALL_BITS = 1 << 63, (1 << 64) - 1

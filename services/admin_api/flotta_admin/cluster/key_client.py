@@ -20,7 +20,8 @@ from flotta_cluster import errors
 from flotta_cluster.errors import ServiceError, Timeout, Unavailable, VersionMismatch
 from flotta_cluster.grpc_errors import from_rpc_error
 from flotta_cluster.table_names import table_name_fault
-from flotta_proto.flotta import kv_pb2, kv_tables_pb2, tables_pb2, txn_pb2
+from flotta_proto.flotta import indexes_pb2, kv_pb2, kv_tables_pb2, tables_pb2, txn_pb2
+from flotta_proto.flotta.indexes_pb2_grpc import IndexesStub, IndexQueriesStub
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.flotta.txn_pb2_grpc import TransactionsStub
@@ -89,6 +90,15 @@ class KeyClient:
             page_token = answer.next_page_token
             if not page_token or len(found) >= rows or loop.time() >= until_s:
                 return found, page_token
+
+    async def indexes(self, token: str, table: str) -> list[indexes_pb2.IndexStatus]:
+        return list((await self._send(token, IndexesStub, "List", indexes_pb2.ListIndexesRequest(table=table))).indexes)
+
+    async def query(self, token: str, query: indexes_pb2.QueryRequest) -> tuple[list[pb.KeyValue], bytes]:
+        """One page of an index, and the token of the next."""
+        answer: kv_pb2.ScanResponse = await self._send(token, IndexQueriesStub, "Query", query)
+        _raise_unless_ok(answer.status)
+        return list(answer.entries), answer.next_page_token
 
     async def get(self, token: str, table: str, key: bytes) -> pb.KeyValue | None:
         request = kv_tables_pb2.GetRequest(table=table, get=pb.GetRequest(key=key))

@@ -11,6 +11,7 @@ from flotta_cluster.hashing import DEFAULT_TABLE
 from typer import Option
 
 from flotta._core.plain_text import single_line
+from flotta._sync.scans import Scan
 from flotta.command_line.commands.key_commands import client_of
 from flotta.command_line.commands.keys import Gateway, Json, Table, Timeout
 from flotta.command_line.support import (
@@ -30,6 +31,8 @@ Prefix = Annotated[str, Option("--prefix", "-p", metavar="KEY", help="Only keys 
 Start = Annotated[str, Option("--start", metavar="KEY", help="Start of the range (inclusive).")]
 End = Annotated[str, Option("--end", metavar="KEY", help="End of the range (exclusive).")]
 Limit = Annotated[int | None, Option("--limit", "-n", min=1, metavar="N", help="Maximum number of rows.")]
+KeysOnly = Annotated[bool, Option("--keys-only", "-k", help="Print keys without values.")]
+Count = Annotated[bool, Option("--count", help="Print only the number of keys.")]
 Token = Annotated[
     str,
     Option("--token", metavar="TOKEN", help="Resume a scan from the token it printed."),
@@ -41,8 +44,8 @@ def scan(
     start: Start = "",
     end: End = "",
     limit: Limit = None,
-    keys_only: Annotated[bool, Option("--keys-only", "-k", help="Print keys without values.")] = False,
-    count: Annotated[bool, Option("--count", help="Print only the number of keys.")] = False,
+    keys_only: KeysOnly = False,
+    count: Count = False,
     reverse: Annotated[bool, Option("--reverse", help="Scan in descending key order.")] = False,
     eventual: Annotated[bool, Option("--eventual", help="Read from any replica; may be stale.")] = False,
     token: Token = "",
@@ -60,8 +63,7 @@ def scan(
         flotta scan --prefix user: --limit 10
         flotta scan --table orders --count
     """
-    if count and (keys_only or reverse or limit is not None or token):
-        fail("--count prints a number", Exit.USAGE, "omit --keys-only, --reverse, --limit and --token")
+    check_count(count, keys_only, reverse, limit, token)
     where = find(gateway=gateway)
     consistency = Consistency.EVENTUAL if eventual else Consistency.STRONG
     low, high, begins = os.fsencode(start), os.fsencode(end), os.fsencode(prefix)
@@ -81,26 +83,36 @@ def scan(
             consistency=consistency,
             token=reached,
         )
-        since = 0  # rows printed since `reached`
-        try:
-            for page in rows.pages():
-                for entry in page.entries:
-                    since += 1
-                    print(_line(entry, keys_only, json_))
-                sys.stdout.flush()
-                reached, since = page.token, 0
-        except FlottaError as error:
-            if reached:
-                print(
-                    f"flotta: the rows printed so far are valid; continue with --token {token_text(reached)}",
-                    file=sys.stderr,
-                )
-            raise error
-        except KeyboardInterrupt:
-            on = f"continue with --token {token_text(reached)}" if reached else "run the command again for all rows"
-            if reached and since:
-                on = f"{on}, which prints the last {since} row{'s' * (since > 1)} again"
-            fail("interrupted", Exit.UNKNOWN, on)
+        print_rows(rows, reached, keys_only, json_)
+
+
+def check_count(count: bool, keys_only: bool, reverse: bool, limit: int | None, token: str) -> None:
+    if count and (keys_only or reverse or limit is not None or token):
+        fail("--count prints a number", Exit.USAGE, "omit --keys-only, --reverse, --limit and --token")
+
+
+def print_rows(rows: Scan[bytes], reached: bytes, keys_only: bool, json_: bool) -> None:
+    """`reached`: the token at which the scan starts."""
+    since = 0  # rows printed since `reached`
+    try:
+        for page in rows.pages():
+            for entry in page.entries:
+                since += 1
+                print(_line(entry, keys_only, json_))
+            sys.stdout.flush()
+            reached, since = page.token, 0
+    except FlottaError as error:
+        if reached:
+            print(
+                f"flotta: the rows printed so far are valid; continue with --token {token_text(reached)}",
+                file=sys.stderr,
+            )
+        raise error
+    except KeyboardInterrupt:
+        on = f"continue with --token {token_text(reached)}" if reached else "run the command again for all rows"
+        if reached and since:
+            on = f"{on}, which prints the last {since} row{'s' * (since > 1)} again"
+        fail("interrupted", Exit.UNKNOWN, on)
     if reached:
         print(f"flotta: there may be more; continue with --token {token_text(reached)}", file=sys.stderr)
 

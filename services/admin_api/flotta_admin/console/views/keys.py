@@ -51,7 +51,7 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
                 prefix = key_bytes.from_hex(found.typed, "Prefix") if written == HEX else typed
                 if not key_bytes.is_printable(prefix):
                     found.typed, found.written = prefix.hex(), HEX
-                rows, token = await client.page(visit.viewer.token, found.table, prefix, ROWS, _token_of(page))
+                rows, token = await client.page(visit.viewer.token, found.table, prefix, ROWS, parse_page_token(page))
                 found.take(prefix, rows, token)
         except ServiceError as error:
             found.problem, status = sentence(error), error.http_status
@@ -103,7 +103,7 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         if isinstance(found, RefusedCaller):
             content = {"problem": reason_of(found), "to": page}
             return visit.show("key_token.html", found.status, **content)
-        answer = visit.redirect(page if page.partition("?")[0] in ("keys", "key") else "keys")
+        answer = visit.redirect(page if page.partition("?")[0] in ("keys", "key", "indexes") else "keys")
         parts.sessions.start(visit.request, answer, found)
         return answer
 
@@ -130,15 +130,20 @@ class _Found:
 
     def take(self, prefix: bytes, rows: list[KeyValue], token: bytes) -> None:
         self.first, self.new = link("keys", table=self.table, prefix=prefix), link("edit-key", table=self.table)
-        if token:
-            self.following = f"{self.first}&page={urlsafe_b64encode(token).decode()}"
-        for row in rows:
-            address = link("key", table=self.table, key=row.key)
-            facts = {"written_ms": row.update_time_ms, "expires_ms": row.expire_time_ms, "version": row.version}
-            self.rows.append({"link": address, "shown": show_bytes(row.key), "size": size_of(row), **facts})
+        self.following = next_page_link(self.first, token)
+        self.rows = [describe_row(self.table, row) for row in rows]
 
 
-def _token_of(page: str) -> bytes:
+def describe_row(table: str, row: KeyValue) -> dict[str, Any]:
+    facts = {"written_ms": row.update_time_ms, "expires_ms": row.expire_time_ms, "version": row.version}
+    return {"link": link("key", table=table, key=row.key), "shown": show_bytes(row.key), "size": size_of(row), **facts}
+
+
+def next_page_link(first: str, token: bytes) -> str:
+    return f"{first}&page={urlsafe_b64encode(token).decode()}" if token else ""
+
+
+def parse_page_token(page: str) -> bytes:
     try:
         return urlsafe_b64decode(page.encode("ascii"))
     except ValueError as error:

@@ -1,0 +1,188 @@
+"""`flotta index`: creates, lists, drops and queries the secondary indexes of a table."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import asdict
+from typing import Annotated, Any
+
+import typer
+from flotta_cluster.errors import InvalidArgument
+from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.indexes.values import NULL_TEXT, parse_value
+from typer import Argument, Option
+
+from flotta._core.plain_text import printable
+from flotta._sync.tables import Table as TableHandle
+from flotta.command_line import tables
+from flotta.command_line.commands.key_commands import client_of
+from flotta.command_line.commands.keys import Gateway, Json, Table, Timeout
+from flotta.command_line.commands.scan import Count, KeysOnly, Limit, Token, check_count, print_rows
+from flotta.command_line.help_pages import GroupWithHelp
+from flotta.command_line.support import INDEX_HINT, Exit, explained, fail, find, gateway_hint, token_bytes
+from flotta.errors import InvalidArgumentError
+from flotta.models import IndexField, IndexInfo
+
+group = typer.Typer(
+    cls=GroupWithHelp,
+    help="""Create, list, drop and query secondary indexes.
+
+    An index finds the rows of a table by fields of their JSON values.
+
+    Examples:
+        flotta index create email email:str --unique --table users
+    """,
+)
+Name = Annotated[str, Argument(metavar="NAME", help="Index name.")]
+
+
+@group.command()
+def create(
+    name: Name,
+    fields: Annotated[list[str], Argument(metavar="FIELD...", help="One to four of PATH:TYPE or PATH:TYPE=DEFAULT.")],
+    unique: Annotated[bool, Option("--unique", help="Reject rows with the same values as another.")] = False,
+    no_wait: Annotated[bool, Option("--no-wait", help="Return as soon as the build has started.")] = False,
+    table: Table = DEFAULT_TABLE,
+    gateway: Gateway = None,
+    timeout: Timeout = "30s",
+    json_: Json = False,
+) -> None:
+    """Create an index, and show the progress of its build.
+
+    The types are str, int, float, bool, date, datetime and uuid. The fields `$created`, `$updated` and `$tag` need
+    none. If you interrupt the command, the build continues; run it again to wait. --timeout applies to each request.
+
+    Examples:
+        flotta index create recent customer:str '$created' --table orders
+    """
+    last_line = ""
+
+    def report(info: IndexInfo) -> None:
+        nonlocal last_line
+        if info.state == "building" and (line := _details(info)) != last_line:
+            print(printable(f"building: {line}"), file=sys.stderr)
+            last_line = line
+
+    with _open_table(table, gateway, timeout) as handle:
+        parsed = [_parse_field(field) for field in fields]
+        index = handle.create_index(name, parsed, unique=unique, exist_ok=True, wait=not no_wait, on_progress=report)
+        info = index.info()
+    summary = f"{name} is {info.state}; {_details(info)}".removesuffix("; ")
+    print(json.dumps(asdict(info), indent=2, default=str) if json_ else printable(summary))
+
+
+@group.command("list")
+def list_(table: Table = DEFAULT_TABLE, gateway: Gateway = None, timeout: Timeout = "5s", json_: Json = False) -> None:
+    """List a table's indexes, with the progress of builds.
+
+    Examples:
+        flotta index list --table orders
+    """
+    with _open_table(table, gateway, timeout) as handle:
+        indexes = handle.indexes()
+    if json_:
+        print(json.dumps([asdict(info) for info in indexes], indent=2, default=str))
+        return
+    listing = tables.table("index", "fields", "unique", "state", "details")
+    for info in indexes:
+        fields = " ".join(map(_format_field, info.fields))
+        listing.add_row(info.name, fields, "yes" if info.unique else "no", info.state, _details(info))
+    tables.console().print(listing)
+
+
+@group.command()
+def drop(
+    name: Name, table: Table = DEFAULT_TABLE, gateway: Gateway = None, timeout: Timeout = "30s", json_: Json = False
+) -> None:
+    """Drop an index, or cancel its build.
+
+    The table's rows are unchanged.
+
+    Examples:
+        flotta index drop recent --table orders
+    """
+    with _open_table(table, gateway, timeout) as handle:
+        handle.drop_index(name)
+    print(json.dumps({"name": name, "dropped": True}) if json_ else printable(f"{name} is dropped"))
+
+
+@group.command()
+def scan(
+    name: Name,
+    values: Annotated[list[str] | None, Argument(metavar="[VALUE]...", help="Values of the leading fields.")] = None,
+    start: Annotated[str | None, Option("--start", metavar="VALUE", help="Start of the range (inclusive).")] = None,
+    end: Annotated[str | None, Option("--end", metavar="VALUE", help="End of the range (exclusive).")] = None,
+    limit: Limit = None,
+    keys_only: KeysOnly = False,
+    count: Count = False,
+    reverse: Annotated[bool, Option("--reverse", help="Scan in descending order.")] = False,
+    invalid: Annotated[bool, Option("--invalid", help="List the rows that cannot be indexed.")] = False,
+    token: Token = "",
+    table: Table = DEFAULT_TABLE,
+    gateway: Gateway = None,
+    timeout: Timeout = "5s",
+    json_: Json = False,
+) -> None:
+    r"""List or count the rows with given field values.
+
+    Prints rows as `flotta scan` does, in index order. --start and --end apply to the field after the last VALUE. The
+    VALUE `\N` matches null. Put `--` before negative values.
+
+    Examples:
+        flotta index scan recent ann --reverse --limit 20 --table orders
+    """
+    texts, has_range = values or [], start is not None or end is not None
+    check_count(count, keys_only, reverse, limit, token)
+    if invalid and (texts or has_range or count or reverse):
+        fail("--invalid lists all invalid rows", Exit.USAGE, "omit VALUE, --start, --end, --count and --reverse")
+    paging: dict[str, Any] = {"limit": limit or 0, "keys_only": keys_only, "token": token_bytes(token, "--token")}
+    with _open_table(table, gateway, timeout) as handle:
+        index = handle.index(name)
+        fields = index.info().fields
+        if len(texts) + has_range > len(fields):
+            fail(f"too many values: the fields are {' '.join(map(_format_field, fields))}", Exit.USAGE, INDEX_HINT)
+        fixed = [None if text == NULL_TEXT else _parse(field, text) for field, text in zip(fields, texts, strict=False)]
+        low, high = (None if text is None else _parse(fields[len(texts)], text) for text in (start, end))
+        if count:
+            number = index.count(*fixed, start=low, end=high)
+            print(json.dumps({"count": number}) if json_ else number)
+            return
+        rows = (
+            index.invalid(**paging) if invalid else index.scan(*fixed, start=low, end=high, reverse=reverse, **paging)
+        )
+        print_rows(rows, paging["token"], keys_only, json_)
+
+
+@contextmanager
+def _open_table(name: str, gateway: str | None, timeout: str) -> Iterator[TableHandle[bytes]]:
+    where = find(gateway=gateway)
+    with explained(gateway_hint(where), "run the command again", INDEX_HINT), client_of(where, timeout) as client:
+        yield client.table(name)
+
+
+def _parse_field(text: str) -> IndexField:
+    declaration, has_default, default = text.partition("=")
+    path, _, type_name = declaration.partition(":")
+    if not type_name and not path.startswith("$"):
+        raise InvalidArgumentError(f"FIELD {text!r} needs a type, as in {path}:str")
+    return IndexField(path, type_name, _parse(IndexField(path, type_name), default) if has_default else None)
+
+
+def _format_field(field: IndexField) -> str:
+    return f"{field.path}:{field.type}" + ("" if field.default is None else f"={field.default}")
+
+
+def _parse(field: IndexField, text: str) -> Any:
+    try:
+        return parse_value(str(field.type), text)
+    except InvalidArgument as error:
+        raise InvalidArgumentError(f"{field.path}: {error.message}") from None
+
+
+def _details(info: IndexInfo) -> str:
+    progress = f"{info.rows:,} rows, {info.shards_ready} of {info.shards} shards" if info.state == "building" else ""
+    invalid = "has invalid rows, which `flotta index scan --invalid` lists" if info.invalid_rows else ""
+    return "; ".join(filter(None, (progress, info.waits_for, invalid, info.error)))

@@ -1,0 +1,70 @@
+"""The pages of secondary indexes: a table's list with the progress of builds, and the query form of one index."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from fastapi import APIRouter
+from flotta_cluster.errors import InvalidArgument, NotFound, ServiceError
+from flotta_cluster.indexes.definitions import type_name
+from flotta_cluster.indexes.values import NULL, NULL_TEXT, encode_part, parse_value
+from flotta_proto.flotta.indexes_pb2 import QueryRequest
+from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition, IndexField
+from starlette.responses import Response
+
+from flotta_admin.console.key_display import link, needs_token, sentence
+from flotta_admin.console.views.keys import ROWS, describe_row, next_page_link, parse_page_token
+from flotta_admin.console.visits import ConsoleContext, SignedIn
+
+
+def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
+    client = parts.context.keys
+
+    @routes.get("/indexes")
+    async def indexes(visit: SignedIn, table: str, name: str = "", page: str = "") -> Response:
+        """With a name, the page queries that index."""
+        form = {field: text for field, text in visit.request.query_params.items() if field != "page"}
+        content: dict[str, Any] = {"indexes": [], "index": None, "problem": "", "needs_token": False}
+        status = 200
+        try:
+            content["indexes"] = listed = await client.indexes(visit.viewer.token, table)
+            if name:
+                content["index"] = index = next((one.index for one in listed if one.index.name == name), None)
+                if index is None:
+                    raise NotFound(f"Index {name[:80]!r} not found. It may have been dropped.")
+                query = _parse_query(table, index, form)
+                query.scan.page_token = parse_page_token(page)
+                rows, token = await client.query(visit.viewer.token, query)
+                content["rows"] = [describe_row(table, row) for row in rows]
+                content["following"] = next_page_link(link("indexes", **form), token)
+        except ServiceError as error:
+            content |= {"problem": sentence(error), "needs_token": needs_token(visit.viewer, error)}
+            status = error.http_status
+        template = "index_query.html" if content["index"] else "indexes.html"
+        return visit.show(template, status, table=table, form=form, type_name=type_name, **content)
+
+
+def _parse_query(table: str, index: IndexDefinition, form: Mapping[str, str]) -> QueryRequest:
+    query = QueryRequest(table=table, index=index.name, invalid="invalid" in form)
+    query.scan.limit, query.scan.keys_only, query.scan.reverse = ROWS, True, form.get("order") == "descending"
+    if query.invalid:
+        return query
+    for at, field in enumerate(index.fields):
+        if text := form.get(f"value{at}"):
+            if len(query.values) < at:
+                raise InvalidArgument(f"To search by {field.path}, fill in the fields before it.")
+            query.values.append(NULL if text == NULL_TEXT else _parse_part(field, text))
+    for bound in ("start", "end"):
+        if text := form.get(bound):
+            if len(query.values) == len(index.fields):
+                raise InvalidArgument("A range applies to the first empty field, but all are filled in.")
+            setattr(query, bound, _parse_part(index.fields[len(query.values)], text))
+    return query
+
+
+def _parse_part(field: IndexField, text: str) -> bytes:
+    try:
+        return encode_part("the value", parse_value(type_name(field), text))
+    except InvalidArgument as error:
+        raise InvalidArgument(f"Field {field.path}: {error.message}") from None

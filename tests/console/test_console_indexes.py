@@ -1,0 +1,120 @@
+"""Secondary indexes in the console, over HTTP, and on the command line."""
+
+import html
+import json
+import re
+import shlex
+
+import pytest
+from built_command_line import command_line
+from flotta import Client, IndexField
+from typer.testing import CliRunner
+
+PAGE = "indexes?table=citizens&name=city"
+
+
+@pytest.fixture(scope="module", autouse=True)
+def citizens(cluster):
+    with Client(cluster.endpoints()["gateway"], timeout_ms=60_000) as client:
+        client.create_table("citizens", shards=2)
+        table = client.table("citizens", dict)
+        table.put_many({f"p{age}": {"city": "Oslo", "age": age} for age in range(105)})
+        table.put_many({"nomad": {"age": -1}, "wrong": {"city": 5}, "<i>": {"city": '"><b>'}})
+        table.create_index("city", [IndexField("city", str), IndexField("age", int)])
+        yield
+        client.drop_table("citizens")
+
+
+@pytest.fixture
+def index(cluster):
+    def run(line, code=0):
+        words = ["index", *shlex.split(line), "--table", "citizens", "--gateway", cluster.endpoints()["gateway"]]
+        result = CliRunner().invoke(command_line(), [*words, "--timeout", "60s"], catch_exceptions=False)
+        assert result.exit_code == code, result.stderr
+        return result
+
+    return run
+
+
+def keys_on(page):
+    assert page.status_code == 200, page.text
+    return [html.unescape(key) for key in re.findall(r'<bdi class="key">(.*?)</bdi>', page.text)]
+
+
+def test_list_links_to_each_index(signed_in):
+    page = signed_in.get("indexes?table=citizens").text
+    assert f'href="{html.escape(PAGE)}"' in page and ">ready<" in page and "(int)" in page
+    assert "has no indexes" in signed_in.get("indexes?table=default").text
+
+
+@pytest.mark.parametrize(
+    ("form", "arguments", "keys"),
+    [
+        ("value0=Oslo&value1=7", "Oslo 7", ["p7"]),
+        ("value0=Oslo&value1=&start=9&end=11&order=descending", "Oslo --start 9 --end 11 --reverse", ["p10", "p9"]),
+        ("value0=%5CN&end=0", r"'\N' --end 0", ["nomad"]),
+        ("value0=Rome", "Rome", []),
+        ("invalid=1", "--invalid", ["wrong"]),
+    ],
+)
+def test_queries(signed_in, index, form, arguments, keys):
+    assert keys_on(signed_in.get(f"{PAGE}&{form}")) == keys
+    assert index(f"scan city {arguments} --keys-only").stdout.split() == keys
+
+
+def test_next_page_keeps_the_query(signed_in, index):
+    first = signed_in.get(f"{PAGE}&value0=Oslo&order=descending")
+    (following,) = re.findall(r'rel="next" href="(.*?)"', first.text)
+    assert keys_on(first) + keys_on(signed_in.get(html.unescape(following))) == [f"p{104 - n}" for n in range(105)]
+    token = index("scan city Oslo --limit 104").stderr.split()[-1]
+    assert json.loads(index(f"scan city Oslo --token={token} --json").stdout)["key"] == "p104"
+
+
+def test_values_are_escaped_and_not_cached(signed_in):
+    page = signed_in.get(f'{PAGE}&value0="><b>')
+    assert keys_on(page) == ["<i>"] and "<b>" not in page.text and "<i>" not in page.text
+    assert page.headers["cache-control"] == "no-store"
+
+
+@pytest.mark.parametrize(
+    ("address", "status", "message"),
+    [
+        (f"{PAGE}&value0=Oslo&value1=old", 400, "Field age: 'old' is not a valid int"),
+        (f"{PAGE}&value1=7", 400, "fill in the fields before it"),
+        (f"{PAGE}&value0=Oslo&value1=7&end=9", 400, "all are filled in"),
+        (f"{PAGE}&page=AAAA", 400, "token"),
+        (f"{PAGE}x", 404, "Index 'cityx' not found"),
+        ("indexes?table=absent", 404, "absent"),
+    ],
+)
+def test_form_explains_bad_input(signed_in, address, status, message):
+    page = signed_in.get(address)
+    assert page.status_code == status
+    assert message in html.unescape(re.search(r'role="alert">(.*)', page.text)[1])
+
+
+def test_commands_create_list_and_drop(index):
+    for _ in range(2):
+        assert index("create age age:int=500 '$created'").stdout == "age is ready\n"
+    assert re.search(r"age +age:int=500 \$created:datetime +no +ready", index("list").stdout)
+    assert index("scan age 500 --start 2020-01-01T00:00Z --count").stdout == "2\n"
+    assert index("drop age").stdout == "age is dropped\n"
+    assert [info["name"] for info in json.loads(index("list --json").stdout)] == ["city"]
+
+
+@pytest.mark.parametrize(
+    ("line", "code", "message"),
+    [
+        ("create age age", 2, "needs a type"),
+        ("create age age:number", 2, "str, int"),
+        ("create age age:int=old", 2, "age: 'old' is not a valid int"),
+        ("create city age:int", 3, "another definition"),
+        ("create age age:int --unique", 3, "transaction"),
+        ("scan city Oslo 7 --end 9", 2, "too many values"),
+        ("scan city Oslo --invalid", 2, "omit VALUE"),
+        ("scan absent", 1, "flotta index list"),
+        ("drop absent", 1, "no index"),
+    ],
+)
+def test_commands_explain_bad_input(index, line, code, message):
+    assert message in index(line, code).stderr
