@@ -547,11 +547,13 @@ class FastPathRouter:
         *,
         is_mirror: bool = False,
         writable_id: str | None = None,
+        indexes: dict[str, tuple[int, list[tuple[str, int]]]] = ...,
     ) -> None:
         """Set the routes of a table. A route is (the first bytes of each request, the leader's address or "", the
         addresses of all replicas, the number of shards, the Raft group). `places` has the position of the route for
         each remainder of a key's hash. `is_mirror`: Python takes all calls with writes, because the table follows one
-        of another cluster. `writable_id`: the table's id, if transactions across shards may write to it."""
+        of another cluster. `writable_id`: the table's id, if transactions across shards may write to it. `indexes`: the
+        ready ones by name, each with its id and the paths and types of its fields."""
     def set_map_version(self, version: int) -> None:
         """Call this before `set_table` gets routes of that map."""
     def set_home(self, group: int, fence: int, nonce: int) -> None:
@@ -929,7 +931,8 @@ class RaftHost:
 
         - `applied`: the durable applied index of each group's state machine. So much is certainly committed.
         - `apply_delay_ms`: longest time until a follower learns of a commit, and again until its `poll` has the
-          entry. Entries with a waiter are not delayed. In manual mode the time is that given to `drive`.
+          entry (see `note_reader`). Entries with a waiter are not delayed. In manual mode the time is that given to
+          `drive`.
         - `unapplied_bytes_max`: a follower drops appends while it installs a snapshot and its log is larger than this.
           It drops appends of committed entries while more than this waits for `poll`.
         - `poll_bytes_max`: one `poll` returns at most so many bytes of entries, or one larger entry.
@@ -982,6 +985,9 @@ class RaftHost:
         `messages` and `answers`, of whichever group."""
     def want_next(self, group: int) -> bool:
         """Like `release`. If the group has no delayed entries, its next ones are not delayed."""
+    def note_reader(self, group: int) -> bool:
+        """For the next second, deliver the group's entries within `apply_delay_ms` even if many groups have some.
+        True: some may have been overdue, and the next polls have them."""
     def read_index_many(self, reads: Sequence[tuple[int, int]]) -> None:
         """Begin (group, read_id) for each, at leaders and followers. A change of leaders can lose a read: repeat it
         with a new id after a timeout."""

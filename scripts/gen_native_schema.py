@@ -61,6 +61,7 @@ TYPES = {
     "prepare": "flotta.crossshard.v1.Prepare",
     "put_request": "kvdb.gateway.PutRequest",
     "put_step": "flotta.txn.v1.PutStep",
+    "query_request": "flotta.indexes.v1.QueryRequest",
     "read_barrier": "flotta.storage.v1.ReadBarrier",
     "read_mode": "kvdb.gateway.ReadMode",
     "read_options": "kvdb.gateway.ReadOptions",
@@ -99,13 +100,14 @@ LIMITS = {
         "TTL_MS_MAX": "u64",
     },
     "flotta_cluster.trace_context": {"STATE_CHARS_MAX": "usize"},
-    "flotta_gateway.core.scans": {"COUNT_ROWS": "u64"},
+    "flotta_gateway.core.scans": {"COUNT_ROWS": "u64", "SHARE_BYTES_MIN": "u64"},
     "flotta_gateway.faces.flotta.scans": {"PAGE_BYTES_DEFAULT": "u64", "ROWS_DEFAULT": "u64"},
     "flotta_replica.dedup": {"FINGERPRINT_BYTES": "usize", "SWEPT_PER_RECORD": "usize"},
     "flotta_storage.core.dedup": {"SKEW_MS": "u64", "WINDOW_MS": "u64"},
     "flotta_storage.core.ledger": {"ATTEMPT_ID_BYTES": "usize"},
     "flotta_storage.core.timed_ids": {"PROMPT_MS": "u64"},
     "flotta_storage.cross_shard.part_commands": {"PARTS_BYTES_MAX": "u64", "PARTS_MAX": "usize"},
+    "flotta_storage.scans.merged_scans": {"MERGED_SHARDS_MAX": "usize"},
 }
 
 

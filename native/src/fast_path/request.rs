@@ -5,13 +5,15 @@
 use super::context::{Caller, Context, Trace};
 use super::options::{ReadOptions, WriteOptions};
 use super::page::{Page, Pages};
+use super::query::Query;
+use super::routes::Table;
 use crate::kv::txn::SimpleTxn;
 use crate::proto::{bytes_field_len, number_field_len, once, put_bytes, put_head, put_number, Fields};
 use crate::schema::{
     batch_item, batch_request, delete_request, get_request, key_request, kind, operation, operation_frame,
     put_request, table_batch, table_scan, txn_request, KEY_BYTES_MAX,
 };
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 /// The numbers are those of `flotta.storage.v1.OperationKind`, and of the fields in a batch item.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -23,6 +25,10 @@ pub enum Kind {
     Delete = batch_item::DELETE,
     /// Never in a batch.
     Scan = kind::SCAN,
+    /// Only on the wire: it is permitted and counted as a `Scan`.
+    ScanShards = kind::SCAN_SHARDS,
+    /// Likewise.
+    ScanIndex = kind::SCAN_INDEX,
     /// A simple transaction. Never in a batch.
     Txn = kind::TXN,
     /// The steps of a transaction across shards.
@@ -58,6 +64,9 @@ impl Method {
             "Put" => Some(Kind::Put),
             "Delete" => Some(Kind::Delete),
             "Scan" => Some(Kind::Scan),
+            "Query" if service == "flotta.indexes.v1.IndexQueries" => {
+                return Some(Method { kind: Some(Kind::ScanIndex), names_table: true });
+            }
             "Commit" => Some(Kind::Txn),
             "Batch" => None,
             _ => return None,
@@ -77,7 +86,7 @@ impl Method {
     }
 
     pub fn is_scan(self) -> bool {
-        self.kind == Some(Kind::Scan)
+        matches!(self.kind, Some(Kind::Scan | Kind::ScanIndex))
     }
 
     pub fn is_cross_shard(self) -> bool {
@@ -102,7 +111,6 @@ pub struct Limits {
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Request<'a> {
     pub kind: Kind,
-    /// Of a scan: a key in its shard.
     pub key: &'a [u8],
     /// Of a scan: its serialised range.
     pub value: &'a [u8],
@@ -154,9 +162,13 @@ pub fn read_scan<'a>(
     message: &'a [u8],
     limits: Limits,
     pages: &Pages,
+    tables: &HashMap<Box<str>, Table>,
 ) -> Option<(Option<&'a str>, Page, Request<'a>)> {
-    let (mut table, mut scan) = (None, message);
-    if method.names_table {
+    let (mut table, mut scan, mut query) = (None, message, None);
+    if method.kind == Some(Kind::ScanIndex) {
+        let read = query.insert(Query::read(message, tables)?);
+        (table, scan) = (Some(read.table), read.scan);
+    } else if method.names_table {
         let mut fields = Fields(message);
         let ((table_scan::TABLE, name), (table_scan::SCAN, inner), None) =
             (fields.next()??, fields.next()??, fields.next())
@@ -165,7 +177,7 @@ pub fn read_scan<'a>(
         };
         (table, scan) = (Some(std::str::from_utf8(name.bytes()?).ok()?), inner.bytes()?);
     }
-    let (page, request) = Page::read(scan, pages)?;
+    let (page, request) = Page::read_with(scan, pages, query.as_ref())?;
     (!limits.has_spans || request.trace.parent.is_empty()).then_some((table, page, request))
 }
 
@@ -277,9 +289,9 @@ impl<'a> Request<'a> {
             absence,
             (operation::TICKET, self.ticket),
         ];
-        let is_scan = self.kind == Kind::Scan;
+        let is_scan = matches!(self.kind, Kind::Scan | Kind::ScanShards | Kind::ScanIndex);
         let texts = [
-            (operation::KEY, if is_scan { &[][..] } else { self.key }),
+            (operation::KEY, self.key),
             (if is_scan { operation::SCAN } else { operation::VALUE }, self.value),
             (operation::TRACEPARENT, self.trace.parent.as_bytes()),
             (operation::TRACESTATE, self.trace.state.as_bytes()),

@@ -3,6 +3,7 @@
 use crate::hash::shard_index;
 use crate::proto::{bytes_in, number_in};
 use crate::schema::operation;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 #[derive(Debug, Default)]
@@ -28,6 +29,9 @@ impl Route {
     }
 }
 
+/// The ready indexes by name: the id, and the path and type of each field.
+pub type Indexes = HashMap<String, (u64, Vec<(String, usize)>)>;
+
 #[derive(Debug, Default)]
 pub struct Table {
     /// Only the `tag` of a key is hashed.
@@ -36,6 +40,7 @@ pub struct Table {
     pub is_mirror: bool,
     /// The id of the table, if transactions across shards may write to it.
     pub writable_id: Option<String>,
+    pub indexes: Indexes,
     pub routes: Vec<Arc<Route>>,
     /// The position in `routes` for each remainder of a key's hash. A position beyond the end: no route.
     pub places: Vec<u32>,

@@ -3,7 +3,10 @@
 //! Invariant: positions are replicated state, so the result for a given definition and row never changes.
 
 mod json;
+mod query_parts;
 mod times;
+
+pub use query_parts::{decode_text, is_part};
 
 use super::stored::{Head, ROW_HEAD};
 use crate::hash::tag;
@@ -13,7 +16,7 @@ pub const FIELDS_MAX: usize = 4;
 pub const PARTS_BYTES_MAX: usize = 512;
 /// Replaces the parts of a row that cannot be indexed.
 pub const INVALID: u8 = b'!';
-const NULL: &[u8] = b"-:#";
+pub const NULL: &[u8] = b"-:#";
 /// The type letters of key parts, in the order of `kvdb.coordinator.IndexField.Type`.
 const LETTERS: &[u8] = b"?sifbdtu";
 
@@ -64,7 +67,7 @@ impl Encoder {
             match field {
                 Field::Created => put_timestamp(out, head.create_ms)?,
                 Field::Updated => put_timestamp(out, head.update_ms)?,
-                Field::Tag if tag(key) != key => put_part(out, b's', |out| put_text(out, tag(key)))?,
+                Field::Tag if tag(key) != key => put_text_part(out, tag(key))?,
                 Field::Tag if self.needs_tag => return None,
                 Field::Tag => out.extend_from_slice(NULL),
                 Field::Member { path, letter, default } => match descend(outer, &path[1..])? {
@@ -124,11 +127,7 @@ fn put_body(out: &mut Vec<u8>, letter: u8, raw: &str) -> Option<()> {
     match letter {
         b's' => put_text(out, json::string(raw)?.as_bytes()),
         b'i' => put_integer(out, raw),
-        b'f' => {
-            let number = raw.parse::<f64>().ok().filter(|number| number.is_finite())?;
-            let bits = if number < 0.0 { !number.to_bits() } else { number.to_bits() | (1 << 63) };
-            write!(out, "{bits:016x}").ok()
-        }
+        b'f' => put_float(out, raw.parse().ok()?),
         b'b' => raw.parse::<bool>().ok().map(|flag| out.push(b'0' + u8::from(flag))),
         b'd' => {
             let text = json::string(raw)?;
@@ -137,6 +136,15 @@ fn put_body(out: &mut Vec<u8>, letter: u8, raw: &str) -> Option<()> {
         b't' => times::put_time(out, times::parse_time(json::string(raw)?.as_bytes())?),
         _ => put_uuid(out, json::string(raw)?.as_bytes()),
     }
+}
+
+fn put_float(out: &mut Vec<u8>, number: f64) -> Option<()> {
+    let bits = if number < 0.0 { !number.to_bits() } else { number.to_bits() | (1 << 63) };
+    write!(out, "{bits:016x}").ok().filter(|_| number.is_finite())
+}
+
+pub fn put_text_part(out: &mut Vec<u8>, text: &[u8]) -> Option<()> {
+    put_part(out, b's', |out| put_text(out, text))
 }
 
 fn put_text(out: &mut Vec<u8>, text: &[u8]) -> Option<()> {
