@@ -24,7 +24,6 @@ COMMANDS = {
     ),
     "publish": Command("bench.reporting.publish", "write the newest results to the manual and the README"),
     "profile": Command("bench.request_path.profiles", "where a loaded cluster spends its CPU time (make profile)"),
-    "request-path": Command("bench.request_path.stages", "CPU time of each stage of a request, in one process"),
     "links": Command("bench.request_path.links", "round trips over a native link and over a gRPC stream"),
     "typed-values": Command("bench.clients.typed_values", "CPU time of typed and plain gets and updates"),
     "contention": Command("bench.throughput.contention", "transactions beside writers, hot keys and a dead table"),
@@ -39,6 +38,7 @@ COMMANDS = {
     "archive-restore": Command("bench.backups.archive_restore", "restore times of a full backup and of an archive"),
     "armada-backup": Command("bench.backups.armada", "speed of backups and restores in Armada's format"),
     "rocksdb-wal": Command("bench.storage.rocksdb_wal", "the cost of RocksDB's write-ahead log"),
+    "blob-files": Command("bench.storage.blob_files", "large values with and without blob files"),
     "shard-families": Command("bench.storage.shard_families", "the cost of one more shard on a node with many shards"),
     "bulk-apply": Command("bench.storage.bulk_apply", "the time to apply the rows of a mirror, a restore or a merge"),
 }
