@@ -91,7 +91,8 @@ def order(cluster: CalmCluster, stub: Any, method: str, request: Any) -> Any:
 def test_tables_are_described_and_a_drop_is_proven(cluster: CalmCluster, site: Site) -> None:
     table_id = create(cluster, "short")
     found = site.describe(table_id, "t99999")
-    assert pb.SourceTable(name="short", table_id=table_id, num_shards=1, anonymous=access_pb2.ADMIN) in found.tables
+    short = pb.SourceTable(name="short", table_id=table_id, num_shards=1, anonymous=access_pb2.ADMIN, indexes={})
+    assert short in found.tables
     assert (found.tables[0].name, found.tables[0].num_shards, list(found.dropped)) == ("default", 2, [])
     assert found.cluster_id
     cluster.call(TablesStub, "Drop", DropTableRequest(name="short"), timeout=20)

@@ -111,6 +111,9 @@ async def _operation(cluster: MatrixCluster, name: str, *step: str) -> tuple[str
             fields = await _key_request(cluster, table, name.lower())
         case "SCAN" | "SCAN_VIEW":
             fields = {"scan": {"start": ROW, "rows_max": 100, "bytes_max": 10_000}}
+        case "SCAN_SHARDS":
+            epoch = cluster.state.shards[cluster.shard(table)].epoch
+            fields = {"epoch": epoch, "scan": {"start": ROW, "rows_max": 100, "bytes_max": 10_000}}
         case "SCAN_INDEX" | "SCAN_INDEX_VIEW":
             fields = {"scan": {"index_id": await cluster.index_id(table), "rows_max": 100, "bytes_max": 10_000}}
         case "TXN" | "READ_TXN":
