@@ -61,6 +61,7 @@ TYPES = {
     "prepare": "flotta.crossshard.v1.Prepare",
     "put_request": "kvdb.gateway.PutRequest",
     "put_step": "flotta.txn.v1.PutStep",
+    "query_request": "flotta.indexes.v1.QueryRequest",
     "read_barrier": "flotta.storage.v1.ReadBarrier",
     "read_mode": "kvdb.gateway.ReadMode",
     "read_options": "kvdb.gateway.ReadOptions",

@@ -7,6 +7,7 @@
 use super::context::{Caller, Context};
 use super::options::ReadOptions;
 use super::page_merge::{merge, Chunk, Layout, NodeShards};
+use super::query::Query;
 use super::reply::Reply;
 use super::request::{Kind, Request};
 use super::routes::Table;
@@ -44,7 +45,10 @@ impl Pages {
 /// Has its memory reserved until it is dropped.
 #[derive(Debug)]
 pub struct Page {
+    /// Finds the shard, if one has the whole page.
     pub start: Vec<u8>,
+    /// Begins each token of a query: the id of the index and a colon.
+    token_head: Vec<u8>,
     /// The serialised `flotta.storage.v1.ScanRange`, without its limits.
     range: Vec<u8>,
     /// Empty if one shard has the whole page.
@@ -66,6 +70,15 @@ pub struct Page {
 impl Page {
     /// Read a `flotta.kv.v1.ScanRequest`. The request lacks its range.
     pub fn read<'a>(message: &'a [u8], pages: &Pages) -> Option<(Page, Request<'a>)> {
+        Page::read_with(message, pages, None)
+    }
+
+    /// Like `read`, but a query gives the range.
+    pub fn read_with<'a>(
+        message: &'a [u8],
+        pages: &Pages,
+        query: Option<&Query<'_>>,
+    ) -> Option<(Page, Request<'a>)> {
         let (mut request, mut seen) = (Request { kind: Kind::Scan, ..Request::default() }, 0);
         let (mut keys, mut numbers, mut token) = ([&b""[..]; 3], [0; 5], &b""[..]);
         for field in Fields(message) {
@@ -76,7 +89,7 @@ impl Page {
                     let context = Context::read(value.bytes()?)?;
                     (request.caller, request.trace) = (context.caller, context.trace);
                 }
-                scan_request::PREFIX..=scan_request::END => {
+                scan_request::PREFIX..=scan_request::END if query.is_none() => {
                     keys[(number - scan_request::PREFIX) as usize] =
                         value.bytes().filter(|key| key.len() <= KEY_BYTES_MAX)?
                 }
@@ -102,6 +115,11 @@ impl Page {
         if !are_flags || pages.rows_max == 0 || rows > pages.rows_max || bytes > pages.page_bytes_max {
             return None;
         }
+        let mut token_head = Vec::new();
+        if let Some(query) = query {
+            keys = [b"", &query.start, &query.end];
+            token_head = format!("{}:", query.index_id).into_bytes();
+        }
         let (mut start, mut end) = bounds_of(keys)?;
         let mut identity = Vec::new();
         for part in keys.into_iter().chain([&b"r"[..reverse as usize]]) {
@@ -110,7 +128,7 @@ impl Page {
         }
         let mut token_table = None;
         if !token.is_empty() {
-            let (table, bound) = read_token(token, &identity)?;
+            let (table, bound) = read_token(token.strip_prefix(&token_head[..])?, &identity)?;
             if if reverse == 1 { !end.is_empty() && bound > &end[..] } else { bound < &start[..] } {
                 return None; // an edited token, which Python refuses
             }
@@ -134,9 +152,12 @@ impl Page {
         (scan_range::REVERSE..=scan_range::COUNT_ONLY)
             .zip(numbers)
             .for_each(|(field, number)| put_number(&mut range, field, number));
+        put_number(&mut range, scan_range::INDEX_ID, query.map_or(0, |query| query.index_id));
         let page = Page {
-            is_within_one_tag: is_within_one_tag(&start, &end),
-            start,
+            is_within_one_tag: query
+                .map_or(is_within_one_tag(&start, &end), |query| query.tagged_key.is_some()),
+            start: query.and_then(|query| query.tagged_key.clone()).unwrap_or(start),
+            token_head,
             range,
             layout: Layout::new(),
             reverse: reverse == 1,
@@ -183,6 +204,15 @@ impl Page {
         }
         self.reserved = Ticket::new(&pages.routed, bytes as usize);
         Some(shares.map(|share| self.range(share)).collect())
+    }
+
+    /// Of the request to a single shard.
+    pub fn kind(&self) -> Kind {
+        if self.token_head.is_empty() {
+            Kind::Scan
+        } else {
+            Kind::ScanIndex
+        }
     }
 
     pub fn is_merged(&self) -> bool {
@@ -254,7 +284,10 @@ impl Page {
             out.extend_from_slice(entry);
         }
         put_number(out, scan_response::COUNT, count);
-        put_bytes(out, scan_response::NEXT_PAGE_TOKEN, &token_of(&self.identity, table, rest)?);
+        let token = token_of(&self.identity, table, rest)?;
+        if !token.is_empty() {
+            put_bytes(out, scan_response::NEXT_PAGE_TOKEN, &[&self.token_head[..], &token].concat());
+        }
         Some(())
     }
 }
@@ -277,7 +310,7 @@ fn bounds_of([prefix, start, end]: [&[u8]; 3]) -> Option<(Vec<u8>, Vec<u8>)> {
 }
 
 /// The first key after all keys with this prefix; empty if there is none.
-fn after_prefix(prefix: &[u8]) -> Vec<u8> {
+pub fn after_prefix(prefix: &[u8]) -> Vec<u8> {
     let Some(last) = prefix.iter().rposition(|byte| *byte != 0xff) else { return Vec::new() };
     [&prefix[..last], &[prefix[last] + 1]].concat()
 }

@@ -8,7 +8,7 @@ use crate::fast_path::context::Caller;
 use crate::fast_path::job::{CallAttempts, Delivery};
 use crate::fast_path::request::{Kind, Limits};
 use crate::fast_path::router::{Arrival, Bounds, Done};
-use crate::fast_path::routes::{Route, Table};
+use crate::fast_path::routes::{Indexes, Route, Table};
 use crate::rpc::codec::PREFIX_BYTES;
 use crate::rpc::router_driver::RouterDriver;
 use bytes::Bytes;
@@ -95,7 +95,8 @@ impl FastPathRouter {
         Ok(())
     }
 
-    #[pyo3(signature = (name, has_tags, routes, places, *, is_mirror=false, writable_id=None))]
+    #[pyo3(signature = (name, has_tags, routes, places, *, is_mirror=false, writable_id=None, indexes=Indexes::new()))]
+    #[allow(clippy::too_many_arguments)]
     fn set_table(
         &self,
         name: &str,
@@ -104,6 +105,7 @@ impl FastPathRouter {
         places: Vec<Option<u32>>,
         is_mirror: bool,
         writable_id: Option<String>,
+        indexes: Indexes,
     ) -> PyResult<()> {
         let routes = routes.into_iter().map(|(head, leader, replicas, shard_count, group)| {
             let replicas = replicas.into_iter().map(Into::into).collect();
@@ -116,7 +118,15 @@ impl FastPathRouter {
             })
         });
         let places = places.into_iter().map(|place| place.unwrap_or(u32::MAX)).collect();
-        let table = Table { has_tags, is_mirror, writable_id, routes: routes.collect(), places, requests: 0 };
+        let table = Table {
+            has_tags,
+            is_mirror,
+            writable_id,
+            indexes,
+            routes: routes.collect(),
+            places,
+            requests: 0,
+        };
         self.driver.lock().set_table(name, table);
         Ok(())
     }

@@ -17,13 +17,15 @@ impl<T> Router<T> {
         now_us: u64,
     ) -> Option<Job<T>> {
         let (name, mut page, mut request) =
-            read_scan(method, arrival.message, self.bounds.requests, &self.pages)?;
+            read_scan(method, arrival.message, self.bounds.requests, &self.pages, &self.tables)?;
         let name = name.unwrap_or(DEFAULT_TABLE);
         self.permissions.has(arrival.authorization, name, Kind::Scan, now_us).then_some(())?;
         let table = self.tables.get(name)?;
         let targets: Vec<(u64, Arc<Route>, Vec<u8>)> = if page.is_in_one_shard(table) {
             let route = table.route(&page.start)?;
-            vec![(self.links.choose(&request, route)?, route.clone(), page.range(1.0))]
+            let link = self.links.choose(&request, route)?;
+            request.kind = page.kind();
+            vec![(link, route.clone(), page.range(1.0))]
         } else {
             request.kind = Kind::ScanShards;
             let (nodes, layout) = group_by_node(table, &request, &mut self.links)?;

@@ -19,6 +19,8 @@ from flotta_cluster.table_options import (
 from flotta_proto.flotta import mirror_pb2 as pb
 from flotta_proto.flotta import mirror_pb2_grpc
 
+from flotta_coordinator.api import wire
+from flotta_coordinator.api.indexes_service import check_index_level
 from flotta_coordinator.api.space_check import check_space
 from flotta_coordinator.api.tables_service import (
     ANSWER_MS,
@@ -33,6 +35,7 @@ from flotta_coordinator.api.tables_service import (
 )
 from flotta_coordinator.api.wait_for_nodes import submit_with_nodes
 from flotta_coordinator.core.commands import ClusterCommand, mirror_commands
+from flotta_coordinator.core.commands.index_commands import MirrorIndexes
 from flotta_coordinator.core.commands.table_commands import SetTableOptions
 from flotta_coordinator.core.copy_space import table_needs
 from flotta_coordinator.core.mirror_promotions import LEVEL as PROMOTIONS_LEVEL
@@ -74,6 +77,14 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
     async def Limit(self, request: pb.LimitMirrorRequest, context: Context) -> pb.MirrorResponse:
         command = mirror_commands.LimitMirror(request.table_id, request.anonymous)
         return _answer(await self._submit(command, LIMITS_LEVEL, _LIMITS))
+
+    @at_leader()
+    async def SetIndexes(self, request: pb.SetMirrorIndexesRequest, context: Context) -> pb.MirrorResponse:
+        await self._member.ready_session()
+        command = MirrorIndexes(request.table_id, wire.index_specs(request.indexes))
+        if not is_done(self._member, command):
+            check_index_level(self._member)
+        return _answer(await self._submit(command))
 
     async def _create(self, request: pb.CreateMirrorRequest, context: Context) -> pb.CreateMirrorResponse:
         member, source = self._member, request.source
@@ -175,6 +186,7 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         await self._check_whole(request, context)
         if not request.unsafe:
             self._check_source(request.name, await self._member.fresh(context))
+            _check_indexes_built(self._member.store.state().table_named(request.name))
         level = self._member.level()
         command = mirror_commands.PromoteMirror(
             request.name,
@@ -202,6 +214,7 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         if self._member.level() < MOVED_OPTIONS_LEVEL:
             options = {}
         command = mirror_commands.CommitMirror(request.table_id, request.began, moved_at, **options)
+        _check_indexes_built(self._member.store.state().tables.get(request.table_id))
         if not request.has_request_ids and not is_done(self._member, command):
             raise PreconditionFailed(OLD_GATEWAY)
         return _answer(await self._submit(command, PROMOTIONS_LEVEL))
@@ -297,6 +310,13 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         """Mirrors that this leader has made so lately that no gateway may have reported about them."""
         made = self._member.leadership.require().new_mirrors
         return {table_id: made_ms for table_id, made_ms in made.items() if now_ms - made_ms < REPORTED_MS}
+
+
+def _check_indexes_built(table: Table | None) -> None:
+    """Otherwise the promoted table would refuse queries, and could take duplicates of rows that are not indexed yet."""
+    for index in table.indexes if table is not None and table.mirror is not None else ():
+        if index.is_building:
+            raise PreconditionFailed(f"the promotion has to wait until index {index.spec.name} is built")
 
 
 def _is_late(request: pb.CopyMirrorRequest, state: ClusterState) -> bool:

@@ -28,7 +28,19 @@ from flotta_cluster.requests.request_kinds import KINDS
 from flotta_cluster.retry import Failure, Fate
 from flotta_cluster.shard_map import Route
 from flotta_native import key_hashes
-from flotta_proto.flotta.storage_pb2 import DECIDE, DELETE, GET, PREPARE, PUT, READ_TXN, SCAN, TXN, Operation, Reply
+from flotta_proto.flotta.storage_pb2 import (
+    DECIDE,
+    DELETE,
+    GET,
+    PREPARE,
+    PUT,
+    READ_TXN,
+    SCAN,
+    SCAN_INDEX,
+    TXN,
+    Operation,
+    Reply,
+)
 from flotta_proto.kvdb.gateway_pb2 import LOW_LATENCY
 from flotta_runtime.clock import Clock
 from flotta_runtime.rpc.turn_service import NativeAttempt as RouterAttempt
@@ -48,7 +60,7 @@ from flotta_gateway.tenant_rates import TenantRates
 from flotta_gateway.tracing import CallTracer
 
 OK = int(KvCode.OK)  # an int, because each reply is compared with it
-FAST_PATH_KINDS = (GET, PUT, DELETE, SCAN, TXN, PREPARE, DECIDE)
+FAST_PATH_KINDS = (GET, PUT, DELETE, SCAN, SCAN_INDEX, TXN, PREPARE, DECIDE)
 _SENT_BY_ROUTER = retry.AttemptHistory(
     in_doubt=True
 )  # the history of a call while the native router waits for its reply

@@ -20,7 +20,7 @@ from flotta_cluster.hashing import DEFAULT_TABLE, has_tags
 from flotta_cluster.permissions import Right
 from flotta_cluster.shard_map import Route, ShardMap, TableRoutes
 from flotta_native import FastPathRouter
-from flotta_proto.flotta.storage_pb2 import GET, SCAN
+from flotta_proto.flotta.storage_pb2 import GET, SCAN, SCAN_INDEX
 from flotta_proto.kvdb.coordinator_pb2 import DEAD, SUSPECT
 from flotta_runtime.metrics import LATENCY_BUCKETS_S
 
@@ -28,6 +28,8 @@ from flotta_gateway.core.routing import nearest_replicas
 from flotta_gateway.dispatch.call import GatewayCall
 from flotta_gateway.permissions import Permissions
 from flotta_gateway.settings import GatewaySettings
+
+_Indexes = dict[str, tuple[int, list[tuple[str, int]]]]
 
 
 def open_router(settings: GatewaySettings) -> FastPathRouter:
@@ -54,7 +56,7 @@ class FastPathRequests:
         self.router = router
         self._permissions = permissions
         # What the router has, by table.
-        self._routes: dict[str, tuple[tuple[Route | None, ...], str | None, frozenset[str]]] = {}
+        self._routes: dict[str, tuple[tuple[Route | None, ...], str | None, frozenset[str], _Indexes]] = {}
         self._nodes_down: set[str] = set()
         self.now_us: Callable[[], int | None] = lambda: None  # the simulator's time; None: the router's own clock
 
@@ -68,7 +70,7 @@ class FastPathRequests:
         self._mark_suspects(shard_map)
         self.router.set_map_version(shard_map.version)
         for name, table in tables.items():
-            if self._routes.get(name) != (newest := (table.routes, _writable_id(table), local_nodes)):
+            if self._routes.get(name) != (newest := (table.routes, _writable_id(table), local_nodes, _indexes(table))):
                 self._routes[name] = newest
                 self._set_routes(name, table, shard_map, local_nodes)
         self.permissions_changed()  # the map says, too, whether anonymous clients may write a table
@@ -80,7 +82,7 @@ class FastPathRequests:
     def allow(self, call: GatewayCall) -> None:
         """Record in the router that this call was allowed."""
         if call.presented is None or isinstance(call.presented, str):
-            writes = call.kind not in (GET, SCAN) and call.right is not Right.READ
+            writes = call.kind not in (GET, SCAN, SCAN_INDEX) and call.right is not Right.READ
             self.router.allow(call.presented, call.table, writes=writes, now_us=self.now_us())
 
     def _mark_suspects(self, shard_map: ShardMap) -> None:
@@ -104,8 +106,19 @@ class FastPathRequests:
         by_residue = [None if route is None else places[route.shard_id] for route in table.routes]
         is_mirror = any(route is not None and route.source for route in table.routes)
         self.router.set_table(
-            name, has_tags(table.table_id), routes, by_residue, is_mirror=is_mirror, writable_id=_writable_id(table)
+            name,
+            has_tags(table.table_id),
+            routes,
+            by_residue,
+            is_mirror=is_mirror,
+            writable_id=_writable_id(table),
+            indexes=_indexes(table),
         )
+
+
+def _indexes(table: TableRoutes) -> _Indexes:
+    ready = [] if table.options is None else [index for index in table.options.indexes if index.ready]
+    return {index.name: (index.id, [(field.path, field.type) for field in index.fields]) for index in ready}
 
 
 def _writable_id(table: TableRoutes) -> str | None:

@@ -3,6 +3,7 @@
 It handles only the common case, and `scan_cursor.py` defines the right rows. Invariants:
 - Each shard is read in the state that it had when the cursor was made, under the epoch by which it was routed.
 - Whatever needs a wait or a log entry raises `MergeDeclined`: a locked key, or a row that only the clock has expired.
+- In the order of an index, only the entries are frozen. So it also declines an open part, and a write between steps.
 """
 
 from __future__ import annotations
@@ -21,7 +22,9 @@ from flotta_storage.cluster.stamps import StampSource
 from flotta_storage.core.key_locks import first_unreadable
 from flotta_storage.core.keys import DATA_PREFIX
 from flotta_storage.core.rows import header_of
-from flotta_storage.core.shard_state import Stage
+from flotta_storage.core.shard_state import ShardState, Stage
+from flotta_storage.indexes.catalog import POSITION_AT, IndexSpec, encoder_of
+from flotta_storage.indexes.index_cursor import entry_bounds, readable_index, with_positions
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.scans.scan_cursor import SCAN_BYTES_MAX, STEP_BYTES, STEP_ROWS, end_of
 
@@ -56,6 +59,11 @@ class MergedCursor:
         self._locked: list[bytes] = []
         self.blocks: list[bytes] = []
         low, high, reverse = DATA_PREFIX + scan.start, end_of(scan), scan.reverse
+        self._positions: dict[bytes, bytes] = {}  # by key, in the order of an index
+        self._applied: dict[Replica, int] = {}
+        spec = self._admit_index(replicas, guarantee) if scan.index_id else None
+        if spec is not None:
+            low, high = entry_bounds(spec.id, scan.start, scan.end)
         streams: list[Iterator[Row]] = []
         first, held_bytes = replicas[0].state(), 0
         if first is None:
@@ -83,10 +91,15 @@ class MergedCursor:
             self._rows: Iterator[Row] = chain.from_iterable(map(_limit_count, streams))
         else:
             self._rows = streams[0] if len(streams) == 1 else heapq.merge(*streams, reverse=reverse)
+        if spec is not None:
+            self._rows = _rows_of_entries(self._rows, spec, self._shards, first, self._positions)
 
     def step(self, *, is_last: bool = False) -> bool:
         """Read some rows, and return whether the chunk has ended."""
         scan, part, size = self._scan, self.part, 0
+        for replica, index in self._applied.items():
+            if replica.machine.applied_index() != index:
+                raise MergeDeclined("a shard has changed")
         rows: list[Row] = []
         wanted = min(STEP_ROWS, scan.rows_max - part.count + 1)
         for row in islice(self._rows, wanted):
@@ -98,16 +111,16 @@ class MergedCursor:
         block, count, taken_bytes, end, has_ttl = take_rows(rows, _KEY_AT, (), 0, _END_OF_TIME_MS, *limits)
         if has_ttl:
             block, count, taken_bytes, end, _ = take_rows(rows, _KEY_AT, self._are_live(rows), 0, None, *limits)
-        self.blocks.append(block)
+        self.blocks.append(with_positions(block, self._positions) if self._positions else block)
         part.count += count
         self._bytes_left -= taken_bytes
         rest = b""
         if end < len(rows):
-            rest = rows[end][0][_KEY_AT:] + (b"\x00" if scan.reverse else b"")
+            rest = self._position(rows[end]) + (b"\x00" if scan.reverse else b"")
         elif len(rows) == wanted or size > STEP_BYTES:
             if not is_last:
                 return False
-            rest = rows[-1][0][_KEY_AT:] + (b"" if scan.reverse else b"\x00")
+            rest = self._position(rows[-1]) + (b"" if scan.reverse else b"\x00")
         if rest and not self._is_ordered:
             raise MergeDeclined("the count is too long")
         for key in self._locked:
@@ -115,6 +128,17 @@ class MergedCursor:
                 raise MergeLocked
         part.rest = rest
         return True
+
+    def _position(self, row: Row) -> bytes:
+        return self._positions.get(key := row[0][_KEY_AT:], key)
+
+    def _admit_index(self, replicas: Sequence[Replica], guarantee: ReadGuarantee.ValueType) -> IndexSpec | None:
+        for replica in replicas:
+            spec = readable_index(replica.indexes(), self._scan)
+            if spec is None or (guarantee != ANY and replica.ledger().parts):
+                raise MergeDeclined("a shard lacks the index, or has an open transaction")
+            self._applied[replica] = replica.machine.applied_index()
+        return spec
 
     def _are_live(self, rows: list[Row]) -> list[bool]:
         hashes = key_hashes(hashed_parts(self.first.table, [key[_KEY_AT:] for key, _ in rows]))
@@ -129,6 +153,26 @@ class MergedCursor:
                     raise MergeDeclined("a row has just expired")
             are_live.append(not 0 < expire_ms <= group_ms)
         return are_live
+
+
+def _rows_of_entries(
+    entries: Iterator[Row],
+    spec: IndexSpec,
+    shards: dict[int, tuple[Replica, int]],
+    first: ShardState,
+    positions: dict[bytes, bytes],
+) -> Iterator[Row]:
+    """Adds the position of each row to `positions`."""
+    entries_of, count = encoder_of(spec).entries, first.shard_count
+    for entry, _ in entries:
+        key = spec.key_of(entry)
+        index = key_hashes(hashed_parts(first.table, (key,)))[0] % count if len(shards) > 1 else first.shard_index
+        row_key = DATA_PREFIX + key
+        row = shards[index][0].machine.view().get(row_key) if index in shards else None
+        if row is None or entries_of([(row_key, row)]) != [entry]:
+            raise MergeDeclined("an entry is stale")
+        positions[key] = entry[POSITION_AT:]
+        yield row_key, row
 
 
 def _limit_count(stream: Iterator[Row]) -> Iterator[Row]:
