@@ -15,6 +15,7 @@ from collections.abc import Callable
 from functools import partial
 from itertools import groupby
 from pathlib import Path
+from typing import Any
 
 import flotta_coordinator.app
 import flotta_gateway.app
@@ -57,7 +58,7 @@ def bootstrap(addresses: dict[str, str], shards: int) -> None:
     time.sleep(3)
     with grpc.insecure_channel(addresses["coordinator"]) as channel:
         stub = CoordinatorStub(channel)
-        options = {"timeout": 10, "metadata": [(TOKEN_HEADER, os.environ["KVDB_INTERNAL_GRPC_TOKEN"])]}
+        options: dict[str, Any] = {"timeout": 10, "metadata": [(TOKEN_HEADER, os.environ["KVDB_INTERNAL_GRPC_TOKEN"])]}
         answers = [stub.RegisterNode(pb.RegisterNodeRequest(node_id=n, address=addresses[n]), **options) for n in NODES]
         answers.append(stub.InitShards(pb.InitShardsRequest(num_shards=shards, replication_factor=3), **options))
     if refused := [answer.message for answer in answers if not answer.success]:

@@ -27,7 +27,7 @@ class OwnCosts:
             if line[0] in "0123456789+-*":
                 library, function = place = current["ob"].rpartition("/")[2], current["fn"].partition("'")[0]
                 if not is_call and library != LIBRARY and function != "syscall":
-                    _, instructions, system_calls, *_ = *line.split(), 0, 0
+                    _, instructions, system_calls, *_ = [*line.split(), "0", "0"]
                     self.instructions[place] += int(instructions)
                     self.system_calls[place] += int(system_calls)
                 is_call = False

@@ -79,6 +79,8 @@ class Callers:
 
 def _exchange(first: bytes, second: bytes, transaction: Transaction[bytes]) -> None:
     one, other = transaction.get_many([first, second])
+    assert one is not None
+    assert other is not None
     transaction.put(first, other.value)
     transaction.put(second, one.value)
 
@@ -91,6 +93,7 @@ def run(case: Case, address: str) -> None:
     if case.value_bytes == LARGE:
         fill(address, LARGE_KEYS, LARGE)
     lockstep.skip(2)
+    client: Any
     with ExitStack() as stack:
         if case.tasks:
             runner, client = stack.enter_context(asyncio.Runner()), AsyncClient(address)
