@@ -4,7 +4,6 @@
 
 use super::error::Fatal;
 use super::failpoints as points;
-use super::group::Group;
 use super::guard::{self, Change, Refusal};
 use super::host::{first_state, Host};
 use super::live_entries;
