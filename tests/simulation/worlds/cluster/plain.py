@@ -14,7 +14,7 @@ import grpc
 from flotta_cluster.errors import ServiceError
 from flotta_gateway.dispatch.fast_path_requests import open_router
 from flotta_gateway.settings import GatewaySettings
-from flotta_proto.flotta import kv_pb2, kv_tables_pb2, txn_pb2
+from flotta_proto.flotta import indexes_pb2, kv_pb2, kv_tables_pb2, txn_pb2
 from flotta_runtime.clock import Clock
 from flotta_runtime.links import LinkOwner
 from flotta_runtime.rpc.turn_service import NativeAttempt, Replier, TurnCall, TurnService
@@ -34,9 +34,14 @@ class _Peer:
 class _Ordinary:
     """Stands for ordinary handlers. Its response is the call that the router has left to them."""
 
-    paths = ("/flotta.kv.v1.Kv/Scan", "/flotta.kv.v2.Kv/Scan", "/flotta.txn.v1.CrossShard/Commit")
-    requests = (kv_pb2.ScanRequest, kv_tables_pb2.ScanRequest, txn_pb2.CrossShardRequest)
-    counts = ("pages_without_python", "pages_without_python", "commits_without_python")
+    paths = (
+        "/flotta.kv.v1.Kv/Scan",
+        "/flotta.kv.v2.Kv/Scan",
+        "/flotta.txn.v1.CrossShard/Commit",
+        "/flotta.indexes.v1.IndexQueries/Query",
+    )
+    requests = (kv_pb2.ScanRequest, kv_tables_pb2.ScanRequest, txn_pb2.CrossShardRequest, indexes_pb2.QueryRequest)
+    counts = ("pages_without_python", "pages_without_python", "commits_without_python", "queries_without_python")
 
     def take(self, calls: Sequence[TurnCall], replier: Replier) -> None:
         for call in calls:
