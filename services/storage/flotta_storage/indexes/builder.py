@@ -7,6 +7,7 @@ a new leader continues where the last one stopped.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 from typing import Final
 
@@ -38,6 +39,7 @@ DEBOUNCE_MS: Final = 20  # many shards change their leaders together
 PAUSE_MS: Final = 2
 REST_FACTOR: Final = 9  # so a node's builds take a tenth of its time while it serves requests
 REST_MS_MAX: Final = 500
+LATE_MS: Final = 120_000  # from then on a build rests less, because inserts may be outrunning it
 REST_POLL_MS: Final = 10
 INVALID_ROWS_MAX: Final = 1_000
 
@@ -53,6 +55,7 @@ class IndexBuilder:
         self._wake = asyncio.Event()
         self._options: dict[Replica, TableOptions] = {}  # of the led shards that have or need indexes
         self._map_version = 0  # of those options
+        self._began_ms: dict[Replica, int] = {}  # when the present phase took its first step here
         self._obstacles: dict[Replica, str] = {}
         self._invalid: dict[Replica, tuple[int, dict[int, int]]] = {}  # applied index, and counts by index id
         self._log = get_logger("storage.indexes")
@@ -107,6 +110,7 @@ class IndexBuilder:
                 if options.indexes or replica.indexes().indexes:
                     self._options[replica] = options
         self._obstacles = {replica: text for replica, text in self._obstacles.items() if replica in self._options}
+        self._began_ms = {replica: ms for replica, ms in self._began_ms.items() if replica in self._options}
         self._invalid = {replica: counts for replica, counts in self._invalid.items() if replica in self._options}
 
     async def _step(self, replica: Replica, shards: int) -> bool | None:
@@ -127,13 +131,15 @@ class IndexBuilder:
             phases = {index.spec.name: index.phase.name for index in after}
             self._log.info("indexes changed", shard=replica.shard_id, phases=phases)
             self._count_invalid(replica)
+            self._began_ms.pop(replica, None)
             self._on_change()
             return True
         await asyncio.sleep(PAUSE_MS / 1000)
         if self._requests(replica) > requests + 1:
             # An insert writes at least two rows, so a build that resumes by then outruns the inserts.
             rows = sum(index.rows for index in after) - sum(index.rows for index in before) or STEP_ROWS
-            until_written = replica.machine.rows_written + max(1, rows // shards)
+            is_late = began_ms - self._began_ms.setdefault(replica, began_ms) >= LATE_MS
+            until_written = replica.machine.rows_written + (max(1, rows // shards) if is_late else math.inf)
             until_ms = self._now_ms() + min(REST_MS_MAX, REST_FACTOR * took_ms)
             while self._now_ms() < until_ms and replica.machine.rows_written < until_written:  # noqa: ASYNC110
                 await asyncio.sleep(REST_POLL_MS / 1000)

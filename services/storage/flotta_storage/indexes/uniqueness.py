@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from flotta_replica.api import Overlay, View
+from flotta_replica.api import LiveView, Overlay, View
 
 from flotta_storage.core import keys
 from flotta_storage.core.key_locks import writers_of
@@ -47,10 +47,10 @@ def find_obstacle(
     return None
 
 
-def is_uncontended(view: View, specs: Sequence[IndexSpec], rows: Rows, until_ms: int) -> bool:
+def is_uncontended(view: LiveView, specs: Sequence[IndexSpec], rows: Rows, until_ms: int) -> bool:
     """Whether separate writes of these rows pass in any order, at any time up to `until_ms`, if no part is open."""
     return not any(
-        count > 1 or value.startswith(INVALID, POSITION_AT) or _entries(view, value)
+        count > 1 or value.startswith(INVALID, POSITION_AT) or any(view.stream(value, value_end(value), reverse=False))
         for spec in specs
         for value, count in _claims(view, spec, rows, until_ms)
     )
