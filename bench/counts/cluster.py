@@ -59,7 +59,9 @@ def bootstrap(addresses: dict[str, str], shards: int) -> None:
     with grpc.insecure_channel(addresses["coordinator"]) as channel:
         stub = CoordinatorStub(channel)
         options: dict[str, Any] = {"timeout": 10, "metadata": [(TOKEN_HEADER, os.environ["KVDB_INTERNAL_GRPC_TOKEN"])]}
-        answers = [stub.RegisterNode(pb.RegisterNodeRequest(node_id=n, address=addresses[n]), **options) for n in NODES]
+        answers: list[Any] = [
+            stub.RegisterNode(pb.RegisterNodeRequest(node_id=n, address=addresses[n]), **options) for n in NODES
+        ]
         answers.append(stub.InitShards(pb.InitShardsRequest(num_shards=shards, replication_factor=3), **options))
     if refused := [answer.message for answer in answers if not answer.success]:
         raise RuntimeError(f"the coordinator refused the bootstrap: {refused}")

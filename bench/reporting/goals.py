@@ -74,13 +74,13 @@ def _core() -> list[Goal]:
 
 SCAN_CPU = {
     shards: Goal(
-        f"scan of 100 rows: servers' CPU with {shards} shards ÷ with 1", f"scan CPU {shards} ÷ 1", *most, False
+        f"scan of 100 rows: servers' CPU with {shards} shards ÷ with 1", f"scan CPU {shards} ÷ 1", bar, aim, False
     )
-    for shards, most in ((8, (2.5, 2)), (64, (4, 3)))
+    for shards, bar, aim in ((8, 2.5, 2), (64, 4, 3))
 }
 VERSUS_REDIS = {
-    operation: Goal(f"{operation}s, 50 tasks: rate ÷ redis-py's", f"{operation} c=50 ÷ redis-py", *least, True)
-    for operation, least in (("put", (0.95, 1.2)), ("get", (1.5, 2)))
+    operation: Goal(f"{operation}s, 50 tasks: rate ÷ redis-py's", f"{operation} c=50 ÷ redis-py", bar, aim, True)
+    for operation, bar, aim in (("put", 0.95, 1.2), ("get", 1.5, 2))
 }
 GOALS = [
     *_core(),

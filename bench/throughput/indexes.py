@@ -131,12 +131,12 @@ async def _measure(target: Flotta, given: Namespace) -> None:
 
         plain, manual, small = [await create(name, given.small_rows) for name in ("plain", "manual", "small")]
         await small.table.create_index(INDEX, FIELDS)
+        large, _ = await asyncio.gather(create("large", given.rows), asyncio.sleep(given.settle_seconds))
         puts = {"indexed puts": small.put, "plain puts": plain.put, "by hand": manual.put_with_manual_entry}
         rounds = await _alternate(target, puts, CALLERS, given)
         _print_ratio(rounds, "indexed puts", "plain puts", "rate")
         _print_ratio(rounds, "indexed puts", "by hand", "rate")
 
-        large = await create("large", given.rows)
         await _build_under_load(target, large, given)
         # `small` now has many tombstones for each entry, which would slow its pages and flatter the ratio.
         fresh = await create("fresh", given.small_rows)
@@ -153,6 +153,7 @@ def main(words: Sequence[str]) -> None:
     parser.add_argument("--rows", type=int, default=1_000_000, help="of the large table")
     parser.add_argument("--small-rows", type=int, default=10_000, help="of the other tables")
     parser.add_argument("--shards", type=int, default=1, help="of each table")
+    parser.add_argument("--settle-seconds", type=float, default=65, help="puts cost more in a leader's first minute")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=2.5, help="the length of a round")
     parser.add_argument(

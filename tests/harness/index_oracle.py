@@ -36,7 +36,7 @@ SAMPLES: dict[IndexField, Sequence[Any]] = {
     SEEN: ("2026-01-01T00:30:00+02:00", "2025-12-31T22:30:00Z", "2025-12-31T20:00:00.5-03:30", "1960-01-01T00:00:00Z"),
     OWNER: (str(UUID(int=10)), str(UUID(int=11 << 124)).upper(), UUID(int=10 << 124).hex),
 }
-MISFITS = ([1], {}, "x" * 600, 1.5, "2026-01-01T00:00:00")
+MISFITS: tuple[object, ...] = ([1], {}, "x" * 600, 1.5, "2026-01-01T00:00:00")
 BROKEN_VALUES = (b"text %d", b"[%d]", b'{"serial": %d', b'{"name": "\xff", "serial": %d}')
 _TYPES: dict[Any, tuple[tuple[type, ...], Any]] = {
     "str": ((str,), str),
