@@ -244,6 +244,15 @@ def test_duplicates_are_refused_and_recorded():
     assert shard.put("x", 7).violation == b"\x06name"
 
 
+def test_check_stops_at_the_first_of_many_holders(monkeypatch):
+    shard, seen, key_of = Shard(UNIQUE), [], IndexSpec.key_of
+    shard.load(**{f"k{number}": "a" for number in range(500)})
+    shard.prepare(other="b")
+    monkeypatch.setattr(IndexSpec, "key_of", lambda spec, stored: seen.append(stored) or key_of(spec, stored))
+    assert shard.put("x", "a").kind is WriteKind.VIOLATION
+    assert len(seen) < 10
+
+
 def test_swaps_nulls_and_expired_rows_are_not_duplicates():
     shard = Shard(UNIQUE)
     assert shard.txn(x="a", y="a").kind is TxnKind.REFUSED

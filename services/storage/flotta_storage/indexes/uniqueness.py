@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import chain
 from typing import NamedTuple
 
 from flotta_replica.api import LiveView, Overlay, View
@@ -37,12 +38,14 @@ def find_obstacle(
         for value, count in _claims(view, spec, rows, now_ms):
             if value.startswith(INVALID, POSITION_AT):
                 return _violation(StepFailure.UNINDEXABLE, spec)
-            others = [entry for entry in _entries(view, value) if keys.data_key(spec.key_of(entry)) not in proposed]
-            if has_parts:
-                users = [spec.key_of(entry) for entry in others + _entries(view, value, keys.PENDING_ENTRY_PREFIX)]
-                if vote := max(writers_of(view, users, now_ms), default=0):
+            others = (entry for entry in _entries(view, value) if keys.data_key(spec.key_of(entry)) not in proposed)
+            pending = _entries(view, value, keys.PENDING_ENTRY_PREFIX) if has_parts else ()
+            for entry in chain(pending, others):
+                if has_parts and (vote := writers_of(view, [spec.key_of(entry)], now_ms)[0]):
                     return UniqueObstacle(vote=vote)
-            if count > 1 or any(is_held(view, spec, entry, now_ms) for entry in others):
+                if is_held(view, spec, entry, now_ms):
+                    return _violation(StepFailure.DUPLICATE, spec)
+            if count > 1:
                 return _violation(StepFailure.DUPLICATE, spec)
     return None
 
@@ -88,8 +91,9 @@ def _live_rows(view: View, row_keys: Sequence[bytes], now_ms: int) -> Rows:
     return [(row_key, row) for row_key, row in rows if row is not None and not header_of(row).expired(now_ms)]
 
 
-def _entries(view: View, value: bytes, prefix: bytes = b"") -> list[bytes]:
-    return [key[len(prefix) :] for key, _ in view.scan(prefix + value, prefix + value_end(value))]
+def _entries(view: View, value: bytes, prefix: bytes = b"") -> Iterator[bytes]:
+    """Lazy: until the index is verified, any number of rows may share the value."""
+    return (key[len(prefix) :] for key, _ in view.scan(prefix + value, prefix + value_end(value)))
 
 
 def _violation(failure: StepFailure, spec: IndexSpec) -> UniqueObstacle:
