@@ -4,9 +4,11 @@ import grpc.aio
 import pytest
 from flotta import DuplicateError
 from flotta._core.messages import raise_unless_ok
+from flotta_coordinator.core.indexes.index_reports import IndexReports
 from flotta_gateway.mirrors import mirror_commands
 from flotta_proto.flotta import indexes_pb2 as pb
 from flotta_proto.flotta import kv_tables_pb2, tables_pb2
+from flotta_proto.flotta.cluster_pb2 import IndexReport
 from flotta_proto.flotta.indexes_pb2_grpc import IndexesStub, IndexQueriesStub
 from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
@@ -77,3 +79,14 @@ def test_promotion_enforces_an_index_that_the_mirror_had_not_seen(sites, monkeyp
     with pytest.raises(DuplicateError):
         put(mirror, b"e", -ord("a"))
     assert query(mirror, "unique") == (b"dcba", b"")
+
+
+def test_promotion_waits_while_a_shard_rebuilds_a_ready_index(sites, monkeypatch):
+    source, mirror = sites
+    create(source, "unique", unique=True)
+    mirror.until(lambda: ready(mirror), USERS)
+    with monkeypatch.context() as patch:
+        patch.setattr(IndexReports, "of_index", lambda *_: [IndexReport(phase=IndexReport.FILLING)])
+        with pytest.raises(grpc.aio.AioRpcError, match="until index unique is built"):
+            mirror.promote(USERS)
+    mirror.promote(USERS)

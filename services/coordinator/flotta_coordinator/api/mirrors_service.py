@@ -49,6 +49,7 @@ from flotta_coordinator.core.state import ClusterState, Copied, OperationKind, P
 from flotta_coordinator.core.transitions import apply
 from flotta_coordinator.member import (
     Context,
+    CoordinatorMember,
     TableCreatingService,
     at_leader,
     reply_of,
@@ -186,7 +187,7 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         await self._check_whole(request, context)
         if not request.unsafe:
             self._check_source(request.name, await self._member.fresh(context))
-            _check_indexes_built(self._member.store.state().table_named(request.name))
+            _check_indexes_built(self._member, self._member.store.state().table_named(request.name))
         level = self._member.level()
         command = mirror_commands.PromoteMirror(
             request.name,
@@ -214,7 +215,7 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         if self._member.level() < MOVED_OPTIONS_LEVEL:
             options = {}
         command = mirror_commands.CommitMirror(request.table_id, request.began, moved_at, **options)
-        _check_indexes_built(self._member.store.state().tables.get(request.table_id))
+        _check_indexes_built(self._member, self._member.store.state().tables.get(request.table_id))
         if not request.has_request_ids and not is_done(self._member, command):
             raise PreconditionFailed(OLD_GATEWAY)
         return _answer(await self._submit(command, PROMOTIONS_LEVEL))
@@ -312,10 +313,14 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         return {table_id: made_ms for table_id, made_ms in made.items() if now_ms - made_ms < REPORTED_MS}
 
 
-def _check_indexes_built(table: Table | None) -> None:
-    """Otherwise the promoted table would refuse queries, and could take duplicates of rows that are not indexed yet."""
-    for index in table.indexes if table is not None and table.mirror is not None else ():
-        if index.is_building:
+def _check_indexes_built(member: CoordinatorMember, table: Table | None) -> None:
+    """Otherwise the promoted table would refuse queries, and could take duplicates of rows that are not indexed yet.
+    A shard of a mirror rebuilds even a ready index after a large range deletion."""
+    if table is None or table.mirror is None:
+        return
+    for index in table.indexes:
+        status = member.leadership.require().indexes.status(member.store.state(), table, index)
+        if index.is_building or (index.ready and status.shards_ready < status.shards):
             raise PreconditionFailed(f"the promotion has to wait until index {index.spec.name} is built")
 
 
