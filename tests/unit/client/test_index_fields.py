@@ -67,6 +67,13 @@ class Profile(pydantic.BaseModel, serialize_by_alias=True):
         return self.user_name[0]
 
 
+@pydantic.dataclasses.dataclass
+class Renamed:
+    email: str = pydantic.Field(validation_alias=pydantic.AliasChoices("email", "mail"))
+    home: Address = pydantic.Field(validation_alias=pydantic.AliasPath("homes", 0))
+    same: int = pydantic.Field(alias="same")
+
+
 class Point(TypedDict):
     x: int
 
@@ -89,7 +96,9 @@ class Point(TypedDict):
         (Account, "seen", "datetime", NOON),
         (Account, "made", "datetime", None),
         (Account, "counts.visits", "int", None),
-        (Profile, "user_name", "str", None),
+        (Profile, IndexField("user_name", str), "str", None),
+        (Renamed, "same", "int", None),
+        (Point | Address, IndexField("country", str), "str", None),
         (Profile, "at", "datetime", None),
         (Point | Address, "x", "int", None),
         (dict, IndexField("a.b", UUID), "uuid", None),
@@ -111,6 +120,11 @@ def test_field_gets_its_type_and_default(kind, wanted, type_name, default):
         (Account, ["born.year"], "has no field"),
         (Account, [IndexField("born", str)], "is of type date, not str"),
         (Account, ["work.country"], "several defaults"),
+        (Point | Address, ["country"], "several defaults"),
+        (dict[str, Address], ["home.country"], "several defaults"),
+        (Profile, ["user_name"], "alias 'userName'"),
+        (Renamed, ["email"], "alias 'mail'"),
+        (Renamed, ["home.city"], "alias 'homes.0'"),
         *((Account, [path], "needs one of the types") for path in ("price", "photo", "pause", "mixed", "labels")),
         *((Profile, [path], "it stores user_name, at$") for path in ("userName", "secret", "initial")),
         (Account, "id", "must be a list"),

@@ -6,7 +6,7 @@ It reads pydantic's JSON Schema of the stored form, which covers models, datacla
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, NamedTuple
 
 from pydantic.json_schema import GenerateJsonSchema, JsonSchemaValue
 
@@ -26,12 +26,25 @@ class _StoredSchema(GenerateJsonSchema):
     def decimal_schema(self, schema: Any) -> JsonSchemaValue:
         return {}  # stored as text, which does not sort like the number
 
+    def model_field_schema(self, schema: Any) -> JsonSchemaValue:
+        """Adds the paths that decoding also reads. An alias is a name, a path, or a list of paths."""
+        alias = schema.get("validation_alias", [])
+        choices = [[alias]] if isinstance(alias, str) else [alias] if alias and isinstance(alias[0], str) else alias
+        return self.generate_inner(schema["schema"]) | {"aliases": [".".join(map(str, path)) for path in choices]}
 
-def declared_field(core_schema: Any, owner: str, path: str) -> tuple[str, list[Any]]:
-    """The field's index type, or "" if it has none, and the JSON values that it has in rows that lack it or one of its
-    parents. Raises InvalidArgumentError if there is no such field."""
+    dataclass_field_schema = typed_dict_field_schema = model_field_schema
+
+
+class DeclaredField(NamedTuple):
+    type: str  # empty if it has no index type
+    defaults: list[Any]  # its JSON values in rows that lack it, or one of its parents
+    aliases: list[str]  # of the field and its parents
+
+
+def declared_field(core_schema: Any, owner: str, path: str) -> DeclaredField:
+    """Raises InvalidArgumentError if there is no such field."""
     root = _StoredSchema(by_alias=False).generate(core_schema, mode="serialization")
-    schemas, defaults = [root], list[Any]()
+    schemas, defaults, aliases = [root], list[Any](), list[str]()
     for name in path.split("."):
         parents = list(_variants(schemas, root))
         schemas = [member for parent in parents if (member := _member(parent, name)) is not None]
@@ -40,9 +53,11 @@ def declared_field(core_schema: Any, owner: str, path: str) -> tuple[str, list[A
             raise InvalidArgumentError(f"{owner} has no field {path!r:.80}" + (known and f"; it stores {known}"))
         defaults = [default.get(name) if isinstance(default, dict) else None for default in defaults]
         defaults += [schema["default"] for schema in schemas if "default" in schema]
+        defaults += [None for parent in parents if name not in _stored(parent)]  # a dict, or another class of a union
+        aliases += [alias for schema in schemas for alias in schema.get("aliases", ()) if alias != name]
     kinds = {_index_type(schema) for schema in _variants(schemas, root)}
     kind = "float" if kinds == {"int", "float"} else kinds.pop() if len(kinds) == 1 else ""
-    return kind, [default for at, default in enumerate(defaults) if default not in defaults[:at]]
+    return DeclaredField(kind, [value for at, value in enumerate(defaults) if value not in defaults[:at]], aliases)
 
 
 def _variants(schemas: list[JsonSchemaValue], root: JsonSchemaValue) -> Iterator[JsonSchemaValue]:

@@ -59,11 +59,16 @@ def _field_of(field: IndexField, values: Values | None) -> pb.IndexField:
     elif values is not None and values.json is not None:
         from flotta._core.field_types import declared_field  # imports pydantic
 
-        declared, defaults = declared_field(values.json.schema, values.name, path)
+        declared, defaults, aliases = declared_field(values.json.schema, values.name, path)
         if kind and declared and kind != declared:
             raise InvalidArgumentError(f"field {path!r} of {values.name} is of type {declared}, not {kind}")
         if len(defaults) > 1 and not kind:
             raise InvalidArgumentError(f"field {path!r} has several defaults; pass IndexField(path, type, default)")
+        if aliases and not kind:
+            raise InvalidArgumentError(
+                f"field {path!r} is also read through the alias {aliases[0]!r}, and the index would miss rows that are "
+                f"stored that way. Rewrite any such rows with `put`, then pass IndexField({path!r}, {declared!r})"
+            )
         kind = kind or declared
         if default is None and len(defaults) == 1 and kind in TYPE_NAMES:
             default = parse_value(kind, defaults[0]) if isinstance(defaults[0], str) else defaults[0]
