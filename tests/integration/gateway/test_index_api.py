@@ -197,6 +197,11 @@ def test_duplicate_fails_every_write_whole_and_without_a_retry(new_table):
         assert pickle.loads(pickle.dumps(caught.value)).index == "email"
         assert keys(users.scan()) == "{a}1{a}2"
     assert runs == groups * 2
+    with mock.patch("flotta._core.messages.is_duplicate", return_value=False):  # as in SDKs without indexes
+        for names in groups:
+            with pytest.raises(flotta.FlottaError, match="duplicate value"):
+                users.put_many(dict.fromkeys(names, taken))
+            assert keys(users.scan()) == "{a}1{a}2"
     first, second = users.call_many([flotta.Call("register", key, key=key) for key in (b"{c}1", b"{c}2")])
     assert (first, type(second)) == (None, DuplicateError)
     assert [type(result) for result in users.batch([flotta.Put(key, taken) for key in groups[1]])] == [

@@ -209,8 +209,8 @@ def version_of(response: pb.PutResponse | pb.DeleteResponse) -> int | None:
 
 
 def is_duplicate(status: pb.Status) -> bool:
-    message = status.message.removeprefix(SOURCE_PREFIX)
-    return status.code == pb.Status.PRECONDITION_FAILED and message.startswith(DUPLICATE_PREFIX)
+    is_refusal = status.code in (pb.Status.PRECONDITION_FAILED, pb.Status.INVALID_ARGUMENT)  # the latter across shards
+    return is_refusal and status.message.removeprefix(SOURCE_PREFIX).startswith(DUPLICATE_PREFIX)
 
 
 def raise_unless_ok(status: pb.Status) -> None:

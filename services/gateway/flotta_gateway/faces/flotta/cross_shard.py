@@ -11,6 +11,7 @@ from flotta_proto.flotta.txn_pb2_grpc import CrossShardServicer
 from flotta_runtime.rpc.turn_service import router_attempts
 
 from flotta_gateway.cross_shard.commit import CrossShardCommits
+from flotta_gateway.cross_shard.part_calls import is_duplicate
 from flotta_gateway.dispatch.node_call import RequestFailed, status_after
 from flotta_gateway.face_context import FaceContext
 
@@ -47,5 +48,8 @@ class CrossShardService(CrossShardServicer):
         except ServiceError as error:
             return CrossShardResponse(status=status_after(error))
         except RequestFailed as error:
-            untimely, time_ms = error.failure.untimely, error.failure.time_ms
-            return CrossShardResponse(status=status_after(error), untimely=untimely, time_ms=time_ms if untimely else 0)
+            status, untimely, time_ms = status_after(error), error.failure.untimely, error.failure.time_ms
+            if is_duplicate(error.failure):
+                # After PRECONDITION_FAILED, `put_many` of SDKs up to 0.5 would write each shard's keys separately.
+                status.code = status.INVALID_ARGUMENT
+            return CrossShardResponse(status=status, untimely=untimely, time_ms=time_ms if untimely else 0)
