@@ -15,7 +15,7 @@ RUNS = [
     ("archive", 101, ("restores_compared", "archivers_killed")),
     ("split", 101, ("children_checked",)),
     ("growth", 101, ("splits",)),
-    ("indexes", 101, ("indexes_recomputed", "rows_read", "duplicates_rejected")),
+    ("indexes", 101, ("indexes_recomputed", "rows_read")),
     ("commits", 102, ("cross_shard_commits", "lost_messages", "lasting_faults")),
 ]
 

@@ -48,6 +48,7 @@ class TableHistory:
 
     def __init__(self, headers: Mapping[bytes, set[RowHeader]]) -> None:
         self._headers = headers
+        self.expiring: set[bytes] = set()  # values that were put with a TTL
         self.writes: dict[bytes, list[RowWrite]] = defaultdict(list)
 
     def begin(self, rows: Mapping[bytes, bytes | None], now_ms: float) -> RowWrite:
@@ -68,6 +69,10 @@ class TableHistory:
             if value is None:
                 yield None
                 continue
+            if value not in self._headers and not {"$created", "$updated"} & {field.path for field in FIELDS[index]}:
+                yield query.position(key, extract(FIELDS[index], key, value))  # replaced at once, or lost
+                if value in self.expiring:
+                    yield None
             for header in self._headers.get(value, ()):
                 if header.expired(period.ended_ms + CLOCK_SLACK_MS):
                     yield None

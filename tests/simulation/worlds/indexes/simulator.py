@@ -4,14 +4,20 @@ from __future__ import annotations
 
 from campaign import Simulator
 
-from worlds.indexes.world import run_indexes
+from worlds.indexes.world import is_directed, run_indexes
 
 _DEMANDED = (
     "builds", "unique_builds", "builds_failed", "builds_over_open_parts", "drops", "indexes_recomputed",
     "states_compared", "puts", "deletes", "touches", "transactions", "calls", "clears", "loads", "duplicates_rejected",
     "invalid_rows_rejected", "pages", "snapshot_pages", "counts", "rows_read", "invalid_rows_listed",
     "scans_across_resharding", "children_compared", "merges", "move_ordered", "crashes", "partitions",
-    "snapshots_installed",
+    "snapshots_installed", "queries_without_python", "queries_over_open_parts",
 )  # fmt: skip
 
-SIMULATOR = Simulator("indexes", run_indexes, {name: name.replace("_", " ") for name in _DEMANDED}, ("queries_failed",))
+SIMULATOR = Simulator(
+    "indexes",
+    run_indexes,
+    {name: name.replace("_", " ") for name in _DEMANDED},
+    ("queries_failed",),
+    {"directed": (is_directed, ())},
+)

@@ -113,8 +113,12 @@ class IndexWorkload:
 
     async def _put(self, client: AsyncClient, table: str, reuse: float = 0.4) -> None:
         key, value = self._draw_row(table, reuse)
-        put = client.table(table).put(key, value, ttl_ms=self._rng.choice(TTLS_MS))
-        await self.record("puts", {table: {key: value}}, put)
+        await self.put(client, table, key, value, self._rng.choice(TTLS_MS))
+
+    async def put(self, client: AsyncClient, table: str, key: bytes, value: bytes, ttl_ms: int = 0) -> None:
+        if ttl_ms:
+            self.histories[table].expiring.add(value)
+        await self.record("puts", {table: {key: value}}, client.table(table).put(key, value, ttl_ms=ttl_ms))
 
     async def _delete(self, client: AsyncClient, table: str) -> None:
         key = self._rng.choice(KEYS[table])
@@ -137,8 +141,7 @@ class IndexWorkload:
         """Takes the code of a row that has expired, usually before it is swept."""
         code = f"c{next(self._serials)}"
         for key, ttl_ms in zip(self._neighbours(table), (20, 0), strict=True):
-            value = self.value(code)
-            await self.record("puts", {table: {key: value}}, client.table(table).put(key, value, ttl_ms=ttl_ms))
+            await self.put(client, table, key, self.value(code), ttl_ms)
             await asyncio.sleep(ttl_ms and (ttl_ms + CLOCK_SLACK_MS + 1) / 1_000)
 
     async def _transact(self, client: AsyncClient, table: str) -> None:

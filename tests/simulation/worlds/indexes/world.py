@@ -24,6 +24,7 @@ from flotta_sim.muted_logs import muted_logs
 from flotta_sim.network import NetworkProfile, PartitionMode
 from flotta_sim.rpc import sim_dial
 from flotta_storage.core.key_locks import writers_of
+from flotta_storage.replicas.replica_table import Replica
 from index_oracle import IndexQuery
 from sim.profile import FaultProfile, draw_delays, draw_raft
 from sim.result import RunResult
@@ -31,6 +32,7 @@ from sim.result import RunResult
 from worlds.cluster.clears import few_rows_are_many
 from worlds.cluster.profile import ClusterProfile
 from worlds.cluster.splits import check_indexes, slow_pruning
+from worlds.cluster.storage import StorageProcess
 from worlds.cluster.world import ClusterWorld
 from worlds.indexes.history import Period
 from worlds.indexes.replicas import ReplicaChecks, small_steps
@@ -42,6 +44,11 @@ from worlds.sdk.tcp import PathProfile
 
 RUN_MS = 3_500
 THINK_S = 0.25
+
+
+def is_directed(seed: int) -> bool:
+    """Such seeds aim requests at states that are too brief for random clients to meet."""
+    return seed % 3 == 2
 
 
 def draw_profile(seed: int) -> ClusterProfile:
@@ -82,6 +89,7 @@ class IndexWorld:
         self._clients: list[AsyncClient] = []  # one for each gateway
         self._waits_for = "the tables"
         self._is_over = False
+        self._is_directed = is_directed(cluster.world.seed)
 
     def run(self) -> None:
         cluster = self._cluster
@@ -155,12 +163,14 @@ class IndexWorld:
                 await self._drop(table, name)
             if table == TAGGED and not self._is_over and rng.random() < 0.7:
                 await self._reshard()
+                if self._is_directed and existing and await self._await_replica(_has_merged_rows, 0.01):
+                    await self._scan_all(table, existing[0])
             await asyncio.sleep(rng.random())
 
     async def _create(self, table: str, name: str) -> None:
         workload, unique = self._workload, name == UNIQUE[table]
         began_ms = workload.now_ms()
-        if unique and self._rng.random() < 0.2:
+        if unique and self._rng.random() < (0.6 if self._is_directed else 0.2):
             await self._leave_duplicates_prepared(table)
         workload.indexes[table].append(name)
         create = partial(self._clients[1].table(table).create_index, name, list(FIELDS[name]), unique=unique)
@@ -177,22 +187,56 @@ class IndexWorld:
         self._transcript.count("unique_builds" if unique else "builds")
         if unique:
             workload.contested.add(table)
+        if self._is_directed:
+            await self._query_before_finish(table, name)
+        if self._is_directed and unique:
+            await self._put_duplicates_without_ids(table)
+            await self._scan_all(table, name)
+
+    async def _scan_all(self, table: str, name: str) -> None:
+        await self._retry(partial(self._workload.scan, table, self._clients[1].table(table).index(name), IndexQuery()))
+
+    async def _await_replica(self, condition: Callable[[Replica], bool], poll_s: float) -> StorageProcess | None:
+        """The first node that gets such a replica, which is usually its leader."""
+        for _ in range(100):
+            await asyncio.sleep(poll_s)
+            for node in self._cluster.storages:
+                if any(map(condition, node.table)):
+                    return node
+        return None
+
+    async def _commit_twins(self, table: str, code: str | None) -> None:
+        """The other table decides the transaction, so this one prepares it."""
+        home = SINGLE if table == TAGGED else TAGGED
+        rows = {home: {KEYS[home][0]: self._workload.value()}}
+        rows[table] = {key: self._workload.value(code) for key in TWIN_KEYS}
+        await self._workload.commit(self._clients[0], rows)
 
     async def _leave_duplicates_prepared(self, table: str) -> None:
         """Starts a transaction that writes duplicates, and pauses its gateway once a shard has prepared it."""
-        workload, gateway = self._workload, self._cluster.gateways[0]
-        home = SINGLE if table == TAGGED else TAGGED
-        rows = {home: {KEYS[home][0]: workload.value()}}
-        rows[table] = {key: workload.value("twice") for key in TWIN_KEYS}
-        self._cluster.spawn(self._process, workload.commit(self._clients[0], rows))
-        for _ in range(100):
-            await asyncio.sleep(0.0005)
-            views = (replica.machine.view() for node in self._cluster.storages for replica in node.table)
-            if any(any(writers_of(view, TWIN_KEYS, 0)) for view in views):
-                gateway.pause()
-                self._cluster.world.scheduler.after(700 * US_PER_MS, gateway.resume)
-                self._transcript.count("builds_over_open_parts")
-                return
+        gateway = self._cluster.gateways[0]
+        self._cluster.spawn(self._process, self._commit_twins(table, "twice"))
+        if await self._await_replica(_has_locked_twins, 0.0005):
+            gateway.pause()
+            self._cluster.world.scheduler.after(700 * US_PER_MS, gateway.resume)
+            self._transcript.count("builds_over_open_parts")
+
+    async def _query_before_finish(self, table: str, name: str) -> None:
+        """Cuts a gateway off from a shard that has prepared, so the part stays open after the acknowledgement."""
+        world = self._cluster.world
+        commit = asyncio.ensure_future(self._commit_twins(table, None))
+        if node := await self._await_replica(_has_locked_twins, 0.0005):
+            world.network.part(self._cluster.gateways[0].number, node.number, symmetric=False)
+            world.scheduler.after(150 * US_PER_MS, world.network.heal)
+        await commit
+        self._transcript.count("queries_over_open_parts", bool(node and any(map(_has_locked_twins, node.table))))
+        await self._scan_all(table, name)
+
+    async def _put_duplicates_without_ids(self, table: str) -> None:
+        """A run is too short for the fast path to know that a request id is new."""
+        async with AsyncClient(self._cluster.gateways[0].address, idempotent_writes=False) as client:
+            for key in TWIN_KEYS:
+                await self._workload.put(client, table, key, self._workload.value("once"))
 
     async def _drop(self, table: str, name: str) -> None:
         if name == UNIQUE[table]:
@@ -210,6 +254,15 @@ class IndexWorld:
         except ServiceError as error:
             outcome = error
         self._transcript.note("indexes", f"reshard: {outcome.message}")
+
+
+def _has_locked_twins(replica: Replica) -> bool:
+    return any(writers_of(replica.machine.view(), TWIN_KEYS, 0))
+
+
+def _has_merged_rows(replica: Replica) -> bool:
+    keys = (key[1:] for key, _ in replica.machine.view().scan(b"d", b"e"))
+    return replica.open_merge() is not None and not all(map(replica.state().owns, keys))
 
 
 def run_indexes(seed: int, echo: Callable[[str], None] | None = None) -> RunResult:
