@@ -50,8 +50,8 @@ SDK = Reference(
     title="SDK reference",
     intro="""Every public name of the package `flotta`. [Python SDK](sdk.md) explains them with examples.
 
-`AsyncClient`, `AsyncTable`, `AsyncScan`, `AsyncSession`, `AsyncSnapshot`, `AsyncTransaction`, `AsyncWatch`,
-`AsyncConditional`, `AsyncLive` and `AsyncHeldLock` have the same members as the classes without `Async`.
+`AsyncClient`, `AsyncTable`, `AsyncIndex`, `AsyncScan`, `AsyncSession`, `AsyncSnapshot`, `AsyncTransaction`,
+`AsyncWatch`, `AsyncConditional`, `AsyncLive` and `AsyncHeldLock` have the same members as the classes without `Async`.
 Their calls are awaited, and their iterators and context managers are asynchronous.""",
     modules=("flotta", "flotta.primatomic"),
     first=("Client", "Table", "Transaction", "Scan", "Session", "Snapshot", "Watch", "Change", "Live", "Entry"),

@@ -23,6 +23,7 @@ SAMPLES = {
     "table set": ("orders", "--read-only"),
     "credential grant": ("billing", "write", "--table", "orders"),
     "credential revoke": ("billing", "--table", "orders"),
+    "index create": ("email", "email:str"),
     "put": ("k", "v"),
     "load": ("-",),
     "txn": ("-",),

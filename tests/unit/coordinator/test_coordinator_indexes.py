@@ -8,7 +8,7 @@ from flotta_coordinator.api.cluster_service import too_old
 from flotta_coordinator.core.commands.index_commands import CreateIndex, DropIndex, FinishIndex, MirrorIndexes
 from flotta_coordinator.core.commands.table_commands import ReplaceTable, SetShardCount, SetTableOptions
 from flotta_coordinator.core.indexes.index_reports import IndexReports
-from flotta_coordinator.core.indexes.records import IndexedField, IndexSpec
+from flotta_coordinator.core.indexes.records import IndexedField, TableIndexSpec
 from flotta_proto.flotta.cluster_pb2 import IndexReport, NodeHeartbeatRequest
 from planner_world import World
 from test_coordinator_splits import refused, world_of
@@ -24,7 +24,7 @@ def world() -> World:
 
 
 def spec(name="email", *, unique=False):
-    return IndexSpec(name, (IndexedField("email", 1),), unique)
+    return TableIndexSpec(name, (IndexedField("email", 1),), unique)
 
 
 def create(world, table, wanted):

@@ -276,6 +276,7 @@ def test_longest_history_is_trimmed_first() -> None:
 def test_the_memory_of_a_history_is_counted(run: int) -> None:
     shard = Shard()
     rng = random.Random(1)
+    gc.collect()  # empties the free lists, whose tuples would not be traced
     tracemalloc.start()
     try:
         for _ in range(1_000 // run):

@@ -23,7 +23,7 @@ from flotta_coordinator.core.commands import copy_commands, shard_commands
 from flotta_coordinator.core.decision_messages import in_plain_words
 from flotta_coordinator.core.deltas import Delta
 from flotta_coordinator.core.failure_detector import ReportedNotice
-from flotta_coordinator.core.indexes.records import IndexedField, IndexRecord, IndexSpec
+from flotta_coordinator.core.indexes.records import IndexedField, IndexRecord, TableIndexSpec
 from flotta_coordinator.core.node_addresses import MACHINES_LEVEL, ClaimedAddress
 from flotta_coordinator.core.operations.operations import left
 from flotta_coordinator.core.planner.plan_memory import ReportedProgress
@@ -175,7 +175,7 @@ def index_definition(index: IndexRecord) -> pb.IndexDefinition:
     return message_of(pb.IndexDefinition, index.spec, id=index.id, fields=parts, ready=index.ready, error=error)
 
 
-def index_specs(indexes: Sequence[pb.IndexDefinition]) -> tuple[IndexSpec, ...]:
+def index_specs(indexes: Sequence[pb.IndexDefinition]) -> tuple[TableIndexSpec, ...]:
     """The indexes of one table. Raises InvalidArgument."""
     if not len({index.name for index in indexes}) == len(indexes) <= INDEXES_MAX:
         raise InvalidArgument(f"indexes takes up to {INDEXES_MAX} indexes with different names")
@@ -183,7 +183,7 @@ def index_specs(indexes: Sequence[pb.IndexDefinition]) -> tuple[IndexSpec, ...]:
     for index in indexes:
         check_definition(index)
         parts = tuple(IndexedField(field.path, field.type, field.default_part.decode()) for field in index.fields)
-        specs.append(IndexSpec(index.name, parts, index.unique))
+        specs.append(TableIndexSpec(index.name, parts, index.unique))
     return tuple(specs)
 
 

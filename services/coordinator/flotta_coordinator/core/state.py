@@ -26,7 +26,7 @@ from flotta_cluster.hashing import DEFAULT_TABLE, shard_modulus, shard_name
 
 from flotta_coordinator.core.codec import later
 from flotta_coordinator.core.credentials import Credential
-from flotta_coordinator.core.indexes.records import IndexRecord, IndexSpec
+from flotta_coordinator.core.indexes.records import IndexRecord, TableIndexSpec
 from flotta_coordinator.core.planner.quorum import has_quorum
 from flotta_coordinator.core.tables.option_fields import OptionFields
 
@@ -238,7 +238,7 @@ class Table:
     indexes: tuple[IndexRecord, ...] = later(())
 
     @property
-    def index_specs(self) -> list[IndexSpec]:
+    def index_specs(self) -> list[TableIndexSpec]:
         """The indexes that its shards maintain."""
         return [index.spec for index in self.indexes if not index.error]
 

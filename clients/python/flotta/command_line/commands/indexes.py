@@ -33,7 +33,7 @@ group = typer.Typer(
     An index finds the rows of a table by fields of their JSON values.
 
     Examples:
-        flotta index create email email:str --unique --table users
+        flotta index create email email:str --table users
     """,
 )
 Name = Annotated[str, Argument(metavar="NAME", help="Index name.")]
@@ -56,7 +56,7 @@ def create(
     none. If you interrupt the command, the build continues; run it again to wait. --timeout applies to each request.
 
     Examples:
-        flotta index create recent customer:str '$created' --table orders
+        flotta index create recent customer:str '$created'
     """
     last_line = ""
 
@@ -132,7 +132,7 @@ def scan(
     VALUE `\N` matches null. Put `--` before negative values.
 
     Examples:
-        flotta index scan recent ann --reverse --limit 20 --table orders
+        flotta index scan recent ann --reverse --limit 20
     """
     texts, has_range = values or [], start is not None or end is not None
     check_count(count, keys_only, reverse, limit, token)

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from flotta_coordinator.core import codec
 from flotta_coordinator.core.commands import ClusterCommand
-from flotta_coordinator.core.indexes.records import IndexSpec
+from flotta_coordinator.core.indexes.records import TableIndexSpec
 from flotta_coordinator.core.tables.option_fields import OptionFields
 
 
@@ -105,7 +105,7 @@ class RestoredTable(OptionFields):
     tags: bool = False
     read_only: bool = False
     value_bytes_max: int = 0  # 0: the limit of the storage nodes
-    indexes: tuple[IndexSpec, ...] = codec.later(())
+    indexes: tuple[TableIndexSpec, ...] = codec.later(())
 
 
 @dataclass(frozen=True, slots=True)

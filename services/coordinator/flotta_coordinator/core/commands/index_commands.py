@@ -5,13 +5,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from flotta_coordinator.core.commands import ClusterCommand
-from flotta_coordinator.core.indexes.records import IndexSpec
+from flotta_coordinator.core.indexes.records import TableIndexSpec
 
 
 @dataclass(frozen=True, slots=True)
 class CreateIndex(ClusterCommand):
     table_id: str
-    spec: IndexSpec
+    spec: TableIndexSpec
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,4 +34,4 @@ class MirrorIndexes(ClusterCommand):
     """Give a mirror the indexes of its source."""
 
     table_id: str
-    specs: tuple[IndexSpec, ...]
+    specs: tuple[TableIndexSpec, ...]

@@ -15,7 +15,7 @@ from flotta_cluster.namespaces import is_of_namespace
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.index_commands import CreateIndex, DropIndex, FinishIndex, MirrorIndexes
 from flotta_coordinator.core.draft import Draft
-from flotta_coordinator.core.indexes.records import IndexRecord, IndexSpec
+from flotta_coordinator.core.indexes.records import IndexRecord, TableIndexSpec
 from flotta_coordinator.core.operations.operations import running
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import OperationKind, Promotion, Table
@@ -77,7 +77,7 @@ def mirror_indexes(draft: Draft, command: MirrorIndexes) -> Applied:
     return _decided(draft, table, "mirror-indexes", f"{table.name} gets the indexes of its source")
 
 
-def inherit_indexes(draft: Draft, table: Table, specs: Iterable[IndexSpec]) -> Table:
+def inherit_indexes(draft: Draft, table: Table, specs: Iterable[TableIndexSpec]) -> Table:
     """The table with exactly these indexes. Those that it has already are not built again."""
     known, indexes = {index.spec: index for index in table.indexes if not index.error}, []
     for spec in specs:
@@ -106,7 +106,7 @@ def why_one_shard(table: Table) -> str:
     return name and f"the unique index {name} needs {table.name} to stay in one shard; drop that index first"
 
 
-def _why_impossible(table: Table, spec: IndexSpec, *, grows: bool = False) -> str:
+def _why_impossible(table: Table, spec: TableIndexSpec, *, grows: bool = False) -> str:
     if is_of_namespace(table.name):
         return f"{table.name} is a namespace, which cannot have indexes"
     if not table.tags and any(field.path == TAG for field in spec.fields):

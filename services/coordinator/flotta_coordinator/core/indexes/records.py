@@ -15,7 +15,7 @@ class IndexedField:
 
 
 @dataclass(frozen=True, slots=True)
-class IndexSpec:
+class TableIndexSpec:
     """What the user defined."""
 
     name: str
@@ -31,7 +31,7 @@ class IndexSpec:
 @dataclass(frozen=True, slots=True)
 class IndexRecord:
     id: int
-    spec: IndexSpec
+    spec: TableIndexSpec
     inherited: bool = False  # from a backup, a source or a replaced table; duplicates are reported, but do not fail it
     ready: bool = False
     error: str = ""  # why the build failed. It may name keys, so only readers of the table get it
