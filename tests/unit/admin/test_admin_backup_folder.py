@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from pathlib import Path
 
@@ -77,6 +78,11 @@ async def test_missing_folder_is_reported(tmp_path: Path) -> None:
     found = await BackupFolder(tmp_path / "gone", ManualClock(NOW_MS)).found()
     assert found.backups == []
     assert found.problem.startswith(f"{tmp_path / 'gone'} does not exist")
+
+
+async def test_another_callers_new_scan_is_not_a_hung_disk(tmp_path: Path) -> None:
+    folder = BackupFolder(tmp_path, ManualClock(NOW_MS))
+    assert await asyncio.gather(folder.find("missing"), folder.check(), return_exceptions=True) == [None, None]
 
 
 async def test_hung_disk_is_reported_and_awaited_only_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

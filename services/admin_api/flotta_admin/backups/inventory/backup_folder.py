@@ -95,8 +95,7 @@ class BackupFolder:
 
     async def check(self) -> None:
         """Unavailable if the disk does not answer. Call it before you read a backup in a thread."""
-        await self.found()
-        if self._looking is not None and not self._looking.done():
+        if await self.found() is not self._found:  # only a timeout returns a copy
             raise Unavailable(f"{self._silence()}; nothing was changed")
 
     def look(self) -> BackupList:
