@@ -254,7 +254,9 @@ def test_python_continues_a_commit_whose_verdict_the_router_has_lost(client, mon
         raise Unauthenticated("the token was revoked")
 
     def lose_the_verdict(request, *arguments, **fields):
-        if request.kind != DECIDE or request.call % 2 == 0:  # the router has the odd numbers
+        # The router has the odd numbers. It may still be retrying a query for the previous test's commit.
+        is_ours = any(message.ctx.request_id == request.request_id for _, message in sent)
+        if request.kind != DECIDE or request.call % 2 == 0 or not is_ours:
             return done(request, *arguments, **fields)
         lost.append(request)
         if is_revoked:
@@ -264,6 +266,7 @@ def test_python_continues_a_commit_whose_verdict_the_router_has_lost(client, mon
 
     done, lost = replies.done, []
     client.transact(transfer("a", "b"))
+    sent = commits_of(client, monkeypatch)
     monkeypatch.setattr(replies, "done", lose_the_verdict)
     with pytest.raises(OutcomeUnknownError, match="may have committed") if is_revoked else nullcontext():
         client.transact(transfer("a", "b"))
