@@ -18,7 +18,7 @@ Counts = dict[str, dict[str, dict[str, float]]]  # by case, role and measure
 
 
 def this_setup() -> dict[str, str]:
-    """What changes the counts although the sources are the same."""
+    """The properties of the setup that change the counts although the sources are the same."""
     tool = subprocess.run(["valgrind", "--version"], capture_output=True, text=True, check=True, timeout=60)
     stamp = Path(sys.prefix, ".native")  # written by scripts/build.py
     options = sysconfig.get_config_var("CONFIG_ARGS")

@@ -24,7 +24,7 @@ def type_name(field: IndexField) -> str:
 
 
 def without_state(index: IndexDefinition) -> IndexDefinition:
-    """What the user defined, which is the same in every cluster."""
+    """The user's definition, which is the same in every cluster."""
     return IndexDefinition(name=index.name, fields=index.fields, unique=index.unique)
 
 

@@ -284,7 +284,7 @@ def _view_end(scan: _Scan) -> bytes:
 
 
 def _locked_footprint(scan: _Scan, cursor: Cursor) -> Footprint | None:
-    """What an ended chunk has to wait for, if it has met a lock."""
+    """The keys that an ended chunk has to wait for, if it has met a lock."""
     if scan.locked is not None and cursor.has_passed(scan.locked):
         return Footprint(scans=[cursor.covered()])
     if not (locked := cursor.locked_keys()):

@@ -1,4 +1,4 @@
-"""What the leaders of shards report about their indexes. Only the leading coordinator has this, in memory."""
+"""Index reports from shard leaders. Only the leading coordinator has them, in memory."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ class IndexedField:
 
 @dataclass(frozen=True, slots=True)
 class TableIndexSpec:
-    """What the user defined."""
+    """The user's definition of an index."""
 
     name: str
     fields: tuple[IndexedField, ...]
