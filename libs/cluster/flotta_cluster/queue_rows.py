@@ -1,0 +1,129 @@
+"""The rows of a queue, which clients and servers both read and write. This is a stored format. Pure.
+
+A queue's name is the tag of its keys, so all of them are in one shard. Servers ignore rows with other letters.
+
+| key after `!q{name}` | value |
+|---|---|
+| `b/<id>` | the job's body, which servers do not interpret |
+| `r/<id>` | marker: ready |
+| `w/<due>/<id>` | marker: waiting. Clients write due time 0, and a take replaces it by write time plus delay |
+| `d/<id>` | the key of the waiting marker, once a take has set its due time |
+| `h/<consumer>/<id>` | marker: held. The row's version is the fencing token |
+| `x/<id>` | marker: dead |
+| `c/<consumer>` | empty, with a TTL: a consumer's lease |
+| `k/<key>` | the id of the job that has this deduplication key |
+
+Invariant: a job has one body and exactly one marker. Ids sort by descending priority, then by time.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from flotta_proto.flotta.queues_pb2 import Marker
+from google.protobuf.message import DecodeError
+
+from flotta_cluster.table_names import table_name_fault
+
+QUEUE_PREFIX: Final = b"!q{"  # of all rows of all queues
+DEFAULT_QUEUE_TABLE: Final = "queues"
+QUEUE_NAME_BYTES_MAX: Final = 200
+DEDUP_BYTES_MAX: Final = 512
+PRIORITY_MAX: Final = 100  # the lowest is its negative
+ATTEMPTS_MAX: Final = 1_000_000
+DELAY_MS_MAX: Final = 3_650 * 86_400_000
+ERROR_BYTES_MAX: Final = 2_000
+MARKER_BYTES_MAX: Final = 4_096
+TAKE_JOBS_MAX: Final = 1_000
+TAKE_BYTES: Final = 1 << 20  # the job that brings the bodies of a take to this size is its last
+BODY_BYTES_MAX: Final = 8 << 20
+
+JOB_ID_CHARS: Final = 32
+JOB_ID: Final = re.compile(r"[0-9a-f]{32}")
+CONSUMER: Final = re.compile(r"[0-9A-Za-z_.:@-]{1,100}")
+_KEY: Final = re.compile(re.escape(QUEUE_PREFIX) + rb"([^{}]+)\}([brwdhxck])/(.*)", re.DOTALL)
+
+
+def queue_name_fault(name: str) -> str:
+    """Why this is no valid name for a queue, as the end of a sentence; empty if it is valid."""
+    if fault := table_name_fault(name):
+        return fault
+    if (size := len(name.encode())) > QUEUE_NAME_BYTES_MAX:
+        return f"must be at most {QUEUE_NAME_BYTES_MAX} bytes, not {size}"
+    return f"must not contain braces, as {name!r} does" if "{" in name or "}" in name else ""
+
+
+def new_job_id(priority: int, time_ms: int, counter: int, random_hex: str) -> str:
+    """`counter` is below 65,536 and orders one producer's jobs of the same time. `random_hex` has 14 digits."""
+    return f"{PRIORITY_MAX - priority:02x}{time_ms:012x}{counter:04x}{random_hex}"
+
+
+def priority_of(job_id: str) -> int:
+    return PRIORITY_MAX - int(job_id[:2], 16)
+
+
+def job_id_of(key: bytes) -> str:
+    """The id at the end of a body's or marker's key; empty if there is none."""
+    job_id = key.rpartition(b"/")[2].decode("latin-1")
+    return job_id if JOB_ID.fullmatch(job_id) else ""
+
+
+def decode_marker(value: bytes) -> Marker | None:
+    """None if the value is no valid marker."""
+    if len(value) > MARKER_BYTES_MAX:
+        return None
+    try:
+        marker = Marker.FromString(value)
+    except DecodeError:
+        return None
+    return marker if 0 < marker.attempts_max <= ATTEMPTS_MAX and marker.delay_ms <= DELAY_MS_MAX else None
+
+
+def split_queue_key(key: bytes) -> tuple[bytes, bytes, bytes] | None:
+    """The queue's name, the letter and the rest of a key; None if no queue has such a key."""
+    match = _KEY.fullmatch(key)
+    return (match[1], match[2], match[3]) if match else None
+
+
+class QueueKeys:
+    """The keys of one queue. Without arguments, a method returns the prefix of all such keys."""
+
+    __slots__ = ("prefix",)
+
+    def __init__(self, name: str) -> None:
+        self.prefix = QUEUE_PREFIX + name.encode() + b"}"
+
+    def body(self, job_id: str = "") -> bytes:
+        return self.prefix + b"b/" + job_id.encode()
+
+    def ready(self, job_id: str = "") -> bytes:
+        return self.prefix + b"r/" + job_id.encode()
+
+    def waiting(self, job_id: str = "", due_ms: int = 0) -> bytes:
+        return self.prefix + (b"w/%016x/%b" % (due_ms, job_id.encode()) if job_id or due_ms else b"w/")
+
+    def pointer(self, job_id: str = "") -> bytes:
+        return self.prefix + b"d/" + job_id.encode()
+
+    def held(self, consumer: str = "", job_id: str = "") -> bytes:
+        return self.prefix + (f"h/{consumer}/{job_id}".encode() if consumer else b"h/")
+
+    def dead(self, job_id: str = "") -> bytes:
+        return self.prefix + b"x/" + job_id.encode()
+
+    def lease(self, consumer: str = "") -> bytes:
+        return self.prefix + b"c/" + consumer.encode()
+
+    def dedup(self, key: bytes = b"") -> bytes:
+        return self.prefix + b"k/" + key
+
+    def due_ms_of(self, waiting_key: bytes) -> int | None:
+        """0 if no take has set the due time yet; None for a malformed key."""
+        match = re.fullmatch(rb"w/([0-9a-f]{16})/[0-9a-f]{32}", waiting_key[len(self.prefix) :])
+        return int(match[1], 16) if match else None
+
+    def consumer_of(self, held_key: bytes) -> str:
+        """Empty for a malformed key."""
+        consumer = held_key[len(self.held()) :].rpartition(b"/")[0].decode("latin-1")
+        return consumer if CONSUMER.fullmatch(consumer) else ""
