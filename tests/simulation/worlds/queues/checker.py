@@ -1,0 +1,201 @@
+"""Checks every change of one queue against what its clients have requested and received.
+
+1. A committed job has exactly one marker until it is acknowledged or cancelled. A failed enqueue stores nothing.
+2. A job is redelivered only after its holder has returned it or the lease has ended, and then with a higher token.
+3. A stale token changes nothing, and the writes beside `t.ack` happen once.
+4. No job is delivered early, or more often than its limit allows.
+5. A take gets the first unlocked ready jobs.
+6. A live deduplication key admits no second job.
+7. Once faults stop, every job completes or is dead. `progress.py` checks that no consumer waits beside a ready job.
+
+Each job has a unique body, which identifies it before its producer knows the id.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, field
+
+from flotta_sim.checkers import SafetyViolation
+
+from worlds.queues.state import DEAD, HELD, READY, WAITING, QueueState, StoredJob
+
+ACK, TXN_ACK, RETRY, RELEASE, BURY = "ack", "t.ack", "retry", "release", "bury"
+
+
+@dataclass
+class JobGrant:
+    """One delivery of a job."""
+
+    attempt: int
+    is_received: bool = False  # by the application
+    request: str = ""  # how the application has asked to settle it
+    delay_ms: int = 0  # of that retry
+    is_settled: bool = False  # by its consumer, and not by a take
+
+
+@dataclass
+class JobRecord:
+    """Clients set the first group of fields, and the checker the second."""
+
+    delay_ms: int = 0
+    priority: int = 0
+    dedup: str = ""
+    dedup_ms: int = 0
+    is_committed: bool | None = None  # None: its producer does not know
+    may_be_cancelled: bool = False
+
+    job_id: str = ""  # empty until it is stored
+    may_be_duplicate: bool = False
+    dedup_until_ms: float = 0
+    due_ms: int = 0
+    attempts: int = 0
+    grants: dict[int, JobGrant] = field(default_factory=dict)  # by token
+    removed_by: str = ""
+
+
+def require(condition: object, problem: str) -> None:
+    if not condition:
+        raise SafetyViolation(problem)
+
+
+class QueueChecker:
+    def __init__(self, attempts_max: int, count: Callable[[str], None] = lambda event: None) -> None:
+        self.records: dict[bytes, JobRecord] = {}  # by body
+        self.state = QueueState({}, 0)
+        self._attempts_max, self._count = attempts_max, count
+        self._ended_leases: set[str] = set()
+        self._ready_since_ms: dict[str, int] = {}  # of unlocked ready jobs, by id
+        self._won: dict[str, set[tuple[str, int]]] = {}  # ids and tokens, by the request id of a take
+
+    # --- log entries
+
+    def check_entry(self, after: QueueState, applied_ms: int, planned_ms: int | None = None) -> None:
+        """`planned_ms`: when the leader chose the jobs, if the entry is a take."""
+        before, self.state = self.state, after
+        for key in before.locked:
+            require(key not in after.locked or before.rows.get(key) == after.rows.get(key), f"locked {key} changed")
+        require(not after.consumers & self._ended_leases, "a lease that had ended is live again")
+        self._ended_leases |= before.consumers - after.consumers
+        for job_id in before.jobs | after.jobs:
+            old, new = before.jobs.get(job_id), after.jobs.get(job_id)
+            if old == new:
+                continue
+            require(not (old and new) or old.body == new.body, f"the body of {job_id} changed")
+            if planned_ms is not None:
+                require(old and new, f"a take added or removed {job_id}")
+                self._check_take(old, new, planned_ms)
+            elif old is None:
+                self._check_enqueue(job_id, new)
+            elif old.place == HELD:
+                self._check_settlement(old, new)
+            else:
+                self._check_cancel_or_redrive(old, new)
+            if new and (stored := new.marker.attempts) != (made := self.records[new.body].attempts):
+                raise SafetyViolation(f"{new.body!r} counts {stored} attempts after {made}")
+        ready = (job_id for job_id, job in after.jobs.items() if job.place == READY and not after.is_locked(job))
+        self._ready_since_ms = {job_id: self._ready_since_ms.get(job_id, applied_ms) for job_id in ready}
+
+    def _check_enqueue(self, job_id: str, job: StoredJob) -> None:
+        record, written_ms = self.records.get(job.body), job.row.update_ms
+        require(record and job.place in (READY, WAITING), f"no client has enqueued {job.key}")
+        require(not record.job_id, f"{job.body!r} was stored twice")
+        record.job_id, record.due_ms = job_id, written_ms + record.delay_ms
+        for rival in self._rivals(record):
+            require(rival.dedup_until_ms <= written_ms, f"{job.body!r} passed the live key {record.dedup}")
+            rival.may_be_duplicate |= rival.is_committed is None
+        record.dedup_until_ms = written_ms + record.dedup_ms if record.dedup_ms else math.inf
+
+    def _rivals(self, record: JobRecord) -> list[JobRecord]:
+        return [other for other in self.records.values() if record.dedup and other.dedup == record.dedup]
+
+    def _check_take(self, old: StoredJob, new: StoredJob, planned_ms: int) -> None:
+        record, state, name = self.records[old.body], self.state, repr(old.body)
+        require(old.place != DEAD, f"a take moved the dead job {name}")
+        if old.place == HELD:
+            require(old.consumer not in state.consumers, f"{name} was taken from a live consumer")
+            self._count("jobs_recovered")
+        if new.place == DEAD:
+            require(record.attempts >= self._attempts_max, f"{name} is dead with attempts left")
+            self._count("jobs_dead_by_expiry")
+        elif new.place != WAITING:
+            require(state.now_ms >= record.due_ms, f"{name} is {record.due_ms - state.now_ms} ms early")
+        if new.place != HELD:
+            return
+        record.attempts += 1
+        require(new.consumer in state.consumers, f"{name} went to a consumer without a lease")
+        require(record.attempts <= self._attempts_max, f"{name} exceeds its limit of attempts")
+        require(new.row.version > max(record.grants, default=0), f"the token of {name} did not grow")
+        record.grants[new.row.version] = JobGrant(record.attempts)
+        if not record.dedup_ms:
+            record.dedup_until_ms = 0
+        for job_id, since_ms in self._ready_since_ms.items():
+            other = state.jobs[job_id]
+            if other.place == READY and since_ms < planned_ms:
+                is_first = (-record.priority, record.job_id) < (-self.records[other.body].priority, job_id)
+                require(is_first, f"{name} overtook {other.body!r}")
+                self._count("orders_compared")
+
+    def _check_settlement(self, old: StoredJob, new: StoredJob | None) -> None:
+        record = self.records[old.body]
+        grant = record.grants[old.row.version]
+        request = grant.request if grant.is_received else RELEASE  # the SDK returns jobs that it never passed on
+        retried = (DEAD,) if record.attempts >= self._attempts_max else (READY, WAITING)
+        allowed = {"": (), ACK: (None,), TXN_ACK: (None,), RELEASE: (READY,), BURY: (DEAD,), RETRY: retried}[request]
+        place = new and new.place
+        require(place in allowed, f"{old.body!r} went to {place}, but its holder asked for {request or 'nothing'}")
+        grant.is_settled = True
+        record.attempts -= request == RELEASE
+        if new is None:
+            record.removed_by = request
+        elif place != DEAD:
+            record.due_ms = new.row.update_ms + grant.delay_ms
+        self._count(f"settled_by_{request}" if grant.is_received else "unreceived_jobs_released")
+
+    def _check_cancel_or_redrive(self, old: StoredJob, new: StoredJob | None) -> None:
+        record = self.records[old.body]
+        if new is None:
+            require(record.may_be_cancelled, f"{old.body!r} disappeared from {old.key}")
+            record.removed_by, record.dedup_until_ms = "cancel", 0
+        else:
+            require((old.place, new.place) == (DEAD, READY), f"a client moved {old.key} to {new.key}")
+            record.attempts = 0
+        self._count("jobs_redriven" if new else "jobs_cancelled")
+
+    # --- clients
+
+    def expect(self, body: bytes, record: JobRecord) -> JobRecord:
+        """Call it before the enqueue."""
+        record.may_be_duplicate = any(rival.dedup_until_ms > self.state.now_ms for rival in self._rivals(record))
+        self.records[body] = record
+        return record
+
+    def check_reply(self, request_id: str, jobs: Collection[tuple[str, int]]) -> None:
+        """The ids and tokens in a reply to a take, even if that is lost on its way to the client."""
+        if jobs and request_id in self._won:
+            self._count("takes_replayed")
+        won = self._won.setdefault(request_id, set()) if jobs else set()
+        won.update(jobs)
+        require(len({token for _, token in won}) <= 1, f"the take {request_id} won jobs twice")
+
+    def check_delivery(self, body: bytes, job_id: str, token: int, attempt: int) -> JobGrant:
+        record = self.records.get(body)
+        grant = record.grants.get(token) if record and record.job_id == job_id else None
+        require(grant and grant.attempt == attempt, f"no take granted attempt {attempt} of {body!r} with token {token}")
+        require(not grant.is_received, f"{body!r} was delivered twice with one token")
+        require(not grant.is_settled, f"{body!r} was delivered after its consumer had released it")
+        grant.is_received = True
+        return grant
+
+    def unfinished(self) -> list[str]:
+        return [job.key for job in self.state.jobs.values() if job.place != DEAD] + list(self.state.locked)
+
+    def check_end(self, orders: Mapping[bytes, bool], effects: Mapping[bytes, int]) -> None:
+        """By body: whether the row beside `t.enqueue` exists, and how often the write beside `t.ack` happened."""
+        for body, record in self.records.items():
+            for is_committed in (record.is_committed, orders.get(body)):
+                require(not is_committed or record.job_id or record.may_be_duplicate, f"{body!r} was lost")
+                require(is_committed is not False or not record.job_id, f"{body!r} exists though its enqueue failed")
+            times = effects.get(body, 0)
+            require(times == (record.removed_by == TXN_ACK), f"the effect of {body!r} happened {times} times")
