@@ -77,7 +77,8 @@ def decode_marker(value: bytes) -> Marker | None:
         marker = Marker.FromString(value)
     except DecodeError:
         return None
-    return marker if 0 < marker.attempts_max <= ATTEMPTS_MAX and marker.delay_ms <= DELAY_MS_MAX else None
+    fits = marker.delay_ms <= DELAY_MS_MAX and len(marker.dedup) <= DEDUP_BYTES_MAX
+    return marker if fits and 0 < marker.attempts_max <= ATTEMPTS_MAX else None
 
 
 def split_queue_key(key: bytes) -> tuple[bytes, bytes, bytes] | None:

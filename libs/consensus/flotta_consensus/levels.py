@@ -16,7 +16,7 @@ from typing import Final
 
 from flotta_consensus.identity import DataDirectory
 
-LEVEL: Final = 22
+LEVEL: Final = 23
 """The level of this release. Each level added these commands:
 
 | level | coordinators | storage nodes |
@@ -46,6 +46,7 @@ LEVEL: Final = 22
 | 21 | the field `leader_zone` of `create_table`, `set_table_options` and `restore_tables` | |
 | 22 | | `kv.index`, `kv.build_index` |
 | 22 | `create_index`, `drop_index`, `finish_index`, `mirror_indexes`, the field `indexes` of `restore_tables` | |
+| 23 | | `kv.take` |
 """
 
 NOT_HEARD: Final = -1

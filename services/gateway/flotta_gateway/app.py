@@ -276,6 +276,8 @@ class Gateway:
             return
         self._stopped = True
         self.core.watches.stop()
+        for face in self.core.faces:
+            face.stop()
         async with asyncio.TaskGroup() as stopping:
             for server in (self._server, *self._face_servers):
                 stopping.create_task(server.stop(self._settings.stop_timeout_ms))

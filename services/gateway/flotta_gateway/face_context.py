@@ -69,6 +69,7 @@ class Face:
     native_handlers: Sequence[TurnService] = ()  # the native transport uses these where they have a method
     listen: str | None = None  # host:port of a second port, which serves this face alone
     value_bytes_max: int = VALUE_BYTES_MAX  # the limit that errors at `listen` name, unless the settings' is lower
+    stop: Callable[[], None] = lambda: None  # ends long waits before the ports drain
 
     @property
     def rules(self) -> AccessRules:

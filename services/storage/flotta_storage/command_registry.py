@@ -33,6 +33,7 @@ from flotta_storage.merge import merge_source, merge_target
 from flotta_storage.mirrors import mirror_command
 from flotta_storage.mirrors.request_ids import IMPORT, IMPORT_VERSION, import_ids
 from flotta_storage.mirrors.term_log import TERM, TERM_VERSION, record_term
+from flotta_storage.queues.take_command import TAKE, apply_take
 from flotta_storage.split.split_commands import (
     PRUNE,
     PRUNE_RELEASING_VERSION,
@@ -60,6 +61,7 @@ def new_registry() -> Registry:
     registry.vector(TERM, version=TERM_VERSION)(one_by_one(record_term))
     registry.vector(TXN, version=TXN_VERSION)(apply_txns)
     registry.vector(CALLS, version=CALLS_VERSION)(apply_calls)
+    registry.vector(TAKE)(one_by_one(apply_take))
     registry.vector(LOAD, version=LOAD_VERSION)(one_by_one(load_rows))
     registry.vector(SPLIT, version=SPLIT_VERSION)(one_by_one(split_shard))
     registry.vector(PRUNE, version=PRUNE_VERSION)(one_by_one(prune_rows))

@@ -38,6 +38,7 @@ from flotta_storage.metrics.node_metrics import NodeMetrics
 from flotta_storage.mirrors.mirror_requests import serve_mirror_step
 from flotta_storage.mirrors.request_id_requests import serve_id_transfer
 from flotta_storage.mirrors.term_requests import serve_term_log
+from flotta_storage.queues.take_requests import Takes
 from flotta_storage.reads.fast_path_gets import FastPathGets
 from flotta_storage.reads.turn_reads import TurnReads
 from flotta_storage.replicas.replica_table import Levels, ReplicaTable
@@ -118,6 +119,7 @@ class RequestPath:
         if self._history.is_enabled:
             record_to_files(replicas, self._history.files, lambda: model.map.cluster_id)
         self._locks: Locks | None = None
+        self._takes: Takes | None = None
         self._views: Views | None = None
         self._watches: ShardWatches | None = None
 
@@ -141,17 +143,21 @@ class RequestPath:
         self._views = Views(shards, scans, loop.call_later)
         self._locks = Locks(shards, loop.call_later)
         self._watches = ShardWatches(shards, self._turns.soon, loop.call_later)
+        self._takes = Takes(shards, self._turns.soon, loop.call_later)
         self._history.start(supervisor)
         backend.notices.add("history-files", self._history.problem)
         if not self._history.is_enabled:
             backend.notices.add_advice("history-files-off", self._watches.advice)
         host.on_role(self._watches.role_changed)
+        host.on_role(self._takes.role_changed)
         host.on_fast_path(self.handler.fast_path_applied)
         host.on_undecided(self.handler.undecided_applied)
         host.serve_fast_path(self._puts, self._links.hub)
         self._gets.attach(host)
         self.handler.open_lanes(self._puts)
-        self.handler.attach(reads, scans, request_parts(shards, calls, self._views, self._locks, self._watches))
+        self.handler.attach(
+            reads, scans, request_parts(shards, calls, self._views, self._locks, self._watches, self._takes)
+        )
 
     def check_disk(self, disk: DiskWatch) -> None:
         """Take requests that may add rows only while the disk has room for them."""
@@ -168,6 +174,8 @@ class RequestPath:
             self._locks.close()
         if self._watches is not None:
             self._watches.close()
+        if self._takes is not None:
+            self._takes.close()
         await self._connections.leave(_LEAVE_MS)
         self._gets.detach()
         self.handler.detach()
@@ -181,7 +189,7 @@ class RequestPath:
 
 
 def request_parts(
-    shards: ShardAccess, calls: Calls, views: Views, locks: Locks, watches: ShardWatches
+    shards: ShardAccess, calls: Calls, views: Views, locks: Locks, watches: ShardWatches, takes: Takes
 ) -> dict[str, RequestPart]:
     """The parts by the names that `request_kinds.py` gives them, without those for keys, merged scans and reservations,
     which `RequestHandler` has itself."""
@@ -193,6 +201,7 @@ def request_parts(
         "views": views,
         "locks": locks,
         "watches": watches,
+        "takes": takes,
         "mirrors": UnbatchedRequests(shards, serve_mirror_step),
         "terms": UnbatchedRequests(shards, serve_term_log),
         "request ids": UnbatchedRequests(shards, serve_id_transfer),

@@ -34,6 +34,7 @@ from flotta_storage.command_registry import new_registry
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.limits import Limits
 from flotta_storage.locks.lock_requests import Locks
+from flotta_storage.queues.take_requests import Takes
 from flotta_storage.reads.turn_reads import TurnReads
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
 from flotta_storage.request_path import request_parts
@@ -145,12 +146,14 @@ class Silent:
 
 
 class Setup:
-    def __init__(self, requests_max: int = 100, bytes_max: int = 1 << 20, shard_count: int = 1) -> None:
+    def __init__(
+        self, requests_max: int = 100, bytes_max: int = 1 << 20, shard_count: int = 1, table: str = "default"
+    ) -> None:
         self.clock = ManualClock()
         self.peers = PeerClocks()
         self.stamps = Stamps(SteadyClock(self.clock), self.peers, 500, "node-1")
         engine = SimEngine()
-        rows = new_shard_rows("shard-0", "default", 0, shard_count)
+        rows = new_shard_rows("shard-0", table, 0, shard_count)
         machine = Machine.create(engine, "g", new_registry(), members=Members((1 << 32 | 1,)), rows=rows)
         self.groups = ScriptedGroups(machine, self.clock)
         self.budget = Budget(requests_max, bytes_max)
@@ -179,7 +182,10 @@ class Setup:
         self.views = Views(work, self.scans, lambda _, callback: later(callback))
         locks = Locks(work, lambda _, callback: later(callback))
         self.watches = ShardWatches(work, self.turn.append, lambda _, callback: later(callback))
-        self.handler.attach(self.reads, self.scans, request_parts(work, calls, self.views, locks, self.watches))
+        self.takes = Takes(work, self.turn.append, lambda _, callback: later(callback))
+        self.handler.attach(
+            self.reads, self.scans, request_parts(work, calls, self.views, locks, self.watches, self.takes)
+        )
 
     @staticmethod
     def model() -> MapModel:

@@ -33,6 +33,7 @@ SOURCE_SPLIT_ENTRIES: Final = LogEntries(17, "mirrors that follow splits")
 CROSS_SHARD_ENTRIES: Final = LogEntries(18, "transactions across shards")
 WAITING_ENTRIES: Final = LogEntries(20, "transactions with a request id or a scan of several shards")
 INDEX_ENTRIES: Final = LogEntries(22, "secondary indexes")
+QUEUE_ENTRIES: Final = LogEntries(23, "queues")
 
 
 class AtLock(enum.Enum):
@@ -42,6 +43,7 @@ class AtLock(enum.Enum):
     WAITS_FOR_ALL = "waits for all parts that are open when it arrives, whatever their keys"
     REPORTS = "reports the lock at once, so that there are no deadlocks"
     IS_REFUSED = "changes nothing while any part is open"
+    SKIPS = "leaves locked rows for a later request"
     PASSES = "neither reads nor writes the present rows of keys that can be locked"
 
 
@@ -69,6 +71,7 @@ KINDS: Final[dict[int, RequestKind]] = {
     pb.CALL_MANY: RequestKind(
         "calls", Right.WRITE, AtLock.WAITS, is_write=True, waits_for_turn=True, entries=CALL_ENTRIES
     ),
+    pb.TAKE: RequestKind("takes", Right.WRITE, AtLock.SKIPS, is_write=True, waits_for_turn=True, entries=QUEUE_ENTRIES),
     pb.CLEAR: RequestKind("clears", Right.WRITE, AtLock.WAITS, is_write=True, entries=CLEAR_ENTRIES),
     pb.OPEN_VIEW: RequestKind("views", Right.READ, AtLock.WAITS_FOR_ALL),
     pb.SCAN_VIEW: RequestKind("views", Right.READ, AtLock.PASSES),

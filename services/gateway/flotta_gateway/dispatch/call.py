@@ -59,6 +59,7 @@ class GatewayCall:
     timer: asyncio.TimerHandle | None = None  # ends that wait
     refused_ms = 0.0  # when the source of a mirror first refused it because of the table's state
     presented: Presented = FROM_CONTEXT
+    abandoned: Callable[[], None] | None = None  # called after its client has gone
     ended: Callable[[str, str], None] | None = None  # called before `done` with the shard, and a failure's code or ""
 
     def __init__(

@@ -414,6 +414,8 @@ class Dispatcher:
             call.history = retry.AttemptHistory(in_doubt=True)
         call.done = None
         self._open.close(call)
+        if call.abandoned is not None:
+            call.abandoned()
 
     # Time, and a changed map
 

@@ -3,6 +3,7 @@ Armada. Without this setting, storage nodes refuse them.
 
 A transaction that has conditions takes the same path even if it writes nothing, because only the source has the current
 data to decide it. The exception is Armada, whose rows have other versions than those here. All other reads stay here.
+So do takes from queues, which the storage nodes refuse.
 
 Example: a client puts a key into the mirror `orders`. The gateway sends the put to the cluster that has the source of
 `orders`, and waits until the shard here shows it. Then the client gets its answer. So any client that learns of the
@@ -36,7 +37,7 @@ from flotta_cluster.hashing import shard_name, table_of
 from flotta_cluster.requests.request_kinds import KINDS
 from flotta_cluster.retry import Failure, Fate
 from flotta_cluster.shard_map import Route
-from flotta_proto.flotta.storage_pb2 import CLEAR, DELETE, PUT, READ_TXN, Operation, Reply
+from flotta_proto.flotta.storage_pb2 import CLEAR, DELETE, PUT, READ_TXN, TAKE, Operation, Reply
 from flotta_proto.flotta.txn_pb2 import Txn
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.clock import Clock
@@ -221,7 +222,7 @@ def _index_of(shard_id: str) -> int:
 def is_for_source(request: Operation, link: SourceLink | None) -> bool:
     """Whether a request to a mirror must not go to the shard here. `link` is None without `mirror_source`."""
     if request.kind != READ_TXN:
-        return link is not None and KINDS[request.kind].is_write
+        return link is not None and KINDS[request.kind].is_write and request.kind != TAKE
     return (link is None or link.decides_reads) and bool(Txn.FromString(request.value).compares)
 
 
@@ -253,5 +254,5 @@ def unless_outdated(call: GatewayCall, refusal: Failure, maps: Maps, now_ms: flo
         call.refused_ms = call.refused_ms or now_ms
         is_outdated = source is None or source.promoting or maps.asked_ms <= call.refused_ms
     else:
-        is_outdated = refusal.mirrored and (source is None or forwards)
+        is_outdated = refusal.mirrored and (source is None or (forwards and call.kind != TAKE))
     return replace(refusal, code=KvCode.UNAVAILABLE) if is_outdated else refusal

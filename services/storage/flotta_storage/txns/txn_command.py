@@ -156,6 +156,11 @@ def kept_outcome(outcome: TxnOutcome) -> bytes:
     return _OUTCOME.pack(outcome.kind, outcome.revision) + outcome.encoded
 
 
+def recorded_outcome(kept: bytes) -> TxnOutcome:
+    kind, revision = _OUTCOME.unpack_from(kept)
+    return TxnOutcome(TxnKind(kind), revision, kept[_OUTCOME.size :], True)
+
+
 def earlier_outcome(
     run: DedupRun, guard: bytes, its_fingerprint: bytes, request_id: bytes, command: Command
 ) -> TxnOutcome | None:
@@ -164,8 +169,7 @@ def earlier_outcome(
     if seen is CONFLICT:
         return TxnOutcome(TxnKind.DEDUP_CONFLICT, command.revision)
     if seen is not FRESH:
-        kind, revision = _OUTCOME.unpack_from(seen.outcome)
-        return TxnOutcome(TxnKind(kind), revision, seen.outcome[_OUTCOME.size :], True)
+        return recorded_outcome(seen.outcome)
     if dedup.is_untimely(request_id, command.now_ms):
         return TxnOutcome(TxnKind.DEDUP_UNTIMELY, command.revision)
     return None

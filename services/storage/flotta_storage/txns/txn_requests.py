@@ -12,6 +12,7 @@ from functools import partial
 from typing import Final
 
 from flotta_cluster.errors import InvalidArgument, PayloadTooLarge
+from flotta_cluster.requests.queue_checks import only_consumes
 from flotta_cluster.requests.txn_checks import check_label, check_txn
 from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, StateCorrupt
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
@@ -170,7 +171,7 @@ class Transactions:
             refusal = Refusal("txn", SPREAD)
         if refusal is not None:
             return replies.refused(request, refusal)
-        if no_puts and effects.makes_rows:
+        if no_puts and effects.makes_rows and not (only_consumes(txn.success) and only_consumes(txn.failure)):
             return replies.no_room(request, no_puts)
         request.value = txn.SerializeToString()
         return replica, effects.writes or bool(request.request_id)

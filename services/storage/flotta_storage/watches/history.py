@@ -102,8 +102,8 @@ class History:
         share.size += size
         if share.size > share.bytes_max:
             share.shrink()
-        if self._group in share.awaited:
-            share.on_change(self._group)
+        if self._group in share.awaited or share.listeners:
+            share.notify(self._group)
 
     def replaced(self) -> None:
         self._begin(self.revision())
@@ -156,6 +156,7 @@ class Histories:
         self.size = 0
         self.awaited: Container[int] = ()
         self.on_change: Callable[[int], None] = lambda group: None
+        self.listeners: dict[int, Callable[[], None]] = {}  # by group; called like `on_change`
         self.on_sealed: Callable[[int, History, int], None] = lambda group, history, _: self.forget_sealed(history)
         self._by_group: dict[int, History] = {}
         self._sealed: list[History] = []
@@ -187,6 +188,8 @@ class Histories:
     def notify(self, group: int) -> None:
         if group in self.awaited:
             self.on_change(group)
+        if group in self.listeners:
+            self.listeners[group]()
 
     def shrink(self) -> None:
         """Make room for new changes."""

@@ -48,6 +48,7 @@ from flotta_storage.history.files import FileLimits, HistoryFiles
 from flotta_storage.history.upkeep import record_to_files
 from flotta_storage.locks.lock_requests import Locks
 from flotta_storage.node_parts import NodeParts
+from flotta_storage.queues.take_requests import Takes
 from flotta_storage.reads.fast_path_gets import FastPathGets
 from flotta_storage.reads.turn_reads import TurnReads
 from flotta_storage.replicas.membership import MembershipClient
@@ -304,12 +305,14 @@ class StorageProcess(ClusterNode):
         locks = Locks(work, loop.call_later)
         watches = ShardWatches(work, turns.soon, loop.call_later)
         backend.host.on_role(watches.role_changed)
+        takes = Takes(work, turns.soon, loop.call_later)
+        backend.host.on_role(takes.role_changed)
         backend.host.on_fast_path(handler.fast_path_applied)
         backend.host.on_undecided(self._counted(handler.undecided_applied))
         self.gets.attach(backend.host)
         handler.open_lanes(_LanesByHand(self))
         replicas.on_removal = handler.close_lanes
-        handler.attach(reads, scans, request_parts(work, calls, views, locks, watches))
+        handler.attach(reads, scans, request_parts(work, calls, views, locks, watches, takes))
         self.serves = True
         if known:
             supervisor.spawn("hello", self._unless_copy(directory, self._introduce(directory, link, model)))

@@ -5,6 +5,7 @@
 - `flotta.tables.v1.Tables`: creating, listing and dropping tables.
 - `flotta.sizes.v1.TableSizes`: their sizes and request rates.
 - `flotta.indexes.v1`: their secondary indexes, and queries.
+- `flotta.queues.v1.Queues`: taking jobs from queues.
 - `flotta.watch.v1.Watches`: the changes of a table, as they happen.
 - `flotta.mirror.v1.Sources`: what gateways of other clusters need to mirror tables.
 """
@@ -14,6 +15,7 @@ from __future__ import annotations
 from flotta_proto.flotta import txn_pb2_grpc as txn_grpc
 from flotta_proto.flotta.kv_pb2_grpc import add_KvServicer_to_server
 from flotta_proto.flotta.kv_tables_pb2_grpc import add_KvServicer_to_server as add_TableKvServicer_to_server
+from flotta_proto.flotta.queues_pb2_grpc import add_QueuesServicer_to_server
 from flotta_runtime.rpc.server import service_of
 
 from flotta_gateway.face_context import Face, FaceContext
@@ -22,6 +24,7 @@ from flotta_gateway.faces.flotta.functions import FunctionHandlers
 from flotta_gateway.faces.flotta.indexes import FlottaIndexesService, IndexQueriesService
 from flotta_gateway.faces.flotta.kv_handlers import KvHandlers, TableKvHandlers
 from flotta_gateway.faces.flotta.named_tables import FlottaTablesService
+from flotta_gateway.faces.flotta.queues import QueueHandlers
 from flotta_gateway.faces.flotta.ranges import RangesService
 from flotta_gateway.faces.flotta.snapshots import SnapshotsService
 from flotta_gateway.faces.flotta.table_sizes import TableSizesService
@@ -34,6 +37,7 @@ from flotta_gateway.mirrors.source.service import SourcesService
 def face(gateway: FaceContext) -> Face:
     kv, table_kv = KvHandlers(gateway), TableKvHandlers(gateway)
     transactions, functions = TransactionHandlers(gateway), FunctionHandlers(gateway)
+    queues = QueueHandlers(gateway)
     return Face(
         services=(
             (add_KvServicer_to_server, kv, "flotta.kv.v1.Kv"),
@@ -47,8 +51,10 @@ def face(gateway: FaceContext) -> Face:
             service_of(SnapshotsService(gateway)),
             service_of(RangesService(gateway)),
             (txn_grpc.add_FunctionsServicer_to_server, functions, "flotta.txn.v1.Functions"),
+            (add_QueuesServicer_to_server, queues, "flotta.queues.v1.Queues"),
             (add_to_server, WatchesService(gateway), WATCHES),
             service_of(SourcesService(gateway)),
         ),
-        native_handlers=(kv, table_kv, transactions, functions),
+        native_handlers=(kv, table_kv, transactions, functions, queues),
+        stop=queues.stop,
     )

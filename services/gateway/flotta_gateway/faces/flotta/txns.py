@@ -11,6 +11,7 @@ from flotta_cluster.requests.node_requests import add_trace
 from flotta_cluster.requests.request_checks import RequestLimits, check_context
 from flotta_cluster.retry import Failure, status_of
 from flotta_proto.flotta import txn_pb2
+from flotta_proto.flotta.queues_pb2 import TakeRequest, TakeResponse
 from flotta_proto.flotta.storage_pb2 import READ_TXN, TXN, Operation, OperationKind, Reply
 from flotta_proto.flotta.txn_pb2 import CallRequest, CallResponse, CommitRequest, CommitResponse
 from flotta_proto.kvdb.gateway_pb2 import Status
@@ -22,10 +23,10 @@ from flotta_gateway.faces.flotta.named_tables import checked
 
 
 class RequestCall(GatewayCall):
-    """A request of `flotta.txn.v1`. `done` takes the serialised response."""
+    """A transaction, function call or take. `done` takes the serialised response."""
 
-    response: type[CommitResponse] | type[CallResponse]
-    _request: CommitRequest | CallRequest
+    response: type[CommitResponse] | type[CallResponse] | type[TakeResponse]
+    _request: CommitRequest | CallRequest | TakeRequest
 
     def caller(self) -> Caller:
         ctx = self._request.ctx

@@ -1,0 +1,42 @@
+"""Checks of requests about queues. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from flotta_proto.flotta.queues_pb2 import TakeRequest
+from flotta_proto.flotta.txn_pb2 import Step
+
+from flotta_cluster.errors import InvalidArgument
+from flotta_cluster.queue_rows import (
+    CONSUMER,
+    MARKER_BYTES_MAX,
+    TAKE_JOBS_MAX,
+    job_id_of,
+    queue_name_fault,
+    split_queue_key,
+)
+
+
+def check_take(take: TakeRequest) -> None:
+    if fault := queue_name_fault(take.queue):
+        raise InvalidArgument(f"queue {fault}")
+    if not CONSUMER.fullmatch(take.consumer):
+        raise InvalidArgument("consumer must have 1 to 100 ASCII letters, digits or characters of _.:@-")
+    if take.jobs_max > TAKE_JOBS_MAX:
+        raise InvalidArgument(f"jobs_max is {take.jobs_max}; the limit is {TAKE_JOBS_MAX}")
+
+
+def only_consumes(steps: Sequence[Step]) -> bool:
+    """Whether the steps write no rows except leases, and markers that replace others. A nearly full disk accepts them,
+    so that consumers can empty it."""
+    deleted_ids = {job_id_of(step.delete.key) for step in steps} - {""}
+    for step in steps:
+        if step.WhichOneof("step") in ("get", "delete"):
+            continue
+        _, letter, _ = split_queue_key(step.put.key or step.touch.key) or (b"", b"", b"")
+        is_lease = letter == b"c" and not step.put.value and (step.put.ttl_ms or step.touch.ttl_ms)
+        is_marker = letter in (b"r", b"w", b"x") and len(step.put.value) <= MARKER_BYTES_MAX
+        if not (is_lease or (is_marker and job_id_of(step.put.key) in deleted_ids)):
+            return False
+    return True

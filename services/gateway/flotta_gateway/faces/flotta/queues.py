@@ -1,0 +1,105 @@
+"""`flotta.queues.v1.Queues`. A take waits at the leader of its queue's shard."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any, Final
+
+from flotta_cluster.errors import RateLimited, ServiceError, Unavailable
+from flotta_cluster.hashing import table_of
+from flotta_cluster.queue_rows import DEFAULT_QUEUE_TABLE, QueueKeys
+from flotta_cluster.requests.node_requests import add_trace
+from flotta_cluster.requests.queue_checks import check_take
+from flotta_cluster.requests.request_checks import RequestLimits, check_context
+from flotta_cluster.retry import failure_of_error
+from flotta_proto.flotta import queues_pb2
+from flotta_proto.flotta.queues_pb2 import TakeRequest, TakeResponse
+from flotta_proto.flotta.storage_pb2 import TAKE, Operation, Reply
+from flotta_proto.kvdb.gateway_pb2 import Status
+
+from flotta_gateway.dispatch.call import Respond
+from flotta_gateway.dispatch.native_handlers import TableHandlers, methods_of
+from flotta_gateway.dispatch.node_call import RequestCalls
+from flotta_gateway.face_context import FaceContext
+from flotta_gateway.faces.flotta.named_tables import checked
+from flotta_gateway.faces.flotta.txns import RequestCall
+
+REQUESTS_PER_TAKE: Final = 4  # takes may use only this fraction of the open requests, because they wait for long
+CANCEL_MS: Final = 2_000
+RETRY_AFTER_MS: Final = 1_000
+
+
+class TakeCall(RequestCall):
+    response = TakeResponse
+    fails_fast = True
+
+    def __init__(self, gateway: FaceContext, request: TakeRequest, deadline_ms: float, done: Respond) -> None:
+        key = QueueKeys(request.queue).lease(request.consumer)
+        super().__init__(TAKE, key, deadline_ms, self._response, done)
+        self._gateway = gateway
+        self._request: TakeRequest = request
+        self.table = checked(request.table or DEFAULT_QUEUE_TABLE)
+        self.extra_ms = request.wait_ms
+
+    def to_node_request(self, limits: RequestLimits) -> Operation:
+        request = self._request
+        check_take(request)
+        check_context(request.ctx)
+        request.DiscardUnknownFields()
+        value = request.SerializeToString()
+        node_request = Operation(kind=TAKE, key=self.key, value=value, request_id=request.ctx.request_id)
+        add_trace(node_request, request.ctx)
+        return node_request
+
+    def end_wait(self) -> None:
+        """Make the node answer now, by superseding this take with one for no jobs."""
+        gateway, request = self._gateway, self._request
+        nothing = TakeRequest(table=request.table, queue=request.queue, consumer=request.consumer)
+        call = TakeCall(gateway, nothing, gateway.clock.monotonic_ms() + CANCEL_MS, lambda _: None)
+        call.presented, call.is_counted = self.presented, False
+        gateway.dispatcher.submit([call], self.table)
+
+    def _response(self, _key: bytes, reply: Reply, shard_count: int) -> bytes:
+        if self._gateway.permissions.are_enforced:  # they may have changed during the wait
+            try:
+                self._gateway.permissions.check(self, table_of(reply.shard_id))
+            except ServiceError as error:
+                return self.refusal(failure_of_error(error))
+        status = Status(code=Status.OK, shard_id=reply.shard_id)
+        head = TakeResponse(status=status, shard_count=shard_count, time_ms=reply.time_ms)
+        return head.SerializeToString() + reply.value
+
+
+class QueueHandlers(TableHandlers):
+    methods = methods_of(queues_pb2.DESCRIPTOR, "Queues", "Take")
+
+    def __init__(self, gateway: FaceContext) -> None:
+        super().__init__(gateway)
+        self._waiting: dict[Respond, TakeCall] = {}
+        self._is_stopping = False
+
+    def calls(self, method: int, request: Any, size: int, deadline_ms: float, done: Respond) -> RequestCalls:
+        call = TakeCall(self._gateway, request, deadline_ms, partial(self._answered, done))
+        if self._is_stopping:
+            raise Unavailable("the gateway is stopping")
+        if request.wait_ms and request.jobs_max:
+            if len(self._waiting) * REQUESTS_PER_TAKE >= self._gateway.settings.requests_max:
+                text = f"{len(self._waiting)} takes wait at this gateway, a quarter of its requests_max"
+                raise RateLimited(text, retry_after_ms=RETRY_AFTER_MS)
+            self._waiting[done] = call
+            call.abandoned = partial(self._abandoned, done)
+        return (call,), (call,)
+
+    def stop(self) -> None:
+        self._is_stopping = True
+        for call in list(self._waiting.values()):
+            call.end_wait()
+
+    def _answered(self, done: Respond, response: bytes) -> None:
+        self._waiting.pop(done, None)
+        done(response)
+
+    def _abandoned(self, done: Respond) -> None:
+        """A job that the take won now would be held until its consumer's lease ends."""
+        if (call := self._waiting.pop(done, None)) is not None:
+            call.end_wait()

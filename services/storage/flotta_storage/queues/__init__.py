@@ -1,0 +1,1 @@
+"""Durable queues, whose jobs are ordinary rows."""

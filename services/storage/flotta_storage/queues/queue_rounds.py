@@ -1,0 +1,214 @@
+"""The takes that wait for one queue at its leader. A *round* serves them in arrival order, with one log entry.
+
+Invariants:
+- A queue has one entry in flight at most, so two plans do not choose the same job.
+- A take returns no jobs only if it was superseded, after a plan that followed its read barrier, or at `latest_ms`.
+- A round that finds nothing to move logs nothing.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from flotta_cluster.queue_rows import QueueKeys
+from flotta_cluster.ranges import after_prefix
+from flotta_consensus.api import Committed, Outcome, StateCorrupt, Unknown
+from flotta_proto.flotta.queues_pb2 import TakeResponse
+from flotta_proto.flotta.storage_pb2 import Operation, Reply
+from flotta_replica.dedup import decode_record, row_key
+
+from flotta_storage.core.dedup import records_of
+from flotta_storage.core.key_locks import first_unreadable
+from flotta_storage.core.rows import header_of
+from flotta_storage.queues.take_command import TAKE_FINGERPRINT, take_payload
+from flotta_storage.queues.take_plan import QueueAlarms, TakePlan, held_jobs, live_row
+from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.requests import replies
+from flotta_storage.requests.connection import Answer, is_disconnected
+from flotta_storage.requests.shard_access import ShardAccess
+from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, recorded_outcome
+from flotta_storage.txns.txn_replies import txn_reply
+
+PAUSED_MS: Final = 10  # between rounds while the shard's writes are paused, or replies fill the node's budget
+_LEASE_LOST: Final = TakeResponse(lease_lost=True).SerializeToString()
+
+
+@dataclass(slots=True, eq=False)
+class ParkedTake:
+    request: Operation
+    answer: Answer
+    queue: str
+    consumer: str
+    jobs_max: int
+    until_ms: int  # the end of its wait
+    latest_ms: int  # the same while jobs may be about to become ready
+
+
+class QueueRounds:
+    """`reply` answers a take. `wake` asks for a call of `run` at the end of the turn."""
+
+    def __init__(
+        self,
+        shards: ShardAccess,
+        replica: Replica,
+        name: str,
+        reply: Callable[[ParkedTake, Reply], None],
+        wake: Callable[[QueueRounds], None],
+    ) -> None:
+        self._shards = shards
+        self._reply = reply
+        self._wake = wake
+        self._alarms = QueueAlarms()
+        self._arrived: list[ParkedTake] = []
+        self._expires_ms = math.inf  # no wait ends earlier
+        self._has_news = True
+        self.replica = replica
+        self.keys = QueueKeys(name)
+        self.parked: dict[str, ParkedTake] = {}  # by consumer
+        self.is_proposing = False
+        self.is_blocked = False  # by locks, which can end without a write to the queue
+        self.used_ms = self.timer_ms = -math.inf
+
+    def add(self, take: ParkedTake) -> None:
+        self._arrived.append(take)
+        self._wake(self)
+
+    def row_changed(self, key: bytes, row: bytes | None) -> None:
+        """`key`: without the queue's prefix."""
+        if key.startswith(b"c/"):
+            if row is None and (take := self.parked.pop(key[2:].decode("latin-1"), None)):
+                self._arrived.insert(0, take)
+            ends_ms = 0 if row is None else header_of(row).expire_ms or math.inf
+            if ends_ms <= self._alarms.held_ms:
+                self._alarms.held_ms = ends_ms
+                self._wake(self)
+        elif row is not None and key.startswith((b"r/", b"w/")):
+            if key.startswith(b"w/"):
+                self._alarms.waiting_ms = 0
+            self._has_news = True
+            self._wake(self)
+
+    def reset(self) -> None:
+        """Any row may have changed."""
+        self._alarms = QueueAlarms()
+        self._arrived[:0] = self.parked.values()
+        self.parked.clear()
+        self._wake(self)
+
+    def refuse(self, refusal: Reply) -> None:
+        """Answer all takes that are in no entry."""
+        takes, self.parked, self._arrived = [*self.parked.values(), *self._arrived], {}, []
+        for take in takes:
+            reply = Reply()
+            reply.CopyFrom(refusal)
+            reply.call = take.request.call
+            self._reply(take, reply)
+
+    def run(self, table: str) -> float:
+        """Run a round. Returns the milliseconds until the next one is due, unless rows change."""
+        shards, now_ms = self._shards, self._shards.groups.now_ms()
+        while self._arrived:  # a take stays listed while its rows are read, which may fail
+            self._park(self._arrived[0], table)
+            del self._arrived[0]
+        if not self.parked:
+            return math.inf
+        self.used_ms = now_ms
+        if self.replica.holds.pause is not None or shards.budget.full:
+            self._end_waits(now_ms, is_settled=False)
+            return PAUSED_MS
+        if self.is_blocked:
+            self._alarms = QueueAlarms()
+        stamp_ms = max(shards.stamps.of(self.replica), self.replica.machine.group_time_ms())
+        alarms = self._alarms
+        has_proposed = (self._has_news or min(alarms.waiting_ms, alarms.held_ms) <= stamp_ms) and self._plan(stamp_ms)
+        if now_ms >= self._expires_ms:
+            self._end_waits(now_ms, is_settled=not has_proposed and not self._awaits_enqueue(stamp_ms))
+        if has_proposed:
+            return math.inf
+        ends_in_ms = self._expires_ms - now_ms if self._expires_ms > now_ms else PAUSED_MS
+        return min(ends_in_ms, alarms.waiting_ms - stamp_ms, alarms.held_ms - stamp_ms)
+
+    def _park(self, take: ParkedTake, table: str) -> None:
+        request, view = take.request, self.replica.machine.view()
+        if request.request_id:
+            (record,) = records_of(view, [row_key(table.encode(), request.key, request.request_id.encode())])
+            if record is not None and (recorded := decode_record(record))[1] == TAKE_FINGERPRINT:
+                self._reply(take, self._reply_to(take, recorded_outcome(recorded[2]), self._shards.stamps.now_ms()))
+                return
+        if (earlier := self.parked.pop(take.consumer, None)) is not None:
+            self._reply(earlier, replies.done(earlier.request))
+        if live_row(view, request.key, self.replica.machine.group_time_ms()) is None:
+            self._reply(take, replies.done(request, _LEASE_LOST))
+        elif not take.jobs_max:
+            self._reply(take, replies.done(request))
+        else:
+            self.parked[take.consumer], self._has_news = take, True
+            self._expires_ms = min(self._expires_ms, take.until_ms)
+
+    def _plan(self, stamp_ms: int) -> bool:
+        """Propose an entry, if there is anything to move."""
+        shards, replica = self._shards, self.replica
+        plan = TakePlan(replica.machine.view(), replica.ledger(), self.keys, self._alarms, stamp_ms)
+        granted = []
+        for take in self.parked.values():
+            if not plan.has_jobs:
+                break
+            request_id = take.request.request_id.encode()
+            if not is_disconnected(take.answer) and plan.grant(take.consumer, request_id, take.jobs_max):
+                granted.append(take)
+        self.is_blocked = plan.has_skipped
+        self._has_news = self.is_proposing = bool(plan.entry.upkeep or granted)
+        if not self.is_proposing:
+            return False
+        for take in granted:
+            del self.parked[take.consumer]
+        payload = take_payload(stamp_ms, plan.entry)
+        done = partial(self._decided, granted)
+        shards.groups.propose_many_with(replica.group, [payload], done, shards.deadlines.default_ms)
+        return True
+
+    def _decided(self, granted: Sequence[ParkedTake], outcomes: list[Outcome]) -> None:
+        shards, (outcome,) = self._shards, outcomes
+        self.is_proposing = False
+        if isinstance(outcome, Committed) and shards.replicas.of_group(self.replica.group) is not self.replica:
+            outcome = Unknown("the replica was removed")
+        if isinstance(outcome, Committed):
+            now_ms, unserved = shards.stamps.now_ms(), []
+            for take, result in zip(granted, outcome.result, strict=True):
+                if result is None:
+                    unserved.append(take)
+                else:
+                    self._reply(take, self._reply_to(take, result, now_ms))
+            self._arrived[:0] = unserved
+        else:  # the parked takes fail too, or the same entry would be proposed again without a pause
+            for take in (*granted, *self.parked.values()):
+                self._reply(take, replies.without_result(take.request, outcome, shards.hints))
+            self.parked.clear()
+        self._wake(self)
+
+    def _reply_to(self, take: ParkedTake, outcome: TxnOutcome, now_ms: int) -> Reply:
+        machine, hints = self.replica.machine, self._shards.hints
+        reply = txn_reply(take.request, outcome, hints, now_ms, machine.group_time_ms())
+        if outcome.kind is TxnKind.DONE:
+            try:
+                jobs = held_jobs(machine.view(), self.keys, take.consumer, outcome.encoded, outcome.revision)
+            except StateCorrupt:
+                return replies.failed(take.request, f"jobs of {self.replica.shard_id} cannot be read on this node")
+            reply.value = jobs.SerializeToString()
+        return reply
+
+    def _awaits_enqueue(self, stamp_ms: int) -> bool:
+        """A transaction across shards is acknowledged before all its rows are written."""
+        view, ready = self.replica.machine.view(), self.keys.ready()
+        locked = first_unreadable(view, self.replica.ledger(), ready, after_prefix(ready), stamp_ms, reverse=False)
+        return locked is not None or self.is_blocked
+
+    def _end_waits(self, now_ms: int, *, is_settled: bool) -> None:
+        for take in list(self.parked.values()):
+            if now_ms >= (take.until_ms if is_settled else take.latest_ms):
+                self._reply(self.parked.pop(take.consumer), replies.done(take.request))
+        self._expires_ms = min((take.until_ms for take in self.parked.values()), default=math.inf)

@@ -1,0 +1,248 @@
+"""Chooses the moves of the next `kv.take` entry from the leader's rows. Pure.
+
+Only the leader scans, and the log has the result, so these rules and limits may change between releases.
+
+Invariants:
+- The work for one plan does not grow with the number of jobs.
+- A row that cannot be delivered becomes a dead letter, so it blocks no other job.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from dataclasses import dataclass
+from hashlib import blake2b
+from heapq import merge
+from typing import Final, NamedTuple
+
+from flotta_cluster.queue_rows import (
+    BODY_BYTES_MAX,
+    JOB_ID_CHARS,
+    TAKE_BYTES,
+    TAKE_JOBS_MAX,
+    QueueKeys,
+    decode_marker,
+    job_id_of,
+    new_job_id,
+)
+from flotta_cluster.ranges import after_prefix
+from flotta_proto.flotta.queues_pb2 import Marker, TakeResponse
+from flotta_proto.flotta.take_entry_pb2 import MarkerMove, TakeEntry
+from flotta_replica.api import View
+
+from flotta_storage.core.key_locks import Footprint, blocker
+from flotta_storage.core.keys import DATA_PREFIX, data_bounds, data_key
+from flotta_storage.core.ledger import Ledger
+from flotta_storage.core.rows import HEADER_BYTES, RowHeader, header_of, value_of
+from flotta_storage.queues.take_command import move_footprint
+
+UPKEEP_MOVES_MAX: Final = 256  # in one entry, for each of: held, due, newly delayed and undeliverable markers
+SKIPPED_MAX: Final = 2_000  # locked or expired markers that one scan passes
+READ_BYTES_MAX: Final = 4 << 20  # of the markers of one scan, and of the bodies of one plan; the last may exceed it
+LEASE_ENDED: Final = "its consumer's lease ended"
+
+
+@dataclass(slots=True)
+class QueueAlarms:
+    """The group times before which a plan need not read a range. Whoever sees it change must lower them."""
+
+    waiting_ms: float = 0
+    held_ms: float = 0
+
+
+class _MarkerRow(NamedTuple):
+    key: bytes
+    header: RowHeader
+    value: bytes
+
+
+class _ReadyJob(NamedTuple):
+    job_id: str
+    row: _MarkerRow
+    marker: Marker
+    body_bytes: int
+
+
+def live_row(view: View, key: bytes, now_ms: int) -> bytes | None:
+    row = view.get(data_key(key))
+    return None if row is None or header_of(row).expired(now_ms) else row
+
+
+def held_jobs(view: View, keys: QueueKeys, consumer: str, job_ids: bytes, token: int) -> TakeResponse:
+    """Those of the granted jobs that the consumer still holds under this token."""
+    response, size = TakeResponse(), 0
+    for start in range(0, len(job_ids), JOB_ID_CHARS):
+        job_id = job_ids[start : start + JOB_ID_CHARS].decode("latin-1")
+        held, body = view.multi_get([data_key(keys.held(consumer, job_id)), data_key(keys.body(job_id))])
+        if held is None or body is None or header_of(held).version != token:
+            continue
+        size += len(held) + len(body)
+        if size > BODY_BYTES_MAX + 2 * TAKE_BYTES:  # bodies were replaced by larger ones
+            break
+        marker, time_ms = decode_marker(value_of(held)), header_of(body).create_ms
+        response.jobs.add(id=job_id, token=token, marker=marker, body=value_of(body), enqueue_time_ms=time_ms)
+    return response
+
+
+class TakePlan:
+    """Plans the upkeep at once, and then one `grant` after the other. The entry must be stamped with `now_ms`, so that
+    group time has reached the due times of its jobs."""
+
+    def __init__(self, view: View, ledger: Ledger, keys: QueueKeys, alarms: QueueAlarms, now_ms: int) -> None:
+        self._view = view
+        self._ledger = ledger
+        self._keys = keys
+        self._alarms = alarms
+        self._now_ms = now_ms
+        self._released: list[_MarkerRow] = []  # ready markers that the upkeep writes
+        self._skipped = self._jobs = self._body_bytes = 0
+        self.entry = TakeEntry(prefix=keys.prefix)
+        if alarms.held_ms <= now_ms:
+            self._recover_held()
+        if alarms.waiting_ms <= now_ms:
+            alarms.waiting_ms = math.inf
+            self._release_waiting(keys.waiting(due_ms=1), after_prefix(keys.waiting()))
+            self._release_waiting(keys.waiting(), keys.waiting(due_ms=1))
+        self._ready = self._ready_jobs()
+        self._next = next(self._ready, None)
+
+    @property
+    def has_skipped(self) -> bool:
+        """Whether a later plan may find more, even if no row of the queue is written."""
+        return self._skipped > 0
+
+    @property
+    def has_jobs(self) -> bool:
+        return self._next is not None and self._jobs < TAKE_JOBS_MAX and self._body_bytes < READ_BYTES_MAX
+
+    def grant(self, consumer: str, request_id: bytes, jobs_max: int) -> bool:
+        """Give a consumer the next jobs. Returns whether the entry now has a grant for it."""
+        lease = self._keys.lease(consumer)
+        if self._skips(Footprint([lease])):
+            return False
+        if (lease_row := live_row(self._view, lease, self._now_ms)) is None:
+            self.entry.grants.add(lease=lease, request_id=request_id)  # only group time can end a lease
+            return True
+        self._watch_lease(lease_row)
+        moves, size = list[MarkerMove](), 0
+        while self._next is not None and len(moves) < jobs_max and size < TAKE_BYTES:
+            job_id, row, marker, body_bytes = self._next
+            if marker.recovered and moves:
+                break
+            self._next = next(self._ready, None)
+            marker.attempts += 1
+            move = self._new_move(job_id, row, self._keys.held(consumer, job_id), marker, frees_dedup=True)
+            if not (self._ledger.parts and self._skips(move_footprint(move))):
+                moves.append(move)
+                size += body_bytes + len(row.value)
+                if marker.recovered:  # it may have killed its last consumer
+                    break
+        if moves:
+            self.entry.grants.add(lease=lease, request_id=request_id, moves=moves)
+            self._jobs, self._body_bytes = self._jobs + len(moves), self._body_bytes + size
+        return bool(moves)
+
+    def _recover_held(self) -> None:
+        """Take jobs back from consumers without a lease. Reads only one marker of each other consumer."""
+        keys, self._alarms.held_ms = self._keys, math.inf
+        start, end = keys.held(), after_prefix(keys.held())
+        while start and len(self.entry.upkeep) < UPKEEP_MOVES_MAX:
+            rows, start = self._scan(start, end), b""
+            for row in rows:
+                consumer = keys.consumer_of(row.key)
+                if consumer and (lease_row := live_row(self._view, keys.lease(consumer), self._now_ms)):
+                    self._watch_lease(lease_row)
+                    start = after_prefix(keys.held(consumer))
+                    break
+                job_id = job_id_of(row.key) if consumer else ""
+                if (marker := self._decode(row, job_id)) is not None:
+                    marker.recovered, marker.error = True, LEASE_ENDED
+                    target = keys.ready(job_id) if marker.attempts < marker.attempts_max else keys.dead(job_id)
+                    self._move(job_id, row, target, marker, keys.lease(consumer))
+        if self.entry.upkeep:
+            self._alarms.held_ms = 0
+
+    def _release_waiting(self, start: bytes, end: bytes) -> None:
+        keys, alarms, moves_before = self._keys, self._alarms, len(self.entry.upkeep)
+        for row in self._scan(start, end):
+            due_ms = keys.due_ms_of(row.key)
+            if due_ms is not None and due_ms > self._now_ms:
+                alarms.waiting_ms = min(alarms.waiting_ms, due_ms)
+                break
+            job_id = "" if due_ms is None else job_id_of(row.key)
+            if (marker := self._decode(row, job_id)) is not None:
+                due_ms = due_ms or row.header.update_ms + marker.delay_ms
+                target = keys.ready(job_id) if due_ms <= self._now_ms else keys.waiting(job_id, due_ms)
+                self._move(job_id, row, target, marker)
+        if len(self.entry.upkeep) > moves_before:
+            alarms.waiting_ms = 0
+
+    def _ready_jobs(self) -> Iterator[_ReadyJob]:
+        keys = self._keys
+        rows = self._scan(keys.ready(), after_prefix(keys.ready()))
+        for row in merge(sorted(self._released), rows) if self._released else rows:
+            job_id = job_id_of(row.key)
+            marker = self._decode(row, job_id if row.key == keys.ready(job_id) else "")
+            if marker is None or (self._ledger.parts and self._skips(Footprint(writes=[row.key]))):
+                continue
+            body = live_row(self._view, keys.body(job_id), self._now_ms)
+            if body is None:
+                marker.error = "its body is missing"
+            elif (size := len(body) - HEADER_BYTES) > BODY_BYTES_MAX:
+                marker.error = f"its body has {size} bytes; the limit is {BODY_BYTES_MAX}"
+            elif marker.attempts >= marker.attempts_max:
+                marker.error = marker.error or "it has no attempts left"
+            else:
+                yield _ReadyJob(job_id, row, marker, size)
+                continue
+            self._move(job_id, row, keys.dead(job_id), marker)
+            if body is not None and len(body) > READ_BYTES_MAX:
+                return
+
+    def _scan(self, start: bytes, end: bytes) -> Iterator[_MarkerRow]:
+        """The live rows of a range, until the caller has moved, skipped or read enough for one entry."""
+        moves_max, skipped_max, size = len(self.entry.upkeep) + UPKEEP_MOVES_MAX, self._skipped + SKIPPED_MAX, 0
+        for row_key, row in self._view.scan(*data_bounds(start, end)):
+            if (header := header_of(row)).expired(self._now_ms):
+                self._skipped += 1
+            else:
+                yield _MarkerRow(row_key[len(DATA_PREFIX) :], header, value_of(row))
+            size += len(row)
+            if len(self.entry.upkeep) >= moves_max or self._skipped >= skipped_max or size >= READ_BYTES_MAX:
+                return
+
+    def _decode(self, row: _MarkerRow, job_id: str) -> Marker | None:
+        """The row's marker, or None after making it a dead letter. `job_id` is empty if its key is malformed."""
+        marker = decode_marker(row.value) if job_id else None
+        if marker is None:
+            job_id = job_id or new_job_id(0, self._now_ms, 0, blake2b(row.key, digest_size=7).hexdigest())
+            error = f"its marker is malformed: {row.key[len(self._keys.prefix) :][:200]!r} was {row.value[:200]!r}"
+            self._move(job_id, row, self._keys.dead(job_id), Marker(attempts_max=1, error=error))
+        return marker
+
+    def _move(self, job_id: str, row: _MarkerRow, target: bytes, marker: Marker, ended_lease: bytes = b"") -> None:
+        keys = self._keys
+        move = self._new_move(job_id, row, target, marker, frees_dedup=target == keys.dead(job_id))
+        move.ended_lease = ended_lease
+        if row.key.startswith(keys.waiting()):
+            move.pointer, move.waits = keys.pointer(job_id), target.startswith(keys.waiting())
+        if not (self._ledger.parts and self._skips(move_footprint(move))):
+            self.entry.upkeep.append(move)
+            if target == keys.ready(job_id):
+                self._released.append(_MarkerRow(target, row.header._replace(version=0), move.marker))
+
+    def _new_move(self, job_id: str, row: _MarkerRow, to: bytes, marker: Marker, *, frees_dedup: bool) -> MarkerMove:
+        value, version = marker.SerializeToString(), row.header.version
+        move = MarkerMove(job_id=job_id.encode(), source=row.key, version=version, target=to, marker=value)
+        if frees_dedup and marker.dedup:
+            move.dedup = self._keys.dedup(marker.dedup)
+        return move
+
+    def _skips(self, wanted: Footprint) -> bool:
+        is_locked = blocker(self._view, self._ledger, wanted, self._now_ms) != 0
+        self._skipped += is_locked
+        return is_locked
+
+    def _watch_lease(self, lease_row: bytes) -> None:
+        self._alarms.held_ms = min(self._alarms.held_ms, header_of(lease_row).expire_ms or math.inf)

@@ -1,0 +1,242 @@
+"""Admits takes, and wakes their queues (`queue_rounds.py`) when rows change or time passes.
+
+Invariants:
+- Takes use no budget, because thousands may wait. Their number has a limit of its own.
+- A queue has seen all applied changes of its rows before each round.
+- A shard without recent takes does no work here.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Final
+
+from flotta_cluster.errors import InvalidArgument
+from flotta_cluster.hashing import has_tags
+from flotta_cluster.queue_rows import QUEUE_PREFIX, QueueKeys
+from flotta_cluster.requests.queue_checks import check_take
+from flotta_consensus.api import ReadOutcome, ReadReady, RoleChange, StateCorrupt
+from flotta_proto.flotta.queues_pb2 import TakeRequest
+from flotta_proto.flotta.storage_pb2 import TAKE, Operation, Reply
+from google.protobuf.message import DecodeError
+
+from flotta_storage.core.keys import DATA_PREFIX
+from flotta_storage.core.limits import Refusal, check_conditions, check_writable
+from flotta_storage.core.shard_state import ShardState
+from flotta_storage.history.records import NoteRecord, Record
+from flotta_storage.queues.queue_rounds import ParkedTake, QueueRounds
+from flotta_storage.reads.turn_reads import Later
+from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.requests import replies
+from flotta_storage.requests.connection import STOPPING, Answer, Outbox
+from flotta_storage.requests.shard_access import ShardAccess
+from flotta_storage.views.view_requests import Timer
+
+TAKES_MAX: Final = 20_000
+TICK_MS: Final = 1_000  # the longest time until a queue notices a clock jump or new table options
+EARLY_MS: Final = 1_000  # how long before its deadline a take returns, but at most a quarter of its time
+SETTLE_MS: Final = 1_000  # even a poll waits this long for jobs that may be about to become ready
+UNUSED_MS: Final = 10_000  # a queue keeps its alarms this long after its last take
+_ROW_PREFIX: Final = DATA_PREFIX + QUEUE_PREFIX
+
+
+@dataclass(slots=True)
+class _ShardQueues:
+    revision: int  # up to which the queues have seen the changes
+    state: ShardState | None
+    queues: dict[bytes, QueueRounds] = field(default_factory=dict)  # by prefix
+
+    def report(self, record: Record) -> bool:
+        """Pass changed rows to their queues. False: it is unknown which have changed."""
+        if not isinstance(record, NoteRecord):  # plain writes, which the SDK does not use for queues
+            return not any(QUEUE_PREFIX in payload for payload in record[4])
+        for key, row in record.change.rows:
+            if key.startswith(_ROW_PREFIX):
+                end = key.find(b"}") + 1
+                if (queue := self.queues.get(key[len(DATA_PREFIX) : end])) is not None:
+                    queue.row_changed(key[end:], row)
+        return record.change.cleared is None
+
+
+class Takes:
+    """`later` runs a function at the end of the turn, `timer` after some seconds."""
+
+    def __init__(self, shards: ShardAccess, later: Later, timer: Timer) -> None:
+        self._shards = shards
+        self._later = later
+        self._timer = timer
+        self._by_replica: dict[Replica, _ShardQueues] = {}
+        self._changed: dict[Replica, None] = {}
+        self._woken: dict[QueueRounds, None] = {}
+        self._outbox = Outbox()
+        self._count = 0
+        self._is_scheduled = self._is_closed = False
+        shards.replicas.ledger_watchers.append(self._ledger_changed)
+
+    def take(self, requests: Sequence[Operation], answer: Answer, no_puts: str) -> None:
+        """Ignores `no_puts`: consumers free space."""
+        batches: dict[tuple[Replica, int], list[ParkedTake]] = {}
+        for request in requests:
+            if isinstance(take := self._parse(request, answer), Refusal):
+                answer([replies.refused(request, take)], 0)
+            elif isinstance(replica := self._admit(request), Reply):
+                answer([replica], 0)
+            elif self._count >= TAKES_MAX:
+                answer([replies.rate_limited(request)], 0)
+            else:
+                self._count += 1
+                batches.setdefault((replica, self._shards.deadlines.bucket(request)), []).append(take)
+        for (replica, timeout_ms), takes in batches.items():
+            self._shards.groups.read_barrier_with(replica.group, partial(self._arrive, replica, takes), timeout_ms)
+
+    def role_changed(self, change: RoleChange) -> None:
+        if (replica := self._shards.replicas.of_group(change.group)) in self._by_replica:
+            for queue in self._by_replica[replica].queues.values():
+                self._wake(queue)
+
+    def close(self) -> None:
+        """Refuse all takes, so that gateways turn to other nodes."""
+        self._is_closed = True
+        for shard in self._by_replica.values():
+            for queue in shard.queues.values():
+                self._wake(queue)
+
+    def _parse(self, request: Operation, answer: Answer) -> ParkedTake | Refusal:
+        try:
+            take = TakeRequest.FromString(request.value)
+            check_take(take)
+        except DecodeError:
+            return Refusal("take", "take is malformed")
+        except InvalidArgument as error:
+            return Refusal("take", error.message)
+        if request.key != QueueKeys(take.queue).lease(take.consumer):
+            return Refusal("key", "key must be the consumer's lease row")
+        request.value = b""
+        now_ms, timeout_ms = self._shards.groups.now_ms(), self._shards.deadlines.of(request)
+        wait_ms_max = timeout_ms - min(EARLY_MS, timeout_ms // 4)
+        until_ms = now_ms + min(take.wait_ms, wait_ms_max)
+        if until_ms > now_ms + 2 * TICK_MS:  # long waits end together, because each end is a pass over all takes
+            until_ms -= until_ms % TICK_MS
+        latest_ms = max(until_ms, now_ms + min(SETTLE_MS, wait_ms_max))
+        parked = ParkedTake(request, answer, take.queue, take.consumer, take.jobs_max, until_ms, latest_ms)
+        return check_conditions(0, 0, False, request.request_id) or parked
+
+    def _admit(self, request: Operation) -> Replica | Reply:
+        admitted = replies.unavailable(request, STOPPING) if self._is_closed else self._shards.admit(request)
+        if isinstance(admitted, Reply):
+            return admitted
+        replica, state, limits = admitted
+        refusal = check_writable(limits)
+        if refusal is not None and refusal.mirrored:
+            text = f"table {limits.table} is a mirror: take jobs at its source, or promote it"
+            refusal = replace(refusal, message=text)
+        elif not has_tags(state.table):
+            refusal = Refusal("table", "table must have tags to hold queues")
+        elif replica.indexes().unique:
+            refusal = Refusal("table", "a table with a unique index cannot hold queues: drop the index", unmet=True)
+        return replica if refusal is None else replies.refused(request, refusal)
+
+    def _arrive(self, replica: Replica, takes: Sequence[ParkedTake], outcome: ReadOutcome) -> None:
+        shards = self._shards
+        for take in takes:
+            if not isinstance(outcome, ReadReady):
+                self._reply(take, replies.without_result(take.request, outcome, shards.hints))
+            elif shards.replicas.of_group(replica.group) is not replica:
+                self._reply(take, replies.moved(take.request, shards.hints))
+            else:
+                self._queue(replica, take.queue).add(take)
+
+    def _queue(self, replica: Replica, name: str) -> QueueRounds:
+        if replica not in self._by_replica:
+            self._by_replica[replica] = _ShardQueues(replica.applied_revision(), replica.state())
+            self._shards.replicas.histories.listeners[replica.group] = partial(self._shard_changed, replica)
+        queues, prefix = self._by_replica[replica].queues, QueueKeys(name).prefix
+        if prefix not in queues:
+            queues[prefix] = QueueRounds(self._shards, replica, name, self._reply, self._wake)
+        return queues[prefix]
+
+    def _forget(self, queue: QueueRounds) -> None:
+        replica, queue.timer_ms = queue.replica, -math.inf
+        del self._by_replica[replica].queues[queue.keys.prefix]
+        if not self._by_replica[replica].queues:
+            del self._by_replica[replica]
+            if all(other.group != replica.group for other in self._by_replica):
+                del self._shards.replicas.histories.listeners[replica.group]
+
+    # --- events, which are handled together at the end of the turn
+
+    def _reply(self, take: ParkedTake, reply: Reply) -> None:
+        self._count -= 1
+        self._outbox.put(take.answer, reply, 0)
+        self._schedule()
+
+    def _wake(self, queue: QueueRounds) -> None:
+        self._woken[queue] = None
+        self._schedule()
+
+    def _shard_changed(self, replica: Replica) -> None:
+        self._changed[replica] = None
+        self._schedule()
+
+    def _ledger_changed(self, replica: Replica) -> None:
+        for queue in self._by_replica[replica].queues.values() if replica in self._by_replica else ():
+            if queue.is_blocked:
+                self._wake(queue)
+
+    def _timer_fired(self, queue: QueueRounds, at_ms: float) -> None:
+        if queue.timer_ms == at_ms:
+            queue.timer_ms = -math.inf
+            self._wake(queue)
+
+    def _schedule(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._later(self._end_turn)
+
+    def _end_turn(self) -> None:
+        while self._changed or self._woken:
+            if self._changed:
+                self._read_changes(self._changed.popitem()[0])
+            else:
+                self._run(self._woken.popitem()[0])
+        self._is_scheduled = False
+        self._outbox.send()
+
+    def _read_changes(self, replica: Replica) -> None:
+        shard, history = self._by_replica[replica], self._shards.replicas.histories.of(replica.group)
+        revision, state = shard.revision, shard.state
+        shard.revision, shard.state = replica.applied_revision(), replica.state()
+        is_known = history is not None and history.since <= revision and state == shard.state
+        if history is None or not is_known or not all(map(shard.report, history.after(revision))):
+            for queue in shard.queues.values():
+                queue.reset()
+        elif any(queue.parked for queue in shard.queues.values()):
+            self._shards.groups.want_next(replica.group)
+
+    def _run(self, queue: QueueRounds) -> None:
+        shards, replica = self._shards, queue.replica
+        # The table's options, the shard's keys and its members' releases may all have changed during the wait.
+        probe = Operation(kind=TAKE, shard_id=replica.shard_id, key=queue.keys.prefix)
+        admitted, after_ms = self._admit(probe), math.inf
+        if admitted is not replica:
+            queue.refuse(admitted if isinstance(admitted, Reply) else replies.moved(probe, shards.hints))
+        elif not queue.is_proposing and (state := replica.state()) is not None:
+            try:
+                after_ms = queue.run(state.table)
+            except StateCorrupt:
+                queue.refuse(admitted := replies.unreadable(probe, replica))
+        if queue.is_proposing or queue in self._woken:
+            return
+        now_ms = shards.groups.now_ms()
+        if admitted is not replica or (not queue.parked and now_ms >= queue.used_ms + UNUSED_MS):
+            self._forget(queue)
+            return
+        if queue.parked:
+            shards.groups.want_next(replica.group)
+        at_ms = now_ms + max(1, min(after_ms, TICK_MS))
+        if not now_ms <= queue.timer_ms <= at_ms:
+            queue.timer_ms = at_ms
+            self._timer((at_ms - now_ms) / 1000, partial(self._timer_fired, queue, at_ms))

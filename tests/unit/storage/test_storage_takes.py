@@ -1,0 +1,378 @@
+"""Takes at a storage node: what the leader plans, what the log checks again, and what wakes a parked take."""
+
+import itertools
+
+import pytest
+from flotta_cluster.queue_rows import BODY_BYTES_MAX, TAKE_BYTES, decode_marker
+from flotta_cluster.ranges import after_prefix
+from flotta_consensus.api import Rejected, RejectReason, StateCorrupt
+from flotta_consensus.levels import LEVEL
+from flotta_proto.flotta import cross_shard_pb2 as cross
+from flotta_proto.flotta import storage_pb2 as pb
+from flotta_proto.flotta.queues_pb2 import TakeRequest, TakeResponse
+from flotta_proto.flotta.txn_pb2 import Txn
+from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_replica.codec import command_encoder
+from flotta_storage.core import keys
+from flotta_storage.core.limits import Limits
+from flotta_storage.core.rows import value_of
+from flotta_storage.cross_shard.holds import WritePause
+from flotta_storage.indexes.build_commands import build_payload, define_payload
+from flotta_storage.indexes.catalog import IndexSpec
+from flotta_storage.queues import take_plan, take_requests
+from flotta_storage.requests.connection import Connection
+from flotta_storage.txns.txn_command import txn_payload
+from handler_setup import Setup, Silent
+from queue_steps import MAIL, delete, enqueue, job, lease, marker, put
+
+
+class QueueNode(Setup):
+    def __init__(self):
+        super().__init__(requests_max=4, bytes_max=64 << 20, table="g1")
+        self.level, self.shards.limits, self.due, self.numbers = LEVEL, Limits(), [], itertools.count()
+        self.replica = self.replicas.of_group(100)
+        self.replicas.begin_history(self.replica)
+        self.replica.machine.watch_row(keys.LEDGER_KEY, lambda: self.replicas.ledger_changed(100))
+        self.takes._timer = lambda seconds, run: self.due.append((self.groups.now_ms() + round(seconds * 1000), run))
+        self.commit(lease("a"), lease("b"))
+
+    def commit(self, *steps):
+        return self.run(pb.Operation(kind=pb.TXN, key=MAIL.prefix, value=Txn(success=steps).SerializeToString()))[0]
+
+    def log(self, *payloads):
+        outcomes = []
+        self.groups.propose_many_with(100, payloads, outcomes.extend, 1)
+        return outcomes[-1].result
+
+    def txn(self, *steps):
+        return txn_payload(self.clock.wall_ms(), 0, MAIL.prefix, "", Txn(success=steps).SerializeToString())
+
+    def prepare(self, *steps):
+        part = cross.Prepare(attempt={"id": bytes(16), "home_group": 7}, group=100, epoch=1, txn={"success": steps})
+        return command_encoder("kv.prepare", 1)(self.clock.wall_ms(), part.SerializeToString())
+
+    def finish(self, *votes):
+        finish = cross.Finish(attempt_id=bytes(16), decision={"votes": votes})
+        assert self.run(pb.Operation(kind=pb.FINISH, value=finish.SerializeToString()))[0].code == Status.OK
+
+    def before_next_entry(self, payload):
+        def propose(*arguments):
+            del self.groups.propose_many_with
+            self.log(payload)
+            self.groups.propose_many_with(*arguments)
+
+        self.groups.propose_many_with = propose
+
+    def park(self, consumer="a", jobs_max=10, wait_ms=50_000, request_id=None, queue="mail", answer=None):
+        """The list that will get the reply."""
+        value = TakeRequest(queue=queue, consumer=consumer, jobs_max=jobs_max, wait_ms=wait_ms).SerializeToString()
+        request = pb.Operation(kind=pb.TAKE, shard_id="shard-0", key=MAIL.lease(consumer), value=value)
+        request.deadline_ms, request.request_id = 60_000, request_id or f"take-{next(self.numbers)}"
+        replies = []
+        self.handler.handle([request], answer or self.into(replies))
+        self.end_turn()
+        return replies
+
+    def poll(self, *arguments, **options):
+        return self.park(*arguments, wait_ms=0, **options)
+
+    def wait(self, ms):
+        end_ms = self.groups.now_ms() + ms
+        self.end_turn()
+        while self.due and (timer := min(self.due, key=lambda timer: timer[0]))[0] <= end_ms:
+            self.due.remove(timer)
+            self.clock.advance(max(0, timer[0] - self.groups.now_ms()))
+            timer[1]()
+            self.end_turn()
+        self.clock.advance(end_ms - self.groups.now_ms())
+
+    def rows(self, prefix):
+        rows = self.replica.machine.view().scan(*keys.data_bounds(prefix, after_prefix(prefix)))
+        return {key[1 + len(prefix) :].decode(): value_of(row) for key, row in rows}
+
+
+def response(replies):
+    (reply,) = replies
+    assert reply.code == Status.OK, reply.message
+    return TakeResponse.FromString(reply.value)
+
+
+def ids(replies):
+    return [taken.id for taken in response(replies).jobs]
+
+
+@pytest.fixture
+async def node():
+    node = QueueNode()
+    yield node
+    node.takes.close()
+    node.end_turn()
+    assert (node.takes._count, node.budget.requests, node.replicas.histories.listeners) == (0, 0, {})
+
+
+async def test_jobs_come_by_priority_and_then_by_age(node):
+    node.commit(*enqueue(job(1, -100), job(3), job(2)), *enqueue(job(4, 100), delay_ms=5))
+    node.wait(5)
+    assert ids(first := node.poll(jobs_max=2)) == [job(4, 100), job(2)]
+    assert ids(node.poll("b")) == [job(3), job(1, -100)]
+    taken = response(first).jobs[0]
+    (held,) = node.run(pb.Operation(kind=pb.GET, key=MAIL.held("a", taken.id)))
+    assert (taken.token, taken.body, taken.marker.attempts) == (held.version, b"body", 1)
+
+
+async def test_parked_takes_use_no_budget_log_nothing_and_share_one_entry_in_arrival_order(node):
+    node.commit(*(lease(f"c{n}") for n in range(100)))
+    node.groups.proposals.clear()
+    parked = [node.park(f"c{n}", 1) for n in range(100)]
+    node.wait(30_000)
+    assert not node.groups.proposals
+    node.commit(*enqueue(*map(job, range(60))))
+    assert len(node.groups.proposals) == 2
+    node.wait(20_000)
+    assert list(map(ids, parked)) == [[job(n)] for n in range(60)] + [[]] * 40
+    node.wait(take_requests.UNUSED_MS + take_requests.TICK_MS)
+    assert not node.due and not node.replicas.histories.listeners
+
+
+async def test_plain_puts_wake_a_take(node):
+    parked = node.park()
+    node.run(*(pb.Operation(kind=pb.PUT, epoch=1, **step["put"]) for step in enqueue(job(1))))
+    assert ids(parked) == [job(1)]
+
+
+async def test_a_take_is_woken_although_the_history_has_dropped_the_change(node):
+    parked, node.replicas.histories.bytes_max = node.park(), 64
+    node.commit(*enqueue(job(1)))
+    assert ids(parked) == [job(1)]
+
+
+async def test_a_delay_counts_from_the_write(node):
+    node.commit(*enqueue(job(1), delay_ms=2_500))
+    node.wait(1_000)
+    parked = node.park()
+    assert node.rows(MAIL.pointer()) == {job(1): MAIL.waiting(job(1), node.clock.wall_ms() + 1_500)}
+    node.wait(1_499)
+    assert not parked
+    node.wait(1)
+    assert ids(parked) == [job(1)] and not node.rows(MAIL.pointer())
+
+
+@pytest.mark.parametrize("jump_ms", [-3_600_000, 3_600_000])
+async def test_a_clock_jump_neither_releases_nor_strands_a_delayed_job(node, jump_ms):
+    node.commit(*enqueue(job(1), delay_ms=5_000))
+    parked = node.park()
+    node.clock.jump_wall(jump_ms)
+    node.wait(4_000)
+    assert not parked
+    node.wait(2_000)
+    assert ids(parked) == [job(1)]
+
+
+async def test_a_take_reads_no_more_rows_behind_many_jobs(node, monkeypatch):
+    node.commit(*enqueue(*map(job, range(600)), delay_ms=99_000), *enqueue(*map(job, range(600, 1_200))))
+    assert len(ids(node.poll("b", 590))) == 590, "the delayed jobs do not hold up the ready ones"
+    node.poll("b", 1), node.poll("b", 1)
+    node.wait(20_000)
+    read, header_of = [], take_plan.header_of
+    monkeypatch.setattr(take_plan, "header_of", lambda row: read.append(row) or header_of(row))
+    assert ids(node.poll(jobs_max=1)) == [job(1_192)]
+    assert len(read) < 20
+
+
+async def test_jobs_of_an_expired_consumer_return_alone_or_die(node):
+    node.commit(lease("a", 1_500), *enqueue(job(1), job(2)), *enqueue(job(3), attempts_max=1))
+    token = response(node.poll()).jobs[0].token
+    parked = node.park("b")
+    node.wait(1_000)
+    node.commit(lease("a", 1_500))
+    node.wait(1_499)
+    assert not parked
+    node.wait(1)
+    (again,) = response(parked).jobs
+    assert (again.id, again.marker.attempts, again.token > token) == (job(1), 2, True)
+    node.commit(*enqueue(job(0), job(4)))
+    assert [ids(node.poll("b")) for _ in range(3)] == [[job(0)], [job(2)], [job(4)]]
+    assert decode_marker(node.rows(MAIL.dead())[job(3)]).error == take_plan.LEASE_ENDED
+    assert response(node.poll()).lease_lost
+
+
+async def test_deleting_a_lease_ends_its_take_and_frees_its_jobs(node):
+    node.commit(*enqueue(job(1)))
+    node.poll()
+    own, other = node.park(), node.park("b")
+    node.commit(delete(MAIL.lease("a")))
+    assert response(own).lease_lost and ids(other) == [job(1)]
+
+
+async def test_a_lease_that_has_expired_on_an_idle_shard_wins_nothing(node):
+    node.commit(lease("a", 500), *enqueue(job(1)))
+    node.wait(500)
+    assert response(node.poll()).lease_lost and list(node.rows(MAIL.ready())) == [job(1)]
+
+
+async def test_the_log_checks_marker_and_lease_again(node):
+    node.commit(*enqueue(job(1), job(2), job(3)))
+    node.before_next_entry(node.txn(delete(MAIL.ready(job(1))), put(MAIL.ready(job(2)), marker(attempts=1))))
+    assert [(one.id, one.marker.attempts) for one in response(node.poll(jobs_max=2)).jobs] == [(job(2), 2), (job(3), 1)]
+    node.commit(*enqueue(job(4)))
+    node.before_next_entry(node.txn(delete(MAIL.lease("b"))))
+    assert response(node.poll("b")).lease_lost and not node.rows(MAIL.held("b"))
+
+
+async def test_a_renewal_that_overtakes_the_recovery_keeps_the_job(node):
+    node.commit(lease("a", 500), *enqueue(job(1)))
+    node.poll()
+    node.before_next_entry(node.txn({"touch": {"key": MAIL.lease("a"), "ttl_ms": 9_000}}))
+    node.wait(500)
+    assert ids(node.poll("b")) == [] and list(node.rows(MAIL.held("a"))) == [job(1)]
+
+
+async def test_a_retry_returns_the_jobs_that_are_still_held(node):
+    assert ids(node.poll(request_id="r")) == []
+    node.commit(*enqueue(job(1), job(2)))
+    first = response(node.poll(request_id="r"))
+    assert response(node.park(request_id="r")) == first
+    node.commit(delete(MAIL.held("a", job(1))), *enqueue(job(3)))
+    assert ids(node.park(request_id="r")) == [job(2)]
+    assert node.poll(request_id="flotta:1:x")[0].untimely and ids(node.poll()) == [job(3)]
+
+
+async def test_superseded_and_disconnected_takes_win_nothing(node):
+    connection = Connection(node.budget, Silent(), lambda: None)
+    node.park("b", answer=connection.answer)
+    connection.close()
+    assert list(map(ids, [node.park(), node.park(), node.park(jobs_max=0)])) == [[], [], []]
+    node.commit(*enqueue(job(1)))
+    assert not node.rows(MAIL.held())
+
+
+@pytest.mark.parametrize(("names", "ttl_ms", "stays"), [(1, 0, False), (1, 9_000, True), (2, 0, True)])
+async def test_a_take_frees_only_its_own_deduplication_key_without_ttl(node, names, ttl_ms, stays):
+    node.commit(*enqueue(job(1), dedup=b"k"), put(MAIL.dedup(b"k"), job(names).encode(), ttl_ms))
+    assert ids(node.poll()) == [job(1)] and bool(node.rows(MAIL.dedup())) is stays
+
+
+async def test_a_take_is_bounded_in_bytes(node):
+    node.commit(*enqueue(job(1), job(2), job(3), body=bytes(TAKE_BYTES // 2)))
+    node.commit(*enqueue(job(4), body=bytes(BODY_BYTES_MAX)))
+    node.commit(*enqueue(job(5), body=bytes(BODY_BYTES_MAX + 1)), *enqueue(job(6)))
+    assert [ids(node.poll()) for _ in range(3)] == [[job(1), job(2)], [job(3), job(4)], [job(6)]]
+    assert "the limit is" in decode_marker(node.rows(MAIL.dead())[job(5)]).error
+
+
+async def test_undeliverable_rows_become_dead_letters(node):
+    places = MAIL.ready, MAIL.waiting, lambda job_id="": MAIL.held("gone", job_id)
+    bad = [put(place(job(n)), b"\xff") for n, place in enumerate(places)]
+    ends = b"", b"\0\xff", b"/" + job(3).encode(), b"0" * 900
+    bad += [put(prefix + end, marker()) for prefix in (MAIL.ready(), MAIL.waiting(), MAIL.held()) for end in ends]
+    bad += [put(MAIL.ready(job(n)), marker(), 99_000) for n in range(10, 400)]  # without bodies
+    node.commit(*bad, *enqueue(job(5), attempts=3), *enqueue(job(999)), put(MAIL.prefix + b"t/other"))
+    assert ids(node.poll()) == [job(999)]
+    dead = node.rows(MAIL.dead())
+    assert len(dead) == len(bad) + 1 and all(decode_marker(value).error for value in dead.values())
+    assert len(list(node.replica.machine.view().scan(keys.EXPIRY_PREFIX, keys.EXPIRY_END))) == 2, "only the leases"
+    assert node.rows(MAIL.prefix + b"t/")
+
+
+@pytest.mark.parametrize("wait_ms", [0, 9_000])
+async def test_a_take_gets_a_job_whose_part_finishes_after_its_arrival(node, wait_ms):
+    vote = node.log(node.prepare(*enqueue(job(1)))).vote
+    parked = node.park(wait_ms=wait_ms)
+    node.wait(100)
+    node.finish(vote)
+    assert ids(parked) == [job(1)]
+
+
+@pytest.mark.parametrize("is_planned", [False, True])
+@pytest.mark.parametrize("key", [MAIL.ready(job(1)), MAIL.waiting(job(1)), MAIL.held("gone", job(1))])
+async def test_a_locked_marker_is_skipped_until_its_part_aborts(node, key, is_planned):
+    node.commit(put(key, marker()), put(MAIL.body(job(1))), *enqueue(job(2)))
+    (node.before_next_entry if is_planned else node.log)(node.prepare(delete(key)))
+    assert ids(node.poll()) == [job(2)]
+    node.groups.proposals.clear()
+    parked, polled = node.park(), node.poll("b")
+    node.wait(3_000)
+    assert not parked and not node.groups.proposals and ids(polled) == []
+    node.finish()
+    assert ids(parked) == [job(1)]
+
+
+async def test_a_strict_snapshot_pauses_takes(node):
+    node.commit(*enqueue(job(1)))
+    node.replica.holds.pause = WritePause(0, lambda view: None)
+    polled = node.poll()
+    node.wait(100)
+    assert not polled
+    node.replica.holds.pause = None
+    node.wait(100)
+    assert ids(polled) == [job(1)]
+
+
+async def test_consumers_can_drain_a_full_disk(node):
+    node.commit(*enqueue(job(1)))
+    node.handler.no_puts = "the disk is nearly full"
+    assert node.commit(lease("c"), {"touch": {"key": MAIL.lease("a"), "ttl_ms": 9}}).code == Status.OK
+    assert ids(node.poll("c")) == [job(1)]
+    assert node.commit(delete(MAIL.held("c", job(1))), put(MAIL.waiting(job(1)), marker())).code == Status.OK
+    for step in (*enqueue(job(2)), put(MAIL.lease("d"), b"value", 9), lease("d", 0), {"add": {"key": b"n"}}):
+        assert node.commit(lease("c"), step).message == "the disk is nearly full"
+
+
+async def test_a_take_maintains_indexes_and_refuses_unique_ones(node):
+    spec = IndexSpec(1, "tag", False, (("$tag", 1, b""),))
+    node.log(define_payload(1, [spec]), build_payload(0, 1))
+    node.commit(*enqueue(job(1)))
+    assert ids(node.poll()) == [job(1)]
+    view = node.replica.machine.view()
+    entries = [entry for entry, _ in view.scan(keys.ENTRY_PREFIX, keys.ENTRY_END)]
+    assert entries == sorted(spec.entries(list(view.scan(keys.DATA_PREFIX, keys.DATA_END))))
+    node.log(define_payload(2, [IndexSpec(2, "unique", True, (("name", 1, b""),))]))
+    assert "unique index" in node.poll()[0].message
+
+
+async def test_a_half_upgraded_shard_gets_no_entry_even_for_a_parked_take(node):
+    parked, node.level = node.park(), 22
+    node.commit(*enqueue(job(1)))
+    for (reply,) in (parked, node.poll()):
+        assert reply.code == Status.PRECONDITION_FAILED and "a release without queues" in reply.message
+    assert not node.rows(MAIL.held())
+
+
+@pytest.mark.parametrize(
+    ("event", "code"),
+    [
+        (lambda node: node.takes.close(), Status.UNAVAILABLE),
+        (lambda node: node.replicas.remove(100), Status.SHARD_MOVED),
+        (lambda node: node.takes.role_changed(node.groups.role(100)), Status.NOT_LEADER),
+    ],
+)
+async def test_a_parked_take_is_sent_elsewhere_at_once(node, event, code):
+    parked, node.groups.leads = node.park(), code != Status.NOT_LEADER
+    event(node)
+    node.end_turn()
+    assert [reply.code for reply in parked] == [code]
+
+
+async def test_rejected_upkeep_is_not_proposed_in_a_loop(node):
+    node.commit(*enqueue(job(1), delay_ms=9))
+    node.groups.outcome = Rejected(RejectReason.OVERLOADED, 0)
+    assert node.park()[0].code == Status.RATE_LIMITED
+
+
+async def test_corrupt_rows_fail_the_take_but_not_the_node(node, monkeypatch):
+    def corrupt(*_):
+        raise StateCorrupt("a block is corrupt")
+
+    monkeypatch.setattr(take_plan.TakePlan, "_scan", corrupt)
+    assert "corrupt" in node.park()[0].message
+
+
+async def test_invalid_and_excess_takes_are_refused(node, monkeypatch):
+    for field, value in (("queue", ""), ("queue", "a}b"), ("consumer", "a/b"), ("jobs_max", 1_001)):
+        (reply,) = node.poll(**{field: value})
+        assert reply.code == Status.INVALID_ARGUMENT and reply.message.startswith(field)
+    assert node.poll(queue="other")[0].message.startswith("key")
+    assert node.poll(request_id="r" * 257)[0].message.startswith("request_id")
+    assert node.run(pb.Operation(kind=pb.TAKE, value=b"\xff"))[0].message == "take is malformed"
+    monkeypatch.setattr(take_requests, "TAKES_MAX", 1)
+    assert not node.park() and node.park("b")[0].code == Status.RATE_LIMITED
