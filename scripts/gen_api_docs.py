@@ -51,7 +51,8 @@ SDK = Reference(
     intro="""Every public name of the package `flotta`. [Python SDK](sdk.md) explains them with examples.
 
 `AsyncClient`, `AsyncTable`, `AsyncIndex`, `AsyncScan`, `AsyncSession`, `AsyncSnapshot`, `AsyncTransaction`,
-`AsyncWatch`, `AsyncConditional`, `AsyncLive` and `AsyncHeldLock` have the same members as the classes without `Async`.
+`AsyncWatch`, `AsyncConditional`, `AsyncLive`, `AsyncQueue`, `AsyncConsumer`, `AsyncJob` and `AsyncHeldLock`
+have the same members as the classes without `Async`.
 Their calls are awaited, and their iterators and context managers are asynchronous.""",
     modules=("flotta", "flotta.primatomic"),
     first=("Client", "Table", "Transaction", "Scan", "Session", "Snapshot", "Watch", "Change", "Live", "Entry"),
@@ -60,6 +61,10 @@ Their calls are awaited, and their iterators and context managers are asynchrono
         {
             "Conditional",
             "Codec",
+            "Consumer",
+            "Job",
+            "Queue",
+            "JobInfo",
             "Outcome",
             "HeldLock",
             "LockInfo",

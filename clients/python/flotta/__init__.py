@@ -24,6 +24,7 @@ from flotta.errors import (
     FlottaError,
     InternalError,
     InvalidArgumentError,
+    LeaseLostError,
     LockLostError,
     LockTimeoutError,
     NoIndexError,
@@ -48,6 +49,7 @@ from flotta.models import (
     Guarantee,
     IndexField,
     IndexInfo,
+    JobInfo,
     Outcome,
     Page,
     Put,
@@ -60,8 +62,11 @@ if TYPE_CHECKING:
     from flotta._async.client import AsyncClient
     from flotta._async.client_locks import AsyncHeldLock
     from flotta._async.conditional import AsyncConditional
+    from flotta._async.consumers import AsyncConsumer
     from flotta._async.indexes import AsyncIndex
+    from flotta._async.jobs import AsyncJob
     from flotta._async.live import AsyncLive
+    from flotta._async.queues import AsyncQueue
     from flotta._async.scans import AsyncScan
     from flotta._async.sessions import AsyncSession
     from flotta._async.snapshots import AsyncSnapshot
@@ -71,8 +76,11 @@ if TYPE_CHECKING:
     from flotta._sync.client import Client
     from flotta._sync.client_locks import HeldLock
     from flotta._sync.conditional import Conditional
+    from flotta._sync.consumers import Consumer
     from flotta._sync.indexes import Index
+    from flotta._sync.jobs import Job
     from flotta._sync.live import Live
+    from flotta._sync.queues import Queue
     from flotta._sync.scans import Scan
     from flotta._sync.sessions import Session
     from flotta._sync.snapshots import Snapshot
@@ -88,9 +96,12 @@ __all__ = [
     "AlreadyExistsError",
     "AsyncClient",
     "AsyncConditional",
+    "AsyncConsumer",
     "AsyncHeldLock",
     "AsyncIndex",
+    "AsyncJob",
     "AsyncLive",
+    "AsyncQueue",
     "AsyncScan",
     "AsyncSession",
     "AsyncSnapshot",
@@ -104,6 +115,7 @@ __all__ = [
     "CompactedError",
     "Conditional",
     "Consistency",
+    "Consumer",
     "Data",
     "DecodeError",
     "Delete",
@@ -119,6 +131,9 @@ __all__ = [
     "IndexInfo",
     "InternalError",
     "InvalidArgumentError",
+    "Job",
+    "JobInfo",
+    "LeaseLostError",
     "Live",
     "LockLostError",
     "LockTimeoutError",
@@ -131,6 +146,7 @@ __all__ = [
     "PermissionDeniedError",
     "PreconditionFailedError",
     "Put",
+    "Queue",
     "RateLimitedError",
     "Request",
     "Scan",
@@ -152,9 +168,12 @@ __all__ = [
 _MODULES = {
     "Client": "client",
     "Conditional": "conditional",
+    "Consumer": "consumers",
     "HeldLock": "client_locks",
     "Index": "indexes",
+    "Job": "jobs",
     "Live": "live",
+    "Queue": "queues",
     "Scan": "scans",
     "Session": "sessions",
     "Snapshot": "snapshots",

@@ -111,6 +111,10 @@ class LockLostError(FlottaError):
     meantime."""
 
 
+class LeaseLostError(FlottaError):
+    """The consumer no longer holds the job, so nothing was written. Another consumer may run it."""
+
+
 class InternalError(FlottaError):
     """An internal error occurred in the cluster. Check its logs."""
 

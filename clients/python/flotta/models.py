@@ -225,6 +225,26 @@ class Delete(AnyRequest):
     request_id: str = ""
 
 
+JobState = Literal["ready", "delayed", "running", "dead"]
+
+
+@dataclass(frozen=True, slots=True)
+class JobInfo(Generic[V]):
+    """A job in a queue. `value` is None if `body` does not fit the queue's type. `attempts` counts its deliveries, and
+    `error` says why the last one failed. Times are in milliseconds since 1970; `due_ms` is 0 unless it is delayed."""
+
+    id: str
+    state: JobState
+    value: V | None
+    body: bytes
+    priority: int
+    attempts: int
+    attempts_max: int
+    enqueued_ms: int
+    due_ms: int
+    error: str
+
+
 class Call:
     """One call for `call_many`. It takes the arguments of `AsyncClient.call`."""
 

@@ -33,6 +33,7 @@ from flotta.urls import URL_VARIABLE, Url, client_url, is_url
 
 if TYPE_CHECKING:
     from flotta._async.client_locks import AsyncClientLocks, AsyncLockBlock
+    from flotta._async.queues import AsyncQueue
     from flotta._async.snapshots import AsyncSnapshot
 
 
@@ -138,7 +139,7 @@ class AsyncClient(AsyncTable[bytes]):
         await self.close()
 
     async def close(self) -> None:
-        """Release the locks held by this event loop or process, then close its connections. Pending calls fail, and
+        """Release the locks and jobs of this event loop or process, then close its connections. Pending calls fail, and
         later calls raise UnavailableError until the client is entered again. Other event loops or processes keep their
         connections."""
         if self._locks is not None:
@@ -176,6 +177,62 @@ class AsyncClient(AsyncTable[bytes]):
         raises DecodeError.
         """
         return AsyncTable(self._calls.of_table(arguments.table(name), values_of(values)))
+
+    @overload
+    def queue(
+        self,
+        name: str,
+        *,
+        table: str = ...,
+        attempts_max: int = ...,
+        backoff_ms: Duration = ...,
+        backoff_ms_max: Duration = ...,
+    ) -> AsyncQueue[bytes]: ...
+
+    @overload
+    def queue(
+        self,
+        name: str,
+        values: type[T] | Codec[T],
+        *,
+        table: str = ...,
+        attempts_max: int = ...,
+        backoff_ms: Duration = ...,
+        backoff_ms_max: Duration = ...,
+    ) -> AsyncQueue[T]: ...
+
+    @overload
+    def queue(
+        self,
+        name: str,
+        values: Any,
+        *,
+        table: str = ...,
+        attempts_max: int = ...,
+        backoff_ms: Duration = ...,
+        backoff_ms_max: Duration = ...,
+    ) -> AsyncQueue[Any]: ...
+
+    def queue(
+        self,
+        name: str,
+        values: Any = bytes,
+        *,
+        table: str = "queues",
+        attempts_max: int = 5,
+        backoff_ms: Duration = 1_000,
+        backoff_ms_max: Duration = 600_000,
+    ) -> AsyncQueue[Any]:
+        """Return a handle for the durable queue called `name`. This sends no request; the first producer or consumer
+        creates `table`. `values` is the type of the jobs, as in `table`.
+
+        Jobs added through this handle are dead after `attempts_max` attempts. Its consumers retry a failed job after
+        about `backoff_ms`, which doubles with each attempt up to `backoff_ms_max`.
+        """
+        from flotta._async.queues import AsyncQueue
+
+        calls = self._calls.of_table(arguments.name("table", table))
+        return AsyncQueue(calls, name, values, attempts_max, backoff_ms, backoff_ms_max)
 
     def snapshot(self, *tables: str, timeout_ms: Duration | None = None) -> AsyncSnapshot[bytes]:
         """Like `AsyncTable.snapshot`, for up to 64 tables together; by default, for the table `default`. It contains

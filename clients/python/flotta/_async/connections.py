@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from flotta._async.channels import CLOSED
 from flotta._async.gateways import AsyncGateways
-from flotta._async.primitives import current_owner, is_gone
+from flotta._async.primitives import current_owner, is_gone, run_all
 from flotta._core import isolation
 from flotta._core.arguments import tls_of, token_of
 from flotta.errors import UnavailableError
@@ -92,6 +92,9 @@ class AsyncConnections:
             self.on_close.pop()()
         for redirect in list(self._redirects.values()):
             await redirect.close()
-        found = self._by_owner.pop(current_owner(), None)
-        if found is not None:
-            await found.close()
+        if (found := self._by_owner.get(current_owner())) is not None:
+            try:
+                await run_all([consumer.close for consumer in list(found.job_queues.consumers.values())])
+            finally:
+                self._by_owner.pop(current_owner(), None)
+                await found.close()

@@ -24,6 +24,7 @@ from flotta._async.channels import CLOSED, AsyncChannels, AsyncStream
 from flotta._core.arguments import Token, auth_metadata
 from flotta._core.attempts import Attempts
 from flotta._core.messages import Request, Response, response_of
+from flotta._core.queue_state import SharedQueueState
 from flotta._core.retries import check_request_age, is_safe_to_retry, may_be_cut_off
 from flotta._core.rpc_failures import LOST, UNANSWERED, is_overload, is_refusal, raise_transport, unreachable_error
 from flotta._core.token_file import TokenFile
@@ -62,6 +63,7 @@ class AsyncGateways:
         self.queues: dict[Any, Any] = {}  # of `turns`
         self.expiries: dict[object, int] = {}  # of `update`
         self.hot_keys: dict[object, int] = {}  # of `reservations`: how long to reserve each
+        self.job_queues = SharedQueueState()
         self.layouts: dict[str, tuple[str, int]] = {}  # of `cross_shard`: id and shard count, by table
 
     @property

@@ -33,6 +33,7 @@ from flotta._async.map_watch import AsyncMapWatch
 from flotta._async.primitives import Background, Event, Lock, run_all
 from flotta._core.attempts import Attempts
 from flotta._core.messages import Request, Response
+from flotta._core.queue_state import SharedQueueState
 from flotta._core.routing import (
     Item,
     Outcome,
@@ -162,6 +163,7 @@ class AsyncLeaders:
         self.queues: dict[Any, Any] = {}  # as for gateways; they stay empty
         self.expiries: dict[object, int] = {}
         self.hot_keys: dict[object, int] = {}
+        self.job_queues = SharedQueueState()
         self.layouts: dict[str, tuple[str, int]] = {}
         self.map = AsyncMapWatch(coordinators, self._channels)
 

@@ -19,7 +19,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import nullcontext
 from dataclasses import replace
-from typing import Any, Generic, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, overload
 
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.ranges import bounds_of
@@ -39,7 +39,7 @@ from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.kept_results import NO_RESULT, AlreadyCommitted, decode_result, encode_result
 from flotta._core.messages import entry_in, get_request, raise_unless_ok, scan_request, sizes
-from flotta._core.retries import nothing_written
+from flotta._core.retries import CLUSTER_FAILURES, nothing_written
 from flotta._core.txn_accesses import RunAccesses, TableAccesses, put_step, step_count, written_entry
 from flotta._core.txn_fields import KeyErrors, describe, incremented, name_large_value
 from flotta._core.values import values_of
@@ -47,13 +47,17 @@ from flotta._interruptions import is_interruption
 from flotta.errors import (
     AlreadyExistsError,
     FlottaError,
-    InternalError,
     InvalidArgumentError,
+    NoTableError,
     OutcomeUnknownError,
-    RateLimitedError,
     UnavailableError,
 )
 from flotta.models import Codec, Consistency, Data, Duration, Entry, Get, V
+
+if TYPE_CHECKING:
+    from flotta._async.jobs import AsyncJob
+    from flotta._async.queues import AsyncQueue
+    from flotta._async.txn_jobs import AsyncTxnJobs
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -62,7 +66,6 @@ CONFLICTS_TO_RESERVE = 2
 REQUEST_ID_BYTES_MAX = 256
 _NOT_WRITTEN = "nothing was written"
 _IN_DOUBT = "what the function wrote may have been committed"
-_CLUSTER_FAILURES = (UnavailableError, OutcomeUnknownError, RateLimitedError, InternalError)
 
 REMEMBERED_KEYS = 1_000
 DRIFT_MS_MAX = 50
@@ -71,6 +74,8 @@ PROBES_MAX = 2
 
 class _RunState(RunAccesses):
     """One run of the function. The views of a transaction for each of its tables share it."""
+
+    jobs: AsyncTxnJobs | None = None
 
     def __init__(
         self, calls: AsyncCalls, request_id: str, snapshot: AsyncSnapshotReads, reservation: AsyncReservation
@@ -277,8 +282,38 @@ class AsyncTransaction(Generic[V]):
                     return cast("V", data if self._values is None else value)
             self._new_attempts()  # raises after the deadline
 
-    async def _check_absent(self) -> None:
-        """Read the keys that were put with `if_absent`, and raise AlreadyExistsError if one exists."""
+    def enqueue(
+        self,
+        queue: AsyncQueue[T],
+        value: T | Data,
+        *,
+        delay_ms: Duration = 0,
+        priority: int = 0,
+        dedup: Data = "",
+        dedup_ms: Duration = 0,
+    ) -> str:
+        """Like `AsyncQueue.put`, when the transaction commits. Returns the job's id, which differs in each run. A
+        duplicate is dropped, and the rest of the transaction still commits."""
+        with self._lock:
+            return self._jobs().enqueue(self, queue, value, delay_ms, priority, dedup, dedup_ms)
+
+    def ack(self, job: AsyncJob[Any]) -> None:
+        """Acknowledge `job` when the transaction commits, so that its writes happen once however often the job runs.
+        If the job is no longer held, `transact` raises LeaseLostError and writes nothing."""
+        with self._lock:
+            self._jobs().ack(self, job)
+
+    def _jobs(self) -> AsyncTxnJobs:
+        from flotta._async.txn_jobs import AsyncTxnJobs  # most programs have no queues
+
+        self._check_open()
+        self._state.jobs = self._state.jobs or AsyncTxnJobs()
+        return self._state.jobs
+
+    async def _prepare(self) -> None:
+        """Make the last reads before the commit. Raises AlreadyExistsError if a key put with `if_absent` exists."""
+        if self._state.jobs is not None and not self._state.closed_by:
+            await self._state.jobs.prepare(self)
         for name, table in list(self._state.tables.items()):
             if not self._state.closed_by and (keys := list(table.absent)):
                 for key, entry in zip(keys, await self.table(name)._get_all(keys, own_writes=False), strict=True):
@@ -297,7 +332,7 @@ class AsyncTransaction(Generic[V]):
         retried. With `write=False`, only the reads are validated and the transaction stays open.
         """
         if write:
-            await self._check_absent()
+            await self._prepare()
         with self._lock:
             self._check_open()
             if write:
@@ -323,7 +358,7 @@ class AsyncTransaction(Generic[V]):
         began_s = time.monotonic()
         try:
             result = arguments.finished(await returned_by(function, self), self)
-            await self._check_absent()
+            await self._prepare()
             if self._state.request_id and self._state.committed is None:
                 self._state.kept_result = encode_result(result)
             return result
@@ -376,9 +411,15 @@ class AsyncTransaction(Generic[V]):
             self._state.committed = OutcomeUnknownError(_IN_DOUBT)  # stays if the commit is interrupted
             self._state.committed = succeeded = await self._send(txns, self._state.kept_result)
         except FlottaError as error:
+            if isinstance(error, NoTableError) and self._state.jobs and self._state.jobs.forget_tables(self):
+                self._state.committed = False
+                return False
             name_large_value(error, txns)
             self._state.committed = error
             raise
+        finally:
+            if self._state.jobs is not None:
+                self._state.jobs.note_outcome(self._state.committed)
         return succeeded
 
     def _txns(self, *, write: bool) -> dict[str, pb.Txn]:
@@ -453,7 +494,7 @@ async def transact(
             transaction: AsyncTransaction[Any] = AsyncTransaction(calls, attempts, turn, state)
             try:
                 result = await transaction._run(function)
-            except _CLUSTER_FAILURES:
+            except CLUSTER_FAILURES:
                 raise
             except Exception as error:
                 must_stop = is_interruption(error, handled, is_cancelled=cancellations() > cancellations_before)
@@ -468,6 +509,8 @@ async def transact(
             losses = state.describe_conflicts(before, conflicts)
             await snapshot.close()
             await reservation.release()
+            if state.jobs is not None:
+                await state.jobs.check_held(transaction)
             if conflicts > CONFLICTS_AT_ONCE and not await calls.cluster.rest(attempts):
                 raise UnavailableError("nothing was done")
             for place in state.contended(before)[:1]:

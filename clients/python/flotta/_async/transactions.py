@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from flotta_cluster.ranges import bounds_of
 from flotta_cluster.values import python_of, value_of
@@ -26,6 +26,9 @@ from flotta._core.tracing import add_trace
 from flotta.errors import FlottaError, InternalError, InvalidArgumentError, OutcomeUnknownError
 from flotta.models import Call, Data, Delete, Duration
 from flotta.transport.methods import Method, service
+
+if TYPE_CHECKING:
+    from flotta_proto.flotta.queues_pb2 import TakeRequest
 
 COMMIT = service(pb, "Transactions", "transactions")["Commit"]
 _CLEAR = service(pb, "Ranges", "range deletions")["Clear"]
@@ -56,12 +59,13 @@ async def answer_to(calls: AsyncCalls, txn: pb.Txn, attempts: Attempts, ticket: 
 async def until_known(
     calls: AsyncCalls,
     method: Method,
-    request: pb.CommitRequest | pb.CrossShardRequest | pb.CallRequest,
+    request: pb.CommitRequest | pb.CrossShardRequest | pb.CallRequest | TakeRequest,
     attempts: Attempts,
     *,
     writes: bool,
     proves_nothing: Callable[[Any], bool] | None = None,
     retry_fields: bytes = b"",
+    waits: bool = False,
 ) -> Any:
     """Send a request until its outcome is known, as far as time and `flotta._core.retries` allow. `proves_nothing`
     recognizes further responses that leave an earlier attempt in doubt: `attempts.in_doubt` stays set after those."""
@@ -69,8 +73,9 @@ async def until_known(
     if writes and ids is not None and not request.ctx.request_id:
         request.ctx.request_id = ids.new()
     safe = not writes or ids is not None
+    exchange = calls.cluster.exchange
     send = partial(
-        calls.cluster.exchange, method, request, attempts, changes=writes, safe=safe, retry_fields=retry_fields
+        exchange, method, request, attempts, changes=writes, safe=safe, waits=waits, retry_fields=retry_fields
     )
     response = await calls.retry_on_overload(send, attempts)
     while ids is not None and renewed_id(ids, request, response, attempts):

@@ -235,6 +235,15 @@ def ttl_ms(given: Duration) -> int:
     return duration_ms("ttl_ms", given, TTL_MS_MAX)
 
 
+def delay_ms(name: str, given: Duration, most: int) -> int:
+    """A timedelta may be the time until a moment that has passed, which counts as no delay."""
+    return 0 if isinstance(given, timedelta) and given <= timedelta() else duration_ms(name, given, most)
+
+
+def within(name: str, given: int, least: int, most: int) -> int:
+    return _whole(name, given, least=least, most=most)
+
+
 def size(name: str, given: int) -> int:
     """A number of bytes or rows, or an offset. The cluster has the upper limit."""
     return _whole(name, given, most=UINT64_MAX)

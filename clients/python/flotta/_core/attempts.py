@@ -17,6 +17,11 @@ than 2.5 s leaves a tenth of its time."""
 _JITTER = SystemRandom()  # retries in background threads must not draw from the generator that a program has seeded
 
 
+def jitter() -> float:
+    """A random number in [0, 1)."""
+    return _JITTER.random()
+
+
 class Attempts:
     """Made when the call begins. Pauses double up to a second, and vary by a quarter."""
 

@@ -38,6 +38,10 @@ class WriteIds:
         """Clocks differ between machines, so a pickled client learns the time again."""
         return WriteIds, ()
 
+    def now_ms(self) -> int:
+        """An estimate of the cluster's time."""
+        return self._clock.wall_ms() if self._known is None else self._clock.elapsed_ms() + self._known[0]
+
     def new(self) -> str:
         if self._known is None:
             now_ms, kind = self._clock.wall_ms(), "s"

@@ -23,7 +23,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from flotta_proto.flotta import kv_pb2
 from flotta_proto.flotta.txn_pb2 import CallRequest, CallResponse, CommitRequest, CrossShardRequest
@@ -35,6 +35,10 @@ from flotta._core.messages import ERRORS, Request, is_duplicate, response_of
 from flotta._core.request_ids import REMEMBERED_MS, TIMED, WriteIds, WriteResponse
 from flotta.errors import OutcomeUnknownError
 
+if TYPE_CHECKING:
+    from flotta_proto.flotta.queues_pb2 import TakeRequest
+
+CLUSTER_FAILURES = (errors.UnavailableError, OutcomeUnknownError, errors.RateLimitedError, errors.InternalError)
 _UNANSWERED = (pb.Status.UNAVAILABLE, pb.Status.TIMEOUT)
 _PROVE_NOTHING = (
     *(errors.UnavailableError, errors.NoTableError, errors.PermissionDeniedError),
@@ -58,7 +62,7 @@ def is_forgotten(requests: Iterable[Request], age_ms: int) -> bool:
 
 def renewed_id(
     ids: WriteIds,
-    request: pb.PutRequest | pb.DeleteRequest | CommitRequest | CrossShardRequest | CallRequest,
+    request: pb.PutRequest | pb.DeleteRequest | CommitRequest | CrossShardRequest | CallRequest | TakeRequest,
     response: WriteResponse,
     attempts: Attempts,
 ) -> bool:

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._core.txn_fields import describe
+from flotta._core.txn_routing import step_key
 from flotta.models import Entry
 
 Place = tuple[str, bytes]
@@ -22,6 +23,7 @@ class TableAccesses:
     ranges: list[pb.Compare] = field(default_factory=list)
     written: dict[bytes, pb.Step] = field(default_factory=dict)
     absent: dict[bytes, bool] = field(default_factory=dict)  # keys put with `if_absent`; False: after its own put
+    guards: dict[bytes, pb.Compare] = field(default_factory=dict)  # conditions of writes to queues
 
     def txn(self, *, write: bool) -> pb.Txn:
         txn = pb.Txn()
@@ -34,6 +36,8 @@ class TableAccesses:
         for key in self.absent if write else ():
             if self.read.get(key, True) is not None:  # another task has put it during the commit
                 compares.add(key=key, target=_VERSION)
+        if write and self.guards:
+            compares.extend(self.guards.values())
         compares.extend(self.ranges)
         return txn
 
@@ -43,6 +47,18 @@ class RunAccesses:
 
     def __init__(self) -> None:
         self.tables: dict[str, TableAccesses] = {}
+
+    def add(self, name: str, txn: pb.Txn) -> None:
+        """Include the writes and conditions of `txn`, in the table called `name`."""
+        table = self.tables.setdefault(name, TableAccesses())
+        table.guards.update((compare.key, compare) for compare in txn.compares)
+        table.written.update((step_key(step), step) for step in txn.success)
+
+    def remove(self, name: str, txn: pb.Txn) -> None:
+        """Undo `add`."""
+        for key in map(step_key, txn.success):
+            self.tables[name].written.pop(key, None)
+            self.tables[name].guards.pop(key, None)
 
     def only_reads(self) -> bool:
         return not any(table.written for table in self.tables.values())

@@ -34,6 +34,7 @@ from flotta.urls import URL_VARIABLE, Url, client_url, is_url
 
 if TYPE_CHECKING:
     from flotta._sync.client_locks import ClientLocks, LockBlock
+    from flotta._sync.queues import Queue
     from flotta._sync.snapshots import Snapshot
 
 
@@ -139,7 +140,7 @@ class Client(Table[bytes]):
         self.close()
 
     def close(self) -> None:
-        """Release the locks held by this event loop or process, then close its connections. Pending calls fail, and
+        """Release the locks and jobs of this event loop or process, then close its connections. Pending calls fail, and
         later calls raise UnavailableError until the client is entered again. Other event loops or processes keep their
         connections."""
         if self._locks is not None:
@@ -177,6 +178,62 @@ class Client(Table[bytes]):
         raises DecodeError.
         """
         return Table(self._calls.of_table(arguments.table(name), values_of(values)))
+
+    @overload
+    def queue(
+        self,
+        name: str,
+        *,
+        table: str = ...,
+        attempts_max: int = ...,
+        backoff_ms: Duration = ...,
+        backoff_ms_max: Duration = ...,
+    ) -> Queue[bytes]: ...
+
+    @overload
+    def queue(
+        self,
+        name: str,
+        values: type[T] | Codec[T],
+        *,
+        table: str = ...,
+        attempts_max: int = ...,
+        backoff_ms: Duration = ...,
+        backoff_ms_max: Duration = ...,
+    ) -> Queue[T]: ...
+
+    @overload
+    def queue(
+        self,
+        name: str,
+        values: Any,
+        *,
+        table: str = ...,
+        attempts_max: int = ...,
+        backoff_ms: Duration = ...,
+        backoff_ms_max: Duration = ...,
+    ) -> Queue[Any]: ...
+
+    def queue(
+        self,
+        name: str,
+        values: Any = bytes,
+        *,
+        table: str = "queues",
+        attempts_max: int = 5,
+        backoff_ms: Duration = 1_000,
+        backoff_ms_max: Duration = 600_000,
+    ) -> Queue[Any]:
+        """Return a handle for the durable queue called `name`. This sends no request; the first producer or consumer
+        creates `table`. `values` is the type of the jobs, as in `table`.
+
+        Jobs added through this handle are dead after `attempts_max` attempts. Its consumers retry a failed job after
+        about `backoff_ms`, which doubles with each attempt up to `backoff_ms_max`.
+        """
+        from flotta._sync.queues import Queue
+
+        calls = self._calls.of_table(arguments.name("table", table))
+        return Queue(calls, name, values, attempts_max, backoff_ms, backoff_ms_max)
 
     def snapshot(self, *tables: str, timeout_ms: Duration | None = None) -> Snapshot[bytes]:
         """Like `Table.snapshot`, for up to 64 tables together; by default, for the table `default`. It contains

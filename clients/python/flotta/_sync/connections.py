@@ -17,7 +17,7 @@ from flotta._core import isolation
 from flotta._core.arguments import tls_of, token_of
 from flotta._sync.channels import CLOSED
 from flotta._sync.gateways import Gateways
-from flotta._sync.primitives import current_owner, is_gone
+from flotta._sync.primitives import current_owner, is_gone, run_all
 from flotta.errors import UnavailableError
 from flotta.urls import client_url
 
@@ -93,6 +93,9 @@ class Connections:
             self.on_close.pop()()
         for redirect in list(self._redirects.values()):
             redirect.close()
-        found = self._by_owner.pop(current_owner(), None)
-        if found is not None:
-            found.close()
+        if (found := self._by_owner.get(current_owner())) is not None:
+            try:
+                run_all([consumer.close for consumer in list(found.job_queues.consumers.values())])
+            finally:
+                self._by_owner.pop(current_owner(), None)
+                found.close()

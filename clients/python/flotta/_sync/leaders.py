@@ -31,6 +31,7 @@ from flotta_runtime.tls.process_tls import Tls
 
 from flotta._core.attempts import Attempts
 from flotta._core.messages import Request, Response
+from flotta._core.queue_state import SharedQueueState
 from flotta._core.routing import (
     Item,
     Outcome,
@@ -163,6 +164,7 @@ class Leaders:
         self.queues: dict[Any, Any] = {}  # as for gateways; they stay empty
         self.expiries: dict[object, int] = {}
         self.hot_keys: dict[object, int] = {}
+        self.job_queues = SharedQueueState()
         self.layouts: dict[str, tuple[str, int]] = {}
         self.map = MapWatch(coordinators, self._channels)
 

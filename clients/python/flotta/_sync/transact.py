@@ -20,7 +20,7 @@ import time
 from collections.abc import Callable, Iterable
 from contextlib import nullcontext
 from dataclasses import replace
-from typing import Any, Generic, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, overload
 
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.ranges import bounds_of
@@ -32,7 +32,7 @@ from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.kept_results import NO_RESULT, AlreadyCommitted, decode_result, encode_result
 from flotta._core.messages import entry_in, get_request, raise_unless_ok, scan_request, sizes
-from flotta._core.retries import nothing_written
+from flotta._core.retries import CLUSTER_FAILURES, nothing_written
 from flotta._core.txn_accesses import RunAccesses, TableAccesses, put_step, step_count, written_entry
 from flotta._core.txn_fields import KeyErrors, describe, incremented, name_large_value
 from flotta._core.values import values_of
@@ -48,13 +48,17 @@ from flotta._sync.turn_queues import Turn
 from flotta.errors import (
     AlreadyExistsError,
     FlottaError,
-    InternalError,
     InvalidArgumentError,
+    NoTableError,
     OutcomeUnknownError,
-    RateLimitedError,
     UnavailableError,
 )
 from flotta.models import Codec, Consistency, Data, Duration, Entry, Get, V
+
+if TYPE_CHECKING:
+    from flotta._sync.jobs import Job
+    from flotta._sync.queues import Queue
+    from flotta._sync.txn_jobs import TxnJobs
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -63,7 +67,6 @@ CONFLICTS_TO_RESERVE = 2
 REQUEST_ID_BYTES_MAX = 256
 _NOT_WRITTEN = "nothing was written"
 _IN_DOUBT = "what the function wrote may have been committed"
-_CLUSTER_FAILURES = (UnavailableError, OutcomeUnknownError, RateLimitedError, InternalError)
 
 REMEMBERED_KEYS = 1_000
 DRIFT_MS_MAX = 50
@@ -72,6 +75,8 @@ PROBES_MAX = 2
 
 class _RunState(RunAccesses):
     """One run of the function. The views of a transaction for each of its tables share it."""
+
+    jobs: TxnJobs | None = None
 
     def __init__(self, calls: Calls, request_id: str, snapshot: SnapshotReads, reservation: Reservation) -> None:
         super().__init__()
@@ -274,8 +279,38 @@ class Transaction(Generic[V]):
                     return cast("V", data if self._values is None else value)
             self._new_attempts()  # raises after the deadline
 
-    def _check_absent(self) -> None:
-        """Read the keys that were put with `if_absent`, and raise AlreadyExistsError if one exists."""
+    def enqueue(
+        self,
+        queue: Queue[T],
+        value: T | Data,
+        *,
+        delay_ms: Duration = 0,
+        priority: int = 0,
+        dedup: Data = "",
+        dedup_ms: Duration = 0,
+    ) -> str:
+        """Like `Queue.put`, when the transaction commits. Returns the job's id, which differs in each run. A
+        duplicate is dropped, and the rest of the transaction still commits."""
+        with self._lock:
+            return self._jobs().enqueue(self, queue, value, delay_ms, priority, dedup, dedup_ms)
+
+    def ack(self, job: Job[Any]) -> None:
+        """Acknowledge `job` when the transaction commits, so that its writes happen once however often the job runs.
+        If the job is no longer held, `transact` raises LeaseLostError and writes nothing."""
+        with self._lock:
+            self._jobs().ack(self, job)
+
+    def _jobs(self) -> TxnJobs:
+        from flotta._sync.txn_jobs import TxnJobs  # most programs have no queues
+
+        self._check_open()
+        self._state.jobs = self._state.jobs or TxnJobs()
+        return self._state.jobs
+
+    def _prepare(self) -> None:
+        """Make the last reads before the commit. Raises AlreadyExistsError if a key put with `if_absent` exists."""
+        if self._state.jobs is not None and not self._state.closed_by:
+            self._state.jobs.prepare(self)
         for name, table in list(self._state.tables.items()):
             if not self._state.closed_by and (keys := list(table.absent)):
                 for key, entry in zip(keys, self.table(name)._get_all(keys, own_writes=False), strict=True):
@@ -294,7 +329,7 @@ class Transaction(Generic[V]):
         retried. With `write=False`, only the reads are validated and the transaction stays open.
         """
         if write:
-            self._check_absent()
+            self._prepare()
         with self._lock:
             self._check_open()
             if write:
@@ -320,7 +355,7 @@ class Transaction(Generic[V]):
         began_s = time.monotonic()
         try:
             result = arguments.finished(returned_by(function, self), self)
-            self._check_absent()
+            self._prepare()
             if self._state.request_id and self._state.committed is None:
                 self._state.kept_result = encode_result(result)
             return result
@@ -373,9 +408,15 @@ class Transaction(Generic[V]):
             self._state.committed = OutcomeUnknownError(_IN_DOUBT)  # stays if the commit is interrupted
             self._state.committed = succeeded = self._send(txns, self._state.kept_result)
         except FlottaError as error:
+            if isinstance(error, NoTableError) and self._state.jobs and self._state.jobs.forget_tables(self):
+                self._state.committed = False
+                return False
             name_large_value(error, txns)
             self._state.committed = error
             raise
+        finally:
+            if self._state.jobs is not None:
+                self._state.jobs.note_outcome(self._state.committed)
         return succeeded
 
     def _txns(self, *, write: bool) -> dict[str, pb.Txn]:
@@ -448,7 +489,7 @@ def transact(
             transaction: Transaction[Any] = Transaction(calls, attempts, turn, state)
             try:
                 result = transaction._run(function)
-            except _CLUSTER_FAILURES:
+            except CLUSTER_FAILURES:
                 raise
             except Exception as error:
                 must_stop = is_interruption(error, handled, is_cancelled=cancellations() > cancellations_before)
@@ -463,6 +504,8 @@ def transact(
             losses = state.describe_conflicts(before, conflicts)
             snapshot.close()
             reservation.release()
+            if state.jobs is not None:
+                state.jobs.check_held(transaction)
             if conflicts > CONFLICTS_AT_ONCE and not calls.cluster.rest(attempts):
                 raise UnavailableError("nothing was done")
             for place in state.contended(before)[:1]:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from flotta_cluster.ranges import bounds_of
 from flotta_cluster.values import python_of, value_of
@@ -27,6 +27,9 @@ from flotta._sync.scans import Pager, Scan
 from flotta.errors import FlottaError, InternalError, InvalidArgumentError, OutcomeUnknownError
 from flotta.models import Call, Data, Delete, Duration
 from flotta.transport.methods import Method, service
+
+if TYPE_CHECKING:
+    from flotta_proto.flotta.queues_pb2 import TakeRequest
 
 COMMIT = service(pb, "Transactions", "transactions")["Commit"]
 _CLEAR = service(pb, "Ranges", "range deletions")["Clear"]
@@ -57,12 +60,13 @@ def answer_to(calls: Calls, txn: pb.Txn, attempts: Attempts, ticket: int = 0) ->
 def until_known(
     calls: Calls,
     method: Method,
-    request: pb.CommitRequest | pb.CrossShardRequest | pb.CallRequest,
+    request: pb.CommitRequest | pb.CrossShardRequest | pb.CallRequest | TakeRequest,
     attempts: Attempts,
     *,
     writes: bool,
     proves_nothing: Callable[[Any], bool] | None = None,
     retry_fields: bytes = b"",
+    waits: bool = False,
 ) -> Any:
     """Send a request until its outcome is known, as far as time and `flotta._core.retries` allow. `proves_nothing`
     recognizes further responses that leave an earlier attempt in doubt: `attempts.in_doubt` stays set after those."""
@@ -70,8 +74,9 @@ def until_known(
     if writes and ids is not None and not request.ctx.request_id:
         request.ctx.request_id = ids.new()
     safe = not writes or ids is not None
+    exchange = calls.cluster.exchange
     send = partial(
-        calls.cluster.exchange, method, request, attempts, changes=writes, safe=safe, retry_fields=retry_fields
+        exchange, method, request, attempts, changes=writes, safe=safe, waits=waits, retry_fields=retry_fields
     )
     response = calls.retry_on_overload(send, attempts)
     while ids is not None and renewed_id(ids, request, response, attempts):

@@ -1,0 +1,99 @@
+"""A job that a consumer has taken."""
+
+from __future__ import annotations
+
+import logging
+import traceback
+import weakref
+from functools import partial
+from typing import TYPE_CHECKING, Generic, Self
+
+from flotta_cluster.queue_rows import priority_of
+from flotta_cluster.queue_txns import FINISHED
+
+from flotta._core.job_lease import JobHold
+from flotta._core.lock_lease import now_s
+from flotta.errors import LeaseLostError
+from flotta.models import Duration, V
+
+if TYPE_CHECKING:
+    from flotta._async.consumers import AsyncConsumer
+
+_LOG = logging.getLogger("flotta")
+
+
+class AsyncJob(Generic[V]):
+    """One delivery of a job, with its `id`, `value` and `priority`. `attempt` counts from 1 to `attempts_max`. `token`
+    is a fencing token: it is greater than that of every earlier delivery. `is_recovered` is True if the job's last
+    consumer lost its lease, perhaps because this job crashed it.
+
+    `async with job` acknowledges the job when the block ends. If the block raises an Exception, that is logged and
+    suppressed, and the job is retried with backoff. After an interrupt or a cancellation, which propagates, the job is
+    retried at once. A lost lease or an outage at the end of the block is only logged.
+
+    You can also settle the job with one of its methods; only the first call counts. They raise LeaseLostError if the
+    job is no longer held. A job that is garbage-collected before it is settled is retried.
+    """
+
+    value: V
+
+    def __init__(self, consumer: AsyncConsumer[V], hold: JobHold) -> None:
+        self._consumer, self._keeper, self._hold = consumer, consumer._keeper, hold
+        self.id, self.token, self.priority = hold.id, hold.version, priority_of(hold.id)
+        self.attempt, self.attempts_max = hold.marker.attempts, hold.marker.attempts_max
+        self.is_recovered = hold.marker.recovered
+        hold.job = weakref.ref(self)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.id} of queue {self._keeper.queue.name!r}, attempt {self.attempt}>"
+
+    @property
+    def is_held(self) -> bool:
+        """Whether this consumer still holds the job. Becomes False before another consumer can take it."""
+        return self._hold.decision is None and self._hold.lease.is_valid(now_s()) and not self._keeper.is_inherited
+
+    async def ack(self) -> None:
+        """Delete the job, because it is done."""
+        if await self._consumer.ack([self]):
+            raise self._lost_error()
+
+    async def retry(self, *, delay_ms: Duration | None = None, error: str = "") -> None:
+        """Run the job again after `delay_ms`; None uses the queue's backoff. After its last attempt, it is dead."""
+        if await self._consumer.retry([self], delay_ms=delay_ms, error=error):
+            raise self._lost_error()
+
+    async def release(self) -> None:
+        """Make the job ready again, without counting this attempt."""
+        if await self._consumer.release([self]):
+            raise self._lost_error()
+
+    async def bury(self, *, error: str = "") -> None:
+        """Make the job dead, without further attempts."""
+        if await self._consumer.bury([self], error=error):
+            raise self._lost_error()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, _kind: object, error: BaseException | None, _trace: object) -> bool:
+        keeper, hold, is_failure = self._keeper, self._hold, isinstance(error, Exception)
+        if keeper.is_inherited:
+            return False
+        if is_failure:
+            _LOG.error("%r failed", self, exc_info=error)
+        if error is not None:
+            reason = "".join(traceback.format_exception_only(error)).strip()
+            await keeper.settle_or_log([hold], partial(keeper.retried, reason, None if is_failure else 0))
+        elif hold.is_in_doubt:  # an acknowledgement could overtake the transaction, and so discard its writes
+            await keeper.settle_or_log([hold], partial(keeper.retried, "its transaction did not commit", None))
+        else:
+            await keeper.settle_or_log([hold], lambda _: FINISHED)
+            if hold.is_lost:
+                _LOG.warning("%s", self._lost_error())
+        return is_failure
+
+    def _lost_error(self) -> LeaseLostError:
+        name = f"job {self.id} of queue {self._keeper.queue.name!r}"
+        if self._keeper.is_inherited:
+            return LeaseLostError(f"{name} belongs to the parent process")
+        return LeaseLostError(f"{name} is no longer held: it is already settled, or another consumer may run it")

@@ -1,0 +1,90 @@
+"""Requests that producers and consumers share: creating a queue's table, and changing rows that others may change."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
+from typing import Protocol, TypeVar
+
+from flotta_cluster.hashing import has_tags, table_of
+from flotta_cluster.queue_rows import QUEUE_PREFIX
+from flotta_proto.flotta.txn_pb2 import Txn
+from flotta_proto.kvdb.gateway_pb2 import Status
+
+from flotta._async import table_admin
+from flotta._async.calls import AsyncCalls
+from flotta._async.transactions import commit
+from flotta._core.attempts import Attempts
+from flotta._core.messages import get_request, raise_unless_ok
+from flotta._core.retries import nothing_written
+from flotta.errors import InvalidArgumentError, NoTableError, PermissionDeniedError, UnavailableError
+from flotta.models import Consistency, Entry, Get
+
+JOBS_PER_COMMIT = 500
+
+
+class _Versioned(Protocol):
+    @property
+    def key(self) -> bytes: ...
+    @property
+    def version(self) -> int: ...
+
+
+R = TypeVar("R")
+S = TypeVar("S", bound=_Versioned)
+
+
+async def with_table(calls: AsyncCalls, attempts: Attempts, send: Callable[[], Awaitable[R]]) -> R:
+    """The result of `send`, after the table has been created if necessary."""
+    if calls.table in calls.cluster.job_queues.checked_tables:
+        try:
+            return await send()
+        except NoTableError:
+            calls.cluster.job_queues.checked_tables.discard(calls.table)
+    await ensure_table(calls, attempts)
+    return await send()
+
+
+async def ensure_table(calls: AsyncCalls, attempts: Attempts) -> None:
+    """A table without tags would accept jobs that no consumer can take. The check needs no coordinator."""
+    name, probe = calls.table, get_request(QUEUE_PREFIX, Consistency.EVENTUAL)
+    with nothing_written():
+        while (status := (await calls.send(probe, "", attempts.left_s() * 1000)).status).code == Status.NO_TABLE:
+            try:
+                await table_admin.ensure(calls, name, 1, None, True, attempts.left_s() * 1000)
+            except PermissionDeniedError as error:
+                advice = f"ask an administrator to run `flotta table create {name} --tags`"
+                raise PermissionDeniedError(f"the queue's table {name} does not exist; {advice} ({error})") from None
+            if not await calls.cluster.rest(attempts):
+                raise UnavailableError(f"nothing was done: table {name} is still being created")
+        if status.code != Status.NOT_FOUND:
+            raise_unless_ok(status)
+    if not has_tags(table_of(status.shard_id)):
+        raise InvalidArgumentError(f"table {name} has no tags, so it cannot hold queues")
+    calls.cluster.job_queues.checked_tables.add(name)
+
+
+async def read_rows(calls: AsyncCalls, keys: Iterable[bytes], attempts: Attempts) -> dict[bytes, Entry]:
+    with nothing_written():
+        entries = await calls.each([Get(key) for key in keys], partial(_left_ms, attempts))
+    return {entry.key: entry for entry in entries if entry is not None}
+
+
+async def unchanged(calls: AsyncCalls, rows: list[S], attempts: Attempts) -> list[S]:
+    stored = await read_rows(calls, (row.key for row in rows), attempts)
+    return [row for row in rows if row.key in stored and stored[row.key].version == row.version]
+
+
+async def commit_unchanged(
+    calls: AsyncCalls, rows: list[S], build: Callable[[list[S]], Awaitable[Txn]], attempts: Attempts
+) -> list[S]:
+    """Commit the transaction for those rows that still have their version, and return them."""
+    while rows and not (await commit(calls, await build(rows), attempts)).succeeded:
+        rows = await unchanged(calls, rows, attempts)
+    return rows
+
+
+def _left_ms(attempts: Attempts) -> float:
+    if attempts.is_over():
+        raise UnavailableError("nothing was done: the call timed out")
+    return attempts.left_s() * 1000

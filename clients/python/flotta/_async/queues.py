@@ -1,0 +1,264 @@
+"""A queue's handle: adding, inspecting and removing jobs. `flotta_cluster.queue_rows` describes the rows."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Any, Generic
+
+from flotta_cluster import queue_rows as layout
+from flotta_cluster.queue_txns import cancel_txn, enqueue_txn, marker_in, redrive_txn
+from flotta_cluster.requests.txn_checks import STEPS_MAX
+from flotta_proto.flotta.queues_pb2 import Marker
+from flotta_proto.flotta.txn_pb2 import GetStep, Step, Txn
+
+from flotta._async.calls import AsyncCalls
+from flotta._async.consumers import AsyncConsumer
+from flotta._async.queue_calls import JOBS_PER_COMMIT, commit_unchanged, read_rows, with_table
+from flotta._async.tables import AsyncTable
+from flotta._async.transactions import commit
+from flotta._core import arguments
+from flotta._core.attempts import Attempts
+from flotta._core.messages import PAGE_ROWS_MAX, entry_in
+from flotta._core.request_ids import WriteIds
+from flotta._core.values import values_of
+from flotta.errors import DecodeError, InvalidArgumentError, NoTableError, PayloadTooLargeError
+from flotta.models import Data, Duration, Entry, JobInfo, JobState, V
+
+PUT_JOBS_MAX = STEPS_MAX // 2
+
+
+class AsyncQueue(Generic[V]):
+    """A durable queue, returned by `AsyncClient.queue`. `name` is its name, and `table` the name of its table."""
+
+    def __init__(
+        self,
+        calls: AsyncCalls,
+        name: str,
+        values: Any,
+        attempts_max: int,
+        backoff_ms: Duration,
+        backoff_ms_max: Duration,
+    ) -> None:
+        self.name, self.table = arguments.name("name", name), calls.table
+        if fault := layout.queue_name_fault(self.name):
+            raise InvalidArgumentError(f"name {fault}")
+        self._calls, self._values = calls, values_of(values)
+        self._keys = keys = layout.QueueKeys(self.name)
+        self._prefixes: dict[JobState, bytes]
+        self._prefixes = {"ready": keys.ready(), "delayed": keys.waiting(), "running": keys.held(), "dead": keys.dead()}
+        self._attempts_max = arguments.within("attempts_max", attempts_max, 1, layout.ATTEMPTS_MAX)
+        self._backoff_ms = arguments.delay_ms("backoff_ms", backoff_ms, layout.DELAY_MS_MAX)
+        self._backoff_ms_max = arguments.delay_ms("backoff_ms_max", backoff_ms_max, layout.DELAY_MS_MAX)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.name!r} in table {self.table!r}>"
+
+    async def put(
+        self,
+        value: V | Data,
+        *,
+        delay_ms: Duration = 0,
+        priority: int = 0,
+        dedup: Data = "",
+        dedup_ms: Duration = 0,
+        timeout_ms: Duration | None = None,
+    ) -> str | None:
+        """Add a job and return its id. It becomes ready after `delay_ms`. Jobs with a higher `priority`, from -100 to
+        100, are taken first.
+
+        If an earlier job has the same `dedup` key, nothing is added and None is returned. A job keeps its key until it
+        is first taken, or for `dedup_ms` if that is set.
+        """
+        (job_id,), txn = self._enqueue_txn([value], delay_ms, priority, dedup, dedup_ms)
+        return job_id if await self._add(txn, timeout_ms) else None
+
+    async def put_many(
+        self,
+        values: Iterable[V | Data],
+        *,
+        delay_ms: Duration = 0,
+        priority: int = 0,
+        timeout_ms: Duration | None = None,
+    ) -> list[str]:
+        """Add up to 5,000 jobs and 16 MiB atomically, in order. Returns their ids."""
+        if isinstance(values, Data | Mapping) or not isinstance(values, Iterable):
+            raise InvalidArgumentError(f"values is of type {type(values).__name__}; it must be a list")
+        if len(listed := list(values)) > PUT_JOBS_MAX:
+            raise InvalidArgumentError(f"values has {len(listed)} items; the limit is {PUT_JOBS_MAX}")
+        job_ids, txn = self._enqueue_txn(listed, delay_ms, priority, "", 0)
+        if job_ids:
+            await self._add(txn, timeout_ms)
+        return job_ids
+
+    def consume(
+        self,
+        *,
+        lease_ms: Duration = 30_000,
+        prefetch: int = 1,
+        run_ms_max: Duration = 0,
+        idle_ms: Duration | None = None,
+    ) -> AsyncConsumer[V]:
+        """Return a consumer. Use it as `async for job in queue.consume()`.
+
+        Its lease is renewed in the background. If renewals stop for `lease_ms`, other consumers get its jobs. A job
+        that runs longer than `run_ms_max` is retried, although its code is not interrupted; 0 means no limit.
+
+        The loop takes up to `prefetch` jobs per request. It ends after `idle_ms` without a job: 0 ends it when none is
+        ready, and None never does.
+        """
+        return AsyncConsumer(self, lease_ms, prefetch, run_ms_max, idle_ms)
+
+    async def get(self, job_id: str, *, timeout_ms: Duration | None = None) -> JobInfo[V] | None:
+        """Return a job's state, or None if it is finished, cancelled or unknown."""
+        attempts = self._calls.attempts(timeout_ms)
+        with suppress(NoTableError):
+            while not (rows := await self._find(job_id, attempts)):
+                if not await read_rows(self._calls, [self._keys.body(job_id)], attempts):
+                    return None
+                held = AsyncTable[bytes](self._calls).scan(self._keys.held(), timeout_ms=attempts.left_s() * 1000)
+                if rows := [row async for row in held if layout.job_id_of(row.key) == job_id]:
+                    break
+            return next(iter(await self._describe(rows[:1], attempts)), None)
+        return None
+
+    async def peek(
+        self, limit: int = 10, *, state: JobState = "ready", timeout_ms: Duration | None = None
+    ) -> list[JobInfo[V]]:
+        """List the first jobs that are `ready`, `delayed`, `running` or `dead`, without taking them. A job whose delay
+        or lease is over changes its state only when a consumer asks for jobs."""
+        if not isinstance(state, str) or state not in self._prefixes:
+            raise InvalidArgumentError(f"state is {state!r:.80}; it must be one of {', '.join(self._prefixes)}")
+        limit, attempts = arguments.within("limit", limit, 1, PAGE_ROWS_MAX), self._calls.attempts(timeout_ms)
+        scan = AsyncTable[bytes](self._calls).scan(self._prefixes[state], limit=limit, timeout_ms=timeout_ms)
+        with suppress(NoTableError):
+            return await self._describe([row async for page in scan.pages() for row in page.entries], attempts)
+        return []
+
+    async def dead(self, limit: int = 100, *, timeout_ms: Duration | None = None) -> list[JobInfo[V]]:
+        """List dead jobs. They stay until you redrive, cancel or purge them."""
+        return await self.peek(limit, state="dead", timeout_ms=timeout_ms)
+
+    async def redrive(self, job_id: str | None = None, *, timeout_ms: Duration | None = None) -> int:
+        """Make one dead job ready again, or all of them, with their attempts reset. Returns how many. `timeout_ms`
+        applies to each step of 500 jobs."""
+
+        async def build(rows: list[Entry]) -> Txn:
+            return redrive_txn(self._keys, rows)
+
+        return await self._change_all(self._keys.dead("" if job_id is None else _checked(job_id)), build, timeout_ms)
+
+    async def cancel(self, job_id: str, *, timeout_ms: Duration | None = None) -> bool:
+        """Delete a ready, delayed or dead job, and free its `dedup` key. Returns False for any other job."""
+        attempts = self._calls.attempts(timeout_ms)
+        with suppress(NoTableError):
+            while rows := await self._find(job_id, attempts):
+                if await commit_unchanged(self._calls, rows, partial(self._cancel_txn, timeout_ms), attempts):
+                    return True
+        return False
+
+    async def purge(self, *, dead: bool = False, timeout_ms: Duration | None = None) -> int:
+        """Cancel all ready and delayed jobs or, with `dead`, all dead ones. Returns how many. `timeout_ms` applies to
+        each step of 500 jobs."""
+        keys, count = self._keys, 0
+        for prefix in [keys.dead()] if arguments.flag("dead", dead) else [keys.waiting(), keys.ready()]:
+            count += await self._change_all(prefix, partial(self._cancel_txn, timeout_ms), timeout_ms)
+        return count
+
+    def _enqueue_txn(
+        self, values: list[Any], delay_ms: Duration, priority: int, dedup: Data, dedup_ms: Duration
+    ) -> tuple[list[str], Txn]:
+        marker = Marker()
+        marker.attempts_max, marker.dedup = self._attempts_max, arguments.data("dedup", dedup)
+        marker.delay_ms = arguments.delay_ms("delay_ms", delay_ms, layout.DELAY_MS_MAX)
+        priority = arguments.within("priority", priority, -layout.PRIORITY_MAX, layout.PRIORITY_MAX)
+        if len(marker.dedup) > layout.DEDUP_BYTES_MAX:
+            raise InvalidArgumentError(
+                f"dedup is {len(marker.dedup)} bytes long; the limit is {layout.DEDUP_BYTES_MAX}"
+            )
+        if (ttl_ms := arguments.duration_ms("dedup_ms", dedup_ms, layout.DELAY_MS_MAX)) and not marker.dedup:
+            raise InvalidArgumentError("dedup_ms needs a dedup key")
+        shared, now_ms = self._calls.cluster.job_queues, (self._calls.ids or WriteIds()).now_ms()
+        unique = secrets.token_hex(7)
+        bodies = {layout.new_job_id(priority, *shared.next_position(now_ms), unique): self._encode(v) for v in values}
+        return list(bodies), enqueue_txn(self._keys, bodies, marker, ttl_ms)
+
+    def _encode(self, value: object) -> bytes:
+        if self._values is None and not isinstance(value, Data):
+            kind = type(value).__name__
+            raise InvalidArgumentError(f"value is of type {kind}; pass str or bytes, or use client.queue(name, {kind})")
+        body = arguments.data("value", value) if self._values is None else self._values.encode(self.name, value)
+        if len(body) > layout.BODY_BYTES_MAX:
+            raise PayloadTooLargeError(f"value is {len(body)} bytes long; the limit is {layout.BODY_BYTES_MAX}")
+        return body
+
+    def _decode(self, job_id: str, body: bytes) -> Any:
+        return body if self._values is None else self._values.decode(job_id.encode(), body)
+
+    async def _add(self, txn: Txn, timeout_ms: Duration | None) -> bool:
+        attempts = self._calls.attempts(timeout_ms)
+        return (await with_table(self._calls, attempts, partial(commit, self._calls, txn, attempts))).succeeded
+
+    async def _find(self, job_id: str, attempts: Attempts) -> list[Entry]:
+        """The job's marker, unless it is held. All places are read at one moment, because the job may be moving."""
+        keys, job_id = self._keys, _checked(job_id)
+        places = keys.ready(job_id), keys.waiting(job_id), keys.dead(job_id), keys.pointer(job_id)
+        txn = Txn(success=[Step(get=GetStep(key=key)) for key in places])
+        while True:
+            *markers, pointer = (await commit(self._calls, txn, attempts)).results
+            if (rows := [entry_in(row, None) for result in markers for row in result.rows]) or not pointer.rows:
+                return rows
+            if waiting := await read_rows(self._calls, [pointer.rows[0].value], attempts):
+                return list(waiting.values())
+
+    async def _describe(self, rows: list[Entry], attempts: Attempts) -> list[JobInfo[V]]:
+        by_id = {job_id: row for row in rows if (job_id := layout.job_id_of(row.key))}
+        bodies = await read_rows(self._calls, map(self._keys.body, by_id), attempts)
+        jobs: list[JobInfo[V]] = []
+        for job_id, row in by_id.items():
+            state = next(state for state, prefix in self._prefixes.items() if row.key.startswith(prefix))
+            marker, body, value = marker_in(row), bodies.get(self._keys.body(job_id)), None
+            if body is not None:
+                with suppress(DecodeError):
+                    value = self._decode(job_id, body.value)
+            elif state != "dead":
+                continue  # it has finished meanwhile
+            due_ms = self._keys.due_ms_of(row.key) or row.update_time_ms + marker.delay_ms
+            jobs.append(
+                JobInfo(
+                    id=job_id,
+                    state=state,
+                    value=value,
+                    body=b"" if body is None else body.value,
+                    priority=layout.priority_of(job_id),
+                    attempts=marker.attempts,
+                    attempts_max=marker.attempts_max,
+                    enqueued_ms=(row if body is None else body).create_time_ms,
+                    due_ms=due_ms if state == "delayed" else 0,
+                    error=marker.error,
+                )
+            )
+        return jobs
+
+    async def _cancel_txn(self, timeout_ms: Duration | None, rows: list[Entry]) -> Txn:
+        dedup_keys = [self._keys.dedup(dedup) for row in rows if (dedup := marker_in(row).dedup)]
+        dedup_rows = await read_rows(self._calls, dedup_keys, self._calls.attempts(timeout_ms))
+        return cancel_txn(self._keys, rows, dedup_rows.values())
+
+    async def _change_all(
+        self, prefix: bytes, build: Callable[[list[Entry]], Awaitable[Txn]], timeout_ms: Duration | None
+    ) -> int:
+        calls, count = self._calls, 0
+        scan = AsyncTable[bytes](calls).scan(prefix, page_size=JOBS_PER_COMMIT, timeout_ms=timeout_ms)
+        with suppress(NoTableError):
+            async for page in scan.pages():
+                count += len(await commit_unchanged(calls, list(page.entries), build, calls.attempts(timeout_ms)))
+        return count
+
+
+def _checked(job_id: object) -> str:
+    if not isinstance(job_id, str) or not layout.JOB_ID.fullmatch(job_id):
+        raise InvalidArgumentError(f"job_id is {job_id!r:.80}; it must be {layout.JOB_ID_CHARS} hexadecimal digits")
+    return job_id

@@ -1,0 +1,94 @@
+"""A consumer's record of its lease and of the jobs that it holds. Pure.
+
+Invariants:
+- A lease counts from the moment when its renewal was sent, so it ends before the cluster's does.
+- A delivery reaches the program or is released as an orphan, never both.
+- The first decision about a delivery is final.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+
+from flotta_cluster.queue_rows import QueueKeys, job_id_of
+from flotta_cluster.queue_txns import FINISHED, NextMarker, QueueRow, marker_in, released
+from flotta_proto.flotta.queues_pb2 import Marker, TakenJob
+
+
+@dataclass(slots=True, eq=False)
+class ConsumerLease:
+    name: str  # never reused: other consumers may be recovering the jobs of an expired lease
+    valid_until_s: float
+    is_lost: bool = False
+
+    def is_valid(self, now_s: float) -> bool:
+        return not self.is_lost and now_s < self.valid_until_s
+
+
+@dataclass(slots=True, eq=False)
+class JobHold:
+    """One delivery of a job. `key` and `version` are those of its held marker."""
+
+    lease: ConsumerLease
+    id: str
+    key: bytes
+    version: int
+    marker: Marker
+    job: Callable[[], object] | None = None  # a weak reference to the program's object
+    started_s: float = math.inf  # when the program got it
+    decision: NextMarker | None = None
+    sends: int = 0  # of the decision
+    is_deferred: bool = False  # the heartbeat has to send the decision
+    is_in_doubt: bool = False  # a transaction that acknowledges it may still commit
+    is_lost: bool = False
+
+
+class JobLedger:
+    """The caller serialises access."""
+
+    def __init__(self, keys: QueueKeys) -> None:
+        self._keys = keys
+        self.holds: dict[tuple[bytes, int], JobHold] = {}
+        self.suspects: set[tuple[bytes, int]] = set()  # unknown markers in the last listing
+        self._orphans: set[tuple[bytes, int]] = set()  # found since the last take began
+
+    def begin_take(self) -> None:
+        self._orphans.clear()
+
+    def receive(self, lease: ConsumerLease, job: TakenJob) -> JobHold | None:
+        """None: the reply came so late that the job has been released."""
+        delivery = self._keys.held(lease.name, job.id), job.token
+        if delivery in self._orphans:
+            return None
+        hold = self.holds[delivery] = JobHold(lease, job.id, *delivery, job.marker)
+        return hold
+
+    def reconcile(self, lease: ConsumerLease, listed: Iterable[QueueRow]) -> None:
+        """Release orphans: jobs that a take won, but whose reply was lost. A marker must be unknown in two listings,
+        because in one it usually belongs to a reply that is on its way."""
+        unknown = {(row.key, row.version): row for row in listed if (row.key, row.version) not in self.holds}
+        for delivery, row in unknown.items():
+            if delivery in self.suspects:
+                hold = self.holds[delivery] = JobHold(lease, job_id_of(row.key), *delivery, marker_in(row))
+                hold.decision, hold.is_deferred = released(self._keys, hold.id, hold.marker), True
+                self._orphans.add(delivery)
+        self.suspects = unknown.keys() - self.suspects
+
+    def decide(self, holds: Iterable[JobHold], decision: Callable[[JobHold], NextMarker]) -> list[JobHold]:
+        """Returns the holds whose decision has to be sent."""
+        unsettled = [hold for hold in dict.fromkeys(holds) if (hold.key, hold.version) in self.holds]
+        for hold in unsettled:
+            hold.decision = hold.decision or decision(hold)
+            hold.sends += 1
+        return unsettled
+
+    def note_answer(self, hold: JobHold, was_held: bool, now_s: float) -> None:
+        """Under a valid lease, only an earlier request of this consumer can have removed the marker."""
+        was_sent_before = hold.sends > 1 or hold.is_in_doubt
+        self.remove(hold, is_lost=not was_held and not (was_sent_before and hold.lease.is_valid(now_s)))
+
+    def remove(self, hold: JobHold, *, is_lost: bool) -> None:
+        if self.holds.pop((hold.key, hold.version), None):
+            hold.decision, hold.is_lost = hold.decision or FINISHED, hold.is_lost or is_lost
