@@ -24,6 +24,7 @@ import cluster_sizes  # noqa: E402, F401 - each of these registers its checks
 import embedded_sizes  # noqa: E402
 import face_sizes  # noqa: E402, F401
 import pytest  # noqa: E402
+import queue_sizes  # noqa: E402, F401
 import request_sizes  # noqa: E402, F401
 from flotta import AsyncClient  # noqa: E402
 from limit_checks import CHECKS, EMBEDDED, UNTESTED, Target, for_each  # noqa: E402

@@ -144,9 +144,7 @@ class AsyncConsumer(Generic[V]):
         if (poll := self._poll) is not None:
             poll.done_or_stopped.set()
 
-    async def _settle(
-        self, jobs: Iterable[AsyncJob[V]], decision: Callable[[JobHold], NextMarker]
-    ) -> list[AsyncJob[V]]:
+    async def _settle(self, jobs: object, decision: Callable[[JobHold], NextMarker]) -> list[AsyncJob[V]]:
         listed = list(jobs) if isinstance(jobs, Iterable) else None
         if listed is None or not all(isinstance(job, AsyncJob) and job._consumer is self for job in listed):
             raise InvalidArgumentError("jobs must be a list of jobs that this consumer has taken")

@@ -28,7 +28,7 @@ class AsyncTxnJobs:
         self._deduplicated: dict[str, dict[bytes, Txn]] = {}  # by table and deduplication row
         self._acknowledged: list[AsyncJob[Any]] = []
 
-    def enqueue(self, t: AsyncTransaction[Any], queue: AsyncQueue[Any], value: object, *options: Any) -> str:
+    def enqueue(self, t: AsyncTransaction[Any], queue: object, value: object, *options: Any) -> str:
         if not isinstance(queue, AsyncQueue) or queue._calls.connections is not t._calls.connections:
             raise InvalidArgumentError("queue must be a result of this client's queue()")
         (job_id,), txn = queue._enqueue_txn([value], *options)
@@ -38,7 +38,7 @@ class AsyncTxnJobs:
         t._state.add(queue.table, txn)
         return job_id
 
-    def ack(self, t: AsyncTransaction[Any], job: AsyncJob[Any]) -> None:
+    def ack(self, t: AsyncTransaction[Any], job: object) -> None:
         if not isinstance(job, AsyncJob) or job._keeper.calls.connections is not t._calls.connections:
             raise InvalidArgumentError("job must be one that a consumer of this client has taken")
         hold, queue = job._hold, job._keeper.queue

@@ -1,0 +1,369 @@
+"""Queues in both clients, on a real server. The simulator covers faults of the cluster."""
+
+import asyncio
+import itertools
+import subprocess
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+import pytest
+from dev_process import dev
+from flotta import (
+    AsyncClient,
+    Client,
+    InvalidArgumentError,
+    LeaseLostError,
+    NoTableError,
+    OutcomeUnknownError,
+    PermissionDeniedError,
+    UnavailableError,
+)
+from flotta._sync import consumers, cross_shard, job_keeper, queue_calls, table_admin
+
+NAMES = (f"name-{number}" for number in itertools.count())
+WAIT_MS = 60_000
+
+
+@pytest.fixture(scope="module")
+def address(tmp_path_factory):
+    with dev(tmp_path_factory.mktemp("dev") / "data", "--shards", "1") as run:
+        run.announced()
+        yield run.endpoints()["gateway"]
+
+
+@pytest.fixture
+def client(address, monkeypatch):
+    monkeypatch.setattr(job_keeper, "TICK_S", 0.02)
+    with Client(address, timeout_ms=WAIT_MS) as client:
+        yield client
+
+
+@pytest.fixture
+def queue(client):
+    return client.queue(next(NAMES), int, attempts_max=3, backoff_ms=1)
+
+
+@pytest.fixture
+def fail_once(monkeypatch):
+    def install(module, name, error, *, after_sending=False):
+        original = getattr(module, name)
+
+        def fail(*arguments, **options):
+            monkeypatch.setattr(module, name, original)
+            if after_sending:
+                original(*arguments, **options)
+            raise error
+
+        monkeypatch.setattr(module, name, fail)
+
+    return install
+
+
+def take(consumer):
+    (job,) = consumer.take(timeout_ms=WAIT_MS)
+    return job
+
+
+def drain(queue):
+    values = []
+    for job in queue.consume(idle_ms=0, prefetch=7):
+        with job:
+            values.append(job.value)
+    return values
+
+
+def ready(queue):
+    return [(job.value, job.attempts) for job in queue.peek()]
+
+
+def job_rows(client, queue):
+    rows = client.table(queue.table).scan(queue._keys.prefix)
+    return [row.key for row in rows if not row.key.startswith(queue._keys.lease())]
+
+
+def expire_leases(client, queue):
+    assert client.table(queue.table).delete_range(queue._keys.lease())
+
+
+def wait_until(condition):
+    deadline = time.monotonic() + WAIT_MS / 1000
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
+
+
+def wait_for_consumer(client, queue):
+    wait_until(lambda: client.table(queue.table).count(queue._keys.lease()))
+
+
+def test_jobs_come_by_priority_then_in_order(client, queue):
+    queue.put(-1, priority=-100)
+    queue.put_many(range(10))
+    for number in range(10, 15):
+        client.queue(queue.name, int).put(number)
+    queue.put(99, priority=100)
+    assert drain(queue) == [99, *range(15), -1]
+    assert job_rows(client, queue) == []
+
+
+def test_failing_job_dies_and_can_be_redriven(queue, caplog):
+    job_id, tokens = queue.put(1), []
+    for job in itertools.islice(queue.consume(idle_ms=WAIT_MS), 3):
+        tokens.append(job.token)
+        with job:
+            raise ValueError(f"attempt {job.attempt} \ud800" + "é" * 2_000)
+    assert tokens[0] < tokens[1] < tokens[2]
+    (dead,) = queue.dead()
+    assert dead == queue.get(job_id)
+    assert dead.error.startswith("ValueError: attempt 3")
+    assert sum(record.exc_info is not None for record in caplog.records) == 3
+    assert [queue.redrive(job_id), queue.redrive()] == [1, 0]
+    assert ready(queue) == [(1, 0)]
+
+
+def test_undecodable_job_is_buried(client, queue):
+    client.queue(queue.name).put_many(["text", "2"])
+    assert [job.value for job in queue.consume().take(timeout_ms=0)] == [2]
+    (dead,) = queue.dead()
+    assert (dead.value, dead.body) == (None, b"text")
+    assert "does not fit int" in dead.error
+
+
+def test_deduplication_ends_with_the_take_or_its_ttl(queue):
+    def put_both():
+        return [bool(queue.put(1, dedup="a")), bool(queue.put(2, dedup="b", dedup_ms=600_000))]
+
+    assert put_both() + put_both() == [True, True, False, False]
+    assert drain(queue) == [1, 2]
+    assert put_both() == [True, False]
+
+
+@pytest.mark.parametrize("purge", [False, True])
+def test_cancel_and_purge_leave_no_rows(client, queue, purge):
+    consumer = queue.consume()
+    ids = [queue.put(0), queue.put(1), queue.put(2, delay_ms=600_000, dedup="a")]
+    running = take(consumer)
+    take(consumer).bury()
+    ids += [queue.put(3, delay_ms=600_000), queue.put(4, dedup="b")]
+    assert [queue.get(job_id).state for job_id in ids] == ["running", "dead", "delayed", "delayed", "ready"]
+    if purge:
+        assert [queue.purge(), queue.purge(dead=True)] == [3, 1]
+    assert list(map(queue.cancel, ids)) == [False] + [not purge] * 4
+    running.ack()
+    assert (job_rows(client, queue), queue.get(running.id)) == ([], None)
+
+
+def test_cancel_keeps_the_deduplication_key_of_a_newer_job(queue):
+    first = queue.put(1, dedup="a")
+    take(queue.consume()).release()
+    assert queue.put(2, dedup="a")
+    assert queue.cancel(first)
+    assert queue.put(3, dedup="a") is None
+
+
+def test_only_the_committed_run_enqueues_and_acknowledges(client, queue):
+    queue.put(0)
+    job, runs = take(queue.consume()), itertools.count(1)
+    queue.put(9, dedup="old")
+
+    def work(t):
+        t.increment(queue.name)
+        if (run := next(runs)) < 4:
+            client.put(queue.name, f"{run}0")
+        t.ack(job)
+        return [t.enqueue(queue, run, dedup=dedup) for dedup in ("", "new", "new", "old")]
+
+    with job:
+        ids = client.transact(work)
+    assert [bool(queue.get(job_id)) for job_id in ids] == [True, True, False, False]
+    with pytest.raises(LeaseLostError):
+        client.transact(work)
+    assert (client.get(queue.name).value, drain(queue), job_rows(client, queue)) == (b"31", [9, 4, 4], [])
+
+
+def test_stale_jobs_change_nothing_and_the_consumer_continues(client, queue):
+    queue.put_many([1, 2])
+    consumer = queue.consume()
+    first, second = consumer.take(2)
+    expire_leases(client, queue)
+    again = [take(consumer), take(consumer)]
+    assert [(job.attempt, job.is_recovered, job.is_held) for job in again] == [(2, True, True)] * 2
+    assert not first.is_held
+    with pytest.raises(LeaseLostError):
+        client.transact(lambda t: (t.put(queue.name, "effect"), t.ack(first)))
+    assert client.get(queue.name) is None
+    assert consumer.ack([again[0], second]) == [second]
+    assert [job.value for job in queue.peek(state="running")] == [2]
+
+
+@pytest.mark.parametrize("committed", [False, True])
+def test_transaction_in_doubt_is_not_acknowledged_without_its_writes(client, queue, fail_once, committed):
+    job_id = queue.put(1)
+    fail_once(cross_shard, "answer_to", OutcomeUnknownError("lost"), after_sending=committed)
+    with take(queue.consume()) as job, suppress(OutcomeUnknownError):
+        client.transact(lambda t: (t.put(queue.name, "effect"), t.ack(job)))
+    assert (bool(client.get(queue.name)), bool(queue.get(job_id))) == (committed, not committed)
+
+
+def test_job_of_a_lost_reply_is_released(queue, fail_once):
+    queue.put(1)
+    fail_once(consumers, "until_known", OutcomeUnknownError("lost"), after_sending=True)
+    assert take(queue.consume()).attempt == 1
+
+
+@pytest.mark.parametrize("error", [UnavailableError("down"), KeyboardInterrupt()])
+def test_failed_acknowledgement_finishes_in_the_background(client, queue, fail_once, error):
+    queue.put(1)
+    job = take(queue.consume())
+    fail_once(queue_calls, "commit", error)
+    with pytest.raises((OutcomeUnknownError, KeyboardInterrupt)):
+        job.ack()
+    wait_until(lambda: not job_rows(client, queue))
+    job.ack()
+
+
+def test_dropped_and_overdue_jobs_are_retried(queue):
+    queue.put(1)
+    take(queue.consume())
+    overdue = take(queue.consume(run_ms_max=1))
+    assert take(queue.consume()).attempt == 3
+    with pytest.raises(LeaseLostError):
+        overdue.ack()
+
+
+def test_break_and_interrupt_release_prefetched_jobs(queue):
+    queue.put_many([1, 2, 3])
+    job = next(iter(queue.consume(prefetch=3)))
+    assert ready(queue) == [(2, 0), (3, 0)]
+    job.ack()
+
+    def work():
+        for job in queue.consume(prefetch=3):
+            with job:
+                raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        work()
+    assert ready(queue) == [(2, 1), (3, 0)]
+
+
+def test_closing_the_client_returns_jobs_and_ends_loops(address, client, queue):
+    queue.put_many([1, 2])
+    with ThreadPoolExecutor() as pool, Client(address, timeout_ms=WAIT_MS) as other:
+        loop, idle = iter(other.queue(queue.name).consume(prefetch=2)), other.queue(next(NAMES))
+        job, waiting = next(loop), pool.submit(list, idle.consume())
+        wait_for_consumer(client, idle)
+    assert (waiting.result(), list(loop), ready(queue)) == ([], [], [(1, 1), (2, 0)])
+    assert client.table(queue.table).count(queue._keys.lease()) == 0
+    with pytest.raises(LeaseLostError):
+        job.ack()
+
+
+def test_threads_share_a_consumer(client, queue):
+    def work():
+        return [job.ack() or job.value for job in consumer]
+
+    queue.put_many(range(20))
+    with ThreadPoolExecutor() as pool, queue.consume(prefetch=2) as consumer:
+        workers = [pool.submit(work) for _ in range(4)]
+        wait_until(lambda: not job_rows(client, queue))
+        consumer.stop()
+        assert sorted(value for worker in workers for value in worker.result()) == list(range(20))
+
+
+async def test_cancelled_tasks_keep_no_jobs(address):
+    async def work():
+        async for job in queue.consume(prefetch=2):
+            async with job:
+                started.set()
+                await asyncio.Event().wait()
+
+    async with AsyncClient(address, timeout_ms=WAIT_MS) as client:
+        queue, started = client.queue(next(NAMES), int), asyncio.Event()
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(queue.consume().take(), 0.05)
+        await queue.put_many([1, 2])
+        worker = asyncio.create_task(work())
+        await asyncio.wait_for(started.wait(), WAIT_MS / 1000)
+        worker.cancel()
+        await asyncio.wait([worker])
+        jobs = [job for _ in range(2) for job in await queue.consume().take(timeout_ms=WAIT_MS)]
+        assert (worker.cancelled(), sorted(job.attempt for job in jobs)) == (True, [1, 2])
+
+
+FORKING_WORKER = """
+import os, signal, sys, flotta
+with flotta.Client(sys.argv[1], timeout_ms=60_000) as client:
+    consumer = client.queue(sys.argv[2], int).consume(prefetch=2)
+    signal.signal(signal.SIGALRM, lambda *_: consumer.stop())
+    for job in consumer:
+        with job:
+            if not (child := os.fork()):
+                sys.exit(job.is_held)
+            print(job.value, job.attempt, os.waitpid(child, 0)[1], flush=True)
+            job.ack()
+        if job.value == 2:
+            signal.setitimer(signal.ITIMER_REAL, 0.05)
+"""
+
+
+@pytest.mark.parametrize("prelude", ["", "from gevent import monkey; monkey.patch_all()"], ids=["threads", "gevent"])
+def test_forked_child_leaves_jobs_alone_and_a_signal_stops_the_loop(address, queue, prelude):
+    queue.put_many([1, 2])
+    command = [sys.executable, "-Wignore::DeprecationWarning", "-c", prelude + FORKING_WORKER, address, queue.name]
+    worker = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    assert (worker.returncode, worker.stdout) == (0, "1 1 0\n2 1 0\n"), worker.stderr
+    assert "LeaseLostError" not in worker.stderr
+
+
+def test_dropped_table_fails_consumers_and_producers_create_it(client):
+    queue = client.queue("jobs", int, table=next(NAMES))
+    assert (queue.peek(), queue.purge(), queue.redrive(), queue.cancel("0" * 32)) == ([], 0, 0, False)
+    for _ in range(2):
+        client.transact(lambda t: (t.increment(queue.table), t.enqueue(queue, 1)))
+        consumer = queue.consume()
+        take(consumer).ack()
+        client.drop_table(queue.table)
+        with pytest.raises(NoTableError):
+            take(consumer)
+    queue.put(2)
+    assert (take(consumer).value, client.get(queue.table).value) == (2, b"2")
+    with pytest.raises(NoTableError):
+        client.transact(lambda t: (t.table("missing").put("a", "b"), t.enqueue(queue, 1)))
+
+
+def test_unusable_tables_and_old_gateways_are_explained(client, queue, fail_once, monkeypatch):
+    with pytest.raises(InvalidArgumentError, match="table default has no tags"):
+        client.queue("jobs", table="default").put("job")
+    fail_once(table_admin, "create", PermissionDeniedError("denied"))
+    with pytest.raises(PermissionDeniedError, match="flotta table create private --tags"):
+        client.queue("jobs", table="private").put("job")
+    monkeypatch.setattr(consumers, "_TAKE", consumers._TAKE._replace(path="/flotta.queues.v1.Queues/Unknown"))
+    with pytest.raises(InvalidArgumentError, match="does not support queues; upgrade it"):
+        take(queue.consume())
+
+
+def test_bad_arguments_are_named(client, queue):
+    for name, call in {
+        "name": lambda: client.queue("a{b}"),
+        "attempts_max": lambda: client.queue("a", attempts_max=0),
+        "value": lambda: client.queue(queue.name).put(bytes((8 << 20) + 1)),
+        "values": lambda: queue.put_many("12"),
+        "the value": lambda: queue.put_many([1, "two"]),
+        "delay_ms": lambda: queue.put(1, delay_ms=-1),
+        "priority": lambda: queue.put(1, priority=101),
+        "dedup": lambda: queue.put(1, dedup="k" * 513),
+        "dedup_ms": lambda: queue.put(1, dedup_ms=1),
+        "job_id": lambda: queue.redrive(""),
+        "state": lambda: queue.peek(state="held"),
+        "lease_ms": lambda: queue.consume(lease_ms=30),
+        "prefetch": lambda: queue.consume(prefetch=0),
+        "jobs": lambda: queue.consume().ack(["id"]),
+        "queue": lambda: client.transact(lambda t: t.enqueue("mail", 1)),
+        "job": lambda: client.transact(lambda t: t.ack("id")),
+    }.items():
+        with pytest.raises(InvalidArgumentError, match=f"^{name} "):
+            call()
+    assert queue.peek() == []

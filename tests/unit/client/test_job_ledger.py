@@ -1,0 +1,36 @@
+"""Races in a consumer's bookkeeping, and the order of job ids."""
+
+from flotta import Entry
+from flotta._core.job_lease import ConsumerLease, JobLedger
+from flotta._core.queue_state import SharedQueueState
+from flotta_cluster.queue_rows import QueueKeys
+from flotta_proto.flotta.queues_pb2 import Marker, TakenJob
+
+KEYS, LEASE = QueueKeys("mail"), ConsumerLease("worker", 10.0)
+JOB = TakenJob(id="a" * 32, token=7, marker=Marker(attempts=1, attempts_max=5))
+ROW = Entry(KEYS.held(LEASE.name, JOB.id), JOB.marker.SerializeToString(), JOB.token, 0, 0, 0)
+
+
+def test_reply_between_two_listings_keeps_its_job():
+    ledger = JobLedger(KEYS)
+    ledger.reconcile(LEASE, [ROW])
+    hold = ledger.receive(LEASE, JOB)
+    ledger.reconcile(LEASE, [ROW])
+    assert (list(ledger.holds.values()), hold.decision, ledger.suspects) == ([hold], None, set())
+
+
+def test_late_reply_does_not_deliver_a_released_job():
+    ledger = JobLedger(KEYS)
+    ledger.reconcile(LEASE, [ROW])
+    ledger.reconcile(LEASE, [ROW])
+    (orphan,) = ledger.holds.values()
+    assert orphan.decision.key == KEYS.ready(JOB.id)
+    ledger.note_answer(orphan, True, 0.0)
+    assert ledger.receive(LEASE, JOB) is None
+    assert ledger.receive(LEASE, TakenJob(id=JOB.id, token=9, marker=JOB.marker))
+
+
+def test_positions_survive_clock_jitter_but_follow_a_correction():
+    state = SharedQueueState()
+    positions = [state.next_position(now_ms) for now_ms in (900_000, 899_990, 900_001, 1_000)]
+    assert positions == [(900_000, 1), (900_000, 2), (900_001, 1), (1_000, 1)]
