@@ -143,7 +143,7 @@ class Consumer(Generic[V]):
         if (poll := self._poll) is not None:
             poll.done_or_stopped.set()
 
-    def _settle(self, jobs: Iterable[Job[V]], decision: Callable[[JobHold], NextMarker]) -> list[Job[V]]:
+    def _settle(self, jobs: object, decision: Callable[[JobHold], NextMarker]) -> list[Job[V]]:
         listed = list(jobs) if isinstance(jobs, Iterable) else None
         if listed is None or not all(isinstance(job, Job) and job._consumer is self for job in listed):
             raise InvalidArgumentError("jobs must be a list of jobs that this consumer has taken")

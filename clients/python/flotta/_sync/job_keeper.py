@@ -182,7 +182,7 @@ class JobKeeper:
                 try:
                     self._renew(lease, min(max(self._lease_ms // 3, LEASE_MS_MIN), RENEWAL_TIMEOUT_MS_MAX))
                 except Exception as error:  # also that of a token function
-                    lease.is_lost = lease.is_lost or isinstance(error, NoTableError)
+                    lease.is_lost |= isinstance(error, NoTableError)
                     self.warn("cannot renew its lease", error)
 
     def _renew(self, lease: ConsumerLease, timeout_ms: int | None) -> None:

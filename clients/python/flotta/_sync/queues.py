@@ -130,7 +130,7 @@ class Queue(Generic[V]):
     ) -> list[JobInfo[V]]:
         """List the first jobs that are `ready`, `delayed`, `running` or `dead`, without taking them. A job whose delay
         or lease is over changes its state only when a consumer asks for jobs."""
-        if not isinstance(state, str) or state not in self._prefixes:
+        if state not in list(self._prefixes):
             raise InvalidArgumentError(f"state is {state!r:.80}; it must be one of {', '.join(self._prefixes)}")
         limit, attempts = arguments.within("limit", limit, 1, PAGE_ROWS_MAX), self._calls.attempts(timeout_ms)
         scan = Table[bytes](self._calls).scan(self._prefixes[state], limit=limit, timeout_ms=timeout_ms)

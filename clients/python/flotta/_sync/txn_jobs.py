@@ -29,7 +29,7 @@ class TxnJobs:
         self._deduplicated: dict[str, dict[bytes, Txn]] = {}  # by table and deduplication row
         self._acknowledged: list[Job[Any]] = []
 
-    def enqueue(self, t: Transaction[Any], queue: Queue[Any], value: object, *options: Any) -> str:
+    def enqueue(self, t: Transaction[Any], queue: object, value: object, *options: Any) -> str:
         if not isinstance(queue, Queue) or queue._calls.connections is not t._calls.connections:
             raise InvalidArgumentError("queue must be a result of this client's queue()")
         (job_id,), txn = queue._enqueue_txn([value], *options)
@@ -39,7 +39,7 @@ class TxnJobs:
         t._state.add(queue.table, txn)
         return job_id
 
-    def ack(self, t: Transaction[Any], job: Job[Any]) -> None:
+    def ack(self, t: Transaction[Any], job: object) -> None:
         if not isinstance(job, Job) or job._keeper.calls.connections is not t._calls.connections:
             raise InvalidArgumentError("job must be one that a consumer of this client has taken")
         hold, queue = job._hold, job._keeper.queue
