@@ -5,6 +5,7 @@ Invariants: nothing is sent before the first call, and no message or repr contai
 
 from __future__ import annotations
 
+import copy
 import hashlib
 import warnings
 from collections.abc import Awaitable, Callable, Iterable
@@ -37,6 +38,12 @@ class SharedTable:
     @cached_property
     def async_client(self) -> flotta.AsyncClient:
         return flotta.AsyncClient(self._url, timeout_ms=self.timeout_ms)
+
+    def sibling(self, name: str) -> SharedTable:
+        """Another table that uses the same client."""
+        other = copy.copy(self)
+        other.name, other.table = name, self.client.table(name)
+        return other
 
     def run(self, call: Callable[[flotta.Table[bytes]], R]) -> R:
         """Return `call(table)`. If the table is missing, create it and run `call` again.

@@ -1,0 +1,122 @@
+"""Exchanges for the kombu transport: the bindings of queues, and publish/subscribe through watches.
+
+| key after `{hash of the exchange}` | value |
+|---|---|
+| `bindings` | a JSON list of [regular expression for routing keys, queue] |
+| `subscribed` | empty: the exchange has had a subscriber |
+| `m/<routing key>` | the latest message, with a TTL. A watch delivers every version |
+
+Invariant: a subscription stores nothing of its own, so a killed subscriber leaves no rows.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import logging
+import re
+import threading
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import flotta
+from flotta.contrib._tables import SharedTable, fit_key
+
+logger = logging.getLogger("flotta.contrib.kombu")
+MESSAGE_TTL_MS = 10_000
+UNREAD_MAX = 10_000
+PREFIX_CHARS_MAX = 100  # `fit_key` keeps at least this much of a routing key
+
+
+def _matches(pattern: str, routing_key: str) -> bool:
+    return re.fullmatch(pattern, routing_key, re.DOTALL) is not None
+
+
+class StoredExchange:
+    """Publishers need not know its type, because each binding is a pattern."""
+
+    def __init__(self, table: SharedTable, name: str) -> None:
+        self.name, self._table = name, table
+        tag = f"{{{hashlib.sha256(fit_key(name)).hexdigest()[:32]}}}"
+        self._bindings, self._subscribed, self._messages = tag + "bindings", tag + "subscribed", tag + "m/"
+
+    def set_binding(self, pattern: str, queue: str, *, is_bound: bool) -> None:
+        def change(t: flotta.Transaction[bytes]) -> None:
+            row = t.get(self._bindings)
+            bindings = {tuple(binding) for binding in json.loads(row.value)} if row else set()
+            if ((pattern, queue) in bindings) != is_bound:
+                t.put(self._bindings, json.dumps(sorted(bindings ^ {(pattern, queue)})))
+
+        self._table.run(lambda table: table.transact(change))
+
+    def route(self, routing_key: str, message: str | None) -> tuple[set[str], bool]:
+        """Sends `message`, if given, to the subscribers. Returns the matching queues, and whether it was sent."""
+        if message is None:
+            row, was_sent = self._table.run(lambda table: table.get(self._bindings)), False
+        else:
+            commit = self._table.table.conditional().if_exists(self._subscribed)
+            commit.put(fit_key(self._messages + routing_key), message, ttl_ms=MESSAGE_TTL_MS)
+            commit.get(self._bindings).otherwise().get(self._bindings)
+            outcome = self._table.run(lambda _: commit.commit())
+            row, was_sent = outcome.results[-1], outcome.succeeded
+        bindings = json.loads(row.value) if row else []
+        return {queue for pattern, queue in bindings if _matches(pattern, routing_key)}, was_sent
+
+    def watch(self, prefix: str) -> flotta.Watch[bytes]:
+        """Starts a watch of the messages whose routing keys have this prefix."""
+        if self._table.run(lambda table: table.get(self._subscribed)) is None:
+            self._table.table.put(self._subscribed, b"")
+        return self._table.table.watch(fit_key(self._messages + prefix[:PREFIX_CHARS_MAX])).__enter__()
+
+
+class ExchangeSubscription:
+    """A temporary queue in this process's memory. A thread for each binding fills `unread`, and calls `notify`."""
+
+    def __init__(self, notify: Callable[[], None]) -> None:
+        self.unread: deque[Any] = deque(maxlen=UNREAD_MAX)
+        self.error: Exception | None = None
+        self._notify = notify
+        self._watches: dict[tuple[str, str], flotta.Watch[bytes]] = {}
+
+    def bind(self, exchange: StoredExchange, pattern: str, prefix: str) -> None:
+        if (binding := (exchange.name, pattern)) not in self._watches:
+            self._watches[binding] = exchange.watch(prefix)
+            listen = partial(self._listen, binding, partial(exchange.watch, prefix))
+            threading.Thread(target=listen, name="flotta-watch", daemon=True).start()
+
+    def unbind(self, exchange: str, pattern: str) -> None:
+        if watch := self._watches.pop((exchange, pattern), None):
+            watch.close()
+
+    def stop(self) -> None:
+        for binding in list(self._watches):
+            self.unbind(*binding)
+
+    def _listen(self, binding: tuple[str, str], reopen: Callable[[], flotta.Watch[bytes]]) -> None:
+        try:
+            while watch := self._watches.get(binding):
+                try:
+                    for entry in (entry for change in watch for entry in change.entries):
+                        self._receive(binding, json.loads(entry.value))
+                    return
+                except flotta.CompactedError as error:  # no reason to reconnect, which would redeliver running tasks
+                    logger.warning("messages of exchange %r may have been missed: %s", binding[0], error)
+                    watch = reopen()
+                    if binding in self._watches:
+                        self._watches[binding] = watch
+                    else:
+                        watch.close()
+        except Exception as error:  # the channel raises it
+            self.error = error
+            self._notify()
+
+    def _receive(self, binding: tuple[str, str], message: Any) -> None:
+        routing_key = message["properties"]["delivery_info"]["routing_key"]
+        matching = (other for other in list(self._watches) if other[0] == binding[0] and _matches(other[1], routing_key))
+        if next(matching, None) == binding:  # once, however many bindings match
+            if len(self.unread) == UNREAD_MAX - 1:
+                logger.warning("%d messages of exchange %r are unread; dropping the oldest", UNREAD_MAX, binding[0])
+            self.unread.append(message)
+            self._notify()

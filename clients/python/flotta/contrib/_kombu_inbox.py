@@ -1,0 +1,136 @@
+"""Takes and acknowledges one queue's jobs for the kombu transport, in batches and in the background.
+
+Invariants: the lease lasts until every delivered job is settled or the channel closes, so tasks can finish during a warm
+shutdown. Only `close` waits for a thread and nothing takes a lock, because Celery cancels consumers in signal handlers.
+"""
+
+from __future__ import annotations
+
+import atexit
+import logging
+import os
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+
+import flotta
+from flotta._threads import new_waiter, wake
+
+logger = logging.getLogger("flotta.contrib.kombu")
+BATCH_MAX = 100
+ACK_INTERVAL_S = 0.02  # the first acknowledgement leaves at once; those within this time share the next request
+PAUSE_S_MIN, PAUSE_S_MAX = 0.01, 0.5
+SURPLUS_S = 0.5  # each queue takes the whole free capacity; jobs that do not fit by then go to other workers
+CLOSE_TIMEOUT_S = 15.0
+Jobs = list[flotta.Job[bytes]]
+
+
+def _drain(jobs: deque[flotta.Job[bytes]]) -> Iterator[flotta.Job[bytes]]:
+    with suppress(IndexError):
+        while True:
+            yield jobs.popleft()
+
+
+class JobInbox:
+    """With `capacity`, a thread takes that many jobs into `unread` whenever it is empty, and calls `notify`."""
+
+    def __init__(
+        self, consumer: flotta.Consumer[bytes], notify: Callable[[], None], capacity: Callable[[], int] | None
+    ) -> None:
+        self.consumer = consumer
+        self.unread: deque[flotta.Job[bytes]] = deque()
+        self.delivered: dict[str, flotta.Job[bytes]] = {}  # by delivery tag
+        self.error: Exception | None = None
+        self._notify, self._process = notify, os.getpid()
+        self._acks: deque[flotta.Job[bytes]] = deque()
+        self._take_waiter, self._ack_waiter = new_waiter(), new_waiter()
+        self._is_taking = capacity is not None
+        self._is_stopped = self._is_closing = False
+        self.thread = threading.Thread(target=self._acknowledge, name="flotta-ack", daemon=True)
+        self.thread.start()
+        if capacity:
+            threading.Thread(target=self._take, args=(capacity,), name="flotta-take", daemon=True).start()
+        atexit.register(self.close)
+
+    def deliver(self) -> Iterator[tuple[str, flotta.Job[bytes]]]:
+        """Moves unread jobs to `delivered`, one at a time, and yields each with its tag."""
+        for job in _drain(self.unread):
+            if job.is_held:
+                self.delivered[tag := f"{job.id}.{job.token}"] = job
+                self.resume()
+                yield tag, job
+
+    def settle(self, tag: str, send: Callable[[Jobs], Jobs] | None = None) -> None:
+        """Passes a delivered job to `send`, or acknowledges it in the background."""
+        if send:
+            self._send(send, [self.delivered[tag]])
+        else:
+            self._acks.append(self.delivered[tag])
+        del self.delivered[tag]
+        wake(self._ack_waiter)
+
+    def resume(self) -> None:
+        """The capacity may have grown."""
+        if self.unread:
+            self._notify()
+        else:
+            wake(self._take_waiter)
+
+    def stop(self) -> None:
+        if self._process == os.getpid():
+            self._is_stopped = True
+            self.consumer.stop()
+            wake(self._take_waiter)
+            wake(self._ack_waiter)
+
+    def close(self) -> None:
+        """Sends pending acknowledgements, and returns all other jobs to the queue."""
+        if self._process == os.getpid():
+            self._is_closing = True
+            self.stop()
+            self.thread.join(CLOSE_TIMEOUT_S)
+
+    def _take(self, capacity: Callable[[], int]) -> None:
+        suspects: Jobs = []
+        pause_s, taken_s = PAUSE_S_MIN, 0.0
+        try:
+            while not self._is_stopped:
+                if not self.unread and (count := capacity()) and not any(job.is_held for job in suspects):
+                    jobs = self.consumer.take(count)
+                    # A job that may be killing its workers must not use up the attempts of others.
+                    suspects = [job for job in jobs if job.attempt > max(1, job.attempts_max // 2)]
+                    pause_s, taken_s = PAUSE_S_MIN, time.monotonic()
+                    self.unread.extend(jobs)
+                    self._notify()
+                elif not self._take_waiter.acquire(timeout=pause_s):
+                    pause_s = min(2 * pause_s, PAUSE_S_MAX)
+                    self._notify()  # older versions of Celery pass on acknowledgements only when their loop wakes
+                    if not capacity() and time.monotonic() - taken_s > SURPLUS_S:
+                        self._send(self.consumer.release, list(_drain(self.unread)))
+        except Exception as error:  # the channel raises it
+            self.error = error
+            self._notify()
+        finally:
+            self._send(self.consumer.release, list(_drain(self.unread)))
+            self._is_taking = False
+            wake(self._ack_waiter)
+
+    def _acknowledge(self) -> None:
+        with self.consumer:
+            while self._is_taking or not self._is_stopped or (self.delivered and not self._is_closing):
+                self._ack_waiter.acquire()
+                if self._acks:
+                    self._send(self.consumer.ack, list(_drain(self._acks)))
+                    time.sleep(ACK_INTERVAL_S)
+            self._send(self.consumer.ack, list(_drain(self._acks)))
+            self._send(self.consumer.release, list(self.delivered.values()))
+        atexit.unregister(self.close)
+
+    def _send(self, send: Callable[[Jobs], Jobs], jobs: Jobs) -> None:
+        try:
+            if jobs and (lost := send(jobs)):
+                logger.warning("the lease on %d messages was lost, so they may be delivered again", len(lost))
+        except flotta.FlottaError as error:  # the consumer keeps trying
+            logger.warning("cannot yet acknowledge or return %d messages: %s", len(jobs), error)

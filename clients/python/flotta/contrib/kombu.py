@@ -1,0 +1,370 @@
+"""A kombu transport, which makes Flotta a Celery broker.
+
+A queue is a Flotta queue in the URL's table, and a job's body is kombu's JSON envelope. Exchanges have a table of their
+own, because a gateway that serves a watch receives every change of its shard.
+
+Invariants: callbacks run only in the thread that drains events. An outage does not disconnect a consumer, since a
+reconnect redelivers its running tasks.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import math
+import os
+import re
+import socket
+import sys
+import time
+from collections import OrderedDict
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import datetime, timedelta, timezone
+from functools import partial
+from importlib.metadata import version
+from typing import Any
+from urllib.parse import quote
+
+from amqp.protocol import queue_declare_ok_t
+from flotta_cluster.queue_rows import PRIORITY_MAX, queue_name_fault
+from kombu.transport import TRANSPORT_ALIASES, virtual
+from kombu.utils import json
+
+import flotta
+from flotta._threads import new_waiter, wake
+from flotta.contrib._kombu_exchanges import ExchangeSubscription, StoredExchange, logger
+from flotta.contrib._kombu_inbox import BATCH_MAX, JobInbox
+from flotta.contrib._tables import OUTAGE_ERRORS, fit_key, shared_table, warn_of_unknown_options
+from flotta.urls import parse_url
+
+TIMEOUT_MS = 10_000  # outlasts a failover
+OPTIONS = {"lease_ms": 30_000, "attempts_max": 20}  # a crash costs each prefetched task an attempt
+KOMBU_OPTIONS = ("max_retries", "interval_start", "interval_step", "interval_max", "connect_retries_timeout")
+EARLIEST_ZONE = timezone(timedelta(hours=14))
+Inbox = JobInbox | ExchangeSubscription
+
+# `celery report` and `inspect conf` resolve the URL without `broker_transport`.
+TRANSPORT_ALIASES.update(dict.fromkeys(("flotta", "flottas"), f"{__name__}:Transport"))
+
+
+def _queue_name(name: str) -> str:
+    if not queue_name_fault(name):
+        return name
+    return f"{quote(fit_key(name), safe='')[:100]}~{hashlib.sha256(fit_key(name)).hexdigest()[:32]}"
+
+
+def _delay_ms(eta: Any) -> int:
+    """The time until Celery's ETA. The worker checks it again, and knows the zone of a naive one."""
+    try:
+        due = datetime.fromisoformat(eta)
+    except (TypeError, ValueError):  # no ETA, or another application's header
+        return 0
+    return max(0, math.ceil((due.replace(tzinfo=due.tzinfo or EARLIEST_ZONE).timestamp() - time.time()) * 1000))
+
+
+class BrokerChannel(virtual.Channel):  # type: ignore[misc]
+    """Uses kombu's message format and exchange declarations, but not its polling or its restoring by copy."""
+
+    min_priority, max_priority = -PRIORITY_MAX, PRIORITY_MAX
+
+    def __init__(self, connection: Transport, **options: Any) -> None:
+        super().__init__(connection, **options)
+        self._transport = connection  # kombu clears `connection` on close
+        self._prefetch = 0
+        self.has_tasks = False  # whether it has delivered a Celery task
+        self._auto_delete: dict[str, bool] = {}  # such queues, and whether each is durable
+        self._subscriptions: dict[str, ExchangeSubscription] = {}
+        self._polled: dict[str, JobInbox] = {}
+        self._inboxes: list[JobInbox] = []  # also cancelled ones that still hold jobs
+        self._receivers: OrderedDict[str, tuple[Inbox, bool, Callable[[Any], object]]] = OrderedDict()
+
+    def queue_declare(self, queue: str | None = None, passive: bool = False, **options: Any) -> Any:
+        """Only a passive declaration counts the messages, since each producer declares its queues."""
+        queue = queue or f"amq.gen-{os.urandom(16).hex()}"
+        if options.get("auto_delete"):
+            self._auto_delete[queue] = bool(options.get("durable"))
+        return queue_declare_ok_t(queue, self._size(queue) if passive else 0, 0)
+
+    def _size(self, queue: str) -> int:
+        return self._transport.queue(queue).stats().ready
+
+    def _purge(self, queue: str) -> int:
+        return self._transport.queue(queue).purge()
+
+    def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any) -> None:
+        if queue in self._subscriptions:
+            self._subscriptions.pop(queue).stop()
+        elif not (if_empty and self._size(queue)):
+            for binding in list(self.state.queue_bindings(queue)):
+                self.queue_unbind(queue, binding.exchange, binding.routing_key)
+            self._purge(queue)
+        self._auto_delete.pop(queue, None)
+
+    def _pattern(self, exchange: str, routing_key: str) -> tuple[str, str]:
+        """A regular expression for the routing keys of a binding, and their common prefix."""
+        kind = self.typeof(exchange)
+        if kind.type == "topic":
+            return kind.key_to_pattern(routing_key), re.split(r"\.?[*#]", routing_key)[0]
+        return (".*", "") if kind.type == "fanout" else (re.escape(routing_key), routing_key)
+
+    def _is_temporary(self, queue: str, exchange: str) -> bool:
+        if exchange == "celeryev" or exchange.endswith(".pidbox"):  # also if declared durable: nothing would delete it
+            return True
+        kind, is_durable = self.typeof(exchange).type, self._auto_delete.get(queue)
+        return queue in self._auto_delete and (kind == "fanout" or (kind == "topic" and not is_durable))
+
+    def queue_bind(self, queue: str, exchange: str, routing_key: str = "", arguments: Any = None, **_: Any) -> None:
+        stored = StoredExchange(self._transport.exchanges, exchange)
+        pattern, prefix = self._pattern(exchange, routing_key)
+        if self._is_temporary(queue, exchange):
+            subscription = self._subscriptions.setdefault(queue, ExchangeSubscription(self._transport.notify))
+            subscription.bind(stored, pattern, prefix)
+        else:
+            stored.set_binding(pattern, queue, is_bound=True)
+            self.state.binding_declare(queue, exchange, routing_key, arguments)
+
+    def queue_unbind(self, queue: str, exchange: str, routing_key: str = "", **_: Any) -> None:
+        pattern = self._pattern(exchange, routing_key)[0]
+        if queue in self._subscriptions:
+            self._subscriptions[queue].unbind(exchange, pattern)
+        else:
+            StoredExchange(self._transport.exchanges, exchange).set_binding(pattern, queue, is_bound=False)
+            self.state.binding_delete(queue, exchange, routing_key)
+
+    def _next_delivery_tag(self) -> str:
+        return ""  # each delivery of a job gets its own
+
+    def basic_publish(self, message: Any, exchange: str, routing_key: str, **_: Any) -> None:
+        # kombu passes the same properties again when it retries.
+        headers, properties = message["headers"], dict(message["properties"])
+        message["properties"], transaction = properties, properties.pop("transaction", None)
+        self._inplace_augment_message(message, exchange, routing_key)
+        if properties.get("expiration") and "task" not in headers:  # a worker records that its task has expired
+            message["expires_s"] = time.time() + float(properties["expiration"]) / 1000
+        body, queues, was_sent = json.dumps(message), {routing_key}, False
+        if exchange:
+            stored = StoredExchange(self._transport.exchanges, exchange)
+            queues, was_sent = stored.route(routing_key, body if transaction is None else None)
+        if not queues and not was_sent and "task" in headers:
+            raise flotta.InvalidArgumentError(f"no queue is bound to exchange {exchange!r} for key {routing_key!r}")
+        delay_ms, priority = _delay_ms(headers.get("eta")), self._get_message_priority(message)
+        for queue in map(self._transport.queue, queues):
+            put = queue.put if transaction is None else partial(transaction.enqueue, queue)
+            put(body, delay_ms=delay_ms, priority=priority)
+
+    def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False) -> None:
+        self._prefetch = prefetch_count
+        self._resume()
+
+    def capacity(self) -> int:
+        """How many more jobs the prefetch count allows, up to a batch."""
+        if not self._prefetch:
+            return BATCH_MAX
+        return max(0, min(BATCH_MAX, self._prefetch - sum(len(inbox.delivered) for inbox in self._inboxes)))
+
+    def _resume(self) -> None:
+        for inbox, _, _ in list(self._receivers.values()):
+            if isinstance(inbox, JobInbox):
+                inbox.resume()
+
+    def _open_inbox(self, queue: str, capacity: Callable[[], int] | None) -> JobInbox:
+        consumer = self._transport.queue(queue).consume(lease_ms=self._transport.options["lease_ms"])
+        inbox = JobInbox(consumer, self._transport.notify, capacity)
+        self._inboxes = [*(other for other in self._inboxes if other.thread.is_alive()), inbox]
+        return inbox
+
+    def basic_consume(self, queue: str, no_ack: bool, callback: Any, consumer_tag: str, **_: Any) -> None:
+        inbox = self._subscriptions.get(queue) or self._open_inbox(queue, self.capacity)
+        self._receivers[consumer_tag] = (inbox, no_ack, callback)
+        self._transport.notify()
+
+    def basic_cancel(self, consumer_tag: str) -> None:
+        if receiver := self._receivers.pop(consumer_tag, None):
+            receiver[0].stop()
+
+    def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
+        if queue in self._subscriptions:
+            return self._next_message(self._subscriptions[queue], no_ack)
+        inbox = self._polled[queue] = self._polled.get(queue) or self._open_inbox(queue, None)
+        while jobs := inbox.consumer.take(timeout_ms=0):
+            inbox.unread.extend(jobs)
+            if message := self._next_message(inbox, no_ack):
+                return message
+        return None
+
+    def deliver_one(self) -> bool:
+        """Passes a message to a consumer, if there is one. The queues take turns."""
+        for tag, (inbox, no_ack, callback) in list(self._receivers.items()):
+            if inbox.error:
+                raise inbox.error
+            may_deliver = inbox.unread and (isinstance(inbox, ExchangeSubscription) or self.capacity())
+            if may_deliver and (message := self._next_message(inbox, no_ack)):
+                with suppress(KeyError):  # cancelled by a signal handler
+                    self._receivers.move_to_end(tag)
+                self.has_tasks |= "task" in message.headers
+                callback(message)
+                return True
+        return False
+
+    def _next_message(self, inbox: Inbox, no_ack: bool) -> Any:
+        if isinstance(inbox, ExchangeSubscription):
+            return self.Message(inbox.unread.popleft(), channel=self) if inbox.unread else None
+        for tag, job in inbox.deliver():
+            try:
+                envelope = json.loads(job.value)
+                envelope["properties"]["delivery_tag"] = tag
+                envelope["properties"]["delivery_info"]["redelivered"] = job.attempt > 1
+                message = self.Message(envelope, channel=self)
+                has_expired = envelope.get("expires_s", math.inf) < time.time()
+            except Exception as error:  # the body can be anything
+                logger.error("job %s is not a kombu message, and is now a dead letter: %r", job.id, error)
+                inbox.settle(tag, partial(inbox.consumer.bury, error=f"not a kombu message: {error!r}"))
+                continue
+            if no_ack or has_expired:
+                inbox.settle(tag)
+            if not has_expired:
+                return message
+        return None
+
+    def _holder(self, tag: str) -> JobInbox | None:
+        """None for a message that needs no acknowledgement, and after the channel has closed."""
+        return next((inbox for inbox in self._inboxes if tag in inbox.delivered), None)
+
+    def basic_ack(self, delivery_tag: str, multiple: bool = False) -> None:
+        if inbox := self._holder(delivery_tag):
+            inbox.settle(delivery_tag)
+            self._resume()
+
+    def basic_reject(self, delivery_tag: str, requeue: bool = False) -> None:
+        if inbox := self._holder(delivery_tag):
+            send = partial(inbox.consumer.retry, delay_ms=0) if requeue else partial(inbox.consumer.bury)
+            inbox.settle(delivery_tag, partial(send, error="rejected by its consumer"))
+            self._resume()
+
+    def basic_recover(self, requeue: bool = False) -> None:
+        for tag in [tag for inbox in self._inboxes for tag in list(inbox.delivered)]:
+            self.basic_reject(tag, requeue=True)
+
+    def close(self) -> None:
+        self._receivers.clear()
+        for subscription in self._subscriptions.values():
+            subscription.stop()
+        for inbox in self._inboxes:
+            inbox.close()
+        self._inboxes = []
+        super().close()
+
+
+class Transport(virtual.Transport):  # type: ignore[misc]
+    """Set `broker_transport` to `flotta.contrib.kombu:Transport`, and `broker_url` to `flotta://host:7000/table`."""
+
+    Channel = BrokerChannel
+    can_parse_url = True
+    driver_type = driver_name = "flotta"
+    implements = virtual.Transport.implements.extend(
+        asynchronous=True, exchange_type=frozenset({"direct", "topic", "fanout"})
+    )
+    # Reconnecting creates dropped tables and their bindings again, and outlasts a read-only table.
+    connection_errors = recoverable_connection_errors = (
+        *virtual.Transport.connection_errors,
+        *(*OUTAGE_ERRORS, flotta.NoTableError, flotta.PreconditionFailedError),
+    )
+
+    def __init__(self, client: Any, **options: Any) -> None:
+        super().__init__(client, **options)
+        if client.alt:
+            raise flotta.InvalidArgumentError("the broker takes one URL; list gateways as in flotta://a:7000,b:7000/jobs")
+        if (token := parse_url(client.hostname).token) is not None:  # `inspect stats` shows all but the password
+            client.hostname, client.password = re.sub(r"://[^?]*@", "://", client.hostname, count=1), token
+        self.options = OPTIONS | client.transport_options
+        self._waiter, self._turn = new_waiter(), 0
+        self._loop_wakeup: LoopWakeup | None = None
+        # These steps run only with the brokers that they list. Mingle passes revocations on to new workers.
+        for step in ("Mingle", "Gossip"):
+            if module := sys.modules.get(f"celery.worker.consumer.{step.lower()}"):
+                getattr(module, step).compatible_transports.add(self.driver_type)
+
+    def driver_version(self) -> str:
+        return version("flotta")
+
+    def as_uri(self, uri: str, include_password: bool = False, mask: str = "**") -> str:
+        if not (token := self.client.password):
+            return uri
+        return uri.replace("://", f"://:{quote(token, safe='') if include_password else mask}@", 1)
+
+    def establish_connection(self) -> Any:
+        url = self.as_uri(self.client.hostname, include_password=True)
+        if self.client.ssl:
+            raise flotta.InvalidArgumentError("broker_use_ssl is not supported; begin the URL with flottas:// for TLS")
+        warn_of_unknown_options("broker_transport_options", self.options, *OPTIONS, *KOMBU_OPTIONS)
+        self._jobs = shared_table(url, timeout_ms=TIMEOUT_MS, tags=True)
+        self.exchanges = self._jobs.sibling(f"{self._jobs.name}-exchanges")
+        self._jobs.run(lambda table: table.get("ready"))
+        return super().establish_connection()
+
+    def queue(self, name: str) -> flotta.Queue[bytes]:
+        attempts_max = self.options["attempts_max"]
+        return self._jobs.client.queue(_queue_name(name), table=self._jobs.name, attempts_max=attempts_max)
+
+    def notify(self) -> None:
+        """Wakes the thread that drains events. Any thread may call it."""
+        wake(self._waiter)
+        if wakeup := self._loop_wakeup:
+            wakeup.set()
+
+    def _deliver_one(self) -> bool:
+        self._turn = (self._turn + 1) % (len(self.channels) or 1)
+        return any(channel.deliver_one() for channel in self.channels[self._turn :] + self.channels[: self._turn])
+
+    def drain_events(self, connection: Any, timeout: float | None = None) -> None:
+        deadline, has_waited = time.monotonic() + (math.inf if timeout is None else timeout), False
+        while not self._deliver_one():
+            if (left_s := deadline - time.monotonic()) <= 0:
+                raise TimeoutError
+            # A worker without an event loop raises its prefetch count only between calls; older ones also acknowledge.
+            if has_waited and any(channel.has_tasks and not channel.capacity() for channel in self.channels):
+                return
+            has_waited = self._waiter.acquire(timeout=min(left_s, 1.0))
+
+    def register_with_event_loop(self, connection: Any, loop: Any) -> None:
+        self.unregister_from_event_loop(connection, loop)
+        self._loop_wakeup = LoopWakeup(loop, self._deliver_one)
+        self.notify()
+
+    def unregister_from_event_loop(self, connection: Any, loop: Any) -> None:
+        wakeup, self._loop_wakeup = self._loop_wakeup, None
+        if wakeup:
+            wakeup.close()
+
+    def close_connection(self, connection: Any) -> None:
+        super().close_connection(connection)
+        self.unregister_from_event_loop(connection, None)
+
+
+class LoopWakeup:
+    """Once set, makes kombu's event loop call `work` in each turn until that returns False (the self-pipe trick)."""
+
+    def __init__(self, loop: Any, work: Callable[[], bool]) -> None:
+        self._loop, self._work, self._process = loop, work, os.getpid()
+        self._reader, self._writer = socket.socketpair()
+        self._is_set = False
+        loop.add_reader(self._reader, self._run)
+
+    def set(self) -> None:
+        if not self._is_set:
+            self._is_set = True
+            with suppress(OSError):  # closed meanwhile
+                self._writer.send(b"!")
+
+    def _run(self) -> None:
+        if not self._work():
+            self._reader.recv(4096)
+            self._is_set = False
+            if self._work():  # it came while the flag was still set
+                self.set()
+
+    def close(self) -> None:
+        if self._process == os.getpid() and self._reader.fileno() in self._loop.readers:  # a child shares the poller
+            self._loop.remove(self._reader)
+        self._reader.close()
+        self._writer.close()
