@@ -1,7 +1,8 @@
-"""Adapts Celery's integration tests to another backend. They are not edited."""
+"""Adapts Celery's integration tests to another backend and broker. They are not edited."""
 
 import os
 
+import flotta.contrib.kombu  # noqa: F401 - registers the URL scheme
 import pytest
 from celery.app import backends
 

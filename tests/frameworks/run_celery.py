@@ -1,5 +1,8 @@
-"""Celery's integration tests of tasks and canvases, with Flotta as the backend and Redis as the broker; then three
-beats during fail-overs. CELERY_BACKEND=redis runs the integration tests with Redis as the backend, for comparison."""
+"""kombu's and Celery's integration tests, with Flotta as broker and backend; then real workers and beats under faults.
+
+Celery's test tasks keep their own records in Redis. For comparison, CELERY_BACKEND=redis and CELERY_BROKER=redis give
+it those roles in Celery's tests.
+"""
 
 from __future__ import annotations
 
@@ -15,14 +18,18 @@ from typing import TYPE_CHECKING
 from xml.etree import ElementTree
 
 import beats_in_failovers
+import workers_in_faults
 from redis_process import redis_server
 
-from scripts.test_frameworks import Counts
+from scripts.free_ports import free_address
+from scripts.test_frameworks import MODULES, Counts
 
 if TYPE_CHECKING:
     from scripts.test_frameworks import Environment
 
 CELERY = "celery==5.7.0"
+KOMBU = "kombu==5.7.0"
+KOMBU_LEFT_OUT = 16  # see kombu_suites.py
 SHARES = 5
 LEFT_OUT = {
     "test_chord::test_redis_subscribed_channels_leak": "counts the Redis backend's subscriptions",
@@ -32,26 +39,42 @@ LEFT_OUT = {
     "test_task_redis_result_backend::test_asyncresult_get_cancels_subscription": "expects a Redis subscription",
     "test_task_replacement::test_replaced_task_nesting_level_0": "clears its flag after the worker may have set it",
 }
+LEFT_OUT_AS_BROKER = {"test_Inspect::test_scheduled": "a task with an ETA waits in the queue, not in a worker"}
 # These give 50 tasks two seconds, or the worker's log 10 ms, so they do not run beside the others.
 ALONE = "(test_mutable_errback_called_by_chord_from_group_fail_multiple_on_body_failure or test_trace_log_arguments)"
 
 
 def requirements(python: tuple[int, int]) -> list[str]:
     tools = ["pytest==9.2.0", "pytest-rerunfailures==16.7", "pytest-timeout==2.4.0"]
-    return [CELERY, "kombu==5.7.0", "billiard==4.3.2", "redis==8.2.1", *tools]
+    return [CELERY, KOMBU, "billiard==4.3.2", "gevent==26.9.0", "redis==8.2.1", *tools]
 
 
 def run(environment: Environment) -> Iterator[Counts]:
+    yield kombu_tests(environment)
     yield integration_tests(environment)
+    asyncio.run(workers_in_faults.check(environment))
+    yield Counts("celery: workers in faults", passed=len(workers_in_faults.SCENARIOS))
     with redis_server() as port:
         asyncio.run(beats_in_failovers.check(environment, port))
     yield Counts("celery: three beats in fail-overs", passed=1)
 
 
+def kombu_tests(environment: Environment) -> Counts:
+    folder = environment.folder / "kombu-tests"
+    shutil.copytree(environment.source(KOMBU) / "t", folder / "t", dirs_exist_ok=True)
+    shutil.copy(MODULES / "kombu_suites.py", folder)
+    (folder / "pytest.ini").touch()
+    with environment.dev() as url:
+        urls = {"BROKER_URL": f"{url}/kombu", "DEAD_URL": f"flotta://{free_address()}/kombu?timeout_ms=100"}
+        words = ("-c", "pytest.ini", "-q", "--tb=short", "kombu_suites.py")
+        return environment.pytest("kombu: transport", *words, cwd=folder, left_out=KOMBU_LEFT_OUT, **urls)
+
+
 def integration_tests(environment: Environment) -> Counts:
     source = environment.source(CELERY)
     with_redis = os.environ.get("CELERY_BACKEND") == "redis"
-    left_out = {} if with_redis else LEFT_OUT
+    redis_is_broker = os.environ.get("CELERY_BROKER") == "redis"
+    left_out = ({} if with_redis else LEFT_OUT) | ({} if redis_is_broker else LEFT_OUT_AS_BROKER)
 
     def run_share(share: int, shares: int, selection: str) -> list[str]:
         own = copy.copy(environment)
@@ -60,14 +83,14 @@ def integration_tests(environment: Environment) -> Counts:
         shutil.copytree(source / "t", own.folder / "t", dirs_exist_ok=True)
         shutil.copy(source / "pyproject.toml", own.folder)
         with redis_server() as port:
-            broker = f"redis://127.0.0.1:{port}"
+            redis = f"redis://127.0.0.1:{port}"
             counts = own.pytest(
                 "",
                 *("-c", "pyproject.toml", "-p", "celery.contrib.pytest", "-p", "celery_plugin", "-k", selection),
                 *("-q", "-rfER", "--tb=short", "--show-capture=no", "--disable-warnings"),
-                *("t/integration/test_canvas.py", "t/integration/test_tasks.py"),
-                TEST_BROKER=broker,
-                TEST_BACKEND=broker if with_redis else f"redislike+{url}/celery",
+                *("t/integration/test_canvas.py", "t/integration/test_tasks.py", "t/integration/test_inspect.py"),
+                TEST_BROKER=redis if redis_is_broker else f"{url}/{own.folder.name}",
+                TEST_BACKEND=redis if with_redis else f"redislike+{url}/celery",
                 REDIS_HOST="127.0.0.1",
                 REDIS_PORT=str(port),
                 WORKER_LOGLEVEL="INFO",  # two tests read the worker's log
@@ -81,7 +104,9 @@ def integration_tests(environment: Environment) -> Counts:
         totals = Counter(run_share(0, 1, ALONE))
         for outcomes in pool.map(lambda share: run_share(share, SHARES, f"not {ALONE}"), range(SHARES)):
             totals.update(outcomes)
-    return Counts("celery: tasks and canvases", totals["passed"], totals["failed"], totals["skipped"], len(left_out))
+    return Counts(
+        "celery: tasks, canvas, inspect", totals["passed"], totals["failed"], totals["skipped"], len(left_out)
+    )
 
 
 def _outcomes(report: Path) -> list[str]:

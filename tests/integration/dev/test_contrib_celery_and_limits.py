@@ -32,7 +32,6 @@ PATIENT = "?timeout_ms=30000"
 WITH_A_WORKER = """
 import doctest, sys, tasks
 from celery.contrib.testing.worker import start_worker
-tasks.app.conf.broker_transport_options = {"polling_interval": 0.02}
 with start_worker(tasks.app, perform_ping_check=False):
     results = doctest.testfile("examples.txt", module_relative=False)
 sys.exit(results.failed or not results.attempted)
@@ -53,7 +52,7 @@ def gateway(server: Dev) -> str:
 
 def examples(page: str, language: str, gateway: str) -> str:
     blocks = re.findall(rf"^```{language}\n(.*?)^```", (DOCS / page).read_text(), re.MULTILINE | re.DOTALL)
-    return re.sub(r"localhost:7000(/\w+)", rf"{gateway}\1{PATIENT}", "\n".join(blocks))
+    return re.sub(r"localhost:7000(/\w+)?", rf"{gateway}\1{PATIENT}", "\n".join(blocks))
 
 
 def application(url: str, **settings: object) -> celery.Celery:
@@ -63,13 +62,13 @@ def application(url: str, **settings: object) -> celery.Celery:
 
 
 def test_celery_page_examples_work(gateway: str, tmp_path: Path) -> None:
-    module = examples("celery.md", "python", gateway).replace("redis://localhost:6379", "memory://")
+    module = examples("celery.md", "python", gateway)
     (tmp_path / "tasks.py").write_text(module)
     (tmp_path / "examples.txt").write_text(examples("celery.md", "pycon", gateway))
     subprocess.run([sys.executable, "-c", WITH_A_WORKER], cwd=tmp_path, check=True, timeout=100)
 
 
-@pytest.mark.parametrize("framework", ["celery", "limits"])
+@pytest.mark.parametrize("framework", ["celery", "kombu", "limits"])
 def test_the_adapter_passes_its_checks(framework: str, gateway: str) -> None:
     checks = DOCS.parent / "tests" / "frameworks" / f"{framework}_checks.py"
     subprocess.run([sys.executable, "-W", "error", checks, f"flotta://{gateway}"], check=True, timeout=100)

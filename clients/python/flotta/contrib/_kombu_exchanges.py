@@ -114,7 +114,9 @@ class ExchangeSubscription:
 
     def _receive(self, binding: tuple[str, str], message: Any) -> None:
         routing_key = message["properties"]["delivery_info"]["routing_key"]
-        matching = (other for other in list(self._watches) if other[0] == binding[0] and _matches(other[1], routing_key))
+        matching = (
+            other for other in list(self._watches) if other[0] == binding[0] and _matches(other[1], routing_key)
+        )
         if next(matching, None) == binding:  # once, however many bindings match
             if len(self.unread) == UNREAD_MAX - 1:
                 logger.warning("%d messages of exchange %r are unread; dropping the oldest", UNREAD_MAX, binding[0])

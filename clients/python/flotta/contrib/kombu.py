@@ -21,7 +21,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime, timedelta, timezone
 from functools import partial
-from importlib.metadata import version
 from typing import Any
 from urllib.parse import quote
 
@@ -273,7 +272,9 @@ class Transport(virtual.Transport):  # type: ignore[misc]
     def __init__(self, client: Any, **options: Any) -> None:
         super().__init__(client, **options)
         if client.alt:
-            raise flotta.InvalidArgumentError("the broker takes one URL; list gateways as in flotta://a:7000,b:7000/jobs")
+            raise flotta.InvalidArgumentError(
+                "the broker takes one URL; list gateways as in flotta://a:7000,b:7000/jobs"
+            )
         if (token := parse_url(client.hostname).token) is not None:  # `inspect stats` shows all but the password
             client.hostname, client.password = re.sub(r"://[^?]*@", "://", client.hostname, count=1), token
         self.options = OPTIONS | client.transport_options
@@ -285,7 +286,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]
                 getattr(module, step).compatible_transports.add(self.driver_type)
 
     def driver_version(self) -> str:
-        return version("flotta")
+        return flotta.__version__
 
     def as_uri(self, uri: str, include_password: bool = False, mask: str = "**") -> str:
         if not (token := self.client.password):

@@ -1,0 +1,197 @@
+"""The broker's behaviour that kombu's and Celery's own tests do not cover: kombu_checks.py URL. CI runs it too."""
+
+import logging
+import os
+import sys
+import time
+import unittest
+import warnings
+from datetime import UTC, datetime, timedelta
+
+import flotta
+from celery import Celery
+from kombu import Connection, Exchange, Queue, binding
+from kombu.common import Broadcast
+
+URL = sys.argv.pop(1)
+BROKER = f"{URL}/broker?timeout_ms=30000"
+TRANSPORT = "flotta.contrib.kombu:Transport"
+
+
+def wait_until(condition):
+    deadline = time.monotonic() + 30
+    while not condition():
+        assert time.monotonic() < deadline, "the condition never held"
+        time.sleep(0.02)
+
+
+class Checks(unittest.TestCase):
+    def setUp(self):
+        self.name = self.id().rpartition(".")[2]
+        self.client = self.enterContext(flotta.Client(URL, timeout_ms=30_000))
+        self.jobs = self.client.queue(self.name, table="broker")
+        self.connection = self.connect()
+        self.producer = self.connect().Producer(routing_key=self.name)
+        self.app = self.enterContext(Celery(broker=BROKER, broker_transport=TRANSPORT, task_default_queue=self.name))
+        self.received = []
+
+    def connect(self, url=BROKER, **options):
+        return self.enterContext(Connection(url, transport=TRANSPORT, transport_options=options))
+
+    def consume(self, *queues, **options):
+        consumer = self.connection.Consumer(queues or [Queue(self.name)], on_message=self.received.append, **options)
+        consumer.consume()
+        return consumer
+
+    def receive(self):
+        while not self.received:
+            self.connection.drain_events(timeout=30)
+        return self.received.pop()
+
+    def publish(self, *bodies, **options):
+        for body in bodies:
+            self.producer.publish(body, **options)
+
+    def test_higher_priorities_come_first(self):
+        for priority in (0, 255, 3):
+            self.publish(priority, priority=priority)
+        self.consume(no_ack=True)
+        self.assertEqual([self.receive().payload for _ in range(3)], [255, 3, 0])
+
+    def test_eta_task_waits_in_the_queue(self):
+        tomorrow = datetime.now(UTC) + timedelta(days=1)
+        for eta in (tomorrow, tomorrow.replace(tzinfo=None)):
+            self.app.send_task("later", eta=eta)
+        self.app.send_task("soon", countdown=0.05)
+        self.consume()
+        self.assertEqual(self.receive().headers["task"], "soon")
+        self.assertEqual(self.jobs.stats().delayed, 2)
+        self.assertEqual(self.app.control.purge(), 2)
+
+    def test_task_is_sent_only_if_its_transaction_commits(self):
+        def send(t, name):
+            t.put("order", name)
+            self.app.send_task(name, transaction=t)
+            if name == "aborted":
+                raise LookupError
+
+        self.assertRaises(LookupError, self.client.transact, lambda t: send(t, "aborted"))
+        self.client.transact(lambda t: send(t, "committed"))
+        self.consume()
+        self.assertEqual(self.receive().headers["task"], "committed")
+
+    def test_cancel_keeps_delivered_messages_and_close_returns_the_rest(self):
+        self.publish(1, 2, 3)
+        consumer = self.consume(prefetch_count=2)
+        first, _ = self.receive(), self.receive()
+        consumer.cancel()
+        self.assertEqual(self.jobs.stats().running, 2)
+        first.ack()
+        self.connection.close()
+        self.assertEqual([job.attempts for job in self.jobs.peek()], [0, 0])
+        self.assertEqual(self.jobs.stats().consumers, 0)
+
+    def test_prefetch_count_is_shared_by_queues(self):
+        self.publish(1)
+        self.publish(2, routing_key="second")
+        self.consume(Queue(self.name), Queue("second"), prefetch_count=1)
+        queues = [self.jobs, self.client.queue("second", table="broker")]
+        wait_until(lambda: sum(queue.stats().running for queue in queues) == 2)
+        first = self.receive()
+        self.assertRaises(TimeoutError, self.connection.drain_events, timeout=0)
+        wait_until(lambda: sum(queue.stats().ready for queue in queues) == 1)
+        first.ack()
+        self.assertEqual({first.payload, self.receive().payload}, {1, 2})
+
+    def test_bad_messages_become_dead_letters(self):
+        self.jobs.put(b"\xff")
+        self.jobs.put(b"[]")
+        self.connect(attempts_max=2).Producer().publish("requeued", routing_key=self.name)
+        self.publish("rejected")
+        queue = Queue(self.name, channel=self.connection.default_channel)
+        for redelivered in (False, True):
+            message = queue.get()
+            self.assertEqual((message.payload, message.delivery_info["redelivered"]), ("requeued", redelivered))
+            message.requeue()
+        queue.get().reject()
+        self.assertIsNone(queue.get())
+        self.assertEqual(len(self.jobs.dead()), 4)
+
+    def test_any_name_works(self):
+        names = ["a/{b}", " é\n", "x" * 2_000, "x" * 2_001]
+        self.consume(*(Queue(name, Exchange(name), name) for name in names))
+        for name in names:
+            self.publish(name, exchange=name, routing_key=name)
+            self.assertEqual(self.receive().payload, name)
+
+    def test_task_without_a_bound_queue_is_refused(self):
+        queue = Queue(self.name, Exchange(self.name, "topic"), "a.*", channel=self.connection.default_channel)
+        queue.declare()
+        options = {"exchange": self.name, "routing_key": "a.b", "headers": {"task": "t"}}
+        self.publish(1, **options)
+        self.assertEqual(queue.queue_declare(passive=True).message_count, 1)
+        queue.delete()
+        with self.assertRaisesRegex(flotta.InvalidArgumentError, "no queue is bound"):
+            self.publish(2, **options)
+
+    def test_temporary_queues_get_each_message_once_and_store_nothing(self):
+        topic, table = Exchange("news", "topic"), self.client.table("broker-exchanges")
+
+        def subscribe(name):
+            bindings = [binding(topic, "a.*"), binding(topic, "*.b")]
+            self.consume(Broadcast("all"), Queue(name, bindings, durable=False, auto_delete=True))
+
+        def permanent_rows():
+            return [row for row in table.scan() if not row.expire_time_ms]
+
+        subscribe("first")
+        rows = permanent_rows()
+        subscribe("second")
+        for key in ("a.b", "a.b", "c.c", "c.b"):
+            self.publish(key, exchange="news", routing_key=key)
+        self.publish("all", exchange="all")
+        self.assertCountEqual([self.receive().payload for _ in range(8)], ["a.b", "a.b", "c.b", "all"] * 2)
+        self.assertRaises(TimeoutError, self.connection.drain_events, timeout=0)
+        self.assertEqual(permanent_rows(), rows)
+
+    def test_forked_child_leaves_its_parents_messages_alone(self):
+        self.publish(1)
+        self.consume()
+        self.receive()
+        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # about forking with threads
+            child = os.fork()
+        if not child:
+            try:
+                self.connection.close()
+                self.publish(2)
+            finally:
+                os._exit(0)
+        os.waitpid(child, 0)
+        self.assertEqual(self.receive().payload, 2)
+        self.assertEqual(self.jobs.stats().running, 2)
+
+    def test_reports_hide_the_token(self):
+        gateways = ",".join([URL.removeprefix("flotta://")] * 2)
+        self.app.conf.broker_url = f"flotta://s3cret%2F@{gateways}/broker"
+        connection = self.app.connection().clone()
+        stats = connection.info() | {"password": None}  # as `inspect stats` does
+        self.assertNotIn("s3cret", f"{connection} {stats} {self.app.bugreport()}")
+        self.assertEqual(connection.as_uri(include_password=True), f"flotta://:s3cret%2F@{gateways}/broker")
+
+    def test_bad_settings_are_named(self):
+        for connection, text in (
+            (self.connect(URL), "must name a table"),
+            (self.connect(f"{BROKER};{BROKER}"), "one URL"),
+            (self.connect().clone(ssl=True), "flottas://"),
+            (self.connect(lease_ms=1), "lease_ms"),
+            (self.connect(attempts_max=0), "attempts_max"),
+        ):
+            with self.assertRaisesRegex(flotta.InvalidArgumentError, text):
+                connection.default_channel.basic_get(self.name)
+        with self.assertWarnsRegex(UserWarning, "ignores visibility_timeout"):
+            self.connect(visibility_timeout=60).connect()
+
+
+if __name__ == "__main__":
+    logging.disable(logging.ERROR)
+    unittest.main()

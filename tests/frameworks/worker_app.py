@@ -1,0 +1,27 @@
+"""A Celery application whose task records in a file when it starts and ends."""
+
+import os
+import time
+from pathlib import Path
+
+from celery import Celery
+
+app = Celery(broker=os.environ["BROKER_URL"], broker_transport="flotta.contrib.kombu:Transport")
+app.conf.broker_transport_options = {"lease_ms": int(os.environ["LEASE_MS"])}
+app.conf.task_acks_late = app.conf.task_reject_on_worker_lost = True
+FOLDER = Path(os.environ["RECORDS"])
+
+
+def record(line):
+    with (FOLDER / "records").open("a") as file:
+        file.write(line + "\n")
+
+
+@app.task(name="work")
+def work(name, gated=False, crash=False):
+    record(f"start {name}")
+    if crash:
+        os._exit(1)
+    while gated and not (FOLDER / name).exists():
+        time.sleep(0.05)
+    record(f"end {name}")
