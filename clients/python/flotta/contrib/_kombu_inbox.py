@@ -1,6 +1,6 @@
 """Takes and acknowledges one queue's jobs for the kombu transport, in batches and in the background.
 
-Invariants: the lease lasts until every delivered job is settled or the channel closes, so tasks can finish during a warm
+Invariants: the lease lasts until every delivered job is settled or the channel closes, so tasks can finish in a warm
 shutdown. Only `close` waits for a thread and nothing takes a lock, because Celery cancels consumers in signal handlers.
 """
 
@@ -57,7 +57,7 @@ class JobInbox:
     def deliver(self) -> Iterator[tuple[str, flotta.Job[bytes]]]:
         """Moves unread jobs to `delivered`, one at a time, and yields each with its tag."""
         for job in _drain(self.unread):
-            if job.is_held:
+            if job.is_held:  # otherwise the consumer returns it
                 self.delivered[tag := f"{job.id}.{job.token}"] = job
                 self.resume()
                 yield tag, job

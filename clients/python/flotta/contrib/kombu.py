@@ -137,6 +137,8 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
         # kombu passes the same properties again when it retries.
         headers, properties = message["headers"], dict(message["properties"])
         message["properties"], transaction = properties, properties.pop("transaction", None)
+        if transaction is not None and not isinstance(transaction, flotta.Transaction):
+            raise flotta.InvalidArgumentError("transaction must be the argument of a Client.transact function")
         self._inplace_augment_message(message, exchange, routing_key)
         if properties.get("expiration") and "task" not in headers:  # a worker records that its task has expired
             message["expires_s"] = time.time() + float(properties["expiration"]) / 1000
@@ -148,8 +150,11 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
             raise flotta.InvalidArgumentError(f"no queue is bound to exchange {exchange!r} for key {routing_key!r}")
         delay_ms, priority = _delay_ms(headers.get("eta")), self._get_message_priority(message)
         for queue in map(self._transport.queue, queues):
-            put = queue.put if transaction is None else partial(transaction.enqueue, queue)
-            put(body, delay_ms=delay_ms, priority=priority)
+            if transaction is None:
+                queue.put(body, delay_ms=delay_ms, priority=priority)
+            else:
+                queue._calls = transaction._calls.of_table(queue.table)  # it belongs to the application's client
+                transaction.enqueue(queue, body, delay_ms=delay_ms, priority=priority)
 
     def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False) -> None:
         self._prefetch = prefetch_count
