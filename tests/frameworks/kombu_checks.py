@@ -154,6 +154,14 @@ class Checks(unittest.TestCase):
         self.assertRaises(TimeoutError, self.connection.drain_events, timeout=0)
         self.assertEqual(permanent_rows(), rows)
 
+    def test_events_keep_their_order_and_are_flushed_on_close(self):
+        self.consume(self.app.events.Receiver(self.connection).queue)
+        with self.connect() as connection:
+            dispatcher = self.app.events.Dispatcher(connection, buffer_while_offline=False)
+            for number in range(300):
+                dispatcher.send(f"task-{number % 3}", number=number)
+        self.assertEqual([self.receive().payload["number"] for _ in range(300)], list(range(300)))
+
     def test_forked_child_leaves_its_parents_messages_alone(self):
         self.publish(1)
         self.consume()

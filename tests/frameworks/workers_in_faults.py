@@ -157,7 +157,7 @@ def failovers_lose_and_repeat_nothing(fleet: Fleet) -> None:
     leader = fleet.cluster.admin_sync("GET", "/admin/tables/jobs")[1]["shards"][0]["leader"]
     for number in range(600):
         fleet.send(number)
-        if victim := {200: leader, 400: "gateway-1"}.get(number):
+        if victim := {200: leader, 400: "gateway"}.get(number):
             fleet.cluster.kill(victim)
     finish()
     fleet.expect("long", *range(600))

@@ -4,30 +4,36 @@
 |---|---|
 | `bindings` | a JSON list of [regular expression for routing keys, queue] |
 | `subscribed` | empty: the exchange has had a subscriber |
-| `m/<routing key>` | the latest message, with a TTL. A watch delivers every version |
+| `m/<routing key><position in its batch>` | the latest message, with a TTL. A watch delivers every version |
 
 Invariant: a subscription stores nothing of its own, so a killed subscriber leaves no rows.
 """
 
 from __future__ import annotations
 
+import atexit
 import hashlib
 import json
 import logging
+import os
 import re
 import threading
+import time
 from collections import deque
 from collections.abc import Callable
 from functools import partial
 from typing import Any
 
 import flotta
+from flotta._threads import new_waiter, wake
 from flotta.contrib._tables import SharedTable, fit_key
 
 logger = logging.getLogger("flotta.contrib.kombu")
 MESSAGE_TTL_MS = 10_000
 UNREAD_MAX = 10_000
-PREFIX_CHARS_MAX = 100  # `fit_key` keeps at least this much of a routing key
+KEY_CHARS_MAX = 100  # of a routing key in a row's key; the message has all of it
+EVENTS_PER_COMMIT = 256  # a position is one byte
+EVENT_INTERVAL_S, FLUSH_TIMEOUT_S = 0.02, 5.0
 
 
 def _matches(pattern: str, routing_key: str) -> bool:
@@ -51,15 +57,21 @@ class StoredExchange:
 
         self._table.run(lambda table: table.transact(change))
 
+    def publish(self, messages: list[tuple[str, str]]) -> flotta.Outcome:
+        """Sends pairs of routing key and message to the subscribers. The last result is the row of the bindings."""
+        commit = self._table.table.conditional().if_exists(self._subscribed)
+        for position, (routing_key, message) in enumerate(messages):
+            key = fit_key(self._messages + routing_key[:KEY_CHARS_MAX]) + bytes([position])
+            commit.put(key, message, ttl_ms=MESSAGE_TTL_MS)
+        commit.get(self._bindings).otherwise().get(self._bindings)
+        return self._table.run(lambda _: commit.commit())
+
     def route(self, routing_key: str, message: str | None) -> tuple[set[str], bool]:
         """Sends `message`, if given, to the subscribers. Returns the matching queues, and whether it was sent."""
         if message is None:
             row, was_sent = self._table.run(lambda table: table.get(self._bindings)), False
         else:
-            commit = self._table.table.conditional().if_exists(self._subscribed)
-            commit.put(fit_key(self._messages + routing_key), message, ttl_ms=MESSAGE_TTL_MS)
-            commit.get(self._bindings).otherwise().get(self._bindings)
-            outcome = self._table.run(lambda _: commit.commit())
+            outcome = self.publish([(routing_key, message)])
             row, was_sent = outcome.results[-1], outcome.succeeded
         bindings = json.loads(row.value) if row else []
         return {queue for pattern, queue in bindings if _matches(pattern, routing_key)}, was_sent
@@ -68,7 +80,42 @@ class StoredExchange:
         """Starts a watch of the messages whose routing keys have this prefix."""
         if self._table.run(lambda table: table.get(self._subscribed)) is None:
             self._table.table.put(self._subscribed, b"")
-        return self._table.table.watch(fit_key(self._messages + prefix[:PREFIX_CHARS_MAX])).__enter__()
+        return self._table.table.watch(fit_key(self._messages + prefix[:KEY_CHARS_MAX])).__enter__()
+
+
+class EventBatcher:
+    """Publishes Celery's events in the background. Otherwise each would stall its worker for a commit, and on a full
+    disk for a whole timeout, just when the worker should drain the queue."""
+
+    def __init__(self, exchange: StoredExchange) -> None:
+        self.process = os.getpid()
+        self._unsent: deque[tuple[str, str]] = deque(maxlen=UNREAD_MAX)
+        self._waiter, self._is_closed = new_waiter(), False
+        self._thread = threading.Thread(target=self._send, args=(exchange,), name="flotta-events", daemon=True)
+        self._thread.start()
+        atexit.register(self.close)
+
+    def add(self, routing_key: str, message: str) -> None:
+        self._unsent.append((routing_key, message))
+        wake(self._waiter)
+
+    def close(self) -> None:
+        atexit.unregister(self.close)
+        if self.process == os.getpid():
+            self._is_closed = True
+            wake(self._waiter)
+            self._thread.join(FLUSH_TIMEOUT_S)
+
+    def _send(self, exchange: StoredExchange) -> None:
+        while not self._is_closed or self._unsent:
+            if count := min(len(self._unsent), EVENTS_PER_COMMIT):
+                try:
+                    exchange.publish([self._unsent.popleft() for _ in range(count)])
+                except flotta.FlottaError as error:
+                    logger.warning("%d events may be lost: %s", count, error)
+                time.sleep(EVENT_INTERVAL_S)
+            else:
+                self._waiter.acquire()
 
 
 class ExchangeSubscription:
@@ -98,8 +145,9 @@ class ExchangeSubscription:
         try:
             while watch := self._watches.get(binding):
                 try:
-                    for entry in (entry for change in watch for entry in change.entries):
-                        self._receive(binding, json.loads(entry.value))
+                    for change in watch:
+                        for entry in sorted(change.entries, key=lambda entry: entry.key[-1]):
+                            self._receive(binding, json.loads(entry.value))
                     return
                 except flotta.CompactedError as error:  # no reason to reconnect, which would redeliver running tasks
                     logger.warning("messages of exchange %r may have been missed: %s", binding[0], error)

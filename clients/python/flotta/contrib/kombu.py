@@ -31,7 +31,7 @@ from kombu.utils import json
 
 import flotta
 from flotta._threads import new_waiter, wake
-from flotta.contrib._kombu_exchanges import ExchangeSubscription, StoredExchange, logger
+from flotta.contrib._kombu_exchanges import EventBatcher, ExchangeSubscription, StoredExchange, logger
 from flotta.contrib._kombu_inbox import BATCH_MAX, JobInbox
 from flotta.contrib._tables import OUTAGE_ERRORS, fit_key, shared_table, warn_of_unknown_options
 from flotta.urls import parse_url
@@ -39,6 +39,7 @@ from flotta.urls import parse_url
 TIMEOUT_MS = 10_000  # outlasts a failover
 OPTIONS = {"lease_ms": 30_000, "attempts_max": 20}  # a crash costs each prefetched task an attempt
 KOMBU_OPTIONS = ("max_retries", "interval_start", "interval_step", "interval_max", "connect_retries_timeout")
+EVENTS = "celeryev"  # Celery's exchange
 EARLIEST_ZONE = timezone(timedelta(hours=14))
 Inbox = JobInbox | ExchangeSubscription
 
@@ -107,7 +108,7 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
         return (".*", "") if kind.type == "fanout" else (re.escape(routing_key), routing_key)
 
     def _is_temporary(self, queue: str, exchange: str) -> bool:
-        if exchange == "celeryev" or exchange.endswith(".pidbox"):  # also if declared durable: nothing would delete it
+        if exchange == EVENTS or exchange.endswith(".pidbox"):  # also if declared durable: nothing would delete it
             return True
         kind, is_durable = self.typeof(exchange).type, self._auto_delete.get(queue)
         return queue in self._auto_delete and (kind == "fanout" or (kind == "topic" and not is_durable))
@@ -143,6 +144,9 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
         if properties.get("expiration") and "task" not in headers:  # a worker records that its task has expired
             message["expires_s"] = time.time() + float(properties["expiration"]) / 1000
         body, queues, was_sent = json.dumps(message), {routing_key}, False
+        if exchange == EVENTS:
+            self._transport.send_event(routing_key, body)
+            return
         if exchange:
             stored = StoredExchange(self._transport.exchanges, exchange)
             queues, was_sent = stored.route(routing_key, body if transaction is None else None)
@@ -285,6 +289,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         self.options = OPTIONS | client.transport_options
         self._waiter, self._turn = new_waiter(), 0
         self._loop_wakeup: LoopWakeup | None = None
+        self._events: EventBatcher | None = None
         # These steps run only with the brokers that they list. Mingle passes revocations on to new workers.
         for step in ("Mingle", "Gossip"):
             if module := sys.modules.get(f"celery.worker.consumer.{step.lower()}"):
@@ -311,6 +316,11 @@ class Transport(virtual.Transport):  # type: ignore[misc]
     def queue(self, name: str) -> flotta.Queue[bytes]:
         attempts_max = self.options["attempts_max"]
         return self._jobs.client.queue(_queue_name(name), table=self._jobs.name, attempts_max=attempts_max)
+
+    def send_event(self, routing_key: str, message: str) -> None:
+        if self._events is None or self._events.process != os.getpid():
+            self._events = EventBatcher(StoredExchange(self.exchanges, EVENTS))
+        self._events.add(routing_key, message)
 
     def notify(self) -> None:
         """Wakes the thread that drains events. Any thread may call it."""
@@ -345,6 +355,8 @@ class Transport(virtual.Transport):  # type: ignore[misc]
     def close_connection(self, connection: Any) -> None:
         super().close_connection(connection)
         self.unregister_from_event_loop(connection, None)
+        if self._events:
+            self._events.close()
 
 
 class LoopWakeup:
