@@ -9,9 +9,11 @@ from typing import Any
 from flotta_cluster.namespace_rows import HELD_BOUNDS
 from flotta_cluster.namespaces import LOCK_NAMESPACE
 from flotta_proto.flotta import cross_shard_pb2, locks_pb2, storage_pb2, txn_pb2
+from flotta_proto.flotta.queues_pb2 import TakeRequest
 from flotta_runtime.armada_rows import Packer
 from matrix_cluster import IDLE_STEPS, INDEX, NAMESPACE, NOT_HERE, OPEN_TABLE, ROW, SECRET, TABLE, VALUE, MatrixCluster
 from matrix_table import Row
+from queue_steps import MAIL, enqueue, job, lease
 
 Fields = dict[str, Any]
 NAMESPACE_TABLE = f"ns/{NAMESPACE}"
@@ -103,6 +105,17 @@ def _invocation(cluster: MatrixCluster) -> Fields:
     return {"function": "label", "arguments": [{"data": cluster.unique().encode()}, {"number": 1}]}
 
 
+async def _take(cluster: MatrixCluster) -> Fields:
+    """A take from a new queue, which has one job."""
+    table = cluster.unique("table")
+    await cluster.call("v1.Tables/CreateWithTags", name=table)
+    await cluster.protect(table)
+    await cluster.settle()
+    txn = txn_pb2.Txn(success=[lease("a"), *enqueue(job(1), body=VALUE)])
+    await cluster.execute(table, kind="TXN", key=MAIL.prefix, value=txn.SerializeToString())
+    return {"table": table, "queue": "mail", "consumer": "a", "jobs_max": 1}
+
+
 async def _operation(cluster: MatrixCluster, name: str, *step: str) -> tuple[str, Fields]:
     """A table, and a request to its shard."""
     table, fields = TABLE, {}
@@ -132,6 +145,9 @@ async def _operation(cluster: MatrixCluster, name: str, *step: str) -> tuple[str
         case "LOCK":
             create = locks_pb2.LockRequest(gateway="matrix", number=1, lock=cluster.unique(), create={})
             table, fields = NAMESPACE_TABLE, {"key": ROW, "value": create.SerializeToString()}
+        case "TAKE":
+            take = TakeRequest(**await _take(cluster))
+            table, fields = take.table, {"key": MAIL.lease("a"), "value": take.SerializeToString()}
         case "RENEW_PART":
             fields = {"value": bytes(16)}
         case "MIRROR":
@@ -193,6 +209,8 @@ async def _flotta(cluster: MatrixCluster, method: str, kind: list[str], variant:
             return {"table": TABLE, "call": _invocation(cluster)}
         case "CallMany":
             return {"table": TABLE, "calls": [{"table": OPEN_TABLE, "call": _invocation(cluster)}]}
+        case "Take":
+            return await _take(cluster)
         case "Clear":
             key = await cluster.new_row(TABLE)
             return {"table": TABLE, "start": key, "end": key + b"\0"}

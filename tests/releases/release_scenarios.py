@@ -18,6 +18,7 @@ from flotta_proto.flotta.calls_pb2 import CallRound
 from flotta_proto.flotta.mirror_pb2 import Progress, RequestIds
 from flotta_proto.flotta.mirror_pb2 import Step as MirrorStep
 from flotta_proto.flotta.storage_pb2 import ShardSplit
+from flotta_proto.flotta.take_entry_pb2 import MarkerMove, TakeEntry
 from flotta_proto.flotta.txn_pb2 import AddStep, Compare, DeleteStep, GetStep, PutStep, Step, TouchStep, Txn
 from flotta_proto.flotta.watch_pb2 import Range
 from flotta_proto.flotta.watch_pb2 import Row as Change
@@ -450,6 +451,40 @@ def secondary_indexes(random: Random, folder: Path) -> Recorded:
     yield "secondary-indexes", shard.finish()
 
 
+def queues(random: Random, folder: Path) -> Recorded:
+    """Takes meet changed markers, ended leases, locks and their own retries, and at last a merge."""
+    clock = Clock()
+    shard = Shard(random, clock, start_of(0, 1, VOTERS, 50_000), folder / "queues")
+
+    def key(letter: bytes) -> bytes:
+        return b"!q{mail}%b/%d" % (letter, random.randrange(3))
+
+    def move(source: bytes, target: bytes, **fields: Any) -> MarkerMove:
+        version = wire.living_version(shard.replica.get(b"d" + source), 0) + (random.random() < 0.1)
+        return MarkerMove(job_id=source[-1:], source=source, version=version, target=target, marker=b"m", **fields)
+
+    for number in range(60):
+        clock.now_ms += 700_000 if number == 30 else 100
+        rows = [(key(letter), random.choice((0, 0, 150))) for letter in (b"r", b"w", b"k")] + [(key(b"c"), 250)]
+        shard.do(*(wire.write(shard.stamp(), wire.Write(name, name[-1:], ttl_ms=ttl_ms)) for name, ttl_ms in rows))
+        if number % 5 == 0:
+            finish = cross.Finish(attempt_id=b"%016d" % (number - 5))
+            shard.do(wire.command("kv.finish", 0, finish.SerializeToString()))
+        if number % 5 == 0 and number < 45:
+            txn = Txn(success=[Step(delete=DeleteStep(key=key(random.choice((b"r", b"h", b"c", b"k", b"d")))))])
+            prepare = cross.Prepare(attempt={"id": b"%016d" % number, "home_group": 7}, group=7, epoch=1, txn=txn)
+            shard.do(wire.command("kv.prepare", 0, prepare.SerializeToString()))
+        if name := {50: "kv.follow", 58: "kv.seal"}.get(number):
+            shard.do(wire.command(name, 0))
+        entry = TakeEntry(prefix=b"!q{mail}", upkeep=[move(key(b"h"), key(b"r"), ended_lease=key(b"c"))])
+        entry.upkeep.append(move(key(b"w"), key(b"r"), pointer=key(b"d"), waits=random.random() < 0.5))
+        for request_id in random.sample((b"", b"again", b"flotta:1:x", b"flotta:%d:x" % clock.now_ms), 3):
+            moves = [move(key(b"r"), key(b"h"), dedup=key(b"k")) for _ in range(2)]
+            entry.grants.add(lease=key(b"c"), request_id=request_id, moves=moves)
+        shard.do(*[wire.command("kv.take", shard.stamp(), entry.SerializeToString())] * random.choice((1, 2)))
+    yield "queues", shard.finish()
+
+
 SCENARIOS: dict[int, Callable[[Random, Path], Recorded]] = {
     1: one_shard,
     2: one_split,
@@ -457,5 +492,6 @@ SCENARIOS: dict[int, Callable[[Random, Path], Recorded]] = {
     4: mirror,
     5: timed_ids,
     6: secondary_indexes,
+    7: queues,
 }
 """By seed."""

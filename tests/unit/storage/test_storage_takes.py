@@ -12,13 +12,15 @@ from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.queues_pb2 import TakeRequest, TakeResponse
 from flotta_proto.flotta.txn_pb2 import Txn
 from flotta_proto.kvdb.gateway_pb2 import Status
-from flotta_replica.codec import command_encoder
+from flotta_replica.codec import command_encoder, decode_value
+from flotta_replica.dedup import row_key
 from flotta_storage.core import keys
 from flotta_storage.core.limits import Limits
 from flotta_storage.core.rows import value_of
 from flotta_storage.cross_shard.holds import WritePause
 from flotta_storage.indexes.build_commands import build_payload, define_payload
 from flotta_storage.indexes.catalog import IndexSpec
+from flotta_storage.merge.merge_source import START_HISTORY
 from flotta_storage.queues import take_plan, take_requests
 from flotta_storage.requests.connection import Connection
 from flotta_storage.txns.txn_command import txn_payload
@@ -113,7 +115,8 @@ async def node():
 async def test_jobs_come_by_priority_and_then_by_age(node):
     node.commit(*enqueue(job(1, -100), job(3), job(2)), *enqueue(job(4, 100), delay_ms=5))
     node.wait(5)
-    assert ids(first := node.poll(jobs_max=2)) == [job(4, 100), job(2)]
+    first = node.poll(jobs_max=2)
+    assert ids(first) == [job(4, 100), job(2)]
     assert ids(node.poll("b")) == [job(3), job(1, -100)]
     taken = response(first).jobs[0]
     (held,) = node.run(pb.Operation(kind=pb.GET, key=MAIL.held("a", taken.id)))
@@ -295,6 +298,24 @@ async def test_a_locked_marker_is_skipped_until_its_part_aborts(node, key, is_pl
     assert not parked and not node.groups.proposals and ids(polled) == []
     node.finish()
     assert ids(parked) == [job(1)]
+
+
+async def test_the_source_of_a_merge_notes_the_markers_and_the_request_id(node):
+    node.commit(*enqueue(job(1)))
+    node.log(command_encoder(START_HISTORY, 1)(0, b""))
+    assert ids(node.poll(request_id="r")) == [job(1)]
+    notes = node.replica.machine.view().scan(keys.CHANGE_PREFIX, keys.CHANGE_END)
+    markers = map(keys.data_key, (MAIL.ready(job(1)), MAIL.held("a", job(1))))
+    assert [decode_value(note)[0] for _, note in notes] == [*markers, row_key(b"g1", MAIL.lease("a"), b"r")]
+
+
+async def test_watchers_see_only_the_net_change_of_a_take(node):
+    before = node.commit(*enqueue(job(1), delay_ms=1)).revision
+    node.wait(1)
+    node.poll()
+    wanted = {"after": before, "shard_count": 1, "bytes_max": 999}
+    (change,) = pb.ShardChanges.FromString(node.run(pb.Operation(kind=pb.CHANGES, changes=wanted))[0].value).changes
+    assert {row.key: row.deleted for row in change.rows} == {MAIL.waiting(job(1)): True, MAIL.held("a", job(1)): False}
 
 
 async def test_a_strict_snapshot_pauses_takes(node):

@@ -109,6 +109,7 @@ class GatewayProcess(ClusterNode):
             turn_services = [turns for face in core.faces for turns in face.native_handlers]
             way.serve(self.server, turn_services, {name: one for face in core.faces for _, one, name in face.services})
         self.maps = core.maps
+        self.faces = core.faces
         self.credentials = core.credentials
         self.mirrors = core.mirrors
         core.follow_map()
