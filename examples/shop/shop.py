@@ -1,5 +1,6 @@
 """The shop from docs/tutorial.md. Start `flotta dev`, then `uvicorn --workers 2 shop:app`."""
 
+import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
@@ -8,7 +9,14 @@ from typing import Annotated
 
 from fastapi import Body, Depends, FastAPI, HTTPException, Query, Request
 from fastapi.responses import JSONResponse
-from flotta import AlreadyExistsError, AsyncClient, InvalidArgumentError, LockTimeoutError
+from flotta import (
+    AlreadyExistsError,
+    AsyncClient,
+    AsyncConsumer,
+    AsyncTransaction,
+    InvalidArgumentError,
+    LockTimeoutError,
+)
 
 
 @dataclass
@@ -26,12 +34,19 @@ class Order:
     receipt: str | None = None
 
 
+@dataclass
+class Mail:
+    to: str
+    text: str
+
+
 class Shop:
     def __init__(self, client: AsyncClient) -> None:
         self.client = client
         self.products = client.table("products", Product)
         self.orders = client.table("orders", Order)
         self.reports = client.table("reports", int)
+        self.mail = client.queue("mail", Mail)
 
 
 @asynccontextmanager
@@ -42,7 +57,11 @@ async def lifespan(app: FastAPI) -> AsyncIterator[None]:
             await client.create_table(name, exist_ok=True)
         app.state.shop = shop = Shop(client)
         await shop.orders.create_index("recent", ["customer", "placed"], exist_ok=True)
+        jobs = shop.mail.consume()
+        sender = asyncio.create_task(send_mail(jobs))
         yield
+        jobs.stop()
+        await sender
 
 
 def get_shop(request: Request) -> Shop:
@@ -115,12 +134,31 @@ async def charge(cents: int, idempotency_key: str) -> str:
 
 
 @app.post("/orders/{order_id}/payment")
-async def pay(order_id: str, shop: ShopDep) -> Order | None:
+async def pay(order_id: str, shop: ShopDep) -> Order:
     order = await load_order(order_id, shop)
     if order.receipt is not None:
         return order
     receipt = await charge(order.cents, idempotency_key=order_id)
-    return await shop.orders.update(order_id, lambda old: replace(old, receipt=receipt))
+
+    async def save_receipt(t: AsyncTransaction[Order]) -> None:
+        entry = await t.get(order_id)
+        if entry is not None and entry.value.receipt is None:
+            t.put(order_id, replace(entry.value, receipt=receipt))
+            t.enqueue(shop.mail, Mail(order.customer, f"Order {order_id} is paid."))
+
+    await shop.orders.transact(save_receipt)
+    return replace(order, receipt=receipt)
+
+
+async def deliver(mail: Mail) -> None:
+    """A stand-in for a mail server."""
+    print(f"To {mail.to}: {mail.text}", flush=True)
+
+
+async def send_mail(jobs: AsyncConsumer[Mail]) -> None:
+    async for job in jobs:
+        async with job:
+            await deliver(job.value)
 
 
 @app.post("/reports/revenue")

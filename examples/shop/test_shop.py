@@ -1,5 +1,6 @@
 """The shop's tests. `pytest` starts a server for them."""
 
+from queue import SimpleQueue
 from unittest.mock import AsyncMock
 
 import pytest
@@ -21,6 +22,14 @@ def test_an_order_is_paid_once(web, flotta_client, monkeypatch):
     assert charge.await_count == 1
     assert flotta_client.table("orders", shop.Order).get("7").value.receipt == "r-1"
     assert web.post("/reports/revenue").json() == 120
+
+
+def test_a_payment_sends_mail(web, monkeypatch):
+    inbox = SimpleQueue()
+    monkeypatch.setattr(shop, "deliver", AsyncMock(side_effect=inbox.put))
+    web.put("/orders/7?customer=ann", json={"pear": 3})
+    web.post("/orders/7/payment")
+    assert inbox.get(timeout=60) == shop.Mail("ann", "Order 7 is paid.")
 
 
 def test_a_retry_places_no_second_order(web):

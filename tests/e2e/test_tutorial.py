@@ -61,7 +61,7 @@ def test_tutorial_runs_as_printed_on_free_ports(tmp_path: Path) -> None:
             (address,) = re.findall(r"http://(\S+)", line)
             (tmp_path / "requests").write_text(requests.replace("localhost:8000", address))
             assert "8 passed" in output_of("python -m doctest -v requests", tmp_path, environ)
-        assert "6 passed" in output_of(tests, tmp_path, environ | {"FLOTTA_TOKEN": "of-another-cluster"})
+        assert "7 passed" in output_of(tests, tmp_path, environ | {"FLOTTA_TOKEN": "of-another-cluster"})
 
 
 def test_fixtures_import_flotta_lazily() -> None:
