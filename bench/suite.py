@@ -30,6 +30,7 @@ from bench.clients import everyday, locks, sdk, sharded, watches
 from bench.cluster import failover, idle, mirrors, scale_out, startup
 from bench.commands import command_parser
 from bench.embedded import comparison
+from bench.queues import run as queues
 from bench.reporting import headline
 from bench.reporting.charts import draw
 from bench.reporting.goals import GOALS, goal_table
@@ -45,6 +46,7 @@ PARTS: dict[str, Callable[[argparse.Namespace, Path], Result]] = {
     "requests": request_costs.writes,
     "sizes": kvdb.sizes,
     "cross-shard": cross_shard.run,
+    "queue": queues.run,
     "scale-out": scale_out.run,
     "failover": failover.run,
     "core": core.run,
@@ -67,7 +69,7 @@ PARTS: dict[str, Callable[[argparse.Namespace, Path], Result]] = {
     "watches": watches.run,
     "mirrors": mirrors.run,
 }
-BENCH = ("everyday", "sharded", "gets", "requests", "sizes", "cross-shard", "scale-out", "failover")
+BENCH = ("everyday", "sharded", "gets", "requests", "sizes", "cross-shard", "queue", "scale-out", "failover")
 
 
 def make_parser() -> argparse.ArgumentParser:
@@ -87,6 +89,7 @@ def make_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--startup-keys", type=int, default=1_000_000, help="part startup: how many keys the cluster has"
     )
+    parser.add_argument("--backlog", type=int, default=1_000_000, help="part queue: the jobs in its long queue")
     parser.add_argument("--coordinators", type=int, default=3)
     narrow = parser.add_argument_group("core only")
     narrow.add_argument("--only", default="put,get", help="operations: put, get or both")
@@ -117,7 +120,7 @@ def arguments(words: Sequence[str] | None = None) -> argparse.Namespace:
         parser.set_defaults(seconds=1.0, kills=5)
     given = parser.parse_args(words)
     changed = {name for name, value in vars(given).items() if value != parser.get_default(name)}
-    given.quick = bool(changed - {"parts", "full", "brief", "results"})
+    given.quick = bool(changed - {"parts", "full", "brief", "results", "backlog"})  # a record states its backlog
     if given.full:
         given.parts = ",".join(PARTS)
     elif changed & set(CORE_ONLY):

@@ -58,6 +58,10 @@ def _untitled(result: Result) -> list[str]:
     return [replace(table, title="").markdown() for table in result.tables]
 
 
+def of_queue(result: Result) -> str:
+    return "\n\n".join([*_untitled(result), _measured([result])])
+
+
 def of_soak(result: Result) -> str:
     (minutes,) = (table for table in result.tables if table.header == HEADER)
     rows = [[label, f"{result.facts[fact].middle:.2f}"] for fact, label in OF_SOAK.items()]

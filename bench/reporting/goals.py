@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from bench.harness.stats import Spread
+from bench.queues import run as queues
 from bench.reporting.records import Table
 from bench.throughput import cross_shard
 
@@ -132,6 +133,12 @@ GOALS = [
     Goal(cross_shard.LATENCY, cross_shard.LATENCY, 1.8, 1.4, False),
     Goal(cross_shard.PUTS, cross_shard.PUTS, 0.85, 0.95, True),
     Goal(cross_shard.BLOCKED, cross_shard.BLOCKED, 3, 1.5, False, "s"),
+    Goal(queues.RATE, queues.RATE, 0.25, 0.4, True),
+    Goal(queues.CELERY, queues.CELERY, 0.8, 1.2, True),
+    Goal(queues.DELIVERY, queues.DELIVERY, 3, 2, False),
+    Goal(queues.WAITING, queues.WAITING, 1.3, 1.1, False),
+    Goal(queues.FINISHED, queues.FINISHED, 1.3, 1.1, False),
+    Goal(queues.IDLE, queues.IDLE, 0, 0, False),
     Goal("idle cluster with 64 shards: CPU of a storage node", "idle storage CPU percent", 2, 1, False, "% of a core"),
     Goal("kill -9 of a shard's leader: time until writes succeed again, p99", "fail-over p99 s", 1.5, 0.8, False, "s"),
     Goal("idle cluster with 64 shards: memory of a storage node", "idle storage MB", 120, 70, False, "MB"),

@@ -1,6 +1,7 @@
 """Writes the results of `make bench` and `make soak` to docs/performance.md, its chart and the READMEs.
 
     python -m bench publish
+    python -m bench publish --only queue      one section that states its own date and machine
 
 It replaces the text between `<!-- results: NAME -->` and `<!-- end of results -->`. It needs a record of every part of
 `make bench`, all from one machine. Without a record of `make soak`, that section stays as it is.
@@ -14,12 +15,13 @@ from pathlib import Path
 
 from bench import ROOT
 from bench.commands import command_parser
-from bench.reporting.blocks import of_soak, of_suite
+from bench.reporting.blocks import of_queue, of_soak, of_suite
 from bench.reporting.charts import CHART, everyday_chart
 from bench.reporting.records import RESULTS, Result, load_all
 from bench.suite import BENCH
 
 PAGES = ("docs/performance.md", "README.md", "bench/README.md")
+DATED_BLOCKS = {"queue": of_queue, "soak": of_soak}
 MARKED = re.compile(r"(<!-- results: ([\w-]+) -->\n).*?(<!-- end of results -->)", re.DOTALL)
 
 
@@ -30,15 +32,22 @@ def publish(results: Mapping[str, Result], root: Path) -> list[str]:
     suite = {part: results[part] for part in BENCH}
     if len({(result.machine["cores"], result.machine["model"]) for result in suite.values()}) > 1:
         raise SystemExit("error: the records come from different machines; run `make bench`")
-    blocks = of_suite(suite)
-    if "soak" in results:
-        blocks["soak"] = of_soak(results["soak"])
+    blocks = of_suite(suite) | {part: block(results[part]) for part, block in DATED_BLOCKS.items() if part in results}
+    (root / "bench" / CHART).write_text(everyday_chart(results["everyday"]), "utf-8")
+    return [*_fill_pages(blocks, root), f"bench/{CHART}"]
 
+
+def publish_part(part: str, results: Mapping[str, Result], root: Path) -> list[str]:
+    if part not in results or not results[part].tables:
+        raise SystemExit(f"error: part {part} has no results")
+    return _fill_pages({part: DATED_BLOCKS[part](results[part])}, root)
+
+
+def _fill_pages(blocks: Mapping[str, str], root: Path) -> list[str]:
     def fill(mark: re.Match[str]) -> str:
         return f"{mark[1]}\n{blocks[mark[2]]}\n\n{mark[3]}" if mark[2] in blocks else mark[0]
 
     texts = {page: MARKED.sub(fill, (root / page).read_text("utf-8")) for page in PAGES}
-    texts[f"bench/{CHART}"] = everyday_chart(results["everyday"])
     for path, text in texts.items():
         (root / path).write_text(text, "utf-8")
     return [*texts]
@@ -47,7 +56,9 @@ def publish(results: Mapping[str, Result], root: Path) -> list[str]:
 def main(words: Sequence[str]) -> None:
     parser = command_parser(__name__, __doc__)
     parser.add_argument("--results", type=Path, default=RESULTS, help="directory of the records")
-    results = load_all(parser.parse_args(words).results)
-    print("\n".join(publish(results, ROOT)))
-    if "soak" not in results:
+    parser.add_argument("--only", choices=DATED_BLOCKS, help="leave all other sections unchanged")
+    given = parser.parse_args(words)
+    results = load_all(given.results)
+    print("\n".join(publish_part(given.only, results, ROOT) if given.only else publish(results, ROOT)))
+    if "soak" not in results and not given.only:
         print("no record of `make soak`: its section is unchanged")

@@ -9,10 +9,12 @@ from bench.clients import sharded
 from bench.clients.everyday import ROWS
 from bench.cluster import failover, scale_out
 from bench.harness.stats import Measure
+from bench.queues import run as queues
+from bench.queues.workloads import Round
 from bench.reporting.blocks import OF_SOAK, milliseconds, rounded
 from bench.reporting.goals import GOALS
 from bench.reporting.headline import headline_table
-from bench.reporting.publish import MARKED, PAGES, publish
+from bench.reporting.publish import MARKED, PAGES, publish, publish_part
 from bench.reporting.records import Result, Table, load_all, once
 from bench.soak.minutes import HEADER
 from bench.throughput import kvdb, request_costs
@@ -47,7 +49,10 @@ def results(monkeypatch):
     programs = [measure(str(shards), sharded.SCAN, 500.0, 90.0 + 10 * shards) for shards in sharded.SHARDS]
     for cell in sharded.TASKS.values():
         programs += [measure("flotta", cell, 1100.0, 1), measure("redis", cell, 1000.0, 1)]
+    jobs = {ours: [Round(1500, 2.5, 400, 200)] for ours, _, _ in queues.RATIOS.values()}
+    jobs |= {base: [Round(5000, 2, 100, 50)] for _, base, _ in queues.RATIOS.values()}
     parts = [
+        replace(queues.result_of(jobs, 1, 1000), **STAMP),
         replace(sharded.result_of(programs), **STAMP),
         versus_etcd("everyday", [row.cell for row in ROWS]),
         versus_etcd("gets", kvdb.GETS),
@@ -117,6 +122,18 @@ def test_publishing_fills_every_block_and_draws_the_chart(results, root):
     del results["soak"]
     publish(results, root)
     assert pages(root) == text
+
+
+def test_the_queue_is_judged_and_published_alone(results, root):
+    facts = results["queue"].facts
+    verdicts = [goal.verdict(facts[goal.fact].middle) for goal in GOALS if goal.fact in facts]
+    assert verdicts == ["met", "NOT MET", "aim met", "met", "met", "NOT MET"]
+    (root / PAGES[0]).write_text("<!-- results: queue -->\n<!-- end of results -->")
+    publish_part("queue", {"queue": results["queue"]}, root)
+    for expected in ("| 0.30 (0.30–0.30) | 1,500/s | 5,000/s |", "is 1,000 jobs", "on 2026-01-02", "EMPTY"):
+        assert expected in pages(root)
+    with pytest.raises(SystemExit, match="no results"):
+        publish_part("queue", {}, root)
 
 
 def test_errors_of_a_run_are_published(results, root):

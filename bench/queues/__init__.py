@@ -1,0 +1,1 @@
+"""The job queue, through the SDK and as the broker of Celery."""
