@@ -128,6 +128,6 @@ class Checks(unittest.TestCase):
 if __name__ == "__main__":
     adapter.TIMEOUT_MS = 30_000  # a busy machine must not fail the test
     documented: dict[str, object] = {}
-    exec(pages.blocks("django.md", "python", URL), {}, documented)
+    exec(pages.blocks("django.md", "python", URL, end="## Tasks"), {}, documented)
     settings.configure(**SETTINGS, **documented)
     unittest.main()

@@ -7,8 +7,10 @@ from pathlib import Path
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 
 
-def blocks(page: str, language: str, url: str) -> str:
+def blocks(page: str, language: str, url: str, *, start: str = "", end: str = "") -> str:
+    """The code between the headings `start` and `end`."""
     text = (DOCS / page).read_text().replace("flotta://localhost:7000", url)
+    text = text[text.index(start) : text.index(end) if end else None]
     return "\n".join(re.findall(rf"^```{language}\n(.*?)^```", text, re.MULTILINE | re.DOTALL))
 
 

@@ -8,6 +8,7 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
+from django_6 import DJANGO_6
 from django_failover import sessions_survive
 
 from scripts.test_frameworks import MODULES, Counts, Environment
@@ -17,7 +18,7 @@ LEFT_OUT = {"test_cull": NO_EVICTION, "test_zero_cull": NO_EVICTION, "test_cull_
 
 
 def requirements(python: tuple[int, int]) -> list[str]:
-    return ["django==6.1.4" if python >= (3, 12) else "django==5.2.20"]
+    return [DJANGO_6 if python >= (3, 12) else "django==5.2.20"]
 
 
 def run(environment: Environment) -> Iterator[Counts]:
@@ -29,5 +30,8 @@ def run(environment: Environment) -> Iterator[Counts]:
         yield from (Counts(f"{django} {suite}", **counts) for suite, counts in json.loads(report.read_text()).items())
         failed = environment.call(MODULES / "django_checks.py", url) != 0
         yield Counts(f"{django} Flotta's own checks", int(not failed), int(failed))
+        if environment.version >= (3, 12):
+            failed = environment.call(MODULES / "django_tasks_checks.py", url) != 0
+            yield Counts(f"{django} tasks and their worker", int(not failed), int(failed))
     with tempfile.TemporaryDirectory() as folder:
         yield Counts(f"{django} {asyncio.run(sessions_survive(environment, Path(folder)))}", 1)

@@ -1,0 +1,10 @@
+"""A backend for Django 6's tasks, and the application that provides `manage.py flotta_worker`. See docs/django.md."""
+
+import django
+
+if django.VERSION < (6,):
+    raise ImportError(f"{__name__} needs Django 6 and Python 3.12; this is Django {django.__version__}")
+
+from flotta.contrib.django_tasks.backend import TaskBackend
+
+__all__ = ["TaskBackend"]

@@ -1,0 +1,132 @@
+"""Enqueues Django's tasks, and reads their results.
+
+A job's body is the call, in JSON. A worker adds a record on the queue's shard, which always has a TTL. Until the commit
+that acknowledges the job puts the call and its outcome in that record, the status comes from the job. So no crash or
+cancellation leaves a stale status.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import time
+from datetime import UTC, datetime
+from typing import Any
+
+from django.conf import settings
+from django.tasks.backends.base import BaseTaskBackend
+from django.tasks.base import Task, TaskError, TaskResult, TaskResultStatus
+from django.tasks.exceptions import InvalidTask, InvalidTaskBackend, TaskResultDoesNotExist
+from django.tasks.signals import task_enqueued
+from django.utils.json import normalize_json
+from django.utils.module_loading import import_string
+from flotta_cluster.queue_rows import ATTEMPTS_MAX, JOB_ID, QueueKeys, queue_name_fault
+
+from flotta import Queue
+from flotta.contrib._tables import shared_table, warn_of_unknown_options
+
+Record = dict[str, Any]
+QUEUE_NAME_MAX = 30  # Django promises result ids under 64 characters
+_OPTIONS = {  # default, min, max
+    "ATTEMPTS_MAX": (5, 1, ATTEMPTS_MAX),
+    "LEASE_MS": (30_000, 500, 3_600_000),
+    "RESULT_TTL_MS": (86_400_000, 1, 4 * 10**12),
+}
+_STATUSES = {"ready": "READY", "delayed": "READY", "running": "RUNNING", "dead": "FAILED"}
+_TIMES = ("enqueued_at", "started_at", "last_attempted_at", "finished_at")
+
+
+class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no type hints
+    """`LOCATION` is a URL whose path is the table of the queues."""
+
+    supports_async_task = supports_defer = supports_get_result = supports_priority = True
+
+    def __init__(self, alias: str, params: dict[str, Any]) -> None:
+        super().__init__(alias, params)
+        if not isinstance(params.get("LOCATION"), str):
+            raise InvalidTaskBackend(f"TASKS[{alias!r}] needs a LOCATION, such as flotta://localhost:7000/queues")
+        warn_of_unknown_options("the task backend's OPTIONS", self.options, *_OPTIONS)
+        self.attempts_max, self.lease_ms, self.result_ttl_ms = map(self._option, _OPTIONS)
+        self.shared = shared_table(params["LOCATION"], timeout_ms=10_000, tags=True)
+
+    def validate_task(self, task: Task) -> None:
+        super().validate_task(task)
+        if len(task.queue_name) > QUEUE_NAME_MAX:
+            raise InvalidTask(f"queue_name has {len(task.queue_name)} characters; the limit is {QUEUE_NAME_MAX}")
+        if fault := queue_name_fault(task.queue_name):
+            raise InvalidTask(f"queue_name {fault}")
+
+    def enqueue(self, task: Task, args: Any, kwargs: Any) -> TaskResult:
+        self.validate_task(task)
+        _import_task(task.module_path)  # the caller gets the error that every worker would get
+        now, run_after = time.time(), task.run_after and task.run_after.timestamp()
+        call = {"task": task.module_path, "args": normalize_json(args), "kwargs": normalize_json(kwargs)}
+        call |= {"priority": int(task.priority), "run_after": run_after, "enqueued_at": now}
+        delay_ms = max(0, math.ceil(((run_after or now) - now) * 1000))
+        job_id = self.queue(task.queue_name).put(json.dumps(call), delay_ms=delay_ms, priority=call["priority"])
+        result = self.build_result(task, str(job_id), call | {"status": "READY"})
+        task_enqueued.send(type(self), task_result=result)
+        return result
+
+    def get_result(self, result_id: str) -> TaskResult:
+        job_id, _, name = str(result_id).partition(":")
+        if not JOB_ID.fullmatch(job_id) or queue_name_fault(name):
+            raise TaskResultDoesNotExist(result_id)
+        job = self.queue(name).get(job_id)  # first, so that a job that finishes between the reads is still found
+        entry = self.shared.run(lambda table: table.get(record_key(name, job_id)))
+        record = json.loads(entry.value) if entry else {}
+        if "status" not in record:
+            if job is None:
+                raise TaskResultDoesNotExist(result_id)
+            record |= json.loads(job.body) | {"status": _STATUSES[job.state]}
+            if job.state == "dead":
+                record["errors"] = [["django.tasks.exceptions.TaskException", job.error]]
+        return self.build_result(self.load_task(name, record), job_id, record)
+
+    def queue(self, name: str) -> Queue[bytes]:
+        return self.shared.client.queue(name, table=self.shared.name, attempts_max=self.attempts_max)
+
+    def load_task(self, queue_name: str, call: Record) -> Task:
+        return _import_task(call["task"]).using(
+            backend=self.alias, queue_name=queue_name, priority=call["priority"], run_after=_datetime(call["run_after"])
+        )
+
+    def build_result(self, task: Task, job_id: str, record: Record) -> TaskResult:
+        result = TaskResult(
+            task=task,
+            id=f"{job_id}:{task.queue_name}",
+            status=TaskResultStatus(record["status"]),
+            args=record["args"],
+            kwargs=record["kwargs"],
+            backend=self.alias,
+            errors=[TaskError(exception_class_path=path, traceback=text) for path, text in record.get("errors", ())],
+            worker_ids=list(record.get("worker_ids", ())),
+            **{name: _datetime(record.get(name)) for name in _TIMES},
+        )
+        object.__setattr__(result, "_return_value", record.get("return_value"))  # as Django's own backends do
+        return result
+
+    def _option(self, name: str) -> int:
+        default, low, high = _OPTIONS[name]
+        value = self.options.get(name, default)
+        if type(value) is not int or not low <= value <= high:
+            raise InvalidTaskBackend(f"{name} must be an integer from {low:,} to {high:,}, not {value!r}")
+        return value
+
+
+def record_key(queue_name: str, job_id: str) -> bytes:
+    return QueueKeys(queue_name).prefix + b"t/" + job_id.encode()
+
+
+def _import_task(path: str) -> Task:
+    try:
+        task = import_string(path)
+    except ImportError as error:
+        raise InvalidTask(f"cannot import the task {path!r}: {error}") from error
+    if not isinstance(task, Task):
+        raise InvalidTask(f"{path!r} is not a task; @task must be its outermost decorator")
+    return task
+
+
+def _datetime(seconds: float | None) -> datetime | None:
+    return None if seconds is None else datetime.fromtimestamp(seconds, UTC if settings.USE_TZ else None)

@@ -1,0 +1,112 @@
+"""Runs tasks, and stores each result in the commit that acknowledges its job.
+
+A task that raises has failed, and is not retried. A job is retried only if it leaves no result.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import socket
+import threading
+import time
+from traceback import format_exception
+
+from django.db import close_old_connections, connections, reset_queries
+from django.tasks import Task, TaskContext
+from django.tasks.signals import task_finished, task_started
+from django.utils.json import normalize_json
+
+from flotta import Consumer, FlottaError, Job, LeaseLostError, Transaction
+from flotta.contrib.django_tasks.backend import Record, TaskBackend, record_key
+
+logger = logging.getLogger(__package__)
+RETURN_BYTES_MAX = 4 << 20  # with the largest call, a record stays within the limit of a value
+TRACEBACK_CHARACTERS_MAX = 100_000
+START_BACKOFF_S = 1.0
+
+
+class TaskWorker:
+    """All threads of a process share one."""
+
+    def __init__(self, backend: TaskBackend) -> None:
+        self._backend, self._table = backend, backend.shared.table
+        self.id = f"{socket.gethostname()}:{os.getpid()}"
+        self._retrying = threading.Lock()
+
+    def serve(self, queue_name: str, consumer: Consumer[bytes]) -> None:
+        """Run the consumer's jobs one at a time, until it stops."""
+        try:
+            for job in consumer:
+                with job:
+                    if job.attempt == 1:
+                        self._run(queue_name, job)
+                    else:
+                        self._rerun(queue_name, job)
+        finally:
+            consumer.close()
+            connections.close_all()
+
+    def _rerun(self, queue_name: str, job: Job[bytes]) -> None:
+        """Jobs that died together run apart, or the one that kills its worker would use up the others' attempts."""
+        if not self._retrying.acquire(blocking=False):
+            job.release()
+            with self._retrying:
+                return
+        try:
+            self._run(queue_name, job)
+        finally:
+            self._retrying.release()
+
+    def _run(self, queue_name: str, job: Job[bytes]) -> None:
+        record = json.loads(job.value)
+        task = self._backend.load_task(queue_name, record)
+        try:
+            record |= self._record_start(record_key(queue_name, job.id))
+        except FlottaError as error:  # such as a full disk, which must not use up the attempts of every job
+            logger.warning("cannot start job %s of queue %s: %s", job.id, queue_name, error)
+            job.release()
+            time.sleep(START_BACKOFF_S)
+            return
+        result = self._backend.build_result(task, job.id, record | {"status": "RUNNING"})
+        context = [TaskContext(task_result=result)] if task.takes_context else []
+        reset_queries()
+        close_old_connections()
+        task_started.send_robust(type(self._backend), task_result=result)
+        try:
+            value = normalize_json(task.call(*context, *result.args, **result.kwargs))
+            if (size := len(json.dumps(value))) > RETURN_BYTES_MAX:
+                raise ValueError(f"the return value has {size:,} bytes as JSON; the limit is {RETURN_BYTES_MAX:,}")
+        except BaseException as error:  # signals go to the main thread, so even SystemExit is the task's own
+            path = f"{type(error).__module__}.{type(error).__qualname__}"
+            traceback = "".join(format_exception(error))[:TRACEBACK_CHARACTERS_MAX]
+            # Django's receiver logs the exception that is being handled.
+            self._finish(task, job, record | {"status": "FAILED", "errors": [[path, traceback]]})
+        else:
+            self._finish(task, job, record | {"status": "SUCCESSFUL", "return_value": value})
+        finally:
+            close_old_connections()
+
+    def _record_start(self, key: bytes) -> Record:
+        def start(t: Transaction[bytes]) -> Record:
+            now, entry = time.time(), t.get(key)
+            record: Record = json.loads(entry.value) if entry else {"started_at": now, "worker_ids": []}
+            if "status" in record:
+                raise LeaseLostError("another worker has finished the task")
+            record |= {"last_attempted_at": now, "worker_ids": [*record["worker_ids"], self.id]}
+            t.put(key, json.dumps(record), ttl_ms=self._backend.result_ttl_ms)
+            return record
+
+        return self._table.transact(start)
+
+    def _finish(self, task: Task, job: Job[bytes], record: Record) -> None:
+        backend, record = self._backend, record | {"finished_at": time.time()}
+
+        def finish(t: Transaction[bytes]) -> None:
+            t.put(record_key(task.queue_name, job.id), json.dumps(record), ttl_ms=backend.result_ttl_ms)
+            t.ack(job)
+
+        # Giving up would run the task again, so wait for as long as the job can stay ours.
+        self._table.transact(finish, timeout_ms=max(backend.lease_ms, backend.shared.timeout_ms))
+        task_finished.send_robust(type(backend), task_result=backend.build_result(task, job.id, record))

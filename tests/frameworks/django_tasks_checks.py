@@ -1,0 +1,267 @@
+"""Django's tasks, with the settings and command of docs/django.md: django_tasks_checks.py URL. Needs Django 6."""
+
+import asyncio
+import json
+import multiprocessing
+import os
+import signal
+import sys
+import tempfile
+import time
+import unittest
+import warnings
+from datetime import timedelta
+from io import StringIO
+from pathlib import Path
+from unittest import mock
+
+import django
+import pages
+from django.conf import settings
+from django.core.management import CommandError, call_command, execute_from_command_line
+from django.tasks import default_task_backend as backend
+from django.tasks import signals, task
+from django.tasks.exceptions import InvalidTask, InvalidTaskBackend, TaskException, TaskResultDoesNotExist
+from django.test import override_settings
+from django.utils import timezone
+from flotta import FlottaError, Job, LeaseLostError, RateLimitedError
+from flotta.contrib.django_tasks import TaskBackend, worker
+from flotta.contrib.django_tasks.backend import record_key
+
+URL = sys.argv.pop(1)
+SHORT_LEASE_MS = 1_500
+
+
+def configured(**options):
+    return override_settings(TASKS={"default": {**settings.TASKS["default"], "OPTIONS": options}})
+
+
+def burst(*words):
+    call_command("flotta_worker", "--burst", *words, stdout=StringIO())
+
+
+def status(result):
+    result.refresh()
+    return result.status
+
+
+def job_id(result):
+    return result.id.partition(":")[0]
+
+
+def until(condition):
+    deadline = time.monotonic() + 60
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.1)
+
+
+class Checks(unittest.TestCase):
+    def setUp(self):
+        self.file = Path(self.enterContext(tempfile.TemporaryDirectory()), "file")
+        self.addCleanup(backend.shared.run, lambda table: table.delete_range())
+
+    def start_worker(self, *words, **options):
+        command = [*pages.blocks("django.md", "sh", URL).split()[1:], *words]
+        process = multiprocessing.get_context("fork").Process(target=execute_from_command_line, args=[command])
+        with configured(**options), warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+            process.start()
+        self.addCleanup(process.join)
+        self.addCleanup(process.kill)
+        return process
+
+    def wait_for_attempt(self, number):
+        until(Path(f"{self.file}-started-{number}").exists)
+
+    def exit_code(self, process):
+        process.join(60)
+        return process.exitcode
+
+    def test_result_and_signals(self):
+        seen = []
+
+        def record(sender, task_result, **_):
+            seen.append((sender, task_result.status, backend.get_result(task_result.id) == task_result))
+
+        for event in (signals.task_enqueued, signals.task_started, signals.task_finished):
+            event.connect(record)
+            self.addCleanup(event.disconnect, record)
+        result = tasks.echo.using(priority=3.0).enqueue((1, 2**70), b"a", text="é\ud800")
+        burst()
+        self.assertEqual(seen, [(TaskBackend, name, True) for name in ("READY", "RUNNING", "SUCCESSFUL")])
+        result = tasks.echo.get_result(result.id)
+        self.assertEqual(result.return_value, [[[1, 2**70], "a"], {"text": "é\ud800"}])
+        self.assertEqual((result.attempts, result.task.priority, result.errors), (1, 3, []))
+        self.assertTrue(result.enqueued_at < result.started_at == result.last_attempted_at < result.finished_at)
+        self.assertIsNone(backend.queue("default").get(job_id(result)))
+
+    def test_failing_receiver_does_not_fail_the_task(self):
+        def fail(**_):
+            raise OSError
+
+        signals.task_started.connect(fail)
+        self.addCleanup(signals.task_started.disconnect, fail)
+        result = tasks.echo.enqueue()
+        with self.assertLogs("django.dispatch"):
+            burst()
+        self.assertEqual(status(result), "SUCCESSFUL")
+
+    def test_failures_are_stored_and_logged(self):
+        expected = {"raise": ZeroDivisionError, "exit": SystemExit, "object": TypeError, "large": ValueError}
+        results = [tasks.misbehave.enqueue(how) for how in expected]
+        with self.assertLogs("django.tasks", "ERROR") as logs:
+            burst()
+        for result, error, log in zip(results, expected.values(), logs.records, strict=True):
+            self.assertEqual((status(result), result.attempts), ("FAILED", 1))
+            self.assertEqual([result.errors[0].exception_class, log.exc_info[0]], [error, error])
+
+    def test_priorities_delays_and_queue_selection(self):
+        now = timezone.now()
+        low, high = (tasks.echo.using(priority=priority).enqueue() for priority in (-100, 100))
+        past, later = (tasks.echo.using(run_after=now + timedelta(days=days)).enqueue() for days in (-1, 1))
+        mail = tasks.echo.using(queue_name="mail").enqueue()
+        burst("default")
+        self.assertEqual([*map(status, (high, past, low, later, mail))], ["SUCCESSFUL"] * 3 + ["READY"] * 2)
+        self.assertTrue(high.started_at < past.started_at < low.started_at)
+        self.assertEqual(backend.get_result(later.id), later)
+
+    def test_naive_times_without_time_zones(self):
+        with override_settings(USE_TZ=False):
+            result = tasks.echo.using(run_after=timezone.now() + timedelta(minutes=30)).enqueue()
+            burst()
+            self.assertEqual(backend.get_result(result.id), result)
+
+    def test_connections_are_closed_between_sync_and_async_tasks(self):
+        results = [tasks.query.enqueue() for _ in "ab"] + [asyncio.run(tasks.query_async.aenqueue()) for _ in "ab"]
+        burst()
+        values = [asyncio.run(backend.aget_result(result.id)).return_value for result in results]
+        self.assertEqual(values, [False] * 2 + [[1, "RUNNING", False]] * 2)
+
+    def test_expired_cancelled_and_malformed_ids_do_not_exist(self):
+        with configured(RESULT_TTL_MS=1):
+            expired, cancelled = tasks.echo.enqueue(), tasks.echo.enqueue()
+            self.assertTrue(backend.queue("default").cancel(job_id(cancelled)))
+            self.assertEqual(status(expired), "READY")
+            burst()
+        until(lambda: not backend.shared.table.get(record_key("default", job_id(expired))))
+        for result_id in (expired.id, cancelled.id, "", 7, *(f"{'0' * 32}:{name}" for name in "}\ud800x")):
+            self.assertRaises(TaskResultDoesNotExist, backend.get_result, result_id)
+
+    def test_bad_calls_enqueue_nothing(self):
+        self.assertRaises(TypeError, tasks.echo.enqueue, object())
+        self.assertRaises(FlottaError, tasks.echo.enqueue, "x" * (8 << 20))
+        self.assertRaisesRegex(
+            FlottaError, "delay", tasks.echo.using(run_after=timezone.now() + timedelta(10**6)).enqueue
+        )
+        self.assertRaisesRegex(InvalidTask, "not a task", task(tasks.undecorated).enqueue)
+        self.assertEqual(backend.queue("default").purge(), 0)
+
+    def test_bad_settings_and_arguments(self):
+        params = settings.TASKS["default"]
+        self.assertRaisesRegex(InvalidTaskBackend, "LOCATION", TaskBackend, "a", {})
+        for name in ("LEASE_MS", "ATTEMPTS_MAX", "RESULT_TTL_MS"):
+            self.assertRaisesRegex(InvalidTaskBackend, name, TaskBackend, "a", {**params, "OPTIONS": {name: 0}})
+        for word, message in (("post", "not in QUEUES"), ("--threads=0", "1 to 256"), ("--backend=b", "BACKEND")):
+            self.assertRaisesRegex(CommandError, message, burst, word)
+        with override_settings(TASKS={"default": {**params, "QUEUES": []}}):
+            self.assertRaisesRegex(CommandError, "name the queues", burst)
+            self.assertEqual(len(tasks.echo.using(queue_name="q" * 30).enqueue().id), 63)
+            for name in ("q" * 31, "{q}"):
+                self.assertRaises(InvalidTask, tasks.echo.using, queue_name=name)
+        with override_settings(TASKS={"default": {**params, "LOCATION": f"{URL}/default?timeout_ms=30000"}}):
+            self.assertRaisesRegex(CommandError, "tags", burst)
+
+    def test_jobs_that_cannot_run_are_dead_until_redriven(self):
+        self.enterContext(configured(ATTEMPTS_MAX=1))
+        queue, missing = backend.queue("default"), tasks.query.enqueue()
+        call = json.loads(queue.get(job_id(missing)).body)
+        queue.put(json.dumps(call | {"task": "django_sample_tasks.undecorated", "args": [str(self.file)]}))
+        queue.put(b"\xff")
+        healthy = tasks.echo.enqueue()
+        with mock.patch.dict(vars(tasks)), self.assertLogs("flotta"):
+            del tasks.query
+            burst()
+        self.assertEqual((status(missing), status(healthy), len(queue.dead())), ("FAILED", "SUCCESSFUL", 3))
+        self.assertIn("cannot import", missing.errors[0].traceback)
+        self.assertFalse(self.file.exists())
+        queue.redrive(job_id(missing))
+        burst()
+        self.assertEqual((status(missing), missing.errors), ("SUCCESSFUL", []))
+
+    def test_refused_start_costs_no_attempt(self):
+        self.enterContext(configured(ATTEMPTS_MAX=1))
+        self.enterContext(mock.patch.object(worker, "START_BACKOFF_S", 0))
+        result, starts = tasks.echo.enqueue(), [RateLimitedError("the disk is full"), {}]
+        with mock.patch.object(worker.TaskWorker, "_record_start", side_effect=starts), self.assertLogs(worker.logger):
+            burst()
+        self.assertEqual(status(result), "SUCCESSFUL")
+
+    def test_retried_tasks_do_not_run_together(self):
+        results = [tasks.wait_for_file.enqueue(str(self.file)) for _ in "ab"]
+        with backend.queue("default").consume() as consumer:
+            consumer.retry(consumer.take(2), delay_ms=0)
+
+        def release(job, original=Job.release):
+            original(job)
+            self.file.touch()
+
+        with mock.patch.object(Job, "release", release):
+            burst("default", "--threads=2")
+        self.assertEqual([*map(status, results)], ["SUCCESSFUL"] * 2)
+        self.assertLess(min(result.finished_at for result in results), max(result.started_at for result in results))
+
+    def test_sigterm_finishes_the_running_task_and_takes_no_other(self):
+        running, waiting = tasks.wait_for_file.enqueue(str(self.file)), tasks.echo.enqueue()
+        process = self.start_worker()
+        self.wait_for_attempt(1)
+        mail = tasks.echo.using(queue_name="mail").enqueue()
+        until(lambda: status(mail) == "SUCCESSFUL")
+        process.terminate()
+        until(lambda: not backend.queue("mail").stats().consumers)
+        self.file.touch()
+        self.assertEqual((self.exit_code(process), status(running), status(waiting)), (0, "SUCCESSFUL", "READY"))
+
+    def test_second_signal_exits_at_once(self):
+        tasks.wait_for_file.enqueue(str(self.file))
+        process = self.start_worker()
+        self.wait_for_attempt(1)
+        until(lambda: process.terminate() or process.exitcode is not None)
+        self.assertEqual(process.exitcode, 1)
+
+    def test_task_that_kills_its_worker_fails(self):
+        with configured(ATTEMPTS_MAX=2):
+            result = tasks.kill_worker.enqueue()
+        workers = [self.start_worker("default", LEASE_MS=SHORT_LEASE_MS) for _ in range(3)]
+        until(lambda: status(result) == "FAILED")
+        self.assertIs(result.errors[0].exception_class, TaskException)
+        until(lambda: -signal.SIGKILL in [process.exitcode for process in workers])
+
+    def test_stale_worker_cannot_replace_the_result(self):
+        result = tasks.wait_for_file.enqueue(str(self.file))
+        stale = self.start_worker("default", LEASE_MS=SHORT_LEASE_MS)
+        self.wait_for_attempt(1)
+        os.kill(stale.pid, signal.SIGSTOP)
+        successor = self.start_worker("default")
+        self.wait_for_attempt(2)
+        self.file.touch()
+        until(lambda: status(result) == "SUCCESSFUL")
+        stale.terminate()
+        os.kill(stale.pid, signal.SIGCONT)
+        self.assertEqual(self.exit_code(stale), 0)
+        self.assertRaises(
+            LeaseLostError, worker.TaskWorker(backend)._record_start, record_key("default", job_id(result))
+        )
+        self.assertEqual((status(result), result.return_value, result.attempts), ("SUCCESSFUL", successor.pid, 2))
+
+
+if __name__ == "__main__":
+    documented = {"INSTALLED_APPS": []}
+    exec(pages.blocks("django.md", "python", URL, start="## Tasks"), {}, documented)
+    documented["TASKS"]["default"]["LOCATION"] += "?timeout_ms=30000"  # a busy machine must not fail the test
+    with tempfile.TemporaryDirectory() as folder:
+        database = {"ENGINE": "django.db.backends.sqlite3", "NAME": Path(folder, "db")}
+        settings.configure(DATABASES={"default": database}, **documented)
+        django.setup()
+        import django_sample_tasks as tasks
+
+        unittest.main(warnings="error")

@@ -1,0 +1,22 @@
+"""The backend for Django's tasks, and its worker."""
+
+import subprocess
+from pathlib import Path
+
+import pytest
+from dev_process import dev
+from django_6 import ROOT, install_django_6
+
+
+@pytest.mark.system
+@pytest.mark.timeout(400)
+def test_the_task_backend_passes_its_checks(tmp_path_factory: pytest.TempPathFactory, tmp_path: Path) -> None:
+    python = install_django_6(tmp_path_factory.mktemp("django"))
+    with dev(tmp_path, "--shards", "1") as server:
+        assert server.announced()
+        command = [
+            python,
+            ROOT / "tests/frameworks/django_tasks_checks.py",
+            f"flotta://{server.endpoints()['gateway']}",
+        ]
+        assert subprocess.run(command, timeout=240).returncode == 0
