@@ -27,6 +27,7 @@ from django.utils import timezone
 from flotta import FlottaError, Job, LeaseLostError, RateLimitedError
 from flotta.contrib.django_tasks import TaskBackend, worker
 from flotta.contrib.django_tasks.backend import record_key
+from flotta_cluster.queue_rows import QueueKeys
 
 URL = sys.argv.pop(1)
 SHORT_LEASE_MS = 1_500
@@ -196,18 +197,18 @@ class Checks(unittest.TestCase):
             burst()
         self.assertEqual(status(result), "SUCCESSFUL")
 
-    def test_retried_tasks_do_not_run_together(self):
+    def test_recovered_tasks_do_not_run_together(self):
         results = [tasks.wait_for_file.enqueue(str(self.file)) for _ in "ab"]
-        with backend.queue("default").consume() as consumer:
-            consumer.retry(consumer.take(2), delay_ms=0)
+        self.held = self.enterContext(backend.queue("default").consume()).take(2)
+        backend.shared.table.delete_range(QueueKeys("default").lease())
 
         def release(job, original=Job.release):
             original(job)
             self.file.touch()
 
         with mock.patch.object(Job, "release", release):
-            burst("default", "--threads=2")
-        self.assertEqual([*map(status, results)], ["SUCCESSFUL"] * 2)
+            self.start_worker("default", "--threads=2")
+        until(lambda: [*map(status, results)] == ["SUCCESSFUL"] * 2)
         self.assertLess(min(result.finished_at for result in results), max(result.started_at for result in results))
 
     def test_sigterm_finishes_the_running_task_and_takes_no_other(self):
@@ -217,7 +218,7 @@ class Checks(unittest.TestCase):
         mail = tasks.echo.using(queue_name="mail").enqueue()
         until(lambda: status(mail) == "SUCCESSFUL")
         process.terminate()
-        until(lambda: not backend.queue("mail").stats().consumers)
+        until(lambda: not list(backend.shared.table.scan(QueueKeys("mail").lease())))
         self.file.touch()
         self.assertEqual((self.exit_code(process), status(running), status(waiting)), (0, "SUCCESSFUL", "READY"))
 

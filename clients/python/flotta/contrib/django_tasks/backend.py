@@ -23,13 +23,15 @@ from django.utils.module_loading import import_string
 from flotta_cluster.queue_rows import ATTEMPTS_MAX, JOB_ID, QueueKeys, queue_name_fault
 
 from flotta import Queue
+from flotta._sync.consumers import LEASE_MS_MAX
+from flotta._sync.job_keeper import LEASE_MS_MIN
 from flotta.contrib._tables import shared_table, warn_of_unknown_options
 
 Record = dict[str, Any]
 QUEUE_NAME_MAX = 30  # Django promises result ids under 64 characters
 _OPTIONS = {  # default, min, max
     "ATTEMPTS_MAX": (5, 1, ATTEMPTS_MAX),
-    "LEASE_MS": (30_000, 500, 3_600_000),
+    "LEASE_MS": (30_000, LEASE_MS_MIN, LEASE_MS_MAX),
     "RESULT_TTL_MS": (86_400_000, 1, 4 * 10**12),
 }
 _STATUSES = {"ready": "READY", "delayed": "READY", "running": "RUNNING", "dead": "FAILED"}

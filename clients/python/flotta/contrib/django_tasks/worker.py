@@ -40,10 +40,10 @@ class TaskWorker:
         try:
             for job in consumer:
                 with job:
-                    if job.attempt == 1:
-                        self._run(queue_name, job)
-                    else:
+                    if job.is_recovered:
                         self._rerun(queue_name, job)
+                    else:
+                        self._run(queue_name, job)
         finally:
             consumer.close()
             connections.close_all()
