@@ -65,6 +65,7 @@ Their calls are awaited, and their iterators and context managers are asynchrono
             "Job",
             "Queue",
             "JobInfo",
+            "QueueStats",
             "Outcome",
             "HeldLock",
             "LockInfo",

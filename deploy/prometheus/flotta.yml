@@ -345,6 +345,39 @@ groups:
         These changes would be lost if the source failed. `flotta mirror` shows the progress. Check the network between
         the clusters.
 
+  # The ranges bridge a failover, after which the new leader has to count the jobs first.
+  - alert: FlottaQueueStalled
+    expr: |-
+      max by (namespace, flotta_cluster, table, queue)
+        (max_over_time(flotta_storage_queue_oldest_ready_seconds[3m])) > 300
+        unless on (namespace, flotta_cluster, table, queue) max_over_time(flotta_storage_queue_consumers[3m]) > 0
+    for: 5m
+    labels: {severity: critical}
+    annotations:
+      summary: 'The queue {{ $labels.queue }} in {{ $labels.table }} has ready jobs but no consumer.'
+      description: Start its workers, or check their logs. See "Queues" in docs/operations.md.
+
+  - alert: FlottaQueueBehind
+    expr: |-
+      max by (namespace, flotta_cluster, table, queue)
+        (max_over_time(flotta_storage_queue_oldest_ready_seconds[3m])) > 3600
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: 'A job of {{ $labels.queue }} in {{ $labels.table }} has been ready for {{ $value | humanizeDuration }}.'
+      description: Add workers, or restart those that hang. See "Queues" in docs/operations.md.
+
+  - alert: FlottaQueueDeadJobs
+    expr: |-
+      max by (namespace, flotta_cluster, table, queue) (max_over_time(flotta_storage_queue_jobs{state="dead"}[3m])) > 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: 'Dead jobs of {{ $labels.queue }} in {{ $labels.table }}: {{ $value }}.'
+      description: >-
+        `flotta queue dead` shows their errors. Fix the cause and run `flotta queue redrive`, or delete them with
+        `flotta queue purge --dead`.
+
   - alert: FlottaNoBackup
     expr: |-
       group by (namespace, flotta_cluster)

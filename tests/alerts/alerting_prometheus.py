@@ -14,7 +14,7 @@ from short_rules import shortened
 
 from scripts.free_ports import free_address
 
-SUBJECTS = ("instance", "table", "kind", "method")
+SUBJECTS = ("instance", "table", "queue", "kind", "method")
 
 
 class Alert(NamedTuple):

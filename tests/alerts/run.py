@@ -31,6 +31,7 @@ import node_outages as nodes
 import process_cluster
 import process_outages as processes
 import process_pool
+import queue_outages as queues
 from alerting_prometheus import running_prometheus
 from monitored_cluster import in_background, monitored
 from short_rules import alert_names
@@ -51,6 +52,7 @@ CLUSTERS = {
     ("bank", "small"): (
         monitored,
         *(nodes.disk_nearly_full, nodes.disk_slow, nodes.reserve_reached, nodes.disk_hangs, nodes.corruption),
+        *(queues.workers_gone, queues.dead_job),
     ),
     ("", ""): (
         monitored,

@@ -26,4 +26,4 @@ def shortened(minute_s):
         return f"{match[1]}{max(int(match[2]) * minute_s // 60, LAG_MIN_S)}"
 
     text = re.sub(r"(?:(?<=for: )|(?<=\[))(\d+)([mh])\b", duration, RULES.read_text())
-    return re.sub(r"(_lag_seconds\) > |_start_time_seconds < )(\d+)", seconds, text)
+    return re.sub(r"(_lag_seconds\) > |_ready_seconds\[\w+\]\)\) > |_start_time_seconds < )(\d+)", seconds, text)

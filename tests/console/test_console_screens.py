@@ -18,6 +18,7 @@ PAGES = {
     "Tables": "tables",
     "default": "table?name=default",
     "Keys": "keys?table=default",
+    "Queues": "queues",
     "Activity": "activity",
     "Backups": "backups",
     "Access": "access",

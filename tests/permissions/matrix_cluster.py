@@ -16,10 +16,12 @@ import httpx
 from flotta_admin import callers as admin_callers
 from flotta_cluster.hashing import shard_name
 from flotta_cluster.namespaces import LOCK_NAMESPACE
+from flotta_cluster.queue_rows import QueueKeys
 from flotta_coordinator.core.state import OUTSIDE, ClusterState, Operation, OperationKind, OperationStatus
 from flotta_gateway.app import Gateway
 from flotta_gateway.app import start as start_gateway
 from flotta_gateway.settings import GatewaySettings
+from flotta_proto.flotta.queues_pb2 import Marker
 from flotta_proto.flotta.storage_pb2 import ReplicaDigest
 from flotta_runtime.security.credentials import digest_of
 from flotta_runtime.security.method_access import CHECKS_CREDENTIALS, TOKEN_HEADER
@@ -35,6 +37,7 @@ SECRET = "xyzzy"
 TABLE = f"{SECRET}-orders"
 NAMESPACE = "jobs"
 OPEN_TABLE = "open"
+DEAD_JOB = "0" * 32
 ROW = b"row"
 VALUE = b"plugh"
 """The secret in `ROW`. Errors may repeat the name of a table, so it differs from `SECRET`."""
@@ -299,6 +302,15 @@ class MatrixCluster:
         key = self.unique("old").encode()
         await self.execute(table, kind="PUT", key=key, value=b"1")
         return key
+
+    async def table_with_dead_job(self, queue: str) -> str:
+        """The job is `DEAD_JOB`, and its error is the secret `VALUE`."""
+        table = f"{SECRET}-jobs"
+        if self.state.table_named(table) is None:
+            await self.call("v1.Tables/CreateWithTags", name=table)
+        marker = Marker(attempts_max=1, error=VALUE.decode()).SerializeToString()
+        await self.execute(await self.protect(table), kind="PUT", key=QueueKeys(queue).dead(DEAD_JOB), value=marker)
+        return table
 
     async def new_credential(self) -> str:
         name = self.unique()

@@ -39,6 +39,8 @@ async def grpc_request(cluster: MatrixCluster, row: Row, caller: str) -> GrpcReq
         request: Fields | GrpcRequest = {"list_services": "*"}
     elif service.startswith(("grpc.health", "flotta.figures", "flotta.pipeline")):
         request = {}
+    elif service.endswith("QueueStatistics"):
+        request = {"table": await cluster.table_with_dead_job(VALUE.decode()), "queue": "mail" if variant else ""}
     elif service == "flotta.tables.v1.Tables":
         request = await _tables(cluster, method, variant)
     elif service.startswith("flotta.indexes"):

@@ -6,7 +6,7 @@ import re
 from dataclasses import dataclass, field
 from typing import Any
 
-from matrix_cluster import NOT_HERE, ROW, TABLE, VALUE, MatrixCluster
+from matrix_cluster import DEAD_JOB, NOT_HERE, ROW, TABLE, VALUE, MatrixCluster
 from matrix_table import Row
 
 OWN_SECRET = "the caller's own secret"
@@ -25,6 +25,9 @@ async def http_request(cluster: MatrixCluster, row: Row) -> HttpRequest:
     method, path = row.name.split()
     if row.name == "POST /console/edit-key":
         return HttpRequest(path, {"params": {"table": TABLE}, "data": {"key": cluster.unique(), "value": "1"}})
+    if path in ("/admin/queues", "/console/queues", "/console/redrive-job"):
+        table = await cluster.table_with_dead_job("mail")
+        return HttpRequest(path, {"params": {"table": table, "name": "mail", "state": "dead", "job": DEAD_JOB}})
     if path.startswith("/console/") and "<" not in path:
         query, form = await _console(cluster, path.removeprefix("/console/"))
         await cluster.console_is_current()

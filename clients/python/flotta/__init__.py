@@ -53,6 +53,7 @@ from flotta.models import (
     Outcome,
     Page,
     Put,
+    QueueStats,
     Request,
     TableInfo,
 )
@@ -147,6 +148,7 @@ __all__ = [
     "PreconditionFailedError",
     "Put",
     "Queue",
+    "QueueStats",
     "RateLimitedError",
     "Request",
     "Scan",

@@ -245,6 +245,22 @@ class JobInfo(Generic[V]):
     error: str
 
 
+@dataclass(frozen=True, slots=True)
+class QueueStats:
+    """The numbers of a queue's jobs and live consumers. `ready` includes delayed jobs that are due, and the jobs of
+    expired consumers. `oldest_ready_ms` is the longest that one of them has waited. With `partial`, the numbers are
+    lower bounds: counting stops at about 100,000 jobs per state, or sooner on an overloaded node."""
+
+    name: str
+    ready: int = 0
+    delayed: int = 0
+    running: int = 0
+    dead: int = 0
+    consumers: int = 0
+    oldest_ready_ms: int = 0
+    partial: bool = False
+
+
 class Call:
     """One call for `call_many`. It takes the arguments of `AsyncClient.call`."""
 

@@ -58,6 +58,7 @@ from flotta_storage.disk.full_disk import close_engine
 from flotta_storage.metrics.node_stats import NodeStats
 from flotta_storage.metrics.size_reports import UsageMeter
 from flotta_storage.node_parts import NodeParts
+from flotta_storage.queues.monitor import QueueMonitor
 from flotta_storage.replicas.membership import MembershipClient
 from flotta_storage.replicas.replica_manager import FAILPOINTS
 from flotta_storage.replicas.replica_table import ReplicaTable
@@ -203,7 +204,7 @@ class StorageNode:
                 await self._unless_copy(ask_all(self._link, self.directory, self._settings.zone, starts))
             peers = self.directory.peers
             await starts.announce(peers.numbers())  # a new node has its address on disk by now
-            await self._serve(self.backend)
+            await self._serve(self.backend, parts)
             if known:
                 self._supervisor.spawn("hello", self._unless_copy(self._join()))
             self._supervisor.spawn("start", starts.keep(lambda: self.model.present(peers.numbers())))
@@ -252,7 +253,7 @@ class StorageNode:
         self._own.is_certain = True
         self.model.join(answer.cluster_id)
 
-    async def _serve(self, backend: Backend) -> None:
+    async def _serve(self, backend: Backend, parts: NodeParts) -> None:
         for kind in (CERTIFICATE_ENDS, CERTIFICATE_IS_SHORT):
             backend.notices.add(kind, partial(self._certificates.notice, kind))
         backend.notices.add(PLAINTEXT_ACCEPTED, lambda: "".join(exposure.plaintext_notices(self._tls).values()))
@@ -260,6 +261,9 @@ class StorageNode:
         self._requests.telemetry.watch_backend(
             backend, self.replicas, self.model.table_name, armada=self._settings.regatta_metrics
         )
+        queues = QueueMonitor(parts, backend.host.is_leader, backend.notices)
+        self.metrics.registry.register(queues)
+        self._supervisor.spawn("queue statistics", queues.run(), critical=False)
         LogSyncMetrics(self.metrics, backend.host.sync_times)
         ReleaseLevels(self.metrics, self._transport.levels.by_name)
         if (disk := backend.disk) is not None:

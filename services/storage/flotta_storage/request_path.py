@@ -38,6 +38,7 @@ from flotta_storage.metrics.node_metrics import NodeMetrics
 from flotta_storage.mirrors.mirror_requests import serve_mirror_step
 from flotta_storage.mirrors.request_id_requests import serve_id_transfer
 from flotta_storage.mirrors.term_requests import serve_term_log
+from flotta_storage.queues.stats_requests import QueueStatsRequests
 from flotta_storage.queues.take_requests import Takes
 from flotta_storage.reads.fast_path_gets import FastPathGets
 from flotta_storage.reads.turn_reads import TurnReads
@@ -198,6 +199,7 @@ def request_parts(
         "parts": PartRequests(shards),
         "calls": calls,
         "clears": UnbatchedRequests(shards, serve_clear, check_bounds),
+        "queue stats": UnbatchedRequests(shards, QueueStatsRequests().serve),
         "views": views,
         "locks": locks,
         "watches": watches,

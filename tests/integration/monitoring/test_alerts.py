@@ -37,6 +37,8 @@ SLOW_CALLS: Final = 'flotta_rpc_call_seconds_bucket{method="%s",instance="g1",le
 NO_GATEWAY: Final = "No gateway is ready, so clients cannot use the cluster."
 NO_LEADER: Final = "The coordinators have no leader, so repairs stop and new gateways cannot serve."
 NO_BACKUP: Final = "Some or all tables have no backup."
+MAIL: Final = {"table": "jobs", "queue": "mail"}
+OF_MAIL: Final = 'flotta_storage_queue_%s{table="jobs",queue="mail",instance="%s"}'
 UNITS: Final = {"": 1, "%": 0.01, "ms": 0.001, "s": 1, "min": 60, "days": 86_400}
 HEALTHY: Final = {
     UP: "1",
@@ -48,6 +50,9 @@ HEALTHY: Final = {
     'flotta_gateway_mirror_stopped{table="orders"}': "0",
     'flotta_gateway_mirror_left_out{table="promoted"}': "1",
     'flotta_coordinator_mirror_info{table="orders"}': "1",
+    OF_MAIL % ("oldest_ready_seconds", "n1"): "900",
+    OF_MAIL % ("consumers", "n1"): "1",
+    'flotta_storage_queue_jobs{table="jobs",queue="mail",state="ready"}': "5000",
     'flotta_coordinator_is_leader{instance="c1"}': "1",
     'flotta_coordinator_peers{instance="c1"}': "1",
     'flotta_service_info{service="flotta-admin",exported_service="admin"}': "1",
@@ -276,6 +281,29 @@ FIRES: Final = (
         {"flotta_admin_archive_lag_seconds": "90"},
         "The archive is 1m 30s behind.",
     ),
+    Fires(
+        "FlottaQueueStalled",  # across a failover, with a minute without samples
+        {
+            OF_MAIL % ("oldest_ready_seconds", "n1"): "400+15x8 stale",
+            OF_MAIL % ("oldest_ready_seconds", "n2"): "_x13 600+15x99",
+            OF_MAIL % ("consumers", "n2"): "_x13 0+0x99",
+            'flotta_storage_queue_consumers{table="jobs",queue="other"}': "1",
+        },
+        "The queue mail in jobs has ready jobs but no consumer.",
+        MAIL,
+    ),
+    Fires(
+        "FlottaQueueBehind",
+        {OF_MAIL % ("oldest_ready_seconds", "n1"): "7200", OF_MAIL % ("consumers", "n1"): "1"},
+        "A job of mail in jobs has been ready for 2h 0m 0s.",
+        MAIL,
+    ),
+    Fires(
+        "FlottaQueueDeadJobs",
+        {'flotta_storage_queue_jobs{table="jobs",queue="mail",state="dead"}': "3"},
+        "Dead jobs of mail in jobs: 3.",
+        MAIL,
+    ),
 )
 HOUR: Final = 240  # scrapes
 
@@ -499,6 +527,9 @@ def test_a_rolling_upgrade_fires_no_alert(tmp_path: Path) -> None:
         "FlottaNoGatewayReady",
         "FlottaNodeRefusesPuts",
         "FlottaProcessRestarts",
+        "FlottaQueueBehind",
+        "FlottaQueueDeadJobs",
+        "FlottaQueueStalled",
         "FlottaDamageFound",
         "FlottaDiskFills",
         "FlottaDiskHangs",

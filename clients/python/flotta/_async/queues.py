@@ -17,6 +17,7 @@ from flotta_proto.flotta.txn_pb2 import GetStep, Step, Txn
 from flotta._async.calls import AsyncCalls
 from flotta._async.consumers import AsyncConsumer
 from flotta._async.queue_calls import JOBS_PER_COMMIT, commit_unchanged, read_rows, with_table
+from flotta._async.queue_stats import read_queue_stats
 from flotta._async.tables import AsyncTable
 from flotta._async.transactions import commit
 from flotta._core import arguments
@@ -25,7 +26,7 @@ from flotta._core.messages import PAGE_ROWS_MAX, entry_in
 from flotta._core.request_ids import WriteIds
 from flotta._core.values import values_of
 from flotta.errors import DecodeError, InvalidArgumentError, NoTableError, PayloadTooLargeError
-from flotta.models import Data, Duration, Entry, JobInfo, JobState, V
+from flotta.models import Data, Duration, Entry, JobInfo, JobState, QueueStats, V
 
 PUT_JOBS_MAX = STEPS_MAX // 2
 
@@ -110,6 +111,11 @@ class AsyncQueue(Generic[V]):
         ready, and None never does.
         """
         return AsyncConsumer(self, lease_ms, prefetch, run_ms_max, idle_ms)
+
+    async def stats(self, *, timeout_ms: Duration | None = None) -> QueueStats:
+        """Count the jobs and consumers. The cost grows with their number, and in a long queue a job that changes its
+        state meanwhile may be counted twice or not at all."""
+        return next(iter(await read_queue_stats(self._calls, self.name, timeout_ms)), QueueStats(self.name))
 
     async def get(self, job_id: str, *, timeout_ms: Duration | None = None) -> JobInfo[V] | None:
         """Return a job's state, or None if it is finished, cancelled or unknown."""

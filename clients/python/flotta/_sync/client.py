@@ -29,7 +29,7 @@ from flotta._sync.gateways import Gateways
 from flotta._sync.tables import Table
 from flotta.errors import InvalidArgumentError
 from flotta.local_cluster import Named, named_in
-from flotta.models import Codec, Duration, TableInfo
+from flotta.models import Codec, Duration, QueueStats, TableInfo
 from flotta.urls import URL_VARIABLE, Url, client_url, is_url
 
 if TYPE_CHECKING:
@@ -234,6 +234,13 @@ class Client(Table[bytes]):
 
         calls = self._calls.of_table(arguments.name("table", table))
         return Queue(calls, name, values, attempts_max, backoff_ms, backoff_ms_max)
+
+    def list_queues(self, *, table: str = "queues", timeout_ms: Duration | None = None) -> list[QueueStats]:
+        """Return the statistics of each queue that has jobs or consumers, by name. A missing table has none.
+        `timeout_ms` applies to each page."""
+        from flotta._sync.queue_stats import read_queue_stats
+
+        return read_queue_stats(self._calls.of_table(arguments.name("table", table)), "", timeout_ms)
 
     def snapshot(self, *tables: str, timeout_ms: Duration | None = None) -> Snapshot[bytes]:
         """Like `Table.snapshot`, for up to 64 tables together; by default, for the table `default`. It contains

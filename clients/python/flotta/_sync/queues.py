@@ -23,10 +23,11 @@ from flotta._core.values import values_of
 from flotta._sync.calls import Calls
 from flotta._sync.consumers import Consumer
 from flotta._sync.queue_calls import JOBS_PER_COMMIT, commit_unchanged, read_rows, with_table
+from flotta._sync.queue_stats import read_queue_stats
 from flotta._sync.tables import Table
 from flotta._sync.transactions import commit
 from flotta.errors import DecodeError, InvalidArgumentError, NoTableError, PayloadTooLargeError
-from flotta.models import Data, Duration, Entry, JobInfo, JobState, V
+from flotta.models import Data, Duration, Entry, JobInfo, JobState, QueueStats, V
 
 PUT_JOBS_MAX = STEPS_MAX // 2
 
@@ -111,6 +112,11 @@ class Queue(Generic[V]):
         ready, and None never does.
         """
         return Consumer(self, lease_ms, prefetch, run_ms_max, idle_ms)
+
+    def stats(self, *, timeout_ms: Duration | None = None) -> QueueStats:
+        """Count the jobs and consumers. The cost grows with their number, and in a long queue a job that changes its
+        state meanwhile may be counted twice or not at all."""
+        return next(iter(read_queue_stats(self._calls, self.name, timeout_ms)), QueueStats(self.name))
 
     def get(self, job_id: str, *, timeout_ms: Duration | None = None) -> JobInfo[V] | None:
         """Return a job's state, or None if it is finished, cancelled or unknown."""

@@ -47,6 +47,7 @@ SECTIONS = {
         "scan": "scan.scan",
         "watch": "watch_keys.watch",
         "txn": "txn.txn",
+        "queue": "queues.group",
         "load": "bulk.load",
         "export": "bulk.export",
     },

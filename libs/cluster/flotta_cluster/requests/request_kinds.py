@@ -73,6 +73,7 @@ KINDS: Final[dict[int, RequestKind]] = {
     ),
     pb.TAKE: RequestKind("takes", Right.WRITE, AtLock.SKIPS, is_write=True, waits_for_turn=True, entries=QUEUE_ENTRIES),
     pb.CLEAR: RequestKind("clears", Right.WRITE, AtLock.WAITS, is_write=True, entries=CLEAR_ENTRIES),
+    pb.QUEUE_STATS: RequestKind("queue stats", Right.READ, AtLock.WAITS_FOR_ALL),
     pb.OPEN_VIEW: RequestKind("views", Right.READ, AtLock.WAITS_FOR_ALL),
     pb.SCAN_VIEW: RequestKind("views", Right.READ, AtLock.PASSES),
     pb.SCAN_INDEX_VIEW: RequestKind("views", Right.READ, AtLock.PASSES),

@@ -23,6 +23,8 @@ from flotta_cluster.table_names import table_name_fault
 from flotta_proto.flotta import indexes_pb2, kv_pb2, kv_tables_pb2, tables_pb2, txn_pb2
 from flotta_proto.flotta.indexes_pb2_grpc import IndexesStub, IndexQueriesStub
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
+from flotta_proto.flotta.queue_stats_pb2 import ListQueuesRequest, ListQueuesResponse
+from flotta_proto.flotta.queue_stats_pb2_grpc import QueueStatisticsStub
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.flotta.txn_pb2_grpc import TransactionsStub
 from flotta_proto.kvdb import gateway_pb2 as pb
@@ -75,14 +77,16 @@ class KeyClient:
         return [one.name for one in found.tables if not table_name_fault(one.name)]
 
     async def page(
-        self, token: str, table: str, prefix: bytes, rows: int, page_token: bytes
+        self, token: str, table: str, prefix: bytes, rows: int, page_token: bytes, *, keys_only: bool = True
     ) -> tuple[list[pb.KeyValue], bytes]:
-        """Up to `rows` rows without their values, and the token of the next page; empty: there is none."""
+        """Up to `rows` rows, and the token of the next page; empty: there is none."""
         found: list[pb.KeyValue] = []
         loop = asyncio.get_running_loop()
         until_s = loop.time() + LIST_S
         while True:
-            scan = kv_pb2.ScanRequest(prefix=prefix, keys_only=True, limit=rows - len(found), page_token=page_token)
+            scan = kv_pb2.ScanRequest(
+                prefix=prefix, keys_only=keys_only, limit=rows - len(found), page_token=page_token
+            )
             request = kv_tables_pb2.ScanRequest(table=table, scan=scan)
             answer: kv_pb2.ScanResponse = await self._send(token, KvStub, "Scan", request)
             _raise_unless_ok(answer.status)
@@ -99,6 +103,14 @@ class KeyClient:
         answer: kv_pb2.ScanResponse = await self._send(token, IndexQueriesStub, "Query", query)
         _raise_unless_ok(answer.status)
         return list(answer.entries), answer.next_page_token
+
+    async def queues(
+        self, token: str, table: str, name: str = "", page_token: bytes = b"", count_max: int = 0
+    ) -> ListQueuesResponse:
+        request = ListQueuesRequest(table=table, queue=name, page_token=page_token, count_max=count_max)
+        answer: ListQueuesResponse = await self._send(token, QueueStatisticsStub, "List", request)
+        _raise_unless_ok(answer.status)
+        return answer
 
     async def get(self, token: str, table: str, key: bytes) -> pb.KeyValue | None:
         request = kv_tables_pb2.GetRequest(table=table, get=pb.GetRequest(key=key))
@@ -122,10 +134,13 @@ class KeyClient:
         """Change only the TTL of this version. Raises VersionMismatch if there is another one."""
         same = txn_pb2.Compare(key=key, target=txn_pb2.Compare.VERSION, version=version)
         touch = txn_pb2.Step(touch=txn_pb2.TouchStep(key=key, ttl_ms=ttl_ms))
-        txn = txn_pb2.Txn(compares=[same], success=[touch])
-        request = txn_pb2.CommitRequest(table=table, ctx=_once(), txn=txn)
-        if not (await self._write(token, TransactionsStub, "Commit", request)).succeeded:
+        if not await self.commit(token, table, txn_pb2.Txn(compares=[same], success=[touch])):
             raise VersionMismatch("the key has another version")
+
+    async def commit(self, token: str, table: str, txn: txn_pb2.Txn) -> bool:
+        """Whether the compares held."""
+        request = txn_pb2.CommitRequest(table=table, ctx=_once(), txn=txn)
+        return bool((await self._write(token, TransactionsStub, "Commit", request)).succeeded)
 
     async def delete(self, token: str, table: str, key: bytes, version: int) -> None:
         """Raises VersionMismatch if there is another version, or none."""

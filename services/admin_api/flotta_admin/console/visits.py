@@ -96,7 +96,9 @@ async def require_sign_in(request: Request) -> Visit:
 async def _require_read(request: Request) -> Visit:
     visit = await require_sign_in(request)
     if not (viewer := visit.viewer).may_see:
-        raise PermissionDenied(f"{viewer.name} lacks read permission on the cluster; only the Keys page is available")
+        raise PermissionDenied(
+            f"{viewer.name} lacks read permission on the cluster; only Keys and Queues are available"
+        )
     return visit
 
 

@@ -103,7 +103,7 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         if isinstance(found, RefusedCaller):
             content = {"problem": reason_of(found), "to": page}
             return visit.show("key_token.html", found.status, **content)
-        answer = visit.redirect(page if page.partition("?")[0] in ("keys", "key", "indexes") else "keys")
+        answer = visit.redirect(page if page.partition("?")[0] in ("keys", "key", "indexes", "queues") else "keys")
         parts.sessions.start(visit.request, answer, found)
         return answer
 

@@ -24,6 +24,7 @@ from flotta_gateway.faces.flotta.functions import FunctionHandlers
 from flotta_gateway.faces.flotta.indexes import FlottaIndexesService, IndexQueriesService
 from flotta_gateway.faces.flotta.kv_handlers import KvHandlers, TableKvHandlers
 from flotta_gateway.faces.flotta.named_tables import FlottaTablesService
+from flotta_gateway.faces.flotta.queue_stats import QueueStatisticsService
 from flotta_gateway.faces.flotta.queues import QueueHandlers
 from flotta_gateway.faces.flotta.ranges import RangesService
 from flotta_gateway.faces.flotta.snapshots import SnapshotsService
@@ -44,6 +45,7 @@ def face(gateway: FaceContext) -> Face:
             (add_TableKvServicer_to_server, table_kv, "flotta.kv.v2.Kv"),
             service_of(FlottaTablesService(gateway)),
             service_of(TableSizesService(gateway)),
+            service_of(QueueStatisticsService(gateway)),
             service_of(FlottaIndexesService(gateway)),
             service_of(IndexQueriesService(gateway)),
             (txn_grpc.add_TransactionsServicer_to_server, transactions, "flotta.txn.v1.Transactions"),

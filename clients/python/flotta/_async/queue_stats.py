@@ -1,0 +1,31 @@
+"""Reads the statistics of queues."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from flotta_proto.flotta import queue_stats_pb2 as pb
+from flotta_proto.kvdb.gateway_pb2 import Status
+
+from flotta._async.calls import AsyncCalls
+from flotta._core.messages import raise_unless_ok
+from flotta.models import Duration, QueueStats
+from flotta.transport.methods import service
+
+_LIST = service(pb, "QueueStatistics", "queues")["List"]
+
+
+async def read_queue_stats(calls: AsyncCalls, name: str, timeout_ms: Duration | None) -> list[QueueStats]:
+    """Without a name, of all queues. The timeout applies to each page."""
+    request, queues = pb.ListQueuesRequest(table=calls.table, queue=name), list[QueueStats]()
+    while True:
+        attempts = calls.attempts(timeout_ms)
+        send = partial(calls.cluster.exchange, _LIST, request, attempts, table=calls.table)
+        page = await calls.retry_on_overload(send, attempts)
+        if page.status.code == Status.NO_TABLE:
+            return []
+        raise_unless_ok(page.status)
+        queues += [QueueStats(**{field.name: value for field, value in queue.ListFields()}) for queue in page.queues]
+        if not page.next_page_token:
+            return sorted(queues, key=lambda queue: queue.name)
+        request.page_token = page.next_page_token

@@ -1,0 +1,241 @@
+"""`flotta queue`: inspects queues, and adds, redrives and deletes jobs."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import asdict
+from pathlib import Path
+from typing import Annotated, Any, Final, cast
+
+import typer
+from flotta_cluster.queue_rows import DEFAULT_QUEUE_TABLE
+from flotta_cluster.text_format import count, duration
+from typer import Argument, Option
+
+from flotta._core.plain_text import printable, single_line
+from flotta._sync.client import Client
+from flotta.command_line import tables
+from flotta.command_line.commands.key_commands import client_of
+from flotta.command_line.commands.keys import Gateway, Json, Table, Timeout
+from flotta.command_line.commands.tables import is_terminal
+from flotta.command_line.help_pages import GroupWithHelp
+from flotta.command_line.support import Exit, as_json, duration_ms, explained, fail, find, gateway_hint, value_bytes
+from flotta.models import QueueStats
+
+group = typer.Typer(
+    cls=GroupWithHelp,
+    help="""Inspect queues, and add, redrive or delete jobs.
+
+    Examples:
+        flotta queue list
+        flotta queue dead mail
+    """,
+)
+Name = Annotated[str, Argument(metavar="QUEUE", help="Queue name.")]
+Limit = Annotated[int, Option("--limit", min=1, metavar="N", help="Show at most this many jobs.")]
+BODY_BYTES_SHOWN: Final = 200
+JOBS_HINT: Final = "`flotta queue peek QUEUE --state STATE` lists the jobs"
+
+
+@group.command("list")
+def list_(
+    table: Table = DEFAULT_QUEUE_TABLE, gateway: Gateway = None, timeout: Timeout = "30s", json_: Json = False
+) -> None:
+    """List the queues that have jobs or consumers.
+
+    Examples:
+        flotta queue list --table celery
+    """
+    with _connect(gateway, timeout) as client:
+        queues = client.list_queues(table=table)
+    if json_:
+        print(json.dumps([asdict(queue) for queue in queues], indent=2))
+    else:
+        _print_stats(queues)
+
+
+@group.command()
+def stats(
+    name: Name,
+    table: Table = DEFAULT_QUEUE_TABLE,
+    gateway: Gateway = None,
+    timeout: Timeout = "30s",
+    json_: Json = False,
+) -> None:
+    """Count the jobs and consumers of a queue.
+
+    Examples:
+        flotta queue stats mail --json
+    """
+    with _connect(gateway, timeout) as client:
+        queue = client.queue(name, table=table).stats()
+    if json_:
+        print(json.dumps(asdict(queue), indent=2))
+    else:
+        _print_stats([queue])
+
+
+@group.command()
+def put(
+    name: Name,
+    value: Annotated[str | None, Argument(metavar="[VALUE]", help="The body. Default: --file or stdin.")] = None,
+    file: Annotated[Path | None, Option("--file", "-f", metavar="PATH", help="Read the body from a file.")] = None,
+    delay: Annotated[str | None, Option("--delay", metavar="TIME", help="Run it no sooner, e.g. 15m.")] = None,
+    priority: Annotated[int, Option("--priority", metavar="N", help="From -100 to 100; higher runs first.")] = 0,
+    dedup: Annotated[str, Option("--dedup", metavar="KEY", help="Only if no waiting job has this key.")] = "",
+    table: Table = DEFAULT_QUEUE_TABLE,
+    gateway: Gateway = None,
+    timeout: Timeout = "30s",
+    json_: Json = False,
+) -> None:
+    """Add a job, and print its id.
+
+    Creates the table if it is missing. Exits with code 3 for a duplicate.
+
+    Examples:
+        flotta queue put mail '{"to": "ann"}' --delay 5m
+    """
+    with _connect(gateway, timeout) as client:
+        body, delay_ms = value_bytes(value, file), duration_ms(delay, "--delay") if delay else 0
+        job_id = client.queue(name, table=table).put(body, delay_ms=delay_ms, priority=priority, dedup=dedup)
+    if job_id is None:
+        fail(f"another job has the key {dedup!r}, so none was added", Exit.CONDITION, JOBS_HINT)
+    print(json.dumps({"id": job_id}) if json_ else job_id)
+
+
+@group.command()
+def peek(
+    name: Name,
+    state: Annotated[str, Option("--state", metavar="STATE", help="ready, delayed, running or dead.")] = "ready",
+    limit: Limit = 10,
+    table: Table = DEFAULT_QUEUE_TABLE,
+    gateway: Gateway = None,
+    timeout: Timeout = "30s",
+    json_: Json = False,
+) -> None:
+    """Show the first jobs without taking them.
+
+    Prints a line for each job: its id, attempts, the start of its body, and its last error, separated by tabs. --json
+    prints whole bodies. Due jobs and those of expired consumers stay delayed or running until a consumer asks for work.
+
+    Examples:
+        flotta queue peek mail --state delayed
+    """
+    with _connect(gateway, timeout) as client:
+        jobs = client.queue(name, table=table).peek(limit, state=cast("Any", state))
+    for job in jobs:
+        if json_:
+            fields = {field: value for field, value in asdict(job).items() if field not in ("value", "body")}
+            print(json.dumps(fields | as_json("body", job.body)))
+        else:
+            body = single_line(job.body[:BODY_BYTES_SHOWN]) + "…" * (len(job.body) > BODY_BYTES_SHOWN)
+            error = [single_line(job.error.encode())] if job.error else []
+            print(job.id, f"{job.attempts}/{job.attempts_max}", body, *error, sep="\t")
+
+
+@group.command()
+def dead(
+    name: Name,
+    limit: Limit = 100,
+    table: Table = DEFAULT_QUEUE_TABLE,
+    gateway: Gateway = None,
+    timeout: Timeout = "30s",
+    json_: Json = False,
+) -> None:
+    """Show dead jobs with their errors.
+
+    Prints them as `flotta queue peek` does.
+
+    Examples:
+        flotta queue dead mail --json
+    """
+    peek(name, "dead", limit, table, gateway, timeout, json_)
+
+
+@group.command()
+def redrive(
+    name: Name,
+    job_id: Annotated[str | None, Argument(metavar="[ID]", help="Job id. Default: all dead jobs.")] = None,
+    table: Table = DEFAULT_QUEUE_TABLE,
+    gateway: Gateway = None,
+    timeout: Timeout = "30s",
+    json_: Json = False,
+) -> None:
+    """Make dead jobs ready again, with fresh attempts.
+
+    Examples:
+        flotta queue redrive mail
+    """
+    with _connect(gateway, timeout, in_parts=True) as client:
+        redriven = client.queue(name, table=table).redrive(job_id)
+    if job_id and not redriven:
+        fail(f"{name} has no dead job {job_id}", Exit.NOT_FOUND, JOBS_HINT)
+    print(json.dumps({"redriven": redriven}) if json_ else f"redrove {count(redriven, 'job')}")
+
+
+@group.command()
+def cancel(
+    name: Name,
+    job_id: Annotated[str, Argument(metavar="ID", help="Job id.")],
+    table: Table = DEFAULT_QUEUE_TABLE,
+    gateway: Gateway = None,
+    timeout: Timeout = "30s",
+    json_: Json = False,
+) -> None:
+    """Delete a ready, delayed or dead job.
+
+    Examples:
+        flotta queue cancel mail "$JOB_ID"
+    """
+    with _connect(gateway, timeout) as client:
+        if not client.queue(name, table=table).cancel(job_id):
+            fail(f"job {job_id} is running, finished or unknown", Exit.NOT_FOUND, JOBS_HINT)
+    print(json.dumps({"id": job_id, "cancelled": True}) if json_ else "cancelled")
+
+
+@group.command()
+def purge(
+    name: Name,
+    dead: Annotated[bool, Option("--dead", help="Delete the dead jobs instead.")] = False,
+    yes: Annotated[bool, Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
+    table: Table = DEFAULT_QUEUE_TABLE,
+    gateway: Gateway = None,
+    timeout: Timeout = "30s",
+    json_: Json = False,
+) -> None:
+    """Delete all ready and delayed jobs.
+
+    Examples:
+        flotta queue purge mail --dead
+    """
+    with _connect(gateway, timeout, in_parts=True) as client:
+        queue = client.queue(name, table=table)
+        if not yes:
+            if not is_terminal():
+                fail(
+                    "cannot confirm without a terminal, so nothing was done", Exit.USAGE, "add --yes to skip the prompt"
+                )
+            which = "dead" if dead else "ready and delayed"
+            typer.confirm(f"Permanently delete all {which} jobs of {printable(name)}?", abort=True, err=True)
+        deleted = queue.purge(dead=dead)
+    print(json.dumps({"deleted": deleted}) if json_ else f"deleted {count(deleted, 'job')}")
+
+
+@contextmanager
+def _connect(gateway: str | None, timeout: str, *, in_parts: bool = False) -> Iterator[Client]:
+    where = find(gateway=gateway)
+    with explained(gateway_hint(where), JOBS_HINT, in_parts=in_parts), client_of(where, timeout) as client:
+        yield client
+
+
+def _print_stats(queues: Sequence[QueueStats]) -> None:
+    listing = tables.table("queue", "ready", "delayed", "running", "dead", "consumers", "oldest ready")
+    listing.columns[0].overflow = "fold"
+    for queue in queues:
+        numbers = (queue.ready, queue.delayed, queue.running, queue.dead, queue.consumers)
+        name = f"{queue.name} (partly counted)" if queue.partial else queue.name
+        oldest = duration(queue.oldest_ready_ms) if queue.ready else "-"
+        listing.add_row(name, *(f"{number:,}" for number in numbers), oldest)
+    tables.console().print(listing)

@@ -1,0 +1,117 @@
+"""Queues in the console, the admin API and the command line."""
+
+import html
+import json
+import re
+import shlex
+
+import httpx
+import pytest
+from built_command_line import command_line
+from flotta import Client, QueueStats
+from typer.testing import CliRunner
+
+TABLE = "jobs"
+MARKUP = '"><b>[red]'
+ERROR = "<i>bad\x1b[2J\nmailbox"
+NO_JOB = "0" * 32
+
+
+@pytest.fixture(scope="module")
+def client(cluster):
+    with Client(cluster.endpoints()["gateway"], timeout_ms=60_000) as client:
+        client.create_table(TABLE, tags=True)
+        yield client
+        client.drop_table(TABLE)
+
+
+@pytest.fixture
+def command(cluster, client):
+    def run(line, code=0):
+        words = ["queue", *shlex.split(line), "--table", TABLE, "--gateway", cluster.endpoints()["gateway"]]
+        result = CliRunner(env={"COLUMNS": "200"}).invoke(command_line(), words, catch_exceptions=False)
+        assert result.exit_code == code, result.stderr
+        return result.stderr if code else result.stdout
+
+    return run
+
+
+def add_dead_job(client, name, body=b"ann"):
+    queue = client.queue(name, table=TABLE)
+    job_id = queue.put(body)
+    with queue.consume() as consumer:
+        consumer.bury(consumer.take(), error=ERROR)
+    return job_id
+
+
+def test_commands_add_count_and_delete_jobs(command):
+    first, urgent = command("put mail ann --dedup k").strip(), command("put mail bob --priority 5").strip()
+    command("put mail eve --delay 1h")
+    assert "another job has the key 'k'" in command("put mail ann --dedup k", 3)
+    assert re.search(r"mail +2 +1 +0 +0 +0 +\d+ s", command("list"))
+    assert command("peek mail") == f"{urgent}\t0/5\tbob\n{first}\t0/5\tann\n"
+    assert json.loads(command("peek mail --state delayed --json"))["body"] == "eve"
+    assert command(f"cancel mail {first}") == "cancelled\n"
+    assert "--yes" in command("purge mail", 2)
+    assert command("purge mail --yes") == "deleted 2 jobs\n"
+    assert QueueStats(**json.loads(command("stats mail --json"))) == QueueStats("mail")
+
+
+def test_commands_show_redrive_and_purge_dead_jobs(client, command):
+    job_id = add_dead_job(client, "failing", b"\xff\x1b\t" + b"x" * 500)
+    assert command("dead failing") == f"{job_id}\t1/5\t\\xff\\x1b\\t{'x' * 197}…\t<i>bad\\x1b[2J\\nmailbox\n"
+    add_dead_job(client, "failing")
+    assert command(f"redrive failing {job_id}") == "redrove 1 job\n"
+    assert command("purge failing --dead --yes") == "deleted 1 job\n"
+    assert command("peek failing").startswith(f"{job_id}\t0/5")
+
+
+@pytest.mark.parametrize(
+    ("line", "code", "message"),
+    [
+        ("stats {a}", 2, "braces"),
+        ("peek mail --state lost", 2, "ready, delayed, running, dead"),
+        ("put mail ann --priority 101", 2, "100"),
+        ("redrive mail ''", 2, "32 hexadecimal digits"),
+        (f"redrive mail {NO_JOB}", 1, "no dead job"),
+        (f"cancel mail {NO_JOB}", 1, "running, finished or unknown"),
+    ],
+)
+def test_commands_explain_bad_input(command, line, code, message):
+    assert message in command(line, code)
+
+
+def test_console_escapes_and_redrives_a_dead_job(client, signed_in):
+    add_dead_job(client, MARKUP, b"<u>body")
+    listing = signed_in.get("queues", params={"table": TABLE})
+    page = signed_in.get(html.unescape(re.search(r'href="([^"]*red[^"]*state=dead)"', listing.text)[1]))
+    body = signed_in.get(html.unescape(re.search(r'href="(key\?.*?)"', page.text)[1]))
+    assert "&lt;i&gt;bad" in page.text and "&lt;u&gt;body" in body.text and page.headers["cache-control"] == "no-store"
+    assert not re.search("<[biu]>", listing.text + page.text + body.text)
+    action = html.unescape(re.search(r'action="(redrive-job.*?)"', page.text)[1])
+    for notice in ("is ready again", "was already redriven"):
+        assert notice in signed_in.post(action, follow_redirects=True).text
+    assert client.queue(MARKUP, table=TABLE).stats().ready == 1
+
+
+@pytest.mark.parametrize(
+    ("query", "status", "text"),
+    [("", 200, "No jobs"), ("table=absent", 404, "absent"), ("name={", 400, "braces"), ("state=lost", 400, "state")],
+)
+def test_console_explains_empty_and_bad_queries(signed_in, query, status, text):
+    page = signed_in.get(f"queues?{query}")
+    assert page.status_code == status and text in page.text
+
+
+def test_sdk_and_admin_api_list_all_pages(cluster, client):
+    names = [f"tenant-{number:03}" for number in range(210)]
+    client.transact(lambda t: [t.enqueue(client.queue(name, table=TABLE), b"") for name in names])
+    listed = [(queue.name, queue.ready) for queue in client.list_queues(table=TABLE)]
+    assert listed[-210:] == [(name, 1) for name in names]
+    assert client.list_queues(table="absent") == client.list_queues(table="default") == []
+    headers = {"x-admin-api-key": (cluster.data / "admin-api-key").read_text().strip()}
+    with httpx.Client(base_url=cluster.endpoints()["admin"], headers=headers, timeout=60) as web:
+        first = web.get(f"/admin/queues?table={TABLE}").json()
+        last = web.get(f"/admin/queues?table={TABLE}&page={first['next_page']}").json()
+        assert [(queue["name"], queue["ready"]) for queue in first["queues"] + last["queues"]] == listed
+        assert [web.get(f"/admin/queues?{query}").status_code for query in ("page=x", "table=absent")] == [400, 404]
