@@ -181,6 +181,11 @@ pub mod get_response {
 pub mod guarantee {
     pub const LINEARIZABLE: u64 = 1;
 }
+/// flotta.takeentry.v1.JobGrant
+pub mod job_grant {
+    pub const LEASE: u64 = 1;
+    pub const REQUEST_ID: u64 = 2;
+}
 /// kvdb.gateway.GetRequest kvdb.gateway.PutRequest kvdb.gateway.DeleteRequest
 pub mod key_request {
     pub const CTX: u64 = 1;
@@ -445,6 +450,10 @@ pub mod table_batch {
 pub mod table_scan {
     pub const TABLE: u64 = 1;
     pub const SCAN: u64 = 2;
+}
+/// flotta.takeentry.v1.TakeEntry
+pub mod take_entry {
+    pub const GRANTS: u64 = 3;
 }
 /// flotta.txn.v1.Compare.Target
 pub mod target {

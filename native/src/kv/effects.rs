@@ -2,7 +2,7 @@
 
 use super::entry::{Write, FORMAT, NAME_AT};
 use crate::proto::{bytes_in, bytes_of, Fields, Value};
-use crate::schema::{call_done, call_round, compare, decide, prepare, txn, txn_item};
+use crate::schema::{call_done, call_round, compare, decide, job_grant, prepare, take_entry, txn, txn_item};
 
 /// Entries that change nothing of their shard but rows, record no request ids, and lock no keys.
 const ROWS_ONLY: [&[u8]; 6] =
@@ -27,6 +27,12 @@ pub fn keeps_shard_state(entry: &[u8], mut note: impl FnMut(&[u8], &[u8])) -> bo
         Some((b"kv.prepare@1" | b"kv.prepare@2", _)) => Some(()),
         Some((b"kv.decide@1" | b"kv.decide@2", args)) => {
             note(bytes_in(args, decide::KEY), bytes_in(args, decide::REQUEST_ID));
+            Some(())
+        }
+        Some((b"kv.take@1", args)) => {
+            for grant in bytes_of(args, take_entry::GRANTS) {
+                note(bytes_in(grant, job_grant::LEASE), bytes_in(grant, job_grant::REQUEST_ID));
+            }
             Some(())
         }
         Some((name, _)) => ROWS_ONLY.contains(&name).then_some(()),
@@ -135,5 +141,13 @@ mod tests {
         assert_eq!(ids(&calls), Some(vec![id("a", "1"), id("c", "3")]));
         calls.push(0);
         assert_eq!(ids(&calls), None);
+        let mut take = named(b"kv.take@1");
+        for (lease, request_id) in [(&b"a"[..], &b"1"[..]), (b"b", b""), (b"c", b"3")] {
+            let mut grant = Vec::new();
+            put_bytes(&mut grant, job_grant::LEASE, lease);
+            put_bytes(&mut grant, job_grant::REQUEST_ID, request_id);
+            put_bytes(&mut take, take_entry::GRANTS, &grant);
+        }
+        assert_eq!(ids(&take), Some(vec![id("a", "1"), id("c", "3")]));
     }
 }
