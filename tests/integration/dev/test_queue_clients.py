@@ -249,6 +249,16 @@ def test_break_and_interrupt_release_prefetched_jobs(queue):
     assert ready(queue) == [(2, 1), (3, 0)]
 
 
+def test_grouped_acknowledgements_survive_a_slow_job_and_a_break(queue):
+    first, *_ = queue.put_many([1, 2, 3])
+    for job in queue.consume(prefetch=3):
+        with job:
+            if job.value == 2:
+                wait_until(lambda: queue.get(first) is None)
+                break
+    assert (ready(queue), queue.peek(state="running")) == ([(3, 0)], [])
+
+
 def test_closing_the_client_returns_jobs_and_ends_loops(address, client, queue):
     queue.put_many([1, 2])
     with ThreadPoolExecutor() as pool, Client(address, timeout_ms=WAIT_MS) as other:

@@ -1,7 +1,7 @@
 """Races in a consumer's bookkeeping, and the order of job ids."""
 
 from flotta import Entry
-from flotta._core.job_lease import ConsumerLease, JobLedger
+from flotta._core.job_lease import AckBatch, ConsumerLease, JobLedger
 from flotta._core.queue_state import SharedQueueState
 from flotta_cluster.queue_rows import QueueKeys
 from flotta_proto.flotta.queues_pb2 import Marker, TakenJob
@@ -28,6 +28,15 @@ def test_late_reply_does_not_deliver_a_released_job():
     ledger.note_answer(orphan, True, 0.0)
     assert ledger.receive(LEASE, JOB) is None
     assert ledger.receive(LEASE, TakenJob(id=JOB.id, token=9, marker=JOB.marker))
+
+
+def test_acknowledgements_wait_only_for_further_quick_jobs():
+    def add(batch, now_s):
+        return len(batch.add(JobLedger(KEYS).receive(LEASE, JOB), now_s))
+
+    batch, left = AckBatch(9, 0.0), AckBatch(9, 0.0)
+    assert [add(batch, now_s) for now_s in [0.0] * 6 + [1.0] * 3] == [0, 0, 0, 0, 5, 0, 2, 0, 2]
+    assert (add(left, 0.0), len(left.close()), add(left, 0.0)) == (0, 1, 2)
 
 
 def test_positions_survive_clock_jitter_but_follow_a_correction():

@@ -25,7 +25,7 @@ from flotta._async.primitives import Background, Event, current_owner, from_any_
 from flotta._async.transactions import until_known
 from flotta._core import arguments
 from flotta._core.attempts import Attempts, jitter
-from flotta._core.job_lease import ConsumerLease, JobHold
+from flotta._core.job_lease import AckBatch, ConsumerLease, JobHold
 from flotta._core.lock_lease import now_s
 from flotta._core.messages import raise_unless_ok
 from flotta._core.retries import CLUSTER_FAILURES
@@ -74,6 +74,7 @@ class AsyncConsumer(Generic[V]):
         self._poll: _JobPoll | None = None
         self._poller: Background | None = None
         self._is_stopped = False
+        self._has_backlog = False  # then a take does not wait, and so can use the cheaper pipeline
         self._stopped = Event()
         self._notify: Callable[[], None] | None = None
 
@@ -85,12 +86,14 @@ class AsyncConsumer(Generic[V]):
 
     async def __aiter__(self) -> AsyncIterator[AsyncJob[V]]:
         while jobs := await self._take(self._prefetch, self._idle_s):
+            batch = AckBatch(len(jobs), now_s())
             try:
                 while jobs and jobs[0].is_held and not self._is_stopped:
-                    jobs[0]._hold.started_s = now_s()
+                    jobs[0]._hold.started_s, jobs[0]._batch = now_s(), batch
                     yield jobs.pop(0)
             finally:
-                await self._give_back(jobs)
+                holds = batch.close() + [job._hold for job in jobs]
+                await self._keeper.settle_or_log(holds, self._keeper.released)
 
     async def take(self, count: int = 1, *, timeout_ms: Duration | None = None) -> list[AsyncJob[V]]:
         """Wait until a job is ready, and return up to `count` jobs. Returns an empty list once the consumer is stopped,
@@ -243,8 +246,10 @@ class AsyncConsumer(Generic[V]):
         lease = None if self._is_stopped or keeper.is_inherited else await keeper.current_lease()
         if lease is None or poll.is_abandoned:
             return True
-        wait_ms = max(0, math.ceil((until_s - time.monotonic()) * 1000))
+        sent_ms = keeper.ids.now_ms()
+        wait_ms = 0 if self._has_backlog else max(0, math.ceil((until_s - time.monotonic()) * 1000))
         response = await self._send(lease, count, wait_ms, Attempts(wait_ms + keeper.calls.timeout_ms))
+        self._has_backlog = len(response.jobs) == count and response.jobs[-1].enqueue_time_ms < sent_ms
         with keeper.lock:
             lease.is_lost = lease.is_lost or response.lease_lost
             for taken in response.jobs:

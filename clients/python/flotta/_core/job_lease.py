@@ -16,6 +16,9 @@ from flotta_cluster.queue_rows import QueueKeys, job_id_of
 from flotta_cluster.queue_txns import FINISHED, NextMarker, QueueRow, marker_in, released
 from flotta_proto.flotta.queues_pb2 import Marker, TakenJob
 
+ACKS_TOGETHER = 5  # the most that fit into a simple transaction, which servers apply in native code
+QUICK_JOBS_S = 0.05
+
 
 @dataclass(slots=True, eq=False)
 class ConsumerLease:
@@ -43,6 +46,30 @@ class JobHold:
     is_deferred: bool = False  # the heartbeat has to send the decision
     is_in_doubt: bool = False  # a transaction that acknowledges it may still commit
     is_lost: bool = False
+
+
+class AckBatch:
+    """Groups the acknowledgements of jobs that were prefetched together, while they finish in quick succession. If the
+    next job is slow, the heartbeat sends them."""
+
+    def __init__(self, count: int, now_s: float) -> None:
+        self._left, self._since_s = count, now_s
+        self._waiting: list[JobHold] = []
+
+    def add(self, hold: JobHold, now_s: float) -> list[JobHold]:
+        """Returns the holds to acknowledge now."""
+        hold.decision, hold.is_deferred = hold.decision or FINISHED, True
+        self._waiting.append(hold)  # only with its decision, because `close` runs without a lock
+        self._left -= 1
+        if self._left > 0 and len(self._waiting) < ACKS_TOGETHER and now_s - self._since_s < QUICK_JOBS_S:
+            return []
+        due, self._waiting, self._since_s = self._waiting, [], now_s
+        return due
+
+    def close(self) -> list[JobHold]:
+        """Returns the waiting holds. Later ones do not wait."""
+        self._left = 0
+        return self._waiting.copy()
 
 
 class JobLedger:

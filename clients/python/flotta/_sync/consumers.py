@@ -22,7 +22,7 @@ from flotta_proto.flotta import queues_pb2 as pb
 
 from flotta._core import arguments
 from flotta._core.attempts import Attempts, jitter
-from flotta._core.job_lease import ConsumerLease, JobHold
+from flotta._core.job_lease import AckBatch, ConsumerLease, JobHold
 from flotta._core.lock_lease import now_s
 from flotta._core.messages import raise_unless_ok
 from flotta._core.retries import CLUSTER_FAILURES
@@ -75,6 +75,7 @@ class Consumer(Generic[V]):
         self._poll: _JobPoll | None = None
         self._poller: Background | None = None
         self._is_stopped = False
+        self._has_backlog = False  # then a take does not wait, and so can use the cheaper pipeline
         self._stopped = Event()
         self._notify: Callable[[], None] | None = None
 
@@ -86,12 +87,14 @@ class Consumer(Generic[V]):
 
     def __iter__(self) -> Iterator[Job[V]]:
         while jobs := self._take(self._prefetch, self._idle_s):
+            batch = AckBatch(len(jobs), now_s())
             try:
                 while jobs and jobs[0].is_held and not self._is_stopped:
-                    jobs[0]._hold.started_s = now_s()
+                    jobs[0]._hold.started_s, jobs[0]._batch = now_s(), batch
                     yield jobs.pop(0)
             finally:
-                self._give_back(jobs)
+                holds = batch.close() + [job._hold for job in jobs]
+                self._keeper.settle_or_log(holds, self._keeper.released)
 
     def take(self, count: int = 1, *, timeout_ms: Duration | None = None) -> list[Job[V]]:
         """Wait until a job is ready, and return up to `count` jobs. Returns an empty list once the consumer is stopped,
@@ -242,8 +245,10 @@ class Consumer(Generic[V]):
         lease = None if self._is_stopped or keeper.is_inherited else keeper.current_lease()
         if lease is None or poll.is_abandoned:
             return True
-        wait_ms = max(0, math.ceil((until_s - time.monotonic()) * 1000))
+        sent_ms = keeper.ids.now_ms()
+        wait_ms = 0 if self._has_backlog else max(0, math.ceil((until_s - time.monotonic()) * 1000))
         response = self._send(lease, count, wait_ms, Attempts(wait_ms + keeper.calls.timeout_ms))
+        self._has_backlog = len(response.jobs) == count and response.jobs[-1].enqueue_time_ms < sent_ms
         with keeper.lock:
             lease.is_lost = lease.is_lost or response.lease_lost
             for taken in response.jobs:

@@ -49,8 +49,8 @@ _LOG = logging.getLogger("flotta")
 
 class JobKeeper:
     def __init__(self, queue: Queue[Any], lease_ms: int, run_ms_max: int) -> None:
-        calls = queue._calls
-        self.calls = Calls(calls.connections, calls.timeout_ms, calls.ids or WriteIds(), table=calls.table)
+        calls, self.ids = queue._calls, queue._calls.ids or WriteIds()
+        self.calls = Calls(calls.connections, calls.timeout_ms, self.ids, table=calls.table)
         self.queue, self._keys = queue, queue._keys
         self._lease_ms, self._run_ms_max = lease_ms, run_ms_max
         self.lock = threading.RLock()  # for all below; never held during a request

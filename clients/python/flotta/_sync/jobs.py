@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Generic, Self
 from flotta_cluster.queue_rows import priority_of
 from flotta_cluster.queue_txns import FINISHED
 
-from flotta._core.job_lease import JobHold
+from flotta._core.job_lease import AckBatch, JobHold
 from flotta._core.lock_lease import now_s
 from flotta.errors import LeaseLostError
 from flotta.models import Duration, V
@@ -37,6 +37,7 @@ class Job(Generic[V]):
     """
 
     value: V
+    _batch: AckBatch | None = None
 
     def __init__(self, consumer: Consumer[V], hold: JobHold) -> None:
         self._consumer, self._keeper, self._hold = consumer, consumer._keeper, hold
@@ -88,9 +89,11 @@ class Job(Generic[V]):
         elif hold.is_in_doubt:  # an acknowledgement could overtake the transaction, and so discard its writes
             keeper.settle_or_log([hold], partial(keeper.retried, "its transaction did not commit", None))
         else:
-            keeper.settle_or_log([hold], lambda _: FINISHED)
-            if hold.is_lost:
-                _LOG.warning("%s", self._lost_error())
+            with keeper.lock:
+                holds = [hold] if self._batch is None else self._batch.add(hold, now_s())
+            keeper.settle_or_log(holds, lambda _: FINISHED)
+            if lost := ", ".join(hold.id for hold in holds if hold.is_lost):
+                _LOG.warning("jobs of queue %r finished too late, and may run again: %s", keeper.queue.name, lost)
         return is_failure
 
     def _lost_error(self) -> LeaseLostError:

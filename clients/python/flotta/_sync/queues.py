@@ -108,8 +108,8 @@ class Queue(Generic[V]):
         Its lease is renewed in the background. If renewals stop for `lease_ms`, other consumers get its jobs. A job
         that runs longer than `run_ms_max` is retried, although its code is not interrupted; 0 means no limit.
 
-        The loop takes up to `prefetch` jobs per request. It ends after `idle_ms` without a job: 0 ends it when none is
-        ready, and None never does.
+        The loop takes up to `prefetch` jobs per request, and `with job` acknowledges quick ones together. It ends after
+        `idle_ms` without a job: 0 ends it when none is ready, and None never does.
         """
         return Consumer(self, lease_ms, prefetch, run_ms_max, idle_ms)
 
