@@ -230,9 +230,10 @@ class AsyncClient(AsyncTable[bytes]):
         about `backoff_ms`, which doubles with each attempt up to `backoff_ms_max`.
         """
         from flotta._async.queues import AsyncQueue
+        from flotta._core.queue_spec import QueueSpec
 
         calls = self._calls.of_table(arguments.name("table", table))
-        return AsyncQueue(calls, name, values, attempts_max, backoff_ms, backoff_ms_max)
+        return AsyncQueue(calls, QueueSpec(name, values, attempts_max, backoff_ms, backoff_ms_max))
 
     async def list_queues(self, *, table: str = "queues", timeout_ms: Duration | None = None) -> list[QueueStats]:
         """Return the statistics of each queue that has jobs or consumers, by name. A missing table has none.

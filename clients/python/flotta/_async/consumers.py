@@ -12,13 +12,14 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, Self
+from typing import Any, Generic, Self
 
 from flotta_cluster.backoff import backoff
-from flotta_cluster.queue_rows import DELAY_MS_MAX, TAKE_JOBS_MAX
+from flotta_cluster.queue_rows import TAKE_JOBS_MAX
 from flotta_cluster.queue_txns import FINISHED, NextMarker
 from flotta_proto.flotta import queues_pb2 as pb
 
+from flotta._async.calls import AsyncCalls
 from flotta._async.job_keeper import LEASE_MS_MIN, AsyncJobKeeper
 from flotta._async.jobs import AsyncJob
 from flotta._async.primitives import Background, Event, current_owner, from_any_thread
@@ -28,17 +29,17 @@ from flotta._core.attempts import Attempts, jitter
 from flotta._core.job_lease import AckBatch, ConsumerLease, JobHold
 from flotta._core.lock_lease import now_s
 from flotta._core.messages import raise_unless_ok
+from flotta._core.queue_spec import QueueSpec
 from flotta._core.retries import CLUSTER_FAILURES
 from flotta.errors import DecodeError, FlottaError, InvalidArgumentError, NoTableError, UnavailableError
 from flotta.models import Duration, V
+from flotta.transport.liveness import SLOW_S
 from flotta.transport.methods import service
-
-if TYPE_CHECKING:
-    from flotta._async.queues import AsyncQueue
 
 _TAKE = service(pb, "Queues", "queues")["Take"]
 LEASE_MS_MAX = 86_400_000
 POLL_S = 20.0
+BUSY_POLL_MS = int(SLOW_S * 1000 / 2)  # short enough for the pipeline, which is cheaper than a stream of its own
 END_POLL_MS = 1_000
 PAUSE_S, PAUSE_S_MAX = 0.05, 1.0
 
@@ -63,18 +64,24 @@ class AsyncConsumer(Generic[V]):
     """
 
     def __init__(
-        self, queue: AsyncQueue[V], lease_ms: Duration, prefetch: int, run_ms_max: Duration, idle_ms: Duration | None
+        self,
+        calls: AsyncCalls,
+        queue: QueueSpec,
+        lease_ms: Duration,
+        prefetch: int,
+        run_ms_max: Duration,
+        idle_ms: Duration | None,
     ) -> None:
         lease_ms = arguments.within("lease_ms", arguments.duration_ms("lease_ms", lease_ms), LEASE_MS_MIN, LEASE_MS_MAX)
         self._queue = queue
-        self._keeper = AsyncJobKeeper(queue, lease_ms, arguments.duration_ms("run_ms_max", run_ms_max))
+        self._keeper = AsyncJobKeeper(calls, queue, lease_ms, arguments.duration_ms("run_ms_max", run_ms_max))
         self._prefetch = arguments.within("prefetch", prefetch, 1, TAKE_JOBS_MAX)
         self._idle_s = _seconds("idle_ms", idle_ms)
         self._owner: object = None
         self._poll: _JobPoll | None = None
         self._poller: Background | None = None
         self._is_stopped = False
-        self._has_backlog = False  # then a take does not wait, and so can use the cheaper pipeline
+        self._is_busy = False  # the last take won jobs
         self._stopped = Event()
         self._notify: Callable[[], None] | None = None
 
@@ -115,8 +122,7 @@ class AsyncConsumer(Generic[V]):
         self, jobs: Iterable[AsyncJob[V]], *, delay_ms: Duration | None = None, error: str = ""
     ) -> list[AsyncJob[V]]:
         """Like `AsyncJob.retry`, for many jobs."""
-        delay = None if delay_ms is None else arguments.delay_ms("delay_ms", delay_ms, DELAY_MS_MAX)
-        return await self._settle(jobs, partial(self._keeper.retried, str(error), delay))
+        return await self._settle(jobs, self._keeper.retry_with(error, delay_ms))
 
     async def release(self, jobs: Iterable[AsyncJob[V]]) -> list[AsyncJob[V]]:
         """Like `AsyncJob.release`, for many jobs."""
@@ -149,7 +155,7 @@ class AsyncConsumer(Generic[V]):
 
     async def _settle(self, jobs: object, decision: Callable[[JobHold], NextMarker]) -> list[AsyncJob[V]]:
         listed = list(jobs) if isinstance(jobs, Iterable) else None
-        if listed is None or not all(isinstance(job, AsyncJob) and job._consumer is self for job in listed):
+        if listed is None or not all(isinstance(job, AsyncJob) and job._keeper is self._keeper for job in listed):
             raise InvalidArgumentError("jobs must be a list of jobs that this consumer has taken")
         await self._keeper.settle([job._hold for job in listed], decision)
         return listed if self._keeper.is_inherited else [job for job in listed if job._hold.is_lost]
@@ -181,7 +187,7 @@ class AsyncConsumer(Generic[V]):
         decoded = []
         for job in jobs:
             try:
-                job.value = self._queue._decode(job.id, job.value)
+                job.value = self._queue.decode(job.id, job.value)
                 decoded.append(job)
             except DecodeError as error:
                 self._keeper.warn("buries a job", error)
@@ -246,15 +252,15 @@ class AsyncConsumer(Generic[V]):
         lease = None if self._is_stopped or keeper.is_inherited else await keeper.current_lease()
         if lease is None or poll.is_abandoned:
             return True
-        sent_ms = keeper.ids.now_ms()
-        wait_ms = 0 if self._has_backlog else max(0, math.ceil((until_s - time.monotonic()) * 1000))
+        wait_ms = max(0, math.ceil((until_s - time.monotonic()) * 1000))
+        wait_ms = min(wait_ms, BUSY_POLL_MS) if self._is_busy else wait_ms
         response = await self._send(lease, count, wait_ms, Attempts(wait_ms + keeper.calls.timeout_ms))
-        self._has_backlog = len(response.jobs) == count and response.jobs[-1].enqueue_time_ms < sent_ms
+        self._is_busy = bool(response.jobs)
         with keeper.lock:
             lease.is_lost = lease.is_lost or response.lease_lost
             for taken in response.jobs:
                 if (hold := keeper.ledger.receive(lease, taken)) is not None:
-                    poll.jobs.append(AsyncJob(self, hold))
+                    poll.jobs.append(AsyncJob(keeper, hold))
                     poll.jobs[-1].value = taken.body
             if not self._is_stopped:
                 keeper.keep_alive(self, PAUSE_S_MAX)
@@ -263,7 +269,8 @@ class AsyncConsumer(Generic[V]):
     async def _send(self, lease: ConsumerLease, count: int, wait_ms: int, attempts: Attempts) -> pb.TakeResponse:
         calls, name = self._keeper.calls, self._queue.name
         request = pb.TakeRequest(table=calls.table, queue=name, consumer=lease.name, jobs_max=count, wait_ms=wait_ms)
-        response: pb.TakeResponse = await until_known(calls, _TAKE, request, attempts, writes=True, waits=wait_ms > 0)
+        waits = wait_ms > BUSY_POLL_MS
+        response: pb.TakeResponse = await until_known(calls, _TAKE, request, attempts, writes=True, waits=waits)
         raise_unless_ok(response.status)
         return response
 

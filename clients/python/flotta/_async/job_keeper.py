@@ -16,28 +16,27 @@ import secrets
 import threading
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from flotta_cluster.backoff import backoff
+from flotta_cluster.queue_rows import DELAY_MS_MAX
 from flotta_cluster.queue_txns import NextMarker, failed, move_txn, released
 from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.primitives import Background, Event
-from flotta._async.queue_calls import JOBS_PER_COMMIT, commit_unchanged, with_table
-from flotta._async.tables import AsyncTable
+from flotta._async.queue_calls import JOBS_PER_COMMIT, commit_unchanged, scan_rows, with_table
 from flotta._async.transactions import commit, touch
+from flotta._core import arguments
 from flotta._core.attempts import jitter
 from flotta._core.job_lease import ConsumerLease, JobHold, JobLedger
 from flotta._core.lock_lease import TRUSTED_SHARE, now_s
+from flotta._core.queue_spec import QueueSpec
 from flotta._core.request_ids import WriteIds
 from flotta._core.retries import CLUSTER_FAILURES
 from flotta._core.txn_accesses import put_step
 from flotta.errors import FlottaError, NoTableError, OutcomeUnknownError
-from flotta.models import Consistency
-
-if TYPE_CHECKING:
-    from flotta._async.queues import AsyncQueue
+from flotta.models import Consistency, Duration
 
 LEASE_MS_MIN = 500
 TICK_S = 1.0
@@ -47,13 +46,13 @@ _LOG = logging.getLogger("flotta")
 
 
 class AsyncJobKeeper:
-    def __init__(self, queue: AsyncQueue[Any], lease_ms: int, run_ms_max: int) -> None:
-        calls, self.ids = queue._calls, queue._calls.ids or WriteIds()
-        self.calls = AsyncCalls(calls.connections, calls.timeout_ms, self.ids, table=calls.table)
-        self.queue, self._keys = queue, queue._keys
+    def __init__(self, calls: AsyncCalls, queue: QueueSpec, lease_ms: int, run_ms_max: int) -> None:
+        ids = calls.ids or WriteIds()
+        self.calls = AsyncCalls(calls.connections, calls.timeout_ms, ids, table=calls.table)
+        self.queue, self._keys = queue, queue.keys
         self._lease_ms, self._run_ms_max = lease_ms, run_ms_max
         self.lock = threading.RLock()  # for all below; never held during a request
-        self.ledger = JobLedger(queue._keys)
+        self.ledger = JobLedger(queue.keys)
         self.lease: ConsumerLease | None = None
         self.process = 0
         self.may_create_table = True
@@ -95,11 +94,16 @@ class AsyncJobKeeper:
     def released(self, hold: JobHold) -> NextMarker:
         return released(self._keys, hold.id, hold.marker)
 
+    def retry_with(self, error: str, delay_ms: Duration | None) -> Callable[[JobHold], NextMarker]:
+        """`retried`, for arguments of the program."""
+        delay = None if delay_ms is None else arguments.delay_ms("delay_ms", delay_ms, DELAY_MS_MAX)
+        return partial(self.retried, str(error), delay)
+
     def retried(self, error: str, delay_ms: int | None, hold: JobHold) -> NextMarker:
         if hold.started_s == math.inf:
             return self.released(hold)
         if delay_ms is None:
-            longest_ms = backoff(hold.marker.attempts - 1, self.queue._backoff_ms, self.queue._backoff_ms_max)
+            longest_ms = backoff(hold.marker.attempts - 1, self.queue.backoff_ms, self.queue.backoff_ms_max)
             delay_ms = round(longest_ms * (1 - jitter() / 4))
         return failed(self._keys, hold.id, hold.marker, error, delay_ms)
 
@@ -214,7 +218,7 @@ class AsyncJobKeeper:
         elif self.may_have_orphans or self.ledger.suspects:
             self.may_have_orphans = False
             # This read waits for no lock. A stale marker is harmless, because its release compares the version.
-            scan = AsyncTable[bytes](self.calls).scan(self._keys.held(lease.name), consistency=Consistency.EVENTUAL)
+            scan = scan_rows(self.calls, self._keys.held(lease.name), None, consistency=Consistency.EVENTUAL)
             try:
                 listed = [row async for page in scan.pages() for row in page.entries]
                 with self.lock:

@@ -5,19 +5,18 @@ from __future__ import annotations
 import logging
 import traceback
 import weakref
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Generic, Self
+from typing import Generic, Self
 
 from flotta_cluster.queue_rows import priority_of
-from flotta_cluster.queue_txns import FINISHED
+from flotta_cluster.queue_txns import FINISHED, NextMarker
 
+from flotta._async.job_keeper import AsyncJobKeeper
 from flotta._core.job_lease import AckBatch, JobHold
 from flotta._core.lock_lease import now_s
 from flotta.errors import LeaseLostError
 from flotta.models import Duration, V
-
-if TYPE_CHECKING:
-    from flotta._async.consumers import AsyncConsumer
 
 _LOG = logging.getLogger("flotta")
 
@@ -38,8 +37,8 @@ class AsyncJob(Generic[V]):
     value: V
     _batch: AckBatch | None = None
 
-    def __init__(self, consumer: AsyncConsumer[V], hold: JobHold) -> None:
-        self._consumer, self._keeper, self._hold = consumer, consumer._keeper, hold
+    def __init__(self, keeper: AsyncJobKeeper, hold: JobHold) -> None:
+        self._keeper, self._hold = keeper, hold
         self.id, self.token, self.priority = hold.id, hold.version, priority_of(hold.id)
         self.attempt, self.attempts_max = hold.marker.attempts, hold.marker.attempts_max
         self.is_recovered = hold.marker.recovered
@@ -55,23 +54,19 @@ class AsyncJob(Generic[V]):
 
     async def ack(self) -> None:
         """Delete the job, because it is done."""
-        if await self._consumer.ack([self]):
-            raise self._lost_error()
+        await self._settle(lambda _: FINISHED)
 
     async def retry(self, *, delay_ms: Duration | None = None, error: str = "") -> None:
         """Run the job again after `delay_ms`; None uses the queue's backoff. After its last attempt, it is dead."""
-        if await self._consumer.retry([self], delay_ms=delay_ms, error=error):
-            raise self._lost_error()
+        await self._settle(self._keeper.retry_with(error, delay_ms))
 
     async def release(self) -> None:
         """Make the job ready again, without counting this attempt."""
-        if await self._consumer.release([self]):
-            raise self._lost_error()
+        await self._settle(self._keeper.released)
 
     async def bury(self, *, error: str = "") -> None:
         """Make the job dead, without further attempts."""
-        if await self._consumer.bury([self], error=error):
-            raise self._lost_error()
+        await self._settle(partial(self._keeper.buried, str(error)))
 
     async def __aenter__(self) -> Self:
         return self
@@ -94,6 +89,11 @@ class AsyncJob(Generic[V]):
             if lost := ", ".join(hold.id for hold in holds if hold.is_lost):
                 _LOG.warning("jobs of queue %r finished too late, and may run again: %s", keeper.queue.name, lost)
         return is_failure
+
+    async def _settle(self, decision: Callable[[JobHold], NextMarker]) -> None:
+        await self._keeper.settle([self._hold], decision)
+        if self._hold.is_lost or self._keeper.is_inherited:
+            raise self._lost_error()
 
     def _lost_error(self) -> LeaseLostError:
         name = f"job {self.id} of queue {self._keeper.queue.name!r}"

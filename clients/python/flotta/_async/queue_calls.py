@@ -13,12 +13,13 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._async import table_admin
 from flotta._async.calls import AsyncCalls
+from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._async.transactions import commit
 from flotta._core.attempts import Attempts
-from flotta._core.messages import get_request, raise_unless_ok
+from flotta._core.messages import get_request, raise_unless_ok, scan_request
 from flotta._core.retries import nothing_written
 from flotta.errors import InvalidArgumentError, NoTableError, PermissionDeniedError, UnavailableError
-from flotta.models import Consistency, Entry, Get
+from flotta.models import Consistency, Duration, Entry, Get
 
 JOBS_PER_COMMIT = 500
 
@@ -62,6 +63,18 @@ async def ensure_table(calls: AsyncCalls, attempts: Attempts) -> None:
     if not has_tags(table_of(status.shard_id)):
         raise InvalidArgumentError(f"table {name} has no tags, so it cannot hold queues")
     calls.cluster.job_queues.checked_tables.add(name)
+
+
+def scan_rows(
+    calls: AsyncCalls,
+    prefix: bytes,
+    timeout_ms: Duration | None,
+    *,
+    limit: int = 0,
+    consistency: Consistency = Consistency.STRONG,
+) -> AsyncScan[bytes]:
+    request = scan_request(prefix, b"", b"", consistency=consistency)
+    return AsyncScan(AsyncPager(calls, timeout_ms), request, limit, JOBS_PER_COMMIT)
 
 
 async def read_rows(calls: AsyncCalls, keys: Iterable[bytes], attempts: Attempts) -> dict[bytes, Entry]:

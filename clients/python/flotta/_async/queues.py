@@ -2,30 +2,27 @@
 
 from __future__ import annotations
 
-import secrets
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any, Generic
 
 from flotta_cluster import queue_rows as layout
-from flotta_cluster.queue_txns import cancel_txn, enqueue_txn, marker_in, redrive_txn
+from flotta_cluster.queue_txns import cancel_txn, marker_in, redrive_txn
 from flotta_cluster.requests.txn_checks import STEPS_MAX
-from flotta_proto.flotta.queues_pb2 import Marker
 from flotta_proto.flotta.txn_pb2 import GetStep, Step, Txn
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.consumers import AsyncConsumer
-from flotta._async.queue_calls import JOBS_PER_COMMIT, commit_unchanged, read_rows, with_table
+from flotta._async.queue_calls import commit_unchanged, read_rows, scan_rows, with_table
 from flotta._async.queue_stats import read_queue_stats
-from flotta._async.tables import AsyncTable
 from flotta._async.transactions import commit
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.messages import PAGE_ROWS_MAX, entry_in
+from flotta._core.queue_spec import QueueSpec
 from flotta._core.request_ids import WriteIds
-from flotta._core.values import values_of
-from flotta.errors import DecodeError, InvalidArgumentError, NoTableError, PayloadTooLargeError
+from flotta.errors import DecodeError, InvalidArgumentError, NoTableError
 from flotta.models import Data, Duration, Entry, JobInfo, JobState, QueueStats, V
 
 PUT_JOBS_MAX = STEPS_MAX // 2
@@ -34,25 +31,12 @@ PUT_JOBS_MAX = STEPS_MAX // 2
 class AsyncQueue(Generic[V]):
     """A durable queue, returned by `AsyncClient.queue`. `name` is its name, and `table` the name of its table."""
 
-    def __init__(
-        self,
-        calls: AsyncCalls,
-        name: str,
-        values: Any,
-        attempts_max: int,
-        backoff_ms: Duration,
-        backoff_ms_max: Duration,
-    ) -> None:
-        self.name, self.table = arguments.name("name", name), calls.table
-        if fault := layout.queue_name_fault(self.name):
-            raise InvalidArgumentError(f"name {fault}")
-        self._calls, self._values = calls, values_of(values)
-        self._keys = keys = layout.QueueKeys(self.name)
+    def __init__(self, calls: AsyncCalls, spec: QueueSpec) -> None:
+        self.name, self.table = spec.name, calls.table
+        self._calls, self._spec = calls, spec
+        self._keys = keys = spec.keys
         self._prefixes: dict[JobState, bytes]
         self._prefixes = {"ready": keys.ready(), "delayed": keys.waiting(), "running": keys.held(), "dead": keys.dead()}
-        self._attempts_max = arguments.within("attempts_max", attempts_max, 1, layout.ATTEMPTS_MAX)
-        self._backoff_ms = arguments.delay_ms("backoff_ms", backoff_ms, layout.DELAY_MS_MAX)
-        self._backoff_ms_max = arguments.delay_ms("backoff_ms_max", backoff_ms_max, layout.DELAY_MS_MAX)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name!r} in table {self.table!r}>"
@@ -110,7 +94,7 @@ class AsyncQueue(Generic[V]):
         The loop takes up to `prefetch` jobs per request, and `with job` acknowledges quick ones together. It ends after
         `idle_ms` without a job: 0 ends it when none is ready, and None never does.
         """
-        return AsyncConsumer(self, lease_ms, prefetch, run_ms_max, idle_ms)
+        return AsyncConsumer(self._calls, self._spec, lease_ms, prefetch, run_ms_max, idle_ms)
 
     async def stats(self, *, timeout_ms: Duration | None = None) -> QueueStats:
         """Count the jobs and consumers. The cost grows with their number, and in a long queue a job that changes its
@@ -124,7 +108,7 @@ class AsyncQueue(Generic[V]):
             while not (rows := await self._find(job_id, attempts)):
                 if not await read_rows(self._calls, [self._keys.body(job_id)], attempts):
                     return None
-                held = AsyncTable[bytes](self._calls).scan(self._keys.held(), timeout_ms=attempts.left_s() * 1000)
+                held = scan_rows(self._calls, self._keys.held(), timeout_ms=attempts.left_s() * 1000)
                 if rows := [row async for row in held if layout.job_id_of(row.key) == job_id]:
                     break
             return next(iter(await self._describe(rows[:1], attempts)), None)
@@ -138,7 +122,7 @@ class AsyncQueue(Generic[V]):
         if state not in list(self._prefixes):
             raise InvalidArgumentError(f"state is {state!r:.80}; it must be one of {', '.join(self._prefixes)}")
         limit, attempts = arguments.within("limit", limit, 1, PAGE_ROWS_MAX), self._calls.attempts(timeout_ms)
-        scan = AsyncTable[bytes](self._calls).scan(self._prefixes[state], limit=limit, timeout_ms=timeout_ms)
+        scan = scan_rows(self._calls, self._prefixes[state], limit=limit, timeout_ms=timeout_ms)
         with suppress(NoTableError):
             return await self._describe([row async for page in scan.pages() for row in page.entries], attempts)
         return []
@@ -173,35 +157,9 @@ class AsyncQueue(Generic[V]):
             count += await self._change_all(prefix, partial(self._cancel_txn, timeout_ms), timeout_ms)
         return count
 
-    def _enqueue_txn(
-        self, values: list[Any], delay_ms: Duration, priority: int, dedup: Data, dedup_ms: Duration
-    ) -> tuple[list[str], Txn]:
-        marker = Marker()
-        marker.attempts_max, marker.dedup = self._attempts_max, arguments.data("dedup", dedup)
-        marker.delay_ms = arguments.delay_ms("delay_ms", delay_ms, layout.DELAY_MS_MAX)
-        priority = arguments.within("priority", priority, -layout.PRIORITY_MAX, layout.PRIORITY_MAX)
-        if len(marker.dedup) > layout.DEDUP_BYTES_MAX:
-            raise InvalidArgumentError(
-                f"dedup is {len(marker.dedup)} bytes long; the limit is {layout.DEDUP_BYTES_MAX}"
-            )
-        if (ttl_ms := arguments.duration_ms("dedup_ms", dedup_ms, layout.DELAY_MS_MAX)) and not marker.dedup:
-            raise InvalidArgumentError("dedup_ms needs a dedup key")
+    def _enqueue_txn(self, values: list[Any], *options: Any) -> tuple[list[str], Txn]:
         shared, now_ms = self._calls.cluster.job_queues, (self._calls.ids or WriteIds()).now_ms()
-        unique = secrets.token_hex(7)
-        bodies = {layout.new_job_id(priority, *shared.next_position(now_ms), unique): self._encode(v) for v in values}
-        return list(bodies), enqueue_txn(self._keys, bodies, marker, ttl_ms)
-
-    def _encode(self, value: object) -> bytes:
-        if self._values is None and not isinstance(value, Data):
-            kind = type(value).__name__
-            raise InvalidArgumentError(f"value is of type {kind}; pass str or bytes, or use client.queue(name, {kind})")
-        body = arguments.data("value", value) if self._values is None else self._values.encode(self.name, value)
-        if len(body) > layout.BODY_BYTES_MAX:
-            raise PayloadTooLargeError(f"value is {len(body)} bytes long; the limit is {layout.BODY_BYTES_MAX}")
-        return body
-
-    def _decode(self, job_id: str, body: bytes) -> Any:
-        return body if self._values is None else self._values.decode(job_id.encode(), body)
+        return self._spec.enqueue_txn(partial(shared.next_position, now_ms), values, *options)
 
     async def _add(self, txn: Txn, timeout_ms: Duration | None) -> bool:
         attempts = self._calls.attempts(timeout_ms)
@@ -228,7 +186,7 @@ class AsyncQueue(Generic[V]):
             marker, body, value = marker_in(row), bodies.get(self._keys.body(job_id)), None
             if body is not None:
                 with suppress(DecodeError):
-                    value = self._decode(job_id, body.value)
+                    value = self._spec.decode(job_id, body.value)
             elif state != "dead":
                 continue  # it has finished meanwhile
             due_ms = self._keys.due_ms_of(row.key) or row.update_time_ms + marker.delay_ms
@@ -257,7 +215,7 @@ class AsyncQueue(Generic[V]):
         self, prefix: bytes, build: Callable[[list[Entry]], Awaitable[Txn]], timeout_ms: Duration | None
     ) -> int:
         calls, count = self._calls, 0
-        scan = AsyncTable[bytes](calls).scan(prefix, page_size=JOBS_PER_COMMIT, timeout_ms=timeout_ms)
+        scan = scan_rows(calls, prefix, timeout_ms)
         with suppress(NoTableError):
             async for page in scan.pages():
                 count += len(await commit_unchanged(calls, list(page.entries), build, calls.attempts(timeout_ms)))

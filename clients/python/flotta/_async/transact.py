@@ -295,30 +295,37 @@ class AsyncTransaction(Generic[V]):
         """Like `AsyncQueue.put`, when the transaction commits. Returns the job's id, which differs in each run. A
         duplicate is dropped, and the rest of the transaction still commits."""
         with self._lock:
-            return self._jobs().enqueue(self, queue, value, delay_ms, priority, dedup, dedup_ms)
+            return self._jobs().enqueue(self._state, queue, value, delay_ms, priority, dedup, dedup_ms)
 
     def ack(self, job: AsyncJob[Any]) -> None:
         """Acknowledge `job` when the transaction commits, so that its writes happen once however often the job runs.
         If the job is no longer held, `transact` raises LeaseLostError and writes nothing."""
         with self._lock:
-            self._jobs().ack(self, job)
+            self._jobs().ack(self._state, job)
 
     def _jobs(self) -> AsyncTxnJobs:
         from flotta._async.txn_jobs import AsyncTxnJobs  # most programs have no queues
 
         self._check_open()
-        self._state.jobs = self._state.jobs or AsyncTxnJobs()
+        self._state.jobs = self._state.jobs or AsyncTxnJobs(self._calls)
         return self._state.jobs
 
     async def _prepare(self) -> None:
         """Make the last reads before the commit. Raises AlreadyExistsError if a key put with `if_absent` exists."""
         if self._state.jobs is not None and not self._state.closed_by:
-            await self._state.jobs.prepare(self)
+            duplicates = await self._state.jobs.prepare(self._get_stored, self._new_attempts())
+            with self._lock:
+                self._check_open()
+                for name, txn in duplicates:
+                    self._state.remove(name, txn)
         for name, table in list(self._state.tables.items()):
             if not self._state.closed_by and (keys := list(table.absent)):
-                for key, entry in zip(keys, await self.table(name)._get_all(keys, own_writes=False), strict=True):
+                for key, entry in zip(keys, await self._get_stored(name, keys), strict=True):
                     if entry is not None or not table.absent[key]:
                         raise AlreadyExistsError(f"if_absent was set, and the key exists ({describe(name, key)})")
+
+    async def _get_stored(self, table: str, keys: list[bytes]) -> list[Entry | None]:
+        return await self.table(table)._get_all(keys, own_writes=False)
 
     def _write(self, key: bytes, step: pb.Step) -> None:
         with self._lock:
@@ -411,7 +418,7 @@ class AsyncTransaction(Generic[V]):
             self._state.committed = OutcomeUnknownError(_IN_DOUBT)  # stays if the commit is interrupted
             self._state.committed = succeeded = await self._send(txns, self._state.kept_result)
         except FlottaError as error:
-            if isinstance(error, NoTableError) and self._state.jobs and self._state.jobs.forget_tables(self):
+            if isinstance(error, NoTableError) and self._state.jobs and self._state.jobs.forget_tables():
                 self._state.committed = False
                 return False
             name_large_value(error, txns)
@@ -510,7 +517,7 @@ async def transact(
             await snapshot.close()
             await reservation.release()
             if state.jobs is not None:
-                await state.jobs.check_held(transaction)
+                await state.jobs.check_held(transaction._new_attempts())
             if conflicts > CONFLICTS_AT_ONCE and not await calls.cluster.rest(attempts):
                 raise UnavailableError("nothing was done")
             for place in state.contended(before)[:1]:

@@ -230,10 +230,11 @@ class Client(Table[bytes]):
         Jobs added through this handle are dead after `attempts_max` attempts. Its consumers retry a failed job after
         about `backoff_ms`, which doubles with each attempt up to `backoff_ms_max`.
         """
+        from flotta._core.queue_spec import QueueSpec
         from flotta._sync.queues import Queue
 
         calls = self._calls.of_table(arguments.name("table", table))
-        return Queue(calls, name, values, attempts_max, backoff_ms, backoff_ms_max)
+        return Queue(calls, QueueSpec(name, values, attempts_max, backoff_ms, backoff_ms_max))
 
     def list_queues(self, *, table: str = "queues", timeout_ms: Duration | None = None) -> list[QueueStats]:
         """Return the statistics of each queue that has jobs or consumers, by name. A missing table has none.

@@ -13,10 +13,10 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, Self
+from typing import Any, Generic, Self
 
 from flotta_cluster.backoff import backoff
-from flotta_cluster.queue_rows import DELAY_MS_MAX, TAKE_JOBS_MAX
+from flotta_cluster.queue_rows import TAKE_JOBS_MAX
 from flotta_cluster.queue_txns import FINISHED, NextMarker
 from flotta_proto.flotta import queues_pb2 as pb
 
@@ -25,21 +25,22 @@ from flotta._core.attempts import Attempts, jitter
 from flotta._core.job_lease import AckBatch, ConsumerLease, JobHold
 from flotta._core.lock_lease import now_s
 from flotta._core.messages import raise_unless_ok
+from flotta._core.queue_spec import QueueSpec
 from flotta._core.retries import CLUSTER_FAILURES
+from flotta._sync.calls import Calls
 from flotta._sync.job_keeper import LEASE_MS_MIN, JobKeeper
 from flotta._sync.jobs import Job
 from flotta._sync.primitives import Background, Event, current_owner, from_any_thread
 from flotta._sync.transactions import until_known
 from flotta.errors import DecodeError, FlottaError, InvalidArgumentError, NoTableError, UnavailableError
 from flotta.models import Duration, V
+from flotta.transport.liveness import SLOW_S
 from flotta.transport.methods import service
-
-if TYPE_CHECKING:
-    from flotta._sync.queues import Queue
 
 _TAKE = service(pb, "Queues", "queues")["Take"]
 LEASE_MS_MAX = 86_400_000
 POLL_S = 20.0
+BUSY_POLL_MS = int(SLOW_S * 1000 / 2)  # short enough for the pipeline, which is cheaper than a stream of its own
 END_POLL_MS = 1_000
 PAUSE_S, PAUSE_S_MAX = 0.05, 1.0
 
@@ -64,18 +65,24 @@ class Consumer(Generic[V]):
     """
 
     def __init__(
-        self, queue: Queue[V], lease_ms: Duration, prefetch: int, run_ms_max: Duration, idle_ms: Duration | None
+        self,
+        calls: Calls,
+        queue: QueueSpec,
+        lease_ms: Duration,
+        prefetch: int,
+        run_ms_max: Duration,
+        idle_ms: Duration | None,
     ) -> None:
         lease_ms = arguments.within("lease_ms", arguments.duration_ms("lease_ms", lease_ms), LEASE_MS_MIN, LEASE_MS_MAX)
         self._queue = queue
-        self._keeper = JobKeeper(queue, lease_ms, arguments.duration_ms("run_ms_max", run_ms_max))
+        self._keeper = JobKeeper(calls, queue, lease_ms, arguments.duration_ms("run_ms_max", run_ms_max))
         self._prefetch = arguments.within("prefetch", prefetch, 1, TAKE_JOBS_MAX)
         self._idle_s = _seconds("idle_ms", idle_ms)
         self._owner: object = None
         self._poll: _JobPoll | None = None
         self._poller: Background | None = None
         self._is_stopped = False
-        self._has_backlog = False  # then a take does not wait, and so can use the cheaper pipeline
+        self._is_busy = False  # the last take won jobs
         self._stopped = Event()
         self._notify: Callable[[], None] | None = None
 
@@ -114,8 +121,7 @@ class Consumer(Generic[V]):
 
     def retry(self, jobs: Iterable[Job[V]], *, delay_ms: Duration | None = None, error: str = "") -> list[Job[V]]:
         """Like `Job.retry`, for many jobs."""
-        delay = None if delay_ms is None else arguments.delay_ms("delay_ms", delay_ms, DELAY_MS_MAX)
-        return self._settle(jobs, partial(self._keeper.retried, str(error), delay))
+        return self._settle(jobs, self._keeper.retry_with(error, delay_ms))
 
     def release(self, jobs: Iterable[Job[V]]) -> list[Job[V]]:
         """Like `Job.release`, for many jobs."""
@@ -148,7 +154,7 @@ class Consumer(Generic[V]):
 
     def _settle(self, jobs: object, decision: Callable[[JobHold], NextMarker]) -> list[Job[V]]:
         listed = list(jobs) if isinstance(jobs, Iterable) else None
-        if listed is None or not all(isinstance(job, Job) and job._consumer is self for job in listed):
+        if listed is None or not all(isinstance(job, Job) and job._keeper is self._keeper for job in listed):
             raise InvalidArgumentError("jobs must be a list of jobs that this consumer has taken")
         self._keeper.settle([job._hold for job in listed], decision)
         return listed if self._keeper.is_inherited else [job for job in listed if job._hold.is_lost]
@@ -180,7 +186,7 @@ class Consumer(Generic[V]):
         decoded = []
         for job in jobs:
             try:
-                job.value = self._queue._decode(job.id, job.value)
+                job.value = self._queue.decode(job.id, job.value)
                 decoded.append(job)
             except DecodeError as error:
                 self._keeper.warn("buries a job", error)
@@ -245,15 +251,15 @@ class Consumer(Generic[V]):
         lease = None if self._is_stopped or keeper.is_inherited else keeper.current_lease()
         if lease is None or poll.is_abandoned:
             return True
-        sent_ms = keeper.ids.now_ms()
-        wait_ms = 0 if self._has_backlog else max(0, math.ceil((until_s - time.monotonic()) * 1000))
+        wait_ms = max(0, math.ceil((until_s - time.monotonic()) * 1000))
+        wait_ms = min(wait_ms, BUSY_POLL_MS) if self._is_busy else wait_ms
         response = self._send(lease, count, wait_ms, Attempts(wait_ms + keeper.calls.timeout_ms))
-        self._has_backlog = len(response.jobs) == count and response.jobs[-1].enqueue_time_ms < sent_ms
+        self._is_busy = bool(response.jobs)
         with keeper.lock:
             lease.is_lost = lease.is_lost or response.lease_lost
             for taken in response.jobs:
                 if (hold := keeper.ledger.receive(lease, taken)) is not None:
-                    poll.jobs.append(Job(self, hold))
+                    poll.jobs.append(Job(keeper, hold))
                     poll.jobs[-1].value = taken.body
             if not self._is_stopped:
                 keeper.keep_alive(self, PAUSE_S_MAX)
@@ -262,7 +268,8 @@ class Consumer(Generic[V]):
     def _send(self, lease: ConsumerLease, count: int, wait_ms: int, attempts: Attempts) -> pb.TakeResponse:
         calls, name = self._keeper.calls, self._queue.name
         request = pb.TakeRequest(table=calls.table, queue=name, consumer=lease.name, jobs_max=count, wait_ms=wait_ms)
-        response: pb.TakeResponse = until_known(calls, _TAKE, request, attempts, writes=True, waits=wait_ms > 0)
+        waits = wait_ms > BUSY_POLL_MS
+        response: pb.TakeResponse = until_known(calls, _TAKE, request, attempts, writes=True, waits=waits)
         raise_unless_ok(response.status)
         return response
 

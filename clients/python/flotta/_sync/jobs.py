@@ -6,19 +6,18 @@ from __future__ import annotations
 import logging
 import traceback
 import weakref
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Generic, Self
+from typing import Generic, Self
 
 from flotta_cluster.queue_rows import priority_of
-from flotta_cluster.queue_txns import FINISHED
+from flotta_cluster.queue_txns import FINISHED, NextMarker
 
 from flotta._core.job_lease import AckBatch, JobHold
 from flotta._core.lock_lease import now_s
+from flotta._sync.job_keeper import JobKeeper
 from flotta.errors import LeaseLostError
 from flotta.models import Duration, V
-
-if TYPE_CHECKING:
-    from flotta._sync.consumers import Consumer
 
 _LOG = logging.getLogger("flotta")
 
@@ -39,8 +38,8 @@ class Job(Generic[V]):
     value: V
     _batch: AckBatch | None = None
 
-    def __init__(self, consumer: Consumer[V], hold: JobHold) -> None:
-        self._consumer, self._keeper, self._hold = consumer, consumer._keeper, hold
+    def __init__(self, keeper: JobKeeper, hold: JobHold) -> None:
+        self._keeper, self._hold = keeper, hold
         self.id, self.token, self.priority = hold.id, hold.version, priority_of(hold.id)
         self.attempt, self.attempts_max = hold.marker.attempts, hold.marker.attempts_max
         self.is_recovered = hold.marker.recovered
@@ -56,23 +55,19 @@ class Job(Generic[V]):
 
     def ack(self) -> None:
         """Delete the job, because it is done."""
-        if self._consumer.ack([self]):
-            raise self._lost_error()
+        self._settle(lambda _: FINISHED)
 
     def retry(self, *, delay_ms: Duration | None = None, error: str = "") -> None:
         """Run the job again after `delay_ms`; None uses the queue's backoff. After its last attempt, it is dead."""
-        if self._consumer.retry([self], delay_ms=delay_ms, error=error):
-            raise self._lost_error()
+        self._settle(self._keeper.retry_with(error, delay_ms))
 
     def release(self) -> None:
         """Make the job ready again, without counting this attempt."""
-        if self._consumer.release([self]):
-            raise self._lost_error()
+        self._settle(self._keeper.released)
 
     def bury(self, *, error: str = "") -> None:
         """Make the job dead, without further attempts."""
-        if self._consumer.bury([self], error=error):
-            raise self._lost_error()
+        self._settle(partial(self._keeper.buried, str(error)))
 
     def __enter__(self) -> Self:
         return self
@@ -95,6 +90,11 @@ class Job(Generic[V]):
             if lost := ", ".join(hold.id for hold in holds if hold.is_lost):
                 _LOG.warning("jobs of queue %r finished too late, and may run again: %s", keeper.queue.name, lost)
         return is_failure
+
+    def _settle(self, decision: Callable[[JobHold], NextMarker]) -> None:
+        self._keeper.settle([self._hold], decision)
+        if self._hold.is_lost or self._keeper.is_inherited:
+            raise self._lost_error()
 
     def _lost_error(self) -> LeaseLostError:
         name = f"job {self.id} of queue {self._keeper.queue.name!r}"

@@ -13,13 +13,14 @@ from flotta_proto.flotta.txn_pb2 import Txn
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._core.attempts import Attempts
-from flotta._core.messages import get_request, raise_unless_ok
+from flotta._core.messages import get_request, raise_unless_ok, scan_request
 from flotta._core.retries import nothing_written
 from flotta._sync import table_admin
 from flotta._sync.calls import Calls
+from flotta._sync.scans import Pager, Scan
 from flotta._sync.transactions import commit
 from flotta.errors import InvalidArgumentError, NoTableError, PermissionDeniedError, UnavailableError
-from flotta.models import Consistency, Entry, Get
+from flotta.models import Consistency, Duration, Entry, Get
 
 JOBS_PER_COMMIT = 500
 
@@ -63,6 +64,18 @@ def ensure_table(calls: Calls, attempts: Attempts) -> None:
     if not has_tags(table_of(status.shard_id)):
         raise InvalidArgumentError(f"table {name} has no tags, so it cannot hold queues")
     calls.cluster.job_queues.checked_tables.add(name)
+
+
+def scan_rows(
+    calls: Calls,
+    prefix: bytes,
+    timeout_ms: Duration | None,
+    *,
+    limit: int = 0,
+    consistency: Consistency = Consistency.STRONG,
+) -> Scan[bytes]:
+    request = scan_request(prefix, b"", b"", consistency=consistency)
+    return Scan(Pager(calls, timeout_ms), request, limit, JOBS_PER_COMMIT)
 
 
 def read_rows(calls: Calls, keys: Iterable[bytes], attempts: Attempts) -> dict[bytes, Entry]:

@@ -292,30 +292,37 @@ class Transaction(Generic[V]):
         """Like `Queue.put`, when the transaction commits. Returns the job's id, which differs in each run. A
         duplicate is dropped, and the rest of the transaction still commits."""
         with self._lock:
-            return self._jobs().enqueue(self, queue, value, delay_ms, priority, dedup, dedup_ms)
+            return self._jobs().enqueue(self._state, queue, value, delay_ms, priority, dedup, dedup_ms)
 
     def ack(self, job: Job[Any]) -> None:
         """Acknowledge `job` when the transaction commits, so that its writes happen once however often the job runs.
         If the job is no longer held, `transact` raises LeaseLostError and writes nothing."""
         with self._lock:
-            self._jobs().ack(self, job)
+            self._jobs().ack(self._state, job)
 
     def _jobs(self) -> TxnJobs:
         from flotta._sync.txn_jobs import TxnJobs  # most programs have no queues
 
         self._check_open()
-        self._state.jobs = self._state.jobs or TxnJobs()
+        self._state.jobs = self._state.jobs or TxnJobs(self._calls)
         return self._state.jobs
 
     def _prepare(self) -> None:
         """Make the last reads before the commit. Raises AlreadyExistsError if a key put with `if_absent` exists."""
         if self._state.jobs is not None and not self._state.closed_by:
-            self._state.jobs.prepare(self)
+            duplicates = self._state.jobs.prepare(self._get_stored, self._new_attempts())
+            with self._lock:
+                self._check_open()
+                for name, txn in duplicates:
+                    self._state.remove(name, txn)
         for name, table in list(self._state.tables.items()):
             if not self._state.closed_by and (keys := list(table.absent)):
-                for key, entry in zip(keys, self.table(name)._get_all(keys, own_writes=False), strict=True):
+                for key, entry in zip(keys, self._get_stored(name, keys), strict=True):
                     if entry is not None or not table.absent[key]:
                         raise AlreadyExistsError(f"if_absent was set, and the key exists ({describe(name, key)})")
+
+    def _get_stored(self, table: str, keys: list[bytes]) -> list[Entry | None]:
+        return self.table(table)._get_all(keys, own_writes=False)
 
     def _write(self, key: bytes, step: pb.Step) -> None:
         with self._lock:
@@ -408,7 +415,7 @@ class Transaction(Generic[V]):
             self._state.committed = OutcomeUnknownError(_IN_DOUBT)  # stays if the commit is interrupted
             self._state.committed = succeeded = self._send(txns, self._state.kept_result)
         except FlottaError as error:
-            if isinstance(error, NoTableError) and self._state.jobs and self._state.jobs.forget_tables(self):
+            if isinstance(error, NoTableError) and self._state.jobs and self._state.jobs.forget_tables():
                 self._state.committed = False
                 return False
             name_large_value(error, txns)
@@ -505,7 +512,7 @@ def transact(
             snapshot.close()
             reservation.release()
             if state.jobs is not None:
-                state.jobs.check_held(transaction)
+                state.jobs.check_held(transaction._new_attempts())
             if conflicts > CONFLICTS_AT_ONCE and not calls.cluster.rest(attempts):
                 raise UnavailableError("nothing was done")
             for place in state.contended(before)[:1]:

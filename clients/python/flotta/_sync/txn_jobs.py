@@ -6,68 +6,66 @@ Their writes join the transaction at once, each with its condition, so an acknow
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from flotta_cluster.queue_txns import FINISHED, move_txn
 from flotta_proto.flotta.txn_pb2 import Txn
 
+from flotta._core.attempts import Attempts
+from flotta._core.txn_accesses import RunAccesses
+from flotta._sync.calls import Calls
 from flotta._sync.jobs import Job
 from flotta._sync.queue_calls import ensure_table, unchanged, with_table
 from flotta._sync.queues import Queue
 from flotta.errors import InternalError, InvalidArgumentError, OutcomeUnknownError
 
-if TYPE_CHECKING:
-    from flotta._sync.transact import Transaction
-
 
 class TxnJobs:
     """`enqueue` and `ack` need the transaction's lock."""
 
-    def __init__(self) -> None:
+    def __init__(self, calls: Calls) -> None:
+        self._calls = calls
         self._tables: dict[str, bool] = {}  # of new jobs: whether this run has checked that the table exists
         self._deduplicated: dict[str, dict[bytes, Txn]] = {}  # by table and deduplication row
         self._acknowledged: list[Job[Any]] = []
 
-    def enqueue(self, t: Transaction[Any], queue: object, value: object, *options: Any) -> str:
-        if not isinstance(queue, Queue) or queue._calls.connections is not t._calls.connections:
+    def enqueue(self, run: RunAccesses, queue: object, value: object, *options: Any) -> str:
+        if not isinstance(queue, Queue) or queue._calls.connections is not self._calls.connections:
             raise InvalidArgumentError("queue must be a result of this client's queue()")
         (job_id,), txn = queue._enqueue_txn([value], *options)
         self._tables.setdefault(queue.table, False)
         if txn.compares and self._deduplicated.setdefault(queue.table, {}).setdefault(txn.compares[0].key, txn) != txn:
             return job_id
-        t._state.add(queue.table, txn)
+        run.add(queue.table, txn)
         return job_id
 
-    def ack(self, t: Transaction[Any], job: object) -> None:
-        if not isinstance(job, Job) or job._keeper.calls.connections is not t._calls.connections:
+    def ack(self, run: RunAccesses, job: object) -> None:
+        if not isinstance(job, Job) or job._keeper.calls.connections is not self._calls.connections:
             raise InvalidArgumentError("job must be one that a consumer of this client has taken")
         hold, queue = job._hold, job._keeper.queue
         if hold.decision is not None or job._keeper.is_inherited:
             raise job._lost_error()
-        t._state.add(queue.table, move_txn(queue._keys, [(hold.key, hold.version, FINISHED)]))
+        run.add(job._keeper.calls.table, move_txn(queue.keys, [(hold.key, hold.version, FINISHED)]))
         self._acknowledged.append(job)
 
-    def prepare(self, t: Transaction[Any]) -> None:
-        """Create missing tables, and drop duplicates. Their keys count as read, so the earlier job is still waiting
-        at the commit, and will see its writes."""
+    def prepare(self, read: Callable[[str, list[bytes]], Any], attempts: Attempts) -> list[tuple[str, Txn]]:
+        """Create missing tables, and return the duplicates. The transaction has to `read` their keys, so that the
+        earlier job is still waiting at the commit, and will see its writes."""
         for name in list(self._tables):
-            if name not in t._calls.cluster.job_queues.checked_tables:
-                ensure_table(t._calls.of_table(name), t._new_attempts())
+            if name not in self._calls.cluster.job_queues.checked_tables:
+                ensure_table(self._calls.of_table(name), attempts)
                 self._tables[name] = True
+        duplicates = []
         for name, txns in list(self._deduplicated.items()):
-            view = t.table(name)
-            read = partial(view._get_all, list(txns), own_writes=False)
-            entries = with_table(view._calls, t._new_attempts(), read)
-            with t._lock:
-                t._check_open()
-                for entry in entries:
-                    if entry is not None:
-                        t._state.remove(name, txns[entry.key])
+            entries = with_table(self._calls.of_table(name), attempts, partial(read, name, list(txns)))
+            duplicates += [(name, txns[entry.key]) for entry in entries if entry is not None]
+        return duplicates
 
-    def forget_tables(self, t: Transaction[Any]) -> bool:
+    def forget_tables(self) -> bool:
         """After a NoTableError: whether it may be about a queue's table, which another run would create."""
-        t._calls.cluster.job_queues.checked_tables.difference_update(self._tables)
+        self._calls.cluster.job_queues.checked_tables.difference_update(self._tables)
         return not all(self._tables.values())
 
     def note_outcome(self, committed: object) -> None:
@@ -78,11 +76,11 @@ class TxnJobs:
                 elif isinstance(committed, OutcomeUnknownError | InternalError):
                     job._hold.is_in_doubt = True
 
-    def check_held(self, t: Transaction[Any]) -> None:
+    def check_held(self, attempts: Attempts) -> None:
         """After a conflict: raise LeaseLostError if another run cannot succeed either."""
         for keeper in dict.fromkeys(job._keeper for job in self._acknowledged):
             jobs = [job for job in self._acknowledged if job._keeper is keeper]
-            held = set(unchanged(keeper.calls, [job._hold for job in jobs], t._new_attempts()))
+            held = set(unchanged(keeper.calls, [job._hold for job in jobs], attempts))
             if lost := [job for job in jobs if job._hold not in held]:
                 with keeper.lock:
                     for job in lost:
