@@ -7,6 +7,7 @@ since that would break Celery's connections and leases.
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 import sys
 import time
@@ -29,8 +30,8 @@ RATE = f"jobs enqueued, taken and acknowledged singly ÷ plain puts, {CALLERS} c
 BATCHED = f"the same, taken and acknowledged up to {BATCH_JOBS} at a time"
 CELERY = "Celery tasks a second ÷ with Redis as the broker"
 DELIVERY = "time from enqueue to a waiting consumer ÷ a lone put"
-WAITING = "time of a take with a backlog ÷ without"
-FINISHED = "the same once the backlog is finished"
+WAITING = "time of a take from a long queue ÷ from a short one"
+FINISHED = "the same after its jobs are finished"
 IDLE = f"log entries of {IDLE_CONSUMERS} idle consumers, apart from lease renewals"
 RATIOS = {
     RATE: ("jobs, singly", "plain puts", "rate"),
@@ -41,6 +42,7 @@ RATIOS = {
     FINISHED: ("take, finished jobs", "take, no finished jobs", "p50_ms"),
 }
 IDLE_S = 65  # longer than any call. It also lets the leaders' first minute pass, in which puts cost more
+BRIEF_BULK_S = {WAITING: 70, FINISHED: 180}  # with --brief, a slow machine gets a shorter queue
 Rounds = dict[str, list[Round]]
 
 
@@ -48,12 +50,12 @@ def run(given: Namespace, folder: Path) -> Result:
     if given.smoke:
         given = Namespace(**{**vars(given), "seconds": 0.3, "backlog": 2_000})
     with flotta(folder / "queue", shards=1, coordinators=given.coordinators, transport=given.transport) as target:
-        rounds, idle = asyncio.run(_measure_sdk(target, given))
+        rounds, idle, backlogs = asyncio.run(_measure_sdk(target, given))
         rounds |= _measure_celery(target, given, folder)
-    return result_of(rounds, idle, given.backlog)
+    return result_of(rounds, idle, *backlogs)
 
 
-def result_of(rounds: Rounds, idle: int, backlog: int) -> Result:
+def result_of(rounds: Rounds, idle: int, waiting: int, finished: int) -> Result:
     facts, rows, rates = {}, [], {}
     for label, (ours, base, metric) in RATIOS.items():
         a, b = ([getattr(each, metric) for each in rounds[name]] for name in (ours, base))
@@ -61,7 +63,8 @@ def result_of(rounds: Rounds, idle: int, backlog: int) -> Result:
         unit = "{:,.0f}/s" if metric == "rate" else "{:.2f} ms"
         rows.append([label, facts[label].text(), unit.format(median(a)), unit.format(median(b))])
         rates |= {name: _medians(rounds[name]) for name in (base, ours) if metric == "rate"}
-    header, note = ["", "median (min–max)", "measured", "compared with"], f"The backlog is {backlog:,} jobs."
+    header = ["", "median (min–max)", "measured", "compared with"]
+    note = f"The long queue has {waiting:,} waiting jobs, of which {finished:,} are then finished."
     costs = [[name, f"{each.server_us:,.0f}", f"{each.client_us:,.0f}"] for name, each in rates.items()]
     tables = [
         Table("Queues", header, [*rows, [IDLE, str(idle), "", ""]], note),
@@ -87,12 +90,13 @@ async def _alternate(loads: Mapping[str, Callable[[float], Awaitable[Round]]], c
     return rounds
 
 
-async def _measure_sdk(target: Flotta, given: Namespace) -> tuple[Rounds, int]:
+async def _measure_sdk(target: Flotta, given: Namespace) -> tuple[Rounds, int, list[int]]:
     async with AsyncClient(target.address) as client:
         names = ("jobs", "long", "short", "idle", "celery")
         await asyncio.gather(*(client.create_table(name, shards=1, tags=True) for name in names))
         jobs, long, short, idle, _ = (client.queue("bench", table=name) for name in names)
         rounds: Rounds = {}
+        counts = [given.backlog]
 
         def put() -> Awaitable[object]:
             return client.put(b"key-%06d" % random.randrange(10_000), VALUE)
@@ -101,7 +105,8 @@ async def _measure_sdk(target: Flotta, given: Namespace) -> tuple[Rounds, int]:
             entries = tasks.create_task(workloads.idle_entries(target, idle, 1 if given.smoke else IDLE_S))
             for label, step in ((WAITING, workloads.fill), (FINISHED, workloads.drain)):
                 began_s, (ours, base, _metric) = time.monotonic(), RATIOS[label]
-                await workloads.in_bulk(partial(step, long), given.backlog)
+                seconds_max = BRIEF_BULK_S[label] if given.brief else math.inf
+                counts.append(await workloads.in_bulk(partial(step, long), counts[-1], seconds_max))
                 print(f"  {step.__name__}: {time.monotonic() - began_s:.0f} s", file=sys.stderr, flush=True)
                 takes = {
                     name: partial(workloads.lone_takes, target, queue) for name, queue in ((ours, long), (base, short))
@@ -117,7 +122,7 @@ async def _measure_sdk(target: Flotta, given: Namespace) -> tuple[Rounds, int]:
             "jobs, in batches": partial(workloads.batched_jobs, target, jobs),
         }
         rounds |= await _alternate(latencies, given.rounds, given.seconds / 2)
-        return rounds | await _alternate(rates, given.rounds, given.seconds), entries.result()
+        return rounds | await _alternate(rates, given.rounds, given.seconds), entries.result(), counts[1:]
 
 
 def _measure_celery(target: Flotta, given: Namespace, folder: Path) -> Rounds:

@@ -139,14 +139,18 @@ async def lone_takes(target: Target, queue: AsyncQueue[bytes], seconds: float) -
         return watch.stop(len(times_s), times_s)
 
 
-async def in_bulk(step: Callable[[int], Awaitable[object]], jobs: int) -> None:
-    counts = (min(BULK_JOBS, jobs - first) for first in range(0, jobs, BULK_JOBS))
+async def in_bulk(step: Callable[[int], Awaitable[object]], jobs: int, seconds_max: float) -> int:
+    """Returns how many of the jobs it handled before the time was up."""
+    done, until_s = 0, time.monotonic() + seconds_max
 
     async def caller() -> None:
-        for count in counts:
+        nonlocal done
+        while (count := min(BULK_JOBS, jobs - done)) and time.monotonic() < until_s:
+            done += count
             await step(count)
 
     await asyncio.gather(*(caller() for _ in range(BULK_CALLERS)))
+    return done
 
 
 async def fill(queue: AsyncQueue[bytes], count: int) -> None:

@@ -52,7 +52,7 @@ def results(monkeypatch):
     jobs = {ours: [Round(1500, 2.5, 400, 200)] for ours, _, _ in queues.RATIOS.values()}
     jobs |= {base: [Round(5000, 2, 100, 50)] for _, base, _ in queues.RATIOS.values()}
     parts = [
-        replace(queues.result_of(jobs, 1, 1000), **STAMP),
+        replace(queues.result_of(jobs, 1, 1000, 900), **STAMP),
         replace(sharded.result_of(programs), **STAMP),
         versus_etcd("everyday", [row.cell for row in ROWS]),
         versus_etcd("gets", kvdb.GETS),
@@ -130,7 +130,7 @@ def test_the_queue_is_judged_and_published_alone(results, root):
     assert verdicts == ["met", "NOT MET", "aim met", "met", "met", "NOT MET"]
     (root / PAGES[0]).write_text("<!-- results: queue -->\n<!-- end of results -->")
     publish_part("queue", {"queue": results["queue"]}, root)
-    for expected in ("| 0.30 (0.30–0.30) | 1,500/s | 5,000/s |", "is 1,000 jobs", "on 2026-01-02", "EMPTY"):
+    for expected in ("| 0.30 (0.30–0.30) | 1,500/s | 5,000/s |", "of which 900", "on 2026-01-02", "EMPTY"):
         assert expected in pages(root)
     with pytest.raises(SystemExit, match="no results"):
         publish_part("queue", {}, root)

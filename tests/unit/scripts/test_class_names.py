@@ -13,7 +13,6 @@ SHARED_NAMES = {
     "AsyncClient AsyncHeldLock": "`flotta` and `flotta.primatomic` are public, and each has a client and locks",
     "AsyncWatch": "the SDK and the embedded database both have watches",
     "Backend Scheduler Transport": "Celery's settings name such classes so",
-    "Backend Scheduler": "Celery's settings name such classes so",
     "Command": "Django requires this name of a management command",
     "Event": "the blocking SDK is generated from the asyncio one, so their primitives have the same names",
     "AlreadyExists InvalidArgument NotFound OutOfRange PermissionDenied Unavailable": (
