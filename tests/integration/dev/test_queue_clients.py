@@ -8,6 +8,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
+import grpc
 import pytest
 from dev_process import dev
 from flotta import (
@@ -21,6 +22,9 @@ from flotta import (
     UnavailableError,
 )
 from flotta._sync import consumers, cross_shard, job_keeper, queue_calls, table_admin
+from flotta_cluster.queue_rows import QueueKeys
+from flotta_proto.flotta.queues_pb2 import TakeRequest
+from flotta_proto.flotta.queues_pb2_grpc import QueuesStub
 
 NAMES = (f"name-{number}" for number in itertools.count())
 WAIT_MS = 60_000
@@ -96,6 +100,18 @@ def wait_until(condition):
 
 def wait_for_consumer(client, queue):
     wait_until(lambda: client.table(queue.table).count(queue._keys.lease()))
+
+
+def test_waiting_takes_do_not_hold_up_their_connection(address, client, queue):
+    """The gateway runs only 32 calls of a new connection at once, apart from parked ones."""
+    queue.put(1)
+    names = [*itertools.islice(NAMES, 50), queue.name]
+    client.table(queue.table).put_many({QueueKeys(name).lease("c"): b"" for name in names}, ttl_ms=600_000)
+    with grpc.insecure_channel(address, [("grpc.enable_http_proxy", 0)]) as channel:
+        grpc.channel_ready_future(channel).result(60)
+        requests = [TakeRequest(queue=name, consumer="c", jobs_max=1, wait_ms=50_000) for name in names]
+        *waiting, last = [QueuesStub(channel).Take.future(request, timeout=60) for request in requests]
+        assert last.result(30).jobs and not any(call.done() for call in waiting)
 
 
 def test_jobs_come_by_priority_then_in_order(client, queue):

@@ -154,6 +154,9 @@ class Replies:
         self.replies[call] = payload
         self.news.set()
 
+    def park(self, call: int) -> None:
+        """No call waits for another here."""
+
     def fail(self, call: int, error: ServiceError) -> None:
         assert call not in self.errors
         self.errors[call] = error

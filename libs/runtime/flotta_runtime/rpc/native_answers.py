@@ -24,7 +24,7 @@ class Answers:
     """Each answer that is `put` leaves at the end of the turn. Then `sent` gets all that left."""
 
     def __init__(self, server: RpcServer, turns: Turns, sent: Callable[[Sequence[CallAnswer]], object]) -> None:
-        self._server = server
+        self.server = server
         self._turns = turns
         self._sent = sent
         self._waiting: list[CallAnswer] = []
@@ -42,7 +42,7 @@ class Answers:
     def _send(self) -> None:
         answers, self._waiting = self._waiting, []
         try:
-            self._server.reply_many(answers)
+            self.server.reply_many(answers)
         except (TypeError, ValueError):
             # The server refused all of them because one is malformed. Sent alone, the others succeed.
             for answer in answers:
@@ -51,8 +51,8 @@ class Answers:
 
     def _send_alone(self, answer: CallAnswer) -> None:
         try:
-            self._server.reply_many((answer,))
+            self.server.reply_many((answer,))
         except (TypeError, ValueError) as error:
             self._log.error("an answer could not be sent", reason=str(error), exc_info=error)
             text = "Internal error: the answer could not be sent"
-            self._server.reply_many(((answer[0], CODE_NUMBERS["INTERNAL"], text, None, None),))
+            self.server.reply_many(((answer[0], CODE_NUMBERS["INTERNAL"], text, None, None),))

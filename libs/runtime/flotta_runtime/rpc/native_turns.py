@@ -153,6 +153,9 @@ class TurnServices:
     def reply(self, call: int, payload: bytes) -> None:
         self._answers.put((call, payload))
 
+    def park(self, call: int) -> None:
+        self._answers.server.park(call)
+
     def fail(self, call: int, error: ServiceError) -> None:
         code, trailers = CODE_NUMBERS[error.grpc_code], grpc_errors.trailers(error)
         self._answers.put((call, code, error.message, None, trailers or None))

@@ -75,6 +75,10 @@ class Replier(Protocol):
         """Answer OK with this serialised response."""
         ...
 
+    def park(self, call: int) -> None:
+        """Call this before a long wait, or other calls of the connection may wait, too."""
+        ...
+
     def fail(self, call: int, error: ServiceError) -> None:
         """Answer with the error's code, message and trailers, as in `flotta_cluster.grpc_errors`."""
         ...

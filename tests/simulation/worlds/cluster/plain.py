@@ -180,6 +180,9 @@ class PlainWay:
     def reply(self, call: int, payload: bytes) -> None:
         self._settle(call, payload, None)
 
+    def park(self, call: int) -> None:
+        """No call waits for another here."""
+
     def fail(self, call: int, error: ServiceError) -> None:
         self._settle(call, b"", error)
 

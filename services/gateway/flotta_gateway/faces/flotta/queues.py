@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -16,6 +17,7 @@ from flotta_proto.flotta import queues_pb2
 from flotta_proto.flotta.queues_pb2 import TakeRequest, TakeResponse
 from flotta_proto.flotta.storage_pb2 import TAKE, Operation, Reply
 from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_runtime.rpc.turn_service import Replier, TurnCall
 
 from flotta_gateway.dispatch.call import Respond
 from flotta_gateway.dispatch.native_handlers import TableHandlers, methods_of
@@ -89,6 +91,12 @@ class QueueHandlers(TableHandlers):
             self._waiting[done] = call
             call.abandoned = partial(self._abandoned, done)
         return (call,), (call,)
+
+    def take(self, calls: Sequence[TurnCall], replier: Replier) -> None:
+        super().take(calls, replier)
+        for number, *_ in calls:
+            if any(call.extra_ms for call in self._open.get(number, ())):
+                replier.park(number)
 
     def stop(self) -> None:
         self._is_stopping = True
