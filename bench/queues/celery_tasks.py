@@ -5,6 +5,7 @@ Both brokers get Celery's defaults, without a result backend. Each task appends 
 
 from __future__ import annotations
 
+import asyncio
 import sys
 import time
 from collections.abc import Iterator
@@ -31,7 +32,7 @@ class CeleryLoad:
     def __init__(self, target: Target, app: Celery, done: Path, worker_pid: int) -> None:
         self._target, self._app, self._done, self._worker_pid = target, app, done, worker_pid
 
-    def measure(self, seconds: float) -> Round:
+    async def measure(self, seconds: float) -> Round:
         """Send tasks one by one for `seconds`. The round lasts until the worker has run them all."""
         before, sent = self._done.stat().st_size, 0
         watch = Stopwatch(self._target, lambda: time.process_time() + cpu_s(self._worker_pid))
@@ -42,7 +43,7 @@ class CeleryLoad:
             if ran > sent or watch.seconds() > seconds + DRAIN_S_MAX:
                 log = self._done.with_name("worker.log").read_text()[-2000:]
                 raise SystemExit(f"error: Celery on {self._target.name} ran {ran} of {sent} tasks: {log}")
-            time.sleep(0.005)
+            await asyncio.sleep(0.005)
         return watch.stop(sent)
 
 

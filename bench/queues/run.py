@@ -56,7 +56,7 @@ def run(given: Namespace, folder: Path) -> Result:
 
 
 def result_of(rounds: Rounds, idle: int, waiting: int, finished: int) -> Result:
-    facts, rows, rates = {}, [], {}
+    facts, rows, rates = {}, [], dict[str, Round]()
     for label, (ours, base, metric) in RATIOS.items():
         a, b = ([getattr(each, metric) for each in rounds[name]] for name in (ours, base))
         facts[label] = spread([our / their for our, their in zip(a, b, strict=True)])
@@ -134,5 +134,4 @@ def _measure_celery(target: Flotta, given: Namespace, folder: Path) -> Rounds:
         celery_load(server, f"redis://{server.address}", folder / "on-redis") as theirs,
     ):
         loads = {"Celery on Flotta": ours.measure, "Celery on Redis": theirs.measure}
-        threaded = {name: partial(asyncio.to_thread, load) for name, load in loads.items()}
-        return asyncio.run(_alternate(threaded, given.rounds, given.seconds))
+        return asyncio.run(_alternate(loads, given.rounds, given.seconds))

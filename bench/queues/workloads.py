@@ -20,6 +20,7 @@ BATCH_JOBS = 100
 BULK_JOBS, BULK_CALLERS = 1_000, 3
 PAUSE_S = 0.005  # lets a take reach the leader before the next job does
 IDLE_CONSUMERS = 100
+NEW_SHARD_S = 15  # some seconds after its first write, every shard logs its switch to timed request ids
 UNRENEWED_LEASE_MS = 3_600_000
 
 
@@ -32,8 +33,11 @@ class Round(NamedTuple):
 
 class Stopwatch:
     def __init__(self, target: Target, client_cpu_s: Callable[[], float] = time.process_time) -> None:
-        self._read_cpu_s = lambda: (sum(target.cpu_s().values()), client_cpu_s())
+        self._target, self._client_cpu_s = target, client_cpu_s
         self._cpu_s, self._began_s = self._read_cpu_s(), time.perf_counter()
+
+    def _read_cpu_s(self) -> tuple[float, float]:
+        return sum(self._target.cpu_s().values()), self._client_cpu_s()
 
     def seconds(self) -> float:
         return time.perf_counter() - self._began_s
@@ -172,6 +176,7 @@ async def idle_entries(target: Flotta, queue: AsyncQueue[bytes], seconds: float)
 
     async with _consumers(queue, IDLE_CONSUMERS, lease_ms=UNRENEWED_LEASE_MS) as consumers:
         await asyncio.gather(*(consumer.take(timeout_ms=0) for consumer in consumers))
+        await asyncio.sleep(min(seconds, NEW_SHARD_S))
         before = applied()
         takes = asyncio.gather(*(consumer.take() for consumer in consumers))
         await asyncio.sleep(seconds)
