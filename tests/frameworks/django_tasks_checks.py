@@ -229,6 +229,13 @@ class Checks(unittest.TestCase):
         until(lambda: process.terminate() or process.exitcode is not None)
         self.assertEqual(process.exitcode, 1)
 
+    def test_dropped_table_ends_the_worker(self):
+        result, process = tasks.echo.enqueue(), self.start_worker("default")
+        until(lambda: status(result) == "SUCCESSFUL")
+        backend.shared.client.drop_table("queues")
+        self.assertEqual(self.exit_code(process), 1)
+        self.assertRaises(TaskResultDoesNotExist, result.refresh)
+
     def test_task_that_kills_its_worker_fails(self):
         with configured(ATTEMPTS_MAX=2):
             result = tasks.kill_worker.enqueue()
