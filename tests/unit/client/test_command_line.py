@@ -545,7 +545,7 @@ from pkgutil import walk_packages
 
 for package in (flotta, flotta_cluster):
     for module in walk_packages(package.__path__, package.__name__ + "."):
-        if not module.name.endswith("__main__"):
+        if not module.name.endswith("__main__") and "django_tasks" not in module.name:  # it needs Django 6
             import_module(module.name)
 from flotta.cli import main
 for word in ("--help", "dev"):
