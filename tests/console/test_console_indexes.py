@@ -80,6 +80,7 @@ def test_values_are_escaped_and_not_cached(signed_in):
     ("address", "status", "message"),
     [
         (f"{PAGE}&value0=Oslo&value1=old", 400, "Field age: 'old' is not a valid int"),
+        (f"{PAGE}&value0=Oslo&start=old", 400, "Range of age: 'old' is not a valid int"),
         (f"{PAGE}&value1=7", 400, "fill in the fields before it"),
         (f"{PAGE}&value0=Oslo&value1=7&end=9", 400, "all are filled in"),
         (f"{PAGE}&page=AAAA", 400, "token"),

@@ -59,12 +59,12 @@ def _parse_query(table: str, index: IndexDefinition, form: Mapping[str, str]) ->
         if text := form.get(bound):
             if len(query.values) == len(index.fields):
                 raise InvalidArgument("A range applies to the first empty field, but all are filled in.")
-            setattr(query, bound, _parse_part(index.fields[len(query.values)], text))
+            setattr(query, bound, _parse_part(index.fields[len(query.values)], text, "Range of"))
     return query
 
 
-def _parse_part(field: IndexField, text: str) -> bytes:
+def _parse_part(field: IndexField, text: str, label: str = "Field") -> bytes:
     try:
         return encode_part("the value", parse_value(type_name(field), text))
     except InvalidArgument as error:
-        raise InvalidArgument(f"Field {field.path}: {error.message}") from None
+        raise InvalidArgument(f"{label} {field.path}: {error.message}") from None
