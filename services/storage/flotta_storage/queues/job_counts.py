@@ -18,6 +18,7 @@ from flotta_storage.core.keys import DATA_PREFIX, data_bounds, data_key
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import ShardState
 
+COUNT_MAX: Final = 100_000  # so that one huge queue does not delay the alerts of all others
 STEP_ROWS: Final = 256
 STEP_BYTES: Final = 256 << 10
 _PRIORITY_CHARS: Final = 2  # at the start of a job id

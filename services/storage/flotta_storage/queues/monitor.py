@@ -1,12 +1,13 @@
 """Counts the jobs of the queues that this node leads, for metrics and `flotta status`.
 
-Counting takes about 2 % of the event loop at most. A shard without queues costs one seek in each round if its table has
+Counting takes about 5 % of the event loop at most. A shard without queues costs one seek in each round if its table has
 tags, and otherwise none. The findings are advice, because they are faults of an application and not of the cluster.
 """
 
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final, NamedTuple
@@ -21,13 +22,13 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from flotta_storage.cluster.notices import Notices
-from flotta_storage.metrics.row_counts import REST_MS_MAX, REST_PER_WORK
 from flotta_storage.node_parts import NodeParts
-from flotta_storage.queues.job_counts import JobCounter
+from flotta_storage.queues.job_counts import COUNT_MAX, JobCounter
 from flotta_storage.replicas.replica_table import Replica
 
 PAUSE_S: Final = 10
-COUNT_MAX: Final = 1_000_000
+WORK_S: Final = 0.002
+REST_PER_WORK: Final = 19
 NAMED_QUEUES_MAX: Final = 100
 STALLED_MS: Final = 300_000  # these two are as in the alerts
 BEHIND_MS: Final = 3_600_000
@@ -61,7 +62,6 @@ class _LedQueue(NamedTuple):
 class QueueMonitor(Collector):
     def __init__(self, parts: NodeParts, leads: Callable[[int], bool], notices: Notices) -> None:
         self._parts = parts
-        self._clock = parts.clock
         self._leads = leads
         self._queues: list[_LedQueue] = []  # of the last round, by rank
         self._advice = dict.fromkeys(_FINDINGS, "")
@@ -69,13 +69,14 @@ class QueueMonitor(Collector):
             notices.add_advice(kind, partial(self._advice.__getitem__, kind))
 
     async def run(self) -> None:
+        """Rests follow CPU time. Elapsed time includes preemption, and would delay alerts most on a busy machine."""
         while True:
             await asyncio.sleep(PAUSE_S)
-            began_ms = self._clock.monotonic_ms()
+            began_s, cpu_s = time.monotonic(), time.thread_time()
             for _ in self.count_all():
-                if took_ms := self._clock.monotonic_ms() - began_ms:
-                    await asyncio.sleep(min(took_ms * REST_PER_WORK, REST_MS_MAX) / 1000)
-                    began_ms = self._clock.monotonic_ms()
+                if time.monotonic() - began_s >= WORK_S:
+                    await asyncio.sleep((time.thread_time() - cpu_s) * REST_PER_WORK)
+                    began_s, cpu_s = time.monotonic(), time.thread_time()
 
     def count_all(self) -> Iterator[None]:
         """The steps of one round."""
@@ -102,7 +103,9 @@ class QueueMonitor(Collector):
 
     def collect(self) -> Iterator[Metric]:
         jobs = GaugeMetricFamily(
-            "flotta_storage_queue_jobs", "Jobs that are ready, delayed, running or dead.", labels=(*_LABELS, "state")
+            "flotta_storage_queue_jobs",
+            "Ready, delayed, running and dead jobs, each counted up to about 100,000.",
+            labels=(*_LABELS, "state"),
         )
         consumers = GaugeMetricFamily("flotta_storage_queue_consumers", "Consumers with a lease.", labels=_LABELS)
         oldest = GaugeMetricFamily(

@@ -14,11 +14,10 @@ from flotta_proto.flotta.storage_pb2 import Reply
 from google.protobuf.message import DecodeError
 
 from flotta_storage.core.limits import Refusal
-from flotta_storage.queues.job_counts import STEP_ROWS, JobCounter
+from flotta_storage.queues.job_counts import COUNT_MAX, STEP_ROWS, JobCounter
 from flotta_storage.requests import replies
 from flotta_storage.requests.shard_access import LeaderRequest
 
-COUNT_MAX: Final = 100_000
 PAGE_STEPS: Final = 200  # a page ends with the queue that takes it past these
 _PAGE_BYTES: Final = 64 << 10
 
