@@ -16,6 +16,7 @@ RUNS = [
     ("split", 101, ("children_checked",)),
     ("growth", 101, ("splits",)),
     ("indexes", 101, ("indexes_recomputed", "rows_read")),
+    ("queues", 10, ("settled_by_t.ack", "jobs_enqueued_with_rows", "wake_ups")),
     ("commits", 102, ("cross_shard_commits", "lost_messages", "lasting_faults")),
 ]
 

@@ -3,7 +3,7 @@
 import pytest
 from flotta_proto.flotta.queues_pb2 import Marker
 from flotta_sim.checkers import SafetyViolation
-from worlds.queues.checker import ACK, RELEASE, RETRY, TXN_ACK, JobRecord, QueueChecker
+from worlds.queues.checker import ACK, RELEASE, RETRY, TXN_ACK, JobRecord, PlannedTake, QueueChecker
 from worlds.queues.state import QueueRow, QueueState
 
 
@@ -19,7 +19,9 @@ class QueueLog:
         now_ms = self.now_ms = self.now_ms + 1
         rows = {key: QueueRow(value, version or now_ms, now_ms, expire_ms) for key, value in changes.items()}
         rows = {key: row for key, row in (self.checker.state.rows | rows).items() if row.value is not None}
-        self.checker.check_entry(QueueState(rows, now_ms, self.locked), now_ms, now_ms if is_take else None)
+        self.checker.check_entry(
+            QueueState(rows, now_ms, self.locked), now_ms, PlannedTake(now_ms) if is_take else None
+        )
 
     def put(self, job, **options):
         record = self.checker.expect(job.encode(), JobRecord(**options))
@@ -137,6 +139,15 @@ def test_effect_must_match_its_acknowledgement(log, settled_by, times):
     log.remove("1")
     with rejected(f"happened {times} times"):
         log.checker.check_end({}, {b"1": times})
+
+
+def test_results_must_match_the_log(log):
+    with rejected("returned None"):
+        log.checker.check_put(b"1", None)
+    log.take("1", request=ACK)
+    log.checker.records[b"1"].grants[log.now_ms].is_confirmed = True
+    with rejected("wrong result"):
+        log.checker.check_end({}, {})
 
 
 def test_early_delivery(log):

@@ -42,6 +42,13 @@ def unsettled(cluster: ClusterWorld, *, idle: bool) -> str:
     )
 
 
+def shards_unsettled(cluster: ClusterWorld) -> str:
+    """The same for the shards alone, in a world that keeps tables of its own."""
+    state = cluster.map_rules.newest
+    shards = (trouble for shard in state.shards.values() if (trouble := _shard(cluster, state, shard, idle=False)))
+    return _nodes(cluster, state) or next(shards, "")
+
+
 def site_unsettled(site: MirrorSite) -> str:
     """The same for the cluster that mirrors the first one. The tables of the two are compared elsewhere."""
     leader = site.leader()

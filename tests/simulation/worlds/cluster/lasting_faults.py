@@ -17,6 +17,7 @@ from flotta_proto.kvdb.coordinator_pb2 import ClusterState, ShardRecord
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink
 from flotta_sim.checkers import LivenessViolation
 from flotta_sim.clock import stream
+from flotta_sim.outsider import Outsider
 from flotta_sim.rpc import SimChannel, sim_dial
 
 from worlds.cluster.gateway import GatewayProcess
@@ -39,11 +40,11 @@ COMMAND_S = 20  # status must name a command, and that must work, within this ti
 class ClusterLiveness(LivenessPhase):
     detection_s, answer_s = 6.0, 1.0
 
-    def __init__(self, cluster: ClusterWorld) -> None:
+    def __init__(self, cluster: ClusterWorld, outsider: Outsider) -> None:
         world = cluster.world
         fault = next(fault for fault in REPLICAS_OF_ORDERS if fault.name == cluster.profile.lasting_fault)
         super().__init__(fault, stream(world.seed, "cluster/liveness"), world.transcript, lambda: world.wall_ms)
-        self._cluster, self._outsider = cluster, cluster.operator.outsider
+        self._cluster, self._outsider = cluster, outsider
         self._coordinators = CoordinatorLink(cluster.coordinator_addresses, sim_dial(cluster.wires, self._outsider))
 
     async def _ask(self, gateway: GatewayProcess, call: Call, timeout_s: float) -> Any:

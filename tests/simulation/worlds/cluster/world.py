@@ -212,7 +212,7 @@ class ClusterWorld:
             self.storages.append(StorageProcess(self, number, settings))
             self.storages[-1].start()
         self.pass_until(lambda: "too few nodes" if missing() else "", "new nodes have not joined")
-        phase = self.operator.outsider.loop.create_task(ClusterLiveness(self).run())
+        phase = self.operator.outsider.loop.create_task(ClusterLiveness(self, self.operator.outsider).run())
         self.pass_until(lambda: "" if phase.done() else "a request hangs", "the liveness phase is not over")
         phase.result()
 

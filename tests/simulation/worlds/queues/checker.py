@@ -6,7 +6,7 @@
 4. No job is delivered early, or more often than its limit allows.
 5. A take gets the first unlocked ready jobs.
 6. A live deduplication key admits no second job.
-7. Once faults stop, every job completes or is dead. `progress.py` checks that no consumer waits beside a ready job.
+7. Once faults stop, every job completes or is dead. `scenarios.py` checks that no consumer waits beside a ready job.
 
 Each job has a unique body, which identifies it before its producer knows the id.
 """
@@ -16,12 +16,18 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from flotta_sim.checkers import SafetyViolation
 
 from worlds.queues.state import DEAD, HELD, READY, WAITING, QueueState, StoredJob
 
 ACK, TXN_ACK, RETRY, RELEASE, BURY = "ack", "t.ack", "retry", "release", "bury"
+
+
+class PlannedTake(NamedTuple):
+    at_ms: int  # when the leader chose its jobs
+    job_ids: Collection[str] = ()  # one stays ready if its consumer's lease has ended since
 
 
 @dataclass
@@ -32,7 +38,8 @@ class JobGrant:
     is_received: bool = False  # by the application
     request: str = ""  # how the application has asked to settle it
     delay_ms: int = 0  # of that retry
-    is_settled: bool = False  # by its consumer, and not by a take
+    is_confirmed: bool | None = None  # whether that call succeeded; None: unknown
+    settled_by: str = ""  # empty while it is held, and after a take has recovered it
 
 
 @dataclass
@@ -71,8 +78,7 @@ class QueueChecker:
 
     # --- log entries
 
-    def check_entry(self, after: QueueState, applied_ms: int, planned_ms: int | None = None) -> None:
-        """`planned_ms`: when the leader chose the jobs, if the entry is a take."""
+    def check_entry(self, after: QueueState, applied_ms: int, take: PlannedTake | None = None) -> None:
         before, self.state = self.state, after
         for key in before.locked:
             require(key not in after.locked or before.rows.get(key) == after.rows.get(key), f"locked {key} changed")
@@ -83,9 +89,9 @@ class QueueChecker:
             if old == new:
                 continue
             require(not (old and new) or old.body == new.body, f"the body of {job_id} changed")
-            if planned_ms is not None:
+            if take is not None:
                 require(old and new, f"a take added or removed {job_id}")
-                self._check_take(old, new, planned_ms)
+                self._check_take(old, new, take)
             elif old is None:
                 self._check_enqueue(job_id, new)
             elif old.place == HELD:
@@ -110,7 +116,7 @@ class QueueChecker:
     def _rivals(self, record: JobRecord) -> list[JobRecord]:
         return [other for other in self.records.values() if record.dedup and other.dedup == record.dedup]
 
-    def _check_take(self, old: StoredJob, new: StoredJob, planned_ms: int) -> None:
+    def _check_take(self, old: StoredJob, new: StoredJob, take: PlannedTake) -> None:
         record, state, name = self.records[old.body], self.state, repr(old.body)
         require(old.place != DEAD, f"a take moved the dead job {name}")
         if old.place == HELD:
@@ -132,7 +138,7 @@ class QueueChecker:
             record.dedup_until_ms = 0
         for job_id, since_ms in self._ready_since_ms.items():
             other = state.jobs[job_id]
-            if other.place == READY and since_ms < planned_ms:
+            if other.place == READY and since_ms < take.at_ms and job_id not in take.job_ids:
                 is_first = (-record.priority, record.job_id) < (-self.records[other.body].priority, job_id)
                 require(is_first, f"{name} overtook {other.body!r}")
                 self._count("orders_compared")
@@ -141,11 +147,13 @@ class QueueChecker:
         record = self.records[old.body]
         grant = record.grants[old.row.version]
         request = grant.request if grant.is_received else RELEASE  # the SDK returns jobs that it never passed on
+        if request == TXN_ACK and new:  # `with job` follows a failed transaction by a retry
+            request = RETRY
         retried = (DEAD,) if record.attempts >= self._attempts_max else (READY, WAITING)
         allowed = {"": (), ACK: (None,), TXN_ACK: (None,), RELEASE: (READY,), BURY: (DEAD,), RETRY: retried}[request]
         place = new and new.place
         require(place in allowed, f"{old.body!r} went to {place}, but its holder asked for {request or 'nothing'}")
-        grant.is_settled = True
+        grant.settled_by = request
         record.attempts -= request == RELEASE
         if new is None:
             record.removed_by = request
@@ -171,6 +179,11 @@ class QueueChecker:
         self.records[body] = record
         return record
 
+    def check_put(self, body: bytes, job_id: str | None) -> None:
+        """`put` has returned `job_id`."""
+        require(self.records[body].job_id == (job_id or ""), f"the put of {body!r} returned {job_id}")
+        self._count("jobs_put" if job_id else "duplicates_dropped")
+
     def check_reply(self, request_id: str, jobs: Collection[tuple[str, int]]) -> None:
         """The ids and tokens in a reply to a take, even if that is lost on its way to the client."""
         if jobs and request_id in self._won:
@@ -184,7 +197,7 @@ class QueueChecker:
         grant = record.grants.get(token) if record and record.job_id == job_id else None
         require(grant and grant.attempt == attempt, f"no take granted attempt {attempt} of {body!r} with token {token}")
         require(not grant.is_received, f"{body!r} was delivered twice with one token")
-        require(not grant.is_settled, f"{body!r} was delivered after its consumer had released it")
+        require(not grant.settled_by, f"{body!r} was delivered after its consumer had released it")
         grant.is_received = True
         return grant
 
@@ -197,5 +210,8 @@ class QueueChecker:
             for is_committed in (record.is_committed, orders.get(body)):
                 require(not is_committed or record.job_id or record.may_be_duplicate, f"{body!r} was lost")
                 require(is_committed is not False or not record.job_id, f"{body!r} exists though its enqueue failed")
+            for grant in record.grants.values():
+                is_done = grant.settled_by == grant.request
+                require(grant.is_confirmed in (None, is_done), f"{grant.request} of {body!r} had the wrong result")
             times = effects.get(body, 0)
             require(times == (record.removed_by == TXN_ACK), f"the effect of {body!r} happened {times} times")

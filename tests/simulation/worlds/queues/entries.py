@@ -1,0 +1,104 @@
+"""Shows each committed entry to the checkers, just before the first replica applies it.
+
+Replicas apply entries in batches, and partly in native code. So the states between entries are computed on the side,
+by the Python commands, and the stored rows must equal the last one before the next batch.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import Any
+from unittest.mock import patch
+
+from flotta_cluster.hashing import has_tags
+from flotta_consensus.api import LogEntry
+from flotta_proto.flotta.take_entry_pb2 import TakeEntry
+from flotta_replica.api import View
+from flotta_replica.codec import HEAD, NAME_AT, wire_name
+from flotta_replica.keys import prefix_end
+from flotta_replica.machine import Machine
+from flotta_sim.observed import ObservedMachine
+from flotta_storage.core.keys import DATA_PREFIX, LOCK_PREFIX
+from flotta_storage.core.rows import header_of, value_of
+from flotta_storage.core.shard_state import Stage, read_state
+
+from worlds.cluster.world import ClusterWorld
+from worlds.queues.checker import PlannedTake, QueueChecker, require
+from worlds.queues.state import QueueRow, QueueState
+
+_TAKE = wire_name("kv.take", 1)
+
+
+class EntryObserver:
+    def __init__(self, cluster: ClusterWorld, checkers: Mapping[str, QueueChecker]) -> None:
+        self.groups: dict[str, int] = {}  # the Raft group that has each queue
+        self._cluster, self._checkers = cluster, checkers
+        self._transcript = cluster.world.transcript
+        self._seen: dict[int, int] = {}  # log indexes, by group
+
+    @contextmanager
+    def installed(self) -> Iterator[None]:
+        apply_many = ObservedMachine.apply_many
+
+        def observe_and_apply(observed: ObservedMachine, entries: Sequence[LogEntry]) -> Sequence[Any]:
+            if entries and observed._observer is self._cluster.observer:
+                self._observe(observed.group, observed.inner, list(entries))
+            return apply_many(observed, entries)
+
+        with patch.object(ObservedMachine, "apply_many", observe_and_apply):
+            yield
+
+    def _observe(self, group: int, machine: Machine, entries: list[LogEntry]) -> None:
+        seen, before = self._seen.get(group, 0), machine.view()
+        if entries[-1].index <= seen or not has_tags(read_state(before).table):
+            return
+        self._seen[group] = entries[-1].index
+        for number, entry in enumerate(entries, 1):
+            after, _, header, _ = machine._execute(entries[:number])
+            for name in self._checkers if entry.index > seen else ():
+                if all(read_state(view).owns(_prefix(name)) for view in (before, after)):
+                    self.groups[name] = group
+                    self._check(name, entry, before, after, header.group_time_ms)
+            before = after
+
+    def _check(self, name: str, entry: LogEntry, before: View, after: View, now_ms: int) -> None:
+        checker, old, new = self._checkers[name], _rows(before, name), _rows(after, name)
+        # During a split or merge, a shard may sweep expired rows of a queue that it does not own.
+        changed = old.items() ^ checker.state.rows.items()
+        differing = sorted(key for key, row in changed if not 0 < row.expire_ms <= now_ms)
+        require(not differing, f"{name}: {differing[:4]} changed between entries")
+        take, locked = _planned_take(entry), list(_scan(after, LOCK_PREFIX + _prefix(name)))
+        if old != new:
+            written = [key for key in new if new[key] != old.get(key)]
+            self._transcript.note(name, f"at {now_ms}: deleted {sorted(old.keys() - new)}, wrote {written}")
+        if take and old != new:
+            self._transcript.count("takes")
+            self._transcript.count("takes_beside_locks", bool(locked))
+            self._transcript.count("takes_during_merges", read_state(after).stage is Stage.SOURCE)
+        latest_clock_ms = max(node.wall_ms() for node in self._cluster.storages)
+        checker.check_entry(QueueState(new, now_ms, locked), latest_clock_ms + 1, take)
+
+
+def _prefix(name: str) -> bytes:
+    return b"!q{%b}" % name.encode()
+
+
+def _scan(view: View, prefix: bytes) -> dict[str, bytes]:
+    return {key[len(prefix) :].decode(): row for key, row in view.scan(prefix, prefix_end(prefix))}
+
+
+def _rows(view: View, name: str) -> dict[str, QueueRow]:
+    rows = {}
+    for key, row in _scan(view, DATA_PREFIX + _prefix(name)).items():
+        header = header_of(row)
+        rows[key] = QueueRow(value_of(row), header.version, header.update_ms, header.expire_ms)
+    return rows
+
+
+def _planned_take(entry: LogEntry) -> PlannedTake | None:
+    if not entry.payload.startswith(_TAKE, NAME_AT):
+        return None
+    grants = TakeEntry.FromString(entry.payload[NAME_AT + len(_TAKE) :]).grants
+    _, stamp_ms, _ = HEAD.unpack_from(entry.payload)
+    return PlannedTake(stamp_ms, {move.job_id.decode() for grant in grants for move in grant.moves})

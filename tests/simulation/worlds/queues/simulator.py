@@ -1,0 +1,26 @@
+"""The events that a campaign of this world must trigger, and the other counts that it reports."""
+
+from __future__ import annotations
+
+from campaign import Simulator
+
+from worlds.queues.front import CALL_FAULTS
+from worlds.queues.scenarios import SCENARIOS
+from worlds.queues.world import lasting_fault_of, run_queues
+
+_DEMANDED = (
+    "jobs_put", "jobs_enqueued_with_rows", "enqueues_failed", "duplicates_dropped", "jobs_cancelled", "jobs_redriven",
+    "takes", "takes_replayed", "takes_beside_locks", "takes_during_merges", "orders_compared", "settled_by_ack",
+    "settled_by_t.ack", "settled_by_retry", "settled_by_release", "settled_by_bury", "settlements_in_doubt",
+    "stale_tokens", "unreceived_jobs_released", "jobs_recovered", "jobs_dead_by_expiry", "workers_killed",
+    "workers_paused", "children_compared", "merges", "move_ordered", "crashes", "partitions", "lasting_faults",
+    *CALL_FAULTS, *SCENARIOS,
+)  # fmt: skip
+
+SIMULATOR = Simulator(
+    "queues",
+    run_queues,
+    {name: name.replace("_", " ") for name in _DEMANDED},
+    ("jobs_past_lasting_locks",),
+    {"lasting-fault": (lasting_fault_of, tuple(SCENARIOS))},
+)
