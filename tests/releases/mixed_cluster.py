@@ -8,6 +8,7 @@ The nodes begin as the other release; each in turn is restarted as this one. Eve
 and group time passes in small steps and in pauses longer than a request id is remembered. In between the shards split
 and merge, first under the other release's coordinators. Under those of this release they split again, with an early
 copy on two nodes and none on the third. As soon as one node is of this release, a live copy follows all rows.
+Jobs are enqueued before the last node is upgraded, and consumed afterwards.
 
 Finally all processes run this release: the shards split once more, and the cluster gains a table. `flotta check`
 compares the replicas after each split and merge, and this script every row that they stored in the end, including those
@@ -145,6 +146,7 @@ class MixedCluster:
         self._turns = cycle(NODES)
         self._clock = clock
         self._other = other
+        self._queue_shards = 0
         self._upgraded: set[str] = set()
 
     async def start(self) -> None:
@@ -193,12 +195,12 @@ class MixedCluster:
     async def reshard(self, shards: int) -> None:
         """Under load. The check needs a pause, because it compares replicas only at equal log positions."""
         await self.operator.run("reshard", f"{shards}", "--wait", "--timeout", "2m")
-        self.processes.shard_count = shards
+        self.processes.shard_count = shards + self._queue_shards
         self.load.paused = True
         await replicas_equal(self.processes)
         states = [shard["state"] for shard in json.loads(await self.operator.run("check", "--json"))["shards"]]
         self.load.paused = False
-        if states != ["AGREE"] * shards:
+        if states != ["AGREE"] * self.processes.shard_count:
             raise RuntimeError(f"`flotta check` found {states}")
         copies = {node: self.processes.log(node).count("children copied") for node in NODES}
         print(f"{shards} shards, whose replicas agree; splits by this release so far: {copies}", flush=True)
@@ -223,6 +225,33 @@ class MixedCluster:
             if sum(balances) or not balances:
                 raise RuntimeError(f"the transfers through {name} have left {balances}")
             print(f"{name} froze: its transfers were whole after {time.monotonic() - began_s:.1f} s", flush=True)
+
+    async def enqueue_jobs(self, client: AsyncClient) -> None:
+        """While one node is of the other release. If that has no queues, it stores jobs, and takes are refused."""
+        queue = client.queue("mail", int)
+        await queue.put_many(range(ROWS), timeout_ms=60_000)
+        self._queue_shards = 1
+        try:
+            async with queue.consume() as consumer:
+                jobs = await consumer.take(ROWS // 2, timeout_ms=5_000)
+                await consumer.release(jobs)
+            outcome = f"got {len(jobs)} jobs"
+        except FlottaError as error:
+            jobs, outcome = [], f"raised {error!r}"
+        if bool(jobs) != (self._other / "proto/flotta/queues.proto").exists():
+            raise RuntimeError(f"a take beside the other release {outcome}")
+        print(f"a take beside the other release {outcome}", flush=True)
+
+    async def consume_jobs(self, client: AsyncClient) -> None:
+        """Once every process is of this release."""
+        values = []
+        async with client.queue("mail", int).consume(prefetch=10, idle_ms=2_000) as consumer:
+            async for job in consumer:
+                values.append(job.value)
+                await job.ack()
+        if values != list(range(ROWS)):
+            raise RuntimeError(f"the queue delivered {values}")
+        print(f"{ROWS} jobs from before the upgrade ran once, in order", flush=True)
 
     async def gain_a_table(self) -> None:
         """Once every process is of this release."""
@@ -300,12 +329,14 @@ async def run(folder: Path, other: Path, clock: Clock) -> None:
                 await cluster.upgrade(name)
             await cluster.reshard(2 * SHARDS)
             await cluster.pass_time(4)
+            await cluster.enqueue_jobs(client)
             for name in ("node-3", "gateway"):
                 await cluster.upgrade(name)
             await cluster.reshard(4 * SHARDS)
             await cluster.pass_time(4)
             cluster.load.stopping = True
             await is_whole(live, client)
+            await cluster.consume_jobs(client)
         await cluster.gain_a_table()
         stored = await cluster.end()
     except BaseException:

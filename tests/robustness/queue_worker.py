@@ -1,0 +1,48 @@
+"""A worker process of `queues_under_faults.py`, with a thread for each queue: `queue_worker.py ADDRESSES QUEUE...`.
+
+It prints a line for each event that the test counts. An unexpected error ends the process.
+"""
+
+import os
+import sys
+import threading
+import time
+import traceback
+from functools import partial
+
+from flotta import Client, LeaseLostError
+
+LEASE_MS = 2_000
+TIMEOUT_MS = 60_000  # outlasts every fault, so each commit has a known outcome
+
+
+def report(event):
+    os.write(sys.stdout.fileno(), f"{event}\n".encode())
+
+
+def complete(job, t):
+    t.table(job.value["table"]).increment(job.value["key"])
+    t.ack(job)
+
+
+def work(client, name):
+    for job in client.queue(name, dict).consume(lease_ms=LEASE_MS, prefetch=10):
+        report("first delivery" if job.attempt == 1 else "redelivery")
+        time.sleep(job.value.get("work_s", 0))
+        try:
+            client.transact(partial(complete, job))
+        except LeaseLostError:
+            report("stale acknowledgement")
+
+
+def exit_on_error(failure):
+    traceback.print_exception(failure.exc_value)
+    os._exit(1)
+
+
+if __name__ == "__main__":
+    threading.excepthook = exit_on_error
+    shared = Client(sys.argv[1], timeout_ms=TIMEOUT_MS)
+    for queue_name in sys.argv[2:]:
+        threading.Thread(target=work, args=(shared, queue_name), daemon=True).start()
+    sys.stdin.read()  # ends with the test's process
