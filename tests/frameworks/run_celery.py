@@ -39,7 +39,12 @@ LEFT_OUT = {
     "test_task_redis_result_backend::test_asyncresult_get_cancels_subscription": "expects a Redis subscription",
     "test_task_replacement::test_replaced_task_nesting_level_0": "clears its flag after the worker may have set it",
 }
-LEFT_OUT_AS_BROKER = {"test_Inspect::test_scheduled": "a task with an ETA waits in the queue, not in a worker"}
+LEFT_OUT_AS_BROKER = {
+    "test_Inspect::test_scheduled": "a task with an ETA waits in the queue, not in a worker",
+    "test_chain::test_chord_header_id_duplicated_on_rabbitmq_msg_duplication[redis-group-ids]": (
+        "publishes a Python object as a property, which only AMQP ignores; it is marked as failing with Redis"
+    ),
+}
 # These give 50 tasks two seconds, or the worker's log 10 ms, so they do not run beside the others.
 ALONE = "(test_mutable_errback_called_by_chord_from_group_fail_multiple_on_body_failure or test_trace_log_arguments)"
 
