@@ -26,7 +26,7 @@ ACK, TXN_ACK, RETRY, RELEASE, BURY = "ack", "t.ack", "retry", "release", "bury"
 
 
 class PlannedTake(NamedTuple):
-    at_ms: int  # when the leader chose its jobs
+    at_us: int  # when the leader chose its jobs
     job_ids: Collection[str] = ()  # one stays ready if its consumer's lease has ended since
 
 
@@ -73,12 +73,12 @@ class QueueChecker:
         self.state = QueueState({}, 0)
         self._attempts_max, self._count = attempts_max, count
         self._ended_leases: set[str] = set()
-        self._ready_since_ms: dict[str, int] = {}  # of unlocked ready jobs, by id
+        self._ready_since_us: dict[str, int] = {}  # of unlocked ready jobs, by id
         self._won: dict[str, set[tuple[str, int]]] = {}  # ids and tokens, by the request id of a take
 
     # --- log entries
 
-    def check_entry(self, after: QueueState, applied_ms: int, take: PlannedTake | None = None) -> None:
+    def check_entry(self, after: QueueState, applied_us: int, take: PlannedTake | None = None) -> None:
         before, self.state = self.state, after
         for key in before.locked:
             require(key not in after.locked or before.rows.get(key) == after.rows.get(key), f"locked {key} changed")
@@ -101,7 +101,7 @@ class QueueChecker:
             if new and (stored := new.marker.attempts) != (made := self.records[new.body].attempts):
                 raise SafetyViolation(f"{new.body!r} counts {stored} attempts after {made}")
         ready = (job_id for job_id, job in after.jobs.items() if job.place == READY and not after.is_locked(job))
-        self._ready_since_ms = {job_id: self._ready_since_ms.get(job_id, applied_ms) for job_id in ready}
+        self._ready_since_us = {job_id: self._ready_since_us.get(job_id, applied_us) for job_id in ready}
 
     def _check_enqueue(self, job_id: str, job: StoredJob) -> None:
         record, written_ms = self.records.get(job.body), job.row.update_ms
@@ -136,9 +136,9 @@ class QueueChecker:
         record.grants[new.row.version] = JobGrant(record.attempts)
         if not record.dedup_ms:
             record.dedup_until_ms = 0
-        for job_id, since_ms in self._ready_since_ms.items():
+        for job_id, since_us in self._ready_since_us.items():
             other = state.jobs[job_id]
-            if other.place == READY and since_ms < take.at_ms and job_id not in take.job_ids:
+            if other.place == READY and since_us < take.at_us and job_id not in take.job_ids:
                 is_first = (-record.priority, record.job_id) < (-self.records[other.body].priority, job_id)
                 require(is_first, f"{name} overtook {other.body!r}")
                 self._count("orders_compared")

@@ -15,19 +15,18 @@ from flotta_cluster.hashing import has_tags
 from flotta_consensus.api import LogEntry
 from flotta_proto.flotta.take_entry_pb2 import TakeEntry
 from flotta_replica.api import View
-from flotta_replica.codec import HEAD, NAME_AT, wire_name
 from flotta_replica.keys import prefix_end
 from flotta_replica.machine import Machine
 from flotta_sim.observed import ObservedMachine
 from flotta_storage.core.keys import DATA_PREFIX, LOCK_PREFIX
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import Stage, read_state
+from flotta_storage.queues import queue_rounds
+from flotta_storage.queues.take_command import take_payload
 
 from worlds.cluster.world import ClusterWorld
 from worlds.queues.checker import PlannedTake, QueueChecker, require
 from worlds.queues.state import QueueRow, QueueState
-
-_TAKE = wire_name("kv.take", 1)
 
 
 class EntryObserver:
@@ -36,6 +35,7 @@ class EntryObserver:
         self._cluster, self._checkers = cluster, checkers
         self._transcript = cluster.world.transcript
         self._seen: dict[int, int] = {}  # log indexes, by group
+        self._takes: dict[bytes, PlannedTake] = {}  # by payload
 
     @contextmanager
     def installed(self) -> Iterator[None]:
@@ -46,8 +46,18 @@ class EntryObserver:
                 self._observe(observed.group, observed.inner, list(entries))
             return apply_many(observed, entries)
 
-        with patch.object(ObservedMachine, "apply_many", observe_and_apply):
+        with (
+            patch.object(ObservedMachine, "apply_many", observe_and_apply),
+            patch.object(queue_rounds, "take_payload", self._encode_take),
+        ):
             yield
+
+    def _encode_take(self, stamp_ms: int, take: TakeEntry) -> bytes:
+        """Records the true time of the plan, because its stamp may be ahead."""
+        payload = take_payload(stamp_ms, take)
+        job_ids = {move.job_id.decode() for grant in take.grants for move in grant.moves}
+        self._takes.setdefault(payload, PlannedTake(self._cluster.world.scheduler.now_us, job_ids))
+        return payload
 
     def _observe(self, group: int, machine: Machine, entries: list[LogEntry]) -> None:
         seen, before = self._seen.get(group, 0), machine.view()
@@ -68,7 +78,7 @@ class EntryObserver:
         changed = old.items() ^ checker.state.rows.items()
         differing = sorted(key for key, row in changed if not 0 < row.expire_ms <= now_ms)
         require(not differing, f"{name}: {differing[:4]} changed between entries")
-        take, locked = _planned_take(entry), list(_scan(after, LOCK_PREFIX + _prefix(name)))
+        take, locked = self._takes.get(entry.payload), list(_scan(after, LOCK_PREFIX + _prefix(name)))
         if old != new:
             written = [key for key in new if new[key] != old.get(key)]
             self._transcript.note(name, f"at {now_ms}: deleted {sorted(old.keys() - new)}, wrote {written}")
@@ -76,8 +86,7 @@ class EntryObserver:
             self._transcript.count("takes")
             self._transcript.count("takes_beside_locks", bool(locked))
             self._transcript.count("takes_during_merges", read_state(after).stage is Stage.SOURCE)
-        latest_clock_ms = max(node.wall_ms() for node in self._cluster.storages)
-        checker.check_entry(QueueState(new, now_ms, locked), latest_clock_ms + 1, take)
+        checker.check_entry(QueueState(new, now_ms, locked), self._cluster.world.scheduler.now_us, take)
 
 
 def _prefix(name: str) -> bytes:
@@ -94,11 +103,3 @@ def _rows(view: View, name: str) -> dict[str, QueueRow]:
         header = header_of(row)
         rows[key] = QueueRow(value_of(row), header.version, header.update_ms, header.expire_ms)
     return rows
-
-
-def _planned_take(entry: LogEntry) -> PlannedTake | None:
-    if not entry.payload.startswith(_TAKE, NAME_AT):
-        return None
-    grants = TakeEntry.FromString(entry.payload[NAME_AT + len(_TAKE) :]).grants
-    _, stamp_ms, _ = HEAD.unpack_from(entry.payload)
-    return PlannedTake(stamp_ms, {move.job_id.decode() for grant in grants for move in grant.moves})

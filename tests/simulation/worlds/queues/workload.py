@@ -118,6 +118,9 @@ class QueueWorkload:
         request = rng.choices((ACK, TXN_ACK, RETRY, RELEASE, BURY), (4, 6, 3, 1, 0.5))[0]
         if request == TXN_ACK:
             await self.ack_with_effect(client.table(rng.choice(TABLES)), job, grant)
+        elif request == ACK and job.token % 3:
+            async with job:  # which may defer the acknowledgement, and reports no result
+                grant.request = ACK
         elif request == RETRY:
             grant.delay_ms = rng.choice((0, 150))
             await self.settle(grant, RETRY, job.retry(delay_ms=grant.delay_ms))
