@@ -16,7 +16,7 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.security.method_access import token_metadata
 from flotta_sim.rpc import TOKEN
 from queue_steps import enqueue, job, lease, put
-from test_permissions_in_process import Users
+from test_permissions_in_process import Users, digest
 
 
 @pytest.fixture
@@ -120,18 +120,43 @@ def test_dropping_the_table_ends_its_takes(cluster):
     assert "queues" in parked.result().status.message
 
 
-def test_a_caller_that_has_lost_its_permission_sees_no_job(cluster):
+def bearer(token):
+    return (("authorization", f"Bearer {token}"),)
+
+
+def test_a_caller_that_has_lost_its_permission_wins_no_job(cluster):
     users = Users(cluster)
     users.create("worker")
     users.grant("anonymous", access_pb2.NONE, "queues")
     users.grant("worker", access_pb2.WRITE, "queues")
-    commit_request = CommitRequest(table="queues", txn={"success": enqueue(job(1), delay_ms=2_000)})
-    assert users.call("worker", TransactionsStub, "Commit", commit_request).succeeded
-    parked = park(cluster, metadata=(("authorization", "Bearer worker"),))
-    users.grant("worker", access_pb2.READ, "queues")
+    parked = park(cluster, metadata=bearer("worker"))
+    users.create("other")
     assert not parked.done()
-    cluster.wait(2_000)
-    assert parked.result().status.code == Status.PERMISSION_DENIED and not parked.result().jobs
+    users.grant("worker", access_pb2.READ, "queues")
+    assert ids(parked) == []
+    assert park(cluster, metadata=bearer("worker")).result().status.code == Status.PERMISSION_DENIED
+
+
+def test_a_token_that_expires_during_the_wait_sees_no_job_and_is_no_final_error(cluster):
+    users, context = Users(cluster), new_context(cluster)
+    users.create("worker")
+    users.order("Rotate", access_pb2.RotateRequest(name="worker", digest=digest("new"), keep_ms=2_000, by="ann"))
+    idle = park(cluster, metadata=bearer("worker"), consumer="b", wait_ms=4_000)
+    parked = park(cluster, metadata=bearer("worker"), ctx=context)
+    cluster.wait(5_000)
+    commit(cluster, *enqueue(job(1)))
+    assert (ids(idle), parked.result().status.code, len(parked.result().jobs)) == ([], Status.UNAVAILABLE, 0)
+    assert ids(park(cluster, metadata=bearer("new"), ctx=context)) == [job(1)]
+
+
+def test_jobs_wait_for_a_retry_while_replies_fill_the_gateway(cluster, monkeypatch):
+    monkeypatch.setattr("flotta_gateway.dispatch.reply_memory.SMALL_LIMIT_BYTES", 0)
+    context = new_context(cluster)
+    parked = park(cluster, ctx=context)
+    commit(cluster, *enqueue(job(1), body=bytes(2_000)))
+    assert parked.result().status.code == Status.RATE_LIMITED and not parked.result().jobs
+    monkeypatch.undo()
+    assert [taken.marker.attempts for taken in park(cluster, ctx=context).result().jobs] == [1]
 
 
 def test_a_mirror_refuses_takes_until_it_is_promoted(cluster):

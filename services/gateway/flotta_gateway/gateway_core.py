@@ -87,7 +87,7 @@ class GatewayCore:
         )
         permissions = Permissions(self.credentials)
         self.fast_path = FastPathRequests(router or open_router(settings), permissions)
-        self.credentials.on_change = self.fast_path.permissions_changed
+        self.credentials.on_change.append(self.fast_path.permissions_changed)
 
         def make_link(address: str) -> StorageLink[GatewayCall]:
             options, greeting = _link_options(settings), hello(self.maps.current.cluster_id)

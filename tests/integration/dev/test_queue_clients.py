@@ -171,6 +171,15 @@ def test_cancel_and_purge_leave_no_rows(client, queue, purge):
     assert (job_rows(client, queue), queue.get(running.id)) == ([], None)
 
 
+def test_more_bodies_than_a_transaction_may_read_are_acknowledged_and_purged(client):
+    queue = client.queue(next(NAMES))
+    for _ in range(16):
+        queue.put(bytes(8 << 20))
+    consumer = queue.consume()
+    assert consumer.ack([take(consumer) for _ in range(8)]) == []
+    assert (queue.purge(), job_rows(client, queue)) == (8, [])
+
+
 def test_cancel_keeps_the_deduplication_key_of_a_newer_job(queue):
     first = queue.put(1, dedup="a")
     take(queue.consume()).release()

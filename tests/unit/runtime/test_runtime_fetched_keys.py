@@ -201,7 +201,7 @@ async def test_key_removed_from_the_file_is_no_longer_accepted(
     credentials.take(pb.AccessState(credentials=[pb.Credential(name="billing")]))
     assert credentials.holder(token(OLD)).name == "billing"
     changed = asyncio.Event()
-    credentials.on_change = changed.set
+    credentials.on_change.append(changed.set)
     task = asyncio.create_task(signed.run())
     try:
         other.replace(path)

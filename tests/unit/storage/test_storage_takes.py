@@ -240,6 +240,16 @@ async def test_a_retry_returns_the_jobs_that_are_still_held(node):
     assert node.poll(request_id="flotta:1:x")[0].untimely and ids(node.poll()) == [job(3)]
 
 
+async def test_retries_get_no_large_replies_beyond_the_budget(node):
+    node.commit(*enqueue(job(1), body=bytes(50_000)))
+    first, connection = response(node.poll(request_id="r")), Connection(node.budget, Silent(), lambda: None)
+    node.budget.bytes_max = 40_000
+    node.poll(request_id="r", answer=connection.answer)
+    assert node.poll(request_id="r")[0].code == Status.RATE_LIMITED
+    connection.close()
+    assert response(node.poll(request_id="r")) == first
+
+
 async def test_superseded_and_disconnected_takes_win_nothing(node):
     connection = Connection(node.budget, Silent(), lambda: None)
     node.park("b", answer=connection.answer)

@@ -59,7 +59,7 @@ class AsyncConsumer(Generic[V]):
     It belongs to the process or event loop that first uses it, whose threads or tasks may share it. Leaving a loop
     releases the prefetched jobs; those that the loop has received stay held until they are settled.
 
-    `ack`, `retry`, `release` and `bury` settle many jobs in one commit, and return those that were no longer held.
+    `ack`, `retry`, `release` and `bury` settle many jobs in few commits, and return those that were no longer held.
     After an error from them, the consumer keeps trying in the background.
     """
 

@@ -25,7 +25,7 @@ from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.primitives import Background, Event
-from flotta._async.queue_calls import JOBS_PER_COMMIT, commit_unchanged, scan_rows, with_table
+from flotta._async.queue_calls import commit_unchanged, in_commits, scan_rows, with_table
 from flotta._async.transactions import commit, touch
 from flotta._core import arguments
 from flotta._core.attempts import jitter
@@ -117,8 +117,7 @@ class AsyncJobKeeper:
         try:
             with self.lock:
                 holds = self.ledger.decide(holds, decision)
-            for start in range(0, len(holds), JOBS_PER_COMMIT):
-                await self._commit(holds[start : start + JOBS_PER_COMMIT])
+            await in_commits(holds, self._commit)
         except CLUSTER_FAILURES as error:
             raise OutcomeUnknownError(f"{error}; the consumer keeps trying until it is closed") from error
         finally:

@@ -18,10 +18,17 @@ from flotta._async.transactions import commit
 from flotta._core.attempts import Attempts
 from flotta._core.messages import get_request, raise_unless_ok, scan_request
 from flotta._core.retries import nothing_written
-from flotta.errors import InvalidArgumentError, NoTableError, PermissionDeniedError, UnavailableError
+from flotta.errors import (
+    InvalidArgumentError,
+    NoTableError,
+    PermissionDeniedError,
+    PreconditionFailedError,
+    UnavailableError,
+)
 from flotta.models import Consistency, Duration, Entry, Get
 
 JOBS_PER_COMMIT = 500
+LARGE_JOBS_PER_COMMIT = 7  # a transaction may read 64 MiB, including the bodies that it deletes
 
 
 class _Versioned(Protocol):
@@ -61,7 +68,7 @@ async def ensure_table(calls: AsyncCalls, attempts: Attempts) -> None:
         if status.code != Status.NOT_FOUND:
             raise_unless_ok(status)
     if not has_tags(table_of(status.shard_id)):
-        raise InvalidArgumentError(f"table {name} has no tags, so it cannot hold queues")
+        raise InvalidArgumentError(f"table {name} has no tags, so it cannot hold queues; choose another with table=")
     calls.cluster.job_queues.checked_tables.add(name)
 
 
@@ -95,6 +102,18 @@ async def commit_unchanged(
     while rows and not (await commit(calls, await build(rows), attempts)).succeeded:
         rows = await unchanged(calls, rows, attempts)
     return rows
+
+
+async def in_commits(rows: list[S], send: Callable[[list[S]], Awaitable[None]], size: int = JOBS_PER_COMMIT) -> None:
+    """Pass the rows to `send` in parts that fit into a transaction. Only the shard knows the sizes of their bodies."""
+    for start in range(0, len(rows), size):
+        part = rows[start : start + size]
+        try:
+            await send(part)
+        except PreconditionFailedError:
+            if len(part) <= LARGE_JOBS_PER_COMMIT:
+                raise
+            await in_commits(part, send, LARGE_JOBS_PER_COMMIT)
 
 
 def _left_ms(attempts: Attempts) -> float:

@@ -14,7 +14,7 @@ from flotta_proto.flotta.txn_pb2 import GetStep, Step, Txn
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.consumers import AsyncConsumer
-from flotta._async.queue_calls import commit_unchanged, read_rows, scan_rows, with_table
+from flotta._async.queue_calls import commit_unchanged, in_commits, read_rows, scan_rows, with_table
 from flotta._async.queue_stats import read_queue_stats
 from flotta._async.transactions import commit
 from flotta._core import arguments
@@ -215,10 +215,14 @@ class AsyncQueue(Generic[V]):
         self, prefix: bytes, build: Callable[[list[Entry]], Awaitable[Txn]], timeout_ms: Duration | None
     ) -> int:
         calls, count = self._calls, 0
-        scan = scan_rows(calls, prefix, timeout_ms)
+
+        async def change(rows: list[Entry]) -> None:
+            nonlocal count
+            count += len(await commit_unchanged(calls, rows, build, calls.attempts(timeout_ms)))
+
         with suppress(NoTableError):
-            async for page in scan.pages():
-                count += len(await commit_unchanged(calls, list(page.entries), build, calls.attempts(timeout_ms)))
+            async for page in scan_rows(calls, prefix, timeout_ms).pages():
+                await in_commits(list(page.entries), change)
         return count
 
 

@@ -34,7 +34,7 @@ from flotta._core.retries import CLUSTER_FAILURES
 from flotta._core.txn_accesses import put_step
 from flotta._sync.calls import Calls
 from flotta._sync.primitives import Background, Event
-from flotta._sync.queue_calls import JOBS_PER_COMMIT, commit_unchanged, scan_rows, with_table
+from flotta._sync.queue_calls import commit_unchanged, in_commits, scan_rows, with_table
 from flotta._sync.transactions import commit, touch
 from flotta.errors import FlottaError, NoTableError, OutcomeUnknownError
 from flotta.models import Consistency, Duration
@@ -118,8 +118,7 @@ class JobKeeper:
         try:
             with self.lock:
                 holds = self.ledger.decide(holds, decision)
-            for start in range(0, len(holds), JOBS_PER_COMMIT):
-                self._commit(holds[start : start + JOBS_PER_COMMIT])
+            in_commits(holds, self._commit)
         except CLUSTER_FAILURES as error:
             raise OutcomeUnknownError(f"{error}; the consumer keeps trying until it is closed") from error
         finally:

@@ -19,10 +19,17 @@ from flotta._sync import table_admin
 from flotta._sync.calls import Calls
 from flotta._sync.scans import Pager, Scan
 from flotta._sync.transactions import commit
-from flotta.errors import InvalidArgumentError, NoTableError, PermissionDeniedError, UnavailableError
+from flotta.errors import (
+    InvalidArgumentError,
+    NoTableError,
+    PermissionDeniedError,
+    PreconditionFailedError,
+    UnavailableError,
+)
 from flotta.models import Consistency, Duration, Entry, Get
 
 JOBS_PER_COMMIT = 500
+LARGE_JOBS_PER_COMMIT = 7  # a transaction may read 64 MiB, including the bodies that it deletes
 
 
 class _Versioned(Protocol):
@@ -62,7 +69,7 @@ def ensure_table(calls: Calls, attempts: Attempts) -> None:
         if status.code != Status.NOT_FOUND:
             raise_unless_ok(status)
     if not has_tags(table_of(status.shard_id)):
-        raise InvalidArgumentError(f"table {name} has no tags, so it cannot hold queues")
+        raise InvalidArgumentError(f"table {name} has no tags, so it cannot hold queues; choose another with table=")
     calls.cluster.job_queues.checked_tables.add(name)
 
 
@@ -94,6 +101,18 @@ def commit_unchanged(calls: Calls, rows: list[S], build: Callable[[list[S]], Txn
     while rows and not (commit(calls, build(rows), attempts)).succeeded:
         rows = unchanged(calls, rows, attempts)
     return rows
+
+
+def in_commits(rows: list[S], send: Callable[[list[S]], None], size: int = JOBS_PER_COMMIT) -> None:
+    """Pass the rows to `send` in parts that fit into a transaction. Only the shard knows the sizes of their bodies."""
+    for start in range(0, len(rows), size):
+        part = rows[start : start + size]
+        try:
+            send(part)
+        except PreconditionFailedError:
+            if len(part) <= LARGE_JOBS_PER_COMMIT:
+                raise
+            in_commits(part, send, LARGE_JOBS_PER_COMMIT)
 
 
 def _left_ms(attempts: Attempts) -> float:

@@ -20,7 +20,7 @@ from flotta._core.queue_spec import QueueSpec
 from flotta._core.request_ids import WriteIds
 from flotta._sync.calls import Calls
 from flotta._sync.consumers import Consumer
-from flotta._sync.queue_calls import commit_unchanged, read_rows, scan_rows, with_table
+from flotta._sync.queue_calls import commit_unchanged, in_commits, read_rows, scan_rows, with_table
 from flotta._sync.queue_stats import read_queue_stats
 from flotta._sync.transactions import commit
 from flotta.errors import DecodeError, InvalidArgumentError, NoTableError
@@ -214,10 +214,14 @@ class Queue(Generic[V]):
 
     def _change_all(self, prefix: bytes, build: Callable[[list[Entry]], Txn], timeout_ms: Duration | None) -> int:
         calls, count = self._calls, 0
-        scan = scan_rows(calls, prefix, timeout_ms)
+
+        def change(rows: list[Entry]) -> None:
+            nonlocal count
+            count += len(commit_unchanged(calls, rows, build, calls.attempts(timeout_ms)))
+
         with suppress(NoTableError):
-            for page in scan.pages():
-                count += len(commit_unchanged(calls, list(page.entries), build, calls.attempts(timeout_ms)))
+            for page in scan_rows(calls, prefix, timeout_ms).pages():
+                in_commits(list(page.entries), change)
         return count
 
 

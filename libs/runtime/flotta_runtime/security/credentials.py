@@ -137,7 +137,7 @@ class Credentials:
         self._first = asyncio.Event()
         self.is_enforced = False
         self.anonymous = ALL_ALLOWED
-        self.on_change: Callable[[], None] = lambda: None  # called when any right may have changed
+        self.on_change: list[Callable[[], None]] = []  # called when any right may have changed
 
     @classmethod
     def unenforced(cls) -> Self:
@@ -157,7 +157,8 @@ class Credentials:
     def forget(self) -> None:
         """Check every token again, because the credentials or the keys of signed tokens have changed."""
         self._known, self._refused = {}, {}
-        self.on_change()
+        for notify in self.on_change:
+            notify()
 
     def forget_refusals(self) -> None:
         """Check refused tokens again."""

@@ -1,4 +1,4 @@
-"""Memory for replies that a change triggers: the messages of watches, and the answers to long polls for changes.
+"""Memory for replies that a change triggers: the messages of watches, and the answers to long polls and takes.
 
 The port limits unread replies by admitting fewer requests. That does not work for these replies, because their requests
 were admitted long before and one write answers them all at once. So their senders ask here first.
@@ -49,14 +49,18 @@ class ReplyMemory:
         limit = SMALL_LIMIT_BYTES if size <= SMALL_BYTES else LARGE_LIMIT_BYTES
         return limit - self._held - self._sampled - self._sent
 
+    def require(self, size: int) -> None:
+        """Raise RateLimited if there is no capacity for an answer."""
+        if size > TINY_BYTES and self.free_bytes(size) <= 0:
+            raise RateLimited("this gateway has too many unread replies", retry_after_ms=RETRY_AFTER_MS)
+
     def admit_answer(self, size: int) -> None:
         """Count the answer that the current task is about to return. Raises RateLimited if there is no capacity.
 
         With grpcio the task ends when the client has read the answer, and otherwise when the native port has it."""
         if size <= TINY_BYTES:
             return
-        if self.free_bytes(size) <= 0:
-            raise RateLimited("this gateway has too many unread replies", retry_after_ms=RETRY_AFTER_MS)
+        self.require(size)
 
         def ended(_: object) -> None:
             self.release(size)

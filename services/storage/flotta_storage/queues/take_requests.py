@@ -37,6 +37,7 @@ from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.views.view_requests import Timer
 
 TAKES_MAX: Final = 20_000
+LARGE_BYTES: Final = 16 << 10  # such a reply is sent at once, so that it counts in the budget before the next is made
 TICK_MS: Final = 1_000  # the longest time until a queue notices a clock jump or new table options
 EARLY_MS: Final = 1_000  # how long before its deadline a take returns, but at most a quarter of its time
 SETTLE_MS: Final = 1_000  # even a poll waits this long for jobs that may be about to become ready
@@ -172,7 +173,12 @@ class Takes:
 
     def _reply(self, take: ParkedTake, reply: Reply) -> None:
         self._count -= 1
-        self._outbox.put(take.answer, reply, 0)
+        if len(reply.value) < LARGE_BYTES:
+            self._outbox.put(take.answer, reply, 0)
+        elif self._shards.budget.full and take.request.request_id:  # a retry gets the jobs
+            self._outbox.put(take.answer, replies.rate_limited(take.request), 0)
+        else:
+            take.answer([reply], 0)
         self._schedule()
 
     def _wake(self, queue: QueueRounds) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
-from flotta_cluster.errors import RateLimited, ServiceError, Unavailable
+from flotta_cluster.errors import RateLimited, ServiceError, Unauthenticated, Unavailable
 from flotta_cluster.hashing import table_of
 from flotta_cluster.queue_rows import DEFAULT_QUEUE_TABLE, QueueKeys
 from flotta_cluster.requests.node_requests import add_trace
@@ -18,6 +18,8 @@ from flotta_proto.flotta.queues_pb2 import TakeRequest, TakeResponse
 from flotta_proto.flotta.storage_pb2 import TAKE, Operation, Reply
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.rpc.turn_service import Replier, TurnCall
+from flotta_runtime.security.credentials import ALL_ALLOWED
+from google.protobuf.message import Message
 
 from flotta_gateway.dispatch.call import Respond
 from flotta_gateway.dispatch.native_handlers import TableHandlers, methods_of
@@ -58,13 +60,19 @@ class TakeCall(RequestCall):
         gateway, request = self._gateway, self._request
         nothing = TakeRequest(table=request.table, queue=request.queue, consumer=request.consumer)
         call = TakeCall(gateway, nothing, gateway.clock.monotonic_ms() + CANCEL_MS, lambda _: None)
-        call.presented, call.is_counted = self.presented, False
+        # A take that was sent had the permission, but may have lost it since.
+        call.presented, call.is_counted = self.presented if self.attempt is None else ALL_ALLOWED, False
         gateway.dispatcher.submit([call], self.table)
 
     def _response(self, _key: bytes, reply: Reply, shard_count: int) -> bytes:
-        if self._gateway.permissions.are_enforced:  # they may have changed during the wait
+        """Jobs that are withheld here stay held. The client gets them by a retry, or releases them."""
+        if size := len(reply.value):
             try:
                 self._gateway.permissions.check(self, table_of(reply.shard_id))
+                self._gateway.watches.memory.require(size)
+                self._gateway.watches.memory.sent(size)
+            except Unauthenticated as error:  # the client may have a newer token by now
+                return self.refusal(failure_of_error(Unavailable(f"while the take waited: {error.message}")))
             except ServiceError as error:
                 return self.refusal(failure_of_error(error))
         status = Status(code=Status.OK, shard_id=reply.shard_id)
@@ -79,6 +87,7 @@ class QueueHandlers(TableHandlers):
         super().__init__(gateway)
         self._waiting: dict[Respond, TakeCall] = {}
         self._is_stopping = False
+        gateway.permissions.credentials.on_change.append(self._end_forbidden)
 
     def calls(self, method: int, request: Any, size: int, deadline_ms: float, done: Respond) -> RequestCalls:
         call = TakeCall(self._gateway, request, deadline_ms, partial(self._answered, done))
@@ -102,6 +111,20 @@ class QueueHandlers(TableHandlers):
         self._is_stopping = True
         for call in list(self._waiting.values()):
             call.end_wait()
+
+    async def _serve(self, method: int, request: Message, context: Any) -> Message:
+        response = await super()._serve(method, request, context)
+        self._gateway.watches.memory.admit_answer(response.ByteSize())  # grpcio does not count its unread replies
+        return response
+
+    def _end_forbidden(self) -> None:
+        """A job that such a take won would lose an attempt without having run."""
+        for call in list(self._waiting.values()):
+            try:
+                if call.route is not None:
+                    self._gateway.permissions.check(call, table_of(call.route.shard_id))
+            except ServiceError:
+                call.end_wait()
 
     def _answered(self, done: Respond, response: bytes) -> None:
         self._waiting.pop(done, None)
