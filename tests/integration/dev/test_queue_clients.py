@@ -19,6 +19,7 @@ from flotta import (
     NoTableError,
     OutcomeUnknownError,
     PermissionDeniedError,
+    PreconditionFailedError,
     UnavailableError,
 )
 from flotta._sync import consumers, cross_shard, job_keeper, queue_calls, table_admin
@@ -171,13 +172,19 @@ def test_cancel_and_purge_leave_no_rows(client, queue, purge):
     assert (job_rows(client, queue), queue.get(running.id)) == ([], None)
 
 
-def test_more_bodies_than_a_transaction_may_read_are_acknowledged_and_purged(client):
+def test_more_bodies_than_a_transaction_may_read_are_purged(client):
     queue = client.queue(next(NAMES))
-    for _ in range(16):
+    for _ in range(8):
         queue.put(bytes(8 << 20))
-    consumer = queue.consume()
-    assert consumer.ack([take(consumer) for _ in range(8)]) == []
     assert (queue.purge(), job_rows(client, queue)) == (8, [])
+
+
+def test_acknowledgement_that_reads_too_much_is_sent_in_parts(client, queue, fail_once):
+    queue.put_many(range(8))
+    consumer = queue.consume()
+    jobs = consumer.take(8)
+    fail_once(queue_calls, "commit", PreconditionFailedError("more than 64 MiB of rows"))
+    assert (consumer.ack(jobs), job_rows(client, queue)) == ([], [])
 
 
 def test_cancel_keeps_the_deduplication_key_of_a_newer_job(queue):
@@ -294,6 +301,15 @@ def test_closing_the_client_returns_jobs_and_ends_loops(address, client, queue):
     assert client.table(queue.table).count(queue._keys.lease()) == 0
     with pytest.raises(LeaseLostError):
         job.ack()
+
+
+def test_takes_do_not_wait_for_threads_to_start(queue, monkeypatch):
+    queue.put_many([1, 2])
+    with queue.consume(lease_ms=3_600_000) as consumer:
+        first = take(consumer)
+        with monkeypatch.context() as patch:
+            patch.delattr("threading.Thread.start")
+            assert consumer.ack([first, take(consumer)]) == []
 
 
 def test_threads_share_a_consumer(client, queue):

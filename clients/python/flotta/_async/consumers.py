@@ -22,7 +22,7 @@ from flotta_proto.flotta import queues_pb2 as pb
 from flotta._async.calls import AsyncCalls
 from flotta._async.job_keeper import LEASE_MS_MIN, AsyncJobKeeper
 from flotta._async.jobs import AsyncJob
-from flotta._async.primitives import Background, Event, current_owner, from_any_thread
+from flotta._async.primitives import Event, current_owner, from_any_thread, spawn
 from flotta._async.transactions import until_known
 from flotta._core import arguments
 from flotta._core.attempts import Attempts, jitter
@@ -79,7 +79,7 @@ class AsyncConsumer(Generic[V]):
         self._idle_s = _seconds("idle_ms", idle_ms)
         self._owner: object = None
         self._poll: _JobPoll | None = None
-        self._poller: Background | None = None
+        self._poller: object = None
         self._is_stopped = False
         self._is_busy = False  # the last take won jobs
         self._stopped = Event()
@@ -222,7 +222,7 @@ class AsyncConsumer(Generic[V]):
         with keeper.lock:
             if self._poll is None and not self._is_stopped:
                 keeper.keep_alive(self, until_s - time.monotonic() + keeper.calls.timeout_ms / 1000 + 2 * PAUSE_S_MAX)
-                self._poller = Background(partial(self._run, poll, count, until_s))
+                self._poller = spawn(partial(self._run, poll, count, until_s))
                 self._poll = poll  # only now, so that an interrupt leaves none that never ends
             return self._poll or poll
 

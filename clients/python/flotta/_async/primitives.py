@@ -115,6 +115,11 @@ def _wake(waiter: asyncio.Future[None]) -> None:
         waiter.set_result(None)
 
 
+def spawn(work: Callable[[], Coroutine[Any, Any, object]]) -> object:
+    """Run work that ends by itself. The caller must keep the result until then."""
+    return asyncio.create_task(work())
+
+
 class Background:
     """A task that runs beside the calls until it ends or is stopped. `interrupt` ends its waiting;
     work that soon ends by itself needs none."""

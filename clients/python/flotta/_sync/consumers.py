@@ -30,7 +30,7 @@ from flotta._core.retries import CLUSTER_FAILURES
 from flotta._sync.calls import Calls
 from flotta._sync.job_keeper import LEASE_MS_MIN, JobKeeper
 from flotta._sync.jobs import Job
-from flotta._sync.primitives import Background, Event, current_owner, from_any_thread
+from flotta._sync.primitives import Event, current_owner, from_any_thread, spawn
 from flotta._sync.transactions import until_known
 from flotta.errors import DecodeError, FlottaError, InvalidArgumentError, NoTableError, UnavailableError
 from flotta.models import Duration, V
@@ -80,7 +80,7 @@ class Consumer(Generic[V]):
         self._idle_s = _seconds("idle_ms", idle_ms)
         self._owner: object = None
         self._poll: _JobPoll | None = None
-        self._poller: Background | None = None
+        self._poller: object = None
         self._is_stopped = False
         self._is_busy = False  # the last take won jobs
         self._stopped = Event()
@@ -221,7 +221,7 @@ class Consumer(Generic[V]):
         with keeper.lock:
             if self._poll is None and not self._is_stopped:
                 keeper.keep_alive(self, until_s - time.monotonic() + keeper.calls.timeout_ms / 1000 + 2 * PAUSE_S_MAX)
-                self._poller = Background(partial(self._run, poll, count, until_s))
+                self._poller = spawn(partial(self._run, poll, count, until_s))
                 self._poll = poll  # only now, so that an interrupt leaves none that never ends
             return self._poll or poll
 

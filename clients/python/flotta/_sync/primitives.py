@@ -6,6 +6,7 @@ modules here are generated from those of `flotta._async`.
 
 from __future__ import annotations
 
+import _thread
 import inspect
 import logging
 import math
@@ -98,6 +99,12 @@ def run_all(work: Sequence[Callable[[], T]]) -> list[T]:
     if errors:
         raise errors[0]
     return [results[position] for position in range(len(work))]
+
+
+def spawn(work: Callable[[], object]) -> object:
+    """Run work that ends by itself. Cheaper than `Background`, because `Thread.start` waits for the new thread, and for
+    a lock that all threads need to start and end. RuntimeError if no thread can be had."""
+    return _thread.start_new_thread(work, ())
 
 
 class Background:
