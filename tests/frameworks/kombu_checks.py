@@ -85,7 +85,7 @@ class Checks(unittest.TestCase):
         consumer = self.consume(prefetch_count=2)
         first, _ = self.receive(), self.receive()
         consumer.cancel()
-        self.assertEqual(self.jobs.stats().running, 2)
+        wait_until(lambda: self.jobs.stats().running == 2)
         first.ack()
         self.connection.close()
         self.assertEqual([job.attempts for job in self.jobs.peek()], [0, 0])
