@@ -60,6 +60,7 @@ UNTESTED = {
     "pending requests from a gateway to one node": _OVERLOAD,
     "open requests at a storage node": _OVERLOAD,
     "unread replies per gateway port": _OVERLOAD,
+    "waiting consumers": _OVERLOAD,
     "rows per second": "has no fixed size",
     "snapshot lifetime": "takes an hour",
     "coordinators": "the other checks run with 1 or 3; the test cluster has no ports for 5",
