@@ -1,5 +1,6 @@
 """The tasks of django_tasks_checks.py."""
 
+import multiprocessing
 import os
 import signal
 import sys
@@ -45,6 +46,17 @@ def wait_for_file(context, path):
 @task
 def kill_worker():
     os.kill(os.getpid(), signal.SIGKILL)
+
+
+@task
+def run_children():
+    def exit_code(target, *args):
+        child = multiprocessing.get_context("fork").Process(target=target, args=args)
+        child.start()
+        child.join()
+        return child.exitcode
+
+    return exit_code(os.getpid), exit_code(signal.raise_signal, signal.SIGTERM)
 
 
 def undecorated(path):

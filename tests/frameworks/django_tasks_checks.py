@@ -191,16 +191,42 @@ class Checks(unittest.TestCase):
 
     def test_refused_start_costs_no_attempt(self):
         self.enterContext(configured(ATTEMPTS_MAX=1))
-        self.enterContext(mock.patch.object(worker, "START_BACKOFF_S", 0))
+        self.enterContext(mock.patch.object(worker, "BACKOFF_S", 0))
         result, starts = tasks.echo.enqueue(), [RateLimitedError("the disk is full"), {}]
         with mock.patch.object(worker.TaskWorker, "_record_start", side_effect=starts), self.assertLogs(worker.logger):
             burst()
         self.assertEqual(status(result), "SUCCESSFUL")
 
-    def test_recovered_tasks_do_not_run_together(self):
+    def test_refused_result_does_not_repeat_the_task(self):
+        self.enterContext(mock.patch.object(worker, "BACKOFF_S", 0))
+        result, table = tasks.echo.enqueue(), type(backend.shared.table)
+        outcomes = [mock.DEFAULT, RateLimitedError("the disk is full"), mock.DEFAULT]
+        transact = mock.Mock(wraps=backend.shared.table.transact, side_effect=outcomes)
+        with mock.patch.object(table, "transact", transact), self.assertLogs(worker.logger):
+            burst()
+        self.assertEqual((status(result), result.attempts), ("SUCCESSFUL", 1))
+
+    def test_child_processes_exit_and_can_be_terminated(self):
+        result = tasks.run_children.enqueue()
+        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # about forking with threads
+            burst()
+        self.assertEqual((status(result), result.return_value), ("SUCCESSFUL", [0, -signal.SIGTERM]))
+
+    def two_tasks_of_a_dead_worker(self):
         results = [tasks.wait_for_file.enqueue(str(self.file)) for _ in "ab"]
         self.held = self.enterContext(backend.queue("default").consume()).take(2)
         backend.shared.table.delete_range(QueueKeys("default").lease())
+        return results
+
+    def test_one_crash_does_not_stall_the_queue(self):
+        self.two_tasks_of_a_dead_worker()
+        result = tasks.echo.enqueue()
+        self.start_worker("default", "--threads=3")
+        until(lambda: status(result) == "SUCCESSFUL")
+
+    def test_tasks_that_may_kill_workers_do_not_run_together(self):
+        with configured(ATTEMPTS_MAX=3):
+            results = self.two_tasks_of_a_dead_worker()
 
         def release(job, original=Job.release):
             original(job)

@@ -19,12 +19,13 @@ from django.tasks.signals import task_finished, task_started
 from django.utils.json import normalize_json
 
 from flotta import Consumer, FlottaError, Job, LeaseLostError, Transaction
+from flotta.contrib._tables import OUTAGE_ERRORS
 from flotta.contrib.django_tasks.backend import Record, TaskBackend, record_key
 
 logger = logging.getLogger(__package__)
 RETURN_BYTES_MAX = 4 << 20  # with the largest call, a record stays within the limit of a value
 TRACEBACK_CHARACTERS_MAX = 100_000
-START_BACKOFF_S = 1.0
+BACKOFF_S = 1.0
 
 
 class TaskWorker:
@@ -40,7 +41,7 @@ class TaskWorker:
         try:
             for job in consumer:
                 with job:
-                    if job.is_recovered:
+                    if job.is_recovered and job.attempt > job.attempts_max // 2:
                         self._rerun(queue_name, job)
                     else:
                         self._run(queue_name, job)
@@ -49,7 +50,8 @@ class TaskWorker:
             connections.close_all()
 
     def _rerun(self, queue_name: str, job: Job[bytes]) -> None:
-        """Jobs that died together run apart, or the one that kills its worker would use up the others' attempts."""
+        """Jobs that keep dying together run apart, or the one that kills its worker would use up the others' attempts.
+        This can stall their queues, so a single crash must not cause it."""
         if not self._retrying.acquire(blocking=False):
             job.release()
             with self._retrying:
@@ -67,7 +69,7 @@ class TaskWorker:
         except FlottaError as error:  # such as a full disk, which must not use up the attempts of every job
             logger.warning("cannot start job %s of queue %s: %s", job.id, queue_name, error)
             job.release()
-            time.sleep(START_BACKOFF_S)
+            time.sleep(BACKOFF_S)
             return
         result = self._backend.build_result(task, job.id, record | {"status": "RUNNING"})
         context = [TaskContext(task_result=result)] if task.takes_context else []
@@ -107,6 +109,14 @@ class TaskWorker:
             t.put(record_key(task.queue_name, job.id), json.dumps(record), ttl_ms=backend.result_ttl_ms)
             t.ack(job)
 
-        # Giving up would run the task again, so wait for as long as the job can stay ours.
-        self._table.transact(finish, timeout_ms=max(backend.lease_ms, backend.shared.timeout_ms))
+        # Giving up would run the task again, so wait for as long as the job stays ours. On a full disk, it does.
+        while True:
+            try:
+                self._table.transact(finish, timeout_ms=max(backend.lease_ms, backend.shared.timeout_ms))
+                break
+            except OUTAGE_ERRORS as error:
+                if not job.is_held:
+                    raise
+                logger.warning("cannot yet store the result of job %s of queue %s: %s", job.id, task.queue_name, error)
+                time.sleep(BACKOFF_S)
         task_finished.send_robust(type(backend), task_result=backend.build_result(task, job.id, record))

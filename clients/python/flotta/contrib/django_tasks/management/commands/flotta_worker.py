@@ -5,14 +5,15 @@ from __future__ import annotations
 import os
 import signal
 from argparse import ArgumentParser
-from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from threading import Thread
 from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
 from django.tasks import task_backends
 
-from flotta import FlottaError
+from flotta import Consumer, FlottaError
 from flotta.contrib.django_tasks.backend import TaskBackend
 from flotta.contrib.django_tasks.worker import TaskWorker
 
@@ -46,22 +47,51 @@ class Command(BaseCommand):  # type: ignore[misc]
     def _serve(self, backend: TaskBackend, names: list[str], threads: int, idle_ms: int | None) -> None:
         worker, queues = TaskWorker(backend), [backend.queue(name) for name in names] * threads
         consumers = [(queue.name, queue.consume(lease_ms=backend.lease_ms, idle_ms=idle_ms)) for queue in queues]
+        errors: list[BaseException] = []
 
-        def stop(*_: object) -> None:
-            for number in STOP_SIGNALS:
-                signal.signal(number, lambda *_: os._exit(1))  # an ordinary exit would wait for the threads
+        def stop() -> None:
             for _name, consumer in consumers:
                 consumer.stop()
 
-        with ExitStack() as stack:
-            for number in STOP_SIGNALS:
-                stack.callback(signal.signal, number, signal.signal(number, stop))
-            pool = stack.enter_context(ThreadPoolExecutor(len(consumers), "flotta-worker"))
-            stack.callback(stop)  # an error in one thread stops the others
+        def serve(name: str, consumer: Consumer[bytes]) -> None:
+            try:
+                worker.serve(name, consumer)
+            except BaseException as error:
+                errors.append(error)
+                stop()
+
+        # Not an executor: in some releases of Python 3.12, a process forked from its threads always exits with 1.
+        running = [Thread(target=serve, args=pair, name="flotta-worker") for pair in consumers]
+        with _stop_on_signals(stop):
             self.stdout.write(f"Worker {worker.id} serves {', '.join(names)}.")
             self.stdout.flush()
-            running = {pool.submit(worker.serve, name, consumer) for name, consumer in consumers}
-            while running:
-                done, running = wait(running, timeout=0.2)  # a signal does not interrupt every platform's waits
-                for future in done:
-                    future.result()
+            for thread in running:
+                thread.start()
+            for thread in running:
+                while thread.is_alive():
+                    thread.join(0.2)  # a signal does not interrupt every platform's waits
+        if errors:
+            raise errors[0]
+
+
+@contextmanager
+def _stop_on_signals(stop: Callable[[], None]) -> Iterator[None]:
+    """Calls `stop` on the first signal, and when the block ends. A second signal ends the process."""
+
+    def handle(*_: object) -> None:
+        for number in STOP_SIGNALS:
+            signal.signal(number, lambda *_: os._exit(1))  # an ordinary exit would wait for the threads
+        stop()
+
+    def restore() -> None:
+        while previous:
+            signal.signal(*previous.pop())
+
+    previous = [(number, signal.signal(number, handle)) for number in STOP_SIGNALS]
+    if hasattr(os, "register_at_fork"):
+        os.register_at_fork(after_in_child=restore)  # or a task could not terminate its child processes
+    try:
+        yield
+    finally:
+        stop()
+        restore()
