@@ -20,7 +20,8 @@ from flotta._threads import new_waiter, wake
 
 logger = logging.getLogger("flotta.contrib.kombu")
 BATCH_MAX = 100
-ACK_INTERVAL_S = 0.02  # the first acknowledgement leaves at once; those within this time share the next request
+GATHER_S = 0.02  # after emptying a busy queue, so that the next take is a batch too; lone jobs and chains never wait
+ACK_INTERVAL_S = 0.05  # the first acknowledgement leaves at once; those within this time share the next request
 PAUSE_S_MIN, PAUSE_S_MAX = 0.01, 0.5
 SURPLUS_S = 0.5  # each queue takes the whole free capacity; jobs that do not fit by then go to other workers
 CLOSE_TIMEOUT_S = 15.0
@@ -104,6 +105,8 @@ class JobInbox:
                     pause_s, taken_s = PAUSE_S_MIN, time.monotonic()
                     self.unread.extend(jobs)
                     self._notify()
+                    if 1 < len(jobs) < count:
+                        time.sleep(GATHER_S)
                 elif not self._take_waiter.acquire(timeout=pause_s):
                     pause_s = min(2 * pause_s, PAUSE_S_MAX)
                     self._notify()  # older versions of Celery pass on acknowledgements only when their loop wakes
