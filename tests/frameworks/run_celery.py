@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 CELERY = "celery==5.7.0"
 KOMBU = "kombu==5.7.0"
-KOMBU_LEFT_OUT = 16  # see kombu_suites.py
+KOMBU_LEFT_OUT = 17  # see kombu_suites.py
 SHARES = 5
 LEFT_OUT = {
     "test_chord::test_redis_subscribed_channels_leak": "counts the Redis backend's subscriptions",
