@@ -117,6 +117,25 @@ class Checks(unittest.TestCase):
         self.assertIsNone(queue.get())
         self.assertEqual(len(self.jobs.dead()), 4)
 
+    def test_message_that_crashes_its_consumers_dies_alone(self):
+        for body in ("poison", "prefetched"):
+            self.connect(attempts_max=2).Producer().publish(body, routing_key=self.name)
+        for count in (2, 1):
+            with self.assertRaises(LookupError), self.connect() as self.connection:
+                self.consume(prefetch_count=2)
+                self.assertEqual([self.receive().payload for _ in range(count)], ["poison", "prefetched"][:count])
+                raise LookupError
+        queue = Queue(self.name, channel=self.connect().default_channel)
+        self.assertEqual(queue.get(no_ack=True).payload, "prefetched")
+        self.assertIsNone(queue.get())
+        self.assertEqual(len(self.jobs.dead()), 1)
+
+    def test_broadcast_headers_keep_their_types(self):
+        self.consume(Broadcast(self.name))
+        headers = {"sent": datetime.now(UTC), "signature": b"\xff"}
+        self.publish(1, exchange=self.name, headers=headers)
+        self.assertEqual(self.receive().headers, headers)
+
     def test_any_name_works(self):
         names = ["a/{b}", " é\n", "x" * 2_000, "x" * 2_001]
         self.consume(*(Queue(name, Exchange(name), name) for name in names))

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import atexit
 import hashlib
-import json
 import logging
 import os
 import re
@@ -23,6 +22,8 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 from typing import Any
+
+from kombu.utils import json
 
 import flotta
 from flotta._threads import new_waiter, wake

@@ -48,7 +48,7 @@ class JobInbox:
         self._acks: deque[flotta.Job[bytes]] = deque()
         self._take_waiter, self._ack_waiter = new_waiter(), new_waiter()
         self._is_taking = capacity is not None
-        self._is_stopped = self._is_closing = False
+        self._is_stopped = self._is_closing = self._has_crashed = False
         self.thread = threading.Thread(target=self._acknowledge, name="flotta-ack", daemon=True)
         self.thread.start()
         if capacity:
@@ -86,9 +86,11 @@ class JobInbox:
             wake(self._take_waiter)
             wake(self._ack_waiter)
 
-    def close(self) -> None:
-        """Sends pending acknowledgements, and returns all other jobs to the queue."""
+    def close(self, *, has_crashed: bool = False) -> None:
+        """Sends pending acknowledgements, and returns all other jobs to the queue. Any delivered job may have caused a
+        crash, so those are then recovered as from a killed worker: one at a time, and with an attempt spent."""
         if self._process == os.getpid():
+            self._has_crashed |= has_crashed
             self._is_closing = True
             self.stop()
             self.thread.join(CLOSE_TIMEOUT_S)
@@ -128,7 +130,12 @@ class JobInbox:
                     self._send(self.consumer.ack, list(_drain(self._acks)))
                     time.sleep(ACK_INTERVAL_S)
             self._send(self.consumer.ack, list(_drain(self._acks)))
-            self._send(self.consumer.release, list(self.delivered.values()))
+            if self._has_crashed:
+                with self.consumer._keeper.lock:
+                    for job in list(self.delivered.values()):
+                        self.consumer._keeper.ledger.remove(job._hold, is_lost=True)
+            else:
+                self._send(self.consumer.release, list(self.delivered.values()))
         atexit.unregister(self.close)
 
     def _send(self, send: Callable[[Jobs], Jobs], jobs: Jobs) -> None:

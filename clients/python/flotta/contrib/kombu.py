@@ -257,8 +257,10 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
         self._receivers.clear()
         for subscription in self._subscriptions.values():
             subscription.stop()
+        error = sys.exception()  # Celery closes its channels while it handles an unrecoverable error
+        has_crashed = isinstance(error, Exception) and not isinstance(error, flotta.FlottaError | TimeoutError)
         for inbox in self._inboxes:
-            inbox.close()
+            inbox.close(has_crashed=has_crashed)
         self._inboxes = []
         super().close()
 
