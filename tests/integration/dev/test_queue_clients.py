@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import logging
 import subprocess
 import sys
 import time
@@ -125,8 +126,10 @@ def test_jobs_come_by_priority_then_in_order(client, queue):
     assert job_rows(client, queue) == []
 
 
-def test_failing_job_dies_and_can_be_redriven(queue, caplog):
-    job_id, tokens = queue.put(1), []
+def test_failing_job_dies_and_can_be_redriven(queue, monkeypatch):
+    job_id, tokens, records = queue.put(1), [], []
+    # Not caplog: xdist cannot send a captured log that has a lone surrogate.
+    monkeypatch.setattr(logging.getLogger("flotta"), "handle", records.append)
     for job in itertools.islice(queue.consume(idle_ms=WAIT_MS), 3):
         tokens.append(job.token)
         with job:
@@ -135,7 +138,7 @@ def test_failing_job_dies_and_can_be_redriven(queue, caplog):
     (dead,) = queue.dead()
     assert dead == queue.get(job_id)
     assert dead.error.startswith("ValueError: attempt 3")
-    assert sum(record.exc_info is not None for record in caplog.records) == 3
+    assert sum(record.exc_info is not None for record in records) == 3
     assert [queue.redrive(job_id), queue.redrive()] == [1, 0]
     assert ready(queue) == [(1, 0)]
 
