@@ -11,8 +11,8 @@ from collections.abc import Iterable
 from pathlib import Path
 
 # `make release` writes these two.
-RELEASE = "0.5.0"
-RELEASE_HASHES = "275ce611 ce95d9a0"
+RELEASE = "0.6.0"
+RELEASE_HASHES = "b84b5381 c27421ef"
 ROOT = Path(__file__).resolve().parent
 
 
