@@ -16,13 +16,13 @@ from random import Random
 from uuid import UUID
 
 import pytest
-from flotta import AsyncClient, DuplicateError, IndexField
+from flotta import AsyncClient, DuplicateError, IndexField, OutcomeUnknownError
 from index_oracle import DAY, NAME, OWNER, PAID, RANK, SCORE, SEEN, draw_document, draw_query, extract
 from process_cluster import QUICK_PLANS, check_agrees, operation_ends, running, until
 
 SECONDS = int(os.environ.get("INDEXES_SECONDS", "20"))
 SEED = int(os.environ.get("INDEXES_SEED", "7"))
-TIMEOUT_MS = 60_000  # outlasts every fault, so each write has a known outcome
+TIMEOUT_MS = 60_000  # outlasts every fault, so each write with a request id has a known outcome
 SETTINGS = {**QUICK_PLANS, "FLOTTA_COORDINATOR_DISK_PERCENT_MAX": "95"}  # whatever else fills this machine's disk
 CLIENTS = 30
 KEYS = [b"{t%d}%d" % (tag, number) for tag in range(40) for number in range(10)]
@@ -91,7 +91,12 @@ async def write_both(table, reference, random):
         start = random.choice(KEYS)
         end = start[:-1] + bytes([start[-1] + random.randint(1, 4)])
         reference.delete_range(start, end)
-        await table.delete_range(start=start, end=end, count=random.random() < 0.5)
+        count = random.random() < 0.5
+        try:
+            await table.delete_range(start=start, end=end, count=count)
+        except OutcomeUnknownError:
+            assert not count, "only an uncounted deletion has no request id, and leaves the retry to its caller"
+            await table.delete_range(start=start, end=end, count=False)
         return "deletes"
     keys = random.sample(KEYS, random.choice((1, 1, 5)))
     rows = {key: draw_value(random, random.choice((None, random.randrange(12)))) for key in keys}
