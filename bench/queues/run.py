@@ -42,7 +42,7 @@ RATIOS = {
     FINISHED: ("take, finished jobs", "take, no finished jobs", "p50_ms"),
 }
 IDLE_S = 65  # longer than any call. It also lets the leaders' first minute pass, in which puts cost more
-BRIEF_BULK_S = {WAITING: 70, FINISHED: 180}  # with --brief, a slow machine gets a shorter queue
+BRIEF_BULK_S = {WAITING: 70, FINISHED: 240}  # with --brief, a slow machine gets a shorter queue
 Rounds = dict[str, list[Round]]
 
 
@@ -112,6 +112,7 @@ async def _measure_sdk(target: Flotta, given: Namespace) -> tuple[Rounds, int, l
                     name: partial(workloads.lone_takes, target, queue) for name, queue in ((ours, long), (base, short))
                 }
                 rounds |= await _alternate(takes, given.rounds, given.seconds / 2)
+        await client.drop_table("long")  # or its sweeps and statistics would run during the other workloads
         latencies = {
             "lone put": partial(workloads.repeat, target, put, callers=1, pause_s=PAUSE_S),
             "delivery": partial(workloads.deliveries, target, jobs),
