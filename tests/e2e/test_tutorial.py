@@ -14,8 +14,8 @@ from process_cluster import ROOT
 EXAMPLES = ROOT / "examples"
 
 
-def blocks(language: str) -> list[str]:
-    page = (ROOT / "docs" / "tutorial.md").read_text()
+def blocks(language: str, path: str = "docs/tutorial.md") -> list[str]:
+    page = (ROOT / path).read_text()
     return re.findall(rf"^```{language}\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
 
 
@@ -47,7 +47,19 @@ def output_of(command: str, folder: Path, environ: dict[str, str]) -> str:
     return done.stdout
 
 
-def test_tutorial_runs_as_printed_on_free_ports(tmp_path: Path) -> None:
+def run_earlier_pages(folder: Path, environ: dict[str, str]) -> None:
+    """Leaves the data of the examples that a reader has tried before the tutorial."""
+    (example,) = blocks("pycon", "README.md")
+    (folder / "readme").write_text(example)
+    output_of("python -m doctest readme", folder, environ)
+    sessions = "".join(blocks("console", "README.md") + blocks("console", "docs/quickstart.md"))
+    writes = re.findall(r"^\$ \S*(flotta put .*)", sessions, re.MULTILINE)
+    assert writes
+    for command in writes:
+        output_of(command, folder, environ)
+
+
+def test_tutorial_runs_as_printed_after_the_earlier_pages(tmp_path: Path) -> None:
     for name, code in printed_files().items():
         (tmp_path / name).write_text(code)
     (flotta, uvicorn, tests), (requests,) = blocks("sh"), blocks("pycon")
@@ -57,6 +69,7 @@ def test_tutorial_runs_as_printed_on_free_ports(tmp_path: Path) -> None:
     with serving(f"{flotta} --gateway-port 0 --admin-port 0 --regatta-port 0", "Stop it", tmp_path, environ):
         gateway = json.loads((tmp_path / "flotta-data" / "endpoints.json").read_text())["gateway"]
         environ["FLOTTA_URL"] = f"flotta://{gateway}"
+        run_earlier_pages(tmp_path, environ)
         with serving(uvicorn.replace("8000", "0"), "running on", tmp_path, environ) as line:
             (address,) = re.findall(r"http://(\S+)", line)
             (tmp_path / "requests").write_text(requests.replace("localhost:8000", address))
