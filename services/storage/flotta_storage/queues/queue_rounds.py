@@ -160,6 +160,7 @@ class QueueRounds:
             request_id = take.request.request_id.encode()
             if not is_disconnected(take.answer) and plan.grant(take.consumer, request_id, take.jobs_max):
                 granted.append(take)
+        plan.close()
         self.is_blocked = plan.has_skipped
         self._has_news = self.is_proposing = bool(plan.entry.upkeep or granted)
         if not self.is_proposing:

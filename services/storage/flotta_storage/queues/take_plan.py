@@ -10,7 +10,7 @@ Invariants:
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from dataclasses import dataclass
 from hashlib import blake2b
 from heapq import merge
@@ -143,6 +143,10 @@ class TakePlan:
             self._jobs, self._body_bytes = self._jobs + len(moves), self._body_bytes + size
         return bool(moves)
 
+    def close(self) -> None:
+        """The suspended scan and the plan refer to each other, and would keep a body until a garbage collection."""
+        self._ready.close()
+
     def _recover_held(self) -> None:
         """Take jobs back from consumers without a lease. Reads only one marker of each other consumer."""
         keys, self._alarms.held_ms = self._keys, math.inf
@@ -178,7 +182,7 @@ class TakePlan:
         if len(self.entry.upkeep) > moves_before:
             alarms.waiting_ms = 0
 
-    def _ready_jobs(self) -> Iterator[_ReadyJob]:
+    def _ready_jobs(self) -> Generator[_ReadyJob]:
         keys = self._keys
         rows = self._scan(keys.ready(), after_prefix(keys.ready()))
         for row in merge(sorted(self._released), rows) if self._released else rows:
