@@ -346,16 +346,21 @@ groups:
         the clusters.
 
   # The ranges bridge a failover, after which the new leader has to count the jobs first.
+  # Consumers in a crash loop have leases but make no progress. Nodes of release 0.6 do not report progress.
   - alert: FlottaQueueStalled
     expr: |-
       max by (namespace, flotta_cluster, table, queue)
         (max_over_time(flotta_storage_queue_oldest_ready_seconds[3m])) > 300
-        unless on (namespace, flotta_cluster, table, queue) max_over_time(flotta_storage_queue_consumers[3m]) > 0
+        unless on (namespace, flotta_cluster, table, queue) (
+          max_over_time(flotta_storage_queue_consumers[3m]) > 0
+            unless max_over_time(flotta_storage_queue_progressing[3m]) == 0
+        )
+        unless on (namespace, flotta_cluster, table, queue) max_over_time(flotta_storage_queue_progressing[3m]) > 0
     for: 5m
     labels: {severity: critical}
     annotations:
-      summary: 'The queue {{ $labels.queue }} in {{ $labels.table }} has ready jobs but no consumer.'
-      description: Start its workers, or check their logs. See "Queues" in docs/operations.md.
+      summary: 'The queue {{ $labels.queue }} in {{ $labels.table }} has ready jobs but no working consumer.'
+      description: Start its workers, or check their logs for crashes. See "Queues" in docs/operations.md.
 
   - alert: FlottaQueueBehind
     expr: |-

@@ -1,10 +1,12 @@
 """Statistics, metrics and notes of queues whose rows no consumer moves."""
 
+import asyncio
 import itertools
 
 import pytest
 from calm_cluster import small_cluster
 from flotta_cluster.queue_rows import QueueKeys, new_job_id
+from flotta_gateway.faces.flotta import queue_stats as gateway_stats
 from flotta_proto.flotta import cluster_pb2, kv_tables_pb2, tables_pb2
 from flotta_proto.flotta.cluster_pb2_grpc import ClusterStub
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
@@ -15,7 +17,7 @@ from flotta_proto.flotta.queue_stats_pb2_grpc import QueueStatisticsStub
 from flotta_proto.flotta.queues_pb2 import Marker
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.kvdb.gateway_pb2 import Status
-from flotta_storage.queues import job_counts, monitor, stats_requests
+from flotta_storage.queues import job_counts, led_queues, monitor, queue_progress, stats_requests
 from test_prepared_splits import ask
 from test_there_and_back import paris, rome  # noqa: F401 - fixtures
 
@@ -85,7 +87,7 @@ def test_partial_count_finds_the_oldest_job_of_a_low_priority(calm, monkeypatch)
         (mail,) = list_queues(calm, count_max=count_max)
         assert (mail.ready, mail.partial) == expected and mail.oldest_ready_ms >= 1_000
     monkeypatch.setattr(stats_requests, "STEP_ROWS", 2)
-    monkeypatch.setattr("flotta_storage.requests.shard_access.ShardAccess.wait_until_ms", lambda *_: 0)
+    monkeypatch.setattr(stats_requests._PageCount, "_is_late", lambda _: True)
     (late,) = list_queues(calm)
     assert (late.ready, late.partial) == (4, True)
 
@@ -113,8 +115,9 @@ def test_node_of_an_earlier_release_asks_for_an_upgrade(calm, monkeypatch):
 
 def test_troubled_queues_get_series_and_notes_until_they_vanish(calm, monkeypatch):
     for name, value in {"NAMED_QUEUES_MAX": 3, "STALLED_MS": 500, "BEHIND_MS": 500}.items():
-        monkeypatch.setattr(monitor, name, value)
+        monkeypatch.setattr(led_queues, name, value)
     slow, node = QueueKeys("slow"), calm.world.storages[0]
+    monkeypatch.setattr(queue_progress, "STABLE_CONSUMER_MS", 500)
     put(calm, MAIL.ready(job()), slow.ready(job()), slow.lease("busy"), QueueKeys("sms").dead(job()))
     calm.wait(600)
     put(calm, *(QueueKeys(name).ready(job()) for name in "ab"))
@@ -163,3 +166,154 @@ def test_mirror_has_statistics_but_no_series_until_it_is_promoted(rome, paris): 
     paris.cluster.wait(1_000)
     assert jobs_in(monitor_of(node)) == {("mail", "dead"): 1}
     assert jobs_in(monitor_of(rome.world.storages[0])) == {}
+
+
+def gauge(queues, name):
+    (family,) = [family for family in queues.collect() if family.name == f"flotta_storage_queue_{name}"]
+    return {sample.labels["queue"]: sample.value for sample in family.samples}
+
+
+def delete(calm, *keys):
+    for key in keys:
+        request = kv_tables_pb2.DeleteRequest(table="queues", delete={"key": key})
+        assert calm.call(KvStub, "Delete", request).status.code == Status.OK
+
+
+def begin_count(calm, timeout_s=30, **fields):
+    async def count():
+        return await QueueStatisticsStub(calm.channel()).List(ListQueuesRequest(**fields), timeout=timeout_s)
+
+    return calm.begin(count())
+
+
+def finish_count(calm, task):
+    while not task.done():
+        calm.wait(100)
+    page = task.result()
+    assert page.status.code == Status.OK, page.status
+    return page
+
+
+@pytest.fixture
+def busy_node(monkeypatch):
+    """Each pass of the event loop takes 200 ms, and counts two jobs."""
+
+    def schedule(self):
+        if self._running and not self._is_scheduled:
+            self._is_scheduled = True
+            asyncio.get_running_loop().call_later(0.2, self._run_pass, self._now_ms())
+
+    monkeypatch.setattr(job_counts, "STEP_ROWS", 2)
+    monkeypatch.setattr(stats_requests, "STEP_ROWS", 2)
+    monkeypatch.setattr(stats_requests, "STEPS_PER_PASS_MAX", 1)
+    monkeypatch.setattr(stats_requests.QueueStatsRequests, "_schedule", schedule)
+
+
+def test_count_uses_the_callers_timeout_and_counts_ready_jobs_first(calm, busy_node):
+    put(calm, *(MAIL.ready(job()) for _ in range(30)))
+    put(calm, *(MAIL.waiting(job()) for _ in range(40)), delay_ms=600_000)
+    (whole,) = finish_count(calm, begin_count(calm, queue="mail")).queues
+    assert (whole.ready, whole.delayed, whole.partial) == (30, 40, False)
+    (late,) = finish_count(calm, begin_count(calm, timeout_s=5, queue="mail")).queues
+    assert (late.ready, late.partial) == (30, True)
+    assert 0 < late.delayed < 40
+
+
+def test_count_shows_one_moment_while_jobs_move_and_the_shard_splits(calm, busy_node):
+    job_ids = [job() for _ in range(100)]
+    put(calm, *map(MAIL.ready, job_ids))
+    count = begin_count(calm, queue="mail")
+    calm.wait(500)
+    delete(calm, *map(MAIL.ready, job_ids[-5:]))
+    put(calm, *map(MAIL.dead, job_ids[-5:]), MAIL.ready(job()))
+    ask(calm, OperatorStub, "SetShardCount", SetShardCountRequest(table="queues", num_shards=4))
+    calm.wait(7_000)
+    assert len(calm.world.storages[0].backend._parts.model.map.table("queues").routes) == 4
+    assert not count.done()
+    (mail,) = finish_count(calm, count).queues
+    assert (mail.ready, mail.dead, mail.partial) == (100, 0, False)
+
+
+def test_count_starts_again_after_a_failover(busy_node):
+    with small_cluster(nodes=3) as calm:
+        create_table(calm)
+        put(calm, *(MAIL.ready(job()) for _ in range(30)))
+        (leader,) = [node for node in calm.world.storages if jobs_in(monitor_of(node))]
+        count = begin_count(calm, queue="mail")
+        calm.wait(1_000)
+        leader.pause()
+        (mail,) = finish_count(calm, count).queues
+        assert (mail.ready, mail.partial) == (30, False)
+
+
+def test_too_many_long_counts_end_early_and_a_short_one_passes(calm, busy_node, monkeypatch):
+    monkeypatch.setattr(stats_requests, "LONG_COUNTS_MAX", 1)
+    put(calm, QueueKeys("sms").ready(job()), *(MAIL.ready(job()) for _ in range(40)))
+    counts = [begin_count(calm, queue="mail") for _ in range(2)]
+    calm.wait(100)
+    assert list_queues(calm, queue="sms")[0].ready == 1
+    assert not any(count.done() for count in counts)
+    results = [finish_count(calm, count).queues[0] for count in counts]
+    assert sorted((mail.partial, mail.ready == 40) for mail in results) == [(False, True), (True, False)]
+    assert not finish_count(calm, begin_count(calm, queue="mail")).queues[0].partial
+
+
+@pytest.mark.parametrize("time_share", [0, 0.25])
+def test_listing_counts_each_long_queue_to_the_end_once(calm, monkeypatch, time_share):
+    full_counts = []
+
+    class RecordedCount(job_counts.QueueCount):
+        def __init__(self, replica, name, now_ms, rows_max):
+            super().__init__(replica, name, now_ms, rows_max)
+            if rows_max == job_counts.NO_LIMIT:
+                full_counts.append(name)
+
+    monkeypatch.setattr(stats_requests, "QueueCount", RecordedCount)
+    monkeypatch.setattr(stats_requests, "PAGE_STEPS", 3)
+    monkeypatch.setattr(gateway_stats, "LISTING_COUNT_MAX", 2)
+    monkeypatch.setattr(gateway_stats, "PAGE_TIME_SHARE", time_share)
+    sizes = dict.fromkeys("abcdefgh", 1) | {"a1": 5, "x": 7, "y": 9, "z": 11}
+    put(calm, *(QueueKeys(name).ready(job()) for name, size in sizes.items() for _ in range(size)))
+    listed = [(queue.name, queue.ready, queue.partial) for queue in list_queues(calm)]
+    assert sorted(listed) == [(name, size, False) for name, size in sorted(sizes.items())]
+    assert full_counts == ["a1", "x", "y", "z"]
+
+
+def test_metrics_of_a_long_queue_come_from_its_full_count(calm, monkeypatch):
+    monkeypatch.setattr(monitor, "COUNT_MAX", 4)
+    ready = [MAIL.ready(job()) for _ in range(9)]
+    put(calm, *ready)
+    queues = monitor_of(calm.world.storages[0])
+    assert (jobs_in(queues), gauge(queues, "count_partial")) == ({("mail", "ready"): 4}, {"mail": 1})
+    list(queues.count_long_queues())
+    put(calm, MAIL.dead(job()))
+    list(queues.count_all())
+    assert jobs_in(queues) == {("mail", "ready"): 9, ("mail", "dead"): 1}
+    assert gauge(queues, "count_partial") == {"mail": 0}
+    delete(calm, *ready[:6])
+    list(queues.count_all())
+    assert jobs_in(queues)["mail", "ready"] == 3
+    assert list(queues.count_long_queues()) == []
+    put(calm, *ready[:2])
+    list(queues.count_all())
+    assert (jobs_in(queues)["mail", "ready"], gauge(queues, "count_partial")) == (4, {"mail": 1})
+
+
+def test_crash_loop_is_stalled_but_short_lived_and_slow_workers_are_not(calm, monkeypatch):
+    monkeypatch.setattr(led_queues, "STALLED_MS", 2_500)
+    monkeypatch.setattr(queue_progress, "STABLE_CONSUMER_MS", 2_000)
+    brief = QueueKeys("brief")
+    slow = QueueKeys("slow")
+    job_ids = [job() for _ in range(6)]
+    for keys in (MAIL, brief, slow):
+        put(calm, *map(keys.body, job_ids), *map(keys.ready, job_ids))
+    node = calm.world.storages[0]
+    queues = monitor_of(node)
+    for life, job_id in enumerate(job_ids[:4]):
+        put(calm, MAIL.lease(f"worker-{life}"), brief.lease(f"worker-{life}"), slow.lease("worker"), ttl_ms=1_500)
+        delete(calm, brief.body(job_id), brief.ready(job_id))
+        calm.wait(1_000)
+        list(queues.count_all())
+    assert gauge(queues, "consumers") == {"mail": 1, "brief": 1, "slow": 1}
+    assert gauge(queues, "progressing") == {"mail": 0, "brief": 1, "slow": 1}
+    assert ": mail (table queues);" in queues._advice["queue-stalled"]

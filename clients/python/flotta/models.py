@@ -249,7 +249,7 @@ class JobInfo(Generic[V]):
 class QueueStats:
     """The numbers of a queue's jobs and live consumers. `ready` includes delayed jobs that are due, and the jobs of
     expired consumers. `oldest_ready_ms` is the longest that one of them has waited. With `partial`, the numbers are
-    lower bounds: counting stops at about 100,000 jobs per state, or sooner on an overloaded node."""
+    lower bounds: the count did not finish within its timeout."""
 
     name: str
     ready: int = 0

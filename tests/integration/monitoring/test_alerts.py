@@ -52,6 +52,9 @@ HEALTHY: Final = {
     'flotta_coordinator_mirror_info{table="orders"}': "1",
     OF_MAIL % ("oldest_ready_seconds", "n1"): "900",
     OF_MAIL % ("consumers", "n1"): "1",
+    'flotta_storage_queue_oldest_ready_seconds{table="jobs",queue="sms"}': "900",
+    'flotta_storage_queue_consumers{table="jobs",queue="sms"}': "1",
+    'flotta_storage_queue_progressing{table="jobs",queue="sms"}': "1",
     'flotta_storage_queue_jobs{table="jobs",queue="mail",state="ready"}': "5000",
     'flotta_coordinator_is_leader{instance="c1"}': "1",
     'flotta_coordinator_peers{instance="c1"}': "1",
@@ -289,7 +292,17 @@ FIRES: Final = (
             OF_MAIL % ("consumers", "n2"): "_x13 0+0x99",
             'flotta_storage_queue_consumers{table="jobs",queue="other"}': "1",
         },
-        "The queue mail in jobs has ready jobs but no consumer.",
+        "The queue mail in jobs has ready jobs but no working consumer.",
+        MAIL,
+    ),
+    Fires(
+        "FlottaQueueStalled",  # a crash loop
+        {
+            OF_MAIL % ("oldest_ready_seconds", "n1"): "400",
+            OF_MAIL % ("consumers", "n1"): "3",
+            OF_MAIL % ("progressing", "n1"): "0",
+        },
+        "The queue mail in jobs has ready jobs but no working consumer.",
         MAIL,
     ),
     Fires(

@@ -97,8 +97,8 @@ class AsyncQueue(Generic[V]):
         return AsyncConsumer(self._calls, self._spec, lease_ms, prefetch, run_ms_max, idle_ms)
 
     async def stats(self, *, timeout_ms: Duration | None = None) -> QueueStats:
-        """Count the jobs and consumers. The cost grows with their number, and in a long queue a job that changes its
-        state meanwhile may be counted twice or not at all."""
+        """Count the jobs and consumers as of one moment. The cost grows with their number. Shortly before the timeout,
+        it returns lower bounds and sets `partial`."""
         return next(iter(await read_queue_stats(self._calls, self.name, timeout_ms)), QueueStats(self.name))
 
     async def get(self, job_id: str, *, timeout_ms: Duration | None = None) -> JobInfo[V] | None:

@@ -238,7 +238,7 @@ class Client(Table[bytes]):
 
     def list_queues(self, *, table: str = "queues", timeout_ms: Duration | None = None) -> list[QueueStats]:
         """Return the statistics of each queue that has jobs or consumers, by name. A missing table has none.
-        `timeout_ms` applies to each page."""
+        `timeout_ms` applies to each page, and a queue that takes longer to count is `partial`."""
         from flotta._sync.queue_stats import read_queue_stats
 
         return read_queue_stats(self._calls.of_table(arguments.name("table", table)), "", timeout_ms)

@@ -18,7 +18,8 @@ _LIST = service(pb, "QueueStatistics", "queues")["List"]
 
 def read_queue_stats(calls: Calls, name: str, timeout_ms: Duration | None) -> list[QueueStats]:
     """Without a name, of all queues. The timeout applies to each page."""
-    request, queues = pb.ListQueuesRequest(table=calls.table, queue=name), list[QueueStats]()
+    request = pb.ListQueuesRequest(table=calls.table, queue=name)
+    queues: list[QueueStats] = []
     while True:
         attempts = calls.attempts(timeout_ms)
         send = partial(calls.cluster.exchange, _LIST, request, attempts, table=calls.table)

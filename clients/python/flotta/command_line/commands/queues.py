@@ -54,6 +54,7 @@ def list_(
         print(json.dumps([asdict(queue) for queue in queues], indent=2))
     else:
         _print_stats(queues)
+    _warn_if_partial(queues)
 
 
 @group.command()
@@ -66,6 +67,8 @@ def stats(
 ) -> None:
     """Count the jobs and consumers of a queue.
 
+    If --timeout is too short for a long queue, the numbers are lower bounds, and are marked as partial.
+
     Examples:
         flotta queue stats mail --json
     """
@@ -75,6 +78,7 @@ def stats(
         print(json.dumps(asdict(queue), indent=2))
     else:
         _print_stats([queue])
+    _warn_if_partial([queue])
 
 
 @group.command()
@@ -236,6 +240,13 @@ def _print_stats(queues: Sequence[QueueStats]) -> None:
     for queue in queues:
         numbers = (queue.ready, queue.delayed, queue.running, queue.dead, queue.consumers)
         name = f"{queue.name} (partly counted)" if queue.partial else queue.name
+        suffix = "+" if queue.partial else ""
         oldest = duration(queue.oldest_ready_ms) if queue.ready else "-"
-        listing.add_row(name, *(f"{number:,}" for number in numbers), oldest)
+        listing.add_row(name, *(f"{number:,}{suffix}" for number in numbers), oldest)
     tables.console().print(listing)
+
+
+def _warn_if_partial(queues: Sequence[QueueStats]) -> None:
+    if partial := sum(queue.partial for queue in queues):
+        text = f"the numbers of {count(partial, 'queue')} are lower bounds; a longer --timeout counts more jobs"
+        typer.echo(f"warning: {text}", err=True)

@@ -22,7 +22,7 @@ def router(context: Context) -> APIRouter:
     @routes.get("/admin/queues", responses={**BAD_REQUEST, **UNKNOWN})
     async def list_queues(request: Request, table: Table = DEFAULT_QUEUE_TABLE, page: Page = "") -> QueuePage:
         """Count the jobs of a table's queues. The caller also needs read permission on the table; the admin key has
-        the permissions of a client without a token."""
+        the permissions of a client without a token. A queue that takes over 6 s to count is marked `partial`."""
         has_key = request.headers.get("x-admin-api-key")  # then nothing has checked the other header
         token = "" if has_key else request.headers.get("authorization", "").partition(" ")[2].strip()
         listed = await context.keys.queues(token, table, page_token=bytes.fromhex(page))

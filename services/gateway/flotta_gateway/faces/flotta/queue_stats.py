@@ -1,24 +1,35 @@
-"""`flotta.queues.v1.QueueStatistics`: asks the shard of one queue, or merges a page from each shard of the table."""
+"""`flotta.queues.v1.QueueStatistics`: asks the shard of one queue, or merges a page from each shard of the table.
+
+A merged page drops what some shards have counted beyond the others, and the next page counts that again. So shards list
+their queues with short counts, and only the long queues that a page keeps are then counted to the end.
+"""
 
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from flotta_cluster.errors import InvalidArgument, PreconditionFailed, ServiceError
 from flotta_cluster.queue_rows import DEFAULT_QUEUE_TABLE, QueueKeys, queue_name_fault
 from flotta_cluster.requests.request_checks import check_size
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
-from flotta_proto.flotta.queue_stats_pb2 import ListQueuesRequest, ListQueuesResponse
+from flotta_proto.flotta.queue_stats_pb2 import ListQueuesRequest, ListQueuesResponse, QueueCounts
 from flotta_proto.flotta.queue_stats_pb2_grpc import QueueStatisticsServicer
 from flotta_proto.flotta.storage_pb2 import QUEUE_STATS, Operation
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta_gateway.core.scans import Residue, missing_residues
-from flotta_gateway.dispatch.node_call import RequestFailed, answers_to, reply_to, status_after
+from flotta_gateway.dispatch.node_call import NodeCall, RequestFailed, answers_to, status_after
 from flotta_gateway.dispatch.shard_calls import ShardCall
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.flotta.named_tables import checked
+
+LISTING_COUNT_MAX: Final = 10_000
+PAGE_TIME_SHARE: Final = 0.25  # after this part of its time, a page leaves further long queues to the next one
+
+
+class _CountCall(NodeCall):
+    is_patient = True  # the node counts for as long as an attempt may take
 
 
 class QueueStatisticsService(QueueStatisticsServicer):
@@ -27,30 +38,55 @@ class QueueStatisticsService(QueueStatisticsServicer):
 
     async def List(self, request: ListQueuesRequest, context: Any) -> ListQueuesResponse:
         try:
-            pages = await self._ask_shards(request, self._gateway.deadline_ms(context))
+            page = await self._count_page(request, self._gateway.deadline_ms(context))
         except (ServiceError, RequestFailed) as error:
             status = status_after(error)
             if status.message.startswith(f"kind is {QUEUE_STATS},"):
                 status = status_after(PreconditionFailed("queues need a newer release: upgrade the storage nodes"))
             return ListQueuesResponse(status=status)
-        # A token is a key, and all shards have counted the queues below the smallest one.
-        token = min((page.next_page_token for page in pages if page.next_page_token), default=b"")
-        queues = [queue for page in pages for queue in page.queues if not token or QueueKeys(queue.name).prefix < token]
-        queues.sort(key=lambda queue: queue.name)
-        return ListQueuesResponse(status=Status(code=Status.OK), queues=queues, next_page_token=token)
+        page.status.code = Status.OK
+        page.queues.sort(key=lambda queue: queue.name)
+        return page
 
-    async def _ask_shards(self, request: ListQueuesRequest, deadline_ms: float) -> list[ListQueuesResponse]:
-        dispatcher, scanner = self._gateway.dispatcher, self._gateway.scanner
+    async def _count_page(self, request: ListQueuesRequest, deadline_ms: float) -> ListQueuesResponse:
         table = checked(request.table or DEFAULT_QUEUE_TABLE)
         if request.queue and (fault := queue_name_fault(request.queue)):
             raise InvalidArgument(f"queue {fault}")
         check_size("page_token", len(request.page_token), KEY_BYTES_MAX + 1)
-        scanner.admit((request.ctx.tenant_id, request.ctx.principal))
-        asked = ListQueuesRequest(queue=request.queue, page_token=request.page_token, count_max=request.count_max)
-        operation = partial(Operation, kind=QUEUE_STATS, value=asked.SerializeToString())
+        self._gateway.scanner.admit((request.ctx.tenant_id, request.ctx.principal))
         if request.queue:
-            reply = await reply_to(dispatcher, table, operation(key=QueueKeys(request.queue).prefix), deadline_ms)
-            return [ListQueuesResponse.FromString(reply.value)]
+            queues = await self._count_queue(table, request.queue, request.count_max, deadline_ms)
+            return ListQueuesResponse(queues=queues)
+        began_ms = self._gateway.clock.monotonic_ms()
+        count_max = min(request.count_max or LISTING_COUNT_MAX, LISTING_COUNT_MAX)
+        asked = ListQueuesRequest(page_token=request.page_token, count_max=count_max)
+        listed = _merge_pages(await self._ask_shards(table, asked, deadline_ms))
+        if count_max == request.count_max:
+            return listed
+        page = ListQueuesResponse(next_page_token=listed.next_page_token)
+        last_start_ms = began_ms + (deadline_ms - began_ms) * PAGE_TIME_SHARE
+        for queue in listed.queues:
+            if not queue.partial:
+                page.queues.append(queue)
+            elif page.queues and self._gateway.clock.monotonic_ms() > last_start_ms:
+                page.next_page_token = QueueKeys(queue.name).prefix
+                break
+            else:
+                page.queues.extend(await self._count_queue(table, queue.name, request.count_max, deadline_ms))
+        return page
+
+    async def _count_queue(self, table: str, name: str, count_max: int, deadline_ms: float) -> list[QueueCounts]:
+        """Empty if the queue has no jobs or consumers."""
+        dispatcher = self._gateway.dispatcher
+        asked = ListQueuesRequest(queue=name, count_max=count_max)
+        operation = Operation(kind=QUEUE_STATS, key=QueueKeys(name).prefix, value=asked.SerializeToString())
+        make_call = partial(_CountCall, operation, deadline_ms)
+        (reply,) = await answers_to(dispatcher, [make_call], partial(dispatcher.submit, table=table))
+        return list(ListQueuesResponse.FromString(reply.value).queues)
+
+    async def _ask_shards(self, table: str, asked: ListQueuesRequest, deadline_ms: float) -> list[ListQueuesResponse]:
+        scanner = self._gateway.scanner
+        operation = partial(Operation, kind=QUEUE_STATS, value=asked.SerializeToString())
         pauses = 0
         while True:
             pages: dict[Residue, ListQueuesResponse] = {}
@@ -60,10 +96,18 @@ class QueueStatisticsService(QueueStatisticsServicer):
             while missing and tried.isdisjoint(missing):  # the children of a shard that has split are asked next
                 tried.update(missing)
                 calls = [partial(ShardCall, table, index, operation(), deadline_ms) for index, _ in missing]
-                for page in map(ListQueuesResponse.FromString, await answers_to(dispatcher, calls)):
+                for page in map(ListQueuesResponse.FromString, await answers_to(self._gateway.dispatcher, calls)):
                     pages[page.shard_index, page.shard_count] = page
                 missing = missing_residues(pages)
             if missing == []:
                 return list(pages.values())
             await scanner.pause(pauses, deadline_ms, f"the shards of {table} are being split or merged")
             pauses += 1
+
+
+def _merge_pages(pages: list[ListQueuesResponse]) -> ListQueuesResponse:
+    """In key order. A token is a key, and all shards have counted the queues below the smallest one."""
+    token = min((page.next_page_token for page in pages if page.next_page_token), default=b"")
+    queues = [queue for page in pages for queue in page.queues if not token or QueueKeys(queue.name).prefix < token]
+    queues.sort(key=lambda queue: QueueKeys(queue.name).prefix)
+    return ListQueuesResponse(queues=queues, next_page_token=token)

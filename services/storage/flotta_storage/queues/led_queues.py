@@ -1,0 +1,115 @@
+"""What a leader knows about its queues, and the metrics and findings that follow from it. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final
+
+from flotta_proto.flotta.queue_stats_pb2 import QueueCounts
+from flotta_runtime.top_counters import OTHERS
+from prometheus_client.core import GaugeMetricFamily, Metric
+
+from flotta_storage.queues.job_counts import QueueCount
+from flotta_storage.queues.queue_progress import QueueProgress
+from flotta_storage.replicas.replica_table import Replica
+
+NAMED_QUEUES_MAX: Final = 100
+STALLED_MS: Final = 300_000  # these two are as in the alerts
+BEHIND_MS: Final = 3_600_000
+_LABELS: Final = ("table", "queue")
+
+
+class LedQueue:
+    def __init__(self, replica: Replica, table: str, latest: QueueCount, progress: QueueProgress) -> None:
+        self.replica = replica
+        self.table = table
+        self.name = latest.counts.name
+        self.latest = latest  # of the last round
+        self.progress = progress
+        self.counts = latest.counts  # the same, completed by the last full count
+        self._full: QueueCounts | None = None
+
+    def update(self, replica: Replica, table: str, latest: QueueCount) -> None:
+        self.replica = replica
+        self.table = table
+        self.latest = latest
+        self._combine()
+
+    def add_full_count(self, full: QueueCounts) -> None:
+        self._full = full
+        self._combine()
+
+    def is_stalled(self) -> bool:
+        is_crashing = self.progress.without_progress_ms > STALLED_MS
+        return self.counts.oldest_ready_ms > STALLED_MS and (is_crashing or not self.counts.consumers)
+
+    def is_behind(self) -> bool:
+        return self.counts.oldest_ready_ms > BEHIND_MS and not self.is_stalled()
+
+    def has_dead_jobs(self) -> bool:
+        return self.counts.dead > 0
+
+    def rank(self) -> tuple[list[bool], str, str]:
+        """Queues that need attention come first. Otherwise the order is stable, because alerts need unbroken series."""
+        return [not applies(self) for applies, _ in FINDINGS.values()], self.table, self.name
+
+    def _combine(self) -> None:
+        """A number that the round has completed is newer than that of the full count."""
+        if not self.latest.lower_bounds:
+            self._full = None
+        self.counts = QueueCounts()
+        self.counts.CopyFrom(self.latest.counts)
+        if self._full is None:
+            return
+        for field in self.latest.lower_bounds:
+            setattr(self.counts, field, max(getattr(self.counts, field), getattr(self._full, field)))
+        self.counts.partial = False
+
+
+FINDINGS: Final[dict[str, tuple[Callable[[LedQueue], bool], str]]] = {
+    "queue-stalled": (
+        LedQueue.is_stalled,
+        "stalled queues have ready jobs but no working consumer: {}; start their workers, or check their logs",
+    ),
+    "queue-behind": (
+        LedQueue.is_behind,
+        "jobs have waited for over an hour in: {}; add workers, or restart those that hang",
+    ),
+    "queue-dead-jobs": (
+        LedQueue.has_dead_jobs,
+        "queues have dead jobs: {}; `flotta queue dead` shows their errors",
+    ),
+}
+
+
+def metrics_of(queues: Sequence[LedQueue]) -> Iterator[Metric]:
+    """`queues`: by rank."""
+    jobs = GaugeMetricFamily(
+        "flotta_storage_queue_jobs", "Ready, delayed, running and dead jobs.", labels=(*_LABELS, "state")
+    )
+    consumers = GaugeMetricFamily("flotta_storage_queue_consumers", "Consumers with a lease.", labels=_LABELS)
+    oldest = GaugeMetricFamily(
+        "flotta_storage_queue_oldest_ready_seconds", "How long the oldest ready job has waited.", labels=_LABELS
+    )
+    partial = GaugeMetricFamily(
+        "flotta_storage_queue_count_partial",
+        "1 while the numbers of jobs are lower bounds, until the first full count of a long queue ends.",
+        labels=_LABELS,
+    )
+    progressing = GaugeMetricFamily(
+        "flotta_storage_queue_progressing",
+        "1 if a job was seen to finish since the previous count, or a consumer has kept its lease for 5 minutes.",
+        labels=_LABELS,
+    )
+    series: dict[tuple[str, str], list[LedQueue]] = {}
+    for position, queue in enumerate(queues):
+        labels = (queue.table, queue.name) if position < NAMED_QUEUES_MAX else (OTHERS, OTHERS)
+        series.setdefault(labels, []).append(queue)
+    for labels, members in series.items():
+        for state in ("ready", "delayed", "running", "dead"):
+            jobs.add_metric((*labels, state), sum(getattr(queue.counts, state) for queue in members))
+        consumers.add_metric(labels, sum(queue.counts.consumers for queue in members))
+        oldest.add_metric(labels, max(queue.counts.oldest_ready_ms for queue in members) / 1000)
+        partial.add_metric(labels, any(queue.counts.partial for queue in members))
+        progressing.add_metric(labels, any(queue.progress.is_progressing for queue in members))
+    yield from (jobs, consumers, oldest, partial, progressing)
