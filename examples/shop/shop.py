@@ -1,6 +1,7 @@
 """The shop from docs/tutorial.md. Start `flotta dev`, then `uvicorn --workers 2 shop:app`."""
 
 import asyncio
+import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
@@ -152,7 +153,7 @@ async def pay(order_id: str, shop: ShopDep) -> Order:
 
 async def deliver(mail: Mail) -> None:
     """A stand-in for a mail server."""
-    print(f"To {mail.to}: {mail.text}", flush=True)
+    print(f"To {mail.to}: {mail.text}", file=sys.stderr)
 
 
 async def send_mail(jobs: AsyncConsumer[Mail]) -> None:
