@@ -162,8 +162,15 @@ class IndexEncoder:
 
     def __new__(cls, prefix: bytes, fields: Sequence[tuple[str, int, bytes]], is_unique: bool) -> IndexEncoder:
         """`fields`: the path, type and default part of each `IndexField`. ValueError if they are not supported."""
+    @staticmethod
+    def second(
+        prefix: bytes, fields: Sequence[tuple[str, int, bytes]], is_unique: bool, list_at: int | None, skips_queues: bool
+    ) -> IndexEncoder:
+        """An encoder with the second extraction. `list_at`: the place of the list field."""
     def entries(self, rows: Sequence[tuple[bytes, bytes | None]]) -> list[bytes]:
-        """The prefix and the position of each (stored key, stored value) pair. Skips absent rows and non-data keys."""
+        """The prefix and each position of each (stored key, stored value) pair. Skips absent rows and non-data keys."""
+    def has_entry(self, row_key: bytes, row: bytes, entry: bytes) -> bool:
+        """Whether `entry` is one of the row's entries."""
 
 def encode_changes(
     entries: Sequence[bytes],
@@ -547,13 +554,13 @@ class FastPathRouter:
         *,
         is_mirror: bool = False,
         writable_id: str | None = None,
-        indexes: dict[str, tuple[int, list[tuple[str, int]]]] = ...,
+        indexes: dict[str, tuple[int, list[tuple[str, int]], bytes]] = ...,
     ) -> None:
         """Set the routes of a table. A route is (the first bytes of each request, the leader's address or "", the
         addresses of all replicas, the number of shards, the Raft group). `places` has the position of the route for
         each remainder of a key's hash. `is_mirror`: Python takes all calls with writes, because the table follows one
         of another cluster. `writable_id`: the table's id, if transactions across shards may write to it. `indexes`: the
-        ready ones by name, each with its id and the paths and types of its fields."""
+        ready ones by name, each with its id, the paths and types of its fields, and its serialised definition."""
     def set_map_version(self, version: int) -> None:
         """Call this before `set_table` gets routes of that map."""
     def set_home(self, group: int, fence: int, nonce: int) -> None:
@@ -673,7 +680,7 @@ class FastPathLanes:
         stamp_ms: int,
         value_bytes_max: int,
         takes_parts: bool = False,
-        has_unique_index: bool = False,
+        index_checks_writes: bool = False,
         now_us: int | None = None,
     ) -> None:
         """Take the shard's writes for one second. `epoch`, `revision_base` and `group_ms` (group time) are those of
@@ -683,7 +690,7 @@ class FastPathLanes:
         Merges may have brought request ids that the host has not seen. So puts whose id has a time up to `ids_until_ms`
         are undecided. Writes whose id has a time before `promoted_ms` are left to Python. `takes_parts`: also take
         the prepares, decides and finishes of simple parts of transactions across shards, as undecided writes. With
-        `has_unique_index`, all writes are undecided."""
+        `index_checks_writes`, all writes are undecided."""
     def close_lane(self, shard_id: str) -> None:
         """Leave the shard's writes to Python until its lane is opened again."""
     def close_to_parts(self, shard_id: str) -> None:

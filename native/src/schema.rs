@@ -387,6 +387,7 @@ pub mod scan_part {
     pub const REVISION: u64 = 9;
     pub const GUARANTEE: u64 = 10;
     pub const REVISIONS: u64 = 11;
+    pub const HAS_INVALID_ROWS: u64 = 12;
 }
 /// flotta.storage.v1.ScanRange
 pub mod scan_range {
@@ -415,6 +416,8 @@ pub mod scan_response {
     pub const COUNT: u64 = 3;
     pub const NEXT_PAGE_TOKEN: u64 = 4;
     pub const SHARDS: u64 = 5;
+    pub const INDEX_DEFINITION: u64 = 6;
+    pub const HAS_INVALID_ROWS: u64 = 7;
 }
 /// flotta.storage.v1.ShardChanges
 pub mod shard_changes {

@@ -257,6 +257,8 @@ async def _tables(cluster: MatrixCluster, method: str, variant: str) -> Fields |
 async def _indexes(cluster: MatrixCluster, method: str, variant: str) -> Fields | GrpcRequest:
     if method == "Create":
         return {"table": await cluster.new_table(), "index": INDEX}
+    if method == "CreateExtended":
+        return {"table": await cluster.new_table(), "index": INDEX | {"strict": True}}
     table = await cluster.new_table() if method == "Drop" else TABLE
     await cluster.index_id(table)
     if method == "Query":
@@ -373,6 +375,7 @@ async def _mirror(cluster: MatrixCluster, method: str) -> Fields:
     return {
         "Promote": {"name": name},
         "SetIndexes": {"table_id": table_id, "indexes": [INDEX]},
+        "SetExactIndexes": {"table_id": table_id, "indexes": [INDEX | {"extraction": 2}]},
         "Rejoin": {"table_id": table_id, "cluster_id": "restored", "source": source, "confirmed": True},
         "Commit": {"table_id": table_id, "began": mirror.began, "has_request_ids": True},
         "Drop": {"table_id": table_id, "cluster_id": NOT_HERE, "source_id": mirror.table_id},

@@ -16,7 +16,7 @@ from typing import Final
 
 from flotta_consensus.identity import DataDirectory
 
-LEVEL: Final = 23
+LEVEL: Final = 24
 """The level of this release. Each level added these commands:
 
 | level | coordinators | storage nodes |
@@ -47,6 +47,7 @@ LEVEL: Final = 23
 | 22 | | `kv.index`, `kv.build_index` |
 | 22 | `create_index`, `drop_index`, `finish_index`, `mirror_indexes`, the field `indexes` of `restore_tables` | |
 | 23 | | `kv.take` |
+| 24 | the second extraction and `strict` in index definitions, `error_kind` of `finish_index` | `kv.index@2` |
 """
 
 NOT_HEARD: Final = -1

@@ -24,7 +24,7 @@ const LANE: Lane = Lane {
     promoted_ms: 100,
     takes_txns: true,
     takes_parts: true,
-    has_unique_index: false,
+    index_checks_writes: false,
     time_ms: 1_000,
     stamp_ms: 1_000,
     value_bytes_max: 16,

@@ -3,7 +3,8 @@
 
 use flotta_native::fast_path::query::Query;
 use flotta_native::fast_path::routes::Table;
-use flotta_native::kv::index::{is_part, Encoder, INVALID, PARTS_BYTES_MAX};
+use flotta_native::kv::index::{is_part, Encoder, SecondEncoder, INVALID, MISFIT, PARTS_BYTES_MAX};
+use flotta_native::kv::index::{LIST_ITEMS_MAX, POSITIONS_BYTES_MAX};
 use flotta_native::kv::stored::Head;
 
 const KEY: &[u8] = b"{#}k#";
@@ -12,6 +13,10 @@ pub fn check(input: &[u8]) {
     let create_ms = input.iter().take(input.len() % 9).fold(0, |time, byte| (time << 8) | u64::from(*byte));
     let head = Head { version: 1, create_ms, update_ms: 0, expire_ms: 0 };
     let rows = [head.row(input), head.row(&[&b" "[..], input, &b"\n"[..]].concat())];
+    for kind in 1..=10 {
+        check_second_extraction(kind, None, &rows);
+        check_second_extraction(kind, Some(input.len() % 2), &rows);
+    }
     for kind in 1..=7 {
         let fields = ["a", "b.c", "$tag", "$created"].map(|path| (path.to_string(), kind, Vec::new()));
         let encoder = Encoder::new(fields.to_vec(), true).unwrap();
@@ -25,12 +30,36 @@ pub fn check(input: &[u8]) {
             assert_eq!(parts.iter().filter(|byte| **byte <= b'#').count(), 4);
             assert!(is_part(kind, parts.split_inclusive(|byte| *byte == b'#').next().unwrap()));
         }
-        let indexes = [("i".to_string(), (1, vec![("a".to_string(), kind), ("$tag".to_string(), 1)]))].into();
+        let query_fields = vec![("a".to_string(), kind), ("$tag".to_string(), 1)];
+        let indexes = [("i".to_string(), (1, query_fields, Vec::new()))].into();
         if let Some(query) = Query::read(input, &[("t".into(), Table { indexes, ..Table::default() })].into())
         {
             assert!(
                 query.start[0] > INVALID && query.start.len().max(query.end.len()) <= 2 * PARTS_BYTES_MAX
             );
         }
+    }
+}
+
+fn check_second_extraction(kind: usize, list_at: Option<usize>, [row, padded]: &[Vec<u8>; 2]) {
+    let fields = ["a", "b.c", "$tag"].map(|path| (path.to_string(), kind, Vec::new())).to_vec();
+    let positions = SecondEncoder::new(fields.clone(), true, list_at, true).unwrap().positions(KEY, row);
+    assert_eq!(
+        positions,
+        SecondEncoder::new(fields.clone(), true, list_at, true).unwrap().positions(KEY, padded)
+    );
+    assert!((1..=LIST_ITEMS_MAX + 1).contains(&positions.len()));
+    assert!(positions.iter().map(Vec::len).sum::<usize>() <= POSITIONS_BYTES_MAX);
+    let is_invalid = positions[0][0] == INVALID;
+    for position in &positions[usize::from(is_invalid)..] {
+        let parts = position.strip_suffix(KEY).unwrap();
+        assert_eq!(parts.iter().filter(|byte| **byte == b'#').count(), 3);
+        assert!(is_invalid || !parts.ends_with(MISFIT));
+    }
+    // Whatever the first extraction accepts keeps its position.
+    if let Some(first) = Encoder::new(fields, true).filter(|_| list_at.is_none()) {
+        let mut position = Vec::new();
+        first.put_position(&mut position, KEY, row);
+        assert!(position[0] == INVALID || positions == [position]);
     }
 }

@@ -42,8 +42,8 @@ pub struct Lane {
     pub takes_txns: bool,
     /// Whether Python would log any valid step of a two-phase commit as it is.
     pub takes_parts: bool,
-    /// Any put may then be a duplicate, so none is answered before it is applied.
-    pub has_unique_index: bool,
+    /// A unique or strict index may refuse any put, so none is answered before it is applied.
+    pub index_checks_writes: bool,
     /// The time of the cluster, and the clock stamp for entries, when the lane was opened.
     pub time_ms: u64,
     pub stamp_ms: u64,
@@ -193,7 +193,7 @@ impl Lanes {
             payload: payload.into(),
             asked: ClientCall { plan: plan.clone(), call: put.call },
             operation: raw(),
-            is_certain: !lane.has_unique_index
+            is_certain: !lane.index_checks_writes
                 && put.is_unconditional_put()
                 && put.may_be_new(lane.ids_until_ms),
         })
@@ -259,7 +259,7 @@ mod tests {
             promoted_ms: 0,
             takes_txns: true,
             takes_parts: true,
-            has_unique_index: false,
+            index_checks_writes: false,
             time_ms: 4_995,
             stamp_ms: 5_000,
             value_bytes_max: 5,

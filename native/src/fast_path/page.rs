@@ -49,6 +49,8 @@ pub struct Page {
     pub start: Vec<u8>,
     /// Begins each token of a query: the id of the index and a colon.
     token_head: Vec<u8>,
+    /// Of the index that a query reads.
+    definition: Vec<u8>,
     /// The serialised `flotta.storage.v1.ScanRange`, without its limits.
     range: Vec<u8>,
     /// Empty if one shard has the whole page.
@@ -158,6 +160,7 @@ impl Page {
                 .map_or(is_within_one_tag(&start, &end), |query| query.tagged_key.is_some()),
             start: query.and_then(|query| query.tagged_key.clone()).unwrap_or(start),
             token_head,
+            definition: query.map(|query| query.definition.clone()).unwrap_or_default(),
             range,
             layout: Layout::new(),
             reverse: reverse == 1,
@@ -240,6 +243,7 @@ impl Page {
                     && hash::shard_index(&self.start, true, chunk.shard_count)? == chunk.shard_index);
             self.put_rows(out, table, &chunk.entries, chunk.count, chunk.rest)?;
             put_shard(out, chunk.shard_id, chunk.revision, chunk.guarantee);
+            self.put_index(out, &chunks);
             return has_all_keys.then_some(());
         };
         chunks.iter().all(|chunk| chunk.shard_count == self.layout.len() as u64).then_some(())?;
@@ -259,7 +263,15 @@ impl Page {
                 chunks[*place].guarantee,
             );
         }
+        self.put_index(out, &chunks);
         Some(())
+    }
+
+    /// Writes nothing for a scan of keys.
+    fn put_index(&self, out: &mut Vec<u8>, chunks: &[Chunk<'_>]) {
+        let has_invalid_rows = chunks.iter().any(|chunk| chunk.has_invalid_rows);
+        put_bytes(out, scan_response::INDEX_DEFINITION, &self.definition);
+        put_number(out, scan_response::HAS_INVALID_ROWS, has_invalid_rows.into());
     }
 
     fn put_rows(

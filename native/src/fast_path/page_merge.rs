@@ -59,6 +59,7 @@ pub struct Chunk<'a> {
     /// Packed.
     pub revisions: &'a [u8],
     pub guarantee: u64,
+    pub has_invalid_rows: bool,
 }
 
 impl<'a> Chunk<'a> {
@@ -76,6 +77,7 @@ impl<'a> Chunk<'a> {
                 (scan_part::REVISION, value) => chunk.revision = value.number()?,
                 (scan_part::REVISIONS, value) => chunk.revisions = value.bytes()?,
                 (scan_part::GUARANTEE, value) => chunk.guarantee = value.number()?,
+                (scan_part::HAS_INVALID_ROWS, value) => chunk.has_invalid_rows = value.number()? != 0,
                 _ => return None,
             }
         }

@@ -17,6 +17,8 @@ pub struct Query<'a> {
     /// A `flotta.kv.v1.ScanRequest`.
     pub scan: &'a [u8],
     pub index_id: u64,
+    /// A `kvdb.coordinator.IndexDefinition`.
+    pub definition: Vec<u8>,
     pub start: Vec<u8>,
     pub end: Vec<u8>,
     /// A key in the only shard that can have matching rows, if the query fixes their tag.
@@ -43,7 +45,7 @@ impl<'a> Query<'a> {
                 _ => return None,
             }
         }
-        let (index_id, fields) = tables.get(query.table)?.indexes.get(name)?;
+        let (index_id, fields, definition) = tables.get(query.table)?.indexes.get(name)?;
         let (fixed, free) = fields.split_at_checked(values.len())?;
         let mut prefix = Vec::new();
         for ((path, kind), part) in fixed.iter().zip(values) {
@@ -67,6 +69,6 @@ impl<'a> Query<'a> {
         query.start = [&prefix, first].concat();
         query.end = if end.is_empty() { after_prefix(&prefix) } else { [&prefix, end].concat() };
         let fits = prefix.len() <= PARTS_BYTES_MAX && (free.is_empty() || !needs_all);
-        fits.then_some(Query { index_id: *index_id, ..query })
+        fits.then_some(Query { index_id: *index_id, definition: definition.clone(), ..query })
     }
 }

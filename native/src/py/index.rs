@@ -1,38 +1,84 @@
 //! `IndexEncoder`: the entries of rows in a secondary index.
 
-use crate::kv::index::Encoder;
+use crate::kv::index::{Encoder, SecondEncoder};
 use crate::kv::stored::user_key;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
+type Fields = Vec<(String, usize, Vec<u8>)>;
+
+enum Extraction {
+    First(Encoder),
+    Second(SecondEncoder),
+}
+
 #[pyclass(frozen, module = "flotta_native")]
 pub struct IndexEncoder {
     prefix: Vec<u8>,
-    encoder: Encoder,
+    extraction: Extraction,
 }
 
 #[pymethods]
 impl IndexEncoder {
     #[new]
-    fn new(prefix: Vec<u8>, fields: Vec<(String, usize, Vec<u8>)>, is_unique: bool) -> PyResult<Self> {
-        let encoder = Encoder::new(fields, is_unique)
-            .ok_or_else(|| PyValueError::new_err("an index needs 1 to 4 fields of known types"))?;
-        Ok(IndexEncoder { prefix, encoder })
+    fn new(prefix: Vec<u8>, fields: Fields, is_unique: bool) -> PyResult<Self> {
+        let encoder = Encoder::new(fields, is_unique).ok_or_else(unsupported)?;
+        Ok(IndexEncoder { prefix, extraction: Extraction::First(encoder) })
+    }
+
+    #[staticmethod]
+    fn second(
+        prefix: Vec<u8>,
+        fields: Fields,
+        is_unique: bool,
+        list_at: Option<usize>,
+        skips_queues: bool,
+    ) -> PyResult<Self> {
+        let encoder = SecondEncoder::new(fields, is_unique, list_at, skips_queues).ok_or_else(unsupported)?;
+        Ok(IndexEncoder { prefix, extraction: Extraction::Second(encoder) })
     }
 
     fn entries<'py>(&self, py: Python<'py>, rows: super::writes::Written<'py>) -> Vec<Bound<'py, PyBytes>> {
-        let mut entry = self.prefix.clone();
-        rows.iter()
-            .filter_map(|(row_key, row)| {
-                entry.truncate(self.prefix.len());
-                self.encoder.put_position(
-                    &mut entry,
-                    user_key(row_key.as_bytes())?,
-                    row.as_ref()?.as_bytes(),
-                );
-                Some(PyBytes::new(py, &entry))
-            })
-            .collect()
+        let mut entries = Vec::with_capacity(rows.len());
+        let mut buffer = self.prefix.clone();
+        for (row_key, row) in &rows {
+            let Some(row) = row else { continue };
+            self.visit_entries(&mut buffer, row_key.as_bytes(), row.as_bytes(), |entry| {
+                entries.push(PyBytes::new(py, entry));
+            });
+        }
+        entries
     }
+
+    fn has_entry(&self, row_key: &[u8], row: &[u8], entry: &[u8]) -> bool {
+        let mut is_found = false;
+        self.visit_entries(&mut self.prefix.clone(), row_key, row, |own| is_found |= own == entry);
+        is_found
+    }
+}
+
+impl IndexEncoder {
+    /// `buffer` begins with the prefix.
+    fn visit_entries(&self, buffer: &mut Vec<u8>, row_key: &[u8], row: &[u8], mut visit: impl FnMut(&[u8])) {
+        let Some(key) = user_key(row_key) else { return };
+        match &self.extraction {
+            Extraction::First(encoder) => {
+                buffer.truncate(self.prefix.len());
+                encoder.put_position(buffer, key, row);
+                visit(buffer);
+            }
+            Extraction::Second(encoder) => {
+                for position in encoder.positions(key, row) {
+                    buffer.truncate(self.prefix.len());
+                    buffer.extend_from_slice(&position);
+                    visit(buffer);
+                }
+            }
+        }
+    }
+}
+
+fn unsupported() -> PyErr {
+    PyValueError::new_err("an index needs 1 to 4 fields of known types")
 }

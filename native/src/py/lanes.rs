@@ -47,7 +47,7 @@ impl FastPathLanes {
 
     #[pyo3(signature = (
         shard_id, group, *, epoch, applied, unlocked, revision_base, group_ms, ids_until_ms, promoted_ms, takes_txns,
-        time_ms, stamp_ms, value_bytes_max, takes_parts=false, has_unique_index=false, now_us=None
+        time_ms, stamp_ms, value_bytes_max, takes_parts=false, index_checks_writes=false, now_us=None
     ))]
     #[allow(clippy::too_many_arguments)] // the keyword options of the contract
     fn open_lane(
@@ -66,7 +66,7 @@ impl FastPathLanes {
         stamp_ms: u64,
         value_bytes_max: usize,
         takes_parts: bool,
-        has_unique_index: bool,
+        index_checks_writes: bool,
         now_us: Option<u64>,
     ) {
         let opened_us = now_us.unwrap_or_else(|| self.puts.now_us());
@@ -81,7 +81,7 @@ impl FastPathLanes {
             promoted_ms,
             takes_txns,
             takes_parts,
-            has_unique_index,
+            index_checks_writes,
             time_ms,
             stamp_ms,
             value_bytes_max,

@@ -88,7 +88,8 @@ def new_registry() -> Registry:
         registry.keep_row(row_key)
     registry.keep_row(keys.INDEXES_KEY)
     maintain_indexes(registry)  # after all commands that write users' rows
-    registry.vector(build_commands.DEFINE)(one_by_one(build_commands.define_indexes))
+    for version in (1, 2):
+        registry.vector(build_commands.DEFINE, version=version)(one_by_one(build_commands.define_indexes))
     registry.vector(build_commands.BUILD)(one_by_one(build_commands.build_index))
     return registry
 

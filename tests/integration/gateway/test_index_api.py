@@ -148,12 +148,21 @@ def test_build_continues_after_its_wait_times_out(new_table):
     assert index.wait().state == "ready"
 
 
+class FixedLevels(dict):
+    """The release levels of all nodes, which their heartbeats cannot change."""
+
+    def __init__(self, member, level):
+        super().__init__(dict.fromkeys(member.store.state().nodes, level))
+
+    def __setitem__(self, node_id, level):
+        pass
+
+
 def test_half_upgraded_cluster_refuses_an_index(cluster, new_table):
     users, member = new_table(), cluster.leader.member
-    old_nodes = mock.MagicMock(get=lambda *_: 21)
     for older in (
         mock.patch.object(member, "level", lambda: 21),
-        mock.patch.object(member.leadership.session, "levels", old_nodes),
+        mock.patch.object(member.leadership.session, "levels", FixedLevels(member, 21)),
     ):
         with older, pytest.raises(PreconditionFailedError, match="a release without secondary indexes"):
             users.create_index("email", ["email"])

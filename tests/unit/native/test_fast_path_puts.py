@@ -154,7 +154,7 @@ def test_put_with_a_provably_new_request_id_takes_the_fast_path(node: Node) -> N
     assert [reply.call for reply in node.answered()] == [11]
     node.applied(8)
     assert [one.call for one in node.undecided.values()][3:] == [10], "a merge brought ids"
-    node.open_lane(has_unique_index=True)
+    node.open_lane(index_checks_writes=True)
     node.send(put(12))
     node.applied(9)
     assert [one.call for one in node.undecided.values()][4:] == [12], "it may be a duplicate"

@@ -136,7 +136,7 @@ def test_lane_opens_on_writes_and_closes_when_conditions_may_change() -> None:
     times = {"group_ms": now_ms, "time_ms": now_ms, "stamp_ms": now_ms}
     expected = {"group": 100, "epoch": 1, "applied": 4, "revision_base": 0, "value_bytes_max": 64, **times}
     expected["ids_until_ms"] = now_ms + SKEW_MS  # one is recorded
-    expected |= {"promoted_ms": 0, "takes_txns": True, "takes_parts": False, "unlocked": 4, "has_unique_index": False}
+    expected |= {"promoted_ms": 0, "takes_txns": True, "takes_parts": False, "unlocked": 4, "index_checks_writes": False}
     assert lanes.open == {"shard-0": expected}
     lanes.open.clear()
     setup.level = TXN_ENTRIES.level - 1

@@ -35,7 +35,7 @@ class QueriedNodes(MergingNodes):
     def __init__(self, shards, nodes):
         super().__init__(shards, nodes)
         self.router.serve(["/flotta.indexes.v1.IndexQueries/Query"])
-        self.route(shards, indexes={"i": (7, [("a", 2)])})
+        self.route(shards, indexes={"i": (7, [("a", 2)], b"definition")})
 
     def apply(self, payload):
         for machine in (replica.machine for replica in self.replicas):
@@ -59,9 +59,12 @@ def test_pages_follow_the_index(shards, nodes):
     for limits in ({"limit": 17}, {"limit_bytes": 2_000}, {}):
         assert keys_in(world.pages(**limits)) == expected == keys_in(world.pages(reverse=True, **limits))[::-1]
     assert world.page(count_only=True).count == len(valid)
+    assert (world.page().index_definition, world.page().has_invalid_rows) == (b"definition", False)
     token = world.page(limit=1).next_page_token
     assert token == b"7:" + token_of(ScanRequest(start=b"-:#"), b"i:a0#013")
     assert not world.offer(page_token=b"8" + token[1:]) and not world.offer(prefix=b"0")
+    world.put(b"misfit", b'{"a": "text"}')
+    assert world.page(limit=1).has_invalid_rows and world.page(count_only=True).has_invalid_rows
     if (shards, nodes) == (8, 1):
         assert world.page(lambda: world.put(b"new", b"{}")) is None
 
@@ -79,7 +82,7 @@ def test_router_takes_only_queries_with_the_range_that_python_computes():
     for call in range(4_000):
         fields = random.sample(list(SAMPLES), 3)
         index = IndexDefinition(fields=[{"path": path, "type": kind} for path, kind in fields[:2]])
-        world.route(4, True, indexes={"i": (7, fields[:2])})
+        world.route(4, True, indexes={"i": (7, fields[:2], b"")})
         count = random.randrange(3)
         bounds = {name: part_for(fields[count]) for name in ("start", "end") if random.random() < 0.3}
         query = QueryRequest(table="default", index="i", values=map(part_for, fields[:count]), **bounds)

@@ -25,7 +25,7 @@ from flotta_storage.cross_shard.home_commands import decide_payloads
 from flotta_storage.cross_shard.part_commands import finish_payload, prepare_payloads
 from flotta_storage.deletion.clear_command import ClearKind, clear_payload
 from flotta_storage.deletion.expire_command import expire_payload
-from flotta_storage.indexes.build_commands import DUPLICATES_MAX, build_payload, define_payload
+from flotta_storage.indexes.build_commands import VIOLATIONS_MAX, build_payload, define_payload
 from flotta_storage.indexes.catalog import POSITION_AT, IndexPhase, IndexSpec
 from flotta_storage.indexes.index_cursor import IndexCursor
 from flotta_storage.mirrors.mirror_command import StepKind, begin_payload, mirror_payload
@@ -296,8 +296,8 @@ def test_restored_duplicates_are_listed_until_repaired(rows_max):
     shard.load(**{f"{side}{number}": str(number) for side in "az" for number in range(7)})
     for number in range(7):
         assert shard.build(rows_max) is IndexPhase.DUPLICATES
-        assert len(shard.index.duplicates) == min(DUPLICATES_MAX, 7 - number)
-        assert list(map(UNIQUE.key_of, shard.index.duplicates[0])) == [b"a%d" % number, b"z%d" % number]
+        assert len(shard.index.violations) == min(VIOLATIONS_MAX, 7 - number)
+        assert list(map(UNIQUE.key_of, shard.index.violations[0])) == [b"a%d" % number, b"z%d" % number]
         assert shard.put("new", str(number)).kind is WriteKind.VIOLATION
         assert shard.put(f"a{number}", str(number)).kind is shard.put(f"z{number}", None).kind is WriteKind.OK
     assert shard.build(rows_max) is IndexPhase.READY

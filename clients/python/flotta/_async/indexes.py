@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final, Generic
 
-from flotta_cluster.indexes.definitions import without_state
+from flotta_cluster.indexes.definitions import satisfies
 from flotta_proto.flotta import indexes_pb2 as pb
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta_proto.flotta.txn_pb2 import Snapshot
@@ -185,7 +185,7 @@ class AsyncIndex(Generic[V]):
         known = (await _statuses(calls, attempts)).get(self.name)
         if known is None or known.index.error:
             await _ask(calls, "Create", pb.CreateIndexRequest(table=calls.table, index=index), attempts)
-        elif without_state(known.index) != index:
+        elif not satisfies(known.index, index):
             other = f"{list(info_of(known).fields)}, unique={known.index.unique}"
             raise AlreadyExistsError(f"index {self.name} has another definition: {other}; drop it, or use another name")
         elif not exist_ok:

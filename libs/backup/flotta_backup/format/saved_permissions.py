@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from flotta_cluster.indexes.definitions import definitions_of
+from flotta_cluster.indexes.definitions import definitions_to_back_up
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
 from flotta_cluster.table_options import (
     OPTIONS,
@@ -95,7 +95,7 @@ def options_of(table: TableRecord, state: access.AccessState) -> dict[str, Any]:
     ruled = {field.name: value for field, value in table.options.ListFields() if field.name in OPTIONS}
     if not is_read_only(table.options):
         ruled.pop("read_only", None)
-    if indexes := definitions_of(table.options):
+    if indexes := definitions_to_back_up(table.options):
         ruled["indexes"] = [MessageToDict(index, preserving_proto_field_name=True) for index in indexes]
     permissions = permissions_of(state, table.table_id)
     return {**ruled, **({"rights": permissions} if permissions else {})}

@@ -9,7 +9,7 @@ from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition, IndexField
 
 from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.hashing import tag_of
-from flotta_cluster.indexes.definitions import TAG, part_for
+from flotta_cluster.indexes.definitions import TAG, part_for, type_name
 from flotta_cluster.indexes.values import NULL, PARTS_BYTES_MAX, decode_part, encode_tag
 from flotta_cluster.ranges import after_prefix
 
@@ -25,21 +25,39 @@ class IndexRange(NamedTuple):
 
 def range_of(index: IndexDefinition, query: QueryRequest) -> IndexRange:
     """Raises InvalidArgument for a query that does not fit the index."""
-    fields, count, has_bound = index.fields, len(query.values), bool(query.start or query.end)
+    count = len(query.values)
+    has_bound = bool(query.start or query.end or query.prefix)
     if query.invalid:
         if count or has_bound:
-            raise InvalidArgument("invalid cannot be combined with values, start or end")
+            raise InvalidArgument("invalid cannot be combined with values, start, end or prefix")
         return IndexRange(_INVALID, after_prefix(_INVALID))
-    if count + has_bound > len(fields) or (query.all_fields and count < len(fields)):
-        paths, bound = ", ".join(field.path for field in fields), " and a bound for another" if has_bound else ""
+    if count + has_bound > len(index.fields) or (query.all_fields and count < len(index.fields)):
+        paths = ", ".join(field.path for field in index.fields)
+        bound = " and a bound for another" if has_bound else ""
         raise InvalidArgument(f"index {index.name} has the fields ({paths}), but got values for {count}{bound}")
-    fixed = list(zip(fields, query.values, strict=False))
-    prefix = b"".join(_part(field, part, "the value") for field, part in fixed)
-    if len(prefix) > PARTS_BYTES_MAX:
-        raise InvalidArgument(f"the values take {len(prefix)} bytes; the limit is {PARTS_BYTES_MAX}")
-    first = _part(fields[count], query.start, "start") if query.start else _AFTER_NULL if has_bound else b""
-    end = prefix + _part(fields[count], query.end, "end") if query.end else after_prefix(prefix)
-    return IndexRange(prefix + first or NULL, end, b"".join(_tag(field, part) for field, part in fixed))
+    fixed = list(zip(index.fields, query.values, strict=False))
+    head = b"".join(_part(field, part, "the value") for field, part in fixed)
+    if len(head) > PARTS_BYTES_MAX:
+        raise InvalidArgument(f"the values take {len(head)} bytes; the limit is {PARTS_BYTES_MAX}")
+    tag = b"".join(_tag(field, part) for field, part in fixed)
+    if not has_bound:
+        return IndexRange(head or NULL, after_prefix(head), tag)
+    field = index.fields[count]
+    if query.prefix:
+        start = head + _open_string(field, query.prefix)
+        return IndexRange(start, after_prefix(start), tag)
+    first = _part(field, query.start, "start") if query.start else _AFTER_NULL
+    end = head + _part(field, query.end, "end") if query.end else after_prefix(head)
+    return IndexRange(head + first, end, tag)
+
+
+def _open_string(field: IndexField, part: bytes) -> bytes:
+    """The part without its terminator, which begins the parts of all strings with that prefix."""
+    if type_name(field) != "str":
+        raise InvalidArgument(f"prefix needs a string field, but {field.path!r} is of type {type_name(field)}")
+    if part == NULL:
+        raise InvalidArgument("prefix must be a string")
+    return part_for(field, part, "prefix")[:-1]
 
 
 def _part(field: IndexField, part: bytes, role: str) -> bytes:

@@ -13,11 +13,13 @@ import struct
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, date, datetime
+from decimal import Decimal
 from typing import Any, Final, SupportsIndex
 from urllib.parse import unquote
 from uuid import UUID
 
 from flotta_cluster.errors import InvalidArgument
+from flotta_cluster.indexes.decimals import NINES_COMPLEMENT, decode_decimal, encode_decimal
 
 NULL: Final = b"-:#"
 NULL_TEXT: Final = r"\N"  # on the command line and in the console
@@ -26,7 +28,6 @@ DIGITS_MAX: Final = 26  # one letter gives the length
 _SIGN_BIT, _ALL_BITS = 1 << 63, (1 << 64) - 1
 # Each escape character lies within the range that it escapes, which keeps the order.
 _ESCAPES = {code: f"%{code:02X}" for code in range(0x26)} | {code: f"~{code:02X}" for code in range(0x7B, 0x80)}
-_NINES_COMPLEMENT = str.maketrans("0123456789", "9876543210")
 
 
 def _decode_float(text: str) -> Any:
@@ -39,7 +40,9 @@ _DECODERS: dict[bytes, Callable[[str], Any]] = {
     b"b:": lambda text: text == "1",
     b"d:": date.fromisoformat,
     b"f:": _decode_float,
-    b"i:": lambda text: int(text[1:]) if text >= "a" else -int(text[1:].translate(_NINES_COMPLEMENT)),
+    b"i:": lambda text: int(text[1:]) if text >= "a" else -int(text[1:].translate(NINES_COMPLEMENT)),
+    b"l:": datetime.fromisoformat,
+    b"n:": decode_decimal,
     b"s:": lambda text: unquote(text.replace("~", "%")),
     b"t:": datetime.fromisoformat,
     b"u:": UUID,
@@ -53,8 +56,11 @@ _PARSERS: dict[str, Callable[[str], Any]] = {
     "date": date.fromisoformat,
     "datetime": datetime.fromisoformat,
     "uuid": UUID,
+    "decimal": Decimal,
+    "naive_datetime": datetime.fromisoformat,
 }
-TYPE_NAMES: Final = tuple(_PARSERS)
+TYPE_NAMES: Final = tuple(_PARSERS)  # of indexed fields
+_KEY_TYPE_NAMES: Final = ("str", "int", "float", "bool", "date", "datetime", "uuid")
 
 
 def encode_part(name: str, value: object) -> bytes:
@@ -65,6 +71,22 @@ def encode_part(name: str, value: object) -> bytes:
         raise InvalidArgument(f"{name} has a lone surrogate, so it cannot be encoded as UTF-8") from None
 
 
+def encode_field_part(name: str, value: object) -> bytes:
+    """Like `encode_part`, but also for the types that only indexed fields can have."""
+    if isinstance(value, Decimal):
+        return f"n:{encode_decimal(name, value)}#".encode()
+    if isinstance(value, datetime) and value.utcoffset() is None:
+        return f"l:{datetime.isoformat(value, timespec='microseconds')}#".encode()
+    return encode_part(name, value)
+
+
+def type_name_of(value: object) -> str:
+    """The field type of a value that `decode_field_part` has returned."""
+    if isinstance(value, datetime) and value.tzinfo is None:
+        return "naive_datetime"
+    return type(value).__name__.lower()
+
+
 def encode_tag(tag: bytes) -> bytes:
     """A tag is indexed as a string, but need not be UTF-8."""
     return f"s:{tag.decode('latin-1').translate(_ESCAPES)}#".encode("latin-1")
@@ -72,8 +94,18 @@ def encode_tag(tag: bytes) -> bytes:
 
 def decode_part(name: str, part: bytes) -> Any:
     """Raises InvalidArgument unless `encode_part` can have made this part."""
-    with suppress(ValueError, LookupError, OverflowError):
-        if encode_part(name, value := _DECODERS[part[:2]](part[2:-1].decode())) == part:
+    return _decode(name, part, encode_part)
+
+
+def decode_field_part(name: str, part: bytes) -> Any:
+    """Raises InvalidArgument unless `encode_field_part` can have made this part."""
+    return _decode(name, part, encode_field_part)
+
+
+def _decode(name: str, part: bytes, encode: Callable[[str, object], bytes]) -> Any:
+    with suppress(ValueError, LookupError, OverflowError, InvalidArgument):
+        value = _DECODERS[part[:2]](part[2:-1].decode())
+        if encode(name, value) == part:
             return value
     raise InvalidArgument(f"{name} is not a key part, such as s:ann#")
 
@@ -82,7 +114,7 @@ def parse_value(type_name: str, text: str) -> Any:
     """The value of a field from its usual text, such as `42` or `2026-01-31`."""
     try:
         return _PARSERS[type_name](text)
-    except (ValueError, KeyError):
+    except (ValueError, KeyError, ArithmeticError):
         raise InvalidArgument(f"{text!r:.80} is not a valid {type_name}") from None
 
 
@@ -111,10 +143,11 @@ def _encode_number(name: str, value: object) -> str:
         bits = int.from_bytes(struct.pack(">d", value or 0.0))
         return f"f:{bits ^ (_ALL_BITS if bits & _SIGN_BIT else _SIGN_BIT):016x}"
     if not isinstance(value, SupportsIndex):
-        raise InvalidArgument(f"{name} is of type {type(value).__name__}; it must be one of {', '.join(TYPE_NAMES)}")
+        known = ", ".join(_KEY_TYPE_NAMES)
+        raise InvalidArgument(f"{name} is of type {type(value).__name__}; it must be one of {known}")
     if abs(number := operator.index(value)) >= 10**DIGITS_MAX:
         raise InvalidArgument(f"{name} has too many digits; the limit is {DIGITS_MAX}")
     digits = str(abs(number))
     if number < 0:
-        return f"i:{chr(ord('Z') + 1 - len(digits))}{digits.translate(_NINES_COMPLEMENT)}"
+        return f"i:{chr(ord('Z') + 1 - len(digits))}{digits.translate(NINES_COMPLEMENT)}"
     return f"i:{chr(ord('a') - 1 + len(digits))}{digits}"

@@ -34,6 +34,7 @@ CROSS_SHARD_ENTRIES: Final = LogEntries(18, "transactions across shards")
 WAITING_ENTRIES: Final = LogEntries(20, "transactions with a request id or a scan of several shards")
 INDEX_ENTRIES: Final = LogEntries(22, "secondary indexes")
 QUEUE_ENTRIES: Final = LogEntries(23, "queues")
+EXTENDED_INDEX_ENTRIES: Final = LogEntries(24, "strict indexes and the newer kinds of field")
 
 
 class AtLock(enum.Enum):

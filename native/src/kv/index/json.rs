@@ -14,6 +14,11 @@ pub fn members<'a>(text: &'a str, mut visit: impl FnMut(&'a str, &'a str)) -> Op
     (scanner.at == text.len()).then_some(())
 }
 
+/// Calls `visit` with each raw item of a value from `members`. `None`: it is not an array, or `visit` returned `None`.
+pub fn items<'a>(raw: &'a str, mut visit: impl FnMut(&'a str) -> Option<()>) -> Option<()> {
+    Scanner { text: raw, at: 0 }.list("[", "]", |scanner| visit(scanner.value(1)?))
+}
+
 /// Decodes a name or value from `members`. `None`: it is not a string, or has a lone surrogate.
 pub fn string(raw: &str) -> Option<Cow<'_, str>> {
     let body = raw.strip_prefix('"')?.strip_suffix('"')?;

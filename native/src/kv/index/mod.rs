@@ -1,12 +1,18 @@
 //! The position of a row in a secondary index: its fields as key parts (`docs/keys.md`), then its key.
 //!
+//! `Encoder` is the first extraction, which older indexes keep. `SecondEncoder` builds on it.
+//!
 //! Invariant: positions are replicated state, so the result for a given definition and row never changes.
 
+mod iso_times;
 mod json;
+mod numbers;
 mod query_parts;
+mod second;
 mod times;
 
 pub use query_parts::{decode_text, is_part};
+pub use second::{SecondEncoder, LIST_ITEMS_MAX, MISFIT, POSITIONS_BYTES_MAX};
 
 use super::stored::{Head, ROW_HEAD};
 use crate::hash::tag;
@@ -35,6 +41,10 @@ pub struct Encoder {
 impl Encoder {
     /// `fields`: the path, type and default part of each. `None`: their number or a type is not supported.
     pub fn new(fields: Vec<(String, usize, Vec<u8>)>, is_unique: bool) -> Option<Self> {
+        Self::with_letters(fields, is_unique, LETTERS)
+    }
+
+    fn with_letters(fields: Vec<(String, usize, Vec<u8>)>, is_unique: bool, letters: &[u8]) -> Option<Self> {
         let field = |(path, kind, default): (String, usize, Vec<u8>)| {
             Some(match path.as_str() {
                 "$created" => Field::Created,
@@ -42,7 +52,7 @@ impl Encoder {
                 "$tag" => Field::Tag,
                 _ => Field::Member {
                     path: path.split('.').map(String::from).collect(),
-                    letter: *LETTERS.get(kind).filter(|_| kind > 0)?,
+                    letter: *letters.get(kind).filter(|_| kind > 0)?,
                     default: if default.is_empty() { NULL.to_vec() } else { default },
                 },
             })

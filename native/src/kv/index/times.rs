@@ -1,6 +1,6 @@
 //! RFC 3339 dates and times in the years 1 to 9999. Days and seconds count from 0001-01-01.
 
-const DAY_S: i64 = 86_400;
+pub const DAY_S: i64 = 86_400;
 pub const UNIX_EPOCH_S: i64 = 719_162 * DAY_S;
 
 fn days_before_year(year: i64) -> i64 {
@@ -13,7 +13,7 @@ fn month_lengths(year: i64) -> [i64; 12] {
     [31, february, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31]
 }
 
-fn number(digits: &[u8], max: i64) -> Option<i64> {
+pub fn number(digits: &[u8], max: i64) -> Option<i64> {
     let add = |sum: i64, digit: &u8| digit.is_ascii_digit().then(|| sum * 10 + i64::from(digit - b'0'));
     digits.iter().try_fold(0, add).filter(|number| *number <= max)
 }

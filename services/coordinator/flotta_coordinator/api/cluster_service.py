@@ -9,7 +9,8 @@ from dataclasses import replace
 from flotta_cluster.errors import NotFound
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.health.findings import ADVICE_KINDS
-from flotta_cluster.requests.request_kinds import INDEX_ENTRIES
+from flotta_cluster.indexes.definitions import FIRST_EXTRACTION
+from flotta_cluster.requests.request_kinds import EXTENDED_INDEX_ENTRIES, INDEX_ENTRIES
 from flotta_cluster.text_format import name_some
 from flotta_proto.flotta import cluster_pb2 as pb
 from flotta_proto.flotta import cluster_pb2_grpc
@@ -244,6 +245,9 @@ def too_old(request: pb.NodeHeartbeatRequest, state: ClusterState) -> str:
         return f"some tables are mirrors, {text}"
     if request.level < INDEX_ENTRIES.level and any(table.indexes for table in state.tables.values()):
         return f"some tables have indexes, {text}"
+    specs = (index.spec for table in state.tables.values() for index in table.indexes)
+    if request.level < EXTENDED_INDEX_ENTRIES.level and any(spec.extraction != FIRST_EXTRACTION for spec in specs):
+        return f"some tables have indexes of a newer kind, {text}"
     return ""
 
 

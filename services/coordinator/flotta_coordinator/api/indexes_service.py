@@ -2,11 +2,24 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from flotta_cluster.errors import NotFound, Unfinished
-from flotta_cluster.indexes.definitions import check_index_name
-from flotta_cluster.requests.request_kinds import INDEX_ENTRIES
+from flotta_cluster.indexes.definitions import (
+    FIRST_EXTRACTION,
+    SECOND_EXTRACTION,
+    check_definition,
+    check_index_name,
+    has_extended_fields,
+    is_extended,
+    needs_second_extraction,
+    satisfies,
+    without_state,
+)
+from flotta_cluster.requests.request_kinds import EXTENDED_INDEX_ENTRIES, INDEX_ENTRIES
 from flotta_proto.flotta import indexes_pb2 as pb
 from flotta_proto.flotta import indexes_pb2_grpc
+from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
 
 from flotta_coordinator.api import tables_service, wire
 from flotta_coordinator.core.commands.index_commands import CreateIndex, DropIndex
@@ -17,11 +30,11 @@ from flotta_coordinator.member import Context, CoordinatorMember, MemberService,
 class IndexesService(MemberService, indexes_pb2_grpc.IndexesServicer):
     @at_leader()
     async def Create(self, request: pb.CreateIndexRequest, context: Context) -> pb.ChangeIndexResponse:
-        (spec,) = wire.index_specs([request.index])
-        command = CreateIndex((await self._table(request.table, request.table_id, context)).table_id, spec)
-        if not tables_service.is_done(self._member, command):
-            check_index_level(self._member)
-        return pb.ChangeIndexResponse(map_version=reply_of(await self._member.pipeline.submit(command)).map_version)
+        return await self._create(request, context)
+
+    @at_leader()
+    async def CreateExtended(self, request: pb.CreateIndexRequest, context: Context) -> pb.ChangeIndexResponse:
+        return await self._create(request, context)
 
     @at_leader(check=lambda request: check_index_name(request.name))
     async def Drop(self, request: pb.DropIndexRequest, context: Context) -> pb.ChangeIndexResponse:
@@ -29,7 +42,7 @@ class IndexesService(MemberService, indexes_pb2_grpc.IndexesServicer):
         index = table.index_named(request.name)
         index_id = request.index_id or (index.id if index is not None else 0)
         done = reply_of(await member.pipeline.submit(DropIndex(table.table_id, index_id)))
-        if index is None or index.spec.unique:  # None: this may be a retry
+        if index is None or index.spec.checks_writes:  # None: this may be a retry
             await tables_service.wait_for_nodes_to_follow(member, table.table_id, done, context)
             while member.leadership.require().indexes.of_index(member.store.state(), table, index_id):
                 if time_left_ms(context) <= tables_service.ANSWER_MS:
@@ -43,8 +56,27 @@ class IndexesService(MemberService, indexes_pb2_grpc.IndexesServicer):
         reports, state = self._member.leadership.require().indexes, self._member.store.state()
         response = pb.ListIndexesResponse(table_id=table.table_id)
         for index in table.indexes:
-            response.indexes.add(index=wire.index_definition(index)).MergeFrom(reports.status(state, table, index))
+            definition = wire.index_definition(index)
+            listed = response.extended_indexes if has_extended_fields(definition) else response.indexes
+            listed.add(index=definition).MergeFrom(reports.status(state, table, index))
         return response
+
+    async def _create(self, request: pb.CreateIndexRequest, context: Context) -> pb.ChangeIndexResponse:
+        member = self._member
+        definition = without_state(request.index)
+        definition.extraction = SECOND_EXTRACTION
+        check_definition(definition)
+        table = await self._table(request.table, request.table_id, context)
+        known = table.index_named(definition.name)
+        if known is not None and not known.error and satisfies(wire.index_definition(known), definition):
+            definition = wire.index_definition(known)
+        elif not is_extended(definition) and not _all_know_second_extraction(member):
+            definition.extraction = FIRST_EXTRACTION
+        (spec,) = wire.index_specs([definition])
+        command = CreateIndex(table.table_id, spec)
+        if not tables_service.is_done(member, command):
+            check_index_level(member, [definition])
+        return pb.ChangeIndexResponse(map_version=reply_of(await member.pipeline.submit(command)).map_version)
 
     async def _table(self, name: str, table_id: str, context: Context) -> Table:
         await self._member.ready_session()
@@ -54,10 +86,19 @@ class IndexesService(MemberService, indexes_pb2_grpc.IndexesServicer):
         return table
 
 
-def check_index_level(member: CoordinatorMember) -> None:
-    """The planner may move a shard to any node, so all must know indexes."""
-    tables_service.check_coordinators(member, *INDEX_ENTRIES)
-    tables_service.check_nodes(member, tables_service.living_nodes(member.store.state()), *INDEX_ENTRIES)
+def check_index_level(member: CoordinatorMember, indexes: Iterable[IndexDefinition]) -> None:
+    """The planner may move a shard to any node, so all must know these indexes."""
+    entries = EXTENDED_INDEX_ENTRIES if needs_second_extraction(indexes) else INDEX_ENTRIES
+    tables_service.check_coordinators(member, *entries)
+    tables_service.check_nodes(member, tables_service.living_nodes(member.store.state()), *entries)
+
+
+def _all_know_second_extraction(member: CoordinatorMember) -> bool:
+    """An older node counts even while it is down, because its shards could not build the index. A running node that
+    has not reported its level yet makes `check_index_level` ask for a retry."""
+    reported = member.leadership.require().levels
+    levels = [reported[node_id] for node_id in member.store.state().nodes if node_id in reported]
+    return min([member.level(), *levels]) >= EXTENDED_INDEX_ENTRIES.level
 
 
 def has_restored_indexes(state: ClusterState) -> bool:

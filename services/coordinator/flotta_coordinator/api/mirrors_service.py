@@ -81,10 +81,17 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
 
     @at_leader()
     async def SetIndexes(self, request: pb.SetMirrorIndexesRequest, context: Context) -> pb.MirrorResponse:
+        return await self._set_indexes(request)
+
+    @at_leader()
+    async def SetExactIndexes(self, request: pb.SetMirrorIndexesRequest, context: Context) -> pb.MirrorResponse:
+        return await self._set_indexes(request)
+
+    async def _set_indexes(self, request: pb.SetMirrorIndexesRequest) -> pb.MirrorResponse:
         await self._member.ready_session()
         command = MirrorIndexes(request.table_id, wire.index_specs(request.indexes))
         if not is_done(self._member, command):
-            check_index_level(self._member)
+            check_index_level(self._member, request.indexes)
         return _answer(await self._submit(command))
 
     async def _create(self, request: pb.CreateMirrorRequest, context: Context) -> pb.CreateMirrorResponse:

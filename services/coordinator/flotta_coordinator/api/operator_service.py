@@ -251,7 +251,7 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
         for table in request.tables:
             check_option_levels(self._member, deprecated.read_options(table))
             if table.indexes:
-                check_index_level(self._member)
+                check_index_level(self._member, table.indexes)
         receivers = filter(may_take_replicas, self._member.store.state().nodes.values())
         check_nodes(self._member, receivers, credentials.LEVEL, "credentials")  # some tables may be closed
         command, sizes = wire.restore_tables(request), {table.name: table.file_bytes for table in request.tables}

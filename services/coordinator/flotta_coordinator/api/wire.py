@@ -10,7 +10,13 @@ from typing import Any, TypeVar
 
 from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, table_of
-from flotta_cluster.indexes.definitions import INDEXES_MAX, check_definition
+from flotta_cluster.indexes.definitions import (
+    FIRST_EXTRACTION,
+    INDEXES_MAX,
+    SECOND_EXTRACTION,
+    check_definition,
+    is_extended,
+)
 from flotta_cluster.table_options import (
     decode_options,
 )
@@ -23,7 +29,7 @@ from flotta_coordinator.core.commands import copy_commands, shard_commands
 from flotta_coordinator.core.decision_messages import in_plain_words
 from flotta_coordinator.core.deltas import Delta
 from flotta_coordinator.core.failure_detector import ReportedNotice
-from flotta_coordinator.core.indexes.records import IndexedField, IndexRecord, TableIndexSpec
+from flotta_coordinator.core.indexes.records import VIOLATIONS, IndexedField, IndexRecord, TableIndexSpec
 from flotta_coordinator.core.node_addresses import MACHINES_LEVEL, ClaimedAddress
 from flotta_coordinator.core.operations.operations import left
 from flotta_coordinator.core.planner.plan_memory import ReportedProgress
@@ -171,8 +177,9 @@ def table_options(table: Table) -> pb.TableOptions | None:
 def index_definition(index: IndexRecord) -> pb.IndexDefinition:
     """The map is public, so its `error` names no rows."""
     parts = [message_of(pb.IndexField, field, default_part=field.default_part.encode()) for field in index.spec.fields]
-    error = index.error and "some rows have duplicate values"
-    return message_of(pb.IndexDefinition, index.spec, id=index.id, fields=parts, ready=index.ready, error=error)
+    error = index.error and f"the table has {VIOLATIONS[index.error_kind]}"
+    state = {"id": index.id, "ready": index.ready, "error": error, "inherited": index.inherited}
+    return message_of(pb.IndexDefinition, index.spec, fields=parts, **state)
 
 
 def index_specs(indexes: Sequence[pb.IndexDefinition]) -> tuple[TableIndexSpec, ...]:
@@ -182,8 +189,10 @@ def index_specs(indexes: Sequence[pb.IndexDefinition]) -> tuple[TableIndexSpec, 
     specs = []
     for index in indexes:
         check_definition(index)
-        parts = tuple(IndexedField(field.path, field.type, field.default_part.decode()) for field in index.fields)
-        specs.append(TableIndexSpec(index.name, parts, index.unique))
+        if is_extended(index) and index.extraction == FIRST_EXTRACTION:
+            raise InvalidArgument(f"index {index.name} has options that need extraction {SECOND_EXTRACTION}")
+        fields = (record_of(IndexedField, field, default_part=field.default_part.decode()) for field in index.fields)
+        specs.append(record_of(TableIndexSpec, index, fields=tuple(fields)))
     return tuple(specs)
 
 

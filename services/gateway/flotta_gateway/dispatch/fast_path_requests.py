@@ -29,7 +29,7 @@ from flotta_gateway.dispatch.call import GatewayCall
 from flotta_gateway.permissions import Permissions
 from flotta_gateway.settings import GatewaySettings
 
-_Indexes = dict[str, tuple[int, list[tuple[str, int]]]]
+_Indexes = dict[str, tuple[int, list[tuple[str, int]], bytes]]
 
 
 def open_router(settings: GatewaySettings) -> FastPathRouter:
@@ -118,7 +118,11 @@ class FastPathRequests:
 
 def _indexes(table: TableRoutes) -> _Indexes:
     ready = [] if table.options is None else [index for index in table.options.indexes if index.ready]
-    return {index.name: (index.id, [(field.path, field.type) for field in index.fields]) for index in ready}
+    indexes: _Indexes = {}
+    for index in ready:
+        fields: list[tuple[str, int]] = [(field.path, field.type) for field in index.fields]
+        indexes[index.name] = (index.id, fields, index.SerializeToString())
+    return indexes
 
 
 def _writable_id(table: TableRoutes) -> str | None:

@@ -33,6 +33,7 @@ from flotta_gateway.dispatch.shard_calls import PinnedTable
 from flotta_gateway.mirrors import rejoins
 from flotta_gateway.mirrors.armada.source import CLUSTER as ARMADA
 from flotta_gateway.mirrors.failures import MirrorFailure, SourceDoubtful
+from flotta_gateway.mirrors.mirrored_indexes import method_to_set
 from flotta_gateway.mirrors.replication.local_shard import LocalShard
 from flotta_gateway.mirrors.replication.shard_copier import MirrorContext
 from flotta_gateway.mirrors.replication.source_checks import UNPROVEN, why_doubtful
@@ -161,7 +162,7 @@ class MirrorCommands:
             return await self._run_command(MirrorsStub, "Show", MirrorRequest(table_id=mirror.table.table_id))
         if there is not None and (indexes := new_indexes(mirror, there)) is not None:
             request = SetMirrorIndexesRequest(table_id=mirror.table.table_id, indexes=indexes)
-            return await self._run_command(MirrorsStub, "SetIndexes", request)
+            return await self._run_command(MirrorsStub, method_to_set(indexes), request)
         return False
 
     async def _end_loop(self, table: TableMirror, there: SourceTables) -> bool:

@@ -39,6 +39,7 @@ from flotta_gateway.coordinators import CoordinatorChannels
 from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.mirrors.failures import MovedOn, SourceDoubtful, SourceRefused
 from flotta_gateway.mirrors.mirror_commands import COMMAND_TIMEOUT_MS
+from flotta_gateway.mirrors.mirrored_indexes import method_to_set, offered_indexes
 from flotta_gateway.mirrors.replication.shard_copier import MirrorContext
 from flotta_gateway.mirrors.replication.shard_supervisor import MirrorShard
 from flotta_gateway.mirrors.replication.table_mirror import TableMirror
@@ -104,7 +105,7 @@ class MirrorPromotion:
         if source is None:
             raise PreconditionFailed("the source does not list this table, so it cannot be made read-only")
         if source.HasField("indexes"):  # if this cluster refuses them, the source keeps taking writes
-            await self._set_indexes(source.indexes.definitions)
+            await self._set_indexes(offered_indexes(source.indexes))
         table.promotion = "copying the source's request ids"
         cursors = await _all(self._import_ids(shard, b"", until_end=False) for shard in table.shards)
         table.promotion = "making the source read-only"
@@ -117,7 +118,7 @@ class MirrorPromotion:
     async def _set_indexes(self, indexes: Sequence[IndexDefinition]) -> None:
         if indexes or self._table.mirror.indexes:
             request = SetMirrorIndexesRequest(table_id=self._table.mirror.table.table_id, indexes=indexes)
-            await self._coordinators.call(MirrorsStub, "SetIndexes", request, self._in(COMMAND_TIMEOUT_MS))
+            await self._coordinators.call(MirrorsStub, method_to_set(indexes), request, self._in(COMMAND_TIMEOUT_MS))
 
     async def _commit(self, of: MirrorOf) -> None:
         table = self._table

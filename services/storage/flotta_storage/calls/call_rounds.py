@@ -115,7 +115,7 @@ class Rounds:
         try:
             earlier = before.joint if before is not None and before.replica is replica and not before.is_done else None
             self._begun += 1
-            if is_single := bool(replica.indexes().unique):  # a unique index checks whole log entries
+            if is_single := bool(replica.indexes().checking):  # an index checks whole log entries
                 turn, retries = turn[:1], [*turn[1:], *retries]
             name = round_name(role.term, self._begun, is_single=is_single)
             joint = Round(view, state, stamp_ms, request_limits(limits).value_bytes_max, name, earlier)

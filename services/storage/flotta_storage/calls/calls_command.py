@@ -52,7 +52,7 @@ class RoundKind(enum.IntEnum):
     CHANGED = 3  # a row or range that the functions have read is different
     ANSWERED = 4  # some request ids were answered before, or are refused
     LOCKED = 5  # a transaction across shards has locked a key
-    REFUSED = 6  # its only call violates a unique index; the refusal is in `earlier`, and is recorded
+    REFUSED = 6  # its only call violates an index; the refusal is in `earlier`, and is recorded
 
 
 @dataclass(slots=True)

@@ -54,7 +54,7 @@ class WriteKind(enum.IntEnum):
     DEDUP_CONFLICT = 6  # another payload for the same key and request id
     DEDUP_UNTIMELY = 7  # the request id's own time is too far from the shard's for exactly-once to be certain
     LOCKED = 8  # by a transaction across shards; the request id is not recorded
-    VIOLATION = 9  # of a unique index
+    VIOLATION = 9  # of a unique or strict index
 
 
 @dataclass(slots=True)
@@ -63,7 +63,7 @@ class WriteResult:
 
     `revision`: of the write that decided. `version`: the same number if the write was done, even for a delete.
     Otherwise it is the version of the row that stood in the way, or 0 if there was none. If a unique value is
-    LOCKED, it is the vote of that part. `violation`: as in `UniqueObstacle`.
+    LOCKED, it is the vote of that part. `violation`: as in `WriteObstacle`.
     """
 
     kind: WriteKind

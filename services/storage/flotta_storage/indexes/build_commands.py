@@ -1,9 +1,12 @@
-"""The commands `kv.index@1`, which sets a shard's indexes, and `kv.build_index@1`, one bounded step of a build. Pure.
+"""The commands `kv.index`, which sets a shard's indexes, and `kv.build_index@1`, one bounded step of a build. Pure.
+
+`kv.index@2` differs from version 1 only in that its indexes may have the second extraction.
 
 A step reads its rows when it is applied, from a replicated cursor, so it cannot race with writes or failovers.
 
 Invariants: definitions never go back to those of an older map, and stay while a split holds the shard, because its
-children inherit them. No two live rows of the shard share a value of a READY unique index.
+children inherit them. No two live rows of the shard share a value of a READY unique index, and none is invalid in a
+READY strict one.
 """
 
 from __future__ import annotations
@@ -26,27 +29,33 @@ from flotta_storage.indexes.catalog import (
     IndexCatalog,
     IndexPhase,
     IndexSpec,
+    Rows,
     ShardIndex,
     decode_catalog,
+    has_second_extraction,
     read_catalog,
 )
 from flotta_storage.indexes.maintenance import pending_entries
-from flotta_storage.indexes.uniqueness import has_null, is_held, value_end
+from flotta_storage.indexes.write_checks import is_exempt, is_held, value_end
 from flotta_storage.split.open_splits import holds_shard, read_page
 from flotta_storage.txns.txn_steps import UncachedView
 
 DEFINE: Final = "kv.index"
 BUILD: Final = "kv.build_index"
 STEP_ROWS: Final = 1024
-DUPLICATES_MAX: Final = 5  # the verification stops at this many, until one is repaired
+STEP_ENTRIES: Final = 4096  # of a list index: the row that reaches this number is the step's last
+VIOLATIONS_MAX: Final = 5  # the verification stops at this many, until one is repaired
 
 _BUILD_ARGS: Final = struct.Struct(">QI")
 _encode_define: Final = command_encoder(DEFINE, 1)
+_encode_define_second: Final = command_encoder(DEFINE, 2)
 _encode_build: Final = command_encoder(BUILD, 1)
 
 
 def define_payload(map_version: int, specs: Iterable[IndexSpec]) -> bytes:
-    return _encode_define(0, IndexCatalog(map_version, map(ShardIndex, specs)).encode())
+    catalog = IndexCatalog(map_version, map(ShardIndex, specs))
+    encode = _encode_define_second if has_second_extraction(catalog.specs) else _encode_define
+    return encode(0, catalog.encode())
 
 
 def build_payload(stamp_ms: int, index_id: int, rows_max: int = STEP_ROWS) -> bytes:
@@ -54,7 +63,7 @@ def build_payload(stamp_ms: int, index_id: int, rows_max: int = STEP_ROWS) -> by
 
 
 def define_indexes(overlay: Overlay, command: Command) -> bool:
-    """`kv.index@1`. Returns whether it took effect."""
+    """`kv.index`. Returns whether it took effect."""
     wanted, current, state = decode_catalog(command.args), read_catalog(overlay), read_state(overlay)
     if state is None or wanted.map_version <= current.map_version or holds_shard(overlay.get(keys.SPLIT_KEY)):
         return False
@@ -79,7 +88,7 @@ def build_index(overlay: Overlay, command: Command) -> bool:
     if index.phase is IndexPhase.FILLING:
         after = _fill(overlay, index, rows_max, command.revision)
     elif is_repaired(overlay, index, command.now_ms):
-        after = index.filled(0)._replace(cursor=index.spec.value_of(index.duplicates[0][0]))
+        after = index.filled(0)._replace(cursor=index.spec.value_of(index.violations[0][0]))
     elif index.phase is IndexPhase.VERIFYING and not read_ledger(overlay).oldest_until(index.checked_since):
         after = _verify(UncachedView(overlay), state, index, rows_max, command.now_ms)
     if after is None or after == index:
@@ -89,36 +98,83 @@ def build_index(overlay: Overlay, command: Command) -> bool:
 
 
 def is_repaired(view: View, index: ShardIndex, now_ms: int) -> bool:
-    """Whether one of the listed duplicates is gone."""
-    return not all(is_held(view, index.spec, entry, now_ms) for pair in index.duplicates for entry in pair)
+    """Whether one of the listed violations is gone."""
+    return not all(is_held(view, index.spec, entry, now_ms) for entries in index.violations for entry in entries)
 
 
 def _fill(overlay: Overlay, index: ShardIndex, rows_max: int, revision: int) -> ShardIndex:
     rows, ended = read_page(overlay, index.cursor or keys.DATA_PREFIX, keys.DATA_END, rows_max)
+    if index.spec.has_list and (count := _rows_of_one_step(index.spec, rows)) < len(rows):
+        rows = rows[:count]
+        ended = False
     overlay.write(dict.fromkeys(index.spec.entries(rows), b""))
     index = index._replace(rows=index.rows + len(rows))
     return index.filled(revision) if ended else index._replace(cursor=rows[-1][0] + b"\x00")
 
 
+def _rows_of_one_step(spec: IndexSpec, rows: Rows) -> int:
+    entries = 0
+    for count, row in enumerate(rows, 1):
+        entries += len(spec.entries([row]))
+        if entries >= STEP_ENTRIES:
+            return count
+    return len(rows)
+
+
 def _verify(view: View, state: ShardState, index: ShardIndex, rows_max: int, now_ms: int) -> ShardIndex:
+    """The entries of invalid rows sort first, so a strict index passes them before it looks for duplicates."""
+    spec = index.spec
+    first_valid = spec.bounds[0] + FIRST_VALID
+    if spec.is_strict and index.cursor < first_valid:
+        return _find_invalid_row(view, state, index, now_ms)
+    if spec.unique:
+        return _find_duplicate(view, state, index, rows_max, now_ms)
+    return _verified(index)
+
+
+def _find_invalid_row(view: View, state: ShardState, index: ShardIndex, now_ms: int) -> ShardIndex:
+    spec = index.spec
+    low = spec.bounds[0]
+    entries, ended = read_page(view, index.cursor or low, low + FIRST_VALID, READ_AT_ONCE)
+    for entry, _ in entries:
+        key = spec.key_of(entry)
+        if any(writers_of(view, [key], now_ms)):
+            return index._replace(cursor=entry)
+        if state.owns(key) and is_held(view, spec, entry, now_ms):
+            return _with_violation(index, (entry,), entry + b"\x00")
+    return index._replace(cursor=low + FIRST_VALID if ended else entries[-1][0] + b"\x00")
+
+
+def _find_duplicate(view: View, state: ShardState, index: ShardIndex, rows_max: int, now_ms: int) -> ShardIndex:
     """Look for neighbouring entries with one value, and read only their rows."""
-    spec, holder, compared = index.spec, index.holder, 0
+    spec = index.spec
+    holder = index.holder
+    compared = 0
     low, high = spec.bounds
     entries, ended = read_page(view, index.cursor or low + FIRST_VALID, high, rows_max)
     for entry, _ in entries:
         value = spec.value_of(entry)
-        if not holder.startswith(value) or has_null(value):
+        if not holder.startswith(value) or is_exempt(value):
             holder = entry
             continue
-        pair, compared = (holder, entry), compared + 1
+        pair = (holder, entry)
+        compared += 1
         if compared > READ_AT_ONCE or any(writers_of(view, [spec.key_of(one) for one in pair], now_ms)):
             return index._replace(cursor=entry, holder=holder)
         first, second = (state.owns(spec.key_of(one)) and is_held(view, spec, one, now_ms) for one in pair)
         if first and second:
-            duplicates = (*index.duplicates, pair)
-            phase = IndexPhase.VERIFYING if len(duplicates) < DUPLICATES_MAX else IndexPhase.DUPLICATES
-            return index._replace(phase=phase, cursor=value_end(value), duplicates=duplicates)
+            return _with_violation(index, pair, value_end(value))
         holder = holder if first else entry
     if not ended:
         return index._replace(cursor=entries[-1][0] + b"\x00", holder=holder)
-    return index._replace(phase=IndexPhase.DUPLICATES if index.duplicates else IndexPhase.READY, cursor=b"", holder=b"")
+    return _verified(index)
+
+
+def _with_violation(index: ShardIndex, entries: tuple[bytes, ...], cursor: bytes) -> ShardIndex:
+    violations = (*index.violations, entries)
+    phase = IndexPhase.VERIFYING if len(violations) < VIOLATIONS_MAX else IndexPhase.DUPLICATES
+    return index._replace(phase=phase, cursor=cursor, violations=violations)
+
+
+def _verified(index: ShardIndex) -> ShardIndex:
+    return index._replace(phase=IndexPhase.DUPLICATES if index.violations else IndexPhase.READY, cursor=b"", holder=b"")

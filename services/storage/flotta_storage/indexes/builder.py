@@ -11,7 +11,8 @@ import math
 from collections.abc import Callable
 from typing import Final
 
-from flotta_cluster.requests.request_kinds import INDEX_ENTRIES
+from flotta_cluster.hashing import has_tags, table_of
+from flotta_cluster.requests.request_kinds import EXTENDED_INDEX_ENTRIES, INDEX_ENTRIES
 from flotta_consensus.api import Committed, StateCorrupt
 from flotta_consensus.groups import Groups
 from flotta_consensus.tasks import wait_for_event
@@ -22,14 +23,14 @@ from flotta_runtime.logging import get_logger
 from flotta_storage.cluster.stamps import NO_STAMP, upkeep_stamp_ms
 from flotta_storage.indexes.build_commands import STEP_ROWS, build_payload, define_payload, is_repaired
 from flotta_storage.indexes.catalog import (
-    FIRST_VALID,
     POSITION_AT,
     IndexPhase,
     IndexSpec,
     ShardIndex,
     encoder_of,
-    entry_prefix,
+    has_second_extraction,
 )
+from flotta_storage.indexes.invalid_rows import count_invalid_rows
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.replicas.replica_table import Replica
 
@@ -68,15 +69,16 @@ class IndexBuilder:
         for replica in filter(self._leads, self._parts.replicas):
             if (options := self._options.get(replica)) is None and not replica.indexes().indexes:
                 continue
-            wanted = {spec.id: ShardIndex(spec) for spec in _specs(options or TableOptions())}
-            for index_id, index in (wanted | replica.indexes().by_id).items():
-                report = IndexReport(group_id=replica.group, index_id=index_id, rows=index.rows)
-                report.phase = IndexReport.Phase.Value(index.phase.name)
-                report.invalid_rows = self._invalid.get(replica, (0, {}))[1].get(index_id, 0)
-                report.waits_for = self._obstacles.get(replica, "") if index.phase is IndexPhase.FILLING else ""
-                for pair in index.duplicates:
-                    value = index.spec.value_of(pair[0])[POSITION_AT:]
-                    report.duplicates.add(value=value, keys=map(index.spec.key_of, pair))
+            wanted = () if options is None else options.indexes
+            unlogged = {index.id for index in wanted if not index.error} - replica.indexes().by_id.keys()
+            waits_for = self._obstacles.get(replica, "")
+            reports += [
+                IndexReport(group_id=replica.group, index_id=number, waits_for=waits_for) for number in sorted(unlogged)
+            ]
+            for index in replica.indexes().indexes:
+                report = _report(replica, index)
+                report.invalid_rows = self._invalid.get(replica, (0, {}))[1].get(index.spec.id, 0)
+                report.waits_for = waits_for if index.phase is IndexPhase.FILLING else ""
                 reports.append(report)
         return reports
 
@@ -148,9 +150,17 @@ class IndexBuilder:
     def _next_payload(self, replica: Replica) -> bytes | None:
         """Empty if the shard has to wait; None if it has nothing to do."""
         parts, catalog, options = self._parts, replica.indexes(), self._options[replica]
-        specs = _specs(options)
-        self._obstacles[replica] = _unsupported(replica, replica.level(parts.levels), specs)
-        if self._obstacles[replica] or replica.level(parts.levels) < INDEX_ENTRIES.level:
+        try:
+            specs = _specs(replica, options)
+        except ValueError as error:
+            self._obstacles[replica] = f"{error}: drop it, or upgrade the nodes of {replica.shard_id}"
+            return b""
+        level = replica.level(parts.levels)
+        needed = EXTENDED_INDEX_ENTRIES if has_second_extraction(specs) else INDEX_ENTRIES
+        self._obstacles[replica] = ""
+        if 0 <= level < needed.level:
+            self._obstacles[replica] = f"a node of {replica.shard_id} runs a release without {needed.name}: upgrade it"
+        if level < needed.level:
             return b""
         if specs != catalog.specs and self._map_version > catalog.map_version:
             return b"" if replica.is_held_by_split() else define_payload(self._map_version, specs)
@@ -177,29 +187,35 @@ class IndexBuilder:
         return total
 
     def _count_invalid(self, replica: Replica) -> None:
-        view, applied, counts = replica.machine.view(), replica.machine.applied_index(), {}
+        applied = replica.machine.applied_index()
         if not self._leads(replica) or self._invalid.get(replica, (0, {}))[0] == applied:
             return
+        view = replica.machine.view()
+        counts = {}
         try:
-            for index_id in replica.indexes().by_id:
-                prefix = entry_prefix(index_id)
-                counts[index_id] = len(list(view.scan(prefix, prefix + FIRST_VALID, limit=INVALID_ROWS_MAX)))
+            for spec in replica.indexes().specs:
+                counts[spec.id] = count_invalid_rows(view, spec, table_of(replica.shard_id), INVALID_ROWS_MAX)
         except StateCorrupt:  # the engine has recorded it, so the replica will be repaired
             return
         self._invalid[replica] = applied, counts
 
 
-def _specs(options: TableOptions) -> tuple[IndexSpec, ...]:
-    return tuple(IndexSpec.of(definition) for definition in options.indexes if not definition.error)
+def _specs(replica: Replica, options: TableOptions) -> tuple[IndexSpec, ...]:
+    """ValueError for definitions that must not be logged, because this release would stop at them."""
+    tags = has_tags(table_of(replica.shard_id))
+    specs = tuple(IndexSpec.of(definition, has_tags=tags) for definition in options.indexes if not definition.error)
+    for spec in specs:
+        encoder_of(spec)
+    return specs
 
 
-def _unsupported(replica: Replica, level: int, specs: tuple[IndexSpec, ...]) -> str:
-    """Why these definitions must not be logged: they would stop a replica."""
-    if 0 <= level < INDEX_ENTRIES.level:
-        return f"a node of {replica.shard_id} runs a release without {INDEX_ENTRIES.name}: upgrade it"
-    try:
-        for spec in specs:
-            encoder_of(spec)
-    except ValueError as error:
-        return f"{error}: drop it, or upgrade the nodes of {replica.shard_id}"
-    return ""
+def _report(replica: Replica, index: ShardIndex) -> IndexReport:
+    report = IndexReport(group_id=replica.group, index_id=index.spec.id, rows=index.rows)
+    report.phase = IndexReport.Phase.Value(index.phase.name)
+    for entries in index.violations:
+        row_keys = [index.spec.key_of(entry) for entry in entries]
+        if len(entries) == 1:
+            report.invalid_keys.extend(row_keys)
+        else:
+            report.duplicates.add(value=index.spec.value_of(entries[0])[POSITION_AT:], keys=row_keys)
+    return report

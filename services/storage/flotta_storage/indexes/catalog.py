@@ -1,9 +1,9 @@
 """The catalog: a replicated row with the shard's secondary indexes and the progress of their builds. Pure.
 
 An *entry* is an empty row whose key is the index's prefix and a position (`native/src/kv/index`). Invariants:
-- Each stored row has one entry in each index, even if it is expired or foreign. While an index is FILLING, rows from
-  its cursor on may lack theirs.
-- Each row that an open part will write has a *pending entry*: its entry under `PENDING_ENTRY_PREFIX`.
+- Each stored row has its entries in each index, even if it is expired or foreign: one with the first extraction, and
+  any number with the second. While an index is FILLING, rows from its cursor on may lack theirs.
+- Each row that an open part will write has *pending entries*: its entries under `PENDING_ENTRY_PREFIX`.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
+from flotta_cluster.indexes.definitions import FIRST_EXTRACTION, SECOND_EXTRACTION, is_strict
 from flotta_native import IndexEncoder
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
 from flotta_replica.api import View
@@ -20,7 +21,8 @@ from flotta_replica.codec import decode_value, encode_value
 
 from flotta_storage.core import keys
 
-FORMAT: Final = 1
+FIRST_FORMAT: Final = 1
+SECOND_FORMAT: Final = 2  # while an index has the second extraction
 POSITION_AT: Final = len(keys.ENTRY_PREFIX) + 8
 INVALID: Final = b"!"  # begins the positions of rows that cannot be indexed
 FIRST_VALID: Final = b"-"
@@ -38,8 +40,16 @@ class IndexPhase(enum.IntEnum):
 
     FILLING = 0
     VERIFYING = 1
-    DUPLICATES = 2
+    DUPLICATES = 2  # or invalid rows, in a strict index
     READY = 3
+
+
+class SecondRules(NamedTuple):
+    """The options of an index with the second extraction."""
+
+    is_strict: bool = False
+    list_at: int | None = None  # the place of the list field
+    skips_queues: bool = False  # the table has tags, so its keys `!q{…` belong to queues
 
 
 class IndexSpec(NamedTuple):
@@ -49,11 +59,32 @@ class IndexSpec(NamedTuple):
     name: str
     unique: bool
     fields: tuple[tuple[str, int, bytes], ...]  # path, type, default part
+    rules: SecondRules | None = None  # None: the first extraction
 
     @classmethod
-    def of(cls, definition: IndexDefinition) -> IndexSpec:
+    def of(cls, definition: IndexDefinition, *, has_tags: bool = False) -> IndexSpec:
+        """ValueError for an extraction that this release lacks."""
         fields = tuple((field.path, field.type, field.default_part) for field in definition.fields)
-        return cls(definition.id, definition.name, definition.unique, fields)
+        spec = cls(definition.id, definition.name, definition.unique, fields)
+        if definition.extraction == FIRST_EXTRACTION:
+            return spec
+        if definition.extraction != SECOND_EXTRACTION:
+            raise ValueError(f"index {definition.name} is from a newer release")
+        list_at = next((place for place, field in enumerate(definition.fields) if field.is_list), None)
+        return spec._replace(rules=SecondRules(is_strict(definition), list_at, has_tags))
+
+    @property
+    def is_strict(self) -> bool:
+        """Whether invalid rows violate the index. A unique one with the first extraction refuses only new ones."""
+        return self.rules is not None and self.rules.is_strict
+
+    @property
+    def checks_writes(self) -> bool:
+        return self.unique or self.is_strict
+
+    @property
+    def has_list(self) -> bool:
+        return self.rules is not None and self.rules.list_at is not None
 
     @property
     def bounds(self) -> tuple[bytes, bytes]:
@@ -76,7 +107,10 @@ class IndexSpec(NamedTuple):
 @lru_cache(maxsize=4096)
 def encoder_of(spec: IndexSpec) -> IndexEncoder:
     """ValueError for a definition that this release cannot index."""
-    return IndexEncoder(entry_prefix(spec.id), spec.fields, spec.unique)
+    prefix = entry_prefix(spec.id)
+    if spec.rules is None:
+        return IndexEncoder(prefix, spec.fields, spec.unique)
+    return IndexEncoder.second(prefix, spec.fields, spec.unique, spec.rules.list_at, spec.rules.skips_queues)
 
 
 class ShardIndex(NamedTuple):
@@ -86,11 +120,11 @@ class ShardIndex(NamedTuple):
     cursor: bytes = b""  # the next row to index, or the next entry to verify
     checked_since: int = 0  # parts up to this revision were not checked against the complete index
     holder: bytes = b""  # the entry before the cursor that may share its value with later ones
-    duplicates: tuple[tuple[bytes, bytes], ...] = ()  # pairs of entries
+    violations: tuple[tuple[bytes, ...], ...] = ()  # each is two entries with one value, or the entry of an invalid row
 
     def filled(self, revision: int) -> ShardIndex:
         """The index with all its entries, and nothing verified yet."""
-        phase = IndexPhase.VERIFYING if self.spec.unique else IndexPhase.READY
+        phase = IndexPhase.VERIFYING if self.spec.checks_writes else IndexPhase.READY
         return ShardIndex(self.spec, phase, self.rows, checked_since=revision)
 
 
@@ -102,12 +136,15 @@ class IndexCatalog:
         self.indexes = tuple(indexes)
         self.specs = tuple(index.spec for index in self.indexes)
         self.unique = tuple(spec for spec in self.specs if spec.unique)
+        self.checking = tuple(spec for spec in self.specs if spec.checks_writes)
         self.by_id = {index.spec.id: index for index in self.indexes}
 
     def encode(self, changed: Iterable[ShardIndex] = ()) -> bytes:
         """The stored row, with these indexes replaced."""
         indexes = self.by_id | {index.spec.id: index for index in changed}
-        return encode_value([FORMAT, self.map_version, list(indexes.values())])
+        stored = [[_stored_spec(spec), *progress] for spec, *progress in indexes.values()]
+        row_format = SECOND_FORMAT if has_second_extraction(self.specs) else FIRST_FORMAT
+        return encode_value([row_format, self.map_version, stored])
 
     def entries(self, rows: Rows) -> list[bytes]:
         return [entry for spec in self.specs for entry in spec.entries(rows)]
@@ -127,14 +164,28 @@ def decode_catalog(row: bytes | None) -> IndexCatalog:
     if row is None:
         return IndexCatalog()
     row_format, map_version, indexes = _tuples(decode_value(row))
-    if row_format != FORMAT:
-        raise ValueError(f"an index catalog has format {row_format}, this build reads {FORMAT}")
-    decoded = (ShardIndex(IndexSpec(*spec), IndexPhase(phase), *progress) for spec, phase, *progress in indexes)
+    if row_format not in (FIRST_FORMAT, SECOND_FORMAT):
+        raise ValueError(f"an index catalog has format {row_format}, this build reads up to {SECOND_FORMAT}")
+    decoded = (ShardIndex(_decoded_spec(spec), IndexPhase(phase), *progress) for spec, phase, *progress in indexes)
     return IndexCatalog(map_version, decoded)
 
 
 def read_catalog(view: View) -> IndexCatalog:
     return decode_catalog(view.get(keys.INDEXES_KEY))
+
+
+def has_second_extraction(specs: Iterable[IndexSpec]) -> bool:
+    return any(spec.rules is not None for spec in specs)
+
+
+def _stored_spec(spec: IndexSpec) -> Sequence[Any]:
+    """Without absent rules, so that every release writes the same row for the first extraction."""
+    return spec[:-1] if spec.rules is None else spec
+
+
+def _decoded_spec(stored: Sequence[Any]) -> IndexSpec:
+    spec = IndexSpec(*stored)
+    return spec if spec.rules is None else spec._replace(rules=SecondRules(*spec.rules))
 
 
 def _tuples(value: Any) -> Any:

@@ -6,6 +6,10 @@ read, or changes one there, so a stuck transaction does not block every query.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import Final
+
+from flotta_cluster.queue_rows import QUEUE_PREFIX
 from flotta_proto.flotta.storage_pb2 import ScanPart, ScanRange
 from flotta_replica.api import View
 from flotta_replica.view import Row
@@ -21,9 +25,13 @@ from flotta_storage.indexes.catalog import (
     IndexCatalog,
     IndexPhase,
     IndexSpec,
+    encoder_of,
     entry_prefix,
 )
+from flotta_storage.indexes.invalid_rows import has_queue_entries
 from flotta_storage.scans.scan_cursor import STEP_BYTES, STEP_ROWS, Cursor
+
+_KEY_AT: Final = len(keys.DATA_PREFIX)
 
 
 def readable_index(catalog: IndexCatalog, scan: ScanRange) -> IndexSpec | None:
@@ -36,10 +44,15 @@ def entry_bounds(index_id: int, start: bytes, end: bytes) -> tuple[bytes, bytes]
     return prefix + (start or FIRST_VALID), prefix + (end or POSITIONS_END)
 
 
-def with_positions(block: bytes, positions: dict[bytes, bytes]) -> bytes:
-    """Replace the `keys` of a serialised `ScanPart` by their positions."""
+def with_positions(block: bytes, rows: Sequence[Row], positions: Sequence[bytes]) -> bytes:
+    """Replace the `keys` of a serialised `ScanPart` by their positions. The block has the first of those `rows` that
+    are visible, and `positions` has one for each of `rows`: with a list field, a row can occur several times."""
+    if not block:
+        return block
     part = ScanPart.FromString(block)
-    part.keys[:] = map(positions.__getitem__, part.keys[:])
+    taken = set(part.keys)
+    visible = [position for (row_key, _), position in zip(rows, positions, strict=True) if row_key[_KEY_AT:] in taken]
+    part.keys[:] = visible[: len(part.keys)]
     return part.SerializeToString()
 
 
@@ -60,12 +73,10 @@ class IndexCursor(Cursor):
         super().__init__(view, state, scan, group_time_ms, wall_ms)
         self._spec, self._checks_locks = spec, checks_locks
         self._low, self._high = entry_bounds(spec.id, scan.start, scan.end)
-        self._positions: dict[bytes, bytes] = {}  # by key, of the rows that may be returned
+        self._skips_queues = has_queue_entries(spec, state.table)
+        self._positions: list[bytes] = []  # of the rows of the present step
         self._last_entry = b""
         self._locked: list[bytes] = []  # entries
-
-    def serialised(self) -> bytes:
-        return with_positions(super().serialised(), self._positions)
 
     def locked_keys(self) -> list[bytes]:
         """Keys whose open parts may change this chunk, once it has ended."""
@@ -76,36 +87,48 @@ class IndexCursor(Cursor):
         return [self._spec.key_of(entry) for entry in self._locked + pending if low <= entry < high]
 
     def _next_rows(self) -> tuple[list[Row], bool]:
-        view, spec, scan = self._view, self._spec, self._scan
-        wanted = min(STEP_ROWS, scan.rows_max - self.part.count + 1)
-        entries = [entry for entry, _ in view.scan(self._low, self._high, reverse=scan.reverse, limit=wanted)]
-        rows, size = list[Row](), 0
-        if scan.count_only:
-            self._positions.clear()
+        wanted = min(STEP_ROWS, self._scan.rows_max - self.part.count + 1)
+        found = self._view.scan(self._low, self._high, reverse=self._scan.reverse, limit=wanted)
+        entries = [entry for entry, _ in found]
+        self._positions = []
+        rows: list[Row] = []
+        size = 0
         for start in range(0, len(entries), READ_AT_ONCE):
             if size > STEP_BYTES:
                 return rows, False
             batch = entries[start : start + READ_AT_ONCE]
-            user_keys = [spec.key_of(entry) for entry in batch]
-            row_keys = [keys.DATA_PREFIX + key for key in user_keys]
-            stored = list(zip(row_keys, view.multi_get(row_keys), strict=True))
-            current = spec.entries(stored)  # an entry outlives a row that was replaced while it was corrupt
-            for entry, key, (row_key, row) in zip(batch, user_keys, stored, strict=True):
-                if row is not None and entry in current:
-                    rows.append((row_key, row))
-                    self._positions[key] = entry[POSITION_AT:]
-                    size += len(row)
-            if self._checks_locks:
-                votes = writers_of(view, user_keys, self._group_time_ms)
-                self._locked += [entry for entry, vote in zip(batch, votes, strict=True) if vote]
             self._last_entry = batch[-1]
+            if self._skips_queues:
+                batch = [entry for entry in batch if not self._spec.key_of(entry).startswith(QUEUE_PREFIX)]
+            batch_rows = self._read_rows(batch)
+            rows += batch_rows
+            size += sum(len(row) for _, row in batch_rows)
         return rows, len(entries) < wanted
+
+    def _read_rows(self, entries: list[bytes]) -> list[Row]:
+        """Also notes their positions and locks."""
+        has_entry = encoder_of(self._spec).has_entry
+        user_keys = [self._spec.key_of(entry) for entry in entries]
+        row_keys = [keys.DATA_PREFIX + key for key in user_keys]
+        rows: list[Row] = []
+        for entry, row_key, row in zip(entries, row_keys, self._view.multi_get(row_keys), strict=True):
+            # An entry outlives a row that was replaced while it was corrupt.
+            if row is not None and has_entry(row_key, row, entry):
+                rows.append((row_key, row))
+                self._positions.append(entry[POSITION_AT:])
+        if self._checks_locks:
+            votes = writers_of(self._view, user_keys, self._group_time_ms)
+            self._locked += [entry for entry, vote in zip(entries, votes, strict=True) if vote]
+        return rows
+
+    def _positioned(self, block: bytes, rows: list[Row]) -> bytes:
+        return with_positions(block, rows, self._positions)
+
+    def _position_of(self, rows: list[Row], place: int) -> bytes:
+        return self._positions[place]
 
     def _advance(self, rows: list[Row]) -> None:
         super()._advance([(self._last_entry, b"")])
 
     def _position(self) -> bytes:
         return (self._high if self._scan.reverse else self._low)[POSITION_AT:]
-
-    def _end_before(self, key: bytes) -> None:
-        super()._end_before(self._positions[key])

@@ -1,7 +1,7 @@
 """Keeps index entries in step with rows, by wrapping the handlers of all commands. Pure.
 
 On a shard with indexes, a handler writes to a layer of its own. Its rows are compared with the previous ones, and the
-changed entries join the same engine write. If a unique index objects, the layer is dropped instead.
+changed entries join the same engine write. If a unique or strict index objects, the layer is dropped instead.
 
 Invariant: the result does not depend on how log entries are batched.
 """
@@ -25,7 +25,7 @@ from flotta_storage.core.write_runs import WriteResults
 from flotta_storage.deletion.clear_command import CLEAR, has_rows_outside
 from flotta_storage.indexes.catalog import IndexCatalog, IndexPhase, Rows, ShardIndex, decode_catalog, read_catalog
 from flotta_storage.indexes.refusals import REFUSALS
-from flotta_storage.indexes.uniqueness import find_obstacle, is_uncontended
+from flotta_storage.indexes.write_checks import find_obstacle, is_uncontended
 from flotta_storage.merge.merge_target import MERGE
 from flotta_storage.mirrors.mirror_command import MIRROR
 
@@ -52,7 +52,7 @@ def _apply(name: str, handler: VectorHandler, overlay: Overlay, commands: Sequen
     row = overlay.get(keys.INDEXES_KEY)
     if row is None or not (catalog := decode_catalog(row)).indexes:
         return handler(overlay, commands)
-    if catalog.unique or name in _DELETE_UNREAD:
+    if catalog.checking or name in _DELETE_UNREAD:
         return [_apply_run(name, handler, overlay, [command])[0] for command in commands]
     return _apply_run(name, handler, overlay, commands)
 
@@ -61,9 +61,9 @@ def _apply_run(name: str, handler: VectorHandler, overlay: Overlay, commands: Se
     catalog, layer, last = read_catalog(overlay), Layer(overlay), commands[-1]
     results = handler(layer, commands)
     rows, parts = _written(layer.written(), keys.DATA_PREFIX), _written(layer.written(), keys.PART_PREFIX)
-    if catalog.unique and name in REFUSALS:
+    if catalog.checking and name in REFUSALS:
         proposed = dict(_rows_of_part(parts[0][1]) if parts else rows)
-        if obstacle := find_obstacle(overlay, catalog.unique, proposed, last.now_ms):
+        if obstacle := find_obstacle(overlay, catalog.checking, proposed, last.now_ms):
             return [REFUSALS[name](overlay, last, obstacle)]
     changed = []
     if name in _ADD_UNCHECKED and (rows or name == MERGE):
@@ -88,11 +88,11 @@ def _apply_bulk(
         return made
     writes = dict.fromkeys(made.deletes) | dict(made.puts)
     rows, results = _written(writes, keys.DATA_PREFIX), made.results
-    if catalog.unique:
+    if catalog.checking:
         has_distinct_keys = isinstance(results, WriteResults) and len(rows) == len(results) - len(results.others)
         if not has_distinct_keys or decode_ledger(kept[keys.LEDGER_KEY]).parts:
             return None
-        if not is_uncontended(view, catalog.unique, rows, made.now_ms):
+        if not is_uncontended(view, catalog.checking, rows, made.now_ms):
             return None
     for entry, value in _entry_writes(catalog, view.multi_get, rows, _written(writes, keys.PART_PREFIX)).items():
         if value is None:

@@ -1,5 +1,5 @@
-"""The results of commands that a unique index has stopped. A violation is recorded under the request id; a lock is
-not. Pure."""
+"""The results of commands that a unique or strict index has stopped. A violation is recorded under the request id;
+a lock is not. Pure."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from flotta_storage.core.shard_state import Stage, read_state
 from flotta_storage.core.writes import WRITE, Write, WriteKind, WriteResult, decode_write
 from flotta_storage.cross_shard.home_commands import DECIDE
 from flotta_storage.cross_shard.part_commands import PREPARE
-from flotta_storage.indexes.uniqueness import UniqueObstacle
+from flotta_storage.indexes.write_checks import WriteObstacle
 from flotta_storage.txns.txn_command import (
     TXN,
     LoggedTxn,
@@ -31,7 +31,7 @@ from flotta_storage.txns.txn_command import (
 _Request = Write | LoggedTxn | CallDone | Decide
 
 
-def _refuse_write(overlay: Overlay, command: Command, obstacle: UniqueObstacle) -> WriteResult:
+def _refuse_write(overlay: Overlay, command: Command, obstacle: WriteObstacle) -> WriteResult:
     if obstacle.vote:
         return WriteResult(WriteKind.LOCKED, command.revision, obstacle.vote)
     result = WriteResult(WriteKind.VIOLATION, command.revision, violation=obstacle.violation)
@@ -39,19 +39,19 @@ def _refuse_write(overlay: Overlay, command: Command, obstacle: UniqueObstacle) 
     return result
 
 
-def _refuse_txn(overlay: Overlay, command: Command, obstacle: UniqueObstacle) -> TxnOutcome:
+def _refuse_txn(overlay: Overlay, command: Command, obstacle: WriteObstacle) -> TxnOutcome:
     return _outcome(overlay, command, obstacle, decode_txn(command.args))
 
 
-def _refuse_decide(overlay: Overlay, command: Command, obstacle: UniqueObstacle) -> TxnOutcome:
+def _refuse_decide(overlay: Overlay, command: Command, obstacle: WriteObstacle) -> TxnOutcome:
     return _outcome(overlay, command, obstacle, Decide.FromString(command.args))
 
 
-def _refuse_prepare(overlay: Overlay, command: Command, obstacle: UniqueObstacle) -> Verdict | TxnOutcome:
+def _refuse_prepare(overlay: Overlay, command: Command, obstacle: WriteObstacle) -> Verdict | TxnOutcome:
     return Verdict(kind=Verdict.STALE, is_locked=True) if obstacle.vote else _outcome(overlay, command, obstacle)
 
 
-def _refuse_calls(overlay: Overlay, command: Command, obstacle: UniqueObstacle) -> RoundOutcome:
+def _refuse_calls(overlay: Overlay, command: Command, obstacle: WriteObstacle) -> RoundOutcome:
     calls = CallRound.FromString(command.args)
     if obstacle.vote:
         return RoundOutcome(RoundKind.LOCKED, command.revision, vote=obstacle.vote)
@@ -60,7 +60,7 @@ def _refuse_calls(overlay: Overlay, command: Command, obstacle: UniqueObstacle) 
     return RoundOutcome(RoundKind.REFUSED, command.revision, ((0, _outcome(overlay, command, obstacle, *calls.done)),))
 
 
-def _outcome(overlay: Overlay, command: Command, obstacle: UniqueObstacle, *requests: _Request) -> TxnOutcome:
+def _outcome(overlay: Overlay, command: Command, obstacle: WriteObstacle, *requests: _Request) -> TxnOutcome:
     if obstacle.vote:
         return TxnOutcome(TxnKind.LOCKED, command.revision, vote=obstacle.vote)
     outcome = TxnOutcome(TxnKind.REFUSED, command.revision, obstacle.violation)
@@ -78,11 +78,11 @@ def _record(overlay: Overlay, command: Command, request: _Request, outcome: byte
             add_to_history(overlay, command.revision, [guard])
 
 
-REFUSALS: Final[dict[str, Callable[[Overlay, Command, UniqueObstacle], object]]] = {
+REFUSALS: Final[dict[str, Callable[[Overlay, Command, WriteObstacle], object]]] = {
     WRITE: _refuse_write,
     TXN: _refuse_txn,
     CALLS: _refuse_calls,
     PREPARE: _refuse_prepare,
     DECIDE: _refuse_decide,
 }
-"""The commands that unique indexes check."""
+"""The commands that unique and strict indexes check."""

@@ -17,7 +17,8 @@ from flotta_storage.core.ledger import Ledger, decode_ledger
 from flotta_storage.core.shard_state import ShardState, Stage, decode_state
 from flotta_storage.cross_shard.holds import LeaderHolds
 from flotta_storage.history.files import ReplicaFiles
-from flotta_storage.indexes.catalog import IndexCatalog, decode_catalog
+from flotta_storage.indexes.catalog import IndexCatalog, IndexSpec, decode_catalog
+from flotta_storage.indexes.invalid_rows import count_invalid_rows
 from flotta_storage.merge.merge_target import OpenMerge, decode_open_merge
 from flotta_storage.mirrors.mirror_progress import MirrorProgress, decode_progress
 from flotta_storage.split.open_splits import OpenSplit, decode_open_split, holds_shard
@@ -37,6 +38,7 @@ class Replica:
     reads: int = 0  # gets, scan pages and read transactions served here, for size reports
     holds: LeaderHolds = field(default_factory=LeaderHolds)
     renewed_ms: dict[bytes, int] = field(default_factory=dict)  # by attempt id: recovery counts a part's age from then
+    _without_invalid_rows: dict[int, int] = field(default_factory=dict)  # by index id: the applied index that had none
 
     def state(self) -> ShardState | None:
         """The shard's record as applied here; None while the replica is still empty."""
@@ -50,6 +52,19 @@ class Replica:
     def indexes(self) -> IndexCatalog:
         """The shard's secondary indexes, as applied here."""
         return decode_catalog(self.machine.kept_row(INDEXES_KEY))
+
+    def has_invalid_rows(self, spec: IndexSpec, table_id: str) -> bool:
+        """Whether the index lists any, as applied here. Every query asks, so an unchanged shard is not read again."""
+        applied = self.machine.applied_index()
+        if self._without_invalid_rows.get(spec.id) == applied:
+            return False
+        if count_invalid_rows(self.machine.view(), spec, table_id, limit=1):
+            return True
+        self._without_invalid_rows = {
+            index_id: index for index_id, index in self._without_invalid_rows.items() if index == applied
+        }
+        self._without_invalid_rows[spec.id] = applied
+        return False
 
     def unlocked_index(self) -> int:
         """A log index up to which no entry still holds a lock."""

@@ -22,7 +22,7 @@ from flotta_storage.replicas.replica_table import Replica
 
 def plan_of(link: int, replica: Replica, table: str, writes: Sequence[Operation], now_ms: int) -> AnswerPlan | None:
     """The plan for admitted writes, in order; None if the host may answer none. `now_ms`: the cluster's time."""
-    if replica.indexes().unique:
+    if replica.indexes().checking:
         return None
     calls = [
         write.call if write.kind == PUT and write.epoch and not (write.if_version_equals or write.if_not_exists) else 0

@@ -101,7 +101,7 @@ class FastPathControl:
             promoted_ms=promoted_ms,
             takes_txns=level >= TXN_ENTRIES.level,
             takes_parts=takes_parts,
-            has_unique_index=bool(replica.indexes().unique),
+            index_checks_writes=bool(replica.indexes().checking),
             time_ms=stamps.now_ms,
             stamp_ms=stamp_ms,
             value_bytes_max=value_bytes_max,

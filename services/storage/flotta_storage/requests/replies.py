@@ -14,6 +14,8 @@ from __future__ import annotations
 from typing import Any, Final
 
 from flotta_cluster.errors import DUPLICATE_PREFIX
+from flotta_cluster.indexes.definitions import LIST_ITEMS_MAX
+from flotta_cluster.indexes.values import PARTS_BYTES_MAX
 from flotta_cluster.requests.request_kinds import KINDS
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, REQUEST_ID_BYTES_MAX
 from flotta_consensus.api import Rejected, RejectReason, RoleChange, StateCorrupt, Unknown
@@ -87,14 +89,19 @@ def decided(request: Operation, message: str, *, spreads: bool, revision: int = 
 
 
 def violated(request: Operation, violation: bytes, revision: int) -> Reply:
-    """A unique index refused the write. `violation`: as in `UniqueObstacle`."""
+    """A unique or strict index refused the write. `violation`: as in `WriteObstacle`."""
     name = violation[1:].decode(errors="replace")
-    code, text = Status.PRECONDITION_FAILED, f"{DUPLICATE_PREFIX}'{name}'"
-    if violation[0] != StepFailure.DUPLICATE:
-        code = Status.INVALID_ARGUMENT
+    code = Status.INVALID_ARGUMENT
+    if violation[0] == StepFailure.DUPLICATE:
+        code = Status.PRECONDITION_FAILED
+        text = f"{DUPLICATE_PREFIX}'{name}'"
+    elif violation[0] == StepFailure.QUEUE_ROW:
+        text = f"a table with the unique index '{name}' cannot hold queues: use another table"
+    else:
         text = (
-            f"a row does not fit unique index '{name}': its value must be a JSON object whose indexed fields have "
-            "their declared types and at most 512 encoded bytes, and `$tag` needs a key with a tag"
+            f"a row does not fit index '{name}': its value must be a JSON object whose indexed fields have their "
+            f"declared types and at most {PARTS_BYTES_MAX} encoded bytes, with up to {LIST_ITEMS_MAX} items in a list; "
+            "in a unique index, `$tag` needs a key with a tag"
         )
     return _reply(request, code, text, revision=revision, decided=bool(request.request_id))
 

@@ -14,6 +14,7 @@ from itertools import chain, islice
 from typing import Final
 
 from flotta_cluster.hashing import hashed_parts
+from flotta_cluster.queue_rows import QUEUE_PREFIX
 from flotta_native import key_hashes, take_rows
 from flotta_proto.flotta.storage_pb2 import ANY, LINEARIZABLE, ReadGuarantee, ScanPart, ScanRange
 from flotta_replica.view import Row
@@ -25,6 +26,7 @@ from flotta_storage.core.rows import header_of
 from flotta_storage.core.shard_state import ShardState, Stage
 from flotta_storage.indexes.catalog import POSITION_AT, IndexSpec, encoder_of
 from flotta_storage.indexes.index_cursor import entry_bounds, readable_index, with_positions
+from flotta_storage.indexes.invalid_rows import has_queue_entries
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.scans.scan_cursor import SCAN_BYTES_MAX, STEP_BYTES, STEP_ROWS, end_of
 
@@ -59,7 +61,7 @@ class MergedCursor:
         self._locked: list[bytes] = []
         self.blocks: list[bytes] = []
         low, high, reverse = DATA_PREFIX + scan.start, end_of(scan), scan.reverse
-        self._positions: dict[bytes, bytes] = {}  # by key, in the order of an index
+        self._positions: list[bytes] = []  # in the order of an index: of the rows of the present step
         self._applied: dict[Replica, int] = {}
         spec = self._admit_index(replicas, guarantee) if scan.index_id else None
         if spec is not None:
@@ -93,6 +95,7 @@ class MergedCursor:
             self._rows = streams[0] if len(streams) == 1 else heapq.merge(*streams, reverse=reverse)
         if spec is not None:
             self._rows = _rows_of_entries(self._rows, spec, self._shards, first, self._positions)
+            self.part.has_invalid_rows = any(replica.has_invalid_rows(spec, first.table) for replica in replicas)
 
     def step(self, *, is_last: bool = False) -> bool:
         """Read some rows, and return whether the chunk has ended."""
@@ -100,6 +103,7 @@ class MergedCursor:
         for replica, index in self._applied.items():
             if replica.machine.applied_index() != index:
                 raise MergeDeclined("a shard has changed")
+        self._positions.clear()
         rows: list[Row] = []
         wanted = min(STEP_ROWS, scan.rows_max - part.count + 1)
         for row in islice(self._rows, wanted):
@@ -111,16 +115,16 @@ class MergedCursor:
         block, count, taken_bytes, end, has_ttl = take_rows(rows, _KEY_AT, (), 0, _END_OF_TIME_MS, *limits)
         if has_ttl:
             block, count, taken_bytes, end, _ = take_rows(rows, _KEY_AT, self._are_live(rows), 0, None, *limits)
-        self.blocks.append(with_positions(block, self._positions) if self._positions else block)
+        self.blocks.append(with_positions(block, rows, self._positions) if self._positions else block)
         part.count += count
         self._bytes_left -= taken_bytes
         rest = b""
         if end < len(rows):
-            rest = self._position(rows[end]) + (b"\x00" if scan.reverse else b"")
+            rest = self._position(rows, end) + (b"\x00" if scan.reverse else b"")
         elif len(rows) == wanted or size > STEP_BYTES:
             if not is_last:
                 return False
-            rest = self._position(rows[-1]) + (b"" if scan.reverse else b"\x00")
+            rest = self._position(rows, -1) + (b"" if scan.reverse else b"\x00")
         if rest and not self._is_ordered:
             raise MergeDeclined("the count is too long")
         for key in self._locked:
@@ -129,8 +133,8 @@ class MergedCursor:
         part.rest = rest
         return True
 
-    def _position(self, row: Row) -> bytes:
-        return self._positions.get(key := row[0][_KEY_AT:], key)
+    def _position(self, rows: list[Row], place: int) -> bytes:
+        return self._positions[place] if self._positions else rows[place][0][_KEY_AT:]
 
     def _admit_index(self, replicas: Sequence[Replica], guarantee: ReadGuarantee.ValueType) -> IndexSpec | None:
         for replica in replicas:
@@ -160,18 +164,22 @@ def _rows_of_entries(
     spec: IndexSpec,
     shards: dict[int, tuple[Replica, int]],
     first: ShardState,
-    positions: dict[bytes, bytes],
+    positions: list[bytes],
 ) -> Iterator[Row]:
     """Adds the position of each row to `positions`."""
-    entries_of, count = encoder_of(spec).entries, first.shard_count
+    has_entry = encoder_of(spec).has_entry
+    count = first.shard_count
+    may_meet_jobs = has_queue_entries(spec, first.table)
     for entry, _ in entries:
         key = spec.key_of(entry)
+        if may_meet_jobs and key.startswith(QUEUE_PREFIX):
+            raise MergeDeclined("the rows of a queue have to be skipped")
         index = key_hashes(hashed_parts(first.table, (key,)))[0] % count if len(shards) > 1 else first.shard_index
         row_key = DATA_PREFIX + key
         row = shards[index][0].machine.view().get(row_key) if index in shards else None
-        if row is None or entries_of([(row_key, row)]) != [entry]:
+        if row is None or not has_entry(row_key, row, entry):
             raise MergeDeclined("an entry is stale")
-        positions[key] = entry[POSITION_AT:]
+        positions.append(entry[POSITION_AT:])
         yield row_key, row
 
 

@@ -86,13 +86,13 @@ class Cursor:
             scan.keys_only,
             scan.count_only,
         )
-        self._blocks.append(block)
+        self._blocks.append(self._positioned(block, rows))
         part.count += count
         self._bytes_left -= size
         if self.overdue:
             self.ended = True
         elif end < len(rows):
-            self._end_before(rows[end][0][_KEY_AT:])
+            self._end_before(self._position_of(rows, end))
         else:
             self.ended = through
             self._advance(rows)
@@ -131,6 +131,13 @@ class Cursor:
             if size > STEP_BYTES:
                 return rows, False
         return rows, len(rows) < wanted
+
+    def _positioned(self, block: bytes, rows: list[Row]) -> bytes:
+        """The block with the positions of its rows, which in this order are their keys."""
+        return block
+
+    def _position_of(self, rows: list[Row], place: int) -> bytes:
+        return rows[place][0][_KEY_AT:]
 
     def _advance(self, rows: list[Row]) -> None:
         if rows and self._scan.reverse:

@@ -28,6 +28,7 @@ from flotta_storage.core.limits import Refusal
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.indexes.catalog import read_catalog
 from flotta_storage.indexes.index_cursor import IndexCursor, entry_bounds, readable_index
+from flotta_storage.indexes.invalid_rows import count_invalid_rows
 from flotta_storage.reads.guarantees import STRONG, Demand, ReadConsistency
 from flotta_storage.reads.turn_reads import Later, demand_of
 from flotta_storage.replicas.replica_table import Replica
@@ -217,6 +218,7 @@ class ShardScanner:
             cursor = Cursor(view, state, wanted, now_ms, scan.wall_ms)
         elif spec := readable_index(replica.indexes(), wanted):
             cursor = IndexCursor(view, state, spec, wanted, now_ms, scan.wall_ms, checks_locks=checks_locks)
+            cursor.part.has_invalid_rows = replica.has_invalid_rows(spec, state.table)
         else:
             self._answer(scan, replies.unavailable(request, f"the index is not built yet in {replica.shard_id}"))
             return None
@@ -232,6 +234,7 @@ class ShardScanner:
             self._answer(scan, replies.refused(scan.request, refusal))
             return None
         cursor = scan.cursor = IndexCursor(kept.frozen, kept.state, spec, wanted, kept.time_ms, checks_locks=has_locks)
+        cursor.part.has_invalid_rows = bool(count_invalid_rows(kept.frozen, spec, kept.state.table, limit=1))
         cursor.part.revision, cursor.part.guarantee = kept.revision, ANY
         return cursor
 

@@ -12,6 +12,7 @@ from flotta_storage.requests.hints import Hints
 from flotta_storage.txns.txn_command import TxnKind, TxnOutcome
 from flotta_storage.txns.txn_steps import (
     ANSWER_BYTES_MAX,
+    INDEX_FAILURES,
     KEPT_ANSWER_BYTES_MAX,
     READ_BYTES_MAX,
     REWRITTEN_BYTES_MAX,
@@ -33,7 +34,7 @@ def txn_reply(request: Operation, outcome: TxnOutcome, hints: Hints, now_ms: int
         return replies.untimely(request, group_ms)
     if outcome.kind is TxnKind.LOCKED:
         return replies.locked(request)
-    if outcome.kind is TxnKind.REFUSED and outcome.encoded[0] in (StepFailure.DUPLICATE, StepFailure.UNINDEXABLE):
+    if outcome.kind is TxnKind.REFUSED and outcome.encoded[0] in INDEX_FAILURES:
         return replies.violated(request, outcome.encoded, outcome.revision)
     reply = Reply(
         call=request.call,

@@ -39,8 +39,12 @@ class StepFailure(enum.IntEnum):
     TOO_GREAT = 2
     TOO_MUCH_READ = 3
     ANSWER_TOO_LARGE = 4
-    DUPLICATE = 5  # these two are followed by the name of a unique index, not by a key
+    DUPLICATE = 5  # these three are followed by the name of an index, not by a key
     UNINDEXABLE = 6
+    QUEUE_ROW = 7
+
+
+INDEX_FAILURES: Final = (StepFailure.DUPLICATE, StepFailure.UNINDEXABLE, StepFailure.QUEUE_ROW)
 
 
 class StepRefused(Exception):

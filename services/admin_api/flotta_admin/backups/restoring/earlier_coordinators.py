@@ -6,10 +6,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from flotta_backup.restore_plan import Target
+from flotta_backup.restore_plan import Target, saved_indexes
 from flotta_cluster.errors import AlreadyExists, PreconditionFailed
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.requests.request_kinds import INDEX_ENTRIES
+from flotta_cluster.indexes.definitions import needs_second_extraction
+from flotta_cluster.requests.request_kinds import EXTENDED_INDEX_ENTRIES, INDEX_ENTRIES
 from flotta_cluster.table_options import (
     FIRST_LEVEL,
     OPTIONS,
@@ -45,7 +46,9 @@ def check_possible(wanted: Sequence[Target], state: ClusterState) -> None:
 def check_options(wanted: Sequence[Target], reported: pb.ListUnfinishedResponse) -> None:
     """PreconditionFailed if a table has an option that some coordinator would ignore."""
     kept = {"grow": reported.keeps_grow, "leader_zone": reported.keeps_leader_zone}
-    levels = {name: option.level for name, option in OPTIONS.items()} | {"indexes": INDEX_ENTRIES.level}
+    levels = {name: option.level for name, option in OPTIONS.items()}
+    indexes = (index for target in wanted for index in saved_indexes(target.saved))
+    levels["indexes"] = (EXTENDED_INDEX_ENTRIES if needs_second_extraction(indexes) else INDEX_ENTRIES).level
     for name, level in levels.items():
         tables = [target.saved.name for target in wanted if target.saved.options.get(name)]
         if tables and level > max(reported.level, FIRST_LEVEL) and not kept.get(name):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from flotta_coordinator.core.codec import later
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.indexes.records import TableIndexSpec
 
@@ -22,11 +23,12 @@ class DropIndex(ClusterCommand):
 
 @dataclass(frozen=True, slots=True)
 class FinishIndex(ClusterCommand):
-    """All shards have built the index, or with `error`, one has found duplicates."""
+    """All shards have built the index, or with `error`, one has found rows that violate it."""
 
     table_id: str
     index_id: int
     error: str = ""
+    error_kind: int = later(0)  # as in `IndexRecord`
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,7 +15,7 @@ from flotta_cluster.namespaces import is_of_namespace
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.index_commands import CreateIndex, DropIndex, FinishIndex, MirrorIndexes
 from flotta_coordinator.core.draft import Draft
-from flotta_coordinator.core.indexes.records import IndexRecord, TableIndexSpec
+from flotta_coordinator.core.indexes.records import VIOLATIONS, IndexRecord, TableIndexSpec
 from flotta_coordinator.core.operations.operations import running
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import OperationKind, Promotion, Table
@@ -60,10 +60,12 @@ def finish_index(draft: Draft, command: FinishIndex) -> Applied:
     index = next((index for index in table.indexes if index.id == command.index_id and index.is_building), None)
     if index is None:
         return draft.finish("the index is no longer being built")
-    finished = replace(index, ready=not command.error, error=command.error)
+    finished = replace(index, ready=not command.error, error=command.error, error_kind=command.error_kind)
     draft.put_table(_with(table, (finished if other is index else other for other in table.indexes)))
-    kind, outcome = ("index-failed", "failed, because of duplicates") if command.error else ("index-ready", "is ready")
-    return _decided(draft, table, kind, f"index {index.spec.name} of {table.name} {outcome}")
+    name = f"index {index.spec.name} of {table.name}"
+    if command.error:
+        return _decided(draft, table, "index-failed", f"{name} failed, because of {VIOLATIONS[command.error_kind]}")
+    return _decided(draft, table, "index-ready", f"{name} is ready")
 
 
 def mirror_indexes(draft: Draft, command: MirrorIndexes) -> Applied:

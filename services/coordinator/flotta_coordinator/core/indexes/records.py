@@ -3,8 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Final
 
-from flotta_cluster.indexes.definitions import TAG
+from flotta_cluster.indexes.definitions import FIRST_EXTRACTION, TAG
+from flotta_proto.flotta.indexes_pb2 import IndexStatus
+
+from flotta_coordinator.core.codec import later
+
+VIOLATIONS: Final[dict[int, str]] = {IndexStatus.DUPLICATES: "duplicates", IndexStatus.INVALID_ROWS: "invalid rows"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -12,6 +18,7 @@ class IndexedField:
     path: str
     type: int  # a kvdb.coordinator.IndexField.Type
     default_part: str = ""
+    is_list: bool = later(False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,6 +28,12 @@ class TableIndexSpec:
     name: str
     fields: tuple[IndexedField, ...]
     unique: bool = False
+    strict: bool = later(False)
+    extraction: int = later(FIRST_EXTRACTION)
+
+    @property
+    def checks_writes(self) -> bool:
+        return self.unique or self.strict
 
     @property
     def needs_one_shard(self) -> bool:
@@ -32,9 +45,10 @@ class TableIndexSpec:
 class IndexRecord:
     id: int
     spec: TableIndexSpec
-    inherited: bool = False  # from a backup, a source or a replaced table; duplicates are reported, but do not fail it
+    inherited: bool = False  # from a backup, a source or a replaced table; violations are reported, but do not fail it
     ready: bool = False
     error: str = ""  # why the build failed. It may name keys, so only readers of the table get it
+    error_kind: int = later(0)  # a flotta.indexes.v1.IndexStatus.ErrorKind
 
     @property
     def is_building(self) -> bool:

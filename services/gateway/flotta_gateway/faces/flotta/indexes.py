@@ -9,13 +9,14 @@ from typing import Any
 
 from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed, ServiceError, Unavailable, Unfinished
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.indexes.definitions import check_index_name
+from flotta_cluster.indexes.definitions import check_index_name, is_extended
 from flotta_cluster.indexes.queries import range_of
 from flotta_cluster.permissions import Right
 from flotta_proto.flotta import indexes_pb2 as pb
 from flotta_proto.flotta.indexes_pb2_grpc import IndexesServicer, IndexesStub, IndexQueriesServicer
 from flotta_proto.flotta.kv_pb2 import ScanResponse
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
+from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta_gateway.dispatch.node_call import status_after
 from flotta_gateway.face_context import FaceContext
@@ -29,11 +30,14 @@ class FlottaIndexesService(CoordinatorProxy, IndexesServicer):
 
     async def Create(self, request: pb.CreateIndexRequest, context: Any) -> Any:
         await self._authorize_change(request, context)
-        return await self._ask("Create", request, context)
+        return await self._ask("CreateExtended" if is_extended(request.index) else "Create", request, context)
+
+    async def CreateExtended(self, request: pb.CreateIndexRequest, context: Any) -> Any:
+        return await self.Create(request, context)
 
     async def Drop(self, request: pb.DropIndexRequest, context: Any) -> Any:
         listed = await self._authorize_change(request, context)
-        ids = {status.index.name: status.index.id for status in listed.indexes}
+        ids = {status.index.name: status.index.id for status in (*listed.indexes, *listed.extended_indexes)}
         request.index_id = request.index_id or ids.get(request.name, 0)  # the call below may be retried
         response, scanner = await self._ask("Drop", request, context), self._gateway.scanner
         deadline_ms = self._gateway.deadline_ms(context)
@@ -90,6 +94,8 @@ class IndexQueriesService(IndexQueriesServicer):
             return ScanResponse(status=status_after(error))
         scan.page_token = scan.page_token.removeprefix(token_head)
         response = await page(self._gateway, scan, context, table, source, index_id=index.id, tag=tag)
+        if response.status.code == Status.OK:
+            response.index_definition = index.SerializeToString()
         if response.next_page_token:
             response.next_page_token = token_head + response.next_page_token
         return response

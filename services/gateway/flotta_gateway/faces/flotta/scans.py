@@ -133,6 +133,7 @@ async def _response(request: ScanRequest, found: ScanPage) -> ScanResponse:
     table_id = next((table_of(part.shard_id) for part in found.parts), DEFAULT_TABLE)
     token = token_of(request, found.rest, table_id)
     response = ScanResponse(status=Status(code=Status.OK), count=found.count, next_page_token=token)
+    response.has_invalid_rows = any(part.has_invalid_rows for part in found.parts)
     for part in found.parts:
         guarantee = cast("ServedGuarantee.ValueType", part.guarantee)
         response.shards.append(ShardRead(shard_id=part.shard_id, revision=part.revision, guarantee=guarantee))

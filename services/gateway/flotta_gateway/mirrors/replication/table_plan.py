@@ -16,6 +16,7 @@ from flotta_proto.flotta.mirror_pb2 import DescribeResponse, SourceTable
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition, MirrorOf
 
 from flotta_gateway.dispatch.shard_calls import PinnedTable
+from flotta_gateway.mirrors.mirrored_indexes import offered_indexes
 
 DROP_AFTER_MS: Final = 300_000
 """So long a mirror that clients use outlives its source, because that may have been dropped by mistake. An operator who
@@ -150,7 +151,8 @@ def new_indexes(mirror: LocalMirror, there: SourceTables) -> Sequence[IndexDefin
     source = there.by_id.get(mirror.of.table_id)
     if source is None or not source.HasField("indexes") or source.num_shards != mirror.num_shards or mirror.is_changing:
         return None
-    return None if tuple(source.indexes.definitions) == mirror.indexes else source.indexes.definitions
+    indexes = offered_indexes(source.indexes)
+    return None if tuple(indexes) == mirror.indexes else indexes
 
 
 def replacement_of(mirror: LocalMirror, there: SourceTables) -> Renewal | None:

@@ -10,7 +10,6 @@ from typing import Any, Final
 
 from flotta_cluster.cluster_ids import wrong_cluster_reason
 from flotta_cluster.errors import InvalidArgument, OtherCluster, ServiceError, Unavailable
-from flotta_cluster.indexes.definitions import definitions_of
 from flotta_cluster.namespaces import is_restore_table
 from flotta_cluster.permissions import Right
 from flotta_cluster.retry import failure_of_error
@@ -19,6 +18,7 @@ from flotta_proto.flotta import mirror_pb2 as pb
 from flotta_proto.flotta.mirror_pb2_grpc import SourcesServicer
 
 from flotta_gateway.face_context import FaceContext
+from flotta_gateway.mirrors.mirrored_indexes import offer_indexes
 from flotta_gateway.mirrors.source.requests import SourceRequests, reply_of
 
 TABLE_NUMBER_MIN: Final = 10_000  # a table's number is the sum of this and the number of its first Raft group
@@ -93,7 +93,7 @@ def source_tables(current: ShardMap, caller_id: str = "") -> Iterator[pb.SourceT
 
 
 def _described(name: str, table: TableRoutes, caller_id: str) -> pb.SourceTable:
-    indexes = pb.SourceIndexes(definitions=definitions_of(table.options))
+    indexes = offer_indexes(table.options)
     source = pb.SourceTable(name=name, table_id=table.table_id, num_shards=table.num_shards, indexes=indexes)
     if table.options is not None and caller_id:
         source.moved_to_caller = table.options.moved_to == caller_id
