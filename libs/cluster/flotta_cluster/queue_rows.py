@@ -38,6 +38,7 @@ MARKER_BYTES_MAX: Final = 4_096
 TAKE_JOBS_MAX: Final = 1_000
 TAKE_BYTES: Final = 1 << 20  # the job that brings the bodies of a take to this size is its last
 BODY_BYTES_MAX: Final = 8 << 20
+LEASE_ENDED: Final = "its consumer's lease ended"  # the error of an abandoned job
 
 JOB_ID_CHARS: Final = 32
 JOB_ID: Final = re.compile(r"[0-9a-f]{32}")

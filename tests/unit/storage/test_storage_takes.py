@@ -15,13 +15,14 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_replica.codec import command_encoder, decode_value
 from flotta_replica.dedup import row_key
 from flotta_storage.core import keys
+from flotta_storage.core.key_locks import Footprint
 from flotta_storage.core.limits import Limits
 from flotta_storage.core.rows import value_of
 from flotta_storage.cross_shard.holds import WritePause
 from flotta_storage.indexes.build_commands import build_payload, define_payload
 from flotta_storage.indexes.catalog import IndexSpec
 from flotta_storage.merge.merge_source import START_HISTORY
-from flotta_storage.queues import take_plan, take_requests
+from flotta_storage.queues import delay_backlog, queue_rounds, take_plan, take_requests
 from flotta_storage.requests.connection import Connection
 from flotta_storage.txns.txn_command import txn_payload
 from handler_setup import Setup, Silent
@@ -49,8 +50,9 @@ class QueueNode(Setup):
     def txn(self, *steps):
         return txn_payload(self.clock.wall_ms(), 0, MAIL.prefix, "", Txn(success=steps).SerializeToString())
 
-    def prepare(self, *steps):
-        part = cross.Prepare(attempt={"id": bytes(16), "home_group": 7}, group=100, epoch=1, txn={"success": steps})
+    def prepare(self, *steps, compares=()):
+        txn = Txn(compares=compares, success=steps)
+        part = cross.Prepare(attempt={"id": bytes(16), "home_group": 7}, group=100, epoch=1, txn=txn)
         return command_encoder("kv.prepare", 1)(self.clock.wall_ms(), part.SerializeToString())
 
     def finish(self, *votes):
@@ -407,3 +409,102 @@ async def test_invalid_and_excess_takes_are_refused(node, monkeypatch):
     assert node.run(pb.Operation(kind=pb.TAKE, value=b"\xff"))[0].message == "take is malformed"
     monkeypatch.setattr(take_requests, "TAKES_MAX", 1)
     assert not node.park() and node.park("b")[0].code == Status.RATE_LIMITED
+
+
+@pytest.fixture
+def small_plans(monkeypatch):
+    monkeypatch.setattr(take_plan, "UPKEEP_MOVES_MAX", 4)
+    monkeypatch.setattr(delay_backlog, "SURVEY_ROWS", 20)
+    monkeypatch.setattr(delay_backlog, "LISTED_MAX", 6)
+
+
+def unsorted(node):
+    return node.rows(MAIL.waiting() + b"0" * 16)
+
+
+def slow_down_entries(node, entry_ms):
+    """Each entry then commits in a timer."""
+    propose = node.groups.propose_many_with
+
+    def propose_later(*arguments):
+        node.due.append((node.groups.now_ms() + entry_ms, lambda: propose(*arguments)))
+
+    node.groups.propose_many_with = propose_later
+
+
+@pytest.mark.usefixtures("small_plans")
+@pytest.mark.parametrize("due_count", [1, 30])
+async def test_due_jobs_behind_a_backlog_keep_their_place(node, due_count):
+    due = [job(number) for number in range(500, 500 + due_count)]
+    node.commit(*enqueue(*map(job, range(200)), delay_ms=86_400_000), *enqueue(job(999)))
+    node.commit(*enqueue(*due, delay_ms=5))
+    node.wait(5)
+    assert ids(node.poll(jobs_max=100)) == [*due, job(999)]
+    assert not unsorted(node), "the backlog moves on without a take"
+
+
+@pytest.mark.usefixtures("small_plans")
+async def test_retry_during_a_backlog_needs_no_second_survey(node):
+    node.commit(*enqueue(*map(job, range(200)), delay_ms=86_400_000), *enqueue(job(501), job(502)))
+    slow_down_entries(node, 10)
+    first = node.poll(jobs_max=1)
+    node.wait(120)
+    assert ids(first) == [job(501)]
+    retry = Txn(success=[delete(MAIL.held("a", job(501))), put(MAIL.waiting(job(501)), marker(delay_ms=20))])
+    node.handler.handle(
+        [pb.Operation(kind=pb.TXN, shard_id="shard-0", key=MAIL.prefix, value=retry.SerializeToString())], node.into([])
+    )
+    node.wait(30)
+    second = node.poll(jobs_max=1)
+    node.wait(20)
+    assert ids(second) == [job(501)]
+    assert len(unsorted(node)) > 100
+    node.wait(1_000)
+    assert not unsorted(node)
+
+
+@pytest.mark.usefixtures("small_plans")
+@pytest.mark.parametrize("place", [lambda job_id: MAIL.waiting(job_id, 1), lambda job_id: MAIL.held("gone", job_id)])
+async def test_priority_holds_among_more_jobs_than_one_entry_releases(node, place):
+    node.commit(*(step for n in range(30) for step in (put(MAIL.body(job(n))), put(place(job(n)), marker()))))
+    last = MAIL.waiting(job(99, 5), 2) if place(job(0)).startswith(MAIL.waiting()) else MAIL.held("lost", job(99, 5))
+    node.commit(put(MAIL.body(job(99, 5))), put(last, marker()))
+    assert ids(node.poll(jobs_max=1)) == [job(99, 5)]
+
+
+@pytest.mark.usefixtures("small_plans")
+async def test_takes_resume_while_a_long_backlog_moves(node):
+    node.commit(*enqueue(*map(job, range(400)), delay_ms=86_400_000), *enqueue(job(500)))
+    node.commit(*enqueue(job(501), delay_ms=1))
+    slow_down_entries(node, 500)
+    first = node.poll()
+    node.wait(queue_rounds.CATCH_UP_MS + 500)
+    assert ids(first) == [job(500)]
+    second = node.poll()
+    node.wait(5_000)
+    assert not second, "a poll must not end while a due job may be unmoved"
+    node.wait(2_000)
+    assert ids(second) == [job(501)]
+    node.wait(60_000)
+    assert not unsorted(node)
+
+
+@pytest.mark.usefixtures("small_plans")
+async def test_poll_that_cannot_catch_up_is_refused(node):
+    node.commit(*enqueue(*map(job, range(400)), delay_ms=86_400_000))
+    slow_down_entries(node, 10_000)
+    polled = node.poll()
+    node.wait(60_000)
+    assert [reply.code for reply in polled] == [Status.RATE_LIMITED]
+    node.takes.close()
+    node.wait(10_000)
+
+
+async def test_take_claims_a_deduplication_row_that_transactions_share(node):
+    node.commit(*enqueue(job(1), dedup=b"k"), put(MAIL.dedup(b"k"), job(1).encode()))
+    vote = node.log(node.prepare(put(b"{mail}order"), compares=[{"key": MAIL.dedup(b"k")}])).vote
+    parked = node.park()
+    assert not parked
+    assert node.shards.parking.is_claimed(node.replica, Footprint([MAIL.dedup(b"k")]), 0)
+    node.finish(vote)
+    assert ids(parked) == [job(1)]

@@ -3,6 +3,8 @@
 Invariants:
 - A queue has one entry in flight at most, so two plans do not choose the same job.
 - A take returns no jobs only if it was superseded, after a plan that followed its read barrier, or at `latest_ms`.
+  It never does while plans are *behind*, that is, while due jobs may be unmoved.
+- Grants wait until plans have caught up, so that due jobs keep their priority, but for `CATCH_UP_MS` at most.
 - A round that finds nothing to move logs nothing.
 """
 
@@ -22,7 +24,7 @@ from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_replica.dedup import decode_record, row_key
 
 from flotta_storage.core.dedup import records_of
-from flotta_storage.core.key_locks import first_unreadable
+from flotta_storage.core.key_locks import Footprint, first_unreadable
 from flotta_storage.core.rows import header_of
 from flotta_storage.queues.take_command import TAKE_FINGERPRINT, take_payload
 from flotta_storage.queues.take_plan import QueueAlarms, TakePlan, held_jobs, live_row
@@ -34,7 +36,14 @@ from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, recorded_outcom
 from flotta_storage.txns.txn_replies import txn_reply
 
 PAUSED_MS: Final = 10  # between rounds while the shard's writes are paused, or replies fill the node's budget
+CATCH_UP_MS: Final = 3_000
+CLAIM_MS: Final = 1_000  # how long new transactions yield while a take waits for a deduplication row
 _LEASE_LOST: Final = TakeResponse(lease_lost=True).SerializeToString()
+
+
+def queue_time_ms(shards: ShardAccess, replica: Replica) -> int:
+    """The time by which a shard's jobs are due. A stamp alone may be behind group time."""
+    return max(shards.stamps.of(replica), replica.machine.group_time_ms())
 
 
 @dataclass(slots=True, eq=False)
@@ -46,6 +55,7 @@ class ParkedTake:
     jobs_max: int
     until_ms: int  # the end of its wait
     latest_ms: int  # the same while jobs may be about to become ready
+    deadline_ms: int  # the same while plans are behind
 
 
 class QueueRounds:
@@ -66,6 +76,8 @@ class QueueRounds:
         self._arrived: list[ParkedTake] = []
         self._expires_ms = math.inf  # no wait ends earlier
         self._has_news = True
+        self._behind_since_ms: int | None = None
+        self._has_claim = False
         self.replica = replica
         self.keys = QueueKeys(name)
         self.parked: dict[str, ParkedTake] = {}  # by consumer
@@ -79,6 +91,8 @@ class QueueRounds:
 
     def row_changed(self, key: bytes, row: bytes | None) -> None:
         """`key`: without the queue's prefix."""
+        if self._alarms.backlog is not None and key.startswith(b"w/"):
+            self._alarms.backlog.row_changed(self.keys.prefix + key, row)
         if key.startswith(b"c/"):
             if row is None and (take := self.parked.pop(key[2:].decode("latin-1"), None)):
                 self._arrived.insert(0, take)
@@ -114,15 +128,15 @@ class QueueRounds:
         while self._arrived:  # a take stays listed while its rows are read, which may fail
             self._park(self._arrived[0], table)
             del self._arrived[0]
-        if not self.parked:
+        if not self.parked and not self._has_backlog():
             return math.inf
         self.used_ms = now_ms
         if self.replica.holds.pause is not None or shards.budget.full:
             self._end_waits(now_ms, is_settled=False)
             return PAUSED_MS
         if self.is_blocked:
-            self._alarms = QueueAlarms()
-        stamp_ms = max(shards.stamps.of(self.replica), self.replica.machine.group_time_ms())
+            self._alarms = QueueAlarms(backlog=self._alarms.backlog)
+        stamp_ms = queue_time_ms(shards, self.replica)
         alarms = self._alarms
         has_proposed = (self._has_news or min(alarms.waiting_ms, alarms.held_ms) <= stamp_ms) and self._plan(stamp_ms)
         if now_ms >= self._expires_ms:
@@ -131,6 +145,10 @@ class QueueRounds:
             return math.inf
         ends_in_ms = self._expires_ms - now_ms if self._expires_ms > now_ms else PAUSED_MS
         return min(ends_in_ms, alarms.waiting_ms - stamp_ms, alarms.held_ms - stamp_ms)
+
+    def _has_backlog(self) -> bool:
+        """A backlog keeps moving without takes, so that it is gone when a busy consumer returns."""
+        return self._alarms.backlog is not None or self._behind_since_ms is not None
 
     def _park(self, take: ParkedTake, table: str) -> None:
         request, view = take.request, self.replica.machine.view()
@@ -153,14 +171,14 @@ class QueueRounds:
         """Propose an entry, if there is anything to move."""
         shards, replica = self._shards, self.replica
         plan = TakePlan(replica.machine.view(), replica.ledger(), self.keys, self._alarms, stamp_ms)
-        granted = []
-        for take in self.parked.values():
-            if not plan.has_jobs:
-                break
-            request_id = take.request.request_id.encode()
-            if not is_disconnected(take.answer) and plan.grant(take.consumer, request_id, take.jobs_max):
-                granted.append(take)
+        if not plan.is_behind:
+            self._behind_since_ms = None
+        elif self._behind_since_ms is None:
+            self._behind_since_ms = shards.groups.now_ms()
+        granted = self._grant(plan)
         plan.close()
+        if plan.locked_dedup and not self._has_claim:
+            self._claim(plan.locked_dedup)
         self.is_blocked = plan.has_skipped
         self._has_news = self.is_proposing = bool(plan.entry.upkeep or granted)
         if not self.is_proposing:
@@ -171,6 +189,29 @@ class QueueRounds:
         done = partial(self._decided, granted)
         shards.groups.propose_many_with(replica.group, [payload], done, shards.deadlines.default_ms)
         return True
+
+    def _grant(self, plan: TakePlan) -> list[ParkedTake]:
+        now_ms = self._shards.groups.now_ms()
+        is_catching_up = self._behind_since_ms is not None and now_ms < self._behind_since_ms + CATCH_UP_MS
+        granted = []
+        for take in self.parked.values():
+            if not plan.has_jobs:
+                break
+            if is_disconnected(take.answer) or (is_catching_up and now_ms < take.deadline_ms):
+                continue
+            if plan.grant(take.consumer, take.request.request_id.encode(), take.jobs_max):
+                granted.append(take)
+        return granted
+
+    def _claim(self, dedup_row: bytes) -> None:
+        """Transactions that drop a duplicate share a lock on its row. If they overlap, it never ends by itself."""
+        until_ms = self._shards.groups.now_ms() + CLAIM_MS
+        self._has_claim = True
+        self._shards.parking.until_unlocked(self.replica, Footprint(writes=[dedup_row]), until_ms, self._claim_ended)
+
+    def _claim_ended(self, vote: int) -> None:
+        """The end of a lock wakes the queue by itself."""
+        self._has_claim = False
 
     def _decided(self, granted: Sequence[ParkedTake], outcomes: list[Outcome]) -> None:
         shards, (outcome,) = self._shards, outcomes
@@ -189,6 +230,8 @@ class QueueRounds:
             for take in (*granted, *self.parked.values()):
                 self._reply(take, replies.without_result(take.request, outcome, shards.hints))
             self.parked.clear()
+            self._alarms = QueueAlarms()
+            self._behind_since_ms = None
         self._wake(self)
 
     def _reply_to(self, take: ParkedTake, outcome: TxnOutcome, now_ms: int) -> Reply:
@@ -210,6 +253,9 @@ class QueueRounds:
 
     def _end_waits(self, now_ms: int, *, is_settled: bool) -> None:
         for take in list(self.parked.values()):
-            if now_ms >= (take.until_ms if is_settled else take.latest_ms):
+            if self._behind_since_ms is not None:
+                if now_ms >= take.deadline_ms:  # the client sends it again
+                    self._reply(self.parked.pop(take.consumer), replies.rate_limited(take.request))
+            elif now_ms >= (take.until_ms if is_settled else take.latest_ms):
                 self._reply(self.parked.pop(take.consumer), replies.done(take.request))
         self._expires_ms = min((take.until_ms for take in self.parked.values()), default=math.inf)

@@ -4,13 +4,14 @@ Only the leader scans, and the log has the result, so these rules and limits may
 
 Invariants:
 - The work for one plan does not grow with the number of jobs.
+- A plan that may have left a due or abandoned job unmoved says so (`is_behind`), and has upkeep.
 - A row that cannot be delivered becomes a dead letter, so it blocks no other job.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from dataclasses import dataclass
 from hashlib import blake2b
 from heapq import merge
@@ -19,6 +20,7 @@ from typing import Final, NamedTuple
 from flotta_cluster.queue_rows import (
     BODY_BYTES_MAX,
     JOB_ID_CHARS,
+    LEASE_ENDED,
     TAKE_BYTES,
     TAKE_JOBS_MAX,
     QueueKeys,
@@ -35,12 +37,12 @@ from flotta_storage.core.key_locks import Footprint, blocker
 from flotta_storage.core.keys import DATA_PREFIX, data_bounds, data_key
 from flotta_storage.core.ledger import Ledger
 from flotta_storage.core.rows import HEADER_BYTES, RowHeader, header_of, value_of
+from flotta_storage.queues.delay_backlog import DelayBacklog
 from flotta_storage.queues.take_command import move_footprint
 
 UPKEEP_MOVES_MAX: Final = 256  # in one entry, for each of: held, due, newly delayed and undeliverable markers
 SKIPPED_MAX: Final = 2_000  # locked or expired markers that one scan passes
 READ_BYTES_MAX: Final = 4 << 20  # of the markers of one scan, and of the bodies of one plan; the last may exceed it
-LEASE_ENDED: Final = "its consumer's lease ended"
 
 
 @dataclass(slots=True)
@@ -49,6 +51,7 @@ class QueueAlarms:
 
     waiting_ms: float = 0
     held_ms: float = 0
+    backlog: DelayBacklog | None = None  # while there are more newly delayed jobs than one plan moves
 
 
 class _MarkerRow(NamedTuple):
@@ -97,13 +100,14 @@ class TakePlan:
         self._now_ms = now_ms
         self._released: list[_MarkerRow] = []  # ready markers that the upkeep writes
         self._skipped = self._jobs = self._body_bytes = 0
+        self._is_scan_cut = False  # whether the last scan that ended has left rows unread
         self.entry = TakeEntry(prefix=keys.prefix)
+        self.is_behind = False  # a job that precedes the ready ones may still be waiting or held
+        self.locked_dedup = b""  # a deduplication row whose lock has kept a job from being granted
         if alarms.held_ms <= now_ms:
             self._recover_held()
         if alarms.waiting_ms <= now_ms:
-            alarms.waiting_ms = math.inf
-            self._release_waiting(keys.waiting(due_ms=1), after_prefix(keys.waiting()))
-            self._release_waiting(keys.waiting(), keys.waiting(due_ms=1))
+            self._release_waiting()
         self._ready = self._ready_jobs()
         self._next = next(self._ready, None)
 
@@ -133,11 +137,14 @@ class TakePlan:
             self._next = next(self._ready, None)
             marker.attempts += 1
             move = self._new_move(job_id, row, self._keys.held(consumer, job_id), marker, frees_dedup=True)
-            if not (self._ledger.parts and self._skips(move_footprint(move))):
-                moves.append(move)
-                size += body_bytes + len(row.value)
-                if marker.recovered:  # it may have killed its last consumer
-                    break
+            if self._ledger.parts and self._skips(move_footprint(move)):
+                if move.dedup and self._skips(Footprint(writes=[move.dedup])):
+                    self.locked_dedup = self.locked_dedup or move.dedup
+                continue
+            moves.append(move)
+            size += body_bytes + len(row.value)
+            if marker.recovered:  # it may have killed its last consumer
+                break
         if moves:
             self.entry.grants.add(lease=lease, request_id=request_id, moves=moves)
             self._jobs, self._body_bytes = self._jobs + len(moves), self._body_bytes + size
@@ -166,21 +173,54 @@ class TakePlan:
                     self._move(job_id, row, target, marker, keys.lease(consumer))
         if self.entry.upkeep:
             self._alarms.held_ms = 0
+            self.is_behind = self._is_scan_cut or bool(start)
 
-    def _release_waiting(self, start: bytes, end: bytes) -> None:
-        keys, alarms, moves_before = self._keys, self._alarms, len(self.entry.upkeep)
-        for row in self._scan(start, end):
+    def _release_waiting(self) -> None:
+        keys = self._keys
+        moves_before = len(self.entry.upkeep)
+        self._alarms.waiting_ms = math.inf
+        has_moved = self._move_waiting(self._scan(keys.waiting(due_ms=1), after_prefix(keys.waiting())))
+        self.is_behind |= has_moved and self._is_scan_cut
+        has_moved = self._move_waiting(self._scan(keys.waiting(), keys.waiting(due_ms=1)))
+        if has_moved and self._is_scan_cut:
+            self._release_from_backlog()
+        else:
+            self._alarms.backlog = None
+        if len(self.entry.upkeep) > moves_before:
+            self._alarms.waiting_ms = 0
+
+    def _release_from_backlog(self) -> None:
+        """Move due jobs ahead of the newly delayed ones that precede them by id."""
+        if self._alarms.backlog is None:
+            self._alarms.backlog = DelayBacklog(self._keys)
+        backlog = self._alarms.backlog
+        backlog.survey(self._view, self._now_ms)
+        moved = {move.source for move in self.entry.upkeep}
+        due_keys = [key for key in backlog.due_keys(self._now_ms) if key not in moved]
+        rows = []
+        for key in due_keys[:UPKEEP_MOVES_MAX]:
+            if (row := live_row(self._view, key, self._now_ms)) is None:
+                backlog.row_changed(key, None)
+            else:
+                rows.append(_MarkerRow(key, header_of(row), value_of(row)))
+        self._move_waiting(rows)
+        self.is_behind |= len(due_keys) > UPKEEP_MOVES_MAX or not backlog.lists_all_due(self._now_ms)
+
+    def _move_waiting(self, rows: Iterable[_MarkerRow]) -> bool:
+        """Make due jobs ready, and give new ones their due time. Returns whether any marker moves."""
+        keys = self._keys
+        moves_before = len(self.entry.upkeep)
+        for row in rows:
             due_ms = keys.due_ms_of(row.key)
             if due_ms is not None and due_ms > self._now_ms:
-                alarms.waiting_ms = min(alarms.waiting_ms, due_ms)
+                self._alarms.waiting_ms = min(self._alarms.waiting_ms, due_ms)
                 break
             job_id = "" if due_ms is None else job_id_of(row.key)
             if (marker := self._decode(row, job_id)) is not None:
                 due_ms = due_ms or row.header.update_ms + marker.delay_ms
                 target = keys.ready(job_id) if due_ms <= self._now_ms else keys.waiting(job_id, due_ms)
                 self._move(job_id, row, target, marker)
-        if len(self.entry.upkeep) > moves_before:
-            alarms.waiting_ms = 0
+        return len(self.entry.upkeep) > moves_before
 
     def _ready_jobs(self) -> Generator[_ReadyJob]:
         keys = self._keys
@@ -207,6 +247,7 @@ class TakePlan:
     def _scan(self, start: bytes, end: bytes) -> Iterator[_MarkerRow]:
         """The live rows of a range, until the caller has moved, skipped or read enough for one entry."""
         moves_max, skipped_max, size = len(self.entry.upkeep) + UPKEEP_MOVES_MAX, self._skipped + SKIPPED_MAX, 0
+        self._is_scan_cut = False
         for row_key, row in self._view.scan(*data_bounds(start, end)):
             if (header := header_of(row)).expired(self._now_ms):
                 self._skipped += 1
@@ -214,6 +255,7 @@ class TakePlan:
                 yield _MarkerRow(row_key[len(DATA_PREFIX) :], header, value_of(row))
             size += len(row)
             if len(self.entry.upkeep) >= moves_max or self._skipped >= skipped_max or size >= READ_BYTES_MAX:
+                self._is_scan_cut = True
                 return
 
     def _decode(self, row: _MarkerRow, job_id: str) -> Marker | None:

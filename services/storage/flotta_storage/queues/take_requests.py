@@ -124,7 +124,8 @@ class Takes:
         if until_ms > now_ms + 2 * TICK_MS:  # long waits end together, because each end is a pass over all takes
             until_ms -= until_ms % TICK_MS
         latest_ms = max(until_ms, now_ms + min(SETTLE_MS, wait_ms_max))
-        parked = ParkedTake(request, answer, take.queue, take.consumer, take.jobs_max, until_ms, latest_ms)
+        deadline_ms = now_ms + wait_ms_max
+        parked = ParkedTake(request, answer, take.queue, take.consumer, take.jobs_max, until_ms, latest_ms, deadline_ms)
         return check_conditions(0, 0, False, request.request_id) or parked
 
     def _admit(self, request: Operation) -> Replica | Reply:
