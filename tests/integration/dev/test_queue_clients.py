@@ -175,6 +175,35 @@ def test_cancel_and_purge_leave_no_rows(client, queue, purge):
     assert (job_rows(client, queue), queue.get(running.id)) == ([], None)
 
 
+@pytest.mark.parametrize("purge", [False, True])
+def test_due_and_abandoned_jobs_are_ready_for_every_call(client, queue, purge):
+    last_attempt = client.queue(queue.name, int, attempts_max=1).put(0)
+    abandoned = queue.put(1)
+    consumer = queue.consume()
+    jobs = consumer.take(2)
+    expire_leases(client, queue)
+    waiting = queue.put(2)
+    delayed = queue.put(3, delay_ms=600_000)
+    due = queue.put(4, delay_ms=1, priority=1)
+    wait_until(lambda: queue.stats().delayed == 1)
+    stats = queue.stats()
+    assert (stats.ready, stats.delayed, stats.running, stats.dead) == (3, 1, 0, 1)
+    listed = {"ready": [due, abandoned, waiting], "delayed": [delayed], "running": [], "dead": [last_attempt]}
+    for state, job_ids in listed.items():
+        assert [job.id for job in queue.peek(state=state)] == job_ids
+        assert [queue.get(job_id).state for job_id in job_ids] == [state] * len(job_ids)
+    assert [job.id for job in queue.peek(1)] == [due]
+    assert queue.dead()[0].error == "its consumer's lease ended"
+    assert queue.redrive(abandoned) == 0
+    if purge:
+        assert [queue.purge(), queue.purge(dead=True)] == [4, 1]
+    else:
+        assert queue.redrive() == 1
+        assert all(map(queue.cancel, (last_attempt, abandoned, waiting, delayed, due)))
+    assert job_rows(client, queue) == []
+    assert consumer.ack(jobs) == jobs
+
+
 def test_more_bodies_than_a_transaction_may_read_are_purged(client):
     queue = client.queue(next(NAMES))
     for _ in range(8):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any, Generic
@@ -10,22 +10,25 @@ from typing import Any, Generic
 from flotta_cluster import queue_rows as layout
 from flotta_cluster.queue_txns import cancel_txn, marker_in, redrive_txn
 from flotta_cluster.requests.txn_checks import STEPS_MAX
-from flotta_proto.flotta.txn_pb2 import GetStep, Step, Txn
+from flotta_proto.flotta.txn_pb2 import Txn
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.consumers import AsyncConsumer
-from flotta._async.queue_calls import commit_unchanged, in_commits, read_rows, scan_rows, with_table
+from flotta._async.job_markers import AsyncJobMarkers, due_ms_of
+from flotta._async.queue_calls import commit_unchanged, in_commits, read_rows, with_table
 from flotta._async.queue_stats import read_queue_stats
 from flotta._async.transactions import commit
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
-from flotta._core.messages import PAGE_ROWS_MAX, entry_in
+from flotta._core.messages import PAGE_ROWS_MAX
 from flotta._core.queue_spec import QueueSpec
 from flotta._core.request_ids import WriteIds
 from flotta.errors import DecodeError, InvalidArgumentError, NoTableError
 from flotta.models import Data, Duration, Entry, JobInfo, JobState, QueueStats, V
 
 PUT_JOBS_MAX = STEPS_MAX // 2
+_STATES: tuple[JobState, ...] = ("ready", "delayed", "running", "dead")
+_TxnBuilder = Callable[[list[Entry]], Awaitable[Txn]]
 
 
 class AsyncQueue(Generic[V]):
@@ -34,9 +37,7 @@ class AsyncQueue(Generic[V]):
     def __init__(self, calls: AsyncCalls, spec: QueueSpec) -> None:
         self.name, self.table = spec.name, calls.table
         self._calls, self._spec = calls, spec
-        self._keys = keys = spec.keys
-        self._prefixes: dict[JobState, bytes]
-        self._prefixes = {"ready": keys.ready(), "delayed": keys.waiting(), "running": keys.held(), "dead": keys.dead()}
+        self._keys = spec.keys
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name!r} in table {self.table!r}>"
@@ -104,27 +105,24 @@ class AsyncQueue(Generic[V]):
     async def get(self, job_id: str, *, timeout_ms: Duration | None = None) -> JobInfo[V] | None:
         """Return a job's state, or None if it is finished, cancelled or unknown."""
         attempts = self._calls.attempts(timeout_ms)
+        markers = self._markers(timeout_ms)
         with suppress(NoTableError):
-            while not (rows := await self._find(job_id, attempts)):
-                if not await read_rows(self._calls, [self._keys.body(job_id)], attempts):
-                    return None
-                held = scan_rows(self._calls, self._keys.held(), timeout_ms=attempts.left_s() * 1000)
-                if rows := [row async for row in held if layout.job_id_of(row.key) == job_id]:
-                    break
-            return next(iter(await self._describe(rows[:1], attempts)), None)
+            if (row := await markers.find(_checked(job_id), attempts)) is not None:
+                jobs = await self._describe([row], await markers.state_of(row), attempts)
+                return next(iter(jobs), None)
         return None
 
     async def peek(
         self, limit: int = 10, *, state: JobState = "ready", timeout_ms: Duration | None = None
     ) -> list[JobInfo[V]]:
-        """List the first jobs that are `ready`, `delayed`, `running` or `dead`, without taking them. A job whose delay
-        or lease is over changes its state only when a consumer asks for jobs."""
-        if state not in list(self._prefixes):
-            raise InvalidArgumentError(f"state is {state!r:.80}; it must be one of {', '.join(self._prefixes)}")
-        limit, attempts = arguments.within("limit", limit, 1, PAGE_ROWS_MAX), self._calls.attempts(timeout_ms)
-        scan = scan_rows(self._calls, self._prefixes[state], limit=limit, timeout_ms=timeout_ms)
+        """List the first jobs that are `ready`, `delayed`, `running` or `dead`, without taking them. Ready jobs come in
+        the order in which consumers get them. `timeout_ms` applies to each step of 500 jobs."""
+        if state not in _STATES:
+            raise InvalidArgumentError(f"state is {state!r:.80}; it must be one of {', '.join(_STATES)}")
+        limit = arguments.within("limit", limit, 1, PAGE_ROWS_MAX)
         with suppress(NoTableError):
-            return await self._describe([row async for page in scan.pages() for row in page.entries], attempts)
+            rows = await self._markers(timeout_ms).first(state, limit)
+            return await self._describe(rows, state, self._calls.attempts(timeout_ms))
         return []
 
     async def dead(self, limit: int = 100, *, timeout_ms: Duration | None = None) -> list[JobInfo[V]]:
@@ -138,24 +136,24 @@ class AsyncQueue(Generic[V]):
         async def build(rows: list[Entry]) -> Txn:
             return redrive_txn(self._keys, rows)
 
-        return await self._change_all(self._keys.dead("" if job_id is None else _checked(job_id)), build, timeout_ms)
+        if job_id is not None:
+            return int(await self._change_one(_checked(job_id), ("dead",), build, timeout_ms))
+        return await self._change_all(self._markers(timeout_ms).dead(), build, timeout_ms)
 
     async def cancel(self, job_id: str, *, timeout_ms: Duration | None = None) -> bool:
         """Delete a ready, delayed or dead job, and free its `dedup` key. Returns False for any other job."""
-        attempts = self._calls.attempts(timeout_ms)
-        with suppress(NoTableError):
-            while rows := await self._find(job_id, attempts):
-                if await commit_unchanged(self._calls, rows, partial(self._cancel_txn, timeout_ms), attempts):
-                    return True
-        return False
+        build = partial(self._cancel_txn, timeout_ms)
+        return await self._change_one(_checked(job_id), ("ready", "dead"), build, timeout_ms)
 
     async def purge(self, *, dead: bool = False, timeout_ms: Duration | None = None) -> int:
         """Cancel all ready and delayed jobs or, with `dead`, all dead ones. Returns how many. `timeout_ms` applies to
         each step of 500 jobs."""
-        keys, count = self._keys, 0
-        for prefix in [keys.dead()] if arguments.flag("dead", dead) else [keys.waiting(), keys.ready()]:
-            count += await self._change_all(prefix, partial(self._cancel_txn, timeout_ms), timeout_ms)
-        return count
+        markers = self._markers(timeout_ms)
+        pages = markers.dead() if arguments.flag("dead", dead) else markers.queued()
+        return await self._change_all(pages, partial(self._cancel_txn, timeout_ms), timeout_ms)
+
+    def _markers(self, timeout_ms: Duration | None) -> AsyncJobMarkers:
+        return AsyncJobMarkers(self._calls, self.name, timeout_ms)
 
     def _enqueue_txn(self, values: list[Any], *options: Any) -> tuple[list[str], Txn]:
         shared, now_ms = self._calls.cluster.job_queues, (self._calls.ids or WriteIds()).now_ms()
@@ -165,31 +163,21 @@ class AsyncQueue(Generic[V]):
         attempts = self._calls.attempts(timeout_ms)
         return (await with_table(self._calls, attempts, partial(commit, self._calls, txn, attempts))).succeeded
 
-    async def _find(self, job_id: str, attempts: Attempts) -> list[Entry]:
-        """The job's marker, unless it is held. All places are read at one moment, because the job may be moving."""
-        keys, job_id = self._keys, _checked(job_id)
-        places = keys.ready(job_id), keys.waiting(job_id), keys.dead(job_id), keys.pointer(job_id)
-        txn = Txn(success=[Step(get=GetStep(key=key)) for key in places])
-        while True:
-            *markers, pointer = (await commit(self._calls, txn, attempts)).results
-            if (rows := [entry_in(row, None) for result in markers for row in result.rows]) or not pointer.rows:
-                return rows
-            if waiting := await read_rows(self._calls, [pointer.rows[0].value], attempts):
-                return list(waiting.values())
-
-    async def _describe(self, rows: list[Entry], attempts: Attempts) -> list[JobInfo[V]]:
+    async def _describe(self, rows: list[Entry], state: JobState, attempts: Attempts) -> list[JobInfo[V]]:
         by_id = {job_id: row for row in rows if (job_id := layout.job_id_of(row.key))}
         bodies = await read_rows(self._calls, map(self._keys.body, by_id), attempts)
         jobs: list[JobInfo[V]] = []
         for job_id, row in by_id.items():
-            state = next(state for state, prefix in self._prefixes.items() if row.key.startswith(prefix))
-            marker, body, value = marker_in(row), bodies.get(self._keys.body(job_id)), None
+            body = bodies.get(self._keys.body(job_id))
+            value = None
             if body is not None:
                 with suppress(DecodeError):
                     value = self._spec.decode(job_id, body.value)
             elif state != "dead":
                 continue  # it has finished meanwhile
-            due_ms = self._keys.due_ms_of(row.key) or row.update_time_ms + marker.delay_ms
+            marker = marker_in(row)
+            if state != "running" and row.key.startswith(self._keys.held()):
+                marker.error = layout.LEASE_ENDED
             jobs.append(
                 JobInfo(
                     id=job_id,
@@ -200,7 +188,7 @@ class AsyncQueue(Generic[V]):
                     attempts=marker.attempts,
                     attempts_max=marker.attempts_max,
                     enqueued_ms=(row if body is None else body).create_time_ms,
-                    due_ms=due_ms if state == "delayed" else 0,
+                    due_ms=due_ms_of(self._keys, row) if state == "delayed" else 0,
                     error=marker.error,
                 )
             )
@@ -211,18 +199,32 @@ class AsyncQueue(Generic[V]):
         dedup_rows = await read_rows(self._calls, dedup_keys, self._calls.attempts(timeout_ms))
         return cancel_txn(self._keys, rows, dedup_rows.values())
 
+    async def _change_one(
+        self, job_id: str, states: tuple[JobState, ...], build: _TxnBuilder, timeout_ms: Duration | None
+    ) -> bool:
+        """Commit the transaction for a job's marker, if the job has one of these states. Delays are ignored."""
+        attempts = self._calls.attempts(timeout_ms)
+        markers = self._markers(timeout_ms)
+        with suppress(NoTableError):
+            while (row := await markers.find(job_id, attempts)) is not None:
+                if await markers.state_when_due(row) not in states:
+                    break
+                if await commit_unchanged(self._calls, [row], build, attempts):
+                    return True
+        return False
+
     async def _change_all(
-        self, prefix: bytes, build: Callable[[list[Entry]], Awaitable[Txn]], timeout_ms: Duration | None
+        self, pages: AsyncIterator[list[Entry]], build: _TxnBuilder, timeout_ms: Duration | None
     ) -> int:
-        calls, count = self._calls, 0
+        count = 0
 
         async def change(rows: list[Entry]) -> None:
             nonlocal count
-            count += len(await commit_unchanged(calls, rows, build, calls.attempts(timeout_ms)))
+            count += len(await commit_unchanged(self._calls, rows, build, self._calls.attempts(timeout_ms)))
 
         with suppress(NoTableError):
-            async for page in scan_rows(calls, prefix, timeout_ms).pages():
-                await in_commits(list(page.entries), change)
+            async for rows in pages:
+                await in_commits(rows, change)
         return count
 
 

@@ -9,6 +9,7 @@ from flotta_proto.flotta import queue_stats_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._core.messages import raise_unless_ok
+from flotta._core.request_ids import WriteIds
 from flotta._sync.calls import Calls
 from flotta.models import Duration, QueueStats
 from flotta.transport.methods import service
@@ -31,3 +32,13 @@ def read_queue_stats(calls: Calls, name: str, timeout_ms: Duration | None) -> li
         if not page.next_page_token:
             return sorted(queues, key=lambda queue: queue.name)
         request.page_token = page.next_page_token
+
+
+def read_queue_time_ms(calls: Calls, name: str, timeout_ms: Duration | None) -> int:
+    """The time by which a queue's jobs are due. If the cluster is too old to report it, the client's estimate."""
+    request = pb.ListQueuesRequest(table=calls.table, queue=name, count_max=1, time_only=True)
+    attempts = calls.attempts(timeout_ms)
+    send = partial(calls.cluster.exchange, _LIST, request, attempts, table=calls.table)
+    page = calls.retry_on_overload(send, attempts)
+    raise_unless_ok(page.status)
+    return int(page.time_ms) or (calls.ids or WriteIds()).now_ms()

@@ -1,7 +1,8 @@
 """Finds a shard's queues and counts their jobs, in short steps. Pure.
 
 Only a take moves due jobs and those of expired consumers, and a stalled queue has no takes. So both count as ready
-wherever their markers are. Bodies are never scanned, but finding a queue reads its first row.
+wherever their markers are, or as dead if no attempt is left. Bodies are never scanned, but finding a queue reads its
+first row.
 
 Invariant: the counts of a queue are those of one moment, however long counting takes. So each job counts once, and a
 count ends even if producers are faster than it.
@@ -82,7 +83,7 @@ class QueueCount:
 
         return [
             _Range(keys.lease(), after_prefix(keys.lease()), self._add_leases, ("consumers",)),
-            _Range(keys.held(), after_prefix(keys.held()), add_held, ("running", "ready")),
+            _Range(keys.held(), after_prefix(keys.held()), add_held, ("running", "ready", "dead")),
             _Range(keys.ready(), after_prefix(keys.ready()), self._add_ready, ("ready",)),
             _Range(first_timed, first_later, self._add_waiting, ("ready",)),
             _Range(keys.waiting(), first_timed, self._add_waiting, ("ready", "delayed", "oldest_ready_ms")),
@@ -132,7 +133,9 @@ class QueueCount:
         pairs = zip(rows, lease_rows, strict=True)
         abandoned = [held for held, lease in pairs if lease is None or header_of(lease).expired(self._now_ms)]
         self.counts.running += len(rows) - len(abandoned)
-        self._add_ready(abandoned)
+        retried = [(key, row) for key, row in abandoned if _has_attempts(row)]
+        self.counts.dead += len(abandoned) - len(retried)
+        self._add_ready(retried)
 
     def _add_waiting(self, rows: list[Row]) -> None:
         due_times_ms = (self._due_ms(key, row) for key, row in rows)
@@ -162,6 +165,11 @@ class QueueCount:
             return due_ms
         marker = decode_marker(value_of(row))
         return header_of(row).update_ms + (marker.delay_ms if marker else 0)
+
+
+def _has_attempts(row: bytes) -> bool:
+    marker = decode_marker(value_of(row))
+    return marker is not None and marker.attempts < marker.attempts_max
 
 
 class ListedKey(NamedTuple):

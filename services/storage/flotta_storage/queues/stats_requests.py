@@ -22,6 +22,7 @@ from google.protobuf.message import DecodeError
 
 from flotta_storage.core.limits import Refusal
 from flotta_storage.queues.job_counts import NO_LIMIT, STEP_ROWS, QueueCount, find_queues
+from flotta_storage.queues.queue_rounds import queue_time_ms
 from flotta_storage.requests import replies
 from flotta_storage.requests.shard_access import LeaderRequest
 
@@ -92,7 +93,9 @@ class _PageCount:
 
     def _count_queue(self, name: str) -> Generator[None]:
         replica = self.request.replica
-        count = QueueCount(replica, name, self.request.shards.stamps.of(replica), self._asked.count_max or NO_LIMIT)
+        count = QueueCount(
+            replica, name, queue_time_ms(self.request.shards, replica), self._asked.count_max or NO_LIMIT
+        )
         with closing(count.steps()) as steps:
             for _ in steps:
                 if self._is_late():
@@ -115,6 +118,15 @@ class _PageCount:
         return replies.unavailable(self.request.operation, text)
 
 
+def _report_time(request: LeaderRequest) -> None:
+    def reply(_: object) -> None:
+        page = ListQueuesResponse(time_ms=queue_time_ms(request.shards, request.replica))
+        request.reply(replies.done(request.operation, page.SerializeToString()))
+
+    if request.take_budget():
+        request.after_barrier(reply)
+
+
 class QueueStatsRequests:
     def __init__(self) -> None:
         self._running = deque[_PageCount]()  # bounded by the budget
@@ -126,10 +138,14 @@ class QueueStatsRequests:
         shards = request.shards
         operation = request.operation
         try:
-            count = _PageCount(request, ListQueuesRequest.FromString(operation.value))
+            asked = ListQueuesRequest.FromString(operation.value)
         except DecodeError:
             request.reply(replies.refused(operation, Refusal("value", "value is not a ListQueuesRequest")))
             return
+        if asked.time_only:
+            _report_time(request)
+            return
+        count = _PageCount(request, asked)
         settled_by_ms = shards.wait_until_ms(operation)
 
         def begin(vote: int) -> None:

@@ -122,7 +122,7 @@ def peek(
     """Show the first jobs without taking them.
 
     Prints a line for each job: its id, attempts, the start of its body, and its last error, separated by tabs. --json
-    prints whole bodies. Due jobs and those of expired consumers stay delayed or running until a consumer asks for work.
+    prints whole bodies. Ready jobs come in the order in which consumers get them.
 
     Examples:
         flotta queue peek mail --state delayed

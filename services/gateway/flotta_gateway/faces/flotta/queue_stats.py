@@ -13,7 +13,7 @@ from flotta_cluster.errors import InvalidArgument, PreconditionFailed, ServiceEr
 from flotta_cluster.queue_rows import DEFAULT_QUEUE_TABLE, QueueKeys, queue_name_fault
 from flotta_cluster.requests.request_checks import check_size
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
-from flotta_proto.flotta.queue_stats_pb2 import ListQueuesRequest, ListQueuesResponse, QueueCounts
+from flotta_proto.flotta.queue_stats_pb2 import ListQueuesRequest, ListQueuesResponse
 from flotta_proto.flotta.queue_stats_pb2_grpc import QueueStatisticsServicer
 from flotta_proto.flotta.storage_pb2 import QUEUE_STATS, Operation
 from flotta_proto.kvdb.gateway_pb2 import Status
@@ -55,8 +55,8 @@ class QueueStatisticsService(QueueStatisticsServicer):
         check_size("page_token", len(request.page_token), KEY_BYTES_MAX + 1)
         self._gateway.scanner.admit((request.ctx.tenant_id, request.ctx.principal))
         if request.queue:
-            queues = await self._count_queue(table, request.queue, request.count_max, deadline_ms)
-            return ListQueuesResponse(queues=queues)
+            asked = ListQueuesRequest(queue=request.queue, count_max=request.count_max, time_only=request.time_only)
+            return await self._ask_about_queue(table, asked, deadline_ms)
         began_ms = self._gateway.clock.monotonic_ms()
         count_max = min(request.count_max or LISTING_COUNT_MAX, LISTING_COUNT_MAX)
         asked = ListQueuesRequest(page_token=request.page_token, count_max=count_max)
@@ -72,17 +72,18 @@ class QueueStatisticsService(QueueStatisticsServicer):
                 page.next_page_token = QueueKeys(queue.name).prefix
                 break
             else:
-                page.queues.extend(await self._count_queue(table, queue.name, request.count_max, deadline_ms))
+                asked = ListQueuesRequest(queue=queue.name, count_max=request.count_max)
+                page.queues.extend((await self._ask_about_queue(table, asked, deadline_ms)).queues)
         return page
 
-    async def _count_queue(self, table: str, name: str, count_max: int, deadline_ms: float) -> list[QueueCounts]:
-        """Empty if the queue has no jobs or consumers."""
+    async def _ask_about_queue(self, table: str, asked: ListQueuesRequest, deadline_ms: float) -> ListQueuesResponse:
+        """It lists no queue if that has no jobs or consumers."""
         dispatcher = self._gateway.dispatcher
-        asked = ListQueuesRequest(queue=name, count_max=count_max)
-        operation = Operation(kind=QUEUE_STATS, key=QueueKeys(name).prefix, value=asked.SerializeToString())
+        operation = Operation(kind=QUEUE_STATS, key=QueueKeys(asked.queue).prefix, value=asked.SerializeToString())
         make_call = partial(_CountCall, operation, deadline_ms)
         (reply,) = await answers_to(dispatcher, [make_call], partial(dispatcher.submit, table=table))
-        return list(ListQueuesResponse.FromString(reply.value).queues)
+        page = ListQueuesResponse.FromString(reply.value)
+        return ListQueuesResponse(queues=page.queues, time_ms=page.time_ms)
 
     async def _ask_shards(self, table: str, asked: ListQueuesRequest, deadline_ms: float) -> list[ListQueuesResponse]:
         scanner = self._gateway.scanner
