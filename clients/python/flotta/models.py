@@ -143,9 +143,14 @@ class IndexField:
     path: str
     """A JSON member such as `address.city`, or `$created`, `$updated` or `$tag`."""
     type: builtins.type | str = ""
-    """str, int, float, bool, date, datetime or UUID, or that name in lower case, as `IndexInfo` has it."""
+    """str, int, float, bool, Decimal, date, datetime or UUID, or that name in lower case, as `IndexInfo` has it.
+    `datetime` is for times with a time zone, and "naive_datetime" for those without. For a list, its items' type."""
     default: Any = None
     """The value of rows that lack the member."""
+    ignore_case: bool = False
+    """Compare a string as if the letters A to Z were in lower case. Other letters keep their case."""
+    is_list: bool = False
+    """The member is a list, and a row is found by each of its distinct items. An index can have one such field."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,17 +161,20 @@ class IndexInfo:
     fields: tuple[IndexField, ...]
     unique: bool
     state: Literal["building", "ready", "failed"]
-    """A unique index fails if existing rows have duplicates. It stays listed until it is dropped or created again."""
+    """A unique index fails if existing rows have duplicates, and a strict one if any are invalid. It stays listed until
+    it is dropped or created again."""
     shards: int
     shards_ready: int
     rows: int
     """The number of rows that the build has read."""
     error: str
-    """Some rows with duplicate values, if there are any. A restore or promotion can leave some in a ready index."""
+    """Some rows that violate a unique or strict index, if any. A restore or promotion can leave some in a ready one."""
     invalid_rows: int = 0
     """The number of rows that do not fit the index, a few seconds ago. Each shard counts up to 1,000."""
     waits_for: str = ""
     """Why the build cannot continue now, such as a full disk."""
+    strict: bool = False
+    """Whether the cluster refuses to write a row that does not fit, and the build fails if one exists."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final, Generic
 
-from flotta_cluster.indexes.definitions import satisfies
+from flotta_cluster.indexes.definitions import is_extended, satisfies
+from flotta_cluster.indexes.queries import set_prefix
 from flotta_proto.flotta import indexes_pb2 as pb
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta_proto.flotta.txn_pb2 import Snapshot
@@ -18,10 +19,17 @@ from flotta._async.primitives import Event
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
-from flotta._core.index_fields import check_indexable, definition_of, index_name, info_of, part_of
+from flotta._core.index_fields import check_indexable, client_errors, definition_of, index_name, info_of, part_of
 from flotta._core.messages import page_token, scan_request, sizes
 from flotta._core.retries import nothing_written
-from flotta.errors import AlreadyExistsError, DecodeError, DuplicateError, NoIndexError, UnavailableError
+from flotta.errors import (
+    AlreadyExistsError,
+    DecodeError,
+    DuplicateError,
+    InvalidArgumentError,
+    NoIndexError,
+    UnavailableError,
+)
 from flotta.models import Consistency, Duration, Entry, IndexField, IndexInfo, V
 from flotta.transport.methods import service
 
@@ -59,6 +67,7 @@ class AsyncIndex(Generic[V]):
         *values: object,
         start: object = None,
         end: object = None,
+        prefix: str | None = None,
         reverse: bool = False,
         limit: int = 0,
         keys_only: bool = False,
@@ -79,7 +88,7 @@ class AsyncIndex(Generic[V]):
         """
         request = scan_request(b"", b"", b"", consistency=consistency, max_staleness_ms=max_staleness_ms)
         request.reverse, request.keys_only, request.page_token = bool(reverse), bool(keys_only), page_token(token)
-        pager = _IndexPager(self._calls, timeout_ms, self._query(values, start, end))
+        pager = _IndexPager(self._calls, timeout_ms, self._query(values, start, end, prefix))
         return AsyncScan(pager, request, *sizes(limit, page_size), on_decode_error)
 
     async def count(
@@ -87,6 +96,7 @@ class AsyncIndex(Generic[V]):
         *values: object,
         start: object = None,
         end: object = None,
+        prefix: str | None = None,
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration = 0,
         timeout_ms: Duration | None = None,
@@ -94,7 +104,7 @@ class AsyncIndex(Generic[V]):
         """The number of entries that `scan` would return."""
         request = scan_request(b"", b"", b"", consistency=consistency, max_staleness_ms=max_staleness_ms)
         request.count_only = True
-        return await _IndexPager(self._calls, timeout_ms, self._query(values, start, end)).count(request)
+        return await _IndexPager(self._calls, timeout_ms, self._query(values, start, end, prefix)).count(request)
 
     async def get(
         self,
@@ -147,11 +157,15 @@ class AsyncIndex(Generic[V]):
         deadline_s, pause_s, previous = self._calls.attempts(timeout_ms).deadline_s, POLL_S_MIN, None
         while True:
             left_ms = None if timeout_ms is None else max(deadline_s - time.monotonic(), POLL_S_MAX) * 1000
-            info = await self.info(timeout_ms=left_ms)
+            status = await self._status(self._calls.attempts(left_ms))
+            info = info_of(status)
             if on_progress is not None:
                 on_progress(info)
             if info.state == "failed":
-                raise DuplicateError(f"{info.error}; repair them, then create the index again", index=self.name)
+                message = f"{info.error}; repair them, then create the index again"
+                if status.error_kind == pb.IndexStatus.INVALID_ROWS:
+                    raise InvalidArgumentError(message)
+                raise DuplicateError(message, index=self.name)
             if info.state == "ready":
                 return info
             if timeout_ms is None and (info.rows, info.shards_ready) != previous:
@@ -162,8 +176,10 @@ class AsyncIndex(Generic[V]):
             await Event().wait(min(pause_s, left_s))
             pause_s = min(1.5 * pause_s, POLL_S_MAX)
 
-    def _query(self, values: Sequence[object], start: object = None, end: object = None) -> pb.QueryRequest:
-        return pb.QueryRequest(
+    def _query(
+        self, values: Sequence[object], start: object = None, end: object = None, prefix: str | None = None
+    ) -> pb.QueryRequest:
+        query = pb.QueryRequest(
             table=self._calls.table,
             index=self.name,
             values=[part_of(f"values[{at}]", value) for at, value in enumerate(values)],
@@ -171,6 +187,12 @@ class AsyncIndex(Generic[V]):
             end=b"" if end is None else part_of("end", end),
             snapshot=self._snapshot,
         )
+        if prefix is not None:
+            if start is not None or end is not None:
+                raise InvalidArgumentError("prefix cannot be combined with start or end")
+            with client_errors():
+                set_prefix(query, arguments.text("prefix", prefix))
+        return query
 
     async def _status(self, attempts: Attempts) -> pb.IndexStatus:
         if (status := (await _statuses(self._calls, attempts)).get(self.name)) is None:
@@ -178,13 +200,14 @@ class AsyncIndex(Generic[V]):
         return status
 
     async def _create(
-        self, fields: Sequence[str | IndexField], unique: bool, exist_ok: bool, attempts: Attempts
+        self, fields: Sequence[str | IndexField], unique: bool, strict: bool, exist_ok: bool, attempts: Attempts
     ) -> None:
         """The index is looked up first, because creating it needs another permission."""
-        calls, index = self._calls, definition_of(self.name, fields, unique, self._calls.values)
+        calls, index = self._calls, definition_of(self.name, fields, unique, self._calls.values, strict)
         known = (await _statuses(calls, attempts)).get(self.name)
         if known is None or known.index.error:
-            await _ask(calls, "Create", pb.CreateIndexRequest(table=calls.table, index=index), attempts)
+            method = "CreateExtended" if is_extended(index) else "Create"
+            await _ask(calls, method, pb.CreateIndexRequest(table=calls.table, index=index), attempts)
         elif not satisfies(known.index, index):
             other = f"{list(info_of(known).fields)}, unique={known.index.unique}"
             raise AlreadyExistsError(f"index {self.name} has another definition: {other}; drop it, or use another name")
@@ -209,7 +232,8 @@ async def list_indexes(calls: AsyncCalls, timeout_ms: Duration | None) -> list[I
 async def _statuses(calls: AsyncCalls, attempts: Attempts) -> dict[str, pb.IndexStatus]:
     with nothing_written("the indexes cannot be listed"):
         listed = await _ask(calls, "List", pb.ListIndexesRequest(table=calls.table), attempts)
-    return {status.index.name: status for status in listed.indexes}
+    statuses = {status.index.name: status for status in (*listed.indexes, *listed.extended_indexes)}
+    return dict(sorted(statuses.items()))
 
 
 async def _ask(calls: AsyncCalls, method: str, request: Any, attempts: Attempts) -> Any:

@@ -95,6 +95,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         fields: Sequence[str | IndexField],
         *,
         unique: bool = False,
+        strict: bool = False,
         exist_ok: bool = False,
         wait: bool = True,
         on_progress: Callable[[IndexInfo], object] | None = None,
@@ -108,13 +109,16 @@ class AsyncTable(AsyncKeyCalls[V]):
         With `unique`, a write that repeats another row's values raises DuplicateError; nulls are exempt. The table must
         have one shard, or the index must begin with `$tag`.
 
+        With `strict`, the cluster refuses a row that does not fit the index, from any client, and the build fails if
+        one exists. Both raise InvalidArgumentError. A new unique index is always strict.
+
         Raises AlreadyExistsError if the name is taken, unless `exist_ok` is set and the definition is the same. With
         `wait`, the call ends with `AsyncIndex.wait`, which gets `on_progress` and `timeout_ms`.
         """
         index, attempts = self.index(name), self._calls.attempts(timeout_ms)
         if on_progress is not None:
             callback("on_progress", on_progress, "that takes an IndexInfo")
-        await index._create(fields, unique, flag("exist_ok", exist_ok), attempts)
+        await index._create(fields, unique, strict, flag("exist_ok", exist_ok), attempts)
         if wait:
             await index.wait(on_progress=on_progress, timeout_ms=timeout_ms and attempts.left_s() * 1000)
         return index

@@ -8,8 +8,22 @@ from datetime import datetime
 from enum import Enum
 
 from flotta_cluster.errors import InvalidArgument
-from flotta_cluster.indexes.definitions import BUILT_IN_FIELDS, check_definition, check_index_name, part_for, type_name
-from flotta_cluster.indexes.values import NULL, PARTS_BYTES_MAX, TYPE_NAMES, decode_part, encode_part, parse_value
+from flotta_cluster.indexes.definitions import (
+    BUILT_IN_FIELDS,
+    check_definition,
+    check_index_name,
+    is_strict,
+    part_for,
+    type_name,
+)
+from flotta_cluster.indexes.values import (
+    NULL,
+    PARTS_BYTES_MAX,
+    TYPE_NAMES,
+    decode_field_part,
+    encode_field_part,
+    parse_value,
+)
 from flotta_proto.flotta.indexes_pb2 import IndexStatus
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
@@ -20,7 +34,7 @@ from flotta.models import IndexField, IndexInfo
 
 
 @contextmanager
-def _client_errors() -> Iterator[None]:
+def client_errors() -> Iterator[None]:
     try:
         yield
     except InvalidArgument as error:
@@ -28,23 +42,25 @@ def _client_errors() -> Iterator[None]:
 
 
 def index_name(name: str) -> str:
-    with _client_errors():
+    with client_errors():
         check_index_name(arguments.text("name", name))
     return name
 
 
 def part_of(name: str, value: object) -> bytes:
-    with _client_errors():
-        return encode_part(name, value.value if isinstance(value, Enum) else value)
+    with client_errors():
+        return encode_field_part(name, value.value if isinstance(value, Enum) else value)
 
 
 def definition_of(
-    name: str, fields: Sequence[str | IndexField], unique: bool, values: Values | None
+    name: str, fields: Sequence[str | IndexField], unique: bool, values: Values | None, strict: bool = False
 ) -> pb.IndexDefinition:
     if isinstance(fields, str | bytes) or not isinstance(fields, Sequence):
         raise InvalidArgumentError(f'fields is of type {type(fields).__name__}; it must be a list, such as ["email"]')
-    index = pb.IndexDefinition(name=name, unique=arguments.flag("unique", unique))
-    with _client_errors():
+    index = pb.IndexDefinition(
+        name=name, unique=arguments.flag("unique", unique), strict=arguments.flag("strict", strict)
+    )
+    with client_errors():
         for field in fields:
             index.fields.append(_field_of(field if isinstance(field, IndexField) else IndexField(field), values))
         check_definition(index)
@@ -76,6 +92,11 @@ def _field_of(field: IndexField, values: Values | None) -> pb.IndexField:
         advice = f"if it is stored as one, pass IndexField({path!r:.80}, type)"
         raise InvalidArgumentError(f"field {path!r:.80} needs one of the types {', '.join(TYPE_NAMES)}: {advice}")
     message = pb.IndexField(path=path, type=pb.IndexField.Type.Value(kind.upper()))
+    message.is_list = arguments.flag("is_list", field.is_list)
+    if arguments.flag("ignore_case", field.ignore_case):
+        if kind != "str":
+            raise InvalidArgumentError(f"ignore_case needs a string, but field {path!r:.80} is of type {kind}")
+        message.type = pb.IndexField.STR_IGNORE_CASE
     if default is not None:
         message.default_part = part_for(message, part_of(f"the default for field {path!r}", default), "the default")
     return message
@@ -94,12 +115,19 @@ def check_indexable(name: str, paths: Sequence[str], value: object) -> None:
         raise InvalidArgumentError(f"the fields of index {name} take {size} bytes; the limit is {PARTS_BYTES_MAX}")
 
 
+def public_field(field: pb.IndexField) -> IndexField:
+    default = decode_field_part(field.path, field.default_part or NULL)
+    ignore_case = field.type == pb.IndexField.STR_IGNORE_CASE
+    return IndexField(field.path, type_name(field), default, ignore_case, field.is_list)
+
+
 def info_of(status: IndexStatus) -> IndexInfo:
     index = status.index
     return IndexInfo(
         index.name,
-        tuple(IndexField(f.path, type_name(f), decode_part(f.path, f.default_part or NULL)) for f in index.fields),
+        tuple(map(public_field, index.fields)),
         index.unique,
         "failed" if index.error else "ready" if index.ready and status.shards_ready == status.shards else "building",
         *(status.shards, status.shards_ready, status.rows, status.error, status.invalid_rows, status.waits_for),
+        strict=is_strict(index),
     )

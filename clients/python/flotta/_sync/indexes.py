@@ -8,7 +8,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final, Generic
 
-from flotta_cluster.indexes.definitions import satisfies
+from flotta_cluster.indexes.definitions import is_extended, satisfies
+from flotta_cluster.indexes.queries import set_prefix
 from flotta_proto.flotta import indexes_pb2 as pb
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta_proto.flotta.txn_pb2 import Snapshot
@@ -16,13 +17,20 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
-from flotta._core.index_fields import check_indexable, definition_of, index_name, info_of, part_of
+from flotta._core.index_fields import check_indexable, client_errors, definition_of, index_name, info_of, part_of
 from flotta._core.messages import page_token, scan_request, sizes
 from flotta._core.retries import nothing_written
 from flotta._sync.calls import Calls
 from flotta._sync.primitives import Event
 from flotta._sync.scans import Pager, Scan
-from flotta.errors import AlreadyExistsError, DecodeError, DuplicateError, NoIndexError, UnavailableError
+from flotta.errors import (
+    AlreadyExistsError,
+    DecodeError,
+    DuplicateError,
+    InvalidArgumentError,
+    NoIndexError,
+    UnavailableError,
+)
 from flotta.models import Consistency, Duration, Entry, IndexField, IndexInfo, V
 from flotta.transport.methods import service
 
@@ -60,6 +68,7 @@ class Index(Generic[V]):
         *values: object,
         start: object = None,
         end: object = None,
+        prefix: str | None = None,
         reverse: bool = False,
         limit: int = 0,
         keys_only: bool = False,
@@ -80,7 +89,7 @@ class Index(Generic[V]):
         """
         request = scan_request(b"", b"", b"", consistency=consistency, max_staleness_ms=max_staleness_ms)
         request.reverse, request.keys_only, request.page_token = bool(reverse), bool(keys_only), page_token(token)
-        pager = _IndexPager(self._calls, timeout_ms, self._query(values, start, end))
+        pager = _IndexPager(self._calls, timeout_ms, self._query(values, start, end, prefix))
         return Scan(pager, request, *sizes(limit, page_size), on_decode_error)
 
     def count(
@@ -88,6 +97,7 @@ class Index(Generic[V]):
         *values: object,
         start: object = None,
         end: object = None,
+        prefix: str | None = None,
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration = 0,
         timeout_ms: Duration | None = None,
@@ -95,7 +105,7 @@ class Index(Generic[V]):
         """The number of entries that `scan` would return."""
         request = scan_request(b"", b"", b"", consistency=consistency, max_staleness_ms=max_staleness_ms)
         request.count_only = True
-        return _IndexPager(self._calls, timeout_ms, self._query(values, start, end)).count(request)
+        return _IndexPager(self._calls, timeout_ms, self._query(values, start, end, prefix)).count(request)
 
     def get(
         self,
@@ -148,11 +158,15 @@ class Index(Generic[V]):
         deadline_s, pause_s, previous = self._calls.attempts(timeout_ms).deadline_s, POLL_S_MIN, None
         while True:
             left_ms = None if timeout_ms is None else max(deadline_s - time.monotonic(), POLL_S_MAX) * 1000
-            info = self.info(timeout_ms=left_ms)
+            status = self._status(self._calls.attempts(left_ms))
+            info = info_of(status)
             if on_progress is not None:
                 on_progress(info)
             if info.state == "failed":
-                raise DuplicateError(f"{info.error}; repair them, then create the index again", index=self.name)
+                message = f"{info.error}; repair them, then create the index again"
+                if status.error_kind == pb.IndexStatus.INVALID_ROWS:
+                    raise InvalidArgumentError(message)
+                raise DuplicateError(message, index=self.name)
             if info.state == "ready":
                 return info
             if timeout_ms is None and (info.rows, info.shards_ready) != previous:
@@ -163,8 +177,10 @@ class Index(Generic[V]):
             Event().wait(min(pause_s, left_s))
             pause_s = min(1.5 * pause_s, POLL_S_MAX)
 
-    def _query(self, values: Sequence[object], start: object = None, end: object = None) -> pb.QueryRequest:
-        return pb.QueryRequest(
+    def _query(
+        self, values: Sequence[object], start: object = None, end: object = None, prefix: str | None = None
+    ) -> pb.QueryRequest:
+        query = pb.QueryRequest(
             table=self._calls.table,
             index=self.name,
             values=[part_of(f"values[{at}]", value) for at, value in enumerate(values)],
@@ -172,18 +188,27 @@ class Index(Generic[V]):
             end=b"" if end is None else part_of("end", end),
             snapshot=self._snapshot,
         )
+        if prefix is not None:
+            if start is not None or end is not None:
+                raise InvalidArgumentError("prefix cannot be combined with start or end")
+            with client_errors():
+                set_prefix(query, arguments.text("prefix", prefix))
+        return query
 
     def _status(self, attempts: Attempts) -> pb.IndexStatus:
         if (status := (_statuses(self._calls, attempts)).get(self.name)) is None:
             raise NoIndexError(f"{self._calls.table} has no index {self.name!r}")
         return status
 
-    def _create(self, fields: Sequence[str | IndexField], unique: bool, exist_ok: bool, attempts: Attempts) -> None:
+    def _create(
+        self, fields: Sequence[str | IndexField], unique: bool, strict: bool, exist_ok: bool, attempts: Attempts
+    ) -> None:
         """The index is looked up first, because creating it needs another permission."""
-        calls, index = self._calls, definition_of(self.name, fields, unique, self._calls.values)
+        calls, index = self._calls, definition_of(self.name, fields, unique, self._calls.values, strict)
         known = (_statuses(calls, attempts)).get(self.name)
         if known is None or known.index.error:
-            _ask(calls, "Create", pb.CreateIndexRequest(table=calls.table, index=index), attempts)
+            method = "CreateExtended" if is_extended(index) else "Create"
+            _ask(calls, method, pb.CreateIndexRequest(table=calls.table, index=index), attempts)
         elif not satisfies(known.index, index):
             other = f"{list(info_of(known).fields)}, unique={known.index.unique}"
             raise AlreadyExistsError(f"index {self.name} has another definition: {other}; drop it, or use another name")
@@ -208,7 +233,8 @@ def list_indexes(calls: Calls, timeout_ms: Duration | None) -> list[IndexInfo]:
 def _statuses(calls: Calls, attempts: Attempts) -> dict[str, pb.IndexStatus]:
     with nothing_written("the indexes cannot be listed"):
         listed = _ask(calls, "List", pb.ListIndexesRequest(table=calls.table), attempts)
-    return {status.index.name: status for status in listed.indexes}
+    statuses = {status.index.name: status for status in (*listed.indexes, *listed.extended_indexes)}
+    return dict(sorted(statuses.items()))
 
 
 def _ask(calls: Calls, method: str, request: Any, attempts: Attempts) -> Any:

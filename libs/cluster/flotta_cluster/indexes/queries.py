@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from typing import Final, NamedTuple
 
 from flotta_proto.flotta.indexes_pb2 import QueryRequest
@@ -10,11 +11,12 @@ from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition, IndexField
 from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.hashing import tag_of
 from flotta_cluster.indexes.definitions import TAG, part_for, type_name
-from flotta_cluster.indexes.values import NULL, PARTS_BYTES_MAX, decode_part, encode_tag
+from flotta_cluster.indexes.values import NULL, PARTS_BYTES_MAX, decode_part, encode_part, encode_tag
 from flotta_cluster.ranges import after_prefix
 
 _INVALID: Final = b"!"  # in place of the parts of a row that cannot be indexed
 _AFTER_NULL: Final = b"."
+_SURROGATES: Final = range(0xD800, 0xE000)
 
 
 class IndexRange(NamedTuple):
@@ -49,6 +51,19 @@ def range_of(index: IndexDefinition, query: QueryRequest) -> IndexRange:
     first = _part(field, query.start, "start") if query.start else _AFTER_NULL
     end = head + _part(field, query.end, "end") if query.end else after_prefix(head)
     return IndexRange(head + first, end, tag)
+
+
+def set_prefix(query: QueryRequest, prefix: str) -> None:
+    """Also sets the same range as `start` and `end`, for older gateways."""
+    query.prefix = encode_part("prefix", prefix)
+    query.start = query.prefix
+    stem = prefix.rstrip(chr(sys.maxunicode))
+    if not stem:
+        return
+    following = ord(stem[-1]) + 1
+    if following in _SURROGATES:
+        following = _SURROGATES.stop
+    query.end = encode_part("prefix", stem[:-1] + chr(following))
 
 
 def _open_string(field: IndexField, part: bytes) -> bytes:
