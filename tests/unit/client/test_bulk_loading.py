@@ -211,6 +211,54 @@ def test_rejected_row_names_the_row_it_superseded(desk: Desk) -> None:
     assert desk.values() == {"a": "1", "b": "3"}
 
 
+def refuse_equal_values(gateway: FakeGateway, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Like a unique index on the whole value: the refusal is remembered under the request id."""
+    put = gateway._put
+
+    def put_unique(request: gw.PutRequest) -> gw.PutResponse:
+        if any(row.value == request.value and key != request.key for key, row in gateway.rows.items()):
+            return gw.PutResponse(status=gw.Status(code=gw.Status.INVALID_ARGUMENT, message="duplicate"))
+        return put(request)
+
+    monkeypatch.setattr(gateway, "_put", put_unique)
+
+
+@pytest.mark.parametrize("hours", [0, 24])
+def test_load_finishes_once_the_other_row_of_a_duplicate_is_corrected(
+    desk: Desk, monkeypatch: pytest.MonkeyPatch, hours: int
+) -> None:
+    refuse_equal_values(desk.gateway, monkeypatch)
+    with pytest.raises(BadInput, match="line 3: duplicate; 1 later row of the same batch loaded, up to line 4"):
+        desk.load("key,value\na,1\nb,1\nc,3\n")
+    desk.gateway.rows[b"c"].value = b"newer"
+    desk.now_ms += hours * HOUR_MS
+    assert desk.load("key,value\na,2\nb,1\nc,3\n").rows == 3
+    assert desk.values() == {"a": "2", "b": "1", "c": "newer"}
+    assert not desk.journal.exists()
+
+
+def test_correction_can_be_undone(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
+    refuse_equal_values(desk.gateway, monkeypatch)
+    for text in ("key,value\na,1\nb,1\n", "key,value\na,2\nb,2\n"):
+        with pytest.raises(BadInput, match="line 3: duplicate"):
+            desk.load(text)
+    desk.load("key,value\na,1\nb,2\n")
+    assert desk.values() == {"a": "1", "b": "2"}
+
+
+def test_refusal_that_an_interrupted_load_never_saw_is_not_repeated(
+    desk: Desk, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    refuse_equal_values(desk.gateway, monkeypatch)
+    desk.load("key,value\nold,1\n")
+    with pytest.raises(KeyboardInterrupt):
+        desk.load("key,value\na,1\nb,2\n", answered=0)
+    del desk.gateway.rows[b"old"]
+    desk.load("key,value\na,1\nb,2\n")
+    assert desk.values() == {"a": "1", "b": "2"}
+    assert desk.gateway.version == 3, "a row was written twice"
+
+
 def test_last_row_of_a_key_wins(desk: Desk) -> None:
     desk.load("key,value\na,1\na,2\nb,1\na,3\nc,1\nb,2\n")
     assert desk.values() == {"a": "3", "b": "2", "c": "1"}

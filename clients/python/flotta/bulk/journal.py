@@ -41,9 +41,12 @@ class Journal:
         """The journal is on disk when this returns."""
         if self.path is None:
             return
+        content = {"format": _FORMAT, **asdict(reached)}
+        if not reached.written:  # older releases do not know the field
+            del content["written"]
         try:
             with atomic_file(self.path) as file:
-                file.write(json.dumps({"format": _FORMAT, **asdict(reached)}).encode("utf-8"))
+                file.write(json.dumps(content).encode("utf-8"))
         except OSError as error:
             wrong = f"{self.path} cannot be written: {error.strerror}"
             advice = "move it elsewhere and pass the new path" if self.path.exists() else "choose another path"

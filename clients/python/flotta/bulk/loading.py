@@ -7,6 +7,9 @@ may have been written: all rows before that batch, and any part of it.
 No row is written twice while the cluster remembers the request ids of the batch. Later, the load compares versions
 (`late_put_of`). It then writes a row again if its key was deleted meanwhile. If the number of shards has changed, it
 writes rows again even over newer values.
+
+A batch is not atomic. If the cluster refuses a row, the other rows of its batch are still written, and the journal
+lists them, so that the next run sends only the refused and the corrected rows.
 """
 
 from __future__ import annotations
@@ -14,20 +17,21 @@ from __future__ import annotations
 import secrets
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from itertools import islice
 from typing import TypeVar
 
 from flotta_cluster.backoff import backoff
 from flotta_cluster.hashing import table_of
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
+from flotta_cluster.text_format import count
 
 from flotta import errors
 from flotta._core.request_ids import REMEMBERED_MS
 from flotta._sync.tables import Table
 from flotta.bulk.fields import BadInput
 from flotta.bulk.journal import Journal, UnusableJournal
-from flotta.bulk.plan import LoadCheckpoint, RowDigest, batches, late_put_of, put_of, wanted
+from flotta.bulk.plan import LoadCheckpoint, RowDigest, after_refusal, batches, is_written, late_put_of, put_of, wanted
 from flotta.bulk.rows import Row
 from flotta.models import Entry, Get, Put
 
@@ -38,13 +42,27 @@ _PASSING = (errors.UnavailableError, errors.RateLimitedError, errors.OutcomeUnkn
 """Errors that may pass. Request ids make it safe to try again."""
 
 
+class RefusedRow(BadInput):
+    """The cluster has refused a row. The message says which later rows were loaded."""
+
+
+@dataclass(slots=True)
+class _Outcome:
+    """What became of the rows of a batch."""
+
+    written: list[Row] = field(default_factory=list)
+    refused: list[tuple[Row, errors.FlottaError]] = field(default_factory=list)
+    expired: int = 0
+    skipped: int = 0
+
+
 class Loading:
     """One load.
 
     `rows` counts the rows of the file that are done, `resumed_at` of them by an earlier run. This run left `expired`
     rows out, which had expired before their batch was first sent. With `if_absent` it also left `skipped` rows
     out, whose keys existed. `waits_for` is the reason while the load cannot continue. `has_started`: this run or an
-    earlier one may have written rows.
+    earlier one may have written rows. `unit` is what `Row.line` counts, for messages.
     """
 
     def __init__(
@@ -57,6 +75,7 @@ class Loading:
         now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
         *,
         if_absent: bool = False,
+        unit: str = "line",
     ) -> None:
         self.rows = 0
         self.resumed_at = 0
@@ -66,6 +85,7 @@ class Loading:
         self.has_started = False
         self._table = table
         self._if_absent = if_absent
+        self._unit = unit
         self._gateways = tuple(gateways)
         self._journal = journal
         self._timeout_s = timeout_ms / 1000
@@ -82,36 +102,69 @@ class Loading:
         because the earlier load was of another file or cluster. FlottaError: there was no progress for too long, or the
         cluster refuses the load.
         """
-        given, passed = iter(rows), RowDigest()
-        earlier = self._journal.read()
-        self.has_started = earlier is not None
-        load = secrets.token_hex(8)
-        revisions: Mapping[str, int] = {}
-        reached: LoadCheckpoint | None = None
-        if earlier is not None:
-            reached, load, revisions = self._resume(earlier, given, passed), earlier.load, earlier.revisions
+        given = iter(rows)
+        passed = RowDigest()
+        reached = self._journal.read()
+        if reached is None:
+            reached = LoadCheckpoint(_new_load_id(), self._gateways, 0, passed.digest, if_absent=self._if_absent)
+        else:
+            self.has_started = True
+            reached = self._resume(reached, given, passed)
         try:
-            for batch in batches(given, reached.batch_rows if reached else 0):
-                if reached is None:
-                    sent_ms, revisions = self._now_ms(), self._retried(self._revisions)
-                    done = (load, self._gateways, passed.rows, passed.digest)
-                    reached = LoadCheckpoint(*done, len(batch), sent_ms, revisions, self._if_absent)
-                    self._journal.write(reached)
-                self.has_started = True
-                self._write(batch, reached)
+            for batch in batches(given, reached.batch_rows):
+                reached = self._load_batch(batch, reached)
                 for row in batch:
                     passed.add(row)
-                self.rows, reached = passed.rows, None
+                reached = replace(reached, rows=passed.rows, digest=passed.digest, batch_rows=0, written={})
+                self.rows = passed.rows
                 self._on_progress()
+        except RefusedRow:
+            raise  # the journal is up to date
         except BadInput:
-            if reached is None and self.has_started:
-                done = (load, self._gateways, passed.rows, passed.digest)
-                self._journal.write(LoadCheckpoint(*done, revisions=revisions, if_absent=self._if_absent))
+            if self.has_started and not reached.batch_rows:
+                self._journal.write(reached)
             raise
         self._journal.remove()
 
-    def _resume(self, earlier: LoadCheckpoint, given: Iterator[Row], passed: RowDigest) -> LoadCheckpoint | None:
-        """Skip the rows that are done. Returns the batch that was under way, if there was one."""
+    def _load_batch(self, batch: Sequence[Row], reached: LoadCheckpoint) -> LoadCheckpoint:
+        """Write all rows of the batch, or raise RefusedRow. Returns the checkpoint under which they were written."""
+        was_sent_before = reached.batch_rows > 0
+        if not was_sent_before:
+            sent_ms = self._now_ms()
+            revisions = self._retried(self._revisions)
+            reached = replace(
+                reached, gateways=self._gateways, batch_rows=len(batch), sent_ms=sent_ms, revisions=revisions
+            )
+            self._journal.write(reached)
+        self.has_started = True
+        outcome = self._write(batch, reached)
+        if not outcome.refused:
+            self.expired += outcome.expired
+            self.skipped += outcome.skipped
+            return reached
+        reached = after_refusal(reached, outcome.written, _new_load_id())
+        self._journal.write(reached)
+        if was_sent_before:  # the refusal may be a remembered one, whose cause has been repaired
+            return self._load_batch(batch, reached)
+        raise self._refusal(batch, outcome, reached)
+
+    def _refusal(self, batch: Sequence[Row], outcome: _Outcome, reached: LoadCheckpoint) -> RefusedRow:
+        unit = self._unit
+        first, reason = min(outcome.refused, key=lambda refusal: refusal[0].line)
+        message = f"{unit} {first.line}: {reason}"
+        keys = {row.key for row, _ in outcome.refused}
+        superseded = [row.line for row in batch if row.line < first.line and row.key in keys]
+        if superseded:
+            message += f"; {unit} {superseded[0]} has the same key as a rejected {unit}, so it is not loaded either"
+        if len(outcome.refused) > 1:
+            message += f"; {count(len(outcome.refused) - 1, 'later row')} rejected too"
+        later = [row.line for row in batch if row.line > first.line and is_written(row, reached)]
+        if later:
+            message += f"; {count(len(later), 'later row')} of the same batch loaded, up to {unit} {later[-1]}"
+        return RefusedRow(message)
+
+    def _resume(self, earlier: LoadCheckpoint, given: Iterator[Row], passed: RowDigest) -> LoadCheckpoint:
+        """Skip the rows that are done. Returns the checkpoint to continue from."""
         if not set(earlier.gateways) & set(self._gateways):
             before, now = ",".join(earlier.gateways), ",".join(self._gateways)
             raise UnusableJournal(
@@ -135,47 +188,51 @@ class Loading:
             raise UnusableJournal(f"this is not the cluster where the load was started; {start_over}")
         self.rows = self.resumed_at = passed.rows
         if not earlier.batch_rows:
-            return None
+            return earlier
         return _comparable(earlier, revisions)
 
-    def _write(self, batch: Sequence[Row], reached: LoadCheckpoint) -> None:
-        waiting = [(row, put_of(row, reached)) for row in wanted(batch, reached.sent_ms, if_absent=self._if_absent)]
-        expired = sum(0 < row.ends_ms(reached.sent_ms) <= reached.sent_ms for row in batch)
-        self.expired += expired
-        self.skipped += len(batch) - expired - len(waiting) if self._if_absent else 0
-        refused: list[tuple[Row, errors.FlottaError]] = []
-        most = len(batch)
+    def _write(self, batch: Sequence[Row], reached: LoadCheckpoint) -> _Outcome:
+        """Return when the cluster has answered for every row."""
+        chosen = wanted(batch, reached.sent_ms, if_absent=self._if_absent)
+        outcome = _Outcome()
+        outcome.expired = sum(0 < row.ends_ms(reached.sent_ms) <= reached.sent_ms for row in batch)
+        if self._if_absent:
+            outcome.skipped = len(batch) - outcome.expired - len(chosen)
+        waiting = [(row, put_of(row, reached)) for row in chosen if not is_written(row, reached)]
+        part_rows = len(batch)
         while waiting:
-            part, waiting = waiting[:most], waiting[most:]
+            part = waiting[:part_rows]
+            waiting = waiting[part_rows:]
             try:
                 if not 0 <= self._now_ms() - reached.sent_ms < REMEMBERED_MS:
                     part = self._pending_writes([row for row, _ in part], reached)
                 results = self._table.batch([put for _, put in part], timeout_ms=self._attempt_ms) if part else []
             except errors.InvalidArgumentError as error:
                 if len(part) > 1:  # more than this gateway accepts at once
-                    most, waiting = len(part) // 2, part + waiting
+                    part_rows = len(part) // 2
+                    waiting = part + waiting
                     continue
                 results = [error]
             except _PASSING as error:
                 results = [error] * len(part)
             stuck: errors.FlottaError | None = None
             for (row, put), result in zip(part, results, strict=True):
-                if isinstance(result, _PASSING):
+                if not isinstance(result, errors.FlottaError):
+                    outcome.written.append(row)
+                elif isinstance(result, _PASSING):
                     waiting.append((row, put))
                     stuck = result
                 elif isinstance(result, errors.InvalidArgumentError | errors.DuplicateError):
-                    refused.append((row, result))
+                    outcome.refused.append((row, result))
                 elif isinstance(result, errors.VersionMismatchError):
-                    self.skipped += self._if_absent
-                elif isinstance(result, errors.FlottaError):
+                    outcome.skipped += self._if_absent
+                else:
                     raise result
-            self._progressed() if stuck is None else self._back_off(stuck)
-        if refused:
-            first, why = min(refused, key=lambda one: one[0].line)
-            keys = {row.key for row, _ in refused}
-            same = next((row.line for row in batch if row.line < first.line and row.key in keys), 0)
-            also = f"; line {same} has the same key as a rejected line, so it is not loaded either" if same else ""
-            raise BadInput(f"line {first.line}: {why}{also}") from why
+            if stuck is None:
+                self._progressed()
+            else:
+                self._back_off(stuck)
+        return outcome
 
     def _pending_writes(self, rows: Sequence[Row], reached: LoadCheckpoint) -> list[tuple[Row, Put]]:
         """The writes that are still to be done, after the cluster may have forgotten the request ids of this batch."""
@@ -228,6 +285,10 @@ class Loading:
         self._on_progress()
         time.sleep(pause_s)
         self._retries += 1
+
+
+def _new_load_id() -> str:
+    return secrets.token_hex(8)
 
 
 def _comparable(reached: LoadCheckpoint, now: Mapping[str, int]) -> LoadCheckpoint:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from flotta_cluster.requests.request_limits import TTL_MS_MAX
 
@@ -40,6 +40,9 @@ class LoadCheckpoint:
     """The revision of each shard just before."""
     if_absent: bool = False
     """Whether the load leaves existing keys as they are."""
+    written: Mapping[str, str] = field(default_factory=dict)
+    """The rows of the next batch that were written before the cluster refused another row of it. They are not sent
+    again. Maps the fingerprint of a key to that of its row's content."""
 
 
 class RowDigest:
@@ -62,6 +65,24 @@ def content(row: Row) -> bytes:
     """The content of a row in bytes. Two rows have the same bytes only if they are equal."""
     numbers = f"{len(row.key)} {len(row.value)} {row.ttl_ms} {row.expire_time_ms} "
     return numbers.encode("ascii") + row.key + row.value
+
+
+def fingerprint(data: bytes) -> str:
+    return hashlib.blake2b(data, digest_size=12).hexdigest()
+
+
+def is_written(row: Row, reached: LoadCheckpoint) -> bool:
+    """Whether an earlier attempt at the batch has stored exactly this row."""
+    if not reached.written:
+        return False
+    return reached.written.get(fingerprint(row.key)) == fingerprint(content(row))
+
+
+def after_refusal(reached: LoadCheckpoint, written: Iterable[Row], load: str) -> LoadCheckpoint:
+    """The checkpoint after every row of a batch was either written or refused. The cluster remembers a refusal under
+    its request id, so the next attempt is a new batch, under the new id `load`."""
+    fingerprints = {fingerprint(row.key): fingerprint(content(row)) for row in written}
+    return replace(reached, load=load, batch_rows=0, sent_ms=0, written={**reached.written, **fingerprints})
 
 
 def batches(rows: Iterable[Row], first_rows: int = 0) -> Iterator[list[Row]]:
@@ -96,8 +117,7 @@ def wanted(batch: Sequence[Row], now_ms: int, *, if_absent: bool = False) -> lis
 
 def put_of(row: Row, reached: LoadCheckpoint) -> Put:
     """The write for a row, as it is sent first, and again while the cluster remembers its request id."""
-    digest = hashlib.blake2b(content(row), digest_size=12).hexdigest()
-    request_id = f"load:{reached.load}:{reached.rows}:{digest}"
+    request_id = f"load:{reached.load}:{reached.rows}:{fingerprint(content(row))}"
     ttl_ms = _ttl_ms(row, reached.sent_ms, reached.sent_ms)
     return Put(row.key, row.value, ttl_ms, if_version=0 if reached.if_absent else None, request_id=request_id)
 
