@@ -26,6 +26,7 @@ COMMANDS = {
     "profile": Command("bench.request_path.profiles", "where a loaded cluster spends its CPU time (make profile)"),
     "links": Command("bench.request_path.links", "round trips over a native link and over a gRPC stream"),
     "typed-values": Command("bench.clients.typed_values", "CPU time of typed and plain gets and updates"),
+    "records": Command("bench.clients.records", "the rate and memory of `flotta load` for records and for rows"),
     "contention": Command("bench.throughput.contention", "transactions beside writers, hot keys and a dead table"),
     "indexes": Command("bench.throughput.indexes", "puts, pages and builds of a table with a secondary index"),
     "many-tables": Command("bench.cluster.many_tables", "the time to create a table, and the cost of idle tables"),

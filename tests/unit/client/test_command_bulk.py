@@ -9,12 +9,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from built_command_line import command_line
 from fake_gateway import FakeGateway
 from flotta.bulk import journal, plan
 from flotta_proto.kvdb import gateway_pb2 as gw
+from gateway_shell import Shell
 from loop_thread import LoopThread
-from typer.testing import CliRunner
 
 ROWS = {b"user:%d" % number: b"v%d\xff" % number for number in range(5)}
 
@@ -28,20 +27,6 @@ def gateway() -> Iterator[FakeGateway]:
         gateway.version, gateway.page_rows = 5, 2
         yield gateway
         loop.run(gateway.kill())
-
-
-class Shell:
-    """A command line in a folder of its own."""
-
-    def __init__(self, gateway: FakeGateway, folder: Path) -> None:
-        self.folder = folder
-        environ = {"FLOTTA_GATEWAY": gateway.address, "FLOTTA_CONFIG": "", "XDG_CONFIG_HOME": str(folder)}
-        self._runner = CliRunner(env=environ | {"TERM": "dumb"})
-
-    def run(self, *words: str, stdin: bytes = b"", code: int = 0) -> Any:
-        ended = self._runner.invoke(command_line(), words, input=stdin)
-        assert ended.exit_code == code, ended.stderr
-        return ended
 
 
 @pytest.fixture
@@ -181,7 +166,7 @@ def test_warnings_about_loaded_rows_survive_a_bad_line(shell: Shell) -> None:
 @pytest.mark.parametrize("text", ["key,value,Notes\na,1,x\n", "key,value\na\n", "{}\n"])
 def test_a_load_that_fails_before_its_first_row_leaves_nothing(shell: Shell, text: str) -> None:
     (shell.folder / "rows").write_text(text)
-    assert shell.run("load", "rows", code=2).stderr.endswith(" nothing was written\n")
+    assert " nothing was written\n" in shell.run("load", "rows", code=2).stderr
     assert [path.name for path in shell.folder.iterdir()] == ["rows"]
 
 

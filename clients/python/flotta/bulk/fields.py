@@ -4,12 +4,20 @@ from __future__ import annotations
 
 import base64
 import binascii
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 
 class BadInput(Exception):
     """The message names the place, and says what is wrong there. In a file of rows, all rows before that place were
     returned already."""
+
+
+class UnknownColumns(BadInput):
+    """The file has other columns than those of rows, so it may be a file of records."""
+
+    def __init__(self, message: str, columns: Sequence[str] = ()) -> None:
+        super().__init__(message)
+        self.columns = columns
 
 
 def bytes_of(fields: Mapping[str, object], name: str, where: str) -> bytes:

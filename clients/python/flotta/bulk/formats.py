@@ -20,16 +20,18 @@ from typing import BinaryIO
 from flotta_cluster.text_format import count
 
 from flotta._core.plain_text import printable
-from flotta.bulk.fields import BadInput
+from flotta.bulk.fields import BadInput, UnknownColumns
 from flotta.bulk.json_text import parsed, syntax_hint
 from flotta.bulk.mangled_cells import is_mangled
 from flotta.bulk.rows import FIELDS, IGNORED, Row, checked_row, row_of
-from flotta.bulk.text_lines import numbered_lines
+from flotta.bulk.text_lines import text_source
 from flotta.models import Entry, Page
 
 CELL_CHARS_MAX = 24 << 20  # enough for a value of 16 MiB in base64
 PREAMBLE_LINES_MAX = 20
 _JSON_ROW = re.compile(r'\s*\{\s*"')
+_PEEK_CHARS = 1 << 12
+_FIELD_NAME = re.compile(r'"(\w+)"\s*:')
 _ONE_PER_LINE = "; write one object per line: jq -c . FILE | flotta load -"
 _SEPARATORS = ",;\t|"
 _EXPORTED = ("key", "value", "key_base64", "value_base64", "expire_time_ms")
@@ -44,19 +46,22 @@ RowMaker = Callable[[Mapping[str, object], int], Row]
 def read_rows(file: io.BufferedReader, encoding: str = "utf-8", *, as_is: bool = False) -> Iterator[Row]:
     """The rows of a file, in order. `encoding` applies if the file has no byte order mark. `as_is`: accept suspicious
     rows without errors or warnings."""
-    lines = numbered_lines(file, encoding)
-    for number, line in lines:
-        begin = line.strip().lstrip("\ufeff")
-        if not begin:
-            continue
-        if begin.startswith("["):
-            raise BadInput(
-                f"line {number} starts an array; write one object per line: jq -c '.[]' FILE | flotta load -"
-            )
-        everything = chain([(number, line)], lines)
-        is_csv = not begin.startswith("{")
-        make: RowMaker = row_of if as_is else partial(checked_row, is_csv=is_csv)
-        yield from (_csv_rows if is_csv else _json_rows)(everything, make)
+    with text_source(file, encoding) as source:
+        begin = source.peek(_PEEK_CHARS)
+        content = begin.lstrip("\ufeff \t\r\n")
+        if content.startswith("["):  # decided here, because an array may be one line of any length
+            number = begin.count("\n", 0, len(begin) - len(content)) + 1
+            advice = "write one object per line: jq -c '.[]' FILE | flotta load -"
+            raise UnknownColumns(f"line {number} starts an array; {advice}", _FIELD_NAME.findall(content))
+        lines = source.lines()
+        for number, line in lines:
+            content = line.strip().lstrip("\ufeff")
+            if not content:
+                continue
+            everything = chain([(number, line)], lines)
+            is_csv = not content.startswith("{")
+            make: RowMaker = row_of if as_is else partial(checked_row, is_csv=is_csv)
+            yield from (_csv_rows if is_csv else _json_rows)(everything, make)
 
 
 def _json_rows(lines: Lines, make: RowMaker) -> Iterator[Row]:
@@ -97,7 +102,7 @@ def _csv_rows(lines: Lines, make: RowMaker) -> Iterator[Row]:
         try:
             cells = next(reader, None)
         except csv.Error as error:
-            raise BadInput(f"line {begins}: {_explained(error)}") from error
+            raise BadInput(f"line {begins}: {explain_csv_error(error)}") from error
         if cells is None:
             return
         if any(cells) and not (len(cells) == 1 and cells[0].isspace()):  # spreadsheets may end with empty rows
@@ -112,11 +117,12 @@ def _columns(header: str, line: int, rest: Lines) -> tuple[list[str], str]:
     if missing := _missing(cells):
         _check_preamble(line, rest)
         problem = f"it has no {' or '.join(missing)} column: {printable(header.strip())[:60]!r}"
-        raise BadInput(f"line {line} must be a header such as key,value, but {problem}")
+        columns = [cell.strip(' "\r\n') for cell in re.split(f"[{_SEPARATORS}]", header)]
+        raise UnknownColumns(f"line {line} must be a header such as key,value, but {problem}", columns)
     if unknown := [cell.strip() for cell, name in zip(cells, names, strict=True) if name not in known]:
         listed = ", ".join(repr(cell[:40]) for cell in unknown[:5]) + (", ..." if unknown[5:] else "")
         problem = f"unknown column{'s' * (len(unknown) > 1)} {listed}"
-        raise BadInput(f"line {line}: {problem}; the valid columns are {', '.join(FIELDS)}")
+        raise UnknownColumns(f"line {line}: {problem}; the valid columns are {', '.join(FIELDS)}", cells)
     if twice := [name for name in sorted(known - {""}) if names.count(name) > 1]:
         raise BadInput(f"line {line}: the column {twice[0]} appears twice")
     return names, separator
@@ -171,7 +177,7 @@ def _fields(names: list[str], cells: list[str], line: int) -> dict[str, str]:
     return found
 
 
-def _explained(error: csv.Error) -> str:
+def explain_csv_error(error: csv.Error) -> str:
     reason = str(error)
     if "field limit" in reason:
         return f"a cell has more than {CELL_CHARS_MAX} characters, the limit; is a closing quote missing?"

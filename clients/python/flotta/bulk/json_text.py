@@ -9,6 +9,17 @@ from decimal import Decimal
 from typing import Any, Final
 
 
+class NumberText(str):
+    """A JSON number, as it is written."""
+
+    __slots__ = ()
+
+
+def parse_strictly(text: str) -> Any:
+    """Like `parsed`, but it rejects NaN and Infinity, and returns numbers as NumberText."""
+    return _STRICT_DECODER.decode(text)
+
+
 def parsed(text: str) -> Any:
     """The content of a JSON text. ValueError or RecursionError if it is invalid, or has a field twice. Many programs
     write whole numbers as 5.0; these become int."""
@@ -33,7 +44,7 @@ def syntax_hint(error: json.JSONDecodeError) -> str:
     return ""
 
 
-def _once(members: list[tuple[str, Any]]) -> dict[str, Any]:
+def unique_members(members: list[tuple[str, Any]]) -> dict[str, Any]:
     """An object from its fields. Without this check, the last of two fields with the same name would count."""
     found = dict(members)
     if len(found) < len(members):
@@ -51,4 +62,12 @@ def _number(text: str) -> int | float:
     return int(exact) if exact == int(exact) else near
 
 
-_DECODER: Final = json.JSONDecoder(object_pairs_hook=_once, parse_float=_number)  # making one costs as much as a line
+def _reject_constant(name: str) -> None:
+    raise ValueError(f"JSON has no {name}")
+
+
+# Making a decoder costs as much as parsing a line.
+_DECODER: Final = json.JSONDecoder(object_pairs_hook=unique_members, parse_float=_number)
+_STRICT_DECODER: Final = json.JSONDecoder(
+    object_pairs_hook=unique_members, parse_float=NumberText, parse_int=NumberText, parse_constant=_reject_constant
+)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import unicodedata
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from flotta.bulk.mangled_cells import is_float_key, is_mangled
@@ -62,18 +62,24 @@ def cell_warnings(key: str, value: str, expiry: str) -> Iterator[RowWarning]:
 class WarningSummary:
     """One line for each kind of warning, however many rows have it."""
 
-    def __init__(self) -> None:
+    def __init__(self, unit: str = "line") -> None:
+        self._unit = unit
         self._first: dict[str, str] = {}
         self._counts = Counter[str]()
+        self._summarised: list[str] = []
 
     def add(self, line: int, warning: RowWarning) -> None:
         kind, text = warning
-        self._first.setdefault(kind, f"line {line}: {text}")
+        self._first.setdefault(kind, f"{self._unit} {line}: {text}")
         self._counts[kind] += 1
+
+    def extend(self, lines: Iterable[str]) -> None:
+        """Add the lines of another summary."""
+        self._summarised += lines
 
     def lines(self) -> list[str]:
         more = {kind: f" (and {number - 1} more like it)" for kind, number in self._counts.items() if number > 1}
-        return [f"{text}{more.get(kind, '')}" for kind, text in self._first.items()]
+        return self._summarised + [f"{text}{more.get(kind, '')}" for kind, text in self._first.items()]
 
 
 def _excerpt(text: str) -> str:

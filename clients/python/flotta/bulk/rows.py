@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX
 
-from flotta.bulk.fields import BadInput, bytes_of
+from flotta.bulk.fields import BadInput, UnknownColumns, bytes_of
 from flotta.bulk.mangled_cells import is_mangled, whole_number
 from flotta.bulk.row_warnings import RowWarning, cell_warnings, expiry_warnings, key_warnings
 
@@ -39,7 +39,8 @@ def row_of(fields: Mapping[str, object], line: int) -> Row:
     where = f"line {line}"
     for name in fields:
         if name not in FIELDS and name not in IGNORED:
-            raise BadInput(f"line {line}: unknown field {name[:40]!r}; the valid fields are {', '.join(FIELDS)}")
+            problem = f"unknown field {name[:40]!r}; the valid fields are {', '.join(FIELDS)}"
+            raise UnknownColumns(f"line {line}: {problem}", list(fields))
     key = bytes_of(fields, "key", where)
     if not 0 < len(key) <= KEY_BYTES_MAX:
         raise BadInput(f"line {line}: key has {len(key)} bytes; it must have 1 to {KEY_BYTES_MAX}")

@@ -1,4 +1,4 @@
-"""The numbered lines of a text file, in the encoding that its first bytes indicate, or else the caller's.
+"""Reads a text file by lines or in blocks, in the encoding that its first bytes indicate, or else the caller's.
 
 Invariant: a byte that is invalid in that encoding is an error, and never becomes another character.
 """
@@ -8,7 +8,10 @@ from __future__ import annotations
 import codecs
 import io
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from itertools import chain
 
 from flotta.bulk.fields import BadInput
 
@@ -23,7 +26,14 @@ _MARKS = (  # UTF-32 first, because its mark begins with that of UTF-16
 _PACKED = (
     (b"PK\x03\x04", "the file is a workbook or a zip archive; save the sheet as CSV, or unpack the archive"),
     (b"\x1f\x8b", "the file is compressed; unpack it: gunzip -c FILE | flotta load -"),
+    (b"\xfd7zXZ\0", "the file is compressed with xz; unpack it: xz -dc FILE | flotta load -"),
+    (b"\x28\xb5\x2f\xfd", "the file is compressed with zstd; unpack it: zstd -dc FILE | flotta load -"),
+    (b"BZh91AY&SY", "the file is compressed with bzip2; unpack it: bzip2 -dc FILE | flotta load -"),
+    (b"\xd0\xcf\x11\xe0", "the file is a workbook; save the sheet as CSV"),
+    (b"PAR1\x15", "the file is Parquet; save it as CSV or JSON Lines"),
 )
+_TAR_MAGIC = b"ustar"
+_TAR_MAGIC_OFFSET = 257
 _UNKNOWN_BYTE = re.compile("[\udc80-\udcff]")  # how "surrogateescape" marks invalid bytes
 
 
@@ -38,38 +48,84 @@ def encoding_of(begin: bytes, otherwise: str = "utf-8") -> str:
     return otherwise
 
 
-def numbered_lines(file: io.BufferedReader, otherwise: str = "utf-8") -> Iterator[tuple[int, str]]:
-    """Each line with its line end. `otherwise` is the encoding of a file without a byte order mark."""
+class TextSource:
+    """A file's text. After at most one `peek`, use either `lines` or `read`."""
+
+    def __init__(self, text: io.TextIOWrapper, encoding: str) -> None:
+        self._text = text
+        self._encoding = encoding
+        self._peeked = ""
+        self._line = 1  # of the next character that is returned
+
+    def peek(self, chars: int) -> str:
+        """The start of the text, up to its first line that is not blank. It is returned again later."""
+        while len(self._peeked) < chars and len(self._peeked.strip()) <= 1:  # a bracket alone says too little
+            line = self._decode(self._text.readline, chars)
+            if not line:
+                break
+            self._peeked += line
+        return self._peeked
+
+    def lines(self) -> Iterator[tuple[int, str]]:
+        """Each line with its number and its line end."""
+        begin = self._peeked
+        if not begin.endswith("\n"):  # `peek` may have stopped inside a line
+            begin += self._decode(self._text.readline, LINE_CHARS_MAX)
+        read_line = partial(self._decode, self._text.readline, LINE_CHARS_MAX)
+        for line in chain(io.StringIO(begin, newline=""), iter(read_line, "")):
+            if len(line) >= LINE_CHARS_MAX:
+                raise BadInput(f"line {self._line} has more than {LINE_CHARS_MAX} characters, the limit")
+            if not line.isascii():
+                self._reject_unknown_bytes(line)
+            yield self._line, line
+            self._line += 1
+
+    def read(self, chars: int) -> str:
+        """About this many characters; none at the end."""
+        text = self._peeked + self._decode(self._text.read, chars)
+        self._peeked = ""
+        if not text.isascii():
+            self._reject_unknown_bytes(text)
+        self._line += text.count("\n")
+        return text
+
+    def _decode(self, read: Callable[[int], str], chars: int) -> str:
+        try:
+            return read(chars)
+        except UnicodeDecodeError as error:
+            problem = f"is not {_name(self._encoding)}: {error.reason}"
+            raise BadInput(f"line {self._line}, or one soon after it, {problem}") from error
+        except OSError as error:
+            raise BadInput(f"line {self._line} cannot be read: {error}") from error
+
+    def _reject_unknown_bytes(self, text: str) -> None:
+        unknown = _UNKNOWN_BYTE.search(text)
+        if unknown is None:
+            return
+        line = self._line + text.count("\n", 0, unknown.start())
+        byte = ord(unknown.group()) - 0xDC00
+        raise BadInput(
+            f"line {line} contains the byte 0x{byte:02x}, which is not {_name(self._encoding)}; specify the encoding, "
+            "e.g. --encoding cp1252"
+        )
+
+
+@contextmanager
+def text_source(file: io.BufferedReader, otherwise: str = "utf-8") -> Iterator[TextSource]:
+    """`otherwise` is the encoding of a file without a byte order mark."""
     begin = file.peek(4)
     for mark, problem in _PACKED:
         if begin.startswith(mark):
             raise BadInput(problem)
+    if begin.startswith(_TAR_MAGIC, _TAR_MAGIC_OFFSET) and b"\0" in begin[:_TAR_MAGIC_OFFSET]:
+        raise BadInput("the file is a tar archive; unpack it: tar -xOf FILE NAME | flotta load -")
     encoding = encoding_of(begin, otherwise)
     text = io.TextIOWrapper(file, encoding, errors="surrogateescape", newline="")
     try:
-        number = 1
-        while line := _line(text, number, encoding):
-            yield number, line
-            number += 1
+        yield TextSource(text, encoding)
     finally:
         if not file.closed:
             text.detach()  # otherwise this would close the caller's file
-
-
-def _line(text: io.TextIOWrapper, number: int, encoding: str) -> str:
-    try:
-        line = text.readline(LINE_CHARS_MAX)
-    except UnicodeDecodeError as error:
-        raise BadInput(f"line {number}, or one soon after it, is not {_name(encoding)}: {error.reason}") from error
-    if len(line) >= LINE_CHARS_MAX:
-        raise BadInput(f"line {number} has more than {LINE_CHARS_MAX} characters, the limit")
-    if not line.isascii() and (unknown := _UNKNOWN_BYTE.search(line)):
-        byte = ord(unknown.group()) - 0xDC00
-        raise BadInput(
-            f"line {number} contains the byte 0x{byte:02x}, which is not {_name(encoding)}; specify the encoding, e.g. "
-            "--encoding cp1252"
-        )
-    return line
 
 
 def _name(encoding: str) -> str:

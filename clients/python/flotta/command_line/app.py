@@ -48,8 +48,8 @@ SECTIONS = {
         "watch": "watch_keys.watch",
         "txn": "txn.txn",
         "queue": "queues.group",
-        "load": "bulk.load",
-        "export": "bulk.export",
+        "load": "load.load",
+        "export": "export.export",
     },
     "Tables": {
         "table": "tables.group",

@@ -1,0 +1,153 @@
+"""Finds the separator and the header of a CSV file in its first lines, and names its columns. Pure."""
+
+from __future__ import annotations
+
+import csv
+import re
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from flotta.bulk.fields import BadInput
+from flotta.bulk.records.options import ROW_NUMBER, RecordOptions
+
+SEPARATORS = ",;\t|"
+_SEPARATOR_LINE = re.compile(r'"?sep=(.)"?[,;\t]*\r?\n?')  # Excel's own first line
+_UNINDEXABLE = re.compile(r"\.|^\$")  # in an index's path, a dot descends and `$` starts a built-in field
+
+
+@dataclass(frozen=True, slots=True)
+class CsvHeader:
+    line: int
+    last_line: int
+    """A quoted name may span lines."""
+    cells: list[str]
+    separator: str
+    is_spaced: bool
+    """Whether a space follows each separator, which is then not part of the next cell."""
+
+    @property
+    def width(self) -> int:
+        """The number of cells that are not empty."""
+        return sum(bool(cell.strip()) for cell in self.cells)
+
+
+def find_header(sample: Sequence[str], options: RecordOptions) -> CsvHeader:
+    """`sample` has the first lines of the file. The header is the line that names the key's columns. Without such a
+    line, it is the first one that is as wide as most."""
+    separators = options.separator or _declared_separator(sample) or SEPARATORS
+    tables = [_split(sample, separator, options.header_line) for separator in separators]
+    tables = [rows for rows in tables if rows]
+    if not tables:
+        where = f" in line {options.header_line} or below" if options.header_line else ""
+        raise BadInput(f"the file has no header{where}")
+    wanted = {field_name(name).lower() for name in options.key_columns if name != ROW_NUMBER}
+    candidates: list[tuple[float, CsvHeader]] = []
+    for rows in tables:
+        eligible = rows[:1] if options.header_line else rows
+        header = _header_with(eligible, wanted) if wanted else None
+        if header is not None:
+            candidates.append((_regularity(rows, header), header))
+    if not candidates:
+        for rows in tables:
+            header = rows[0] if options.header_line else _first_full_row(rows)
+            candidates.append((_regularity(rows, header), header))
+    best = max(regularity for regularity, _ in candidates)
+    headers = [header for regularity, header in candidates if regularity == best]
+    if len(headers) > 1 and len(headers[0].cells) > 1:
+        choices = " or ".join(repr(header.separator) for header in headers)
+        raise BadInput(f"line {headers[0].line}: the separator may be {choices}; pass --separator")
+    return headers[0]
+
+
+def titles_above(header: CsvHeader, sample: Sequence[str]) -> list[int]:
+    """The numbers of the lines above the header that have content."""
+    lines = enumerate(sample[: header.line - 1], start=1)
+    return [number for number, line in lines if line.strip(f"{SEPARATORS} \r\n") and not _is_separator_line(line)]
+
+
+def field_name(cell: str) -> str:
+    """The name of a column in a record, such that an index can refer to it."""
+    words = cell.replace("\ufeff", "").split()
+    return _UNINDEXABLE.sub("_", " ".join(words))
+
+
+def field_names(header: CsvHeader) -> list[str]:
+    """A distinct name for each column. One without a name is called `column_N`, and a repeated name gets a number."""
+    given = [field_name(cell) for cell in header.cells]
+    reserved = set(given)
+    last_suffix: dict[str, int] = {}
+    names = []
+    for position, name in enumerate(given, start=1):
+        base = name or f"column_{position}"
+        is_taken = base in last_suffix or (not name and base in reserved)
+        last_suffix.setdefault(base, 1)
+        chosen = base
+        while is_taken:
+            last_suffix[base] += 1
+            chosen = f"{base}_{last_suffix[base]}"
+            is_taken = chosen in reserved
+        reserved.add(chosen)
+        names.append(chosen)
+    return names
+
+
+def _is_separator_line(line: str) -> bool:
+    return bool(_SEPARATOR_LINE.fullmatch(line))
+
+
+def _declared_separator(sample: Sequence[str]) -> str:
+    declared = _SEPARATOR_LINE.fullmatch(sample[0]) if sample else None
+    return declared[1] if declared else ""
+
+
+def _split(sample: Sequence[str], separator: str, first_line: int) -> list[CsvHeader]:
+    """The rows of the sample that have content, each as a possible header."""
+    skipped = max(first_line - 1, 0)
+    if not skipped and _declared_separator(sample):
+        skipped = 1
+    reader = csv.reader(sample[skipped:], delimiter=separator, skipinitialspace=separator != " ")
+    rows = []
+    line = skipped + 1
+    try:
+        for cells in reader:
+            last_line = skipped + reader.line_num
+            is_spaced = separator != " " and f"{separator} " in sample[line - 1]
+            row = CsvHeader(line, last_line, cells, separator, is_spaced)
+            if row.width:
+                rows.append(row)
+            line = last_line + 1
+    except csv.Error as error:
+        raise BadInput(f"line {line}: {error}") from error
+    return rows
+
+
+def _header_with(rows: Sequence[CsvHeader], wanted: set[str]) -> CsvHeader | None:
+    """The first row that has all wanted names, in any case. A title may have them too, but is clearly narrower."""
+    named = [row for row in rows if wanted <= {name.lower() for name in field_names(row)}]
+    if not named:
+        return None
+    widest = max(row.width for row in named)
+    return next(row for row in named if 2 * row.width > widest)
+
+
+def _first_full_row(rows: Sequence[CsvHeader]) -> CsvHeader:
+    """Titles are narrower than the table, though a spreadsheet pads them with empty cells."""
+    lengths = Counter(len(row.cells) for row in rows if len(row.cells) > 1)
+    if not lengths:
+        return rows[0]
+    usual_length = lengths.most_common(1)[0][0]
+    widest = max(row.width for row in rows if len(row.cells) == usual_length)
+    for row in rows:
+        is_pandas_header = len(row.cells) == 2 and not row.cells[0]
+        if 2 * row.width > widest or is_pandas_header:
+            return row
+    return rows[0]
+
+
+def _regularity(rows: Sequence[CsvHeader], header: CsvHeader) -> float:
+    """The share of all rows that have as many cells as the header, or 0 if the separator does not split it."""
+    if len(header.cells) == 1:
+        return 0
+    matching = sum(len(row.cells) == len(header.cells) for row in rows if row.line >= header.line)
+    return matching / len(rows)

@@ -1,0 +1,203 @@
+"""Chooses the type of each CSV column from all of its cells. Pure.
+
+Invariant: every cell of a column fits the type that is inferred for it. Where the cells allow two readings with
+different values, there is an error instead of a choice.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+from itertools import filterfalse
+from typing import NamedTuple
+
+from flotta_cluster.text_format import count
+
+from flotta.bulk.fields import BadInput
+from flotta.bulk.records.cells import (
+    AMOUNT,
+    MISSING,
+    OTHER_TIME,
+    PLAIN_FLOAT,
+    PLAIN_INT,
+    TEXT,
+    Notation,
+    Shape,
+    shape_of,
+)
+from flotta.bulk.records.options import ColumnType, RecordOptions
+
+TEXT_CELLS_DECISIVE = 1_000
+"""Once a column has this many cells of text, and they are the majority, its other cells are not examined."""
+_NUMBER_TYPES = {"int", "float"}
+_POINTS = {Notation.POINT, Notation.POINT_OR_THOUSANDS}
+_COMMAS = {Notation.COMMA, Notation.COMMA_OR_THOUSANDS}
+_DECIMAL_ADVICE = "pass --decimal . or --decimal , to name the decimal mark"
+
+
+class Example(NamedTuple):
+    line: int
+    cell: str
+
+    def __str__(self) -> str:
+        return f"line {self.line} has {self.cell!r}"
+
+
+@dataclass(frozen=True, slots=True)
+class Column:
+    name: str
+    type: ColumnType
+    nulls: int = 0
+    note: str = ""
+    """Why the type may not be the one that the user expects."""
+
+
+class ColumnProfile:
+    """A summary of a column's cells, of constant size."""
+
+    def __init__(self, name: str, options: RecordOptions) -> None:
+        self.name = name
+        self.cells = 0
+        self.text_cells = 0
+        self.missing = Counter[str]()
+        self.examples: dict[Shape, Example] = {}  # the first cell of each shape
+        self._null_cells = MISSING | options.nulls
+        self._decimal_mark = options.decimal_mark
+        self._is_text = False
+
+    def add(self, cells: Sequence[str], lines: Sequence[int]) -> None:
+        self.cells += len(cells)
+        counts = Counter(cells)
+        for cell in self._null_cells & counts.keys():
+            self.missing[cell] += counts.pop(cell)
+        if self._is_text:
+            self.text_cells += counts.total()
+            return
+        for cell in self._unusual(counts):
+            if cell.strip() in self._null_cells:
+                self.missing[cell.strip()] += counts[cell]
+                continue
+            shape = shape_of(cell, self._decimal_mark)
+            if shape not in self.examples:
+                self.examples[shape] = Example(lines[cells.index(cell)], cell[:40])
+            if shape == TEXT:
+                self.text_cells += counts[cell]
+        self._is_text = self.text_cells >= TEXT_CELLS_DECISIVE and self.is_mostly_text
+
+    def _unusual(self, cells: Iterable[str]) -> Iterable[str]:
+        """The cells without those that cannot change the result, which saves most of the time."""
+        if Shape("float", Notation.POINT) in self.examples:
+            return filterfalse(PLAIN_FLOAT.fullmatch, cells)
+        if Shape("int") in self.examples:
+            return filterfalse(PLAIN_INT.fullmatch, cells)
+        return cells
+
+    @property
+    def is_mostly_text(self) -> bool:
+        return 2 * self.text_cells > self.cells - self.missing.total()
+
+    @property
+    def types(self) -> set[str]:
+        return {shape.type for shape in self.examples}
+
+    @property
+    def notations(self) -> set[Notation]:
+        return {shape.notation for shape in self.examples}
+
+    def example_of(self, notations: set[Notation]) -> Example:
+        return min(example for shape, example in self.examples.items() if shape.notation in notations)
+
+
+def infer_columns(profiles: Sequence[ColumnProfile], separator: str, options: RecordOptions) -> list[Column]:
+    """`options.types` has the names of the profiles. BadInput if a column of numbers is ambiguous."""
+    file_notations: set[Notation] = set()
+    for profile in profiles:
+        if profile.types <= _NUMBER_TYPES and profile.name not in options.types:
+            file_notations |= profile.notations
+    columns = []
+    for profile in profiles:
+        declared = options.types.get(profile.name)
+        if declared is None:
+            column = _infer(profile, separator, file_notations)
+        else:
+            column = Column(profile.name, declared)
+        if column.type.name in _NUMBER_TYPES:
+            if doubt := _number_doubt(profile, separator, file_notations):
+                raise BadInput(f"column {profile.name!r}: {doubt}; {_DECIMAL_ADVICE}, or use --type to keep the text")
+            column = replace(column, type=replace(column.type, decimal_mark=options.decimal_mark))
+        columns.append(_with_nulls(column, profile, options))
+    return columns
+
+
+def _infer(profile: ColumnProfile, separator: str, file_notations: set[Notation]) -> Column:
+    types = profile.types
+    if types and types <= _NUMBER_TYPES:
+        doubt = _number_doubt(profile, separator, file_notations)
+        if doubt and _may_be_text(profile, separator):
+            return _text_column(profile, f"{doubt}; for numbers, {_DECIMAL_ADVICE}")
+        return Column(profile.name, ColumnType("float" if "float" in types else "int"))
+    if not types or profile.is_mostly_text:
+        return _text_column(profile, "")
+    if OTHER_TIME in profile.examples:
+        example = profile.examples[OTHER_TIME]
+        return _text_column(profile, f"{example}, which is not ISO 8601; for dates, use --type COLUMN=date:FORMAT")
+    if AMOUNT in profile.examples:
+        return _text_column(profile, f"text, because {profile.examples[AMOUNT]}, with a unit")
+    if len(types) == 1:
+        return Column(profile.name, ColumnType(types.pop()))
+    return _text_column(profile, _mixture(profile))
+
+
+def _text_column(profile: ColumnProfile, note: str) -> Column:
+    return Column(profile.name, ColumnType("str"), note=note)
+
+
+def _mixture(profile: ColumnProfile) -> str:
+    """Names the cell that keeps a column from having another type."""
+    if TEXT in profile.examples:
+        return f"text, because {profile.examples[TEXT]}; see --type and --null"
+    first, *others = profile.examples
+    other = next(shape for shape in others if shape.type != first.type and {shape.type, first.type} != _NUMBER_TYPES)
+    return f"text, because {profile.examples[first]} and {profile.examples[other]}"
+
+
+def _may_be_text(profile: ColumnProfile, separator: str) -> bool:
+    """Whether the cells may as well be lists such as `1,2`, addresses or phone numbers."""
+    notations = profile.notations
+    if Notation.THOUSANDS in notations:
+        return True
+    return Notation.COMMA in notations and (separator == "," or bool(notations & _POINTS))
+
+
+def _number_doubt(profile: ColumnProfile, separator: str, file_notations: set[Notation]) -> str:
+    """Why the numbers of a column cannot be read without --decimal. Empty if they can."""
+    notations = profile.notations
+    if Notation.THOUSANDS in notations:
+        return f"{profile.example_of({Notation.THOUSANDS})}, with thousands separators"
+    if notations & _POINTS and notations & _COMMAS:
+        return f"{profile.example_of(_POINTS)}, but {profile.example_of(_COMMAS)}"
+    if notations & _COMMAS and separator == ",":
+        return f"{profile.example_of(_COMMAS)}, whose comma may be a decimal mark"
+    if Notation.POINT in notations or Notation.COMMA in notations:
+        return ""
+    has_points = Notation.POINT in file_notations
+    has_commas = Notation.COMMA in file_notations and separator != ","
+    if Notation.COMMA_OR_THOUSANDS in notations and (has_points or not has_commas):
+        return f"{profile.example_of(_COMMAS)}, whose comma may mark decimals or thousands"
+    # Semicolons are the separator of the countries that write decimal commas.
+    may_use_commas = has_commas or (separator == ";" and not has_points)
+    if Notation.POINT_OR_THOUSANDS in notations and may_use_commas:
+        return f"{profile.example_of(_POINTS)}, whose point may mark decimals or thousands"
+    return ""
+
+
+def _with_nulls(column: Column, profile: ColumnProfile, options: RecordOptions) -> Column:
+    if column.type.name != "str":
+        return replace(column, nulls=profile.missing.total())
+    kept = Counter({cell: number for cell, number in profile.missing.items() if cell and cell not in options.nulls})
+    column = replace(column, nulls=profile.missing.total() - kept.total())
+    if kept and not column.note:
+        cell, number = kept.most_common(1)[0]
+        return replace(column, note=f"{cell} is text in {count(number, 'row')}; see --null")
+    return column

@@ -1,0 +1,136 @@
+"""Splits JSON Lines, consecutive objects, or an array of any size into its objects, with one chunk in memory."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from decimal import Decimal
+from typing import Any, NamedTuple, NoReturn
+
+from flotta.bulk.fields import BadInput
+from flotta.bulk.json_text import syntax_hint, unique_members
+from flotta.bulk.text_lines import TextSource
+
+READ_CHARS = 1 << 18
+RECORD_CHARS_MAX = 64 << 20  # enough for an indented value of 16 MiB
+_SPACE = re.compile(r"[ \t\r\n\ufeff]*")  # joined files may have further byte order marks
+_STRING_OR_NAN = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"|NaN')
+
+
+class JsonRecord(NamedTuple):
+    line: int
+    fields: dict[str, Any]
+    """Numbers with a fraction or an exponent are Decimals."""
+    text: str
+    """As in the file, but on one line, and with null for NaN."""
+    had_nan: bool
+
+
+class JsonStream:
+    def __init__(self, source: TextSource) -> None:
+        self._source = source
+        self._buffer = ""
+        self._position = 0
+        self._line = 1  # at `_position`
+        self._records = 0
+        self._has_nan = False
+        self._decoder = json.JSONDecoder(
+            object_pairs_hook=unique_members, parse_float=Decimal, parse_constant=self._parse_constant
+        )
+
+    def __iter__(self) -> Iterator[JsonRecord]:
+        while character := self._peek():
+            if character == "[":
+                yield from self._array()
+            else:
+                yield self._record()
+
+    def _array(self) -> Iterator[JsonRecord]:
+        self._position += 1
+        if self._peek() != "]":
+            yield self._record()
+        while self._peek() == ",":
+            self._position += 1
+            if self._peek() == "]":
+                self._fail("remove the trailing comma")
+            yield self._record()
+        if not self._peek():
+            self._fail("the file ends inside the array; is it complete?")
+        if self._peek() != "]":
+            self._fail("expected a comma or ] before it")
+        self._position += 1
+
+    def _peek(self) -> str:
+        """Skips white space. Returns the next character, or an empty string at the end."""
+        while True:
+            space = _SPACE.match(self._buffer, self._position)
+            assert space is not None
+            self._line += space.group().count("\n")
+            self._position = space.end()
+            if self._position < len(self._buffer) or not self._read_more():
+                return self._buffer[self._position : self._position + 1]
+
+    def _read_more(self) -> bool:
+        """At least doubles the unread text, so that a long record takes linear time. False at the end."""
+        unread = self._buffer[self._position :]
+        more = self._source.read(max(READ_CHARS, len(unread)))
+        self._buffer = unread + more
+        self._position = 0
+        return bool(more)
+
+    def _record(self) -> JsonRecord:
+        if self._peek() != "{":
+            found = self._buffer[self._position : self._position + 20].partition("\n")[0]
+            self._fail(f"expected a JSON object, but found {found!r}" if found else "the file ends; is it complete?")
+        fields, end = self._decode()
+        text = self._buffer[self._position : end]
+        line = self._line
+        self._position = end
+        self._records += 1
+        if "\n" in text:  # never inside a string
+            self._line += text.count("\n")
+            text = "".join(map(str.strip, text.split("\n")))
+        if self._has_nan:
+            text = _STRING_OR_NAN.sub(_null_for_nan, text)
+        return JsonRecord(line, fields, text, self._has_nan)
+
+    def _decode(self) -> tuple[dict[str, Any], int]:
+        while True:
+            self._has_nan = False
+            try:
+                return self._decoder.raw_decode(self._buffer, self._position)
+            except json.JSONDecodeError as error:
+                self._extend_or_fail(error)
+            except RecursionError:
+                self._fail("it is nested too deeply")
+            except ArithmeticError:
+                self._fail("a number's exponent is too large")
+            except ValueError as error:
+                self._fail(str(error))
+
+    def _extend_or_fail(self, error: json.JSONDecodeError) -> None:
+        """No token spans lines, so only an error in the buffer's last line can be due to the buffer's end."""
+        lines_before = self._buffer.count("\n", self._position, error.pos)
+        problem = error.msg.removesuffix(" at") + syntax_hint(error)
+        if self._buffer.find("\n", error.pos) < 0:
+            if len(self._buffer) - self._position >= RECORD_CHARS_MAX:
+                self._fail(f"it is invalid, or has more than {RECORD_CHARS_MAX} characters, the limit: {problem}")
+            if self._read_more():
+                return
+            problem += "; is the file complete?"
+        self._line += lines_before
+        self._fail(problem)
+
+    def _parse_constant(self, name: str) -> None:
+        """Python's `json` writes these, but they are not JSON."""
+        if name != "NaN":
+            raise ValueError(f"JSON has no {name}; replace it with null or a string")
+        self._has_nan = True
+
+    def _fail(self, problem: str) -> NoReturn:
+        raise BadInput(f"line {self._line}, record {self._records + 1}: {problem}")
+
+
+def _null_for_nan(token: re.Match[str]) -> str:
+    return "null" if token.group() == "NaN" else token.group()

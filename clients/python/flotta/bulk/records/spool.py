@@ -1,0 +1,93 @@
+"""Temporary files that keep a load's or an export's memory constant. They disappear however the process ends."""
+
+from __future__ import annotations
+
+import marshal
+import sqlite3
+import struct
+import tempfile
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from typing import Any, NamedTuple
+
+from flotta.bulk.rows import Row
+
+_LENGTH = struct.Struct("<Q")
+
+
+class NoTemporarySpace(Exception):
+    """The message says why, and what to do."""
+
+
+@contextmanager
+def temporary_space() -> Iterator[None]:
+    try:
+        yield
+    except (OSError, sqlite3.OperationalError) as error:
+        raise NoTemporarySpace(
+            f"{error}; if {tempfile.gettempdir()} is full, set TMPDIR to a directory with more space"
+        ) from error
+
+
+class ChunkSpool:
+    """Stores values of built-in types, and then returns them in the same order."""
+
+    def __init__(self) -> None:
+        self._file = tempfile.TemporaryFile()  # noqa: SIM115
+
+    def append(self, chunk: Any) -> None:
+        data = marshal.dumps(chunk)
+        self._file.write(_LENGTH.pack(len(data)))
+        self._file.write(data)
+
+    def __iter__(self) -> Iterator[Any]:
+        self._file.seek(0)
+        while header := self._file.read(_LENGTH.size):
+            (length,) = _LENGTH.unpack(header)
+            yield marshal.loads(self._file.read(length))
+
+    def close(self) -> None:
+        self._file.close()
+
+
+class RepeatedKey(NamedTuple):
+    key: bytes
+    first_place: int
+    second_place: int
+    repeated_keys: int
+    """How many keys of the file are repeated."""
+
+
+class RowSpool:
+    """The rows of a load. SQLite sorts their keys on disk, to find repeated ones."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self._chunks = ChunkSpool()
+        self._keys = sqlite3.connect("")  # without a name, the database is a temporary file
+        self._keys.execute("PRAGMA journal_mode = OFF")
+        self._keys.execute("PRAGMA temp_store = FILE")
+        self._keys.execute("CREATE TABLE keys (key BLOB, place INTEGER)")
+
+    def extend(self, places: Iterable[int], keys: list[bytes], values: list[bytes]) -> None:
+        places = list(places)
+        self._chunks.append((places, keys, values))
+        self._keys.executemany("INSERT INTO keys VALUES (?, ?)", zip(keys, places, strict=True))
+        self.count += len(keys)
+
+    def find_repeated_key(self) -> RepeatedKey | None:
+        """Of the repeated keys, the one that appears first."""
+        repeated = "SELECT key, min(place) AS first FROM keys GROUP BY key HAVING count(*) > 1"
+        key, _, number = self._keys.execute(f"SELECT key, min(first), count(*) FROM ({repeated})").fetchone()
+        if not number:
+            return None
+        places = self._keys.execute("SELECT place FROM keys WHERE key = ? ORDER BY place LIMIT 2", [key]).fetchall()
+        return RepeatedKey(key, places[0][0], places[1][0], number)
+
+    def __iter__(self) -> Iterator[Row]:
+        for places, keys, values in self._chunks:
+            yield from map(Row, places, keys, values)
+
+    def close(self) -> None:
+        self._keys.close()
+        self._chunks.close()

@@ -1,0 +1,201 @@
+"""Writes the values of rows as records: JSON Lines, a JSON array, or CSV.
+
+Invariant: loading the output with the same key gives equal records, or a warning says what would differ.
+"""
+
+from __future__ import annotations
+
+import csv
+import io
+import json
+import shlex
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import closing
+from dataclasses import dataclass, field
+from gzip import GzipFile
+from json.encoder import encode_basestring
+from typing import Any, BinaryIO
+
+from flotta_cluster.text_format import count
+
+from flotta.bulk.fields import BadInput
+from flotta.bulk.json_text import NumberText, parse_strictly
+from flotta.bulk.records.cells import MISSING
+from flotta.bulk.records.csv_layout import field_name
+from flotta.bulk.records.inference import ColumnProfile, infer_columns
+from flotta.bulk.records.options import TIME_TYPES, RecordOptions
+from flotta.bulk.records.spool import ChunkSpool, temporary_space
+from flotta.models import Entry
+
+COLUMNS_MAX = 16_384  # as in Excel
+Output = BinaryIO | GzipFile
+_NO_OPTIONS = RecordOptions(key=())
+_JSON_TYPES = {NumberText: "number", str: "str", bool: "bool", list: "json", dict: "json"}
+
+
+@dataclass(slots=True)
+class ExportSummary:
+    records: int = 0
+    warnings: list[str] = field(default_factory=list)
+
+
+def write_records(pages: Iterable[Sequence[Entry]], file: Output, form: str) -> ExportSummary:
+    """`form` is "json" for JSON Lines, "array" or "csv". BadInput if a value is not a JSON object."""
+    summary = ExportSummary()
+    counted = _counted(pages, summary)
+    if form == "csv":
+        warnings = _write_csv(counted, file)
+        summary.warnings += warnings
+    elif form == "array":
+        _write_array(counted, file)
+    else:
+        for entries in counted:
+            file.writelines(_one_line(entry) + b"\n" for entry in entries)
+    return summary
+
+
+def _counted(pages: Iterable[Sequence[Entry]], summary: ExportSummary) -> Iterator[Sequence[Entry]]:
+    expiring = 0
+    for entries in pages:
+        summary.records += len(entries)
+        expiring += sum(bool(entry.expire_time_ms) for entry in entries)
+        yield entries
+    if expiring:
+        summary.warnings.append(f"records have no TTL, so that of {count(expiring, 'row')} is not exported")
+
+
+def _fields_of(entry: Entry) -> dict[str, Any]:
+    problem = f"the value of key {entry.key.decode(errors='backslashreplace')[:200]!r} is not a JSON object"
+    try:
+        fields = parse_strictly(entry.value.decode())
+    except (ValueError, RecursionError) as error:
+        raise BadInput(f"{problem}: {error}") from error
+    if not isinstance(fields, dict):
+        raise BadInput(problem)
+    return fields
+
+
+def _one_line(entry: Entry) -> bytes:
+    _fields_of(entry)
+    return b"".join(line.strip() for line in entry.value.splitlines())  # valid JSON has no line break in a string
+
+
+def _write_array(pages: Iterable[Sequence[Entry]], file: Output) -> None:
+    file.write(b"[")
+    separator = b"\n"
+    for entries in pages:
+        for entry in entries:
+            file.write(separator + _one_line(entry))
+            separator = b",\n"
+    file.write(b"\n]\n")
+
+
+def _write_csv(pages: Iterable[Sequence[Entry]], file: Output) -> list[str]:
+    """The header needs the fields of all records, so the values wait in a spool. Returns the warnings."""
+    types: dict[str, set[str]] = {}
+    with temporary_space():
+        spool = ChunkSpool()
+    with closing(spool):
+        for entries in pages:
+            for entry in entries:
+                _collect_types(_fields_of(entry), types)
+            with temporary_space():
+                spool.append([entry.value for entry in entries])
+        columns = [_CsvColumn(name, found) for name, found in types.items()]
+        if columns:
+            _write_lines([list(types)], file)
+        for values in spool:
+            records = [parse_strictly(value.decode()) for value in values]
+            cells = [column.cells_of(records) for column in columns]
+            _write_lines(zip(*cells, strict=True), file)
+    return _round_trip_warnings(columns)
+
+
+def _collect_types(fields: dict[str, Any], types: dict[str, set[str]]) -> None:
+    for name, value in fields.items():
+        found = types.setdefault(name, set())
+        if value is not None:
+            found.add(_JSON_TYPES[type(value)])
+    if len(types) > COLUMNS_MAX:
+        raise BadInput(f"the records have more than {COLUMNS_MAX} different fields, the limit for CSV")
+
+
+def _write_lines(rows: Iterable[Sequence[str]], file: Output) -> None:
+    text = io.StringIO()
+    csv.writer(text).writerows(rows)
+    try:
+        file.write(text.getvalue().encode())
+    except UnicodeEncodeError as error:
+        raise BadInput("a string has an unpaired surrogate, which CSV cannot hold") from error
+
+
+class _CsvColumn:
+    """A field of all records. If it is nested, or has several types, its cells are JSON."""
+
+    def __init__(self, name: str, types: set[str]) -> None:
+        self.name = name
+        self.type = "json" if len(types) > 1 else next(iter(types), "str")
+        self.profile = ColumnProfile(name, _NO_OPTIONS)
+        self.become_null = 0
+
+    def cells_of(self, records: Sequence[dict[str, Any]]) -> list[str]:
+        cells = []
+        for record in records:
+            value = record.get(self.name)
+            if value is None:
+                cell = ""
+            elif self.type in ("str", "number"):
+                cell = value
+            else:
+                cell = _json_text(value)
+            if not cell and (value is not None or self.name not in record):
+                self.become_null += 1
+            cells.append(cell)
+        self.profile.add(cells, range(len(cells)))
+        return cells
+
+    def type_to_declare(self) -> str:
+        """The `--type` that a load needs to restore this field. Empty if it needs none."""
+        if self.type == "json":
+            return "json"
+        try:
+            (column,) = infer_columns([self.profile], ",", _NO_OPTIONS)
+        except BadInput:  # text such as "1,234"
+            return "str"
+        inferred = column.type.name
+        if self.type == "number":
+            return "" if inferred in ("int", "float") else "float"
+        if self.type == "bool" or inferred == "str":
+            return ""
+        has_null_words = bool(self.profile.missing.keys() & (MISSING - {""}))
+        return "" if inferred in TIME_TYPES and not has_null_words else "str"
+
+
+def _json_text(value: Any) -> str:
+    """Like `json.dumps`, but numbers keep their digits."""
+    if isinstance(value, NumberText):
+        return value
+    if isinstance(value, list):
+        return "[" + ",".join(map(_json_text, value)) + "]"
+    if isinstance(value, dict):
+        members = [f"{encode_basestring(name)}:{_json_text(member)}" for name, member in value.items()]
+        return "{" + ",".join(members) + "}"
+    return json.dumps(value, ensure_ascii=False)
+
+
+def _round_trip_warnings(columns: Sequence[_CsvColumn]) -> list[str]:
+    warnings = []
+    declared = {column.name: column.type_to_declare() for column in columns}
+    flags = [shlex.join(["--type", f"{name}={type_name}"]) for name, type_name in declared.items() if type_name]
+    if flags:
+        warnings.append(f"to load this file with the same types, add {' '.join(flags)}")
+    become_null = Counter({column.name: column.become_null for column in columns})
+    if become_null.total():
+        name, _ = become_null.most_common(1)[0]
+        cells = count(become_null.total(), "cell")
+        warnings.append(f"empty strings and missing fields will load as null: {cells}, as in {name[:40]!r}")
+    renamed = [column.name for column in columns if not column.name or field_name(column.name) != column.name]
+    if renamed:
+        warnings.append(f"a load will rename {count(len(renamed), 'field')}, such as {renamed[0][:40]!r}")
+    return warnings

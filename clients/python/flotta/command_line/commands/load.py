@@ -1,0 +1,282 @@
+"""`flotta load`: copies rows or records from a file."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import json
+import sys
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import Annotated, Any
+
+from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.text_format import count
+from typer import Argument, Option
+
+from flotta._core.plain_text import printable
+from flotta._sync.client import Client
+from flotta.bulk.fields import BadInput, UnknownColumns
+from flotta.bulk.formats import read_rows
+from flotta.bulk.journal import Journal, UnusableJournal
+from flotta.bulk.loading import Loading
+from flotta.bulk.progress import ProgressLine
+from flotta.bulk.records.options import RecordOptions
+from flotta.bulk.records.reading import Records, read_records
+from flotta.bulk.records.spool import NoTemporarySpace
+from flotta.bulk.row_warnings import WarningSummary
+from flotta.bulk.rows import Row
+from flotta.bulk.unpacking import unpacked
+from flotta.command_line import record_flags
+from flotta.command_line.commands.key_commands import client_of
+from flotta.command_line.commands.keys import Gateway, Json, Table, Timeout
+from flotta.command_line.record_flags import DecimalMark, HeaderLine, Key, Nulls, Separator, Tag, Types
+from flotta.command_line.support import Exit, duration_ms, explained, fail, find, gateway_hint
+from flotta.errors import FlottaError
+
+PIPE = Path("-")
+_Source = Annotated[
+    Path, Argument(metavar="FILE", help="CSV or JSON, which may be gzipped or zipped; - is standard input.")
+]
+
+
+def load(
+    source: _Source,
+    key: Key = None,
+    tag: Tag = "",
+    types: Types = None,
+    nulls: Nulls = None,
+    separator: Separator = "",
+    decimal_mark: DecimalMark = "",
+    header_line: HeaderLine = 0,
+    encoding: Annotated[
+        str,
+        Option("--encoding", metavar="NAME", help="Encoding of a file without a byte order mark, such as cp1252."),
+    ] = "utf-8",
+    state: Annotated[
+        Path | None,
+        Option("--state", metavar="PATH", help="Progress file, for resuming. Default: FILE.loading."),
+    ] = None,
+    check: Annotated[
+        bool, Option("--check", help="Validate the file without loading it; stops at the first error.")
+    ] = False,
+    as_is: Annotated[
+        bool, Option("--as-is", help="Accept CSV keys such as 1.5E+12 and short records; print no warnings.")
+    ] = False,
+    if_absent: Annotated[bool, Option("--if-absent", help="Skip rows whose keys already exist.")] = False,
+    table: Table = DEFAULT_TABLE,
+    gateway: Gateway = None,
+    timeout: Timeout = "60s",
+    json_: Json = False,
+) -> None:
+    """Import rows or records from a CSV or JSON file.
+
+    With --key (preview), the file has records: CSV with any columns, JSON Lines, or a JSON array. Each record is stored
+    as a JSON object. The whole file is checked first, and the column types are printed. A missing table is created.
+
+    Without --key, the file is JSON Lines or CSV, as `flotta export` writes it. Each row needs key and value, or
+    key_base64 and value_base64 for binary data. ttl_ms or expire_time_ms is optional.
+
+    Existing keys are overwritten, even if their values are newer than the file. Use --if-absent to add only the missing
+    keys.
+
+    Suspicious rows, such as a key with surrounding spaces or an expiry time in seconds, produce one warning per kind of
+    problem. Warnings do not change what is stored, or the exit code. Use --check to see them first.
+
+    To resume an interrupted load, run the same command again. Standard input and other pipes need --state to be
+    resumable.
+
+    Examples:
+        flotta load flights.csv --table flights --key time_hour,carrier,flight
+        flotta load users.csv --check
+        flotta load users.csv --table users --if-absent
+    """
+    options = RecordOptions(
+        key=() if key is None else record_flags.parse_key(key),
+        tag=tag,
+        types=record_flags.parse_types(types or ()),
+        nulls=frozenset(nulls or ()),
+        separator=record_flags.parse_separator(separator),
+        decimal_mark=record_flags.parse_decimal_mark(decimal_mark),
+        header_line=header_line,
+        encoding=encoding,
+        as_is=as_is,
+    )
+    if key is None and any((tag, types, nulls, separator, decimal_mark, header_line)):
+        flags = "--tag, --type, --null, --separator, --decimal and --header-line"
+        fail(f"{flags} apply only to records", Exit.USAGE, "add --key with the columns that identify a record")
+    where = find(gateway=gateway)
+    timeout_ms = duration_ms(timeout, "--timeout")
+    regular = source != PIPE and source.is_file()
+    journal = Journal(state or (source.with_name(f"{source.name}.loading") if regular else None))
+    progress = ProgressLine(sys.stderr)
+    warnings = WarningSummary()
+    report: dict[str, Any] = {}
+    with contextlib.ExitStack() as stack:
+        file = stack.enter_context(_opened(source, encoding))
+        client = stack.enter_context(client_of(where, timeout))
+        in_doubt = "some of the following rows may have been loaded too"
+        stack.enter_context(explained(gateway_hint(where), in_doubt, in_parts=True))
+        with _before_loading(progress):
+            content = stack.enter_context(unpacked(file))
+
+        records: Records | None = None
+        if key is None:
+            rows: Iterable[Row] = _collect_warnings(read_rows(content, encoding, as_is=as_is), warnings)
+        else:
+            needs_table = not check and _needs_table(client, table, tags=bool(tag))
+            with _before_loading(progress):
+                records = stack.enter_context(read_records(content, options, progress.update))
+            rows = records.rows
+            if not as_is:
+                warnings.extend(records.warnings)
+            report["columns"] = [record_flags.column_report(column) for column in records.columns]
+            if not json_:
+                for line in record_flags.format_columns(records.columns):
+                    print(line, flush=True)
+            if needs_table:
+                client.create_table(table, tags=bool(tag), exist_ok=True)
+                print(f"flotta: created the table {printable(table)}", file=sys.stderr)
+
+        size = source.stat().st_size if regular else 0
+
+        def show_progress() -> None:
+            text = f"{loading.rows} rows"
+            if records is not None:
+                text += f" of {records.rows.count}"
+            elif size:
+                text += f", {100 * file.tell() // size} %"
+            if loading.waits_for:
+                text += f"; waiting: {loading.waits_for}"
+            progress.update(text)
+
+        unit = "line" if records is None else records.unit
+        loading = Loading(
+            client.table(table), where.gateway, journal, timeout_ms, show_progress, if_absent=if_absent, unit=unit
+        )
+        with _with_advice(loading, journal, progress, warnings, _command(source, table, gateway, encoding)):
+            if check:
+                _check(rows, warnings, report, json_)
+                return
+            loading.run(rows)
+    _print_result(loading, report, if_absent, json_)
+
+
+def _command(source: Path, table: str, gateway: str | None, encoding: str) -> list[str]:
+    """The command with the flags that say what is loaded, and where to."""
+    words = ["flotta", "load", str(source)]
+    if table != DEFAULT_TABLE:
+        words += ["--table", table]
+    if gateway is not None:
+        words += ["--gateway", gateway]
+    if encoding != "utf-8":
+        words += ["--encoding", encoding]
+    return words
+
+
+def _needs_table(client: Client, name: str, *, tags: bool) -> bool:
+    """Whether the table must be created. Asked before the file is read, which may take long."""
+    if name == DEFAULT_TABLE and not tags:
+        return False
+    info = next((info for info in client.tables() if info.name == name), None)
+    if info is not None and tags and not info.tags:
+        fail(f"--tag needs a table with tags, but {name} has none", Exit.USAGE, "omit --tag, or name a new table")
+    return info is None
+
+
+def _print_result(loading: Loading, report: dict[str, Any], if_absent: bool, json_: bool) -> None:
+    if json_:
+        facts = {"rows": loading.rows, "before": loading.resumed_at, "expired": loading.expired}
+        if if_absent:
+            facts["skipped"] = loading.skipped
+        print(json.dumps(facts | report))
+        return
+    before = f", {loading.resumed_at} of them loaded earlier" if loading.resumed_at else ""
+    expired = f"; {loading.expired} skipped as already expired" if loading.expired else ""
+    skipped = f"; {loading.skipped} skipped because the key exists" if if_absent else ""
+    print(f"{count(loading.rows, 'row')}{before}{expired}{skipped}")
+
+
+def _collect_warnings(rows: Iterator[Row], warnings: WarningSummary) -> Iterator[Row]:
+    for row in rows:
+        for warning in row.warnings:
+            warnings.add(row.line, warning)
+        yield row
+
+
+def _check(rows: Iterable[Row], warnings: WarningSummary, report: dict[str, Any], json_: bool) -> None:
+    now_ms = time.time_ns() // 1_000_000
+    total = expired = 0
+    for row in rows:
+        total += 1
+        expired += 0 < row.expire_time_ms <= now_ms
+    if json_:
+        print(json.dumps({"rows": total, "expired": expired, "warnings": warnings.lines()} | report))
+        return
+    notes = [count(len(warnings.lines()), "warning")] if warnings.lines() else []
+    notes += [f"{expired} already expired and would be skipped"] if expired else []
+    print(f"{count(total, 'row')}, {', '.join(notes) or 'no problems found'}")
+
+
+@contextlib.contextmanager
+def _opened(source: Path, encoding: str) -> Iterator[io.BufferedReader]:
+    try:
+        io.TextIOWrapper(io.BytesIO(), encoding)
+    except LookupError:
+        fail(f"--encoding {encoding!r} is unknown", Exit.USAGE, "for example: cp1252, latin-1 or utf-16")
+    if source == PIPE:
+        if sys.stdin is None:
+            fail("standard input is closed", Exit.USAGE, "pass a file, or pipe one in")
+        piped = sys.stdin.buffer
+        yield piped if isinstance(piped, io.BufferedReader) else io.BufferedReader(io.BytesIO(piped.read()))
+        return
+    try:
+        file = source.open("rb")
+    except OSError as error:
+        fail(f"{source} cannot be read: {error.strerror}", Exit.USAGE, "pass a readable file, or - for stdin")
+    with file:
+        yield file
+
+
+@contextlib.contextmanager
+def _before_loading(progress: ProgressLine) -> Iterator[None]:
+    try:
+        try:
+            yield
+        finally:
+            progress.end()
+    except BadInput as error:
+        fail(str(error), Exit.USAGE, "nothing was written")
+    except NoTemporarySpace as error:
+        fail(str(error), Exit.FAILED, "nothing was written")
+    except KeyboardInterrupt:
+        fail("interrupted", Exit.UNKNOWN, "nothing was written")
+
+
+@contextlib.contextmanager
+def _with_advice(
+    loading: Loading, journal: Journal, progress: ProgressLine, warnings: WarningSummary, command: Sequence[str]
+) -> Iterator[None]:
+    """Print the warnings at the end. If the load stops early, also say how much is done and what to do next."""
+    resume = "rerun the same command to resume" if journal.path else "use --state FILE to make a load resumable"
+    try:
+        try:
+            yield
+        finally:
+            progress.end()
+            for text in warnings.lines():
+                print(f"flotta: warning: {printable(text)}", file=sys.stderr)
+    except UnusableJournal as error:
+        done = f"{loading.rows} rows are loaded; once the file is writable, {resume}"
+        fail(str(error), Exit.USAGE, done if loading.rows > loading.resumed_at else "nothing was written in this run")
+    except BadInput as error:
+        if isinstance(error, UnknownColumns) and not loading.has_started:
+            fail(f"{error}; nothing was written", Exit.USAGE, record_flags.suggest_key(command, error.columns))
+        done = f"the rows before it are loaded; correct the file, and {resume}"
+        fail(str(error), Exit.USAGE, done if loading.has_started else "nothing was written")
+    except KeyboardInterrupt:
+        fail("interrupted", Exit.UNKNOWN, f"{loading.rows} rows are loaded; {resume}")
+    except FlottaError:
+        print(f"flotta: {loading.rows} rows are loaded; {resume}", file=sys.stderr)
+        raise

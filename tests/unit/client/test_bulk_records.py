@@ -1,0 +1,340 @@
+"""Files of records: their layout, the types of their columns, their keys, and their export."""
+
+from __future__ import annotations
+
+import gzip
+import io
+import json
+import re
+import shlex
+import tracemalloc
+import zipfile
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+import pytest
+from flotta import Entry, key
+from flotta.bulk.fields import BadInput
+from flotta.bulk.records import csv_records, json_records, json_stream
+from flotta.bulk.records.options import ColumnType, RecordOptions
+from flotta.bulk.records.reading import Records, read_records
+from flotta.bulk.records.writing import write_records
+from flotta.bulk.unpacking import unpacked
+from flotta.command_line.record_flags import parse_types
+from hypothesis import given
+from hypothesis import strategies as st
+
+PEOPLE = {b"1": {"id": 1, "name": "Zoë", "kg": 61.5}, b"2": {"id": 2, "name": "Bo", "kg": None}}
+PEOPLE_CSV = "id,name,kg\n1,Zoë,61.5\n2,Bo,\n"
+
+
+def read(content: str | bytes, key: str = "id", **options: Any) -> tuple[dict[bytes, bytes], Records]:
+    data = content.encode() if isinstance(content, str) else content
+    record_options = RecordOptions(tuple(key.split(",")), **options)
+    with unpacked(io.BufferedReader(io.BytesIO(data))) as file, read_records(file, record_options) as records:
+        return {row.key: row.value for row in records.rows}, records
+
+
+def load(content: str | bytes, key: str = "id", **options: Any) -> dict[bytes, Any]:
+    values, _ = read(content, key, **options)
+    return {row_key: json.loads(value) for row_key, value in values.items()}
+
+
+def column(cells: list[str], separator: str = ",", **options: Any) -> tuple[str, list[str], str]:
+    """The type, the JSON of each cell, and the note."""
+    lines = [f'{number}{separator}"{cell}"\n' for number, cell in enumerate(cells)]
+    values, records = read(f"id{separator}x\n" + "".join(lines), **options)
+    texts = [value.decode().partition('"x":')[2].removesuffix("}") for value in values.values()]
+    return records.columns[1].type.name, texts, records.columns[1].note
+
+
+def zipped(members: dict[str, str]) -> bytes:
+    data = io.BytesIO()
+    with zipfile.ZipFile(data, "w", zipfile.ZIP_DEFLATED) as archive:
+        for name, text in members.items():
+            archive.writestr(zipfile.ZipInfo(name), text)
+    return data.getvalue()
+
+
+FORMS = {
+    "plain": PEOPLE_CSV,
+    "excel-utf-8": PEOPLE_CSV.replace("\n", "\r\n").encode("utf-8-sig"),
+    "excel-unicode-text": PEOPLE_CSV.replace(",", "\t").encode("utf-16"),
+    "old-mac": PEOPLE_CSV.replace("\n", "\r"),
+    "decimal-comma": "id;name;kg\n1;Zoë;61,5\n2;Bo;NA",
+    "sep-line": "sep=:\n" + PEOPLE_CSV.replace(",", ":"),
+    "spaces": 'id, name, kg\n1, "Zoë", 61.5\n2, Bo, \n',
+    "titles": "People by id\n\nSource: us\n" + PEOPLE_CSV,
+    "title-in-brackets": "[People]\n" + PEOPLE_CSV,
+    "padded": "People,,,\nid,,,\n,,,\nid,name,kg,\n1,Zoë,61.5,\n,,,\n2,Bo,\n",
+    "joined": "id,name,kg\n1,Zoë,61.5\n\ufeffid,name,kg\n2,Bo,\n",
+    "gzip": gzip.compress(PEOPLE_CSV.encode()),
+    "mac-zip": zipped({"d/": "", "d/p.csv": PEOPLE_CSV, "__MACOSX/d/._p.csv": "x", "d/.DS_Store": "x"}),
+    "json-lines": "\n".join(map(json.dumps, PEOPLE.values())),
+    "array": json.dumps(list(PEOPLE.values())),
+    "indented": "\n" + json.dumps(list(PEOPLE.values()), indent=2).replace("\n", "\r\n"),
+    "jq": "\n".join(json.dumps(person, indent=2) for person in PEOPLE.values()),
+    "python-nan": json.dumps(list(PEOPLE.values())).replace("null", "NaN"),
+}
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_every_form_gives_the_same_records(form: str) -> None:
+    assert load(FORMS[form]) == PEOPLE
+    assert list(load(FORMS[form], "$row").values()) == list(PEOPLE.values())
+
+
+def test_other_encodings_must_be_named() -> None:
+    with pytest.raises(BadInput, match=r"line 2 contains the byte 0xeb.*--encoding cp1252"):
+        load(PEOPLE_CSV.encode("cp1252"))
+    assert load(PEOPLE_CSV.encode("cp1252"), encoding="cp1252") == PEOPLE
+
+
+def test_skipped_lines_are_reported() -> None:
+    _, records = read(FORMS["titles"])
+    assert records.warnings == [
+        "line 1: skipped, because the header is line 4; --header-line overrides that (and 1 more like it)"
+    ]
+    assert load("id,a\nid,b\n1,2\n", header_line=2) == {b"1": {"id": 1, "b": 2}}
+
+
+@pytest.mark.parametrize(
+    ("cells", "type_name", "stored"),
+    [
+        (["1", "-20", "", "NA", " 3 "], "int", ["1", "-20", "null", "null", "3"]),
+        (["12.0", "-0.0", "NaN"], "int", ["12", "0", "null"]),
+        (["1", "1.50", ".5", "1e-05", "nan"], "float", ["1", "1.50", "0.5", "1e-05", "null"]),
+        (["1.234", "2.500"], "float", ["1.234", "2.500"]),
+        (["1.000000000000000056e-01"], "float", ["1.000000000000000056e-01"]),
+        (["True", "FALSE", "NA"], "bool", ["true", "false", "null"]),
+        (["2026-01-31", "NA"], "date", ['"2026-01-31"', "null"]),
+        (["2026-01-31 10:00:00+00:00"], "datetime", ['"2026-01-31 10:00:00+00:00"']),
+        (["2026-01-31T10:00", "NaT"], "naive_datetime", ['"2026-01-31T10:00"', "null"]),
+        (["NA", "DE", "", " x "], "str", ['"NA"', '"DE"', "null", '" x "']),
+    ],
+)
+def test_types_are_inferred(cells: list[str], type_name: str, stored: list[str]) -> None:
+    assert column(cells)[:2] == (type_name, stored)
+
+
+@pytest.mark.parametrize(
+    "cell",
+    [
+        "007",
+        "1234567890123456",
+        "1234567890123456.0",
+        "+4712345678",
+        "3E8",
+        "inf",
+        "1e+999",
+        "1e-999",
+        "١٢",
+        "1_000",
+        "0.12345678901234567890123",
+        "true",
+        "2026-01-31",
+        "1,234.5",
+        "1,5",
+    ],
+)
+def test_one_late_cell_keeps_a_column_text(cell: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(csv_records, "CHUNK_RECORDS", 2)
+    type_name, stored, note = column(["1", "2.5", "3", cell])
+    assert (type_name, list(map(json.loads, stored))) == ("str", ["1", "2.5", "3", cell])
+    assert f"line 5 has {cell!r}" in note
+
+
+@pytest.mark.parametrize(("cell", "separator"), [("1,234", ","), ("1,234", ";"), ("1.234", ";"), ("1.000", ";")])
+def test_ambiguous_numbers_need_a_decimal_mark(cell: str, separator: str) -> None:
+    with pytest.raises(BadInput, match=f"column 'x': line 3 has '{cell}'.*--decimal"):
+        column(["5", cell], separator)
+    mark = cell[1]
+    assert Decimal(column([cell], separator, decimal_mark=mark)[1][0]) == Decimal(cell.replace(",", "."))
+    other_mark = "," if mark == "." else "."
+    assert column([cell], separator, decimal_mark=other_mark)[1] == [cell.replace(mark, "")]
+
+
+@pytest.mark.parametrize(
+    ("cell", "note"), [("$5.50", "with a unit"), ("5 %", "with a unit"), ("01/02/2026", "ISO"), ("Jan 1 2026", "ISO")]
+)
+def test_amounts_and_other_dates_stay_text_with_a_note(cell: str, note: str) -> None:
+    type_name, stored, printed = column([cell])
+    assert (type_name, stored) == ("str", [f'"{cell}"'])
+    assert note in printed
+
+
+def test_total_row_and_empty_file_get_a_warning() -> None:
+    assert "line 3: the last row starts with 'Total'" in read("id,n\n1,5\nTotal,5\n")[1].warnings[0]
+    assert read("")[1].warnings == ["the file is empty"]
+
+
+def test_case_of_a_name_matters_only_between_columns() -> None:
+    assert load("Title\nID,a\n1,2\n") == {b"1": {"ID": 1, "a": 2}}
+    assert [*load("ID,id\n1,2\n")] == [b"2"]
+
+
+def test_other_columns_show_the_decimal_mark() -> None:
+    assert load("id;a;b\n1;1,234;0,5\n")[b"1"] == {"id": 1, "a": 1.234, "b": 0.5}
+    with pytest.raises(BadInput, match="column 'a'"):
+        load("id\ta\tb\n1\t1.234\t0,5\n")
+
+
+def test_declared_types_and_nulls() -> None:
+    types = parse_types(["a=str", "b=int", "c=date:%d/%m/%Y", "d=json", "e=bool"])
+    loaded = load('id,a,b,c,d,e,f,g\n1,5,007,01/02/2026,"[1]",0,inf,NA\n', types=types, nulls=frozenset(["inf", "NA"]))
+    assert loaded[b"1"] == {"id": 1, "a": "5", "b": 7, "c": "2026-02-01", "d": [1], "e": False, "f": None, "g": None}
+
+
+def test_every_column_gets_a_name_that_an_index_can_use() -> None:
+    loaded = load(',Sepal.Length,a,a,a_2,"two\nlines",$x,100%\n0,1,2,3,4,5,6,7\n', "Sepal.Length")
+    names = ["column_1", "Sepal_Length", "a", "a_3", "a_2", "two lines", "_x", "100%"]
+    assert loaded == {b"1": dict(zip(names, range(8), strict=True))}
+
+
+def test_long_cells_and_line_breaks() -> None:
+    text = 'say "hi"\r\n' * 30_000
+    quoted = text.replace('"', '""')
+    assert load(f'id,text\n1,"{quoted}"\n2,b\n') == {b"1": {"id": 1, "text": text}, b"2": {"id": 2, "text": "b"}}
+
+
+def test_short_rows_are_accepted_on_request() -> None:
+    assert load("id,a,b\n1,2\n", as_is=True) == {b"1": {"id": 1, "a": 2, "b": None}}
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        "t,d,n,s,f,u\n2013-01-01T10:00:00Z,2026-01-31,7,a b,1.5,2026-01-31T10:00\n",
+        "t,d,n,s,f,u\n2013-01-01 11:00:00+01:00,2026-01-31,7.0,a b,1.50,2026-01-31 10:00:00\n",
+        '{"t": "2013-01-01T10:00:00.000Z", "d": "2026-01-31", "n": 7.0, "s": "a b", "f": 1.5, "u": "2026-01-31 10:00"}',
+    ],
+)
+def test_keys_do_not_depend_on_the_spelling(content: str) -> None:
+    moment = datetime(2013, 1, 1, 10, tzinfo=UTC)
+    assert [*load(content, "t,d,n,s,f,u")] == [key(moment, date(2026, 1, 31), 7, "a b", "1.5", "2026-01-31T10:00:00")]
+    assert [*load(content, "n")] == [b"7"]
+    assert [*load(content, "n,$row", tag="s")] == [key(7, 1, tag="a b")]
+
+
+def test_json_is_stored_as_written() -> None:
+    record = '{"user": {"id": "a\\"b"}, "price": 1.10, "big": 123456789012345678901234567890, "s": "NaN", "x": NaN}'
+    values, records = read(record, "user.id")
+    assert values == {b'a"b': record.replace(": NaN", ": null").encode()}
+    assert records.warnings == ["line 1: NaN is not JSON, and is stored as null"]
+
+
+@pytest.mark.parametrize("read_chars", [1, 2, 7])
+def test_json_may_be_cut_anywhere(read_chars: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(json_stream, "READ_CHARS", read_chars)
+    records = [{"id": number, "text": '\\"ü]},\u2028', "more": [True, None, -1.5e-7]} for number in range(200)]
+    for indent in (None, 1):
+        assert list(load(json.dumps(records, indent=indent)).values()) == records
+
+
+@pytest.mark.parametrize(
+    ("content", "message"),
+    [
+        ('id,a\n1,"x\ny"\n2,z\n1.0,z\n', "lines 2 and 5 have the same key '1'; add a column to --key"),
+        ("id\nb\na\na\nb\n", "lines 2 and 5 have the same key 'b' (2 keys are repeated)"),
+        ('[\n{"id": 1},\n{"id": 2},\n{"id": 1}]', "lines 2 and 4 have the same key"),
+        ('[{"id": 1}, {"id": 2}, {"id": 1}]', "records 1 and 3 have the same key"),
+        ("id,a\n1,x\nNA,y\n", "line 3: key column 'id': it is empty or null"),
+        ("id,a\nx,x\n,y\n", "line 3: key column 'id': it is empty or null"),
+        ("id,a\n4.00638E+12,x\n", "line 2: id is '4.00638E+12', which looks like a key that a spreadsheet has changed"),
+        ("id\n" + "x" * 1025, "line 2: the key has 1025 bytes; the limit is 1024"),
+        ("Ids;a\n1;2\n", "there is no column 'id'; did you mean 'Ids'? the header in line 1 has 'Ids', 'a'"),
+        ("id,a,id\n1,2,3\n", "line 1: columns 1 and 3 are both called 'id'"),
+        ("id,a;id\n1,2;3\n", "line 1: the separator may be ',' or ';'; pass --separator"),
+        ("id,a\n1,2\n3\n", "line 3 has 1 cell, but the header in line 1 has 2"),
+        ("id,a\n1,2\n3,4,5\n", "line 3 has 3 cells, but the header in line 1 has 2; quote any cell"),
+        ('id,a\n1,2\n3,"4\n', "line 3: the file ends inside a quoted cell"),
+        ('{"id": 1}\n{"id": null}', "line 2, record 2: id is null or empty"),
+        ('{"data": [{"id": 1}]}', """the record has 'data'; to load the list in it: jq -c '.["data"][]'"""),
+        ('{"id": {"0": 1}}', 'in pandas, save with orient="records"'),
+        ('{"id": 1, "x": -Infinity}', "line 1, record 1: JSON has no -Infinity"),
+        ('{"id": 1, "id": 2}', "the field 'id' appears twice"),
+        ('{"id": "\\ud800"}', "line 1: key column 'id'"),
+        ('[{"id": 1},\n{"id": 2}', "line 2, record 3: the file ends inside the array"),
+        ('[{"id": 1},\n{"id":\n 2,}\n]', "line 3, record 2: "),
+        ("[[1, 2]]", "expected a JSON object, but found '[1, 2]]'"),
+        (gzip.compress(PEOPLE_CSV.encode())[:-9], "the compressed file is incomplete or corrupt"),
+        (zipped({"a.csv": "", "b.csv": ""}), "contains 2 files, such as 'a.csv', 'b.csv'"),
+        (zipped({"[Content_Types].xml": "", "xl/workbook.xml": ""}), "the file is a workbook"),
+    ],
+    ids=lambda value: str(value)[:30],
+)
+def test_errors_name_the_place_and_the_cause(content: str | bytes, message: str) -> None:
+    with pytest.raises(BadInput, match=re.escape(message)):
+        load(content)
+
+
+def test_cell_that_does_not_fit_its_declared_type() -> None:
+    with pytest.raises(BadInput, match=r"line 3: x is '1\.5', which is not a valid int"):
+        column(["1", "1.5"], types={"x": ColumnType("int")})
+
+
+@pytest.mark.parametrize("form", ["csv", "array"])
+def test_memory_does_not_grow_with_the_file(form: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(csv_records, "CHUNK_RECORDS", 50)
+    monkeypatch.setattr(json_records, "CHUNK_RECORDS", 50)
+    monkeypatch.setattr(json_stream, "READ_CHARS", 4096)
+    path = tmp_path / "records"
+
+    def peak_bytes(count: int) -> int:
+        if form == "csv":
+            path.write_text("id,text\n" + "".join(f"{number},{number:x>100}\n" for number in range(count)))
+        else:
+            path.write_text(json.dumps([{"id": number, "text": f"{number:x>100}"} for number in range(count)]))
+        tracemalloc.start()
+        try:
+            with path.open("rb") as file, read_records(file, RecordOptions(("id",))) as records:
+                assert sum(1 for _ in records.rows) == count
+            return tracemalloc.get_traced_memory()[1]
+        finally:
+            tracemalloc.stop()
+
+    small = peak_bytes(500)
+    assert peak_bytes(5_000) < 1.5 * small
+
+
+def export(values: list[bytes], form: str) -> tuple[bytes, list[str]]:
+    output = io.BytesIO()
+    entries = [Entry(b"k", value, 1, 0, 0, 0) for value in values]
+    summary = write_records([entries[:1], entries[1:]], output, form)
+    return output.getvalue(), summary.warnings
+
+
+TRICKY_TEXT = st.sampled_from(["007", "12", "1.0", "1,5", "1,234", "NA", "true", " 1", "2026-01-31", "a;b", '"', "\r"])
+TEXT = TRICKY_TEXT | st.text(min_size=1)
+NUMBERS = st.integers() | st.floats(allow_nan=False, allow_infinity=False)
+COLUMNS = st.sampled_from([TEXT, TRICKY_TEXT, NUMBERS, st.booleans(), TEXT | NUMBERS, st.lists(TEXT | NUMBERS)])
+RECORDS = st.tuples(COLUMNS, COLUMNS).flatmap(
+    lambda columns: st.lists(st.fixed_dictionaries({"a": columns[0] | st.none(), "b": columns[1]}), max_size=4)
+)
+
+
+@given(RECORDS, st.sampled_from(["csv", "json", "array"]))
+def test_export_then_load_gives_equal_records(fields: list[dict[str, Any]], form: str) -> None:
+    records = [{"id": number} | record for number, record in enumerate(fields)]
+    content, warnings = export([json.dumps(record, indent=1).encode() for record in records], form)
+    flags = shlex.split(warnings[0].partition(", add ")[2]) if warnings else []
+    assert list(load(content, types=parse_types(flags[1::2])).values()) == records
+
+
+def test_csv_export_reports_what_it_cannot_keep() -> None:
+    content, warnings = export([b'{"a": "", "b.c": 1.10}', b'{"d": "5"}'], "csv")
+    assert content == b"a,b.c,d\r\n,1.10,\r\n,,5\r\n"
+    assert warnings == [
+        "to load this file with the same types, add --type d=str",
+        "empty strings and missing fields will load as null: 4 cells, as in 'a'",
+        "a load will rename 1 field, such as 'b.c'",
+    ]
+
+
+@pytest.mark.parametrize("form", ["csv", "json", "array"])
+@pytest.mark.parametrize("value", [b"5", b"\xff", b'{"a": NaN}', b""])
+def test_export_rejects_a_value_that_is_no_record(form: str, value: bytes) -> None:
+    with pytest.raises(BadInput, match="the value of key 'k' is not a JSON object"):
+        export([b"{}", value], form)

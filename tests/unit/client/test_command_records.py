@@ -1,0 +1,131 @@
+"""`flotta load --key` and `flotta export --records`, run from the command line."""
+
+from __future__ import annotations
+
+import errno
+import json
+import shlex
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from fake_gateway import FakeGateway
+from flotta import key
+from flotta.bulk import plan
+from flotta.bulk.records.spool import ChunkSpool
+from flotta_proto.kvdb import gateway_pb2 as gw
+from gateway_shell import Shell
+from loop_thread import LoopThread
+
+CITIES = "id,country,zip,people\n1,NO,0150,709037\n2,NA,9000,NA\n3,NO,5003,291940\n"
+
+
+@pytest.fixture
+def gateway() -> Iterator[FakeGateway]:
+    with LoopThread() as loop:
+        gateway = loop.run(FakeGateway().start())
+        yield gateway
+        loop.run(gateway.kill())
+
+
+@pytest.fixture
+def shell(gateway: FakeGateway, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Shell:
+    monkeypatch.chdir(tmp_path)
+    Path("cities.csv").write_text(CITIES)
+    return Shell(gateway, tmp_path)
+
+
+def stored(gateway: FakeGateway, table: str) -> dict[bytes, bytes]:
+    assert gateway.tables is not None
+    return {row_key: row.value for row_key, row in gateway.tables.rows[table].rows.items()}
+
+
+def test_load_prints_the_types_and_creates_the_table(shell: Shell, gateway: FakeGateway) -> None:
+    result = shell.run("load", "cities.csv", "--table", "cities", "--key", "country,id")
+    assert result.stdout.splitlines() == [
+        "id       int",
+        "country  str  NA is text in 1 row; see --null",
+        "zip      str  text, because line 2 has '0150'; see --type and --null",
+        "people   int  1 null",
+        "3 rows",
+    ]
+    assert result.stderr == "flotta: created the table cities\n"
+    assert stored(gateway, "cities")[key("NA", 2)] == b'{"id":2,"country":"NA","zip":"9000","people":null}'
+    again = shell.run("load", "-", "--table", "cities", "--key", "country,id", "--json", stdin=CITIES.encode())
+    assert again.stderr == ""
+    assert json.loads(again.stdout)["columns"][3] == {"name": "people", "type": "int", "nulls": 1, "note": ""}
+
+
+@pytest.mark.parametrize(("words", "code"), [(["--key", "country"], 2), (["--key", "id", "--check"], 0)])
+def test_invalid_or_checked_file_changes_nothing(
+    shell: Shell, gateway: FakeGateway, words: list[str], code: int
+) -> None:
+    shell.run("load", "cities.csv", "--table", "cities", *words, code=code)
+    assert gateway.tables is not None and not gateway.tables.made
+    assert [path.name for path in shell.folder.iterdir()] == ["cities.csv"]
+
+
+@pytest.mark.parametrize("text", [CITIES, '{"zip": 1, "id": 2}\n', '[{"zip": 1, "id": 2}]'])
+def test_missing_key_shows_a_command_that_works(shell: Shell, gateway: FakeGateway, text: str) -> None:
+    Path("my file").write_text(text)
+    command = shell.run("load", "my file", "--table", "t", code=2).stderr.rpartition(": flotta ")[2]
+    assert command == "load 'my file' --table t --key id\n"
+    shell.run(*shlex.split(command))
+    assert b"2" in stored(gateway, "t")
+
+
+@pytest.mark.parametrize("name", ["out.csv", "out.jsonl", "out.json", "out.csv.gz"])
+def test_round_trip(shell: Shell, gateway: FakeGateway, name: str) -> None:
+    shell.run("load", "cities.csv", "--table", "first", "--key", "country,id")
+    exported = shell.run("export", name, "--table", "first", "--records")
+    assert (exported.stdout, exported.stderr) == ("3 rows\n", "")
+    shell.run("load", name, "--table", "second", "--key", "country,id")
+    assert stored(gateway, "second") == stored(gateway, "first")
+
+
+def test_tags(shell: Shell, gateway: FakeGateway) -> None:
+    shell.run("load", "cities.csv", "--table", "cities", "--tag", "country", "--key", "id")
+    assert key(3, tag="NO") in stored(gateway, "cities")
+    shell.run("put", "!q{mail}r/1", "{}", "--table", "cities")
+    exported = shell.run("export", "--records", "--table", "cities")
+    assert [json.loads(line)["id"] for line in exported.stdout.splitlines()] == [2, 1, 3]
+    assert "the export omits 1 row" in exported.stderr
+    shell.run("load", "cities.csv", "--table", "plain", "--key", "id")
+    refused = shell.run("load", "cities.csv", "--table", "plain", "--tag", "country", "--key", "id", code=2)
+    assert "--tag needs a table with tags" in refused.stderr
+
+
+def test_load_of_records_resumes(shell: Shell, gateway: FakeGateway, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(plan, "ROWS_MAX", 2)
+    gateway.script = [None, None, None, None, gw.Status(code=gw.Status.PAYLOAD_TOO_LARGE, message="too long")]
+    assert "line 4: too long" in shell.run("load", "cities.csv", "--key", "id", code=2).stderr
+    assert shell.run("load", "cities.csv", "--key", "id").stdout.endswith("3 rows, 2 of them loaded earlier\n")
+    assert gateway.version == 3
+
+
+def test_full_temporary_directory(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+    def on_full_disk(spool: ChunkSpool, chunk: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(ChunkSpool, "append", on_full_disk)
+    assert "set TMPDIR" in shell.run("load", "cities.csv", "--key", "id", code=6).stderr
+
+
+def test_control_characters_in_names_do_not_reach_the_terminal(shell: Shell) -> None:
+    result = shell.run("load", "-", "--key", "id", stdin=b"id,\x1b[2Jx\n1,2\n")
+    assert "[2Jx" in result.stdout and "\x1b" not in result.stdout
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        (["--type", "zip=str"], "apply only to records"),
+        (["--key", ""], "has an empty name"),
+        (["--key", "id", "--type", "zip=text"], "the types are str, int"),
+        (["--key", "id", "--type", "zap=str"], "there is no column 'zap'"),
+        (["--key", "id", "--separator", ";;"], "pass one character"),
+        (["--key", "id", "--decimal", "x"], "pass a point or a comma"),
+    ],
+)
+def test_usage_errors(shell: Shell, words: list[str], message: str) -> None:
+    assert message in shell.run("load", "cities.csv", *words, code=2).stderr
