@@ -5,8 +5,7 @@ from __future__ import annotations
 import random
 
 import pytest
-from flotta_cluster.requests.request_kinds import SOURCE_SPLIT_ENTRIES
-from flotta_consensus.levels import LEVEL
+from flotta_cluster.features import Feature
 from flotta_coordinator.api import mirrors_service
 from flotta_gateway.mirrors.replication.shard_copier import ShardCopier
 from flotta_gateway.mirrors.replication.source_shard import SourceShard
@@ -18,6 +17,7 @@ from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_storage.history.files import FileLimits
 from flotta_storage.mirrors import mirror_requests
 from flotta_storage.split import split_leader
+from harness.features import withhold_feature
 from test_mirror_promises import KEYS, outcomes, sites, writes  # noqa: F401 - `sites` is a fixture
 from test_sources import order
 from worlds.shards.history_disk import SimDirectory
@@ -80,9 +80,9 @@ def test_older_release_forces_one_new_copy(sites, older, monkeypatch):  # noqa: 
 
         monkeypatch.setattr(source_requests, "check_request", without_new_field)
     elif older == "nodes":
-        monkeypatch.setattr(mirror_requests, "SOURCE_SPLIT_ENTRIES", SOURCE_SPLIT_ENTRIES._replace(level=LEVEL + 1))
+        withhold_feature(monkeypatch, mirror_requests, Feature.MIRRORED_SPLITS)
     else:
-        monkeypatch.setattr(mirrors_service, "SPLITS_LEVEL", LEVEL + 1)
+        withhold_feature(monkeypatch, mirrors_service, Feature.MIRRORED_SPLITS)
     sites.put_all(b"before")
     sites.begin()
     sites.reshard(2)
@@ -96,7 +96,7 @@ def test_older_node_without_a_replica_also_forces_a_new_copy(sites):  # noqa: F8
     sites.begin(nodes=2, replicas=1)
     (spare,) = (node.node_num for node in sites.paris.world.storages if not node.table)
     for node in sites.paris.world.storages:
-        node.handler._shards.levels = lambda numbers: SOURCE_SPLIT_ENTRIES.level - (spare in set(numbers))
+        node.handler._shards.levels = lambda numbers: Feature.MIRRORED_SPLITS.level - (spare in set(numbers))
     sites.reshard(2)
     sites.until_equal()
     assert copy_of(sites) == 2

@@ -1,12 +1,14 @@
 """Merges, mirror copies, and splits that cannot be cancelled wait for disk space, and the table keeps serving."""
 
 import pytest
+from flotta_cluster.features import Feature
 from flotta_coordinator.api import operator_service
 from flotta_proto.flotta import operator_pb2
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_storage.core.keys import data_key
+from harness.features import withhold_feature
 from test_mirror_promises import sites  # noqa: F401 - a fixture
 from test_mirrored_splits import copy_of, values
 from test_prepared_splits import KEYS, ask, calm, job, put, reshard, spaces  # noqa: F401 - `calm` is a fixture
@@ -31,7 +33,7 @@ def test_a_mirror_serves_reads_until_its_split_has_space(sites):  # noqa: F811
 
 
 def test_unprepared_split_waits_for_its_leader_but_not_full_followers(calm, monkeypatch):  # noqa: F811
-    monkeypatch.setattr(operator_service, "PREPARE_LEVEL", 1_000)
+    withhold_feature(monkeypatch, operator_service, Feature.PREPARED_SPLITS)
     nodes, before = calm.world.storages, spaces(calm)
     for node in nodes:
         node.backend.disk_account.spare_bytes = lambda: -1
@@ -100,7 +102,7 @@ def test_mirror_copy_waits_for_space_but_changes_do_not(sites):  # noqa: F811
 
 @pytest.mark.parametrize("fault", ["down", "full"])
 def test_rows_expire_while_a_follower_lacks_the_children(calm, monkeypatch, fault):  # noqa: F811
-    monkeypatch.setattr(operator_service, "PREPARE_LEVEL", 1_000)
+    withhold_feature(monkeypatch, operator_service, Feature.PREPARED_SPLITS)
     nodes = calm.world.storages
     follower, _, leader = sorted(nodes, key=lambda node: node.backend.duties.leads(node.table.of_shard("shard-0")))
 

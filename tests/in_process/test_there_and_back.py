@@ -11,6 +11,7 @@ import grpc.aio
 import pytest
 from calm_cluster import CalmCluster, small_cluster
 from calm_site import CalmSite
+from flotta_cluster.features import Feature
 from flotta_cluster.permissions import ANONYMOUS
 from flotta_coordinator.api import mirrors_service, tables_service
 from flotta_gateway.mirrors import rejoins
@@ -25,6 +26,7 @@ from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_sim.disk_image import ProcessImage
 from flotta_sim.observed import InvariantChecker
 from flotta_sim.rpc import TOKEN
+from harness.features import withhold_feature
 from lock_programs import Program
 from test_watched_changes import Watch
 
@@ -321,7 +323,7 @@ def test_a_table_rejoins_only_once_its_cluster_is_upgraded(
 ) -> None:
     paris.promote()
     with monkeypatch.context() as older:
-        older.setattr(mirrors_service, "REJOINS_LEVEL", 1_000)
+        withhold_feature(older, mirrors_service, Feature.REJOINS)
         rome.mirror(paris)
         rome.until(lambda: "run a release without tables that rejoin" in rome.status().problem)
         assert rome.table().mirror is None

@@ -1,12 +1,12 @@
 """When a shard begins to store request ids by their time, which older releases cannot read."""
 
 from calm_cluster import small_cluster
+from flotta_cluster.features import Feature
 from flotta_consensus.levels import NOT_HEARD
 from flotta_proto.flotta.kv_tables_pb2 import PutRequest
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
 from flotta_proto.flotta.tables_pb2 import CreateTableRequest
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
-from flotta_storage.deletion.expire_command import TIMED_IDS_LEVEL
 
 
 def test_shard_waits_for_older_nodes_even_without_replicas(monkeypatch):
@@ -26,8 +26,10 @@ def test_shard_waits_for_older_nodes_even_without_replicas(monkeypatch):
         (spare,) = (node for node in nodes if node.table.of_shard(shard_id) is None)
         holders = [node for node in nodes if node is not spare]
         follower, leader = sorted(holders, key=lambda node: node.backend.duties.leads(node.table.of_shard(shard_id)))
-        leader.backend.duties._levels = lambda numbers: min(levels.get(number, TIMED_IDS_LEVEL) for number in numbers)
-        assert not switches_with(follower, TIMED_IDS_LEVEL - 1)
+        leader.backend.duties._levels = lambda numbers: min(
+            levels.get(number, Feature.TIMED_IDS.level) for number in numbers
+        )
+        assert not switches_with(follower, Feature.TIMED_IDS.level - 1)
         assert not switches_with(follower, NOT_HEARD)
-        assert not switches_with(spare, TIMED_IDS_LEVEL - 1)
+        assert not switches_with(spare, Feature.TIMED_IDS.level - 1)
         assert switches_with(spare, NOT_HEARD), "nodes that share no shard may never connect"

@@ -10,6 +10,7 @@ import pytest
 from calm_cluster import CalmCluster, small_cluster
 from calm_site import CalmSite
 from flotta_cluster import namespace_rows
+from flotta_cluster.features import Feature
 from flotta_cluster.namespaces import LOCK_NAMESPACE
 from flotta_coordinator.api import namespaces_service
 from flotta_proto.flotta import access_pb2
@@ -23,6 +24,7 @@ from flotta_runtime.security.method_access import token_metadata
 from flotta_sim.rpc import TOKEN
 from flotta_storage.core import keys
 from flotta_storage.locks.lock_table import LockTable
+from harness.features import withhold_feature
 from lock_programs import Program
 
 TABLE = f"ns/{LOCK_NAMESPACE}"
@@ -129,7 +131,7 @@ def test_a_credential_that_creates_the_namespace_does_not_own_it(cluster: CalmCl
 def test_older_processes_are_named_for_an_upgrade(cluster: CalmCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     holder = Holder(cluster, "holder")
     with monkeypatch.context() as patch:
-        patch.setattr(namespaces_service, "SHARED_LEVEL", 1_000)
+        withhold_feature(patch, namespaces_service, Feature.TRANSIENT_LOCKS)
         assert "coordinators are stopped, or run a release without client.lock" in holder.acquire()
         patch.setattr(namespaces_service, "check_coordinators", lambda *_: None)
         assert "runs a release without client.lock: upgrade it first" in holder.acquire()

@@ -13,6 +13,7 @@ from flotta_proto.flotta.tables_pb2 import OptionSet
 from flotta_proto.kvdb.coordinator_pb2 import TableOptions
 
 from flotta_cluster.errors import InvalidArgument, PreconditionFailed
+from flotta_cluster.features import Feature
 from flotta_cluster.hashing import has_tags
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 
@@ -22,21 +23,24 @@ OptionValues = Mapping[str, Any]
 
 class TableOption(NamedTuple):
     kind: type  # bool, int or str
-    level: int  # the release level that added it (`flotta_consensus.levels`)
+    feature: Feature
     label: str  # for lists of tables; {} is the value
     needs_nodes: bool = True  # storage nodes need that level too, not only coordinators
     at_creation: bool = True  # a new table can have it
     moves: bool = True  # a planned promotion copies it from the source to the mirror
     maximum: int = (1 << 63) - 1  # of an int
 
+    @property
+    def level(self) -> int:
+        return self.feature.level
 
-FIRST_LEVEL: Final = 4
+
 OPTIONS: Final = {
-    "grow": TableOption(bool, 17, "grow"),
-    "leader_zone": TableOption(str, 21, "leader zone {}", needs_nodes=False, moves=False),
-    "read_only": TableOption(bool, FIRST_LEVEL, "read-only", at_creation=False, moves=False),
+    "grow": TableOption(bool, Feature.GROWING_TABLES, "grow"),
+    "leader_zone": TableOption(str, Feature.LEADER_ZONES, "leader zone {}", needs_nodes=False, moves=False),
+    "read_only": TableOption(bool, Feature.TABLE_OPTIONS, "read-only", at_creation=False, moves=False),
     "value_bytes_max": TableOption(
-        int, FIRST_LEVEL, "values up to {} bytes", at_creation=False, maximum=VALUE_BYTES_MAX
+        int, Feature.TABLE_OPTIONS, "values up to {} bytes", at_creation=False, maximum=VALUE_BYTES_MAX
     ),
 }
 

@@ -14,6 +14,7 @@ import asyncio
 from collections.abc import Callable
 
 from flotta_cluster.errors import InvalidArgument, ServiceError
+from flotta_cluster.features import Feature
 from flotta_consensus.core.starts import (
     RAISE_EVERY_MS,
     Judgement,
@@ -37,7 +38,6 @@ from flotta_coordinator.pipeline import Pipeline, expect_applied
 from flotta_coordinator.store import MetadataStore
 
 ANSWER_MS = 1_000
-LEVEL = 9  # first release level that logs starts
 WITNESS = "the leading coordinator"
 
 
@@ -88,7 +88,7 @@ class NodeStarts:
         shown = _shown(hello)
         if shown is not None:
             start = NodeStart(hello.node_id, shown.number, shown.start_id)
-            if self._level() >= LEVEL:
+            if self._level() >= Feature.NODE_STARTS.level:
                 expect_applied(await self._pipeline.submit(NoteStarts((start,))))
             session = self._leadership.require()
             session.starts[hello.node_id] = start
@@ -118,7 +118,7 @@ class NodeStarts:
         while True:
             await asyncio.sleep(RAISE_EVERY_MS / 1000)
             session = self._leadership.session
-            newer = self._newer(session) if session is not None and self._level() >= LEVEL else ()
+            newer = self._newer(session) if session is not None and self._level() >= Feature.NODE_STARTS.level else ()
             if newer:
                 try:
                     expect_applied(await self._pipeline.submit(NoteStarts(newer)))

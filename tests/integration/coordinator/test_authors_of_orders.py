@@ -5,7 +5,7 @@ the field.
 from __future__ import annotations
 
 from coordinator_harness import CALL_S, Client, Coordinators, eventually
-from flotta_coordinator.core.commands import AUTHORS_LEVEL
+from flotta_cluster.features import Feature
 from flotta_proto.flotta import cluster_pb2
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_runtime.security.requested_by import HEADER
@@ -28,7 +28,9 @@ async def authors(client: Client) -> dict[str, str]:
 
 async def test_author_of_a_forwarded_request_reaches_all_coordinators(three: Coordinators) -> None:
     nodes = [app.node for app in three.apps.values()]
-    await eventually(lambda: all(node.level() >= AUTHORS_LEVEL for node in nodes), "some levels are not reported")
+    await eventually(
+        lambda: all(node.level() >= Feature.AUTHORS.level for node in nodes), "some levels are not reported"
+    )
     follower = three.client((await three.followers())[0])
     await register(follower, "node-1")
     await follower.register("node-2", "node-2:1")
@@ -41,7 +43,7 @@ async def test_author_of_a_forwarded_request_reaches_all_coordinators(three: Coo
 
 
 async def test_author_is_omitted_while_a_coordinator_runs_an_earlier_release(one: Coordinators) -> None:
-    level = AUTHORS_LEVEL - 1
+    level = Feature.AUTHORS.level - 1
     one.apps["c1"]._leadership._level = lambda: level
     client = one.client("c1")
     await register(client, "node-1")

@@ -12,8 +12,8 @@ import grpc
 import grpc.aio
 import pytest
 from coordinator_harness import CALL_S, Client, Coordinators, eventually, join_nodes
+from flotta_cluster.features import Feature
 from flotta_coordinator.api import mirrors_service, tables_service
-from flotta_coordinator.core.mirrors import LEVEL
 from flotta_proto.flotta import cluster_pb2
 from flotta_proto.flotta import mirror_pb2 as pb
 from flotta_proto.flotta.gateways_pb2 import AnnounceRequest, Gateway, ListGatewaysRequest
@@ -34,7 +34,7 @@ DEFAULT = pb.CreateMirrorRequest(
 class Node:
     """It leads and seals what the map asks of it, and uses the newest map unless it `lags`."""
 
-    def __init__(self, client: Client, level: int = LEVEL) -> None:
+    def __init__(self, client: Client, level: int = Feature.MIRRORS.level) -> None:
         self._client = client
         self.level = level
         self.lags = False
@@ -105,7 +105,7 @@ async def test_mirror_is_created_once_every_node_supports_mirrors(one: Coordinat
     client = one.client("c1")
     mirrors = Mirrors(client)
     await join_nodes(client, 1)
-    await Node(client, LEVEL - 1).say()
+    await Node(client, Feature.MIRRORS.level - 1).say()
     assert await mirrors.refused("Create", ORDERS) == (
         "FAILED_PRECONDITION",
         "node-1 runs a release without mirrors: upgrade it first",

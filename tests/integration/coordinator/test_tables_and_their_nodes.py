@@ -9,8 +9,8 @@ import grpc
 import grpc.aio
 import pytest
 from coordinator_harness import Client, Coordinators, eventually, join_nodes
+from flotta_cluster.features import Feature
 from flotta_consensus.levels import NOT_HEARD
-from flotta_coordinator.api.tables_service import TAGS_LEVEL
 from flotta_coordinator.member import WaitLimits
 from flotta_proto.flotta import cluster_pb2
 from flotta_proto.flotta.operator_pb2 import BeginCompactionRequest, RebalanceRequest
@@ -98,7 +98,7 @@ async def test_retried_create_is_answered_before_all_releases_are_known(one: Coo
     client = one.client("c1")
     stub = TablesStub(client.grpc)
     await join_nodes(client, 1)
-    await say(client, 1, level=TAGS_LEVEL)
+    await say(client, 1, level=Feature.TAGS.level)
     request = CreateTableRequest(name="orders", token="once")
     creating = asyncio.ensure_future(stub.CreateWithTags(request, metadata=client.metadata, timeout=20))
     await eventually(lambda: tables(client), "the table is there")
@@ -107,7 +107,7 @@ async def test_retried_create_is_answered_before_all_releases_are_known(one: Coo
     (replica,) = (member.replica_id for member in shard.detail.members)
     about = {"shard_id": shard.shard_id, "group_id": shard.detail.group_id, "epoch": 1, "conf_index": 1}
     report = cluster_pb2.ShardReport(term=1, leader_replica=replica, voters=[replica], **about)
-    await say(client, 1, report, level=TAGS_LEVEL)
+    await say(client, 1, report, level=Feature.TAGS.level)
     made = await creating
     await one.stop()
     await one.start()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from flotta_cluster.features import Feature
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
 from flotta_coordinator.api.cluster_service import too_old
 from flotta_coordinator.core import access_transitions, draft
@@ -14,7 +15,7 @@ from flotta_coordinator.core.commands.access_commands import (
     SetGrant,
 )
 from flotta_coordinator.core.commands.table_commands import DropTable, ReplaceTable, SetTableOptions, UnstageTable
-from flotta_coordinator.core.credentials import LEVEL, Token
+from flotta_coordinator.core.credentials import Token
 from flotta_coordinator.core.results import Applied, RejectCode
 from flotta_proto.flotta.cluster_pb2 import NodeHeartbeatRequest
 from planner_world import World
@@ -140,7 +141,10 @@ def test_old_tokens_stay_valid_for_the_grace_period(world: World) -> None:
 
 
 def test_earlier_release_node_is_refused_while_a_table_is_closed(world: World) -> None:
-    old, new = NodeHeartbeatRequest(level=LEVEL - 1), NodeHeartbeatRequest(level=LEVEL)
+    old, new = (
+        NodeHeartbeatRequest(level=Feature.CREDENTIALS.level - 1),
+        NodeHeartbeatRequest(level=Feature.CREDENTIALS.level),
+    )
     make(world, "orders")
     assert not too_old(old, world.state)
     grant(world, ANONYMOUS, "default", Right.READ)

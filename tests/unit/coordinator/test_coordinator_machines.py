@@ -6,13 +6,13 @@ from collections import Counter
 from dataclasses import replace
 
 import pytest
+from flotta_cluster.features import Feature
 from flotta_cluster.health.findings import judge
 from flotta_consensus.core.clock_bounds import PeerClocks
 from flotta_coordinator.api import wire
 from flotta_coordinator.core import codec
 from flotta_coordinator.core.commands.node_commands import DrainNode, HelloNode, NodeObservation, ObserveNodes
 from flotta_coordinator.core.commands.shard_commands import Rebalance
-from flotta_coordinator.core.node_addresses import MACHINES_LEVEL
 from flotta_coordinator.core.operations.operation_ends import ended
 from flotta_coordinator.core.planner.placement import place
 from flotta_coordinator.core.results import CommandRejection
@@ -147,8 +147,8 @@ def test_status_advises_a_third_machine_until_there_is_one():
 
 def test_machine_is_not_logged_until_all_coordinators_support_it():
     heartbeat = NodeHeartbeatRequest(address="n1:1", machine="a")
-    assert wire.place(heartbeat, MACHINES_LEVEL - 1).machine == ""
-    assert wire.place(heartbeat, MACHINES_LEVEL).machine == "a"
+    assert wire.place(heartbeat, Feature.MACHINES.level - 1).machine == ""
+    assert wire.place(heartbeat, Feature.MACHINES.level).machine == "a"
     world = world_of("-bc")
     assert "machine" not in codec.to_plain(world.state.nodes["n1"])
     report(world, "n2", "")  # the hello of a restart

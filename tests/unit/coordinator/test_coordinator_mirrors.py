@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
+from flotta_cluster.features import Feature
 from flotta_cluster.hashing import shard_name
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
 from flotta_coordinator.api import wire
@@ -31,7 +32,7 @@ from flotta_coordinator.core.commands.table_commands import (
     SetShardCount,
     SetTableOptions,
 )
-from flotta_coordinator.core.mirrors import LEVEL, mirror_of
+from flotta_coordinator.core.mirrors import mirror_of
 from flotta_coordinator.core.operations.operations import running
 from flotta_coordinator.core.reported_mirrors import reported_mirrors
 from flotta_coordinator.core.results import Applied, RejectCode
@@ -528,7 +529,7 @@ def test_ordinary_table_keeps_its_stored_format(world: World) -> None:
 
 
 def test_earlier_release_node_is_refused_while_mirrors_exist(world: World) -> None:
-    old, new = NodeHeartbeatRequest(level=LEVEL - 1), NodeHeartbeatRequest(level=LEVEL)
+    old, new = NodeHeartbeatRequest(level=Feature.MIRRORS.level - 1), NodeHeartbeatRequest(level=Feature.MIRRORS.level)
     assert not too_old(old, world.state)
     mirror(world)
     text = "some tables are mirrors, which this node's release does not support: upgrade it"

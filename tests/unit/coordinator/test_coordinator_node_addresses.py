@@ -7,8 +7,9 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
+from flotta_cluster.features import Feature
 from flotta_consensus.levels import LEVEL
-from flotta_coordinator.core.commands import FIELDS_LEVEL, ClusterCommand
+from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.copy_commands import AbandonRestore, BeginCopy, RestoredTable, RestoreTables
 from flotta_coordinator.core.commands.mirror_commands import CreateMirror
 from flotta_coordinator.core.commands.node_commands import DrainNode, HelloNode, RegisterNode
@@ -141,7 +142,7 @@ def test_new_tables_avoid_an_unreachable_node() -> None:
         CreateMirror("c2", "t10001", "mirrored", 2, 2),
     ):
         assert prepare_for_log(world.state, command, in_doubt(""), LEVEL) is command
-        assert prepare_for_log(world.state, command, in_doubt("c"), FIELDS_LEVEL - 1) is command
+        assert prepare_for_log(world.state, command, in_doubt("c"), Feature.PLACEMENT_FIELDS.level - 1) is command
         prepared = prepare_for_log(world.state, command, in_doubt("c"), LEVEL)
         assert isinstance(prepared, ClusterCommand)
         world.do(prepared)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from flotta_cluster.requests.request_kinds import TXN_ENTRIES
+from flotta_cluster.features import Feature
 from flotta_consensus.api import (
     AnsweredByHost,
     AnswerPlan,
@@ -167,7 +167,7 @@ class Setup:
         self.spans: list[bytes] = []
         self.tracer = Tracer(self.spans.append, "storage")
         self.observer = Silent()
-        self.level = TXN_ENTRIES.level  # of all nodes
+        self.level = Feature.TRANSACTIONS.level  # of all nodes
         work = self.shards = ShardAccess(
             *(replicas, hints, self.stamps, self.budget, Limits(64), deadlines, lambda _: self.level)
         )

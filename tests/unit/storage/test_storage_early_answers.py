@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from types import SimpleNamespace
 
 import pytest
+from flotta_cluster.features import Feature
 from flotta_cluster.hashing import shard_index
-from flotta_cluster.requests.request_kinds import TXN_ENTRIES
 from flotta_consensus.api import AnswerPlan, Members, StateCorrupt
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.txn_pb2 import AddStep, PutStep, Step, Txn
@@ -136,10 +136,16 @@ def test_lane_opens_on_writes_and_closes_when_conditions_may_change() -> None:
     times = {"group_ms": now_ms, "time_ms": now_ms, "stamp_ms": now_ms}
     expected = {"group": 100, "epoch": 1, "applied": 4, "revision_base": 0, "value_bytes_max": 64, **times}
     expected["ids_until_ms"] = now_ms + SKEW_MS  # one is recorded
-    expected |= {"promoted_ms": 0, "takes_txns": True, "takes_parts": False, "unlocked": 4, "index_checks_writes": False}
+    expected |= {
+        "promoted_ms": 0,
+        "takes_txns": True,
+        "takes_parts": False,
+        "unlocked": 4,
+        "index_checks_writes": False,
+    }
     assert lanes.open == {"shard-0": expected}
     lanes.open.clear()
-    setup.level = TXN_ENTRIES.level - 1
+    setup.level = Feature.TRANSACTIONS.level - 1
     send(pb.Operation(kind=pb.DELETE, key=b"k", epoch=1))
     assert not lanes.open["shard-0"]["takes_txns"]
     lanes.busy = (100, 10)

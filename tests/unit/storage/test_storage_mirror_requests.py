@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from typing import Any
 
 import pytest
+from flotta_cluster.features import Feature
 from flotta_cluster.hashing import shard_index
-from flotta_cluster.requests.request_kinds import MIRROR_ENTRIES
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_cluster.values import value_of
 from flotta_consensus.api import EntryKind, LogEntry, Rejected, RejectReason, Unknown
@@ -46,7 +46,7 @@ class Node(Setup):
 
     def __init__(self, *, copy: int = 1, **limits: Any) -> None:
         super().__init__(**limits)
-        self.level = MIRROR_ENTRIES.level
+        self.level = Feature.MIRRORS.level
         self.machine = self.groups.machine
         self.follow(copy)
 

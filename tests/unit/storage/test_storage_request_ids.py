@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from flotta_cluster.features import Feature
 from flotta_cluster.hashing import shard_index
-from flotta_cluster.requests.request_kinds import IMPORT_ENTRIES
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.mirror_pb2 import RequestIds
 from flotta_proto.kvdb.gateway_pb2 import Status
@@ -24,7 +24,7 @@ def new_source() -> Node:
 
 def new_mirror(**limits: Any) -> Node:
     node = Node(**limits)
-    node.level = IMPORT_ENTRIES.level
+    node.level = Feature.IMPORTED_IDS.level
     node.progress(first_page())
     return node
 
@@ -122,7 +122,7 @@ def test_import_waits_for_upgrades_disk_space_and_the_first_step() -> None:
     mirror.handler.no_puts = "the disk is full"
     assert load(mirror, export(source)).code == Status.RATE_LIMITED
     assert "does not know the import of request ids" in load(unbegun, RequestIds()).message
-    unbegun.level = IMPORT_ENTRIES.level
+    unbegun.level = Feature.IMPORTED_IDS.level
     assert load(unbegun, export(source)).code == Status.UNAVAILABLE and not unbegun.groups.proposals
 
 

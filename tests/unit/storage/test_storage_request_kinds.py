@@ -39,4 +39,4 @@ def test_request_is_refused_unless_all_replicas_know_its_entries(kind):
     """The replicas of the setup know transactions, and nothing that came later."""
     (refused,) = Setup().run(pb.Operation(kind=kind, key=b"k"))
     assert refused.code == Status.UNAVAILABLE
-    assert KINDS[kind].entries.name in refused.message
+    assert KINDS[kind].feature.label in refused.message

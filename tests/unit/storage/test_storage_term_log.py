@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flotta_cluster.requests.request_kinds import TERM_ENTRIES
+from flotta_cluster.features import Feature
 from flotta_consensus.api import EntryKind, LogEntry
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.mirror_pb2 import TermLog
@@ -16,7 +16,7 @@ from handler_setup import Setup
 class Source(Setup):
     def __init__(self) -> None:
         super().__init__()
-        self.level = TERM_ENTRIES.level
+        self.level = Feature.TERM_LOGS.level
         self.machine = self.groups.machine
 
     def elect(self) -> int:

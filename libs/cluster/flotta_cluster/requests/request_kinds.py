@@ -11,30 +11,8 @@ from typing import Final, NamedTuple
 
 from flotta_proto.flotta import storage_pb2 as pb
 
+from flotta_cluster.features import Feature
 from flotta_cluster.permissions import Right
-
-
-class LogEntries(NamedTuple):
-    """Log entries that a kind of request writes. A node whose release does not know them would stop, so they are
-    written only once all replicas have reported this level (`flotta_consensus/levels.py`)."""
-
-    level: int
-    name: str
-
-
-TXN_ENTRIES: Final = LogEntries(4, "transactions")
-CALL_ENTRIES: Final = LogEntries(5, "calls as this one logs them")
-CLEAR_ENTRIES: Final = LogEntries(6, "deletions of whole ranges")
-MIRROR_ENTRIES: Final = LogEntries(11, "mirrors")
-TERM_ENTRIES: Final = LogEntries(14, "term logs")
-IMPORT_ENTRIES: Final = LogEntries(14, "the import of request ids")
-REOPEN_ENTRIES: Final = LogEntries(16, "tables that rejoin their source")
-SOURCE_SPLIT_ENTRIES: Final = LogEntries(17, "mirrors that follow splits")
-CROSS_SHARD_ENTRIES: Final = LogEntries(18, "transactions across shards")
-WAITING_ENTRIES: Final = LogEntries(20, "transactions with a request id or a scan of several shards")
-INDEX_ENTRIES: Final = LogEntries(22, "secondary indexes")
-QUEUE_ENTRIES: Final = LogEntries(23, "queues")
-EXTENDED_INDEX_ENTRIES: Final = LogEntries(24, "strict indexes and the newer kinds of field")
 
 
 class AtLock(enum.Enum):
@@ -54,7 +32,7 @@ class RequestKind(NamedTuple):
     at_lock: AtLock
     is_write: bool = False  # without a request id, never sent again once a node may have done it
     waits_for_turn: bool = False  # may wait at the node until the caller's deadline, not for one attempt only
-    entries: LogEntries | None = None
+    feature: Feature | None = None  # all replicas must know it, or they would stop at the request's log entries
 
 
 KEYS: Final = "keys"
@@ -66,34 +44,36 @@ KINDS: Final[dict[int, RequestKind]] = {
     pb.SCAN: RequestKind(KEYS, Right.READ, AtLock.WAITS),
     pb.SCAN_INDEX: RequestKind(KEYS, Right.READ, AtLock.WAITS),
     pb.SCAN_SHARDS: RequestKind(MERGED_SCANS, Right.READ, AtLock.REPORTS),
-    pb.TXN: RequestKind("transactions", Right.WRITE, AtLock.WAITS, is_write=True, entries=TXN_ENTRIES),
-    pb.READ_TXN: RequestKind("transactions", Right.READ, AtLock.WAITS, entries=TXN_ENTRIES),
-    pb.CALL: RequestKind("calls", Right.WRITE, AtLock.WAITS, is_write=True, waits_for_turn=True, entries=CALL_ENTRIES),
+    pb.TXN: RequestKind("transactions", Right.WRITE, AtLock.WAITS, is_write=True, feature=Feature.TRANSACTIONS),
+    pb.READ_TXN: RequestKind("transactions", Right.READ, AtLock.WAITS, feature=Feature.TRANSACTIONS),
+    pb.CALL: RequestKind("calls", Right.WRITE, AtLock.WAITS, is_write=True, waits_for_turn=True, feature=Feature.CALLS),
     pb.CALL_MANY: RequestKind(
-        "calls", Right.WRITE, AtLock.WAITS, is_write=True, waits_for_turn=True, entries=CALL_ENTRIES
+        "calls", Right.WRITE, AtLock.WAITS, is_write=True, waits_for_turn=True, feature=Feature.CALLS
     ),
-    pb.TAKE: RequestKind("takes", Right.WRITE, AtLock.SKIPS, is_write=True, waits_for_turn=True, entries=QUEUE_ENTRIES),
-    pb.CLEAR: RequestKind("clears", Right.WRITE, AtLock.WAITS, is_write=True, entries=CLEAR_ENTRIES),
+    pb.TAKE: RequestKind(
+        "takes", Right.WRITE, AtLock.SKIPS, is_write=True, waits_for_turn=True, feature=Feature.QUEUES
+    ),
+    pb.CLEAR: RequestKind("clears", Right.WRITE, AtLock.WAITS, is_write=True, feature=Feature.CLEARS),
     pb.QUEUE_STATS: RequestKind("queue stats", Right.READ, AtLock.WAITS_FOR_ALL),
     pb.OPEN_VIEW: RequestKind("views", Right.READ, AtLock.WAITS_FOR_ALL),
     pb.SCAN_VIEW: RequestKind("views", Right.READ, AtLock.PASSES),
     pb.SCAN_INDEX_VIEW: RequestKind("views", Right.READ, AtLock.PASSES),
     pb.CLOSE_VIEW: RequestKind("views", Right.READ, AtLock.PASSES),
     # Not `is_write`: a repetition changes nothing. Transactions across shards are refused in namespaces.
-    pb.LOCK: RequestKind("locks", Right.WRITE, AtLock.PASSES, entries=TXN_ENTRIES),
+    pb.LOCK: RequestKind("locks", Right.WRITE, AtLock.PASSES, feature=Feature.TRANSACTIONS),
     pb.CHANGES: RequestKind("watches", Right.READ, AtLock.WAITS_FOR_ALL, waits_for_turn=True),
     # Not `is_write`, as for LOCK.
-    pb.MIRROR: RequestKind("mirrors", Right.ADMIN, AtLock.IS_REFUSED, entries=MIRROR_ENTRIES),
+    pb.MIRROR: RequestKind("mirrors", Right.ADMIN, AtLock.IS_REFUSED, feature=Feature.MIRRORS),
     pb.TERMS: RequestKind("terms", Right.READ, AtLock.PASSES),
     # The records contain the results of others' requests.
     pb.EXPORT_IDS: RequestKind("request ids", Right.ADMIN, AtLock.PASSES),
-    pb.IMPORT_IDS: RequestKind("request ids", Right.ADMIN, AtLock.PASSES, entries=IMPORT_ENTRIES),
+    pb.IMPORT_IDS: RequestKind("request ids", Right.ADMIN, AtLock.PASSES, feature=Feature.IMPORTED_IDS),
     pb.RENEW_PART: RequestKind("parts", Right.WRITE, AtLock.PASSES),
     # A part without writes needs only READ (`GatewayCall.right`). A retried prepare or finish changes nothing.
-    pb.PREPARE: RequestKind("parts", Right.WRITE, AtLock.REPORTS, entries=CROSS_SHARD_ENTRIES),
-    pb.DECIDE: RequestKind("parts", Right.WRITE, AtLock.REPORTS, is_write=True, entries=CROSS_SHARD_ENTRIES),
-    pb.DECIDE_KEYED: RequestKind("parts", Right.WRITE, AtLock.REPORTS, is_write=True, entries=WAITING_ENTRIES),
+    pb.PREPARE: RequestKind("parts", Right.WRITE, AtLock.REPORTS, feature=Feature.CROSS_SHARD),
+    pb.DECIDE: RequestKind("parts", Right.WRITE, AtLock.REPORTS, is_write=True, feature=Feature.CROSS_SHARD),
+    pb.DECIDE_KEYED: RequestKind("parts", Right.WRITE, AtLock.REPORTS, is_write=True, feature=Feature.WAITING_PARTS),
     pb.RESERVE: RequestKind("reservations", Right.WRITE, AtLock.WAITS, waits_for_turn=True),
-    pb.FINISH: RequestKind("parts", Right.WRITE, AtLock.PASSES, entries=CROSS_SHARD_ENTRIES),
+    pb.FINISH: RequestKind("parts", Right.WRITE, AtLock.PASSES, feature=Feature.CROSS_SHARD),
     pb.CONFIRM_VIEW: RequestKind("views", Right.READ, AtLock.IS_REFUSED),
 }

@@ -15,6 +15,7 @@ from collections.abc import AsyncIterator
 from typing import Final
 
 from flotta_cluster.errors import InvalidArgument, NotFound, RateLimited
+from flotta_cluster.features import Feature
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER
 from flotta_proto.flotta import access_pb2 as pb
 from flotta_proto.flotta import access_pb2_grpc, cluster_pb2
@@ -28,7 +29,7 @@ from flotta_coordinator.api.tables_service import (
 )
 from flotta_coordinator.api.watch import RETRY_AFTER_MS
 from flotta_coordinator.core.commands import ClusterCommand, access_commands
-from flotta_coordinator.core.credentials import LEVEL, Credential
+from flotta_coordinator.core.credentials import Credential
 from flotta_coordinator.core.state import ClusterState
 from flotta_coordinator.member import Context, CoordinatorMember, at_leader, reply_of
 from flotta_coordinator.store import is_set_before
@@ -149,9 +150,9 @@ class AccessService(access_pb2_grpc.AccessServicer):
     async def _submit(self, name: str, command: ClusterCommand, context: Context) -> pb.ChangeReply:
         member = self._member
         await member.ready_session()
-        check_coordinators(member, LEVEL, "credentials")
+        check_coordinators(member, Feature.CREDENTIALS)
         if name == ANONYMOUS:
-            check_nodes(member, living_nodes(await member.fresh(context)), LEVEL, "credentials")
+            check_nodes(member, living_nodes(await member.fresh(context)), Feature.CREDENTIALS)
         done = reply_of(await member.pipeline.submit(command))
         if name == ANONYMOUS:
             await wait_for_nodes_to_follow(member, ALL_TABLES, done, context)

@@ -7,17 +7,17 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from flotta_cluster.errors import NotFound
+from flotta_cluster.features import Feature
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.health.findings import ADVICE_KINDS
 from flotta_cluster.indexes.definitions import FIRST_EXTRACTION
-from flotta_cluster.requests.request_kinds import EXTENDED_INDEX_ENTRIES, INDEX_ENTRIES
 from flotta_cluster.text_format import name_some
 from flotta_proto.flotta import cluster_pb2 as pb
 from flotta_proto.flotta import cluster_pb2_grpc
 
 from flotta_coordinator.address_probe import AddressProbe
 from flotta_coordinator.api import split_switch, wire
-from flotta_coordinator.core import checks, credentials, mirrors
+from flotta_coordinator.core import checks
 from flotta_coordinator.core.broken_links import LinkEnd
 from flotta_coordinator.core.commands import node_commands, shard_commands
 from flotta_coordinator.core.results import Applied, CommandRefused
@@ -111,7 +111,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
         session.indexes.take(node.node_id, request.indexes)
         self._take_links(LinkEnd(node.node_id, node.address), request)
         place = wire.place(request, self._member.level())
-        planned = request.planned_restart and self._member.level() >= node_commands.PLANNED_RESTART_LEVEL
+        planned = request.planned_restart and self._member.level() >= Feature.PLANNED_RESTARTS.level
         if await self._member.leadership.heard(node.node_id, wire.notices(request.notices), place, planned=planned):
             self._address_probe.new_address()
         await self._take_reports(node, request.reports)
@@ -239,14 +239,14 @@ def too_old(request: pb.NodeHeartbeatRequest, state: ClusterState) -> str:
     is not. It would let anybody with the internal token write closed tables, and end at the first entry of a mirror. It
     may have been away when such a table was created."""
     text = "which this node's release does not support: upgrade it"
-    if request.level < credentials.LEVEL and any(table.options.closed for table in state.tables.values()):
+    if request.level < Feature.CREDENTIALS.level and any(table.options.closed for table in state.tables.values()):
         return f"some tables are closed to clients without a token, {text}"
-    if request.level < mirrors.LEVEL and any(table.mirror is not None for table in state.tables.values()):
+    if request.level < Feature.MIRRORS.level and any(table.mirror is not None for table in state.tables.values()):
         return f"some tables are mirrors, {text}"
-    if request.level < INDEX_ENTRIES.level and any(table.indexes for table in state.tables.values()):
+    if request.level < Feature.INDEXES.level and any(table.indexes for table in state.tables.values()):
         return f"some tables have indexes, {text}"
     specs = (index.spec for table in state.tables.values() for index in table.indexes)
-    if request.level < EXTENDED_INDEX_ENTRIES.level and any(spec.extraction != FIRST_EXTRACTION for spec in specs):
+    if request.level < Feature.EXTENDED_INDEXES.level and any(spec.extraction != FIRST_EXTRACTION for spec in specs):
         return f"some tables have indexes of a newer kind, {text}"
     return ""
 

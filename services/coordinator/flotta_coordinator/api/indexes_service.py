@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from flotta_cluster.errors import NotFound, Unfinished
+from flotta_cluster.features import Feature
 from flotta_cluster.indexes.definitions import (
     FIRST_EXTRACTION,
     SECOND_EXTRACTION,
@@ -16,7 +17,6 @@ from flotta_cluster.indexes.definitions import (
     satisfies,
     without_state,
 )
-from flotta_cluster.requests.request_kinds import EXTENDED_INDEX_ENTRIES, INDEX_ENTRIES
 from flotta_proto.flotta import indexes_pb2 as pb
 from flotta_proto.flotta import indexes_pb2_grpc
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
@@ -88,9 +88,9 @@ class IndexesService(MemberService, indexes_pb2_grpc.IndexesServicer):
 
 def check_index_level(member: CoordinatorMember, indexes: Iterable[IndexDefinition]) -> None:
     """The planner may move a shard to any node, so all must know these indexes."""
-    entries = EXTENDED_INDEX_ENTRIES if needs_second_extraction(indexes) else INDEX_ENTRIES
-    tables_service.check_coordinators(member, *entries)
-    tables_service.check_nodes(member, tables_service.living_nodes(member.store.state()), *entries)
+    feature = Feature.EXTENDED_INDEXES if needs_second_extraction(indexes) else Feature.INDEXES
+    tables_service.check_coordinators(member, feature)
+    tables_service.check_nodes(member, tables_service.living_nodes(member.store.state()), feature)
 
 
 def _all_know_second_extraction(member: CoordinatorMember) -> bool:
@@ -98,7 +98,7 @@ def _all_know_second_extraction(member: CoordinatorMember) -> bool:
     has not reported its level yet makes `check_index_level` ask for a retry."""
     reported = member.leadership.require().levels
     levels = [reported[node_id] for node_id in member.store.state().nodes if node_id in reported]
-    return min([member.level(), *levels]) >= EXTENDED_INDEX_ENTRIES.level
+    return min([member.level(), *levels]) >= Feature.EXTENDED_INDEXES.level
 
 
 def has_restored_indexes(state: ClusterState) -> bool:

@@ -11,6 +11,7 @@ from typing import Final
 
 from flotta_cluster import deprecated
 from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed, Unavailable
+from flotta_cluster.features import Feature
 from flotta_cluster.health.mirror_reports import SILENCE
 from flotta_cluster.permissions import Right
 from flotta_cluster.table_options import (
@@ -38,10 +39,7 @@ from flotta_coordinator.core.commands import ClusterCommand, mirror_commands
 from flotta_coordinator.core.commands.index_commands import MirrorIndexes
 from flotta_coordinator.core.commands.table_commands import SetTableOptions
 from flotta_coordinator.core.copy_space import table_needs
-from flotta_coordinator.core.mirror_promotions import LEVEL as PROMOTIONS_LEVEL
-from flotta_coordinator.core.mirror_promotions import MOVED_OPTIONS_LEVEL
-from flotta_coordinator.core.mirror_rejoins import LEVEL as REJOINS_LEVEL
-from flotta_coordinator.core.mirrors import GUARDS_LEVEL, LEVEL, LIMITS_LEVEL, SPLITS_LEVEL, mirror_of
+from flotta_coordinator.core.mirrors import mirror_of
 from flotta_coordinator.core.operations.operations import running
 from flotta_coordinator.core.reported_mirrors import copied_so_far, reported_mirrors
 from flotta_coordinator.core.results import Applied, Reply
@@ -61,8 +59,6 @@ OLD_GATEWAY: Final = (
     "a gateway of this cluster runs a release that cannot import request ids, so a retried write could be applied "
     "twice: upgrade it to let the promotion continue, or cancel the promotion"
 )
-_LIMITS: Final = "mirrors of closed tables"
-_REJOINS: Final = "tables that rejoin their source"
 
 
 class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
@@ -77,7 +73,7 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
     @at_leader()
     async def Limit(self, request: pb.LimitMirrorRequest, context: Context) -> pb.MirrorResponse:
         command = mirror_commands.LimitMirror(request.table_id, request.anonymous)
-        return _answer(await self._submit(command, LIMITS_LEVEL, _LIMITS))
+        return _answer(await self._submit(command, Feature.MIRROR_PERMISSIONS))
 
     @at_leader()
     async def SetIndexes(self, request: pb.SetMirrorIndexesRequest, context: Context) -> pb.MirrorResponse:
@@ -98,16 +94,16 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         member, source = self._member, request.source
         await member.ready_session()
         anonymous = source.anonymous if source.HasField("anonymous") else None
-        if anonymous == Right.ADMIN and member.level() < LIMITS_LEVEL:
+        if anonymous == Right.ADMIN and member.level() < Feature.MIRROR_PERMISSIONS.level:
             anonymous = None  # there is nothing to limit, so the mirror need not wait for the upgrade
         command = mirror_commands.CreateMirror(
             request.cluster_id, source.table_id, source.name, source.num_shards, self._replicas, anonymous=anonymous
         )
         if not is_done(member, command):
-            check_coordinators(member, LEVEL, "mirrors")
+            check_coordinators(member, Feature.MIRRORS)
             if anonymous is not None:
-                check_coordinators(member, LIMITS_LEVEL, _LIMITS)
-            check_nodes(member, living_nodes(member.store.state()), LEVEL, "mirrors")
+                check_coordinators(member, Feature.MIRROR_PERMISSIONS)
+            check_nodes(member, living_nodes(member.store.state()), Feature.MIRRORS)
             check_space(
                 member, command, "the copy", lambda state: table_needs(state, {source.name: request.file_bytes})
             )
@@ -128,8 +124,8 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         table = state.tables.get(request.table_id)
         if table is None:
             raise NotFound(f"there is no table {request.table_id[:200]!r}")
-        check_coordinators(member, REJOINS_LEVEL, _REJOINS)
-        check_nodes(member, living_nodes(state), REJOINS_LEVEL, _REJOINS)
+        check_coordinators(member, Feature.REJOINS)
+        check_nodes(member, living_nodes(state), Feature.REJOINS)
         is_of_table = (source.takeover.cluster_id, source.takeover.table_id) == (state.cluster_id, table.table_id)
         command = mirror_commands.RejoinMirror(
             *(table.table_id, request.cluster_id, source.table_id, source.num_shards),
@@ -174,13 +170,13 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         is_resharding = request.copy and request.num_shards and not request.source_id
         if is_resharding and _is_late(request, await self._member.fresh(context)):
             return pb.MirrorResponse(message="the shards of the mirror have changed, or are about to")
-        if request.follows_split and self._member.level() >= SPLITS_LEVEL:
+        if request.follows_split and self._member.level() >= Feature.MIRRORED_SPLITS.level:
             split = mirror_commands.SplitMirror(request.table_id, request.num_shards, request.copy)
             return _answer(await self._submit(split))
         if request.by_operator:
             self._check_cluster(request.table_id, await self._member.fresh(context))
         copied = Copied.ALL if request.whole else await self._copied(request.table_id, context)
-        if self._member.level() >= GUARDS_LEVEL:
+        if self._member.level() >= Feature.MIRROR_GUARDS.level:
             # Only gateways name the copy that they know without being operators. A new source has other rows anyway.
             guarded = bool(request.copy) and not request.by_operator and not request.source_id
             command = replace(command, guarded=guarded, copied_before=Copied.SOME if copied is None else copied)
@@ -199,8 +195,8 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         command = mirror_commands.PromoteMirror(
             request.name,
             request.unsafe,
-            cancellable=level >= PROMOTIONS_LEVEL,
-            during_split=request.unsafe and level >= SPLITS_LEVEL,
+            cancellable=level >= Feature.CANCELLABLE_PROMOTIONS.level,
+            during_split=request.unsafe and level >= Feature.MIRRORED_SPLITS.level,
         )
         return _answer(await self._submit(command))
 
@@ -214,27 +210,29 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
 
     async def _commit(self, request: pb.CommitMirrorRequest) -> pb.MirrorResponse:
         await self._member.ready_session()
-        moved_at = request.moved_at if self._member.level() >= REJOINS_LEVEL else 0
+        moved_at = request.moved_at if self._member.level() >= Feature.REJOINS.level else 0
         options = deprecated.read_options(request)
         if staying := sorted(options.keys() - moving_options(options).keys()):
             raise InvalidArgument(f"options: {staying[0]} does not move with a table")
-        check_option_levels(self._member, options, above=MOVED_OPTIONS_LEVEL)
-        if self._member.level() < MOVED_OPTIONS_LEVEL:
+        check_option_levels(self._member, options, above=Feature.MOVED_OPTIONS.level)
+        if self._member.level() < Feature.MOVED_OPTIONS.level:
             options = {}
         command = mirror_commands.CommitMirror(request.table_id, request.began, moved_at, **options)
         _check_indexes_built(self._member, self._member.store.state().tables.get(request.table_id))
         if not request.has_request_ids and not is_done(self._member, command):
             raise PreconditionFailed(OLD_GATEWAY)
-        return _answer(await self._submit(command, PROMOTIONS_LEVEL))
+        return _answer(await self._submit(command, Feature.CANCELLABLE_PROMOTIONS))
 
     @at_leader()
     async def Cancel(self, request: pb.MirrorRequest, context: Context) -> pb.MirrorResponse:
-        return _answer(await self._submit(mirror_commands.CancelMirror(request.table_id), PROMOTIONS_LEVEL))
+        return _answer(
+            await self._submit(mirror_commands.CancelMirror(request.table_id), Feature.CANCELLABLE_PROMOTIONS)
+        )
 
     @at_leader()
     async def Drop(self, request: pb.DropMirrorRequest, context: Context) -> pb.MirrorResponse:
         command = mirror_commands.DropMirror(request.table_id, request.cluster_id, request.source_id)
-        return _answer(await self._submit(command, PROMOTIONS_LEVEL))
+        return _answer(await self._submit(command, Feature.CANCELLABLE_PROMOTIONS))
 
     @at_leader()
     async def Finish(self, request: pb.MirrorRequest, context: Context) -> pb.MirrorResponse:
@@ -252,10 +250,10 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         await self._member.ready_session()
         return self._reported(await self._member.fresh(context))
 
-    async def _submit(self, command: ClusterCommand, level: int = LEVEL, feature: str = "mirrors") -> Reply:
+    async def _submit(self, command: ClusterCommand, feature: Feature = Feature.MIRRORS) -> Reply:
         await self._member.ready_session()
         if not is_done(self._member, command):
-            check_coordinators(self._member, level, feature)
+            check_coordinators(self._member, feature)
         return reply_of(await self._member.pipeline.submit(command))
 
     async def _check_whole(self, request: pb.PromoteMirrorRequest, context: Context) -> None:

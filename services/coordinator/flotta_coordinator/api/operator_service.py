@@ -10,6 +10,7 @@ from typing import Any
 
 from flotta_cluster import deprecated
 from flotta_cluster.errors import Unavailable, Unfinished
+from flotta_cluster.features import Feature
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.namespaces import is_of_namespace
 from flotta_cluster.permissions import ALL_TABLES
@@ -21,7 +22,6 @@ from flotta_coordinator.api import split_switch, wire
 from flotta_coordinator.api.indexes_service import check_index_level, has_restored_indexes
 from flotta_coordinator.api.space_check import check_space
 from flotta_coordinator.api.tables_service import (
-    TAGS_LEVEL,
     check_coordinators,
     check_nodes,
     check_option_levels,
@@ -31,9 +31,7 @@ from flotta_coordinator.api.tables_service import (
     wait_for_nodes_to_follow,
 )
 from flotta_coordinator.api.wait_for_nodes import submit_with_nodes
-from flotta_coordinator.core import credentials
 from flotta_coordinator.core.commands import (
-    FIELDS_LEVEL,
     ClusterCommand,
     copy_commands,
     node_commands,
@@ -44,10 +42,7 @@ from flotta_coordinator.core.commands import (
 from flotta_coordinator.core.copy_space import file_bytes, merge_needs, table_needs
 from flotta_coordinator.core.operations.operation_ends import end_of_silent
 from flotta_coordinator.core.operations.operations import running_copy
-from flotta_coordinator.core.operations.restore_transitions import LEVEL as RESTORES_LEVEL
-from flotta_coordinator.core.operations.split_transitions import PREPARE_LEVEL
 from flotta_coordinator.core.planner.placement import may_take_replicas
-from flotta_coordinator.core.recovery import lost_tables
 from flotta_coordinator.core.results import Applied, CommandRejection, Result
 from flotta_coordinator.core.state import NodeStatus
 from flotta_coordinator.core.transitions import apply
@@ -60,8 +55,6 @@ from flotta_coordinator.member import (
     time_left_ms,
 )
 
-RESTORES_TABLES = 3  # first release level that knows CreateTablesForRestore; RestoreTables needs RESTORES_LEVEL
-RESTORES = "restores that can be interrupted"
 SILENT_MS = 3_000  # the process of a backup or restore reports every second
 NODES_FOLLOW_S = 2.0  # how long a finished restore waits for nodes to learn that its tables take writes
 
@@ -94,7 +87,7 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
 
     @at_leader()
     async def SetShardCount(self, request: pb.SetShardCountRequest, context: Context) -> pb.OrderResponse:
-        prepare = self._member.level() >= PREPARE_LEVEL
+        prepare = self._member.level() >= Feature.PREPARED_SPLITS.level
         command = table_commands.SetShardCount(request.table, request.num_shards, prepare)
         state, session = self._member.store.state(), self._member.leadership.session
         if session is not None and (table := state.table_named(request.table)):
@@ -113,7 +106,9 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
 
     def _lacks_default(self) -> bool:
         """The field `any_table` of a command, which only new releases know; so it is set only where it matters."""
-        return self._member.store.state().default_table is None and self._member.level() >= FIELDS_LEVEL
+        return (
+            self._member.store.state().default_table is None and self._member.level() >= Feature.PLACEMENT_FIELDS.level
+        )
 
     @at_leader()
     async def DrainNode(self, request: pb.DrainNodeRequest, context: Context) -> pb.OrderResponse:
@@ -135,9 +130,11 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
 
     @at_leader()
     async def DropLostTable(self, request: pb.DropLostTableRequest, context: Context) -> pb.OrderResponse:
-        check_coordinators(self._member, lost_tables.LEVEL, "drops of lost tables")
+        check_coordinators(self._member, Feature.LOST_TABLES)
         if request.table_id == DEFAULT_TABLE:
-            check_nodes(self._member, living_nodes(self._member.store.state()), RESTORES_LEVEL, "drops of lost tables")
+            check_nodes(
+                self._member, living_nodes(self._member.store.state()), Feature.RESTORES, "drops of lost tables"
+            )
         return await self._submit_unsafe(table_commands.DropLostTable, request, context)
 
     async def _submit_unsafe(
@@ -148,7 +145,7 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
         state = member.store.state()
         unsure = member.planner_loop.changed_lately(state, after_ms)
         lost = [node.node_id for node in state.nodes.values() if node.status is NodeStatus.DEAD]
-        if member.level() < FIELDS_LEVEL:
+        if member.level() < Feature.PLACEMENT_FIELDS.level:
             lost = []
         by_leader = {"unsure": unsure, "lost": tuple(one for one in lost if one not in unsure)}
         command = wire.record_of(kind, request, lost_after_ms=after_ms, **by_leader)
@@ -174,7 +171,7 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
     @at_leader()
     async def BeginCopy(self, request: pb.BeginCopyRequest, context: Context) -> pb.OrderResponse:
         if request.beside:
-            check_coordinators(self._member, RESTORES_TABLES)
+            check_coordinators(self._member, Feature.RESTORED_TABLES)
         command = copy_commands.BeginCopy(request.restore, request.directory, request.beside)
         await self._end_silent_copy(command)
         return await (self._submit_with_nodes(command, context) if request.restore else self._submit(command))
@@ -202,21 +199,21 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
     async def CreateTablesForRestore(
         self, request: pb.CreateTablesForRestoreRequest, context: Context
     ) -> pb.OrderResponse:
-        check_coordinators(self._member, RESTORES_TABLES)
+        check_coordinators(self._member, Feature.RESTORED_TABLES)
         return await self._create_for_restore(request, context, tags=False)
 
     @at_leader()
     async def CreateTablesWithTagsForRestore(
         self, request: pb.CreateTablesForRestoreRequest, context: Context
     ) -> pb.OrderResponse:
-        check_coordinators(self._member, TAGS_LEVEL, "tables with tags")
+        check_coordinators(self._member, Feature.TAGS)
         return await self._create_for_restore(request, context, tags=True)
 
     async def _create_for_restore(
         self, request: pb.CreateTablesForRestoreRequest, context: Context, *, tags: bool
     ) -> pb.OrderResponse:
         if any(is_of_namespace(one.name) for one in request.tables):
-            check_coordinators(self._member, credentials.LEVEL, "namespaces")
+            check_coordinators(self._member, Feature.NAMESPACES)
         check_receivers(self._member, tags=tags)
         tables = tuple(
             copy_commands.TableForRestore(one.name, one.num_shards, one.replication_factor, tags and one.tags)
@@ -231,14 +228,14 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
     async def ListUnfinished(self, request: pb.ListUnfinishedRequest, context: Context) -> pb.ListUnfinishedResponse:
         await self._member.ready_session()
         state, level = await self._member.fresh(context), self._member.level()
-        available = level >= RESTORES_LEVEL
+        available = level >= Feature.RESTORES.level
         return pb.ListUnfinishedResponse(
             tables=wire.unfinished(state), available=available, keeps_grow=True, keeps_leader_zone=True, level=level
         )
 
     @at_leader()
     async def HoldDefault(self, request: pb.HoldDefaultRequest, context: Context) -> pb.OrderResponse:
-        check_coordinators(self._member, RESTORES_LEVEL, RESTORES)
+        check_coordinators(self._member, Feature.RESTORES)
         self._check_replaces_default()
         result = refuse_bad_argument(await self._member.pipeline.submit(copy_commands.HoldDefault(request.number)))
         if isinstance(result, Applied):
@@ -247,20 +244,20 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
 
     @at_leader()
     async def RestoreTables(self, request: pb.RestoreTablesRequest, context: Context) -> pb.OrderResponse:
-        check_coordinators(self._member, RESTORES_LEVEL, RESTORES)
+        check_coordinators(self._member, Feature.RESTORES)
         for table in request.tables:
             check_option_levels(self._member, deprecated.read_options(table))
             if table.indexes:
                 check_index_level(self._member, table.indexes)
         receivers = filter(may_take_replicas, self._member.store.state().nodes.values())
-        check_nodes(self._member, receivers, credentials.LEVEL, "credentials")  # some tables may be closed
+        check_nodes(self._member, receivers, Feature.CREDENTIALS)  # some tables may be closed
         command, sizes = wire.restore_tables(request), {table.name: table.file_bytes for table in request.tables}
         check_space(self._member, command, "the restore", lambda state: table_needs(state, sizes))
         return await self._submit_with_nodes(command, context)
 
     @at_leader()
     async def FinishRestore(self, request: pb.FinishRestoreRequest, context: Context) -> pb.OrderResponse:
-        check_coordinators(self._member, RESTORES_LEVEL, RESTORES)
+        check_coordinators(self._member, Feature.RESTORES)
         # Rows are indexed as they arrive, so this is short. A stalled build must not keep the table from taking writes.
         await self._member.wait_until(has_restored_indexes, time_left_ms(context) // 2)
         command = copy_commands.FinishRestore(request.number, request.outcome)
@@ -274,7 +271,7 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
 
     @at_leader()
     async def AbandonRestore(self, request: pb.AbandonRestoreRequest, context: Context) -> pb.OrderResponse:
-        check_coordinators(self._member, RESTORES_LEVEL, RESTORES)
+        check_coordinators(self._member, Feature.RESTORES)
         if DEFAULT_TABLE in request.table_ids:
             self._check_replaces_default()
         return await self._submit(copy_commands.AbandonRestore(tuple(request.table_ids)))
@@ -284,7 +281,7 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
         state = self._member.store.state()
         there = {node.node_id for node in filter(may_take_replicas, state.nodes.values())}
         there |= {node_id for node_id in nodes_of_table(state, DEFAULT_TABLE) if node_id in state.nodes}
-        check_nodes(self._member, (state.nodes[node_id] for node_id in sorted(there)), RESTORES_LEVEL, RESTORES)
+        check_nodes(self._member, (state.nodes[node_id] for node_id in sorted(there)), Feature.RESTORES)
 
     async def _submit(self, command: ClusterCommand) -> pb.OrderResponse:
         return self._answer(refuse_bad_argument(await self._member.pipeline.submit(command)))

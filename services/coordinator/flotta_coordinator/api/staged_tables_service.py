@@ -4,6 +4,7 @@ one, filled, and gets its name. Restores by the admin service do not use it."""
 from __future__ import annotations
 
 from flotta_cluster.errors import Unfinished
+from flotta_cluster.features import Feature
 from flotta_proto.flotta import tables_pb2 as pb
 from flotta_proto.flotta import tables_pb2_grpc
 
@@ -26,8 +27,6 @@ from flotta_coordinator.member import (
     time_left_ms,
 )
 
-LEVEL = 7  # first release level that replaces a table by another
-
 
 class StagedTablesService(TableCreatingService, tables_pb2_grpc.StagedTablesServicer):
     @at_leader()
@@ -37,7 +36,7 @@ class StagedTablesService(TableCreatingService, tables_pb2_grpc.StagedTablesServ
         command = table_commands.StageTable(request.name, request.token, request.revision, replicas)
         await member.ready_session()
         if not is_done(member, command):
-            check_coordinators(self._member, LEVEL, "tables that replace others")
+            check_coordinators(self._member, Feature.STAGED_TABLES)
             old = member.store.state().table_named(request.name)
             check_receivers(member, tags=old is not None and old.tags)
         done = reply_of(await member.pipeline.submit(command)).message
@@ -48,7 +47,7 @@ class StagedTablesService(TableCreatingService, tables_pb2_grpc.StagedTablesServ
         member, command = self._member, table_commands.ReplaceTable(request.table_id)
         await member.ready_session()
         if not is_done(member, command):
-            check_coordinators(self._member, LEVEL, "tables that replace others")
+            check_coordinators(self._member, Feature.STAGED_TABLES)
         table = (await member.fresh(context)).tables.get(request.table_id)
         if table is not None and member.store.state().table_named(table.stands_for) is None:
             await wait_for_free_name(member, table.stands_for, context)  # an operator may just have dropped it
@@ -65,6 +64,6 @@ class StagedTablesService(TableCreatingService, tables_pb2_grpc.StagedTablesServ
         member, command = self._member, table_commands.UnstageTable(request.table_id)
         await member.ready_session()
         if not is_done(member, command):
-            check_coordinators(member, LEVEL, "tables that replace others")
+            check_coordinators(member, Feature.STAGED_TABLES)
         done = reply_of(await member.pipeline.submit(command))
         return pb.StagedTableResponse(map_version=done.map_version)

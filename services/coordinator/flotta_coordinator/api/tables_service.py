@@ -15,10 +15,10 @@ from typing import Any
 
 from flotta_cluster import deprecated
 from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed, Unavailable, Unfinished
+from flotta_cluster.features import Feature
 from flotta_cluster.hashing import shard_name
 from flotta_cluster.permissions import ALL_TABLES
 from flotta_cluster.table_options import (
-    FIRST_LEVEL,
     OPTIONS,
     OptionValues,
     decode_options,
@@ -31,11 +31,9 @@ from flotta_proto.flotta import tables_pb2 as pb
 from flotta_proto.flotta import tables_pb2_grpc
 
 from flotta_coordinator.api import wire
-from flotta_coordinator.core.commands import FIELDS_LEVEL, ClusterCommand, table_commands
+from flotta_coordinator.core.commands import ClusterCommand, table_commands
 from flotta_coordinator.core.commands.operation_commands import CancelOperation
 from flotta_coordinator.core.messages import name_some
-from flotta_coordinator.core.mirror_promotions import LEVEL as PROMOTIONS_LEVEL
-from flotta_coordinator.core.mirror_rejoins import LEVEL as REJOINS_LEVEL
 from flotta_coordinator.core.planner.automatic_splits import running_split
 from flotta_coordinator.core.planner.placement import may_take_replicas
 from flotta_coordinator.core.results import Applied, Reply
@@ -51,8 +49,6 @@ from flotta_coordinator.member import (
     time_left_ms,
 )
 
-LEVEL = 2  # first release level that knows tables
-TAGS_LEVEL = 4  # first one that knows tables with tags
 GROWING_SHARDS = 3  # a growing table never has the guarantees of a single shard, so no program can rely on them
 LOOK_AGAIN_MS = 20
 ANSWER_MS = 200  # part of the caller's time that is kept for the answer
@@ -99,9 +95,9 @@ class TablesService(TableCreatingService, tables_pb2_grpc.TablesServicer):
         if not (is_taken and is_done(member, command)):
             check_option_levels(member, options)
             if tags:
-                check_coordinators(member, TAGS_LEVEL, "tables with tags")
+                check_coordinators(member, Feature.TAGS)
             elif not (state.former.groups or any(table.number for table in state.tables.values())):
-                check_coordinators(member, LEVEL)
+                check_coordinators(member, Feature.TABLES)
             check_receivers(member, tags=tags)
             if is_taken:
                 await wait_for_free_name(member, name, context)
@@ -139,13 +135,13 @@ class TablesService(TableCreatingService, tables_pb2_grpc.TablesServicer):
         table = state.table_named(request.name)
         if table is None:
             raise NotFound(f"there is no table {request.name[:200]!r}")
-        moved_to = request.moved_to if member.level() >= PROMOTIONS_LEVEL else ""
-        dated = bool(moved_to) and member.level() >= REJOINS_LEVEL
+        moved_to = request.moved_to if member.level() >= Feature.CANCELLABLE_PROMOTIONS.level else ""
+        dated = bool(moved_to) and member.level() >= Feature.REJOINS.level
         command = replace(table_commands.SetTableOptions(table.table_id, None, None, moved_to, dated), **options)
         if not is_done(member, command):
             check_option_levels(member, options)
-            check_coordinators(self._member, FIRST_LEVEL, "options of tables")
-            check_nodes(member, living_nodes(state), FIRST_LEVEL, "options of tables")
+            check_coordinators(self._member, Feature.TABLE_OPTIONS)
+            check_nodes(member, living_nodes(state), Feature.TABLE_OPTIONS)
         done = reply_of(await member.pipeline.submit(command))
         about_split = await self._cancel_automatic_split(table) if command.grow is False else ""
         await wait_for_nodes_to_follow(member, table.table_id, done, context)
@@ -222,8 +218,8 @@ async def _is_name_free(member: CoordinatorMember, name: str, timeout_ms: int) -
 
 
 def replicas_to_log(member: CoordinatorMember, wanted: int) -> int:
-    """The replication factor for a command that has had this field only since `FIELDS_LEVEL`."""
-    return wanted if member.level() >= FIELDS_LEVEL else table_commands.REPLICAS_DEFAULT
+    """The replication factor for a command that has this field only with `Feature.PLACEMENT_FIELDS`."""
+    return wanted if member.level() >= Feature.PLACEMENT_FIELDS.level else table_commands.REPLICAS_DEFAULT
 
 
 def is_done(member: CoordinatorMember, command: ClusterCommand) -> bool:
@@ -233,31 +229,32 @@ def is_done(member: CoordinatorMember, command: ClusterCommand) -> bool:
     return isinstance(result, Applied) and not result.changed
 
 
-def check_coordinators(member: CoordinatorMember, least: int, what: str = "tables") -> None:
+def check_coordinators(member: CoordinatorMember, feature: Feature, label: str = "") -> None:
     """Refuse a command that some coordinator could not read in its log."""
-    if member.level() < least:
-        raise PreconditionFailed(
-            f"some coordinators are stopped, or run a release without {what}: start all of them, with a newer release"
-        )
+    if member.level() < feature.level:
+        text = f"some coordinators are stopped, or run a release without {label or feature.label}"
+        raise PreconditionFailed(f"{text}: start all of them, with a newer release")
 
 
-def check_option_levels(member: CoordinatorMember, values: OptionValues, above: int = FIRST_LEVEL) -> None:
+def check_option_levels(
+    member: CoordinatorMember, values: OptionValues, above: int = Feature.TABLE_OPTIONS.level
+) -> None:
     """Refuse options newer than the level `above` until the cluster knows them. Clearing one needs no node."""
     for name in sorted(values, key=lambda name: -OPTIONS[name].level):
         option = OPTIONS[name]
         if option.level > above:
-            check_coordinators(member, option.level, f"the option {name}")
+            check_coordinators(member, option.feature, f"the option {name}")
             if option.needs_nodes and values[name]:
-                check_nodes(member, living_nodes(member.store.state()), option.level, f"the option {name}")
+                check_nodes(member, living_nodes(member.store.state()), option.feature, f"the option {name}")
 
 
 def check_receivers(member: CoordinatorMember, *, tags: bool) -> None:
     """Refuse to create a table while a node that could get a replica does not know tables, or not those with tags."""
     receivers = filter(may_take_replicas, member.store.state().nodes.values())
-    check_nodes(member, receivers, *((TAGS_LEVEL, "tables with tags") if tags else (LEVEL, "tables")))
+    check_nodes(member, receivers, Feature.TAGS if tags else Feature.TABLES)
 
 
-def check_nodes(member: CoordinatorMember, nodes: Iterable[Node], least: int, what: str) -> None:
+def check_nodes(member: CoordinatorMember, nodes: Iterable[Node], feature: Feature, label: str = "") -> None:
     """Refuse what one of these nodes does not know, or has not yet reported to know."""
     levels = member.leadership.require().levels
     for node in nodes:
@@ -266,8 +263,10 @@ def check_nodes(member: CoordinatorMember, nodes: Iterable[Node], least: int, wh
             raise Unavailable(
                 f"{node.node_id} has not reported its release to the coordinator leader yet: try again in a few seconds"
             )
-        if level < least:
-            raise PreconditionFailed(f"{node.node_id} runs a release without {what}: upgrade it first")
+        if level < feature.level:
+            raise PreconditionFailed(
+                f"{node.node_id} runs a release without {label or feature.label}: upgrade it first"
+            )
 
 
 def living_nodes(state: ClusterState) -> list[Node]:

@@ -9,6 +9,7 @@ from functools import cache
 from typing import Any, TypeVar
 
 from flotta_cluster.errors import InvalidArgument
+from flotta_cluster.features import Feature
 from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, table_of
 from flotta_cluster.indexes.definitions import (
     FIRST_EXTRACTION,
@@ -30,7 +31,7 @@ from flotta_coordinator.core.decision_messages import in_plain_words
 from flotta_coordinator.core.deltas import Delta
 from flotta_coordinator.core.failure_detector import ReportedNotice
 from flotta_coordinator.core.indexes.records import VIOLATIONS, IndexedField, IndexRecord, TableIndexSpec
-from flotta_coordinator.core.node_addresses import MACHINES_LEVEL, ClaimedAddress
+from flotta_coordinator.core.node_addresses import ClaimedAddress
 from flotta_coordinator.core.operations.operations import left
 from flotta_coordinator.core.planner.plan_memory import ReportedProgress
 from flotta_coordinator.core.results import CommandRejection, Result
@@ -291,7 +292,7 @@ def notice_messages(notices: Iterable[ReportedNotice]) -> list[pb.NodeNotice]:
 
 def place(request: cluster_pb2.NodeHeartbeatRequest, level: int) -> ClaimedAddress | None:
     """The address that the node reports; None if it reports none. `level`: the lowest of the coordinators."""
-    machine = request.machine if level >= MACHINES_LEVEL else ""
+    machine = request.machine if level >= Feature.MACHINES.level else ""
     return ClaimedAddress(request.address, request.zone, machine) if request.address else None
 
 

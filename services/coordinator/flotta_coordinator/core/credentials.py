@@ -14,9 +14,6 @@ from typing import Final
 
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
 
-LEVEL: Final = 8
-"""The first release level that knows credentials (`flotta_consensus.levels`)."""
-
 
 @dataclass(frozen=True, slots=True)
 class Token:

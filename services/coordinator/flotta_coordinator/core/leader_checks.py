@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import replace
-from typing import Final
 
-from flotta_coordinator.core.commands import FIELDS_LEVEL, ClusterCommand
+from flotta_cluster.features import Feature
+
+from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.copy_commands import (
     AbandonRestore,
     CreateForRestore,
@@ -38,8 +39,6 @@ Doubt = Callable[[str], str]
 """Why the address of the node with this id is in doubt; empty if it is not."""
 IsUnfit = Callable[[str], bool]
 """Whether the planner would give the node with this id no replica, for example because its disk is nearly full."""
-AVOID_LEVEL: Final = 16
-"""The first release level that knows `avoid` of `InitShards` and `AbandonRestore`."""
 
 
 def prepare_for_log(
@@ -49,13 +48,13 @@ def prepare_for_log(
     is too low; others that may need a node in doubt are refused. `level`: see `CoordinatorMember`."""
     if isinstance(command, CreateTable | CreateNamespace | StageTable | RestoreTables | CreateMirror | DropLostTable):
         avoid = _avoided(state, doubt, is_unfit)
-        return replace(command, avoid=avoid) if avoid and level >= FIELDS_LEVEL else command
+        return replace(command, avoid=avoid) if avoid and level >= Feature.PLACEMENT_FIELDS.level else command
     for field, node_id in _receivers(state, command):
         reason = doubt(node_id)
         if reason:
             return CommandRejection(RejectCode.FAILED_PRECONDITION, field, f"{field}: {reason}", passing=True)
     is_retry = isinstance(command, InitShards) and state.default_table is not None
-    if isinstance(command, InitShards | AbandonRestore) and level >= AVOID_LEVEL and not is_retry:
+    if isinstance(command, InitShards | AbandonRestore) and level >= Feature.AVOIDED_NODES.level and not is_retry:
         avoid = _avoided(state, doubt, is_unfit)
         return replace(command, avoid=avoid) if avoid else command
     return command

@@ -13,7 +13,6 @@ being prepared is cancelled. The children of one that has switched are on the ma
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Final
 
 from flotta_cluster.namespaces import any_table_name_fault
 from flotta_cluster.table_options import (
@@ -30,9 +29,6 @@ from flotta_coordinator.core.operations.split_transitions import end_preparation
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import OperationKind, OperationStatus, Promotion, Table, Takeover
 from flotta_coordinator.core.tables.table_transitions import check_free
-
-LEVEL: Final = 12  # first release level whose promotions can be cancelled
-MOVED_OPTIONS_LEVEL: Final = 20
 
 
 def promote_mirror(draft: Draft, command: PromoteMirror) -> Applied:

@@ -25,8 +25,6 @@ from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import ClusterState, MirrorRecord, Promotion, Table
 from flotta_coordinator.core.tables.table_transitions import check_stays
 
-LEVEL: Final = 16
-"""The first release level that knows rejoins, `TableOptions.moved_at` and `Takeover`."""
 UNRECORDED_COPIES: Final = 1_000_000
 """`Table.last_copy` is recorded only for mirrors that had rejoined. Any other began with copy 1, and stayed below."""
 

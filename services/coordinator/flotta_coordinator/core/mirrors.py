@@ -46,14 +46,6 @@ from flotta_coordinator.core.tables.table_transitions import (
     create,
 )
 
-LEVEL: Final = 11
-"""The first release level that knows mirrors (`flotta_consensus.levels`)."""
-LIMITS_LEVEL: Final = 14
-"""The first release level at which mirrors follow the permissions of their sources."""
-GUARDS_LEVEL: Final = 14
-"""The first release level that knows `MirrorRecord.guarded` and `copied_before`."""
-SPLITS_LEVEL: Final = 17
-"""The first release level at which mirrors follow splits without a new copy."""
 COPIES_MAX: Final = (1 << 32) - 1
 _TABLE_ID: Final = re.compile(rf"{DEFAULT_TABLE}|[tg][1-9][0-9]{{0,18}}", re.ASCII)
 

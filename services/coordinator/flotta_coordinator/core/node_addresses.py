@@ -12,7 +12,6 @@ from typing import Final, NamedTuple
 
 from flotta_coordinator.core.state import Node
 
-MACHINES_LEVEL: Final = 17  # the first release level that records the machine of a node
 LOOK_AGAIN_MS: Final = 15_000  # pause between two probes of a node that answers
 RETRY_MS: Final = 1_000  # the same if it does not answer, or if its recorded address is another
 GRACE_MS: Final = 3_000  # an address that fails for longer is in doubt; the node may be about to open its port

@@ -14,7 +14,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 
-from flotta_cluster.requests.request_kinds import CALL_ENTRIES
+from flotta_cluster.features import Feature
 from flotta_consensus.api import Committed, Outcome, Unknown
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_proto.flotta.txn_pb2 import CommitResponse, Told
@@ -102,7 +102,7 @@ class Rounds:
         turn, retries = separate_retries([call for call in calls if not call.is_answered], known)
         if not turn or self._functions is None:
             return None, retries
-        if replica.level(self._shards.levels) < CALL_ENTRIES.level:  # a node has joined since the calls arrived
+        if replica.level(self._shards.levels) < Feature.CALLS.level:  # a node has joined since the calls arrived
             for call in [*turn, *retries]:
                 call.answer(
                     replies.unavailable(call.as_request(), "a new node of the shard has not reported its release yet")

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from flotta_cluster.errors import InvalidArgument, PayloadTooLarge
-from flotta_cluster.requests.request_kinds import WAITING_ENTRIES
+from flotta_cluster.features import Feature
 from flotta_cluster.requests.txn_checks import KEYED_ANSWER_BYTES_MAX, check_part, writes_rows
 from flotta_consensus.api import Committed, Outcome
 from flotta_proto.flotta.cross_shard_pb2 import Decide, Finish, Prepare, Verdict
@@ -97,9 +97,9 @@ class PartRequests:
         if refusal := _malformed(request, asked):
             return replies.refused(request, refusal)
         declined = self._declined(request, replica, limits, asked.txn, no_puts)
-        version, state = 1 + (replica.level(self._shards.levels) >= WAITING_ENTRIES.level), replica.state()
+        version, state = 1 + (replica.level(self._shards.levels) >= Feature.WAITING_PARTS.level), replica.state()
         if version == 1 and state and state.admits(asked.epoch, b"") and not owns_all(state, asked.txn):
-            declined = _refusal(replies.needs_upgrade(request, WAITING_ENTRIES.name))
+            declined = _refusal(replies.needs_upgrade(request, Feature.WAITING_PARTS.label))
         if declined is None and asked.attempt.id in replica.holds.locked_attempts:
             declined = Verdict(kind=Verdict.STALE, is_locked=True)
         parking = self._shards.parking

@@ -31,8 +31,6 @@ from flotta_storage.split.open_splits import held_since_ms, holds_shard
 
 EXPIRE: Final = "kv.expire"
 EXPIRE_ROWS_MAX: Final = 4096
-TIMED_IDS_LEVEL: Final = 19
-HELD_SWEEP_LEVEL: Final = 20
 
 _ARGS = struct.Struct(">I")
 _encode = command_encoder(EXPIRE, 1)

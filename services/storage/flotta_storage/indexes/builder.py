@@ -11,8 +11,8 @@ import math
 from collections.abc import Callable
 from typing import Final
 
+from flotta_cluster.features import Feature
 from flotta_cluster.hashing import has_tags, table_of
-from flotta_cluster.requests.request_kinds import EXTENDED_INDEX_ENTRIES, INDEX_ENTRIES
 from flotta_consensus.api import Committed, StateCorrupt
 from flotta_consensus.groups import Groups
 from flotta_consensus.tasks import wait_for_event
@@ -156,10 +156,10 @@ class IndexBuilder:
             self._obstacles[replica] = f"{error}: drop it, or upgrade the nodes of {replica.shard_id}"
             return b""
         level = replica.level(parts.levels)
-        needed = EXTENDED_INDEX_ENTRIES if has_second_extraction(specs) else INDEX_ENTRIES
+        needed = Feature.EXTENDED_INDEXES if has_second_extraction(specs) else Feature.INDEXES
         self._obstacles[replica] = ""
         if 0 <= level < needed.level:
-            self._obstacles[replica] = f"a node of {replica.shard_id} runs a release without {needed.name}: upgrade it"
+            self._obstacles[replica] = f"a node of {replica.shard_id} runs a release without {needed.label}: upgrade it"
         if level < needed.level:
             return b""
         if specs != catalog.specs and self._map_version > catalog.map_version:

@@ -17,8 +17,8 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final
 
+from flotta_cluster.features import Feature
 from flotta_cluster.hashing import table_of
-from flotta_cluster.requests.request_kinds import MIRROR_ENTRIES
 from flotta_consensus.api import Committed
 from flotta_consensus.groups import Groups
 from flotta_replica.registry import raise_revisions
@@ -133,7 +133,7 @@ class MergeLeader:
         rule = self._model.rules.get(table_of(replica.shard_id))
         if rule is None or not rule.mirror_copy or replica.mirror_progress() or replica.machine.group_time_ms():
             return True
-        if replica.level(self._levels) < MIRROR_ENTRIES.level:
+        if replica.level(self._levels) < Feature.MIRRORS.level:
             return False  # a node has not reported its release yet
         return await self._propose(replica, begin_payload(state.epoch)) is not None
 

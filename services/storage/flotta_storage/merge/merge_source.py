@@ -37,7 +37,6 @@ START_HISTORY: Final = "kv.follow"
 SEAL: Final = "kv.seal"
 END_HISTORY: Final = "kv.unfollow"
 VERSION: Final = 1
-DIRECT_SEAL_LEVEL: Final = 20
 HISTORY_ROWS_MAX: Final = 4096  # notes that one `kv.unfollow` removes; a history may have any number
 
 _TOKEN = struct.Struct(">Q")

@@ -11,9 +11,10 @@ from __future__ import annotations
 import enum
 from collections.abc import Sequence
 
+from flotta_cluster.features import Feature
+
 from flotta_storage.core.replica_decisions import MappedShard
 from flotta_storage.core.shard_state import ShardState, Stage
-from flotta_storage.merge.merge_source import DIRECT_SEAL_LEVEL
 from flotta_storage.merge.merge_target import MergeSource, OpenMerge, fits
 
 
@@ -64,7 +65,7 @@ def next_step(
         return MergeStep.MERGE if open_merge.whole else MergeStep.COPY
     if state.stage is not Stage.SERVES:
         return MergeStep.WAIT
-    if (has_history or splitting) and shard.sealing and not shard.into and level >= DIRECT_SEAL_LEVEL:
+    if (has_history or splitting) and shard.sealing and not shard.into and level >= Feature.DIRECT_SEALS.level:
         return MergeStep.SEAL_DIRECTLY
     if has_history:
         return MergeStep.END_HISTORY

@@ -13,8 +13,8 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
+from flotta_cluster.features import Feature
 from flotta_cluster.hashing import table_of
-from flotta_cluster.requests.request_kinds import REOPEN_ENTRIES, SOURCE_SPLIT_ENTRIES
 from flotta_proto.flotta.mirror_pb2 import Step
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_replica.group_time import AHEAD_MS
@@ -77,11 +77,11 @@ def _parse_step(shards: ShardAccess, request: Operation, replica: Replica, no_pu
     if rule is None or rule.mirror_copy < step.after.copy:
         text = f"this node does not know yet that {request.shard_id} takes copy {step.after.copy} of another table"
         return replies.unavailable(request, text)
-    if step.reopens and replica.level(shards.levels) < REOPEN_ENTRIES.level:
-        text = f"a node of the shard runs a release that does not know {REOPEN_ENTRIES.name}"
+    if step.reopens and replica.level(shards.levels) < Feature.REJOINS.level:
+        text = f"a node of the shard runs a release that does not know {Feature.REJOINS.label}"
         return replies.unavailable(request, text)
     nodes = shards.hints.nodes
-    if step.HasField("split") and replica.level(shards.levels, nodes) < SOURCE_SPLIT_ENTRIES.level:
+    if step.HasField("split") and replica.level(shards.levels, nodes) < Feature.MIRRORED_SPLITS.level:
         return _progress(request, replica)  # without `has_split`, so the gateway requests a new copy
     if all(row.deleted for row in step.rows):
         return step

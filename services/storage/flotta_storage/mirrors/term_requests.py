@@ -6,7 +6,7 @@ records its term. A term whose leader failed before it could do so is recorded a
 
 from __future__ import annotations
 
-from flotta_cluster.requests.request_kinds import TERM_ENTRIES
+from flotta_cluster.features import Feature
 from flotta_consensus.groups import Groups
 from flotta_proto.flotta.mirror_pb2 import Term, TermLog
 
@@ -33,7 +33,7 @@ def due_term_payload(
     role = groups.role(replica.group)
     if role is None or replica.machine.applied_term() < role.term:
         return None
-    if replica.open_split() is not None or replica.level(levels) < TERM_ENTRIES.level:
+    if replica.open_split() is not None or replica.level(levels) < Feature.TERM_LOGS.level:
         return None
     return term_payload(first_revision, stamps.started_ms(replica))
 

@@ -17,7 +17,7 @@ from dataclasses import replace
 from itertools import count
 
 import flotta_native
-from flotta_cluster.requests.request_kinds import CLEAR_ENTRIES
+from flotta_cluster.features import Feature
 from flotta_consensus.api import Committed, Rejected, StateCorrupt, node_of
 from flotta_consensus.core.spill import SPILLED_SILENCE_MS_MAX
 from flotta_consensus.groups import Groups
@@ -39,14 +39,7 @@ from flotta_storage.core.moves import (
 )
 from flotta_storage.core.replica_decisions import MappedShard
 from flotta_storage.core.unsafe_recovery import epoch_payload
-from flotta_storage.deletion.expire_command import (
-    EXPIRE_ROWS_MAX,
-    HELD_SWEEP_LEVEL,
-    TIMED_IDS_LEVEL,
-    expire_payload,
-    held_sweep_payload,
-    sweep_payload,
-)
+from flotta_storage.deletion.expire_command import EXPIRE_ROWS_MAX, expire_payload, held_sweep_payload, sweep_payload
 from flotta_storage.deletion.sweep_schedule import SweepSchedule
 from flotta_storage.merge.merge_leader import AskPage, MergeLeader
 from flotta_storage.mirrors.term_requests import due_term_payload
@@ -121,7 +114,7 @@ class LeaderDuties:
                 tasks.create_task(work)
 
     def _rows_due(self, replica: Replica, stamp_ms: int, now_ms: int) -> int:
-        if replica.is_held_by_split() and replica.level(self._levels) < HELD_SWEEP_LEVEL:
+        if replica.is_held_by_split() and replica.level(self._levels) < Feature.HELD_SWEEPS.level:
             return 0
         try:
             return self._sweeps.rows_due(replica, stamp_ms, now_ms)
@@ -134,9 +127,9 @@ class LeaderDuties:
         state = replica.state()
         if state is None or state.has_timed_ids or replica.is_held_by_split():
             return False
-        if replica.level(self._levels) < TIMED_IDS_LEVEL:
+        if replica.level(self._levels) < Feature.TIMED_IDS.level:
             return False
-        return not any(0 <= self._levels((node,)) < TIMED_IDS_LEVEL for node in self._model.view.numbers)
+        return not any(0 <= self._levels((node,)) < Feature.TIMED_IDS.level for node in self._model.view.numbers)
 
     def _due_replicas(self, number: int) -> list[Replica]:
         """The replicas to look at in this round. An idle node with a thousand replicas would spend most of its time on
@@ -304,8 +297,8 @@ class LeaderDuties:
         """Move group time on, and sweep a bounded number of rows."""
         rows_max = rows_max if replica.holds.pause is None else 0
         level = replica.level(self._levels)
-        know_clears = level >= CLEAR_ENTRIES.level if level >= 0 else None
-        if replica.is_held_by_split() and level >= HELD_SWEEP_LEVEL:
+        know_clears = level >= Feature.CLEARS.level if level >= 0 else None
+        if replica.is_held_by_split() and level >= Feature.HELD_SWEEPS.level:
             payload = held_sweep_payload(stamp_ms, rows_max)
         elif self._may_switch_ids(replica):
             payload = expire_payload(stamp_ms, rows_max, timed_ids=True)

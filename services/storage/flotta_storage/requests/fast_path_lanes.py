@@ -14,7 +14,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from flotta_cluster.requests.request_kinds import TXN_ENTRIES, WAITING_ENTRIES
+from flotta_cluster.features import Feature
 from flotta_consensus.api import StateCorrupt
 from flotta_native import FastPathLanes
 from flotta_replica.dedup import EXPIRY, EXPIRY_END, recorded_ms
@@ -86,7 +86,7 @@ class FastPathControl:
         self._opened[replica.shard_id] = machine.applied_index()
         stamp_ms, promoted_ms = stamps.ms(replica), replica.promoted_ms()
         level = replica.level(self._shards.levels)
-        takes_parts = level >= WAITING_ENTRIES.level and self._takes_any_part(replica)
+        takes_parts = level >= Feature.WAITING_PARTS.level and self._takes_any_part(replica)
         if takes_parts:
             replica.holds.close_lane = partial(self._lanes.close_to_parts, replica.shard_id)
         self._lanes.open_lane(
@@ -99,7 +99,7 @@ class FastPathControl:
             group_ms=machine.group_time_ms(),
             ids_until_ms=max(ids_until_ms, promoted_ms),
             promoted_ms=promoted_ms,
-            takes_txns=level >= TXN_ENTRIES.level,
+            takes_txns=level >= Feature.TRANSACTIONS.level,
             takes_parts=takes_parts,
             index_checks_writes=bool(replica.indexes().checking),
             time_ms=stamps.now_ms,

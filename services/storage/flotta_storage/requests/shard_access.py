@@ -7,8 +7,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from flotta_cluster.features import Feature
 from flotta_cluster.requests.request_checks import RequestLimits as RequestLimits
-from flotta_cluster.requests.request_kinds import CROSS_SHARD_ENTRIES, KINDS
+from flotta_cluster.requests.request_kinds import KINDS
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, StateCorrupt
 from flotta_consensus.groups import Groups
@@ -78,11 +79,11 @@ class ShardAccess:
             refused = replies.refused_by_mirror(request, request.request_id, replica, role.term)
             if refused is not None:
                 return refused
-        entries = kind.entries
-        if entries is not None and (level := replica.level(self.levels)) < entries.level:
-            if entries.level >= CROSS_SHARD_ENTRIES.level and level >= 0:
-                return replies.needs_upgrade(request, entries.name)
-            text = f"a node of the shard runs a release that does not know {entries.name}, or has not reported one yet"
+        feature = kind.feature
+        if feature is not None and (level := replica.level(self.levels)) < feature.level:
+            if feature.level >= Feature.CROSS_SHARD.level and level >= 0:
+                return replies.needs_upgrade(request, feature.label)
+            text = f"a node of the shard runs a release that does not know {feature.label}, or has not reported one yet"
             return replies.unavailable(request, text)
         return replica, state, limits
 

@@ -38,7 +38,6 @@ SPLIT_VERSION: Final = 1
 PRUNE: Final = "kv.prune"
 PRUNE_VERSION: Final = 1
 PRUNE_RELEASING_VERSION: Final = 2
-PRUNE_RELEASING_LEVEL: Final = 17
 PRUNE_ROWS_MAX: Final = 1024
 
 _PRUNE_ARGS = struct.Struct(">I")

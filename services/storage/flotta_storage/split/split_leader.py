@@ -16,6 +16,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from flotta_cluster.features import Feature
 from flotta_consensus.api import Committed
 from flotta_consensus.groups import Groups
 from flotta_runtime.logging import get_logger
@@ -23,19 +24,11 @@ from flotta_runtime.logging import get_logger
 from flotta_storage.cluster.stamps import NO_STAMP, upkeep_stamp_ms
 from flotta_storage.core.moves import LeaderView
 from flotta_storage.cross_shard.holds import RESHAPING
-from flotta_storage.merge.merge_source import DIRECT_SEAL_LEVEL
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.split.early_copy import is_copying
 from flotta_storage.split.open_splits import Child, OpenSplit
-from flotta_storage.split.split_commands import (
-    PRUNE_RELEASING_LEVEL,
-    PRUNE_ROWS_MAX,
-    Split,
-    SplitKind,
-    prune_payload,
-    split_payload,
-)
+from flotta_storage.split.split_commands import PRUNE_ROWS_MAX, Split, SplitKind, prune_payload, split_payload
 
 SPLIT_TIMEOUT_MS: Final = 10_000
 PRUNE_TIMEOUT_MS: Final = 10_000
@@ -200,14 +193,14 @@ class SplitLeader:
 
     async def _prune(self, replica: Replica, open_split: OpenSplit) -> None:
         level, round_ms = replica.level(self._levels, self._model.view.numbers), self._clock.monotonic_ms()
-        payload = prune_payload(NO_STAMP, PRUNE_ROWS_MAX, release=level >= PRUNE_RELEASING_LEVEL)
+        payload = prune_payload(NO_STAMP, PRUNE_ROWS_MAX, release=level >= Feature.RELEASING_PRUNES.level)
         if self._pruning_since_ms.get(replica.group, (0, 0))[0] != open_split.revision:
             self._pruning_since_ms[replica.group] = open_split.revision, round_ms
         is_late = round_ms - self._pruning_since_ms[replica.group][1] >= PRUNE_LATE_MS
         rest_ms_max = PRUNE_LATE_REST_MS_MAX if is_late else PRUNE_REST_MS_MAX
         for _ in range(PRUNE_ENTRIES_MAX):
             began_ms, requests = self._clock.monotonic_ms(), self._requests(replica)
-            is_dropped = self._is_sealing(replica) and replica.level(self._levels) >= DIRECT_SEAL_LEVEL
+            is_dropped = self._is_sealing(replica) and replica.level(self._levels) >= Feature.DIRECT_SEALS.level
             if is_dropped or began_ms - round_ms >= PRUNE_ROUND_MS:
                 return
             outcome = await self._groups.propose(replica.group, payload, PRUNE_TIMEOUT_MS)

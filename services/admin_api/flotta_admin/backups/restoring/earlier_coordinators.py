@@ -8,13 +8,10 @@ from typing import Any
 
 from flotta_backup.restore_plan import Target, saved_indexes
 from flotta_cluster.errors import AlreadyExists, PreconditionFailed
+from flotta_cluster.features import Feature
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.indexes.definitions import needs_second_extraction
-from flotta_cluster.requests.request_kinds import EXTENDED_INDEX_ENTRIES, INDEX_ENTRIES
-from flotta_cluster.table_options import (
-    FIRST_LEVEL,
-    OPTIONS,
-)
+from flotta_cluster.table_options import OPTIONS
 from flotta_cluster.table_records import tables_of
 from flotta_cluster.text_format import name_some
 from flotta_proto.flotta import operator_pb2 as pb
@@ -48,10 +45,10 @@ def check_options(wanted: Sequence[Target], reported: pb.ListUnfinishedResponse)
     kept = {"grow": reported.keeps_grow, "leader_zone": reported.keeps_leader_zone}
     levels = {name: option.level for name, option in OPTIONS.items()}
     indexes = (index for target in wanted for index in saved_indexes(target.saved))
-    levels["indexes"] = (EXTENDED_INDEX_ENTRIES if needs_second_extraction(indexes) else INDEX_ENTRIES).level
+    levels["indexes"] = (Feature.EXTENDED_INDEXES if needs_second_extraction(indexes) else Feature.INDEXES).level
     for name, level in levels.items():
         tables = [target.saved.name for target in wanted if target.saved.options.get(name)]
-        if tables and level > max(reported.level, FIRST_LEVEL) and not kept.get(name):
+        if tables and level > max(reported.level, Feature.TABLE_OPTIONS.level) and not kept.get(name):
             text = f"tables: the option {name} of {name_some(tables)} cannot be restored"
             raise PreconditionFailed(f"{text}, because some coordinators run an older release: upgrade them first")
 

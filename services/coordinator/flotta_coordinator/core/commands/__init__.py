@@ -7,15 +7,11 @@ epochs, sentences), the same on every coordinator. `transitions.COMMANDS` has th
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import Final, TypeVar
+from typing import TypeVar
+
+from flotta_cluster.features import Feature
 
 from flotta_coordinator.core.codec import later
-
-FIELDS_LEVEL: Final = 10
-"""The first release level that knows the fields which `flotta_consensus.levels` names."""
-
-AUTHORS_LEVEL: Final = 13
-"""The first release level that knows `ClusterCommand.author`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,4 +26,4 @@ C = TypeVar("C", bound=ClusterCommand)
 
 def with_known_author(command: C, level: int) -> C:
     """The command, without its author if a coordinator does not know that field. `level`: what all of them know."""
-    return replace(command, author="") if command.author and level < AUTHORS_LEVEL else command
+    return replace(command, author="") if command.author and level < Feature.AUTHORS.level else command

@@ -8,8 +8,6 @@ from flotta_coordinator.core.codec import later
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.state import NodeStart
 
-PLANNED_RESTART_LEVEL = 20
-
 
 @dataclass(frozen=True, slots=True)
 class RegisterNode(ClusterCommand):

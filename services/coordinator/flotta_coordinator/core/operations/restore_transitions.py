@@ -53,8 +53,6 @@ from flotta_coordinator.core.tables.table_transitions import (
     without_shards,
 )
 
-LEVEL: Final = 9
-"""The first release level that knows these commands (`flotta_consensus.levels`)."""
 VERSIONS_SKIPPED: Final = 1 << 32  # as after an unsafe recovery
 TEXT_CHARS_MAX: Final = 4096
 OUTCOME_CHARS_MAX: Final = 1024

@@ -13,7 +13,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from flotta_coordinator.core.operations.split_transitions import PREPARE_LEVEL
+from flotta_cluster.features import Feature
+
 from flotta_coordinator.core.planner.quorum import has_quorum
 from flotta_coordinator.core.state import ClusterState, NodeStatus, Operation, Shard
 
@@ -99,7 +100,7 @@ def _copies(state: ClusterState, shard: Shard, nodes: Mapping[str, NodeReadiness
             found[member.node_id] = ReplicaCopy(CopyState.AWAY)
         elif node.status is not NodeStatus.ALIVE:
             found[member.node_id] = ReplicaCopy(CopyState.SILENT)
-        elif said is not None and said.level < PREPARE_LEVEL:
+        elif said is not None and said.level < Feature.PREPARED_SPLITS.level:
             found[member.node_id] = ReplicaCopy(CopyState.OLD_RELEASE)
         else:
             copy = None if said is None else said.copies.get(shard.first_child_group)

@@ -19,7 +19,6 @@ from __future__ import annotations
 
 import math
 from dataclasses import replace
-from typing import Final
 
 from flotta_cluster.hashing import shard_name
 from flotta_cluster.text_format import describe_reshard
@@ -47,8 +46,6 @@ from flotta_coordinator.core.state import (
 from flotta_coordinator.core.tables.table_transitions import check_stays
 
 NUMBERS_SHOWN = 4
-PREPARE_LEVEL: Final = 17
-"""The first release level whose coordinators and storage nodes prepare splits."""
 
 
 def set_shard_count(draft: Draft, command: SetShardCount) -> Applied:

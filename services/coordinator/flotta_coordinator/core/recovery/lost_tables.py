@@ -26,7 +26,6 @@ from flotta_coordinator.core.state import AbandonedGroups, Former, Shard, Table
 from flotta_coordinator.core.tables import table_transitions
 from flotta_coordinator.core.tables.table_grants import keep_limits_of_name
 
-LEVEL: Final = 20
 VERSIONS_SKIPPED: Final = 1 << 44  # a lost shard's last version is unknown; this is 5 years of 100,000 writes a second
 EPOCHS_SKIPPED: Final = 1_000  # it may not have reported its last epochs either
 ABANDONED_MAX: Final = 1_024  # ranges of groups; the newest are kept

@@ -6,8 +6,6 @@ may neither read nor write.
 
 from __future__ import annotations
 
-from typing import Final
-
 from flotta_cluster.namespaces import namespace_name_fault, table_of_namespace
 from flotta_cluster.permissions import ALL_TABLES, CLUSTER, Right
 
@@ -18,9 +16,6 @@ from flotta_coordinator.core.results import Applied, CommandRefused, RejectCode
 from flotta_coordinator.core.state import Table
 from flotta_coordinator.core.tables.table_grants import give
 from flotta_coordinator.core.tables.table_transitions import check_free, check_not_mirrored, check_table_limit, create
-
-SHARED_LEVEL: Final = 15
-"""The first release level that knows `CreateNamespace.shared`, and transient locks."""
 
 
 def create_namespace(draft: Draft, command: CreateNamespace) -> Applied:
