@@ -4,8 +4,11 @@ import grpc.aio
 import pytest
 from flotta import DuplicateError
 from flotta._core.messages import raise_unless_ok
+from flotta_cluster.indexes.definitions import FIRST_EXTRACTION
+from flotta_coordinator.api import indexes_service, wire
 from flotta_coordinator.core.indexes.index_reports import IndexReports
 from flotta_gateway.mirrors import mirror_commands
+from flotta_gateway.mirrors.mirrored_indexes import offer_indexes
 from flotta_proto.flotta import indexes_pb2 as pb
 from flotta_proto.flotta import kv_tables_pb2, tables_pb2
 from flotta_proto.flotta.cluster_pb2 import IndexReport
@@ -90,3 +93,18 @@ def test_promotion_waits_while_a_shard_rebuilds_a_ready_index(sites, monkeypatch
         with pytest.raises(grpc.aio.AioRpcError, match="until index unique is built"):
             mirror.promote(USERS)
     mirror.promote(USERS)
+
+
+def test_mirror_keeps_each_extraction_and_option(sites, monkeypatch):
+    source, mirror = sites
+    with monkeypatch.context() as patch:
+        patch.setattr(indexes_service, "_extraction_for", lambda *_: FIRST_EXTRACTION)
+        create(source, "first")
+    create(source, "second")
+    index = {"name": "strict", "fields": [{"path": "n", "type": "DECIMAL"}], "strict": True}
+    source.order(IndexesStub, "CreateExtended", pb.CreateIndexRequest(table=USERS, index=index))
+    mirror.until(lambda: ready(mirror) == ["first", "second", "strict"], USERS)
+    assert mirror.table(USERS).index_specs == source.table(USERS).index_specs
+    assert [spec.extraction for spec in mirror.table(USERS).index_specs] == [0, 2, 2]
+    offered = offer_indexes(wire.table_options(source.table(USERS)))
+    assert [(index.name, index.extraction) for index in offered.definitions] == [("first", 0), ("second", 0)]

@@ -211,7 +211,14 @@ def set_table_options(cluster: Cluster) -> Fields:
 
 def index_spec(cluster: Cluster) -> Fields:
     field = {"path": "email", "type": 1, "default_part": cluster.random.choice(("", "s:none#"))}
-    return {"name": cluster.random.choice(("a", "b")), "fields": [field], "unique": cluster.random.random() < 0.3}
+    spec = {"name": cluster.random.choice(("a", "b")), "fields": [field], "unique": cluster.random.random() < 0.3}
+    if not field["default_part"]:
+        return spec
+    return spec | {
+        "fields": [field, {"path": "tags", "type": 10, "default_part": "", "is_list": True}],
+        "strict": True,
+        "extraction": 2,
+    }
 
 
 def create_index(cluster: Cluster) -> Fields:
@@ -224,7 +231,8 @@ def drop_index(cluster: Cluster) -> Fields:
 
 
 def finish_index(cluster: Cluster) -> Fields:
-    return {**drop_index(cluster), "error": cluster.random.choice(("", "", "a and b are duplicates"))}
+    outcomes = ({"error": ""}, {"error": "a and b are duplicates"}, {"error": "a is invalid", "error_kind": 1})
+    return drop_index(cluster) | cluster.random.choices(outcomes, (4, 1, 1))[0]
 
 
 def mirror_indexes(cluster: Cluster) -> Fields:

@@ -451,6 +451,51 @@ def secondary_indexes(random: Random, folder: Path) -> Recorded:
     yield "secondary-indexes", shard.finish()
 
 
+def second_extraction(random: Random, folder: Path) -> Recorded:
+    """Indexes of every type, also over lists, are built beside one of the first extraction. Then a strict and a unique
+    one replace them, and are verified and enforced."""
+    clock = Clock()
+    shard = Shard(random, clock, start_of(0, 1, VOTERS, 50_000), folder / "second")
+    clients = Clients(random, 12)
+    fields = [
+        b"null",
+        b"true",
+        b"-120",
+        b"1.5e3",
+        b"12.5",
+        b'"-0.250"',
+        b"NaN",
+        b"[",
+        rb'"Zo\u00eb #{"',
+        b'"%032X"' % 255,
+    ]
+    fields += [b'"2024-02-29"', b'"2027-01-01 00:30+0100"', b'"2027-01-01T00:30:00,25"', b'"%s"' % (b"x" * 510)]
+    fields += [b"[]", b'["a", "A", "a", 7, null]', b"[3, 3.0, -1]"]
+    first = [20, "first", False, [["a.b", 2, b""]]]
+    typed = [
+        [kind, "typed", False, [["$updated", 6, b""], ["a.b", kind, b""]], [False, None, True]] for kind in range(1, 11)
+    ]
+    lists = [[10 + kind, "list", False, [["a.b", kind, b""], ["c", 2, b""]], [False, 0, True]] for kind in (1, 2)]
+    strict = [21, "strict", False, [["a.b", 8, b""]], [True, None, True]]
+    unique = [22, "unique", True, [["a.b", 10, b""]], [True, None, True]]
+    for map_version, specs in enumerate(([first, *typed, *lists], [strict], [unique], [unique]), 1):
+        catalog = [2, map_version, [[spec, 0, 0, b"", 0, b"", []] for spec in specs]]
+        shard.do(wire.command("kv.index", 0, encode_value(catalog), version=2))
+        for number, field in enumerate(fields * 3):
+            clock.now_ms += 100
+            key = b"!q{mail}b/1" if number % 10 == 9 else clients.key(shard)
+            ttl_ms = random.choice((0, 0, 900))
+            request_id = b"put-%d-%d" % (map_version, number)
+            put = wire.Write(key, b'{"a": {"b": %s}}' % field, epoch=1, ttl_ms=ttl_ms, request_id=request_id)
+            step = random.choice(specs)[0].to_bytes(8, "big") + (4).to_bytes(4, "big")
+            shard.do(wire.write(shard.stamp(), put), wire.command("kv.build_index", 0, step))
+        _transact(shard, clients, 3)
+        _call(shard, clients, 3)
+        _load(shard, clients)
+        shard.do(wire.expire(shard.stamp(), version=2))
+    yield "second-extraction", shard.finish()
+
+
 def queues(random: Random, folder: Path) -> Recorded:
     """Takes meet changed markers, ended leases, locks and their own retries, and at last a merge."""
     clock = Clock()
@@ -493,5 +538,6 @@ SCENARIOS: dict[int, Callable[[Random, Path], Recorded]] = {
     5: timed_ids,
     6: secondary_indexes,
     7: queues,
+    24: second_extraction,
 }
 """By seed."""

@@ -12,12 +12,31 @@ import time
 from collections import Counter
 from contextlib import AsyncExitStack, closing
 from datetime import UTC, date, datetime
+from decimal import Decimal
 from random import Random
 from uuid import UUID
 
 import pytest
 from flotta import AsyncClient, DuplicateError, IndexField, OutcomeUnknownError
-from index_oracle import DAY, NAME, OWNER, PAID, RANK, SCORE, SEEN, draw_document, draw_query, extract
+from index_oracle import (
+    CITY,
+    DAY,
+    LOCAL,
+    MISFIT,
+    NAME,
+    OWNER,
+    PAID,
+    PRICE,
+    RANK,
+    SCORE,
+    SEEN,
+    TAGS,
+    IndexRules,
+    complete,
+    draw_document,
+    draw_query,
+    extract,
+)
 from process_cluster import QUICK_PLANS, check_agrees, operation_ends, running, until
 
 SECONDS = int(os.environ.get("INDEXES_SECONDS", "20"))
@@ -28,10 +47,12 @@ CLIENTS = 30
 KEYS = [b"{t%d}%d" % (tag, number) for tag in range(40) for number in range(10)]
 UNIQUE = "code"
 INDEXES = {
-    UNIQUE: (IndexField("$tag"), IndexField("code", "int")),
-    "name": (NAME, RANK),
-    "seen": (SEEN,),
-    "wide": (PAID, SCORE, DAY, OWNER),
+    UNIQUE: IndexRules((IndexField("$tag"), IndexField("code", "int"))),
+    "name": IndexRules((NAME, RANK)),
+    "seen": IndexRules((SEEN,)),
+    "wide": IndexRules((PAID, SCORE, DAY, OWNER)),
+    "city": IndexRules((CITY, PRICE, LOCAL)),
+    "tags": IndexRules((PAID, TAGS, RANK)),
 }
 
 pytestmark = pytest.mark.timeout(SECONDS + 420)
@@ -39,46 +60,56 @@ pytestmark = pytest.mark.timeout(SECONDS + 420)
 
 def to_sql(value):
     if isinstance(value, datetime):
-        return value.astimezone(UTC).isoformat(timespec="microseconds")
+        return (value.astimezone(UTC) if value.tzinfo else value).isoformat(timespec="microseconds")
+    if isinstance(value, Decimal):
+        return f"{int(value.scaleb(24)) + 10**27:028}"  # SQLite's numbers have too few digits
+    if value is MISFIT:
+        return None
     return str(value) if isinstance(value, date | UUID) else value
 
 
 class SqliteRows:
-    """The same table, with a column for each indexed field, and one for each index that says if the row is valid."""
+    """The same rows, and a table of entries for each index. `fitting` is the number of an entry's fields that fit."""
 
     def __init__(self):
         self.db = sqlite3.connect(":memory:")
-        self._columns = {name: [f"{name}{at}" for at in range(len(fields))] for name, fields in INDEXES.items()}
-        columns = ", ".join(f"{name}_valid, {', '.join(names)}" for name, names in self._columns.items())
-        self.db.execute(f"CREATE TABLE t (key PRIMARY KEY, value, {columns})")
-        for name, names in self._columns.items():
-            self.db.execute(f"CREATE {'UNIQUE' * (name == UNIQUE)} INDEX {name} ON t ({', '.join(names)})")
+        self.db.execute("PRAGMA foreign_keys = ON")
+        self.db.execute("CREATE TABLE t (key PRIMARY KEY, value)")
+        self._columns = {name: [f"f{at}" for at in range(len(rules.fields))] for name, rules in INDEXES.items()}
+        for name, columns in self._columns.items():
+            self.db.execute(f"CREATE TABLE {name} (key REFERENCES t ON DELETE CASCADE, fitting, {', '.join(columns)})")
+            self.db.execute(f"CREATE {'UNIQUE' * (name == UNIQUE)} INDEX by_{name} ON {name} ({', '.join(columns)})")
 
     def put_many(self, rows):
         with self.db:
             self.db.executemany("DELETE FROM t WHERE key = ?", [(key,) for key in rows])
-            for key, value in rows.items():
-                cells = [key, value]
-                for fields in INDEXES.values():
-                    values = extract(fields, key, value)
-                    cells += [values is not None, *map(to_sql, values or [None] * len(fields))]
-                self.db.execute(f"INSERT INTO t VALUES ({', '.join('?' * len(cells))})", cells)
+            self.db.executemany("INSERT INTO t VALUES (?, ?)", rows.items())
+            for (key, value), (name, rules) in itertools.product(rows.items(), INDEXES.items()):
+                for entry in extract(rules, key, value):
+                    values = entry or (MISFIT,) * len(rules.fields)
+                    cells = [key, len(values) - values.count(MISFIT), *map(to_sql, values)]
+                    self.db.execute(f"INSERT INTO {name} VALUES ({', '.join('?' * len(cells))})", cells)
 
     def delete_range(self, start, end):
         with self.db:
             self.db.execute("DELETE FROM t WHERE key >= ? AND key < ?", (start, end))
 
     def scan(self, name, query):
-        terms = {f"{name}{at} IS ?": value for at, value in enumerate(query.values)}
-        bounds = {">=": query.start, "<": query.end}
-        terms |= {f"{name}{len(query.values)} {sign} ?": value for sign, value in bounds.items() if value is not None}
-        where = " AND ".join([f"{name}_valid", *terms])
-        order = ", ".join(column + " DESC" * query.reverse for column in (*self._columns[name], "key"))
-        sql = f"SELECT key, value FROM t INDEXED BY {name} WHERE {where} ORDER BY {order}"
+        fixed = len(query.values)
+        terms = {f"f{at} IS ?": value for at, value in enumerate(query.values)}
+        bounds = {f"f{fixed} >= ?": query.start, f"f{fixed} < ?": query.end}
+        if query.prefix is not None:
+            bounds = {f"f{fixed} >= ?": query.prefix, f"f{fixed} < ?": query.prefix + "\U0010ffff"}
+        terms |= {term: value for term, value in bounds.items() if value is not None}
+        where = " AND ".join([f"fitting >= {max(fixed, 1)}", *terms])
+        order = [term for at, column in enumerate(self._columns[name]) for term in (f"fitting > {at}", column)]
+        order_by = ", ".join(term + " DESC" * query.reverse for term in (*order, "key"))
+        sql = f"SELECT key, value FROM {name} JOIN t USING (key) WHERE {where} ORDER BY {order_by}"
         return self.db.execute(sql, [*map(to_sql, terms.values())]).fetchall()
 
     def invalid(self, name):
-        return self.db.execute(f"SELECT key, value FROM t WHERE NOT {name}_valid ORDER BY key").fetchall()
+        sql = f"SELECT key, value FROM {name} JOIN t USING (key) WHERE fitting = 0 ORDER BY key"
+        return self.db.execute(sql).fetchall()
 
 
 def draw_value(random, code):
@@ -114,17 +145,16 @@ async def write_both(table, reference, random):
 async def query_both(table, reference, random):
     """Returns the number of rows that were compared."""
     name = random.choice(list(INDEXES))
-    samples = [extract(INDEXES[name], random.choice(KEYS), draw_value(random, code)) for code in range(12)]
-    index, query = table.index(name), draw_query(random, [*filter(None, samples)])
-    expected, bounds, limit = (
-        reference.scan(name, query),
-        {"start": query.start, "end": query.end},
-        random.choice((0, 9)),
-    )
-    scan = index.scan(*query.values, **bounds, reverse=query.reverse, limit=limit, page_size=random.choice((0, 70)))
+    rows = [(random.choice(KEYS), draw_value(random, code)) for code in range(12)]
+    query = draw_query(random, [values for row in rows for values in complete(extract(INDEXES[name], *row))])
+    expected = reference.scan(name, query)
+    values, bounds = query.arguments(INDEXES[name].fields)
+    limit = random.choice((0, 9))
+    index = table.index(name)
+    scan = index.scan(*values, **bounds, reverse=query.reverse, limit=limit, page_size=random.choice((0, 70)))
     rows = [(entry.key, entry.value) async for entry in scan]
     assert rows == expected[: limit or None], (name, query)
-    assert await index.count(*query.values, **bounds) == len(expected), (name, query)
+    assert await index.count(*values, **bounds) == len(expected), (name, query)
     assert [(entry.key, entry.value) async for entry in index.invalid()] == reference.invalid(name)
     return len(rows)
 
@@ -169,8 +199,8 @@ async def test_queries_match_sqlite_through_kills_and_splits(tmp_path):
             table, rows = client.table("rows"), {key: draw_value(random, int(key[-1:])) for key in KEYS}
             reference.put_many(rows)
             await table.put_many(rows)
-            for name, fields in INDEXES.items():
-                await table.create_index(name, list(fields), unique=name == UNIQUE)
+            for name, rules in INDEXES.items():
+                await table.create_index(name, list(rules.fields), unique=name == UNIQUE)
             async with asyncio.TaskGroup() as tasks:
                 faults = tasks.create_task(reshard_and_kill(cluster, Random(SEED), counts))
                 while not faults.done():

@@ -62,3 +62,15 @@ def test_duplicates_need_a_live_holder(history):
             history.check_duplicate("code", {b"5": row.value}, LATER)
     with pytest.raises(SafetyViolation, match="without duplicates"):
         history.check_failed_build("code", LATER)
+    with pytest.raises(SafetyViolation, match="without invalid rows"):
+        history.check_invalid_build("code", LATER)
+
+
+def test_row_must_appear_once_for_each_item_of_its_list():
+    row = Entry(b"1", b'{"tags": ["b", "a", "b"]}', 1, 1, 1, 0)
+    history = TableHistory({})
+    history.begin({row.key: row.value}, 1).ended_ms = 1
+    history.check_pages("tags", IndexQuery(), [ReadPage(LATER, [row], False), ReadPage(LATER, [row], True)])
+    for count, problem in ((1, "lacks"), (3, "repeated")):
+        with pytest.raises(SafetyViolation, match=problem):
+            history.check_pages("tags", IndexQuery(), [ReadPage(LATER, [row] * count, True)])

@@ -3,8 +3,9 @@
 from unittest import mock
 
 import pytest
-from flotta import DuplicateError, IndexField
+from flotta import DuplicateError, IndexField, InvalidArgumentError
 from flotta_admin.cluster.coordinator import CoordinatorClient
+from flotta_coordinator.core.indexes.index_reports import IndexReports
 from flotta_proto.flotta.operator_pb2 import ListUnfinishedResponse
 from test_archives import ARCHIVING, archived
 from test_backups_of_tables import done
@@ -40,3 +41,35 @@ async def test_restored_table_has_the_indexes_of_its_time(tmp_path):
             assert [entry.key async for entry in copy.index("n").scan()] == [b"c", b"b", b"a"]
             with pytest.raises(DuplicateError):
                 await copy.put("d", {"n": 2})
+
+
+async def test_restore_keeps_each_extraction_and_omits_a_build_that_may_fail(tmp_path):
+    async with running(tmp_path / "c", nodes=1, backup_dir=tmp_path / "b", of_admin=ARCHIVING) as cluster:
+        await cluster.create(1, 1)
+        await cluster.client.create_table("users")
+        users = cluster.client.table("users", dict)
+        with mock.patch.object(cluster.leader.member, "level", lambda: 23):
+            await users.create_index("first", [IndexField("n", int)])
+        await users.create_index("second", [IndexField("n", int)], strict=True)
+        await users.put_many({"a": {"n": 3}, "b": {"n": 3}})
+        with mock.patch.object(IndexReports, "finished_builds", return_value=()):
+            await users.create_index("failing", [IndexField("n", int)], unique=True, wait=False)
+            await archived(cluster)
+            await users.put("c", {"n": 3.0})
+            until = named(await newest_change_ms(cluster, "users") + 1)
+            await done(cluster, "/admin/backups", directory="saved", tables=["users"])
+            await archived(cluster)
+
+        earlier = ListUnfinishedResponse(available=True, level=23)
+        with mock.patch.object(CoordinatorClient, "unfinished", return_value=earlier):
+            refused = await cluster.web.post("/admin/restores", json={"directory": "saved", "names": {"users": "copy"}})
+        assert "the option indexes of users" in refused.text
+
+        for name, more in {"saved": {}, "archive": {"until": until}}.items():
+            await done(cluster, "/admin/restores", directory=name, tables=["users"], names={"users": name}, **more)
+            copy = cluster.client.table(name, dict)
+            assert [index.name for index in await copy.indexes()] == ["first", "second"]
+            assert [entry.key async for entry in copy.index("first").invalid()] == [b"c"]
+            assert await copy.index("second").count(3) == 3
+            with pytest.raises(InvalidArgumentError, match="does not fit index 'second'"):
+                await copy.put("d", {"n": "3"})

@@ -59,10 +59,13 @@ def test_pages_follow_the_index(shards, nodes):
     for limits in ({"limit": 17}, {"limit_bytes": 2_000}, {}):
         assert keys_in(world.pages(**limits)) == expected == keys_in(world.pages(reverse=True, **limits))[::-1]
     assert world.page(count_only=True).count == len(valid)
-    assert (world.page().index_definition, world.page().has_invalid_rows) == (b"definition", False)
+    assert (world.page().index_definition, world.page().has_invalid_rows) == (b"definition", True)
     token = world.page(limit=1).next_page_token
     assert token == b"7:" + token_of(ScanRequest(start=b"-:#"), b"i:a0#013")
     assert not world.offer(page_token=b"8" + token[1:]) and not world.offer(prefix=b"0")
+    for key in KEYS[300:]:
+        world.put(key, b"{}")
+    assert not world.page(limit=1).has_invalid_rows
     world.put(b"misfit", b'{"a": "text"}')
     assert world.page(limit=1).has_invalid_rows and world.page(count_only=True).has_invalid_rows
     if (shards, nodes) == (8, 1):

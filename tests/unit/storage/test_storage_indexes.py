@@ -26,7 +26,7 @@ from flotta_storage.cross_shard.part_commands import finish_payload, prepare_pay
 from flotta_storage.deletion.clear_command import ClearKind, clear_payload
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.indexes.build_commands import VIOLATIONS_MAX, build_payload, define_payload
-from flotta_storage.indexes.catalog import POSITION_AT, IndexPhase, IndexSpec
+from flotta_storage.indexes.catalog import POSITION_AT, IndexPhase, IndexSpec, SecondRules
 from flotta_storage.indexes.index_cursor import IndexCursor
 from flotta_storage.mirrors.mirror_command import StepKind, begin_payload, mirror_payload
 from flotta_storage.replicas.digest import digest
@@ -330,3 +330,94 @@ async def test_digest_finds_a_stale_entry():
     assert (before.wrong_index, after.wrong_index) == ("", "index 'name'")
     assert before.indexes_sha256 != after.indexes_sha256
     assert shard.cursor().part.count == 1
+
+
+STRICT = PLAIN._replace(rules=SecondRules(is_strict=True))
+UNIQUE_LIST = UNIQUE._replace(rules=SecondRules(is_strict=True, list_at=0, skips_queues=True))
+
+
+def test_strict_index_refuses_an_invalid_row_from_every_kind_of_write():
+    shard = Shard(STRICT)
+    assert shard.put("a", 7).kind is WriteKind.VIOLATION
+    assert shard.txn(a="x", b=7).kind is TxnKind.REFUSED
+    assert shard.call("a", 7).kind is RoundKind.REFUSED
+    assert shard.prepare(a=7).kind is TxnKind.REFUSED
+    assert shard.decide("id", a=7).kind is TxnKind.REFUSED
+    assert not list(shard.machine.view().scan(keys.DATA_PREFIX, keys.DATA_END))
+    assert shard.txn(a="x", b="x").kind is not TxnKind.REFUSED
+
+
+def test_strict_index_refuses_an_invalid_put_that_its_batch_overwrites():
+    shard = Shard(STRICT)
+    puts = [write_payload(T0, b"a", document(field), False, 1, 0, 0, False, "") for field in (7, "x")]
+    first, second = shard.machine.apply_many([entry(2 + len(shard.log) + at, put) for at, put in enumerate(puts)])
+    assert (first.kind, second.kind is WriteKind.VIOLATION) == (WriteKind.VIOLATION, False)
+
+
+@pytest.mark.parametrize("spec", [STRICT, STRICT._replace(unique=True)])
+def test_strict_build_reports_live_invalid_rows_until_they_are_repaired(spec):
+    shard = Shard()
+    shard.put("expired", 7, ttl_ms=1)
+    shard.now_ms += 2
+    for number in range(VIOLATIONS_MAX + 2):
+        shard.put(f"k{number}", 7)
+    shard.do(define_payload(1, [spec]))
+    for number in range(VIOLATIONS_MAX + 2):
+        assert shard.build() is IndexPhase.DUPLICATES
+        assert [spec.key_of(entry) for entry in shard.index.violations[0]] == [b"k%d" % number]
+        shard.put(f"k{number}", str(number))
+    assert shard.build() is IndexPhase.READY
+
+
+def test_strict_build_waits_for_a_part_from_before_the_index():
+    shard = Shard()
+    vote = shard.prepare(a=7).vote
+    shard.do(define_payload(1, [STRICT]))
+    assert shard.build() is IndexPhase.VERIFYING
+    shard.finish(vote)
+    assert shard.build() is IndexPhase.DUPLICATES
+
+
+def test_strict_index_accepts_restored_rows_and_reports_them():
+    shard = Shard(STRICT)
+    shard.load(a=7)
+    assert shard.machine.view().get(keys.data_key(b"a")) is not None
+    assert shard.build() is IndexPhase.DUPLICATES
+
+
+def test_unique_list_lets_one_row_hold_each_item():
+    shard = Shard(UNIQUE_LIST)
+    for key, items in [("a", ["x", "y", "x"]), ("b", []), ("c", []), ("a", ["y", "z"]), ("b", ["x"])]:
+        assert shard.put(key, items).kind is not WriteKind.VIOLATION
+    assert shard.put("c", ["w", "z"]).kind is WriteKind.VIOLATION
+    assert shard.txn(a=["x"], b=["y", "z"]).kind is not TxnKind.REFUSED
+
+
+def test_only_a_unique_index_refuses_the_rows_of_queues():
+    assert Shard(UNIQUE_LIST).put("!q{mail}b/1", ["x"]).kind is WriteKind.VIOLATION
+    shard = Shard(UNIQUE_LIST._replace(unique=False))
+    assert shard.put("!q{mail}b/1", 7).kind is not WriteKind.VIOLATION
+    assert not list(shard.machine.view().scan(*PLAIN.bounds))
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_range_over_a_list_returns_a_row_at_each_item(reverse):
+    shard = Shard(UNIQUE_LIST._replace(unique=False))
+    shard.put("a", ["x", "z"])
+    shard.put("expired", ["x", "y"], ttl_ms=1)
+    shard.put("b", ["y", "z"])
+    shard.now_ms += 2
+    expected = sorted([b"s:x#a", b"s:y#b", b"s:z#a", b"s:z#b"], reverse=reverse)
+    assert list(ScanPart.FromString(shard.cursor(reverse=reverse).serialised()).keys) == expected
+    part = ScanPart.FromString(shard.cursor(reverse=reverse, rows_max=3).serialised())
+    assert (list(part.keys), part.rest) == (expected[:3], expected[3] + b"\x00" * reverse)
+
+
+def test_build_step_of_a_list_index_writes_a_bounded_number_of_entries():
+    shard = Shard()
+    for key in "abcdefgh":
+        shard.put(key, [str(number) for number in range(1_000)])
+    shard.do(define_payload(1, [UNIQUE_LIST._replace(unique=False)]), build_payload(0, PLAIN.id))
+    assert (shard.index.phase, shard.index.rows) == (IndexPhase.FILLING, 5)
+    assert shard.build(1_024) is IndexPhase.READY
+    assert len(list(shard.machine.view().scan(*PLAIN.bounds))) == 8_000

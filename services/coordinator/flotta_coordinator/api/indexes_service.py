@@ -64,14 +64,13 @@ class IndexesService(MemberService, indexes_pb2_grpc.IndexesServicer):
     async def _create(self, request: pb.CreateIndexRequest, context: Context) -> pb.ChangeIndexResponse:
         member = self._member
         definition = without_state(request.index)
-        definition.extraction = SECOND_EXTRACTION
         check_definition(definition)
         table = await self._table(request.table, request.table_id, context)
         known = table.index_named(definition.name)
         if known is not None and not known.error and satisfies(wire.index_definition(known), definition):
             definition = wire.index_definition(known)
-        elif not is_extended(definition) and not _all_know_second_extraction(member):
-            definition.extraction = FIRST_EXTRACTION
+        else:
+            definition.extraction = _extraction_for(member, definition)
         (spec,) = wire.index_specs([definition])
         command = CreateIndex(table.table_id, spec)
         if not tables_service.is_done(member, command):
@@ -93,12 +92,16 @@ def check_index_level(member: CoordinatorMember, indexes: Iterable[IndexDefiniti
     tables_service.check_nodes(member, tables_service.living_nodes(member.store.state()), feature)
 
 
-def _all_know_second_extraction(member: CoordinatorMember) -> bool:
-    """An older node counts even while it is down, because its shards could not build the index. A running node that
-    has not reported its level yet makes `check_index_level` ask for a retry."""
+def _extraction_for(member: CoordinatorMember, definition: IndexDefinition) -> int:
+    """The first while the cluster is being upgraded, if it can serve the definition.
+
+    An older node counts even while it is down, because its shards could not build the index. A running node that has
+    not reported its level yet makes `check_index_level` ask for a retry.
+    """
     reported = member.leadership.require().levels
     levels = [reported[node_id] for node_id in member.store.state().nodes if node_id in reported]
-    return min([member.level(), *levels]) >= Feature.EXTENDED_INDEXES.level
+    is_upgraded = min([member.level(), *levels]) >= Feature.EXTENDED_INDEXES.level
+    return SECOND_EXTRACTION if is_upgraded or is_extended(definition) else FIRST_EXTRACTION
 
 
 def has_restored_indexes(state: ClusterState) -> bool:

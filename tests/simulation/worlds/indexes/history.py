@@ -11,17 +11,17 @@ import math
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import pairwise
 from typing import Any, NamedTuple
 
 from flotta import Entry
 from flotta_sim.checkers import SafetyViolation
 from flotta_storage.core.rows import RowHeader
-from index_oracle import IndexQuery, extract
+from index_oracle import IndexQuery, complete, extract
 
-from worlds.indexes.schema import FIELDS
+from worlds.indexes.schema import INDEXES
 
 CLOCK_SLACK_MS = 50  # nodes estimate each other's clocks from delayed messages
+NOWHERE: frozenset[Any] = frozenset()
 
 
 class Period(NamedTuple):
@@ -63,58 +63,68 @@ class TableHistory:
         floor_ms = max((write.began_ms for write in writes if write.ended_ms < period.began_ms), default=0)
         return [write.rows[key] for write in writes if write.ended_ms >= floor_ms] + [None] * (not floor_ms)
 
-    def _positions(self, index: str, query: IndexQuery, key: bytes, period: Period) -> Iterator[Any]:
-        """Where the key may have been in the result; None: nowhere."""
+    def _positions(self, index: str, query: IndexQuery, key: bytes, period: Period) -> Iterator[frozenset[Any]]:
+        """Where the key was in the result, for each state that it may have had."""
+        rules = INDEXES[index]
+        needs_header = bool({"$created", "$updated"} & {field.path for field in rules.fields})
         for value in self._values(key, period):
             if value is None:
-                yield None
+                yield NOWHERE
                 continue
-            if value not in self._headers and not {"$created", "$updated"} & {field.path for field in FIELDS[index]}:
-                yield query.position(key, extract(FIELDS[index], key, value))  # replaced at once, or lost
+            if value not in self._headers and not needs_header:
+                yield query.positions(key, extract(rules, key, value))  # replaced at once, or lost
                 if value in self.expiring:
-                    yield None
+                    yield NOWHERE
             for header in self._headers.get(value, ()):
                 if header.expired(period.ended_ms + CLOCK_SLACK_MS):
-                    yield None
+                    yield NOWHERE
                 if not header.expired(period.began_ms - CLOCK_SLACK_MS):
-                    yield query.position(key, extract(FIELDS[index], key, value, header.create_ms, header.update_ms))
+                    yield query.positions(key, extract(rules, key, value, header.create_ms, header.update_ms))
 
     def check_pages(self, index: str, query: IndexQuery, pages: Sequence[ReadPage]) -> None:
         def precedes(first: Any, second: Any) -> bool:
             return first is None or second is None or (first > second if query.reverse else first < second)
 
-        low, since_ms = None, pages[0].period.began_ms
+        low = None
+        since_ms = pages[0].period.began_ms
         for page in pages:
             context = f"{index}, {query}, {page.period}"
-            positions = [low, *(self._check_entry(index, query, entry, page.period) for entry in page.entries)]
-            if not all(precedes(*pair) for pair in pairwise(positions)):
-                raise SafetyViolation(f"rows are repeated or out of order: {positions}; {context}")
-            high = None if page.is_last else positions[-1]
+            seen = [low]
+            for entry in page.entries:
+                positions = sorted(self._check_entry(index, query, entry, page.period), reverse=query.reverse)
+                later = [position for position in positions if precedes(seen[-1], position)]
+                if not later:
+                    raise SafetyViolation(f"rows are repeated or out of order: {seen}, {positions}; {context}")
+                seen.append(later[0])
+            high = None if page.is_last else seen[-1]
             # The previous page may have read beyond its last row.
             period = Period(since_ms, page.period.ended_ms)
-            for key in sorted(self.writes.keys() - {entry.key for entry in page.entries}):
+            for key in sorted(self.writes):
                 possible = set(self._positions(index, query, key, period))
-                # A row that moves may evade a page that is read in several steps.
-                if len(possible) == 1 and all(at and precedes(low, at) and precedes(at, high) for at in possible):
+                if len(possible) != 1:  # a row that moves may evade a page that is read in several steps
+                    continue
+                if any(precedes(low, at) and precedes(at, high) and at not in seen for at in possible.pop()):
                     raise SafetyViolation(f"a page lacks {key}: {context}")
-            low, since_ms = high, page.period.began_ms
+            low = high
+            since_ms = page.period.began_ms
 
-    def _check_entry(self, index: str, query: IndexQuery, entry: Entry[bytes], period: Period) -> Any:
-        values = extract(FIELDS[index], entry.key, entry.value, entry.create_time_ms, entry.update_time_ms)
+    def _check_entry(self, index: str, query: IndexQuery, entry: Entry[bytes], period: Period) -> frozenset[Any]:
+        entries = extract(INDEXES[index], entry.key, entry.value, entry.create_time_ms, entry.update_time_ms)
+        positions = query.positions(entry.key, entries)
         if entry.value not in self._values(entry.key, period):
             problem = "a stale or unwritten"
         elif 0 < entry.expire_time_ms <= period.began_ms - CLOCK_SLACK_MS:
             problem = "an expired"
-        elif (position := query.position(entry.key, values)) is None:
+        elif not positions:
             problem = "a non-matching"
         else:
-            return position
+            return positions
         raise SafetyViolation(f"a page has {problem} row: {entry}; {index}, {query}, {period}")
 
     def check_count(self, index: str, query: IndexQuery, period: Period, count: int) -> None:
         possible = [set(self._positions(index, query, key, period)) for key in self.writes]
-        low = sum(len(positions) == 1 and None not in positions for positions in possible)
-        high = sum(len(positions - {None}) for positions in possible)
+        low = sum(len(*states) for states in possible if len(states) == 1)
+        high = sum(len(NOWHERE.union(*states)) for states in possible)
         if not low <= count <= high:
             raise SafetyViolation(f"a count is {count}, not {low} to {high}: {index}, {query}, {period}")
 
@@ -131,16 +141,22 @@ class TableHistory:
         if len(set(held)) == len(held):
             raise SafetyViolation(f"the build of {index} failed without duplicates: {period}")
 
+    def check_invalid_build(self, index: str, period: Period) -> None:
+        rows = (row for key in self.writes for row in self._live_rows(key, period))
+        if not any(None in extract(INDEXES[index], *row) for row in rows):
+            raise SafetyViolation(f"the build of {index} failed without invalid rows: {period}")
+
     def _held(self, index: str, key: bytes, period: Period) -> set[Any]:
+        return set(_unique_values(index, self._live_rows(key, period)))
+
+    def _live_rows(self, key: bytes, period: Period) -> list[tuple[bytes, bytes]]:
         def is_live(value: bytes) -> bool:
             headers = self._headers.get(value)  # none if it was replaced within one batch of entries
             return not headers or not all(header.expired(period.began_ms - CLOCK_SLACK_MS) for header in headers)
 
-        return {
-            *_unique_values(index, [(key, value) for value in self._values(key, period) if value and is_live(value)])
-        }
+        return [(key, value) for value in self._values(key, period) if value and is_live(value)]
 
 
 def _unique_values(index: str, rows: Sequence[tuple[bytes, bytes | None]]) -> list[Any]:
-    extracted = (extract(FIELDS[index], key, value) for key, value in rows if value)
-    return [values for values in extracted if values and None not in values]
+    entries = [entry for key, value in rows if value for entry in extract(INDEXES[index], key, value)]
+    return [values for values in complete(entries) if None not in values]

@@ -6,20 +6,19 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import lru_cache
-from typing import Any
 from unittest.mock import patch
 
 from flotta_consensus.api import LogEntry
 from flotta_sim.checkers import SafetyViolation
 from flotta_sim.clock import stream
 from flotta_storage.core.rows import RowHeader, header_of, value_of
-from flotta_storage.indexes import builder, index_cursor
+from flotta_storage.indexes import build_commands, builder, index_cursor
 from flotta_storage.indexes.catalog import IndexPhase, ShardIndex
 from flotta_storage.replicas.replica_table import Replica
-from index_oracle import encode, extract
+from index_oracle import Entry, complete, encode, extract
 
 from worlds.cluster.world import ClusterWorld
-from worlds.indexes.schema import FIELDS
+from worlds.indexes.schema import INDEXES, LOADED_KEYS
 
 
 @contextmanager
@@ -28,17 +27,18 @@ def small_steps(seed: int) -> Iterator[None]:
     rng = stream(seed, "indexes/steps")
     with (
         patch.multiple(builder, STEP_ROWS=rng.choice((2, 5)), PAUSE_MS=rng.choice((2, 30))),
+        patch.object(build_commands, "STEP_ENTRIES", rng.choice((2, build_commands.STEP_ENTRIES))),
         patch.object(index_cursor, "STEP_ROWS", rng.choice((3, index_cursor.STEP_ROWS))),
     ):
         yield
 
 
 @lru_cache(maxsize=4_096)
-def _indexed(name: str, key: bytes, row: bytes) -> tuple[Any, bytes]:
-    """The row's values, and its position."""
+def _indexed(name: str, key: bytes, row: bytes) -> dict[bytes, Entry]:
+    """The row's entries, by position."""
     header = header_of(row)
-    values = extract(FIELDS[name], key, value_of(row), header.create_ms, header.update_ms)
-    return values, (b"!" if values is None else encode(values)) + key
+    entries = extract(INDEXES[name], key, value_of(row), header.create_ms, header.update_ms)
+    return {(b"!" if values is None else encode(values)) + key: values for values in entries}
 
 
 class ReplicaChecks:
@@ -63,26 +63,30 @@ class ReplicaChecks:
         stored = {key for key, _ in view.scan(b"i", b"j")}
         for index in replica.indexes().indexes:
             prefix = b"i" + index.spec.id.to_bytes(8)
-            expected = {prefix + _indexed(index.spec.name, key, row)[1] for key, row in rows.items()}
+            expected = {prefix + position for row in rows.items() for position in _indexed(index.spec.name, *row)}
             if index.phase is not IndexPhase.FILLING and (missing := expected - stored):
                 raise _violation(replica, f"{index.spec.name} lacks the entries {sorted(missing)}")
             stored -= expected
-            self._check_unique(replica, index, rows)
+            self._check_verified(replica, index, rows)
             self._cluster.world.transcript.count("indexes_recomputed")
         if stored:
             raise _violation(replica, f"entries without a row or an index: {sorted(stored)}")
 
-    def _check_unique(self, replica: Replica, index: ShardIndex, rows: dict[bytes, bytes]) -> None:
-        """Loads and merges start another verification, but here they bring no duplicates."""
+    def _check_verified(self, replica: Replica, index: ShardIndex, rows: dict[bytes, bytes]) -> None:
+        """Loads and merges start another verification, but here they bring no duplicates. Loaded rows may be invalid."""
         name, applied = (replica.group, index.spec.id), replica.machine.applied_index()
-        if index.spec.unique and index.phase is IndexPhase.READY:
+        if index.spec.checks_writes and index.phase is IndexPhase.READY:
             self._verified_at.setdefault(name, applied)
         if applied < self._verified_at.get(name, applied + 1):
             return
         state, now_ms = replica.state(), replica.machine.group_time_ms()
         live = [(key, row) for key, row in rows.items() if state.owns(key) and not header_of(row).expired(now_ms)]
-        for values, count in Counter(_indexed(index.spec.name, *row)[0] for row in live).items():
-            if count > 1 and values is not None and None not in values:
+        entries = {key: list(_indexed(index.spec.name, key, row).values()) for key, row in live}
+        invalid = [key for key in entries if None in entries[key] and key not in LOADED_KEYS]
+        if invalid and not INDEXES[index.spec.name].is_first_extraction:
+            raise _violation(replica, f"the strict index {index.spec.name} has the invalid rows {invalid}")
+        for values, count in Counter(values for own in entries.values() for values in complete(own)).items():
+            if index.spec.unique and count > 1 and None not in values:
                 raise _violation(replica, f"{count} live rows share {values} in the unique index {index.spec.name}")
 
 

@@ -2,8 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+from unittest.mock import patch
+
 from flotta import IndexField
-from index_oracle import DAY, NAME, OWNER, PAID, RANK, SCORE, SEEN
+from flotta_cluster.indexes.definitions import FIRST_EXTRACTION, SECOND_EXTRACTION
+from flotta_coordinator.api import indexes_service
+from index_oracle import CITY, DAY, LOCAL, NAME, OWNER, PAID, PRICE, RANK, SCORE, SEEN, TAGS, IndexRules
 
 SINGLE, TAGGED = "default", "tagged"
 KEYS = {
@@ -14,16 +21,42 @@ KEYS = {
 LOADED_KEYS = (b"{w}0", b"{x}0", b"{y}0", b"{z}0")
 TWIN_KEYS = (b"{t}0", b"{t}1")
 CODE, TAG = IndexField("code", "str"), IndexField("$tag")
-FIELDS = {
-    "code": (CODE,),
-    "tag-code": (TAG, CODE),
-    "name": (NAME,),
-    "name-rank": (NAME, RANK),
-    "seen": (SEEN, SCORE),
-    "wide": (PAID, DAY, OWNER, SCORE),
-    "recent": (PAID, IndexField("$created")),
-    "tag-updated": (TAG, IndexField("$updated")),
+STRICT = "strict"
+INDEXES = {
+    "code": IndexRules((CODE,)),
+    "tag-code": IndexRules((TAG, CODE)),
+    "first-code": IndexRules((CODE,), is_first_extraction=True),
+    "first-tag-code": IndexRules((TAG, CODE), is_first_extraction=True),
+    "first-name-rank": IndexRules((NAME, RANK), is_first_extraction=True),
+    "first-seen": IndexRules((SEEN, SCORE), is_first_extraction=True),
+    "name": IndexRules((NAME,)),
+    "name-rank": IndexRules((NAME, RANK)),
+    "seen": IndexRules((SEEN, SCORE)),
+    "wide": IndexRules((PAID, DAY, OWNER, SCORE)),
+    "recent": IndexRules((PAID, IndexField("$created"))),
+    "tag-updated": IndexRules((TAG, IndexField("$updated"))),
+    "city-price": IndexRules((CITY, PRICE, LOCAL)),
+    "tags": IndexRules((TAGS, RANK)),
+    "paid-tags": IndexRules((PAID, TAGS)),
+    STRICT: IndexRules((RANK,)),
 }
-UNIQUE = {SINGLE: "code", TAGGED: "tag-code"}
-ORDERED = {SINGLE: ("name", "name-rank", "seen", "wide", "recent")}
+UNIQUE = {SINGLE: ("code", "first-code"), TAGGED: ("tag-code", "first-tag-code")}
+"""A run uses one for each table."""
+ORDERED = {
+    SINGLE: (
+        *("first-name-rank", "first-seen", "name", "name-rank", "seen", "wide", "recent", "city-price"),
+        *("tags", "paid-tags", STRICT) * 2,
+    )
+}
 ORDERED[TAGGED] = (*ORDERED[SINGLE], "tag-updated")
+
+
+@contextmanager
+def extraction_by_name() -> Iterator[None]:
+    """Some indexes get the first extraction, as if they had been created before an upgrade."""
+
+    def extraction_for(member: Any, definition: Any) -> int:
+        return FIRST_EXTRACTION if INDEXES[definition.name].is_first_extraction else SECOND_EXTRACTION
+
+    with patch.object(indexes_service, "_extraction_for", extraction_for):
+        yield

@@ -11,7 +11,8 @@ _DEMANDED = (
     "states_compared", "puts", "deletes", "touches", "transactions", "calls", "clears", "loads", "duplicates_rejected",
     "invalid_rows_rejected", "pages", "snapshot_pages", "counts", "rows_read", "invalid_rows_listed",
     "scans_across_resharding", "children_compared", "merges", "move_ordered", "crashes", "partitions",
-    "snapshots_installed", "queries_without_python", "queries_over_open_parts",
+    "snapshots_installed", "queries_without_python", "queries_over_open_parts", "strict_builds",
+    "first_extraction_builds", "builds_failed_on_invalid_rows", "rows_repeated_by_lists",
 )  # fmt: skip
 
 SIMULATOR = Simulator(

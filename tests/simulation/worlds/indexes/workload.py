@@ -19,11 +19,11 @@ from flotta_runtime.saved_rows import SavedRow, encode_row
 from flotta_sim.clock import US_PER_MS, stream
 from flotta_sim.rpc import TOKEN, SimChannel
 from flotta_storage.core.rows import RowHeader
-from index_oracle import BROKEN_VALUES, IndexQuery, draw_document, draw_query, extract
+from index_oracle import BROKEN_VALUES, IndexQuery, complete, draw_document, draw_query, extract
 
 from worlds.cluster.world import ClusterWorld
 from worlds.indexes.history import CLOCK_SLACK_MS, Period, ReadPage, TableHistory
-from worlds.indexes.schema import FIELDS, KEYS, LOADED_KEYS, SINGLE, TAGGED, TWIN_KEYS, UNIQUE
+from worlds.indexes.schema import INDEXES, KEYS, LOADED_KEYS, SINGLE, STRICT, TAGGED, TWIN_KEYS, UNIQUE
 from worlds.sdk.process import ClientProcess
 
 FAULTS = (flotta.UnavailableError, flotta.OutcomeUnknownError, flotta.RateLimitedError)
@@ -41,6 +41,8 @@ class IndexWorkload:
         self._cluster, self._process = cluster, process
         self._transcript = cluster.world.transcript
         self._rng = rng = stream(cluster.world.seed, "indexes/workload")
+        self.unique = {table: rng.choice(names) for table, names in UNIQUE.items()}
+        self.once_strict: set[str] = set()  # tables on which the strict index was created
         self._serials = count(1)
         self._recent = {table: deque[tuple[bytes, bytes]](maxlen=8) for table in KEYS}
         self._codes: dict[bytes, str | None] = {}  # of each key's last acknowledged write
@@ -94,19 +96,23 @@ class IndexWorkload:
         self._transcript.count(kind)
         for write in writes:
             write.ended_ms = self.now_ms()
-            self._codes |= {key: (_code(value) or (None,))[0] for key, value in write.rows.items()}
+            self._codes |= {key: _code(value) for key, value in write.rows.items()}
         return True
 
     def _check_error(self, error: Exception, rows: Rows, period: Period) -> None:
         if isinstance(error, flotta.DuplicateError):
-            (table,) = (table for table in rows if UNIQUE[table] == error.index)
+            (table,) = (table for table in rows if self.unique[table] == error.index)
             self.checks.append(partial(self.histories[table].check_duplicate, error.index, rows[table], period))
             self._transcript.count("duplicates_rejected")
         elif isinstance(error, flotta.InvalidArgumentError):
             # A touch has no rows here, and is rejected if the stored row is invalid.
-            if rows and all(_code(value) for some in rows.values() for value in some.values()):
+            if rows and not any(self._may_refuse(table, *row) for table, some in rows.items() for row in some.items()):
                 raise error
             self._transcript.count("invalid_rows_rejected")
+
+    def _may_refuse(self, table: str, key: bytes, value: bytes | None) -> bool:
+        names = [self.unique[table], STRICT] if table in self.once_strict else [self.unique[table]]
+        return value is not None and any(None in extract(INDEXES[name], key, value) for name in names)
 
     async def write(self, client: AsyncClient) -> None:
         await self._rng.choice(self._writes)(client, self._rng.choice((SINGLE, TAGGED, TAGGED)))
@@ -194,14 +200,16 @@ class IndexWorkload:
             return
         name = rng.choice(self.indexes[table])
         times_ms = (int(began_ms) - rng.randrange(2_000) for _ in count())
-        rows = [extract(FIELDS[name], *row, next(times_ms), next(times_ms)) for row in self._recent[table]]
-        query = draw_query(rng, [*filter(None, rows)]) if any(rows) and rng.random() < 0.9 else IndexQuery(invalid=True)
+        extracted = (extract(INDEXES[name], *row, next(times_ms), next(times_ms)) for row in self._recent[table])
+        samples = [values for entries in extracted for values in complete(entries)]
+        query = draw_query(rng, samples) if samples and rng.random() < 0.9 else IndexQuery(invalid=True)
         try:
             if rng.random() < 0.1:
                 async with client.table(table).snapshot() as view:
                     await self.scan(table, view.index(name), query, Period(began_ms, self.now_ms()))
             elif rng.random() < 0.2 and not query.invalid:
-                total = await client.table(table).index(name).count(*query.values, start=query.start, end=query.end)
+                values, bounds = query.arguments(INDEXES[name].fields)
+                total = await client.table(table).index(name).count(*values, **bounds)
                 period = Period(began_ms, self.now_ms())
                 self.checks.append(partial(self.histories[table].check_count, name, query, period, total))
                 self._transcript.count("counts")
@@ -214,7 +222,8 @@ class IndexWorkload:
     async def scan(self, table: str, index: Any, query: IndexQuery, snapshot: Period | None = None) -> None:
         """`snapshot`: when the snapshot that `index` reads was taken."""
         size, began_ms, pages = self._rng.choice((2, 4, 50, 50)), self.now_ms(), list[ReadPage]()
-        scan = partial(index.scan, *query.values, start=query.start, end=query.end, reverse=query.reverse)
+        values, bounds = query.arguments(INDEXES[index.name].fields)
+        scan = partial(index.scan, *values, **bounds, reverse=query.reverse)
         shard_counts = set()
         async for page in (index.invalid if query.invalid else scan)(page_size=size).pages():
             if not pages:  # the list grows, so a scan that fails later is checked too
@@ -224,11 +233,13 @@ class IndexWorkload:
             self._transcript.note("indexes", f"page of {table}/{index.name} since {began_ms:.1f}: {keys}")
             self._transcript.count("snapshot_pages" if snapshot else "pages")
             self._transcript.count("invalid_rows_listed" if query.invalid else "rows_read", len(keys))
+            self._transcript.count("rows_repeated_by_lists", len(keys) - len(set(keys)))
             shard_counts.add(len(page.revisions))
             await asyncio.sleep(self._rng.choice((0, 0, 0.1)) if page.token else 0)
             began_ms = self.now_ms()
         self._transcript.count("scans_across_resharding", len(shard_counts) > 1)
 
 
-def _code(value: bytes | None) -> tuple[Any, ...] | None:
-    return extract(FIELDS["code"], b"", value or b"{}")
+def _code(value: bytes | None) -> str | None:
+    (entry,) = extract(INDEXES["code"], b"", value or b"{}")
+    return None if entry is None else entry[0]

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any
 
 from calm_cluster import small
-from flotta import AsyncClient, DuplicateError
+from flotta import AsyncClient, DuplicateError, InvalidArgumentError
 from flotta_cluster.errors import ServiceError
 from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
@@ -36,7 +36,7 @@ from worlds.cluster.storage import StorageProcess
 from worlds.cluster.world import ClusterWorld
 from worlds.indexes.history import Period
 from worlds.indexes.replicas import ReplicaChecks, small_steps
-from worlds.indexes.schema import FIELDS, KEYS, ORDERED, SINGLE, TAGGED, TWIN_KEYS, UNIQUE
+from worlds.indexes.schema import INDEXES, KEYS, ORDERED, SINGLE, STRICT, TAGGED, TWIN_KEYS, extraction_by_name
 from worlds.indexes.workload import FAULTS, REFUSALS, IndexWorkload
 from worlds.sdk.front import Front, FrontProfile
 from worlds.sdk.process import ClientProcess, simulated_sdk
@@ -156,7 +156,7 @@ class IndexWorld:
         """Creates and drops the table's indexes, and reshards it in between."""
         rng, existing = self._rng, self._workload.indexes[table]
         while not self._is_over:
-            name = rng.choice((UNIQUE[table], rng.choice(ORDERED[table])))
+            name = rng.choice((self._workload.unique[table], rng.choice(ORDERED[table])))
             if name not in existing:
                 await self._create(table, name)
             elif rng.random() < 0.5:
@@ -168,23 +168,30 @@ class IndexWorld:
             await asyncio.sleep(rng.random())
 
     async def _create(self, table: str, name: str) -> None:
-        workload, unique = self._workload, name == UNIQUE[table]
+        workload = self._workload
+        unique = name == workload.unique[table]
         began_ms = workload.now_ms()
         if unique and self._rng.random() < (0.6 if self._is_directed else 0.2):
             await self._leave_duplicates_prepared(table)
         workload.indexes[table].append(name)
-        create = partial(self._clients[1].table(table).create_index, name, list(FIELDS[name]), unique=unique)
+        if name == STRICT:
+            workload.once_strict.add(table)
+        create = partial(self._clients[1].table(table).create_index, name, list(INDEXES[name].fields))
         try:
-            await self._retry(partial(create, exist_ok=True))
-        except DuplicateError:
-            period = Period(began_ms, workload.now_ms())
-            workload.checks.append(partial(workload.histories[table].check_failed_build, name, period))
-            self._transcript.count("builds_failed")
+            await self._retry(partial(create, unique=unique, strict=name == STRICT, exist_ok=True))
+        except (DuplicateError, InvalidArgumentError) as error:
+            history = workload.histories[table]
+            has_duplicates = isinstance(error, DuplicateError)
+            check = history.check_failed_build if has_duplicates else history.check_invalid_build
+            workload.checks.append(partial(check, name, Period(began_ms, workload.now_ms())))
+            self._transcript.count("builds_failed" if has_duplicates else "builds_failed_on_invalid_rows")
             await self._drop(table, name)
             await self._reset_rows(table)
             return
         self._transcript.note("indexes", f"{table}/{name} is ready")
         self._transcript.count("unique_builds" if unique else "builds")
+        self._transcript.count("strict_builds", name == STRICT)
+        self._transcript.count("first_extraction_builds", INDEXES[name].is_first_extraction)
         if unique:
             workload.contested.add(table)
         if self._is_directed:
@@ -239,7 +246,7 @@ class IndexWorld:
                 await self._workload.put(client, table, key, self._workload.value("once"))
 
     async def _drop(self, table: str, name: str) -> None:
-        if name == UNIQUE[table]:
+        if name == self._workload.unique[table]:
             self._workload.contested.discard(table)
         await self._retry(partial(self._clients[1].table(table).drop_index, name, missing_ok=True))
         self._workload.indexes[table].remove(name)
@@ -267,6 +274,6 @@ def _has_merged_rows(replica: Replica) -> bool:
 
 def run_indexes(seed: int, echo: Callable[[str], None] | None = None) -> RunResult:
     """Run one seed to its end, or to the step that broke something."""
-    with muted_logs(), few_rows_are_many(), slow_pruning(), small_steps(seed):
+    with muted_logs(), few_rows_are_many(), slow_pruning(), small_steps(seed), extraction_by_name():
         cluster = ClusterWorld(draw_profile(seed), echo)
         return cluster.run_to_result(IndexWorld(cluster).run)

@@ -1,0 +1,69 @@
+"""Which extraction an index gets while a cluster is upgraded, and what each does with the rows of queues."""
+
+from unittest import mock
+
+import flotta
+import pytest
+from flotta import AlreadyExistsError, IndexField, InvalidArgumentError, PreconditionFailedError
+from whole_cluster import running_in_thread
+
+NUMBER = [IndexField("n", int)]
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with running_in_thread(tmp_path_factory.mktemp("extractions"), nodes=1, backup_dir=None) as (loop, whole):
+        loop.run(whole.create(1, 1))
+        yield whole
+
+
+@pytest.fixture(scope="module")
+def client(cluster):
+    with flotta.Client(f"127.0.0.1:{cluster.gateway.port}", timeout_ms=20_000) as made:
+        yield made
+
+
+def half_upgraded(cluster):
+    return mock.patch.object(cluster.leader.member, "level", lambda: 23)
+
+
+def test_index_from_before_the_upgrade_keeps_the_first_extraction(cluster, client):
+    rows = client.table(client.create_table("upgraded").name)
+    with half_upgraded(cluster):
+        first = rows.create_index("first", NUMBER)
+        with pytest.raises(PreconditionFailedError, match="a release without strict indexes"):
+            rows.create_index("strict", NUMBER, strict=True)
+    second = rows.create_index("second", NUMBER)
+    rows.create_index("first", NUMBER, exist_ok=True)
+    with pytest.raises(AlreadyExistsError):
+        rows.create_index("first", NUMBER, strict=True, exist_ok=True)
+    rows.put("a", '{"n": 12.0}')
+    assert second.count(12) == 1
+    with pytest.warns(UserWarning, match="invalid"):
+        assert first.count(12) == 0
+
+
+@pytest.mark.parametrize("shards", [1, 3])
+def test_neither_extraction_shows_the_rows_of_queues(cluster, client, shards):
+    name = client.create_table(f"shop{shards}", shards=shards, tags=True).name
+    rows = client.table(name, dict)
+    with half_upgraded(cluster):
+        rows.create_index("first", NUMBER)
+    rows.create_index("second", NUMBER, strict=True)
+    queue = client.queue("jobs", dict, table=name)
+    queue.put_many([{"n": 1}] * 300)
+    rows.put("{a}1", {"n": 1})
+    for index in map(rows.index, ("first", "second")):
+        assert [entry.key for entry in index.scan(1, page_size=2)] == [b"{a}1"]
+        assert (index.count(), list(index.invalid()), index.info().invalid_rows) == (1, [], 0)
+        with rows.snapshot() as view:
+            assert view.index(index.name).count() == 1
+    with queue.consume() as consumer:
+        assert consumer.ack(consumer.take(10)) == []
+
+
+def test_unique_index_refuses_jobs(client):
+    name = client.create_table("members", tags=True).name
+    client.table(name).create_index("n", NUMBER, unique=True)
+    with pytest.raises(InvalidArgumentError, match="the unique index 'n' cannot hold queues"):
+        client.queue("jobs", dict, table=name).put({"n": 1})
