@@ -51,11 +51,11 @@ async def test_restore_keeps_each_extraction_and_omits_a_build_that_may_fail(tmp
         with mock.patch.object(cluster.leader.member, "level", lambda: 23):
             await users.create_index("first", [IndexField("n", int)])
         await users.create_index("second", [IndexField("n", int)], strict=True)
-        await users.put_many({"a": {"n": 3}, "b": {"n": 3}})
+        await users.put_many({"a": {"n": 3}, "b": {"n": 3}, "c": {"n": 3.0}})
         with mock.patch.object(IndexReports, "finished_builds", return_value=()):
             await users.create_index("failing", [IndexField("n", int)], unique=True, wait=False)
             await archived(cluster)
-            await users.put("c", {"n": 3.0})
+            await users.put("e", {"n": 4})
             until = named(await newest_change_ms(cluster, "users") + 1)
             await done(cluster, "/admin/backups", directory="saved", tables=["users"])
             await archived(cluster)

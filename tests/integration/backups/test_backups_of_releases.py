@@ -41,3 +41,21 @@ async def test_backups_of_earlier_releases_are_restored(tmp_path):
                 await flotta(cluster, "credential", "grant", "anonymous", "read", "--table", name)
             rows = {entry.key: entry.value async for entry in cluster.client.table(name).scan()}
             assert rows == {b"k%d" % n: b"v%d" % n for n in range(1, keys + 1)}
+
+
+@pytest.mark.filterwarnings("ignore:.*invalid row")
+async def test_indexes_of_an_earlier_release_give_the_same_results(tmp_path):
+    """Both tables have a whole number written as a float, which that release calls invalid. `trips` also has a job."""
+    shutil.copytree(STORED, tmp_path / "b")
+    async with running(tmp_path / "c", nodes=1, backup_dir=tmp_path / "b") as cluster:
+        await until(cluster.takes_a_restore)
+        await cluster.create(1, 1)
+        await flotta(cluster, "restore", "indexes-c5e9f94c", "--wait")
+        for table, name, found, invalid in [
+            ("trips", "late", [b"{b}1", b"{a}1", b"{b}2"], [b"{a}2", b"{c}1"]),
+            ("users", "badge", [b"2"], [b"1"]),
+        ]:
+            index = cluster.client.table(table).index(name)
+            assert [entry.key async for entry in index.scan()] == found
+            assert [entry.key async for entry in index.invalid()] == invalid
+            assert not (await index.info()).error

@@ -73,7 +73,7 @@ class ReplicaChecks:
             raise _violation(replica, f"entries without a row or an index: {sorted(stored)}")
 
     def _check_verified(self, replica: Replica, index: ShardIndex, rows: dict[bytes, bytes]) -> None:
-        """Loads and merges start another verification, but here they bring no duplicates. Loaded rows may be invalid."""
+        """Loads and merges start another verification, but bring no duplicates here. Loaded rows may be invalid."""
         name, applied = (replica.group, index.spec.id), replica.machine.applied_index()
         if index.spec.checks_writes and index.phase is IndexPhase.READY:
             self._verified_at.setdefault(name, applied)
