@@ -164,7 +164,11 @@ class IndexEncoder:
         """`fields`: the path, type and default part of each `IndexField`. ValueError if they are not supported."""
     @staticmethod
     def second(
-        prefix: bytes, fields: Sequence[tuple[str, int, bytes]], is_unique: bool, list_at: int | None, skips_queues: bool
+        prefix: bytes,
+        fields: Sequence[tuple[str, int, bytes]],
+        is_unique: bool,
+        list_at: int | None,
+        skips_queues: bool,
     ) -> IndexEncoder:
         """An encoder with the second extraction. `list_at`: the place of the list field."""
     def entries(self, rows: Sequence[tuple[bytes, bytes | None]]) -> list[bytes]:

@@ -62,36 +62,11 @@ def targets(manifest: Manifest, spec: RestoreSpec) -> list[Target]:
     for name in chosen:
         if name not in there:
             raise NotFound(f"tables: the backup has no table {name!r:.100}; it has {name_some(list(there))}")
-        for option, value in there[name].options.items():
-            if type(value) is not _SAVED_TYPES.get(option):
-                text = f"tables: {name} has the option {option}, which this release does not know"
-                raise PreconditionFailed(f"{text}; upgrade it, or restore the other tables")
-        _check_permissions(there[name])
-        saved_indexes(there[name])
-    for name in spec.names:
-        if name not in chosen:
-            raise InvalidArgument(f"names: {name!r:.100} is not among the tables to restore")
-    named = [spec.names.get(name, name) for name in chosen]
-    for name in named:
-        if fault := any_table_name_fault(name):
-            raise InvalidArgument(f"names: a name {fault}")
-    for old, new in zip(chosen, named, strict=True):
-        if new == DEFAULT_TABLE and has_tags(there[old].table_id):
-            raise InvalidArgument(f"names: {old} has tags, so it cannot be restored as default, which has none")
-    if len(set(named)) != len(named):
-        raise InvalidArgument("names: two tables would get the same name")
-    sized = (
-        chosen[0]
-        if len(chosen) == 1
-        else next((old for old in chosen if spec.names.get(old, old) == DEFAULT_TABLE), "")
-    )
-    if spec.num_shards and not sized:
-        raise InvalidArgument("num_shards: it applies to default or to a single table; restore the tables one by one")
-    if spec.num_shards > 1 and is_of_namespace(spec.names.get(sized, sized)):
-        raise InvalidArgument(f"num_shards: {spec.num_shards} is too many, since a namespace has exactly 1 shard")
-    for index in saved_indexes(there[sized]) if spec.num_shards > 1 else ():
-        if index.unique and [field.path for field in index.fields[:1]] != [TAG]:
-            raise InvalidArgument(f"num_shards: the unique index {index.name} needs {sized} to have 1 shard")
+        _check_options(there[name])
+    named = _new_names([there[name] for name in chosen], spec)
+    sized = _table_to_resize(chosen, spec)
+    if spec.num_shards > 1:
+        _check_may_split(there[sized], spec)
     return [
         Target(
             saved=there[old],
@@ -101,6 +76,52 @@ def targets(manifest: Manifest, spec: RestoreSpec) -> list[Target]:
         )
         for old, new in zip(chosen, named, strict=True)
     ]
+
+
+def _check_options(table: SavedTable) -> None:
+    for option, value in table.options.items():
+        if type(value) is not _SAVED_TYPES.get(option):
+            text = f"tables: {table.name} has the option {option}, which this release does not know"
+            raise PreconditionFailed(f"{text}; upgrade it, or restore the other tables")
+    _check_permissions(table)
+    saved_indexes(table)
+
+
+def _new_names(tables: Sequence[SavedTable], spec: RestoreSpec) -> list[str]:
+    old_names = {table.name for table in tables}
+    for name in spec.names:
+        if name not in old_names:
+            raise InvalidArgument(f"names: {name!r:.100} is not among the tables to restore")
+    names = [spec.names.get(table.name, table.name) for table in tables]
+    for name in names:
+        if fault := any_table_name_fault(name):
+            raise InvalidArgument(f"names: a name {fault}")
+    for table, name in zip(tables, names, strict=True):
+        if name == DEFAULT_TABLE and has_tags(table.table_id):
+            raise InvalidArgument(f"names: {table.name} has tags, so it cannot be restored as default, which has none")
+    if len(set(names)) != len(names):
+        raise InvalidArgument("names: two tables would get the same name")
+    return names
+
+
+def _table_to_resize(chosen: Sequence[str], spec: RestoreSpec) -> str:
+    """The saved name of the table to which `num_shards` applies; empty if there is none."""
+    if len(chosen) == 1:
+        return chosen[0]
+    for name in chosen:
+        if spec.names.get(name, name) == DEFAULT_TABLE:
+            return name
+    if spec.num_shards:
+        raise InvalidArgument("num_shards: it applies to default or to a single table; restore the tables one by one")
+    return ""
+
+
+def _check_may_split(table: SavedTable, spec: RestoreSpec) -> None:
+    if is_of_namespace(spec.names.get(table.name, table.name)):
+        raise InvalidArgument(f"num_shards: {spec.num_shards} is too many, since a namespace has exactly 1 shard")
+    for index in saved_indexes(table):
+        if index.unique and [field.path for field in index.fields[:1]] != [TAG]:
+            raise InvalidArgument(f"num_shards: the unique index {index.name} needs {table.name} to have 1 shard")
 
 
 def saved_indexes(table: SavedTable) -> Sequence[IndexDefinition]:

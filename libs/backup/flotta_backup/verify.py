@@ -37,8 +37,9 @@ class StoredBackup:
             path = self._directory / saved.file_name
             size = path.stat().st_size if path.is_file() else 0
             yield _read(armada.read_rows(self._directory, saved), saved.file_name, None, size)
-        for shard in self._manifest.shards if self._armada is None else ():
-            yield _read(files.read_rows(self._directory, shard), shard.file, shard.rows, shard.file_bytes)
+        if self._armada is None:
+            for shard in self._manifest.shards:
+                yield _read(files.read_rows(self._directory, shard), shard.file, shard.rows, shard.file_bytes)
 
     def foreign_files(self) -> list[str]:
         """Files in the directory that do not belong to the backup."""

@@ -186,15 +186,8 @@ def decide(
         return final_answer(history, failure)
     if ended or remaining_ms < 2 * PAUSE_MS_MIN:
         return final_answer(history, failure)
-
-    if failure.code == KvCode.NOT_LEADER and failure.leader_hint and failure.leader_hint not in history.tried:
-        return Resend(history, to=failure.leader_hint)
-    is_leaderless = failure.code == KvCode.NOT_LEADER and history.pauses > 0
-    if failure.fate is Fate.NOT_SENT or is_leaderless or (failure.code == KvCode.UNAVAILABLE and not write):
-        # The order alternates, because a follower without a leader holds a read until its attempt times out.
-        for address in alternatives[::-1] if history.pauses % 2 else alternatives:
-            if address not in history.tried:
-                return Resend(history, to=address, refresh=failure.fate is Fate.NOT_SENT)
+    if resend := _resend_at_once(history, failure, alternatives, write=write):
+        return resend
     delay_ms = min(pause_ms(history.pauses, jitter), int(remaining_ms / 2))
     return Resend(
         replace(history, pauses=history.pauses + 1, tried=()),
@@ -202,6 +195,22 @@ def decide(
         hint=failure.new_node_hint or failure.leader_hint,
         refresh=True,
     )
+
+
+def _resend_at_once(
+    history: AttemptHistory, failure: Failure, alternatives: Sequence[str], *, write: bool
+) -> Resend | None:
+    """To a replica that has not been tried since the last backoff; None if that would not help."""
+    if failure.code == KvCode.NOT_LEADER and failure.leader_hint and failure.leader_hint not in history.tried:
+        return Resend(history, to=failure.leader_hint)
+    is_leaderless = failure.code == KvCode.NOT_LEADER and history.pauses > 0
+    if failure.fate is Fate.NOT_SENT or is_leaderless or (failure.code == KvCode.UNAVAILABLE and not write):
+        # The order alternates, because a follower without a leader holds a read until its attempt times out.
+        in_order = alternatives[::-1] if history.pauses % 2 else alternatives
+        for address in in_order:
+            if address not in history.tried:
+                return Resend(history, to=address, refresh=failure.fate is Fate.NOT_SENT)
+    return None
 
 
 def _wait_out(history: AttemptHistory, overload: Failure, remaining_ms: float, jitter: float) -> Resend | FinalAnswer:

@@ -97,11 +97,12 @@ def resident_bytes() -> float:
 def lower_thread_priority(name: str, extra_nice: int) -> None:
     """Raise the nice value of the threads with this name above the process's. Only Linux has one for each thread."""
     nice = min(os.getpriority(os.PRIO_PROCESS, 0) + extra_nice, 19)
-    for thread in Path("/proc/self/task").glob("*") if IS_LINUX else ():
-        with suppress(OSError):  # the thread has just exited, or the change is not allowed
-            thread_id = int(thread.name)
-            if (thread / "comm").read_text().strip() == name and os.getpriority(os.PRIO_PROCESS, thread_id) < nice:
-                os.setpriority(os.PRIO_PROCESS, thread_id, nice)
+    if IS_LINUX:
+        for thread in Path("/proc/self/task").glob("*"):
+            with suppress(OSError):  # the thread has just exited, or the change is not allowed
+                thread_id = int(thread.name)
+                if (thread / "comm").read_text().strip() == name and os.getpriority(os.PRIO_PROCESS, thread_id) < nice:
+                    os.setpriority(os.PRIO_PROCESS, thread_id, nice)
 
 
 def page_cleared_on_fork() -> mmap.mmap:

@@ -40,8 +40,9 @@ class ClusterMetrics(Collector):
             "Storage nodes by status. Only the coordinator leader reports this.",
             labels=("status",),
         )
-        for status, number in counts.nodes.items() if counts else ():
-            nodes.add_metric((status,), number)
+        if counts:
+            for status, number in counts.nodes.items():
+                nodes.add_metric((status,), number)
         yield nodes
         for name, text, count in (
             ("flotta_coordinator_shards", "Shards of all tables.", counts and counts.shards),

@@ -20,7 +20,8 @@ def is_taken(host: str, port: int) -> bool:
     try:
         # macOS lets a socket share the port of one that listens on all addresses, as AirPlay does. Clients of
         # `localhost` would then reach either program.
-        for address in (host,) if system.IS_LINUX else (host, ""):
+        addresses = (host,) if system.IS_LINUX else (host, "")
+        for address in addresses:
             with socket.socket(family) as probe:
                 probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 probe.bind((address, port))

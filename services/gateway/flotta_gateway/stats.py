@@ -28,6 +28,8 @@ GETS: Final = frozenset(("Get", "GetKey", "Range"))
 PUTS: Final = frozenset(("Put", "PutKey"))
 """Names of the methods of all faces."""
 
+_KIND_NAMES: dict[int, str] = {GET: "gets", PUT: "puts"}
+
 
 class GatewayStats:
     def __init__(self, telemetry: Telemetry, calls: CallMetrics) -> None:
@@ -40,7 +42,7 @@ class GatewayStats:
         """Rates per second, and times in milliseconds."""
         totals = dict.fromkeys(self._rates, 0)
         for (kind, code), count in self._telemetry.answers().items():
-            totals["gets" if kind == GET else "puts" if kind == PUT else "others"] += count
+            totals[_KIND_NAMES.get(kind, "others")] += count
             if code in FAILED:
                 totals["failed"] += count
             elif code in REFUSED:

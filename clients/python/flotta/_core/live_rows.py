@@ -65,7 +65,10 @@ class LiveRows(Mapping[Key, V]):
         name, rows = data("key", key), self._current()
         with self._writing:  # a change first deletes ranges, and then writes some of their keys again
             value: Any = rows.get(name)
-        return default if value is None else value if self._values is None else self._values.decode(name, value)
+        if value is None:
+            return default
+        decoded: V = value if self._values is None else self._values.decode(name, value)
+        return decoded
 
     def __contains__(self, key: object) -> bool:
         rows = self._current()

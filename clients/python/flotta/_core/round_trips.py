@@ -8,7 +8,7 @@ from __future__ import annotations
 import marshal
 import sys
 from collections import deque
-from collections.abc import Iterable, Mapping, Set
+from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import fields, is_dataclass
 from datetime import date, datetime, time
 from enum import Enum
@@ -35,7 +35,6 @@ def class_of(value: Any) -> Any:
 def first_change(before: Any, after: Any, name: str = "the value") -> str:
     """The name of a field that differs; empty if none does."""
     kind: type = type(before)
-    pairs: Iterable[tuple[Any, Any]]
     if (names := _field_names(kind)) is not None:
         if kind is not type(after) and class_of(before) is not class_of(after):
             return "its class"
@@ -58,25 +57,39 @@ def first_change(before: Any, after: Any, name: str = "the value") -> str:
     if isinstance(before, Enum) and isinstance(after, Enum):
         return f"{name} (an enum in a union)"
     if isinstance(before, list | tuple | deque) and isinstance(after, list | tuple | deque):
-        if len(before) != len(after) or getattr(before, "maxlen", None) != getattr(after, "maxlen", None):
-            return name
-        if hasattr(before, "_fields") and hasattr(after, "_fields") and kind is not type(after):
-            return "its class"
-        pairs = zip(before, after, strict=True)
-    elif any(isinstance(before, base) and isinstance(after, base) for base in (Mapping, Set)):
+        return _first_change_in_sequence(before, after, name)
+    pairs = _parts_to_compare(before, after)
+    return name if pairs is None else _first_change_among(pairs, name)
+
+
+def _first_change_in_sequence(before: Sequence[Any], after: Sequence[Any], name: str) -> str:
+    if len(before) != len(after) or getattr(before, "maxlen", None) != getattr(after, "maxlen", None):
+        return name
+    if hasattr(before, "_fields") and hasattr(after, "_fields") and type(before) is not type(after):
+        return "its class"
+    return _first_change_among(zip(before, after, strict=True), name)
+
+
+def _parts_to_compare(before: Any, after: Any) -> list[tuple[Any, Any]] | None:
+    """The pairs that must still be equal in a mapping, set, secret or scalar; None if the values already differ."""
+    if any(isinstance(before, base) and isinstance(after, base) for base in (Mapping, Set)):
         keys = {key: key for key in after}  # they are data, which messages do not show
         if len(before) != len(keys) or not all(key in keys for key in before):
-            return name
+            return None
         pairs = [(key, keys[key]) for key in before if type(key) is not str]
-        pairs += [(before[key], after[key]) for key in before] if isinstance(before, Mapping) else []
-    elif hasattr(before, "get_secret_value") and hasattr(after, "get_secret_value"):
-        pairs = [(before.get_secret_value(), after.get_secret_value())]
-    elif not _is_same_scalar(before, after):
-        return name
-    elif _is_standard(type(after)) or _is_standard(kind):
-        return ""
-    else:
-        pairs = [(kind, type(after)), (_state(before), _state(after))]
+        if isinstance(before, Mapping):
+            pairs += [(before[key], after[key]) for key in before]
+        return pairs
+    if hasattr(before, "get_secret_value") and hasattr(after, "get_secret_value"):
+        return [(before.get_secret_value(), after.get_secret_value())]
+    if not _is_same_scalar(before, after):
+        return None
+    if _is_standard(type(after)) or _is_standard(type(before)):
+        return []
+    return [(type(before), type(after)), (_state(before), _state(after))]
+
+
+def _first_change_among(pairs: Iterable[tuple[Any, Any]], name: str) -> str:
     for old, new in pairs:
         if change := first_change(old, new, name):
             return change

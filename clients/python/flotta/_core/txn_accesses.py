@@ -28,14 +28,16 @@ class TableAccesses:
     def txn(self, *, write: bool) -> pb.Txn:
         txn = pb.Txn()
         steps, compares = txn.success, txn.compares
-        for step in self.written.values() if write else ():
-            steps.add().CopyFrom(step)
+        if write:
+            for step in self.written.values():
+                steps.add().CopyFrom(step)
         for key, entry in self.read.items():
             compare = compares.add()
             compare.key, compare.target, compare.version = key, _VERSION, entry.version if entry is not None else 0
-        for key in self.absent if write else ():
-            if self.read.get(key, True) is not None:  # another task has put it during the commit
-                compares.add(key=key, target=_VERSION)
+        if write:
+            for key in self.absent:
+                if self.read.get(key, True) is not None:  # another task has put it during the commit
+                    compares.add(key=key, target=_VERSION)
         if write and self.guards:
             compares.extend(self.guards.values())
         compares.extend(self.ranges)

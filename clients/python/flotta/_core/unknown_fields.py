@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Set
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping, Set
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any
@@ -19,6 +19,7 @@ from flotta._core.round_trips import class_of
 
 _Shape = tuple[frozenset[str], frozenset[str]]  # a TypedDict's required keys, and all its keys
 _Leaves = dict[tuple[str | int, ...], Any]
+_Row = tuple[tuple[Any, Any], ...]  # the paths and values of an item's leaves, in order
 _CONTAINERS = (dict, list)
 # A number that a float would alter stays text, as bytes.
 _parse = json.JSONDecoder(parse_float=lambda text: float(text) if repr(float(text)) == text else text.encode()).decode
@@ -129,27 +130,47 @@ class UnknownFields:
         if not new or not gone:
             return {}
         old = {index: _leaves(node.known) for index, node in nodes.items()}
-        rows, new_rows = ({index: tuple(item.items()) for index, item in side.items()} for side in (old, new))
-        equal = _pair(((index, rows[index]) for index in gone), new_rows.items())
-        gone, changed = sorted({*gone} - {*equal.values()}), [index for index in new if index not in equal]
-        width, distinct = 1, len(set(rows.values()))
-        while len({row[:width] for row in rows.values()}) < distinct:
-            width += 1
-        pairs = _pair(((at, rows[at][:width]) for at in gone), ((at, new_rows[at][:width]) for at in changed))
-
-        # The update may have changed the leading fields themselves. Then other fields point to another item.
-        repeated = {path for (path, _), count in _count(old.values()).items() if count > 1}
-        owners = {leaf: index for index in gone for leaf in rows[index] if leaf[0] not in repeated}
-        unpaired = {*gone} - {*pairs.values()}
-        for index in changed:
-            votes = Counter(owners[leaf] for leaf in new_rows[index] if leaf in owners)
-            if index in unpaired and len(new[index].items() - rows[index]) <= 1:
-                votes[index] += 1
-            source = pairs.get(index, -1)
-            candidates = {at for at in votes if votes[at] >= votes[source]}
-            if source != index and candidates - {source} and any(nodes[at].has_unknown() for at in candidates):
-                raise TypeError(_AMBIGUOUS)
+        old_rows = {index: tuple(leaves.items()) for index, leaves in old.items()}
+        new_rows = {index: tuple(leaves.items()) for index, leaves in new.items()}
+        equal = _pair(((index, old_rows[index]) for index in gone), new_rows.items())
+        gone = sorted(set(gone) - set(equal.values()))
+        changed = {index: row for index, row in new_rows.items() if index not in equal}
+        width = _identifying_width(old_rows.values())
+        old_heads = [(index, old_rows[index][:width]) for index in gone]
+        pairs = _pair(old_heads, [(index, row[:width]) for index, row in changed.items()])
+        _refuse_ambiguous_pairs(nodes, old, gone, changed, pairs)
         return {index: nodes[source] for index, source in (equal | pairs).items()}
+
+
+def _identifying_width(rows: Collection[_Row]) -> int:
+    """How many leading fields distinguish the items."""
+    distinct = len(set(rows))
+    width = 1
+    while len({row[:width] for row in rows}) < distinct:
+        width += 1
+    return width
+
+
+def _refuse_ambiguous_pairs(
+    nodes: dict[int, _ValueNode],
+    old: dict[int, _Leaves],
+    gone: list[int],
+    changed: dict[int, _Row],
+    pairs: dict[int, int],
+) -> None:
+    """The update may have changed the leading fields themselves. Then other fields point to another item."""
+    repeated = {path for (path, _), count in _count(old.values()).items() if count > 1}
+    owners = {leaf: index for index in gone for leaf in old[index].items() if leaf[0] not in repeated}
+    unpaired = set(gone) - set(pairs.values())
+    for index, row in changed.items():
+        votes = Counter(owners[leaf] for leaf in row if leaf in owners)
+        if index in unpaired and len(set(row) - old[index].items()) <= 1:
+            votes[index] += 1
+        source = pairs.get(index)
+        source_votes = 0 if source is None else votes[source]
+        candidates = {at for at in votes if votes[at] >= source_votes}
+        if source != index and candidates - {source} and any(nodes[at].has_unknown() for at in candidates):
+            raise TypeError(_AMBIGUOUS)
 
 
 def typed_dicts_in(schema: Any) -> Iterator[_Shape]:
@@ -159,8 +180,10 @@ def typed_dicts_in(schema: Any) -> Iterator[_Shape]:
             fields = schema["fields"]
             yield frozenset(name for name in fields if fields[name].get("required")), frozenset(fields)
         schema = [part for name, part in schema.items() if name not in ("default", "metadata")]  # these hold user data
-    if isinstance(schema, dict | list | tuple):
-        for part in schema.values() if isinstance(schema, dict) else schema:
+    if isinstance(schema, dict):
+        schema = list(schema.values())
+    if isinstance(schema, list | tuple):
+        for part in schema:
             yield from typed_dicts_in(part)
 
 
@@ -170,7 +193,9 @@ def _extends(stored: Any, known: Any) -> bool:
 
 def _children(tree: Any, value: Any) -> dict[Any, Any]:
     """The Python object for each object or array within `tree`, which is the JSON of `value`."""
-    members = tree.items() if type(tree) is dict else enumerate(tree) if type(tree) is list else ()
+    if type(tree) not in _CONTAINERS:
+        return {}
+    members = tree.items() if type(tree) is dict else enumerate(tree)
     if not (names := [name for name, member in members if type(member) in _CONTAINERS]):
         return {}
     if getattr(type(value), "__pydantic_root_model__", False):
@@ -189,7 +214,9 @@ def _children(tree: Any, value: Any) -> dict[Any, Any]:
 
 def _may_be(tree: Any, item: Any) -> bool:
     """False if `tree` is the JSON of another item, as when a serializer sorts a list."""
-    for name in tree if type(tree) is dict else ():
+    if type(tree) is not dict:
+        return True
+    for name in tree:
         part = item.get(name) if type(item) is dict else getattr(item, name, None)
         if type(part) is type(tree[name]) and type(part) in (str, int) and part != tree[name]:
             return False
@@ -215,7 +242,8 @@ def _leaves(tree: Any, path: tuple[str | int, ...] = ()) -> _Leaves:
     if type(tree) not in _CONTAINERS:
         return {path: tree}
     leaves: _Leaves = {}
-    for name, member in tree.items() if type(tree) is dict else enumerate(tree):
+    members = tree.items() if type(tree) is dict else enumerate(tree)
+    for name, member in members:
         leaves |= _leaves(member, (*path, name))
     return leaves
 

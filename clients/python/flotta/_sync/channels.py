@@ -111,10 +111,11 @@ class Channels:
     def must_leave(self, address: str) -> bool:
         """Whether the server has announced that it stops soon. True once, so that a single call fails over."""
         pool = self._pools.get((address, SHORT))
-        for connection in pool.connections if pool is not None else ():
-            if connection.core.is_leaving and not connection.core.was_left:
-                connection.core.was_left = True
-                return True
+        if pool is not None:
+            for connection in pool.connections:
+                if connection.core.is_leaving and not connection.core.was_left:
+                    connection.core.was_left = True
+                    return True
         return False
 
     def close(self) -> None:
@@ -143,9 +144,10 @@ class Channels:
         if self.tls is not None:
             self._refresh_files(self.tls)
         pool = self._pools.get((address, kind))
-        for connection in pool.connections if pool is not None else ():
-            if connection.is_usable():
-                return connection
+        if pool is not None:
+            for connection in pool.connections:
+                if connection.is_usable():
+                    return connection
         return None
 
     def _connect(self, address: str, kind: Kind, timeout_s: float) -> Connection:
@@ -187,8 +189,9 @@ class Channels:
     def retire(self, *kinds: Kind) -> None:
         """Give new calls of these kinds new connections."""
         for (_, kind), pool in list(self._pools.items()):
-            for connection in pool.connections.copy() if kind in kinds else ():
-                connection.retire()
+            if kind in kinds:
+                for connection in pool.connections.copy():
+                    connection.retire()
 
     def _refresh_files(self, tls: Tls) -> None:
         """Check the TLS files, at most once a second."""

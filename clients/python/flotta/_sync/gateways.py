@@ -12,7 +12,7 @@ import time
 from collections.abc import Sequence
 from functools import partial
 from itertools import pairwise
-from typing import Any, cast
+from typing import Any, NamedTuple
 
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.health.health_call import ASK, SERVING
@@ -50,6 +50,15 @@ _FORMS: dict[type[Request], tuple[str, str, Any]] = {
 """The method of a request, its field in an enclosing message, and that message for a named table."""
 
 
+class _Traits(NamedTuple):
+    """What decides whether a failed message is sent again. `Gateways.exchange` describes the last two."""
+
+    is_safe: bool  # sending it twice does no harm
+    writes: bool  # one of its requests about keys is a write
+    changes: bool
+    outlasts_overload: bool
+
+
 class Gateways:
     """The gateways of a client, and the connections to them."""
 
@@ -59,7 +68,8 @@ class Gateways:
         self._authorization = None if callable(token) else auth_metadata(token)
         self._channels = Channels(tls)
         self.rest, self.close = self._channels.rest, self._channels.close
-        self._address, self._successors = addresses[0], dict(pairwise([*dict.fromkeys(addresses), addresses[0]]))
+        self._address = addresses[0]
+        self._successors = dict(pairwise([*dict.fromkeys(addresses), addresses[0]]))
         self._failover_s = -math.inf
         self.queues: dict[Any, Any] = {}  # of `turns`
         self.expiries: dict[object, int] = {}  # of `update`
@@ -129,13 +139,19 @@ class Gateways:
         if (trace := trace_headers()) and hasattr(message, "ctx"):
             add_trace(message)
         data = message.SerializeToString() if isinstance(message, Message) else message
-        kind = Kind.WAITING if waits else Kind.ALONE if len(data) > CALL_BYTES_MAX else SHORT
-        lane, metadata = "" if table == DEFAULT_TABLE else table, metadata + trace
-        is_safe, writes, failovers = safe, False, 0
+        kind = SHORT if len(data) <= CALL_BYTES_MAX else Kind.ALONE
+        if waits:
+            kind = Kind.WAITING
+        lane = "" if table == DEFAULT_TABLE else table
+        metadata += trace
+        is_safe = safe
+        writes = False
         for request in requests:
             if type(request) is not pb.GetRequest:
-                is_safe, writes = is_safe and is_safe_to_retry(request), True
+                is_safe = is_safe and is_safe_to_retry(request)
+                writes = True
         check_age = partial(check_request_age, requests, attempts) if writes else None
+        failovers = 0
         while True:
             if len(self._addresses) > 1 and self._channels.must_leave(self._address):
                 self.switch_from(self._address)
@@ -159,26 +175,38 @@ class Gateways:
                 return reply
             except RpcError as error:
                 failovers += error.is_failover
-                is_refused = error.code is Code.UNAUTHENTICATED and isinstance(self._token, TokenFile)
-                if is_refused and cast("TokenFile", self._token).is_new() and self.rest(attempts):
-                    continue  # nothing was done, and the gateway may know the token soon
-                if error.code in LOST and self._channels.are_closed:
-                    raise self._unreachable_error(address, error, error.was_sent or attempts.in_doubt) from error
-                if error.code in UNANSWERED and not error.others_answered:
-                    self.switch_from(address, is_failover=error.is_failover)
-                if error.code in LOST and not error.was_sent:
-                    if self.rest(attempts):
-                        continue
-                    raise self._unreachable_error(address, error, attempts.in_doubt) from None
-                if not error.was_sent and not attempts.in_doubt:
-                    raise UnavailableError(f"the gateway at {address} did not accept the request in time") from error
-                if not (is_safe and error.code in LOST):
-                    if (attempts.in_doubt or outlasts_overload) and is_overload(error) and self.rest(attempts):
-                        continue  # only an answer ends the doubt
-                    raise_transport(error, address, later=method.feature, in_doubt=attempts.in_doubt, changes=changes)
-                attempts.in_doubt = attempts.in_doubt or changes or (writes and not is_refusal(error))
-                if not self.rest(attempts):
-                    raise_transport(error, address, later=method.feature, in_doubt=attempts.in_doubt)
+                traits = _Traits(is_safe, writes, changes, outlasts_overload)
+                self._prepare_retry(error, address, method, attempts, traits)
+
+    def _prepare_retry(
+        self, error: RpcError, address: str, method: Method, attempts: Attempts, traits: _Traits
+    ) -> None:
+        """Back off after a failed attempt, or raise the caller's error if the message is not sent again."""
+        if error.code is Code.UNAUTHENTICATED and self._has_new_token() and self.rest(attempts):
+            return  # nothing was done, and the gateway may know the token soon
+        is_lost = error.code in LOST
+        if is_lost and self._channels.are_closed:
+            raise self._unreachable_error(address, error, error.was_sent or attempts.in_doubt) from error
+        if error.code in UNANSWERED and not error.others_answered:
+            self.switch_from(address, is_failover=error.is_failover)
+        if is_lost and not error.was_sent:
+            if self.rest(attempts):
+                return
+            raise self._unreachable_error(address, error, attempts.in_doubt) from None
+        if not error.was_sent and not attempts.in_doubt:
+            raise UnavailableError(f"the gateway at {address} did not accept the request in time") from error
+        if not (traits.is_safe and is_lost):
+            outlasts_overload = traits.outlasts_overload or attempts.in_doubt  # only an answer ends the doubt
+            if outlasts_overload and is_overload(error) and self.rest(attempts):
+                return
+            raise_transport(error, address, later=method.feature, in_doubt=attempts.in_doubt, changes=traits.changes)
+        if traits.changes or (traits.writes and not is_refusal(error)):
+            attempts.in_doubt = True
+        if not self.rest(attempts):
+            raise_transport(error, address, later=method.feature, in_doubt=attempts.in_doubt)
+
+    def _has_new_token(self) -> bool:
+        return isinstance(self._token, TokenFile) and self._token.is_new()
 
     def open_stream(self, method: Method, message: Message, attempts: Attempts) -> tuple[str, Stream]:
         """The answers to a message that has many, from the first gateway that is reached, and its address."""

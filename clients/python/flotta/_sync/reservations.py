@@ -62,8 +62,9 @@ class Reservation:
             request = pb.CrossShardRequest(tables=[pb.CrossShardRequest.Table(name=table, txn=_writing(list(hot)))])
             self._hot = table, min(hot)
             self._reserve(request, max(hot.values()))
-            for key in () if self.has_queued else hot:
-                known.pop((self._code, table, key), None)
+            if not self.has_queued:
+                for key in hot:
+                    known.pop((self._code, table, key), None)
 
     def remember(self, contended: Sequence[Place]) -> None:
         known = self._cluster.hot_keys

@@ -130,7 +130,9 @@ class Watch(Generic[V]):
             raise
 
     def __repr__(self) -> str:
-        state = "closed" if self._is_over() else f"at {self._address}" if self._address else "not entered"
+        state = f"at {self._address}" if self._address else "not entered"
+        if self._is_over():
+            state = "closed"
         return f"<{type(self).__name__} of {self._progress.table!r}, {state}>"
 
     @property

@@ -66,7 +66,9 @@ class AdminApi:
 
     def post(self, *path: str, body: object = None, text: str | None = None) -> Any:
         """The answer to POST, with a JSON body, a text, or neither."""
-        sent = text.encode() if text is not None else json.dumps(body).encode() if body is not None else b""
+        sent = b"" if body is None else json.dumps(body).encode()
+        if text is not None:
+            sent = text.encode()
         return self._call("POST", path, {}, sent, "text/plain" if text is not None else "application/json")
 
     def delete(self, *path: str) -> Any:

@@ -166,7 +166,9 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
     def _ttl_ms(self, timeout: Any) -> int | None:
         """None if the value expires at once. Django writes that as 0, which to Flotta means never."""
         seconds = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
-        return 0 if seconds is None else math.ceil(min(seconds, _TTL_S_MAX) * 1000) if seconds > 0 else None
+        if seconds is None:
+            return 0
+        return math.ceil(min(seconds, _TTL_S_MAX) * 1000) if seconds > 0 else None
 
 
 class SessionStore(cache_sessions.SessionStore):  # type: ignore[misc]

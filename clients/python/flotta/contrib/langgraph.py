@@ -103,8 +103,9 @@ class Saver(BaseCheckpointSaver[int]):
                         break
             return matches
 
-        for saved in () if limit == 0 else await self._table.arun(read):
-            yield saved
+        if limit != 0:
+            for saved in await self._table.arun(read):
+                yield saved
 
     def delete_thread(self, thread_id: str) -> None:
         self._delete(thread_id)
@@ -124,15 +125,17 @@ class Saver(BaseCheckpointSaver[int]):
     def delete_for_runs(self, run_ids: Sequence[str]) -> None:
         """Reads all checkpoints of the table."""
         runs = set(map(str, run_ids)) - {""}
-        for head in self._table.run(lambda table: [_split(row.value)[0] for row in table.scan("c/")]) if runs else ():
-            if head["run"] in runs:
-                self._delete(*head["place"])
+        if runs:
+            for head in self._table.run(lambda table: [_split(row.value)[0] for row in table.scan("c/")]):
+                if head["run"] in runs:
+                    self._delete(*head["place"])
 
     def prune(self, thread_ids: Sequence[str], *, strategy: str = "keep_latest") -> None:
         if strategy not in ("keep_latest", "delete"):
             raise InvalidArgumentError(f"strategy is {strategy!r}; it must be 'keep_latest' or 'delete'")
         for thread in thread_ids:
-            for place in [(thread,)] if strategy == "delete" else self._obsolete(thread):
+            places = [(thread,)] if strategy == "delete" else self._obsolete(thread)
+            for place in places:
                 self._delete(*place)
 
     # Maintenance is rare, so it runs the blocking code in a thread.

@@ -135,7 +135,8 @@ class Wire:
         for _ in _READS:
             try:
                 data = self.socket.recv(_READ_BYTES)
-                for plain in self._tls.decrypt(data) if self._tls is not None and data else (data,):
+                chunks = self._tls.decrypt(data) if self._tls is not None and data else (data,)
+                for plain in chunks:
                     if not plain:
                         core.end(CLOSED_BY_PEER)
                     elif not core.ended:

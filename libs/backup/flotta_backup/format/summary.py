@@ -88,7 +88,8 @@ class Summarizer:
         """`with_changes` False: the blocks that it describes may be missing, so only its other statements count."""
         self._cluster_id = summary.cluster_id or self._cluster_id
         self.round_ms = max(self.round_ms, summary.round_ms)
-        for span in summary.spans if with_changes else map(copy, summary.spans):
+        spans = summary.spans if with_changes else map(copy, summary.spans)
+        for span in spans:
             if not with_changes:
                 span.after, span.first_ms = span.upto, 0
             self.add_span(span)

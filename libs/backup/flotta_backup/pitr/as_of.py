@@ -366,7 +366,8 @@ class _GrowingShard:
                 for part in parts
             }
             counts = dict.fromkeys(opened, 0)
-            for keys, rows in self.newest.over(old) if self.newest else old:
+            batches = self.newest.over(old) if self.newest else old
+            for keys, rows in batches:
                 divided = {first: rows} if count == saved.shard_count else by_shard(table_id, keys, rows, count)
                 for index in divided.keys() & opened.keys():
                     opened[index].write(b"".join(divided[index]))

@@ -309,16 +309,17 @@ class Coverage:
     def gaps(self) -> list[Gap]:
         """Between `from_ms` and `until_ms`, and of tables that are far behind. In the order of their beginnings."""
         gaps = []
-        for table_id, life in self.timeline.lives.items() if self.from_ms else ():
-            periods = self.periods(table_id)
-            begin_ms = max(life.born_ms, self.from_ms - 1)
-            end_ms = min(life.gone_ms, self.ended_ms(table_id) + 1)
-            for after_ms, until_ms in [*periods, (NEVER, NEVER)]:
-                gap_ms = min(after_ms + 1, end_ms)
-                is_current = gap_ms == NEVER and (not periods or begin_ms > self.timeline.last_ms - LATE_MS)
-                if begin_ms + 1 < gap_ms and not (is_current and not (periods and self.has_lost(table_id))):
-                    gaps.append(Gap(table_id, begin_ms, gap_ms, self.why(table_id, begin_ms, gap_ms)))
-                begin_ms = max(begin_ms, until_ms)
+        if self.from_ms:
+            for table_id, life in self.timeline.lives.items():
+                periods = self.periods(table_id)
+                begin_ms = max(life.born_ms, self.from_ms - 1)
+                end_ms = min(life.gone_ms, self.ended_ms(table_id) + 1)
+                for after_ms, until_ms in [*periods, (NEVER, NEVER)]:
+                    gap_ms = min(after_ms + 1, end_ms)
+                    is_current = gap_ms == NEVER and (not periods or begin_ms > self.timeline.last_ms - LATE_MS)
+                    if begin_ms + 1 < gap_ms and not (is_current and not (periods and self.has_lost(table_id))):
+                        gaps.append(Gap(table_id, begin_ms, gap_ms, self.why(table_id, begin_ms, gap_ms)))
+                    begin_ms = max(begin_ms, until_ms)
         return sorted(gaps, key=lambda gap: gap.from_ms)
 
 

@@ -161,7 +161,8 @@ def _from_before(coverage: Coverage, table: PlannedTable, wanted: Wanted, folder
         return table
     table_id = table.listed.table_id
     end_ms = coverage.complete_ms(table_id, table.starts)
-    for until_ms in (end_ms, end_ms - NEAR_MS) if wanted.moment is None else (wanted.until_ms,):
+    candidates_ms = (end_ms, end_ms - NEAR_MS) if wanted.moment is None else (wanted.until_ms,)
+    for until_ms in candidates_ms:
         if starts := _proven_starts(coverage, table_id, until_ms, max(ends_ms)):
             return replace(table, starts=starts)
     return table

@@ -29,8 +29,10 @@ class Settling(NamedTuple):
 
 def settlings(coverage: Coverage, starts: Sequence[ChainStart]) -> Iterator[Settling]:
     """For shards that are restored together."""
+    if len(starts) <= 1:
+        return
     folders = {start.folder for start in starts if start.table_id in (start.full.transactions or ())}
-    for folder in sorted(folders) if len(starts) > 1 else ():
+    for folder in sorted(folders):
         involved = coverage.full_backups[folder].transactions or ()
         times_ms = {table_id: _settled_ms(coverage, folder, table_id) for table_id in involved}
         yield from (Settling(folder, start, times_ms[start.table_id]) for start in starts if start.table_id in times_ms)

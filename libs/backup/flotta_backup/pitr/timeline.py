@@ -79,50 +79,19 @@ class Timeline:
 
     def at(self, time_ms: int) -> TablesAt:
         """`NEVER`: the newest state."""
-        count = next((at + 1 for at, one in reversed(list(enumerate(self._listings))) if one.time_ms <= time_ms), 0)
-        before = self._listings[count - 1] if count else None
+        begun = [place for place, listing in enumerate(self._listings) if listing.time_ms <= time_ms]
         # If a wrong clock has made periods overlap, the one that was stored first counts.
-        before = next((one for one in self._listings if one.time_ms <= time_ms <= one.until_ms), before)
-        if before is not None and time_ms <= before.until_ms:
-            credentials = json.loads(before.credentials or "null")
-            return TablesAt(before.map_version, list(before.tables), credentials=credentials, is_dated=before.dated)
+        for place in begun:
+            listing = self._listings[place]
+            if time_ms <= listing.until_ms:
+                credentials = json.loads(listing.credentials or "null")
+                return TablesAt(
+                    listing.map_version, list(listing.tables), credentials=credentials, is_dated=listing.dated
+                )
+        count = begun[-1] + 1 if begun else 0
+        before = self._listings[count - 1] if count else None
         after = self._listings[count] if count < len(self._listings) else None
-        full_backups = self._full_backups_between(before, after)
-        sides = [side for side in (before, after) if side is not None]
-        earlier, later = ({table.table_id: table for table in side.tables} if side else {} for side in (before, after))
-        saved = {table.table_id: ListedTable.of(table) for full in full_backups for table in full.tables}
-        started = {table.table_id for full in full_backups if full.begun_ms < time_ms for table in full.tables}
-        # A manifest has the permissions from the end of its backup, which may be newer than the last catalog.
-        newer = [full for full in full_backups if after is None and full.ended_ms > self.last_ms]
-        newest = {table.table_id: ListedTable.of(table) for full in newer for table in full.tables}
-        versions = [side.map_version for side in sides[:1]] + [full.map_version for full in full_backups]
-        state = TablesAt(max(versions, default=0), is_dated=all(side.dated for side in sides))
-        if before is not None and after is not None and before.map_version < after.map_version:
-            state.unlisted_ms = after.time_ms - before.until_ms
-        valid = _permissions_from(before, after, time_ms)
-        state.credentials = json.loads(valid[0].credentials or "null") if valid else None
-        state.credentials = (newer[-1].credentials if newer else None) or state.credentials
-        state.holders.update(name for side in sides for name in json.loads(side.credentials or "{}"))
-        for table_id in {**earlier, **saved, **later}:
-            records = [records[table_id] for records in (earlier, later, saved) if table_id in records]
-            table = records[0]
-            source: ListedTable | None
-            if table_id in newest:
-                source = newest[table_id]
-            elif len(valid) == len(sides):  # nothing changed, as far as the catalogs can tell
-                agree = state.is_dated or all(_permissions(one) == _permissions(table) for one in records[: len(sides)])
-                source = table if agree else None
-            else:
-                source = (earlier if valid == [before] else later).get(table_id) if valid else None
-            state.holders.update(name for one in records for name in _permissions(one))
-            state.tables.append(
-                state.close(table) if source is None else _with_permissions(table, _permissions(source))
-            )
-            if table_id not in earlier and table_id not in started:
-                state.later.add(table_id)
-            if table_id in earlier and table_id in later and _settings(table) != _settings(later[table_id]):
-                state.changing.add(table_id)
-        return state
+        return _Gap(before, after, self._full_backups_between(before, after), time_ms).tables()
 
     def _full_backups_between(self, before: Listing | None, after: Listing | None) -> list[Manifest]:
         """Catalogs of earlier releases keep the first version of their period, so times count for them too."""
@@ -138,17 +107,105 @@ class Timeline:
         lives: dict[str, Life] = {}
         before: Listing | None = None
         for listing in (*self._listings, None):
-            since_ms, until_ms = before.until_ms if before else 0, listing.time_ms if listing else NEVER
-            if before is None or listing is None or listing.tables is not before.tables or listing.time_ms > since_ms:
-                for full in self._full_backups_between(before, listing):
-                    for saved in full.tables:
-                        lives.setdefault(saved.table_id, Life(ListedTable.of(saved), since_ms, 0)).gone_ms = until_ms
-                for table in before.tables if before else ():  # where periods overlap, the first counts, as in `at`
-                    lives[table.table_id].gone_ms = max(until_ms, since_ms + 1)
-                for table in listing.tables if listing else ():
-                    lives.setdefault(table.table_id, Life(table, since_ms, 0)).table = table
+            since_ms = before.until_ms if before else 0
+            is_unchanged = before and listing and listing.tables is before.tables and listing.time_ms <= since_ms
+            if not is_unchanged:
+                self._extend_lives(lives, before, listing)
             before = listing
         return lives
+
+    def _extend_lives(self, lives: dict[str, Life], before: Listing | None, after: Listing | None) -> None:
+        """Adds the tables that may have existed between two consecutive catalogs."""
+        since_ms = before.until_ms if before else 0
+        until_ms = after.time_ms if after else NEVER
+        for full in self._full_backups_between(before, after):
+            for saved in full.tables:
+                life = lives.setdefault(saved.table_id, Life(ListedTable.of(saved), since_ms, 0))
+                life.gone_ms = until_ms
+        for table in _tables_by_id(before).values():  # where periods overlap, the first counts, as in `at`
+            lives[table.table_id].gone_ms = max(until_ms, since_ms + 1)
+        for table in _tables_by_id(after).values():
+            life = lives.setdefault(table.table_id, Life(table, since_ms, 0))
+            life.table = table
+
+
+class _Gap:
+    """A time that no catalog covers, with the catalogs on either side and the full backups between those."""
+
+    def __init__(
+        self, before: Listing | None, after: Listing | None, full_backups: list[Manifest], time_ms: int
+    ) -> None:
+        self._before = before
+        self._after = after
+        self._full_backups = full_backups
+        self._time_ms = time_ms
+        self._sides = [side for side in (before, after) if side is not None]
+        self._is_dated = all(side.dated for side in self._sides)
+        self._proven_sides = _permissions_from(before, after, time_ms)
+        self._earlier = _tables_by_id(before)
+        self._later = _tables_by_id(after)
+        self._saved = _saved_tables(full_backups)
+        # A manifest has the permissions from the end of its backup, which may be newer than the last catalog.
+        last_ms = before.until_ms if before else 0
+        self._newer_backups = [full for full in full_backups if after is None and full.ended_ms > last_ms]
+        self._newest = _saved_tables(self._newer_backups)
+
+    def tables(self) -> TablesAt:
+        state = self._state_without_tables()
+        started = _saved_tables([full for full in self._full_backups if full.begun_ms < self._time_ms])
+        for table_id in self._earlier | self._saved | self._later:
+            records = [tables[table_id] for tables in (self._earlier, self._later, self._saved) if table_id in tables]
+            table = records[0]
+            for record in records:
+                state.holders.update(_permissions(record))
+            source = self._proof_of_permissions(records)
+            if source is None:
+                state.tables.append(state.close(table))
+            else:
+                state.tables.append(_with_permissions(table, _permissions(source)))
+            if table_id not in self._earlier and table_id not in started:
+                state.later.add(table_id)
+            is_on_both_sides = table_id in self._earlier and table_id in self._later
+            if is_on_both_sides and _settings(table) != _settings(self._later[table_id]):
+                state.changing.add(table_id)
+        return state
+
+    def _state_without_tables(self) -> TablesAt:
+        versions = [side.map_version for side in self._sides[:1]]
+        versions += [full.map_version for full in self._full_backups]
+        state = TablesAt(max(versions, default=0), is_dated=self._is_dated)
+        if self._before and self._after and self._before.map_version < self._after.map_version:
+            state.unlisted_ms = self._after.time_ms - self._before.until_ms
+        if self._newer_backups and self._newer_backups[-1].credentials:
+            state.credentials = self._newer_backups[-1].credentials
+        elif self._proven_sides:
+            state.credentials = json.loads(self._proven_sides[0].credentials or "null")
+        for side in self._sides:
+            state.holders.update(json.loads(side.credentials or "{}"))
+        return state
+
+    def _proof_of_permissions(self, records: list[ListedTable]) -> ListedTable | None:
+        """The record of a table whose permissions held at the time; None if they are unknown."""
+        table = records[0]
+        if table.table_id in self._newest:
+            return self._newest[table.table_id]
+        if len(self._proven_sides) == len(self._sides):  # nothing changed, as far as the catalogs show
+            compared = records[: len(self._sides)]
+            agree = self._is_dated or all(_permissions(record) == _permissions(table) for record in compared)
+            return table if agree else None
+        if not self._proven_sides:
+            return None
+        proven = self._earlier if self._proven_sides == [self._before] else self._later
+        return proven.get(table.table_id)
+
+
+def _tables_by_id(listing: Listing | None) -> dict[str, ListedTable]:
+    return {table.table_id: table for table in listing.tables} if listing else {}
+
+
+def _saved_tables(full_backups: Iterable[Manifest]) -> dict[str, ListedTable]:
+    """By id, each as the last of these backups has it."""
+    return {table.table_id: ListedTable.of(table) for full in full_backups for table in full.tables}
 
 
 def _permissions_from(before: Listing | None, after: Listing | None, time_ms: int) -> list[Listing]:

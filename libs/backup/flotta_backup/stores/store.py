@@ -117,7 +117,8 @@ class FolderStore:
     def _listed(self, gone: set[str]) -> Iterator[tuple[str, os.stat_result]]:
         """`gone` gets the names of complete files that disappear meanwhile."""
         for path in _inside(self._folder):
-            for file in _inside(path) if path.is_dir() else (path,):
+            files = _inside(path) if path.is_dir() else (path,)
+            for file in files:
                 name = str(file.relative_to(self._folder))
                 try:
                     found = file.stat()

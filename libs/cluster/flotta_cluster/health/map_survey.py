@@ -72,6 +72,22 @@ class MapSurvey:
         return self.table_names.get(table_of(shard_id), "")
 
 
+class _Problems(NamedTuple):
+    """By shard id."""
+
+    without_quorum: dict[str, Quorum]
+    without_leader: list[str]
+    thin: dict[str, ThinShard]
+
+    def add(self, shard: pb.ShardRecord, quorum: Quorum, factor: int) -> None:
+        if quorum.is_lost or quorum.is_doubtful:
+            self.without_quorum[shard.shard_id] = quorum
+        if not (quorum.is_lost or shard.leader):
+            self.without_leader.append(shard.shard_id)
+        if len(shard.replicas) < factor:
+            self.thin[shard.shard_id] = ThinShard(shard.shard_id, len(shard.replicas), factor)
+
+
 def survey(state: pb.ClusterState) -> MapSurvey:
     """Looks closely only at shards of kinds that may have a problem, because the map may have many shards."""
     statuses = {name: node.status for name, node in state.nodes.items()}
@@ -89,7 +105,7 @@ def survey(state: pb.ClusterState) -> MapSurvey:
     )
     held, led, states = Counter[str](), Counter[str](), Counter[str]()
     quorums: dict[tuple[str, ...], Quorum] = {}
-    doubtful: set[_Kind] = set()
+    doubtful: dict[_Kind, Quorum] = {}
     is_empty = True
     for kind, number in Counter(kinds).items():
         replicas, leader, phase, config_state = kind
@@ -105,27 +121,20 @@ def survey(state: pb.ClusterState) -> MapSurvey:
         if not is_awaited:
             is_empty = False
             if quorum.is_lost or quorum.is_doubtful or not leader or len(replicas) < factor_max:
-                doubtful.add(kind)
-    without_quorum: dict[str, Quorum] = {}
-    without_leader: list[str] = []
-    thin: dict[str, ThinShard] = {}
-    for shard, kind in zip(records, kinds, strict=True) if doubtful else ():
-        if kind in doubtful:
-            shard_id, quorum, has = shard.shard_id, quorums[kind[0]], len(kind[0])
-            if quorum.is_lost or quorum.is_doubtful:
-                without_quorum[shard_id] = quorum
-            if not (quorum.is_lost or shard.leader):
-                without_leader.append(shard_id)
-            if has < (factor := factors.get(table_of(shard_id), default_factor)):
-                thin[shard_id] = ThinShard(shard_id, has, factor)
+                doubtful[kind] = quorum
+    problems = _Problems({}, [], {})
+    if doubtful:
+        for shard, kind in zip(records, kinds, strict=True):
+            if kind in doubtful:
+                problems.add(shard, doubtful[kind], factors.get(table_of(shard.shard_id), default_factor))
     return MapSurvey(
         held,
         led,
         states,
         {DEFAULT_TABLE: DEFAULT_TABLE} | {table.table_id: table.name for table in state.tables},
-        {shard_id: without_quorum[shard_id] for shard_id in in_order(without_quorum)},
-        in_order(without_leader),
-        [thin[shard_id] for shard_id in in_order(thin)],
+        {shard_id: problems.without_quorum[shard_id] for shard_id in in_order(problems.without_quorum)},
+        in_order(problems.without_leader),
+        [problems.thin[shard_id] for shard_id in in_order(problems.thin)],
         is_empty,
         _majorities(state),
     )

@@ -84,7 +84,12 @@ attempt. Raises the errors of `request_checks`."""
 
 
 def node_request_of(request: KeyRequest, limits: RequestLimits) -> Operation:
-    kind = PUT if isinstance(request, PutRequest) else GET if isinstance(request, GetRequest) else DELETE
+    if isinstance(request, PutRequest):
+        kind = PUT
+    elif isinstance(request, GetRequest):
+        kind = GET
+    else:
+        kind = DELETE
     return NODE_REQUEST[kind](request, limits)
 
 

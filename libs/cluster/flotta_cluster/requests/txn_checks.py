@@ -154,7 +154,8 @@ def _check_keys(field: str, part: Any, *, ranged: bool | None = None) -> None:
     is_range = part.HasField("range_end") if ranged is None else ranged
     if not part.key and not is_range:
         raise InvalidArgument(f"{field}.key must not be empty")
-    for name in ("key", "range_end") if is_range else ("key",):
+    key_fields = ("key", "range_end") if is_range else ("key",)
+    for name in key_fields:
         # A range may begin just after the longest key, which takes one byte more.
         check_size(f"{field}.{name}", len(getattr(part, name)), KEY_BYTES_MAX + is_range)
     if is_range and part.range_end and part.key > part.range_end:

@@ -240,7 +240,7 @@ class Driver(GroupSnapshots):
         effects, self._effects = self._effects, Effects()
         return effects
 
-    def _take(self, polled: Polled) -> None:
+    def _take(self, polled: Polled) -> None:  # noqa: C901 - every turn runs it, so it avoids calls
         for group, name, number, text in polled.events:
             self._take_event(group, name, number, text)
         runs: dict[int, list[HostApply]] = {}

@@ -51,7 +51,8 @@ def next_batch(commands: Sequence[Command], start: int) -> Sequence[Command]:
     """The next commands that may be sent together."""
     part, size = commands[start : start + BATCH_COMMANDS_MAX], 0
     for count, one in enumerate(part):
-        for value in (one,) if isinstance(one, bytes) else one:
+        values = (one,) if isinstance(one, bytes) else one
+        for value in values:
             if type(value) is bytes or type(value) is str:
                 size += len(value)
         if size > BATCH_BYTES_MAX and count:

@@ -183,7 +183,10 @@ class CoordinatorLink(CoordinatorChoice):
                     failures.add(answer)
                     leader = (answer.leader_hint or "") if isinstance(answer, NotLeader) else ""
                     self.turn_from(address, leader)
-                    queue = [] if not may_retry() else [leader, *queue] if leader else queue
+                    if not may_retry():
+                        queue = []
+                    elif leader:
+                        queue = [leader, *queue]
         finally:
             for task in running:
                 task.cancel()

@@ -183,12 +183,14 @@ class NativePort:
         try:
             with self._turns:
                 unary, events, ended = server.poll()
-                for call in self._turn_services.take(unary) if unary else ():
-                    self._begin(call)
+                if unary:
+                    for call in self._turn_services.take(unary):
+                        self._begin(call)
                 for kind, number, method, data in events:
                     self._on_event(server, kind, number, method, data)
-                for number in self._turn_services.ended(ended) if ended else ():
-                    self._drop(number)
+                if ended:
+                    for number in self._turn_services.ended(ended):
+                        self._drop(number)
         except BaseException as error:  # handlers and services never raise here, so this is a bug
             log_unexpected("the gRPC port", error, self._on_fatal)
             raise

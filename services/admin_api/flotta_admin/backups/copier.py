@@ -183,8 +183,9 @@ class Copier:
         unfinished = await self._coordinators.unfinished()
         state = await self._coordinators.state(all_tables=True)
         begun: dict[str, list[str]] = {}
-        for one in unfinished.tables if unfinished is not None else ():
-            begun.setdefault(Path(one.directory).name, []).append(one.name)
+        if unfinished is not None:
+            for one in unfinished.tables:
+                begun.setdefault(Path(one.directory).name, []).append(one.name)
         now_ms = self._clock.wall_ms()
         choose = partial(
             choose_backup, path, spec, until, state, begun, now_ms, store, on_corruption=self.on_corruption

@@ -45,10 +45,11 @@ def page_of(tables: Sequence[pb.TableRecord], after: str, limit: int) -> TablePa
     first = bisect_right(names, after) if after else 0
     end = first + limit
     back = max(0, first - limit)
+    previous = names[back - 1] if back else ""
     return TablePage(
         tables=tables[first:end],
         first=first,
         total=len(tables),
-        previous=None if not first else names[back - 1] if back else "",
+        previous=previous if first else None,
         following=names[end - 1] if end < len(tables) else None,
     )

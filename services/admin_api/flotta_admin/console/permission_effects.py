@@ -76,7 +76,9 @@ def openness(anonymous: Credential | None, *, is_enforced: bool) -> Openness:
             by_right.setdefault(one.right, []).append(one.table)
     if everywhere != "none":
         others = [name for names in by_right.values() for name in names]
-        but = "" if not others else f" except {others[0]}" if len(others) == 1 else f" except {len(others)}"
+        but = ""
+        if others:
+            but = f" except {others[0]}" if len(others) == 1 else f" except {len(others)}"
         message = f"Anonymous clients can {IN_SHORT[everywhere]} all tables{but}"
     elif by_right:
         most = max(by_right, key=PERMISSIONS.index)

@@ -116,8 +116,9 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
             self._address_probe.new_address()
         await self._take_reports(node, request.reports)
         await split_switch.take_readiness(self._member, node.node_id, request.splits)
-        for finished in session.indexes.finished_builds(self._member.store.state()) if request.indexes else ():
-            await self._member.pipeline.submit(finished)
+        if request.indexes:
+            for finished in session.indexes.finished_builds(self._member.store.state()):
+                await self._member.pipeline.submit(finished)
         state = self._member.store.state()
         reserved, shortages = session.exchange_disks(state, node.node_id, request.disk)
         return pb.NodeHeartbeatResponse(

@@ -287,9 +287,10 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
     def _check_cluster(self, table_id: str, state: ClusterState) -> None:
         """Refuse a new copy that no gateway would make, because their source is another cluster by now."""
         table = state.tables.get(table_id)
-        for status in self._reported(state).mirrors if table is not None and table.mirror is not None else ():
-            if status.table_id == table_id and status.rejoin.cluster_id:
-                raise PreconditionFailed(f"name: {status.name} cannot be copied: {status.problem}")
+        if table is not None and table.mirror is not None:
+            for status in self._reported(state).mirrors:
+                if status.table_id == table_id and status.rejoin.cluster_id:
+                    raise PreconditionFailed(f"name: {status.name} cannot be copied: {status.problem}")
 
     def _check_source(self, name: str, state: ClusterState) -> None:
         """Refuse a planned promotion if gateways have reported that it cannot end. Writes of clients would fail

@@ -118,7 +118,8 @@ class SizeReports:
         if node is None:
             node = self._nodes[report.node_id] = _NodeReports(_Mean(0.0, now_ms, now_ms))
         listed = {replica.group_id for replica in report.replicas}
-        for group in report.removed_groups if report.base else node.replicas.keys() - listed:
+        removed = report.removed_groups if report.base else node.replicas.keys() - listed
+        for group in removed:
             node.replicas.pop(group, None)
             self._unconfirm(group, node)
         node.number = report.number

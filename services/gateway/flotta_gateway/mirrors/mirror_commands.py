@@ -111,16 +111,17 @@ class MirrorCommands:
         """For the tables that exist here, by name: the requests that would let them rejoin, and why others cannot.
         Armada's rows have no versions, so those of a table that took its rows would repeat."""
         possible, obstacles = {}, {}
-        for source in sources if cluster_id != ARMADA else ():
-            table = current.table(source.name)
-            if table is None or not table.initialised or not self._is_wanted(source.name):
-                continue
-            anonymous = self._parts.dispatcher.permissions.anonymous().permission_on(table.table_id)
-            if obstacle := rejoins.obstacle(source, table.table_id, anonymous):
-                obstacles[source.name] = obstacle
-            else:
-                request = RejoinMirrorRequest(table_id=table.table_id, cluster_id=cluster_id, source=source)
-                possible[source.name] = request
+        if cluster_id != ARMADA:
+            for source in sources:
+                table = current.table(source.name)
+                if table is None or not table.initialised or not self._is_wanted(source.name):
+                    continue
+                anonymous = self._parts.dispatcher.permissions.anonymous().permission_on(table.table_id)
+                if obstacle := rejoins.obstacle(source, table.table_id, anonymous):
+                    obstacles[source.name] = obstacle
+                else:
+                    request = RejoinMirrorRequest(table_id=table.table_id, cluster_id=cluster_id, source=source)
+                    possible[source.name] = request
         return possible, obstacles
 
     async def _create(

@@ -39,17 +39,18 @@ class MirrorMetrics(Collector):
             "flotta_gateway_mirror_left_out",
             "1 for a table of the source that is NOT MIRRORED, for example because its mirror was promoted.",
         )
-        for status in self._mirrors.statuses() if self._mirrors is not None else ():
-            table = (status.name,)
-            if status.table_id:
-                changes.add_metric(table, status.lag_changes)
-                seconds.add_metric(table, status.lag_ms / 1000)
-                stopped.add_metric(table, bool(status.problem))
-                only_copy.add_metric(table, status.only_unsafe)
-            else:
-                left_out.add_metric(table, 1)
-                if self._mirrors is not None and self._mirrors.is_absent(status.name):
-                    stopped.add_metric(table, 1)
+        if self._mirrors is not None:
+            for status in self._mirrors.statuses():
+                table = (status.name,)
+                if status.table_id:
+                    changes.add_metric(table, status.lag_changes)
+                    seconds.add_metric(table, status.lag_ms / 1000)
+                    stopped.add_metric(table, bool(status.problem))
+                    only_copy.add_metric(table, status.only_unsafe)
+                else:
+                    left_out.add_metric(table, 1)
+                    if self._mirrors.is_absent(status.name):
+                        stopped.add_metric(table, 1)
         yield from (changes, seconds, stopped, only_copy, left_out)
         yield GaugeMetricFamily(
             "flotta_gateway_mirror_source_up",

@@ -51,10 +51,11 @@ class WriteDrain:
         if before is self._rules:
             return
         closed = {table_id for table_id, rule in self._rules.items() if _stops_writes(before.get(table_id), rule)}
-        for replica in self._replicas if closed else ():
-            if table_of(replica.shard_id) in closed and self._groups.is_leader(replica.group):
-                self._waiting.setdefault(replica.group, earlier)
-                self._log_entry(replica.group)
+        if closed:
+            for replica in self._replicas:
+                if table_of(replica.shard_id) in closed and self._groups.is_leader(replica.group):
+                    self._waiting.setdefault(replica.group, earlier)
+                    self._log_entry(replica.group)
 
     def _log_entry(self, group: int) -> None:
         self._groups.propose_many_with(group, [raise_revisions(0)], partial(self._decided, group), TIMEOUT_MS)

@@ -84,9 +84,10 @@ def blocker(view: View, ledger: Ledger, wanted: Footprint, now_ms: float = math.
         for start, end in ranges:
             if found := _first_lock(view, start, end, read_ms, reverse=False):
                 return _first_holder(found[1])
-    for part in ledger.parts if wanted.writes or wanted.clears else ():
-        if part.has_ranges and _hits(_ranges_of(view, part.vote), wanted.writes, wanted.clears):
-            return part.vote
+    if wanted.writes or wanted.clears:
+        for part in ledger.parts:
+            if part.has_ranges and _hits(_ranges_of(view, part.vote), wanted.writes, wanted.clears):
+                return part.vote
     return 0
 
 

@@ -94,8 +94,10 @@ def encode_state(state: ShardState) -> bytes:
     staged = state.stage is not Stage.SERVES or state.has_ledger or state.has_timed_ids or state.has_indexes
     if state.has_timed_ids:
         found = FORMAT_TIMED_IDS_LEDGER if state.has_ledger else FORMAT_TIMED_IDS
+    elif state.has_ledger:
+        found = FORMAT_LEDGER
     else:
-        found = FORMAT_LEDGER if state.has_ledger else FORMAT_STAGED if staged else FORMAT
+        found = FORMAT_STAGED if staged else FORMAT
     found += INDEXED_OFFSET * state.has_indexes
     header = _HEADER.pack(found, state.epoch, state.shard_index, state.shard_count, state.conf_index, len(table))
     return b"".join((header, bytes((state.stage,)) if staged else b"", table, state.shard_id.encode()))

@@ -55,7 +55,9 @@ def expire_payload(
     moves."""
     if not 0 <= rows_max <= EXPIRE_ROWS_MAX:
         raise ValueError(f"rows_max {rows_max} must be between 0 and {EXPIRE_ROWS_MAX}")
-    encode = _encode_timed_ids if timed_ids else _encode_careful if careful else _encode
+    encode = _encode_careful if careful else _encode
+    if timed_ids:
+        encode = _encode_timed_ids
     return encode(stamp_ms, _ARGS.pack(rows_max))
 
 

@@ -147,7 +147,8 @@ class ReplicaFiles:
 
     def append_writes(self, run: WriteRunRecord) -> None:
         bytes_max = self._node.limits.run_bytes_max
-        for part in (run,) if run[1] <= bytes_max else records.slices(run, bytes_max):
+        parts = (run,) if run[1] <= bytes_max else records.slices(run, bytes_max)
+        for part in parts:
             self._append(records.WRITES, part[0], records.write_fields(part))
 
     def append_notes(self, notes: Sequence[Any], revision: int) -> None:

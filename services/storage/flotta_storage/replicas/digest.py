@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import struct
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from typing import Final
 
 from flotta_proto.flotta.storage_pb2 import ReplicaDigest
@@ -31,57 +31,83 @@ _LENGTHS = struct.Struct(">II")
 
 
 async def digest(replica: Replica) -> ReplicaDigest:
-    machine = replica.machine
-    applied, now_ms, state = machine.applied_index(), machine.group_time_ms(), replica.state()
-    mixed = replica.has_foreign_keys()
-    owner = state if replica.open_split() is not None else None  # children's expired rows may lack their index rows
-    view = machine.freeze()
-    hashed, indexes = hashlib.sha256(), hashlib.sha256()
-    count, wrong_index = 0, ""
-    checksums = {index.spec: 0 for index in replica.indexes().indexes if index.phase is not IndexPhase.FILLING}
-    try:
-        for kind, name in ((DATA, "TTL index"), (DEDUP, "index of request ids")):
-            expected = _KeySet(kind, owner)
-            async for rows in _slices(view, kind.low, kind.high):
-                expected.add([index_key for row in rows if (index_key := kind.index_key(*row)) is not None])
-                if kind is DEDUP:
-                    indexes.update(_encoded(rows))
-                    continue
-                for spec in checksums:
-                    checksums[spec] += sum(map(hash, spec.entries(rows)))
-                live = [row for row in rows if not header_of(row[1]).expired(now_ms)]
-                if state is not None and mixed:
-                    owned = state.own([kind.key_of(key) for key, _ in live])
-                    live = [row for row, ours in zip(live, owned, strict=True) if ours]
-                hashed.update(_encoded(live))
-                count += len(live)
-            found, prefix = _KeySet(kind, owner), kind.index_prefix or b""
-            async for rows in _slices(view, prefix, prefix_end(prefix) or b""):
-                found.add([key for key, _ in rows])
-                indexes.update(_encoded(rows))
-            may_have_more = kind is DATA and view.get(keys.CLEARED_KEY) is not None
-            if found.checksum != expected.checksum and not (may_have_more and found.size > expected.size):
-                wrong_index = name
-        async for rows in _slices(view, TIMED_IDS.low, TIMED_IDS.high):
-            indexes.update(_encoded(rows))
-        for spec, checksum in checksums.items():
-            async for rows in _slices(view, *spec.bounds):
-                checksum -= sum(hash(entry) for entry, _ in rows)
-                indexes.update(_encoded(rows))
-            wrong_index = f"index {spec.name!r}" if checksum else wrong_index
-    finally:
-        view.close()
-    return ReplicaDigest(
+    state = replica.state()
+    result = ReplicaDigest(
         shard_id=replica.shard_id,
         group_id=replica.group,
         replica_id=replica.replica,
-        applied_index=applied,
-        keys=count,
-        sha256=hashed.digest(),
+        applied_index=replica.machine.applied_index(),
         epoch=state.epoch if state is not None else 0,
-        indexes_sha256=indexes.digest(),
-        wrong_index=wrong_index,
     )
+    view = replica.machine.freeze()
+    try:
+        reading = _Reading(replica, view)
+        await reading.read_all()
+    finally:
+        view.close()
+    result.keys = reading.live_rows
+    result.sha256 = reading.data_hash.digest()
+    result.indexes_sha256 = reading.indexes_hash.digest()
+    result.wrong_index = reading.wrong_index
+    return result
+
+
+class _Reading:
+    """One pass over a frozen view. The order of the reads defines the digests, which other releases compare."""
+
+    def __init__(self, replica: Replica, view: View) -> None:
+        self._view = view
+        self._now_ms = replica.machine.group_time_ms()
+        self._data_owner = replica.state() if replica.has_foreign_keys() else None
+        # During a split, the children's expired rows may lack their index rows.
+        self._index_owner = replica.state() if replica.open_split() is not None else None
+        complete = [index for index in replica.indexes().indexes if index.phase is not IndexPhase.FILLING]
+        self._entry_checksums = {index.spec: 0 for index in complete}
+        self.data_hash = hashlib.sha256()
+        self.indexes_hash = hashlib.sha256()
+        self.live_rows = 0
+        self.wrong_index = ""
+
+    async def read_all(self) -> None:
+        await self._read_with_index(DATA, "TTL index", self._add_data)
+        await self._read_with_index(DEDUP, "index of request ids", self._add_other_rows)
+        async for rows in _slices(self._view, TIMED_IDS.low, TIMED_IDS.high):
+            self._add_other_rows(rows)
+        for spec, expected in self._entry_checksums.items():
+            checksum = 0
+            async for rows in _slices(self._view, *spec.bounds):
+                checksum += sum(hash(entry) for entry, _ in rows)
+                self._add_other_rows(rows)
+            if checksum != expected:
+                self.wrong_index = f"index {spec.name!r}"
+
+    async def _read_with_index(self, kind: RowKind, index_name: str, add: Callable[[list[Row]], None]) -> None:
+        """Read the rows of one kind, and compare their index with them."""
+        expected = _KeySet(kind, self._index_owner)
+        async for rows in _slices(self._view, kind.low, kind.high):
+            expected.add([index_key for row in rows if (index_key := kind.index_key(*row)) is not None])
+            add(rows)
+        stored = _KeySet(kind, self._index_owner)
+        prefix = kind.index_prefix or b""
+        async for rows in _slices(self._view, prefix, prefix_end(prefix) or b""):
+            stored.add([key for key, _ in rows])
+            self._add_other_rows(rows)
+        may_have_more = kind is DATA and self._view.get(keys.CLEARED_KEY) is not None
+        if stored.checksum != expected.checksum and not (may_have_more and stored.size > expected.size):
+            self.wrong_index = index_name
+
+    def _add_data(self, rows: list[Row]) -> None:
+        for spec in self._entry_checksums:
+            self._entry_checksums[spec] += sum(map(hash, spec.entries(rows)))
+        live = [(key, row) for key, row in rows if not header_of(row).expired(self._now_ms)]
+        if self._data_owner is not None:
+            owned = self._data_owner.own([DATA.key_of(key) for key, _ in live])
+            live = [row for row, is_own in zip(live, owned, strict=True) if is_own]
+        self.data_hash.update(_encoded(live))
+        self.live_rows += len(live)
+
+    def _add_other_rows(self, rows: list[Row]) -> None:
+        self.indexes_hash.update(_encoded(rows))
 
 
 class _KeySet:

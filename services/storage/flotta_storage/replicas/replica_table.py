@@ -137,8 +137,9 @@ class ReplicaTable:
 
     def ledger_changed(self, group: int) -> None:
         replica = self._by_group.get(group)
-        for watcher in self.ledger_watchers if replica is not None else ():
-            watcher(self._by_group[group])
+        if replica is not None:
+            for watcher in self.ledger_watchers:
+                watcher(self._by_group[group])
 
     def remove(self, group: int) -> None:
         """Forget a replica. This deletes no rows."""

@@ -185,7 +185,8 @@ def archive(
         show(found)
         if full_backup:
             is_complete = (found["full_backup_ms"] or 0) >= requested_ms
-            print(f"the full backup is {'complete' if is_complete else 'not complete' if wait else 'in progress'}")
+            unfinished = "not complete" if wait else "in progress"
+            print(f"the full backup is {'complete' if is_complete else unfinished}")
     raise typer.Exit(Exit.NOT_FOUND if problem else Exit.OK)
 
 

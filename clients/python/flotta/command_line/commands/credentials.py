@@ -199,7 +199,9 @@ def _scope(table_name: str | None, *, all_tables: bool, cluster: bool) -> dict[s
     if (named := (table_name is not None) + all_tables + cluster) != 1:
         text = "more than one scope is given" if named else "no scope is given"
         fail(text, Exit.USAGE, "specify one of --table NAME, --all-tables and --cluster")
-    return {"scope": "table" if table_name else "tables" if all_tables else "cluster", "table": table_name or ""}
+    if table_name:
+        return {"scope": "table", "table": table_name}
+    return {"scope": "tables" if all_tables else "cluster", "table": ""}
 
 
 def _described(given: dict[str, Any]) -> str:

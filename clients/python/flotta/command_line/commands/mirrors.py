@@ -126,7 +126,7 @@ def promote(
         fail(
             "--unsafe and --cancel are mutually exclusive", Exit.USAGE, "a promotion with --unsafe cannot be cancelled"
         )
-    before = {one["name"]: one for one in service.ask("get", "mirrors") if one["table_id"]}
+    before = _mirrors_by_name(service)
     wanted = list(dict.fromkeys(names or before))
     if cancel:
         orders = [_request(service, name, "cancel") for name in wanted]
@@ -134,27 +134,45 @@ def promote(
         return
     risky = [before[name] for name in wanted if name in before]
     if unsafe and risky and not yes:
-        for one in risky:
-            typer.echo(f"{printable(one['name'])}: {_behind(one)}", err=True)
-        word = risky[0]["name"] if len(risky) == 1 else count(len(risky), "mirror")
-        confirm_by_typing(word, f"This cannot be undone: {LOST}.")
-        before |= {one["name"]: one for one in service.ask("get", "mirrors") if one["table_id"]}  # time has passed
+        _confirm_loss(risky)
+        before |= _mirrors_by_name(service)  # time has passed
     orders = [_request(service, name, "promote", unsafe=unsafe) for name in wanted]
-    read_only = {one["name"] for one in orders if one.get("read_only")}
-    waiting = {one["name"]: before[one["name"]] for one in orders if "refused" not in one and one["name"] in before}
+    accepted = [order["name"] for order in orders if "refused" not in order]
+    waiting = {name: before[name] for name in accepted if name in before}
     stuck = _follow(service, waiting, unsafe=unsafe) if waiting else {}
-    for one in orders:
-        if one["name"] in stuck:
-            del one["message"]
-            one |= {"refused": f"{stuck[one['name']]}; {GONE}", "code": int(Exit.CONDITION)}
-        if one["name"] in waiting:
-            known = before[one["name"]]  # a gateway forgets how far a mirror was behind once it stops following
-            one |= {"lag_changes": known["lag_changes"] if unsafe else 0, "lag_ms": known["lag_ms"] if unsafe else 0}
-            if unsafe:
-                one["silent_ms"] = None if known["lag_changes"] is None else silence_of(report_of_json(known))
-            state = READ_ONLY.format(one["name"]) if one["name"] in read_only else "now accepts writes"
-            one["message"] = f"{one['name']} {state}" + (f"; {_behind(known)}" if unsafe else "")
+    for order in orders:
+        if order["name"] in stuck:
+            del order["message"]
+            order |= {"refused": f"{stuck[order['name']]}; {GONE}", "code": int(Exit.CONDITION)}
+        if order["name"] in waiting:
+            order |= _promoted(order, before[order["name"]], unsafe=unsafe)
     _print_outcomes(service, orders)
+
+
+def _mirrors_by_name(service: Service) -> dict[str, Any]:
+    return {mirror["name"]: mirror for mirror in service.ask("get", "mirrors") if mirror["table_id"]}
+
+
+def _confirm_loss(mirrors: list[Any]) -> None:
+    for mirror in mirrors:
+        typer.echo(f"{printable(mirror['name'])}: {_behind(mirror)}", err=True)
+    word = mirrors[0]["name"] if len(mirrors) == 1 else count(len(mirrors), "mirror")
+    confirm_by_typing(word, f"This cannot be undone: {LOST}.")
+
+
+def _promoted(order: Any, before: Any, *, unsafe: bool) -> dict[str, Any]:
+    """The fields of a finished promotion. A gateway forgets how far a mirror was behind once it stops following, so
+    the lag is that from `before`."""
+    name = order["name"]
+    state = READ_ONLY.format(name) if order.get("read_only") else "now accepts writes"
+    if not unsafe:
+        return {"lag_changes": 0, "lag_ms": 0, "message": f"{name} {state}"}
+    return {
+        "lag_changes": before["lag_changes"],
+        "lag_ms": before["lag_ms"],
+        "silent_ms": None if before["lag_changes"] is None else silence_of(report_of_json(before)),
+        "message": f"{name} {state}; {_behind(before)}",
+    }
 
 
 @group.command()

@@ -65,41 +65,20 @@ def judge(
         tables = archive.tables if archive is not None else ()
     elif not tables:
         return Restorable("good", "The cluster has no tables yet, so there is nothing to restore", "", 0)
-    left, sources = set(tables), dict[str, int]()
-    if archive is not None and archive.until_ms and left & archive.tables:
-        left -= archive.tables
-        sources["the archive"] = archive.until_ms
     own = next((one for one in backups if archive and f"{root}/{one.directory}" == archive.place), None)
     if own is not None and own.trial is not None and own.trial.problem:
         advice = f"{sentence(own.trial.problem)} Run `flotta archive --full-backup`, then test the restore again."
         return Restorable("bad", "The last restore test of the archive failed", advice, 0)
-    for one in good:
-        if not left:
-            break
-        if one is own:  # its manifests say less than `archive`
-            continue
-        if found := left.intersection(one.tables):
-            left -= found
-            sources[one.directory] = one.full_ms
+    others = [backup for backup in good if backup is not own]  # its manifests say less than `archive`
+    sources, left = _newest_sources(tables, others, archive)
     is_coming = archive is not None and left <= archive.coming
-    if not sources and is_coming:
-        return Restorable(
-            "warn", "Nothing can be restored yet", "The first full backup for the archive is in progress.", 0
-        )
     if not sources:
-        advice = _failed(backups, cluster_id) or "Back up now, and then at least once a day."
-        advice = f"{sentence(archive.problem)} {advice}" if archive is not None and archive.problem else advice
-        return Restorable("bad", "Nothing can be restored: this cluster has no usable backup", advice, 0)
+        return _nothing_restorable(_failed(backups, cluster_id), archive, is_coming=is_coming)
     as_of_ms = min(sources.values())
     tried_ms = max((one.trial.tried_ms for one in good if one.trial is not None), default=0)
     age = duration(now_ms - as_of_ms)
-    if left and is_coming:
-        text = f"All tables except {name_some(sorted(left))} can be restored as of {age} ago"
-        return Restorable("warn", text, "Their full backup for the archive is in progress.", as_of_ms, tried_ms)
     if left:
-        text = f"Not all tables can be restored: no usable backup contains {name_some(sorted(left))}"
-        advice = f"Back up now. The other tables can be restored as of {age} ago."
-        return Restorable("bad", text, advice, as_of_ms, tried_ms)
+        return _partly_restorable(name_some(sorted(left)), age, as_of_ms, tried_ms, is_coming=is_coming)
     if archive is not None and archive.problem:
         text = f"Changes from the last {age} could be lost"
         return Restorable("bad", text, f"{sentence(archive.problem)} Back up now.", as_of_ms, tried_ms)
@@ -112,6 +91,43 @@ def judge(
     else:
         advice = _failed(backups, cluster_id) or _untried(now_ms, tried_ms, good, archive, root)
     return Restorable("warn" if advice else "good", text, advice, as_of_ms, tried_ms)
+
+
+def _newest_sources(
+    tables: Collection[str], backups: Sequence[SavedBackup], archive: ArchiveWindow | None
+) -> tuple[dict[str, int], set[str]]:
+    """The time of each source from which the tables would be restored, and the tables that no source has."""
+    left = set(tables)
+    sources: dict[str, int] = {}
+    if archive is not None and archive.until_ms and left & archive.tables:
+        left -= archive.tables
+        sources["the archive"] = archive.until_ms
+    for backup in backups:
+        if not left:
+            break
+        if saved := left.intersection(backup.tables):
+            left -= saved
+            sources[backup.directory] = backup.full_ms
+    return sources, left
+
+
+def _nothing_restorable(failure: str, archive: ArchiveWindow | None, *, is_coming: bool) -> Restorable:
+    if is_coming:
+        advice = "The first full backup for the archive is in progress."
+        return Restorable("warn", "Nothing can be restored yet", advice, 0)
+    advice = failure or "Back up now, and then at least once a day."
+    if archive is not None and archive.problem:
+        advice = f"{sentence(archive.problem)} {advice}"
+    return Restorable("bad", "Nothing can be restored: this cluster has no usable backup", advice, 0)
+
+
+def _partly_restorable(missing: str, age: str, as_of_ms: int, tried_ms: int, *, is_coming: bool) -> Restorable:
+    if is_coming:
+        text = f"All tables except {missing} can be restored as of {age} ago"
+        return Restorable("warn", text, "Their full backup for the archive is in progress.", as_of_ms, tried_ms)
+    text = f"Not all tables can be restored: no usable backup contains {missing}"
+    advice = f"Back up now. The other tables can be restored as of {age} ago."
+    return Restorable("bad", text, advice, as_of_ms, tried_ms)
 
 
 def restore_points(
@@ -143,7 +159,9 @@ def _untried(now_ms: int, tried_ms: int, good: Sequence[SavedBackup], archive: A
     """The command that tries a restore, unless one was tried lately."""
     if now_ms - tried_ms <= TRIED_MS:
         return ""
-    place = f"{root}/{good[0].directory}" if good else archive.place if archive is not None else root
+    place = root if archive is None else archive.place
+    if good:
+        place = f"{root}/{good[0].directory}"
     since = f"for {duration(now_ms - tried_ms)}" if tried_ms else "yet"
     return (
         f"No restore has been tested {since}. Run `{trial_command(place)}` on the admin service's host; it takes "

@@ -254,13 +254,9 @@ def outcome(manifest: Manifest, wanted: Sequence[Target], now_ms: int) -> str:
     ahead = f"; its times are {ahead_ms // 1000} s ahead of this machine's clock" if ahead_ms > AHEAD_MS_MAX else ""
     rows, shards = sum(one.saved.rows for one in wanted), sum(len(one.saved.shards) for one in wanted)
     others = [one.name for one in wanted if one.name != DEFAULT_TABLE]
-    tables = (
-        f", {name_some(others)} among them"
-        if 0 < len(others) < len(wanted)
-        else f" of {name_some(others)}"
-        if others
-        else ""
-    )
+    tables = ""
+    if others:
+        tables = f", {name_some(others)} among them" if len(others) < len(wanted) else f" of {name_some(others)}"
     origin = f"as of map version {manifest.map_version} of cluster {manifest.cluster_id}"
     if not manifest.cluster_id:
         origin = "as Armada saved them"

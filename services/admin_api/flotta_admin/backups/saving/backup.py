@@ -89,17 +89,8 @@ class Backup:
         tables that it lacks, and about those that may lack rows."""
         begun_ms = self._clock.wall_ms()
         state = await self._coordinators.state(all_tables=True)
-        tables = chosen_tables(state, self._names)
         unfinished = [one.name for one in tables_of(state) if one.options.restoring] if self._names is None else []
-        if unfinished and not tables:
-            text = f"{name_some(unfinished)} is only partly restored, so there is nothing to save"
-            raise PreconditionFailed(f"{text}: finish the restore first")
-        if self._lacks_default:
-            tables = [table for table in tables if table.name != DEFAULT_TABLE and "/" not in table.name]
-        if not tables:
-            raise PreconditionFailed(
-                f"tables: the only table is {DEFAULT_TABLE}, which Armada's clients cannot see: name it to save it"
-            )
+        tables = self._tables_to_save(state, unfinished)
         wanted = {table.table_id: shards_of(state, table.table_id) for table in tables}
         operation.steps = sum(map(len, wanted.values()))
         growing = await run_to_completion(asyncio.to_thread(files.begin, self._directory))
@@ -131,11 +122,23 @@ class Backup:
         if not made:
             raise PreconditionFailed(f"{name_some(dropped)} was dropped during the backup, so there is nothing to save")
         manifest = build_manifest(state, access, made, begun_ms, self._clock.wall_ms())
-        without = f"; without {name_some(dropped)}, dropped during the backup" if dropped else ""
-        without += f"; without {name_some(unfinished)}, only partly restored" if unfinished else ""
-        copied = await self._being_copied(tables)
-        without += f"; {name_some(copied)} may lack rows that the source has: a copy was in progress" if copied else ""
-        return manifest, without
+        return manifest, _describe_gaps(dropped, unfinished, await self._being_copied(tables))
+
+    def _tables_to_save(
+        self, state: coordinator_pb2.ClusterState, unfinished: Sequence[str]
+    ) -> list[coordinator_pb2.TableRecord]:
+        """Raises PreconditionFailed if there are none."""
+        tables = chosen_tables(state, self._names)
+        if unfinished and not tables:
+            text = f"{name_some(unfinished)} is only partly restored, so there is nothing to save"
+            raise PreconditionFailed(f"{text}: finish the restore first")
+        if self._lacks_default:
+            tables = [table for table in tables if table.name != DEFAULT_TABLE and "/" not in table.name]
+        if not tables:
+            raise PreconditionFailed(
+                f"tables: the only table is {DEFAULT_TABLE}, which Armada's clients cannot see: name it to save it"
+            )
+        return tables
 
     async def _being_copied(self, tables: Collection[coordinator_pb2.TableRecord]) -> list[str]:
         """The mirrors among these tables that do not have all rows of their sources yet."""
@@ -253,3 +256,15 @@ async def _save(
             file.close()
     operation.done += 1
     return saved_shard(shard, head, end, file.file_bytes, sha256), head
+
+
+def _describe_gaps(dropped: Sequence[str], unfinished: Sequence[str], being_copied: Sequence[str]) -> str:
+    """The end of a sentence about a finished backup; empty if it has every table whole."""
+    text = ""
+    if dropped:
+        text += f"; without {name_some(dropped)}, dropped during the backup"
+    if unfinished:
+        text += f"; without {name_some(unfinished)}, only partly restored"
+    if being_copied:
+        text += f"; {name_some(being_copied)} may lack rows that the source has: a copy was in progress"
+    return text

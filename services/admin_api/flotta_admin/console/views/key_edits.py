@@ -257,7 +257,11 @@ def _form_of(row: KeyValue, written: str) -> tuple[Typed, tuple[str, ...]]:
     if written == HEX and len(row.value) > HEX_BYTES:
         notes = notes or (f"Only values up to {HEX_BYTES >> 10} KiB can be edited in hex.",)
         written = FILE
-    value = "" if written == FILE else key_bytes.to_hex(row.value) if written == HEX else text or ""
+    value = ""
+    if written == HEX:
+        value = key_bytes.to_hex(row.value)
+    elif written != FILE:
+        value = text or ""
     life = forms.KEEP if row.expire_time_ms else forms.NEVER
     typed = Typed(str(row.version), str(row.expire_time_ms), written, value, life=life)
     return typed, notes

@@ -75,7 +75,11 @@ def spread_over_zones(draft: PlanDraft) -> None:
             if coming not in shard.members and coming not in shard.avoid and draft.has_space(coming, shard, leaving)
         ]
         after, _, _, leaving, coming = min(steps, default=(now, False, 0, "", ""))
-        shared = "zone" if after.zones < now.zones else "machine" if after < now and knows_machines else ""
+        shared = ""
+        if after.zones < now.zones:
+            shared = "zone"
+        elif after < now and knows_machines:
+            shared = "machine"
         if shared and draft.free(leaving) and draft.free(coming):
             reason = (
                 f"{shard.shard_id} has replicas that share a {shared}: the one on {draft.where(leaving)} moves to "

@@ -88,7 +88,8 @@ def _obstacle(draft: PlanDraft, shard: ShardView) -> str:
     if not draft.policy.hand_overs_max or (needs_move and not draft.policy.moves_max):
         return f"the coordinators' {'moves_max' if draft.policy.hand_overs_max else 'hand_overs_max'} is 0"
     reasons = []
-    for node_id in draft.nodes if needs_move else shard.members:
+    candidates = draft.nodes if needs_move else shard.members
+    for node_id in candidates:
         if draft.zone(node_id) == shard.leader_zone:
             if not (reason := _why_unfit(draft, shard, draft.nodes[node_id])):
                 return ""

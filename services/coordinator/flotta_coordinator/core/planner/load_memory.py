@@ -126,9 +126,10 @@ class LoadMemory:
     def _find_strained(self, state: ClusterState, sizes: SizeReports, policy: Policy, now_ms: int) -> None:
         nodes = ((node_id, sizes.node(node_id, now_ms)) for node_id in state.nodes)
         requests = {node_id: 0.0 for node_id, load in nodes if load and load.busy * 100 >= policy.grow_busy_percent}
-        for sample in self._samples.values() if requests else ():
-            for node_id in sample.requests.keys() & requests:
-                requests[node_id] += sample.requests[node_id]
+        if requests:
+            for sample in self._samples.values():
+                for node_id in sample.requests.keys() & requests:
+                    requests[node_id] += sample.requests[node_id]
         self._strained = []
         for shard in state.shards.values():
             sample = self._samples[_key(shard)]
@@ -176,9 +177,10 @@ class LoadMemory:
             for node_id in members ^ targets:
                 size_bytes = size.move_bytes if node_id in targets else size.disk_bytes
                 self._transfers[node_id, shard.group_id, node_id in targets] = size_bytes, until_ms
-            for node_id in members if shard.splits_to else ():
-                size_bytes = size.split_bytes(shard.splits_to // shard.shard_count)
-                self._transfers[node_id, shard.first_child_group, True] = size_bytes, until_ms
+            if shard.splits_to:
+                for node_id in members:
+                    size_bytes = size.split_bytes(shard.splits_to // shard.shard_count)
+                    self._transfers[node_id, shard.first_child_group, True] = size_bytes, until_ms
         moved: Counter[tuple[str, bool]] = Counter()
         for (node_id, _, arrives), (size_bytes, _) in self._transfers.items():
             moved[node_id, arrives] += size_bytes

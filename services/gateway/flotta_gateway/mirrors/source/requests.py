@@ -140,12 +140,13 @@ class SourceRequests:
         if _knows_changes(reply) or not request.changes.HasField("after"):
             return _short_enough(reply)
         route, clock = table.route_at(self._gateway.scanner.maps.current, index), self._gateway.clock
-        for other in route.candidates() if route is not None else ():
-            until_ms = min(deadline_ms, clock.monotonic_ms() + OTHER_REPLICA_WAIT_MS)
-            if other != address and until_ms > clock.monotonic_ms():
-                _, found = await self._ask(table, index, request, other, until_ms)
-                if found.code == Status.OK and _knows_changes(found):
-                    return _short_enough(found)
+        if route is not None:
+            for other in route.candidates():
+                until_ms = min(deadline_ms, clock.monotonic_ms() + OTHER_REPLICA_WAIT_MS)
+                if other != address and until_ms > clock.monotonic_ms():
+                    _, found = await self._ask(table, index, request, other, until_ms)
+                    if found.code == Status.OK and _knows_changes(found):
+                        return _short_enough(found)
         return reply
 
     def _count_rows(self, table: PinnedTable, request: Operation, reply: Reply) -> None:
