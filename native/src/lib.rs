@@ -36,4 +36,4 @@ mod py;
 
 /// Only this library uses this allocator. Python and RocksDB have their own.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: memory::Allocator = memory::Allocator;

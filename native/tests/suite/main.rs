@@ -6,6 +6,7 @@ mod common;
 mod fuzz_corpus;
 mod guards;
 mod inline;
+mod large_buffers;
 mod layers;
 mod mailbox;
 mod power_cut;
