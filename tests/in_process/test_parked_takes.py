@@ -155,8 +155,12 @@ def test_jobs_wait_for_a_retry_while_replies_fill_the_gateway(cluster, monkeypat
     parked = park(cluster, ctx=context)
     commit(cluster, *enqueue(job(1), body=bytes(2_000)))
     assert parked.result().status.code == Status.RATE_LIMITED and not parked.result().jobs
+    commit(cluster, *enqueue(job(2), body=bytes(2_000)))
+    assert park(cluster, consumer="b", ctx=new_context(cluster)).result().status.code == Status.RATE_LIMITED
+    assert ids(park(cluster, consumer="b", jobs_max=0)) == []
     monkeypatch.undo()
     assert [taken.marker.attempts for taken in park(cluster, ctx=context).result().jobs] == [1]
+    assert ids(park(cluster, consumer="b")) == [job(2)]  # the refused take has not won it
 
 
 def test_a_mirror_refuses_takes_until_it_is_promoted(cluster):

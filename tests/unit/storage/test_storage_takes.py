@@ -1,6 +1,8 @@
 """Takes at a storage node: what the leader plans, what the log checks again, and what wakes a parked take."""
 
+import gc
 import itertools
+import tracemalloc
 
 import pytest
 from flotta_cluster.queue_rows import BODY_BYTES_MAX, TAKE_BYTES, decode_marker
@@ -250,6 +252,38 @@ async def test_retries_get_no_large_replies_beyond_the_budget(node):
     assert node.poll(request_id="r")[0].code == Status.RATE_LIMITED
     connection.close()
     assert response(node.poll(request_id="r")) == first
+
+
+async def test_large_replies_do_not_pile_up_for_a_slow_gateway(node, monkeypatch):
+    monkeypatch.setattr("flotta_storage.requests.connection.UNSENT_BYTES_MAX", 40_000)
+    node.commit(*enqueue(job(1), job(2), body=bytes(50_000)))
+    connection = Connection(node.budget, Silent(), lambda: None)
+    node.poll("a", 1, request_id="a", answer=connection.answer)
+    node.poll("b", 1, request_id="b", answer=connection.answer)
+    with monkeypatch.context() as patch:
+        patch.setattr("flotta_storage.queues.queue_rounds.held_jobs", None)  # a refused retry reads no body
+        node.poll("b", 1, request_id="b", answer=connection.answer)
+    assert [reply.code for reply in connection.take().replies] == [Status.OK, Status.RATE_LIMITED, Status.RATE_LIMITED]
+    connection.sent()
+    assert ids(node.poll("b", 1, request_id="b")) == [job(2)]
+
+
+async def test_bodies_are_freed_without_a_garbage_collection(node):
+    size = 100_000
+    node.commit(*enqueue(*map(job, range(40)), body=bytes(size)))
+    gc.collect()
+    gc.disable()
+    tracemalloc.start()
+    try:
+        for number in range(30):
+            assert ids(node.poll(jobs_max=1)) == [job(number)]
+        kept_bytes, _ = tracemalloc.get_traced_memory()
+        plans = [item for item in gc.get_objects() if isinstance(item, take_plan.TakePlan)]
+    finally:
+        tracemalloc.stop()
+        gc.enable()
+    assert not plans
+    assert kept_bytes < 5 * size
 
 
 async def test_superseded_and_disconnected_takes_win_nothing(node):

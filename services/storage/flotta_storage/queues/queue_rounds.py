@@ -30,7 +30,7 @@ from flotta_storage.queues.take_command import TAKE_FINGERPRINT, take_payload
 from flotta_storage.queues.take_plan import QueueAlarms, TakePlan, held_jobs, live_row
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
-from flotta_storage.requests.connection import Answer, is_disconnected
+from flotta_storage.requests.connection import Answer, is_backlogged, is_disconnected
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, recorded_outcome
 from flotta_storage.txns.txn_replies import txn_reply
@@ -155,6 +155,9 @@ class QueueRounds:
         if request.request_id:
             (record,) = records_of(view, [row_key(table.encode(), request.key, request.request_id.encode())])
             if record is not None and (recorded := decode_record(record))[1] == TAKE_FINGERPRINT:
+                if is_backlogged(take.answer):  # many retries would otherwise read all their bodies in one turn
+                    self._reply(take, replies.rate_limited(request))
+                    return
                 self._reply(take, self._reply_to(take, recorded_outcome(recorded[2]), self._shards.stamps.now_ms()))
                 return
         if (earlier := self.parked.pop(take.consumer, None)) is not None:

@@ -2,6 +2,7 @@
 
 Invariants:
 - Takes use no budget, because thousands may wait. Their number has a limit of its own.
+- Large replies do not pile up for a slow gateway, where they would fill the budget of all requests.
 - A queue has seen all applied changes of its rows before each round.
 - A shard without recent takes does no work here.
 """
@@ -32,7 +33,7 @@ from flotta_storage.queues.queue_rounds import ParkedTake, QueueRounds
 from flotta_storage.reads.turn_reads import Later
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
-from flotta_storage.requests.connection import STOPPING, Answer, Outbox
+from flotta_storage.requests.connection import STOPPING, Answer, Outbox, is_backlogged
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.views.view_requests import Timer
 
@@ -176,7 +177,8 @@ class Takes:
         self._count -= 1
         if len(reply.value) < LARGE_BYTES:
             self._outbox.put(take.answer, reply, 0)
-        elif self._shards.budget.full and take.request.request_id:  # a retry gets the jobs
+        elif take.request.request_id and (self._shards.budget.full or is_backlogged(take.answer)):
+            # A retry gets the jobs.
             self._outbox.put(take.answer, replies.rate_limited(take.request), 0)
         else:
             take.answer([reply], 0)

@@ -169,6 +169,12 @@ def is_disconnected(answer: Answer) -> bool:
     return isinstance(connection, Connection) and connection._closed
 
 
+def is_backlogged(answer: Answer) -> bool:
+    """Whether so many replies wait for the connection that no more requests are read from it."""
+    connection = getattr(answer, "__self__", None)
+    return isinstance(connection, Connection) and connection.unsent_bytes > UNSENT_BYTES_MAX
+
+
 class Connections:
     def __init__(self, budget: Budget, observer: FrameObserver) -> None:
         self._budget = budget

@@ -24,6 +24,7 @@ from google.protobuf.message import Message
 from flotta_gateway.dispatch.call import Respond
 from flotta_gateway.dispatch.native_handlers import TableHandlers, methods_of
 from flotta_gateway.dispatch.node_call import RequestCalls
+from flotta_gateway.dispatch.reply_memory import ReplyMemory
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.flotta.named_tables import checked
 from flotta_gateway.faces.flotta.txns import RequestCall
@@ -31,16 +32,48 @@ from flotta_gateway.faces.flotta.txns import RequestCall
 REQUESTS_PER_TAKE: Final = 4  # takes may use only this fraction of the open requests, because they wait for long
 CANCEL_MS: Final = 2_000
 RETRY_AFTER_MS: Final = 1_000
+WITHHELD_QUEUES_MAX: Final = 1_000
+
+
+class JobMemory:
+    """Admits replies with jobs. After one did not fit, the takes of its queue are refused until it would.
+
+    Otherwise each retry would make the node send the jobs again, and each new take would win jobs that it cannot get.
+    """
+
+    def __init__(self, memory: ReplyMemory) -> None:
+        self._memory = memory
+        self._withheld: dict[tuple[str, str], int] = {}  # the size of that reply, by table and queue
+
+    def admit_take(self, table: str, queue: str) -> None:
+        """Raises RateLimited."""
+        if (table, queue) in self._withheld:
+            self._memory.require(self._withheld[table, queue])
+            del self._withheld[table, queue]
+
+    def admit_reply(self, table: str, queue: str, size: int) -> None:
+        """Raises RateLimited."""
+        try:
+            self._memory.require(size)
+        except RateLimited:
+            if len(self._withheld) >= WITHHELD_QUEUES_MAX:
+                self._withheld.clear()
+            self._withheld[table, queue] = size
+            raise
+        self._memory.sent(size)
 
 
 class TakeCall(RequestCall):
     response = TakeResponse
     fails_fast = True
 
-    def __init__(self, gateway: FaceContext, request: TakeRequest, deadline_ms: float, done: Respond) -> None:
+    def __init__(
+        self, gateway: FaceContext, memory: JobMemory, request: TakeRequest, deadline_ms: float, done: Respond
+    ) -> None:
         key = QueueKeys(request.queue).lease(request.consumer)
         super().__init__(TAKE, key, deadline_ms, self._response, done)
         self._gateway = gateway
+        self._memory = memory
         self._request: TakeRequest = request
         self.table = checked(request.table or DEFAULT_QUEUE_TABLE)
         self.extra_ms = request.wait_ms
@@ -49,6 +82,8 @@ class TakeCall(RequestCall):
         request = self._request
         check_take(request)
         check_context(request.ctx)
+        if request.jobs_max:
+            self._memory.admit_take(self.table, request.queue)
         request.DiscardUnknownFields()
         value = request.SerializeToString()
         node_request = Operation(kind=TAKE, key=self.key, value=value, request_id=request.ctx.request_id)
@@ -59,7 +94,7 @@ class TakeCall(RequestCall):
         """Make the node answer now, by superseding this take with one for no jobs."""
         gateway, request = self._gateway, self._request
         nothing = TakeRequest(table=request.table, queue=request.queue, consumer=request.consumer)
-        call = TakeCall(gateway, nothing, gateway.clock.monotonic_ms() + CANCEL_MS, lambda _: None)
+        call = TakeCall(gateway, self._memory, nothing, gateway.clock.monotonic_ms() + CANCEL_MS, lambda _: None)
         # A take that was sent had the permission, but may have lost it since.
         call.presented, call.is_counted = self.presented if self.attempt is None else ALL_ALLOWED, False
         gateway.dispatcher.submit([call], self.table)
@@ -69,8 +104,7 @@ class TakeCall(RequestCall):
         if size := len(reply.value):
             try:
                 self._gateway.permissions.check(self, table_of(reply.shard_id))
-                self._gateway.watches.memory.require(size)
-                self._gateway.watches.memory.sent(size)
+                self._memory.admit_reply(self.table, self._request.queue, size)
             except Unauthenticated as error:  # the client may have a newer token by now
                 return self.refusal(failure_of_error(Unavailable(f"while the take waited: {error.message}")))
             except ServiceError as error:
@@ -86,11 +120,12 @@ class QueueHandlers(TableHandlers):
     def __init__(self, gateway: FaceContext) -> None:
         super().__init__(gateway)
         self._waiting: dict[Respond, TakeCall] = {}
+        self._memory = JobMemory(gateway.watches.memory)
         self._is_stopping = False
         gateway.permissions.credentials.on_change.append(self._end_forbidden)
 
     def calls(self, method: int, request: Any, size: int, deadline_ms: float, done: Respond) -> RequestCalls:
-        call = TakeCall(self._gateway, request, deadline_ms, partial(self._answered, done))
+        call = TakeCall(self._gateway, self._memory, request, deadline_ms, partial(self._answered, done))
         if self._is_stopping:
             raise Unavailable("the gateway is stopping")
         if request.wait_ms and request.jobs_max:
