@@ -51,17 +51,20 @@ def test_threads_that_read_one_key_get_the_same_entry():
 @pytest.mark.parametrize("read", [lambda t: t.get("k"), lambda t: t.scan()])
 async def test_a_read_that_outlives_the_function_returns_nothing_unchecked(read):
     shard = FakeShard(k="1")
+    may_answer = asyncio.Event()
+    tasks = []
 
     async def send(request):
-        await asyncio.sleep(0)
+        await may_answer.wait()
         return shard.answer(request)
 
     async def function(t):
-        task = asyncio.create_task(read(t))
-        await asyncio.sleep(0)
-        return task
+        tasks.append(asyncio.create_task(read(t)))
 
-    task = await async_table(send).transact(function)
+    with pytest.raises(InvalidArgumentError, match="is still running"):
+        await async_table(send).transact(function)
+    (task,) = tasks
+    may_answer.set()
     with pytest.raises(InvalidArgumentError, match="used after its function had returned"):
         await task
 

@@ -17,6 +17,7 @@ from flotta_proto.flotta.txn_pb2 import CommitRequest
 
 KEYS = [b"a", b"b", b"c", b"d", b"e", b"f"]
 ERRORS = (ValueError, AlreadyExistsError)
+UNFINISHED = "is still running"  # in the error for a function that returns during one of its reads
 CLIENTS = 3
 TRANSACTIONS = 5
 
@@ -140,7 +141,7 @@ async def transaction_with_tasks(shard, rng):
             raise rng.choice(ERRORS)("no")
 
     (outcome,) = await asyncio.gather(async_table(send).transact(function), return_exceptions=True)
-    assert outcome is None or isinstance(outcome, ERRORS), outcome
+    assert outcome is None or isinstance(outcome, ERRORS) or UNFINISHED in str(outcome), outcome
     await asyncio.gather(*(task for run in history.runs for task in run.pending))
     history.check(raised=outcome is not None)
     return len(history.runs)
@@ -173,7 +174,9 @@ def transaction_with_threads(shard, rng, pool):
 
     try:
         blocking_table(send).transact(function)
-    except ERRORS:
+    except (*ERRORS, InvalidArgumentError) as error:
+        if not isinstance(error, ERRORS) and UNFINISHED not in str(error):
+            raise
         raised = True
     for run in history.runs:
         for future in run.pending:

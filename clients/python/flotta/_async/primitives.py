@@ -70,7 +70,9 @@ async def returned_by(function: Callable[[G], Awaitable[T]], given: G) -> T:
     running = function(given)
     if not inspect.isawaitable(running):
         raise InvalidArgumentError("function is not an `async def`, which an AsyncClient needs; nothing was written")
-    return await running
+    result = await running
+    await asyncio.sleep(0)  # tasks that it has created begin their calls, which shows that it did not wait for them
+    return result
 
 
 async def run_all(work: Sequence[Callable[[], Awaitable[T]]]) -> list[T]:

@@ -6,7 +6,7 @@ Invariants:
 - Every value that a read returns is compared at the commit. So the result is as if the function had run alone at that
   moment, however many tasks or threads it uses. The same comparison precedes an error that the data may have caused.
   Only a run that writes nothing and reads a strict snapshot needs none (`snapshot_reads`).
-- The writes of one run are committed at most once.
+- The writes of one run are committed at most once, and only if all of its calls have finished.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._async import cross_shard, transactions
 from flotta._async.calls import AsyncCalls
+from flotta._async.open_calls import OpenCalls, tracked
 from flotta._async.primitives import cancellations, returned_by
 from flotta._async.reservations import AsyncReservation
 from flotta._async.scans import AsyncPager, AsyncScan
@@ -65,6 +66,7 @@ CONFLICTS_AT_ONCE = 3  # conflicts after which a function runs again without a p
 CONFLICTS_TO_RESERVE = 2
 REQUEST_ID_BYTES_MAX = 256
 _NOT_WRITTEN = "nothing was written"
+_RETURNED = "its function had returned"
 _IN_DOUBT = "what the function wrote may have been committed"
 
 REMEMBERED_KEYS = 1_000
@@ -87,6 +89,7 @@ class _RunState(RunAccesses):
         self.scanned: list[pb.CrossShardRequest.Rows] = []
         self.took_s = 0.0  # without the commit
         self.passed_on: Entry | None = None  # the key of the turn after the commit
+        self.open_calls: OpenCalls = {}
         self.lock = threading.RLock()  # for `tables` and all below; never held during a request
         self.closed_by = ""  # once this is set, the reads and writes no longer change
         self.committed: bool | FlottaError | None = None  # None: no commit has begun; False: there was a conflict
@@ -105,6 +108,7 @@ class AsyncTransaction(Generic[V]):
         self._turn = turn
         self._attempts = attempts
         self._state, self._lock = state, state.lock
+        self._open_calls = state.open_calls
         self._table = calls.table or DEFAULT_TABLE
         mine = state.tables.setdefault(self._table, TableAccesses())
         self._read, self._ranges, self._written = mine.read, mine.ranges, mine.written
@@ -135,12 +139,14 @@ class AsyncTransaction(Generic[V]):
             self._check_open()
             return AsyncTransaction(calls, self._attempts, self._turn, self._state)
 
+    @tracked
     async def get(self, key: Data) -> Entry[V] | None:
         """Return the entry for `key`, or None. An entry written by this transaction has version 0."""
         with KeyErrors(self._table, key) as name:
             keys = [name]
         return (await self._get_all(keys))[0]
 
+    @tracked
     async def get_many(self, keys: Iterable[Data]) -> list[Entry[V] | None]:
         """Return the entry, or None, for each key, in the order given."""
         try:
@@ -192,6 +198,7 @@ class AsyncTransaction(Generic[V]):
     def _left_ms(self) -> float:
         return self._new_attempts().left_s() * 1000
 
+    @tracked
     async def scan(
         self, prefix: Data = b"", *, start: Data = b"", end: Data = b"", limit: int = 0, reverse: bool = False
     ) -> list[Entry[V]]:
@@ -241,6 +248,7 @@ class AsyncTransaction(Generic[V]):
             step = pb.Step(delete=pb.DeleteStep(key=name))
         self._write(name, step)
 
+    @tracked
     async def increment(self, key: Data, by: int = 1, *, ttl_ms: Duration = 0) -> int:
         """Like `AsyncTable.increment`, as a read and a write of this transaction. An existing key keeps its TTL, to
         within a few milliseconds."""
@@ -255,6 +263,7 @@ class AsyncTransaction(Generic[V]):
             self.table(self._table).put(name, b"%d" % number, ttl_ms=ttl if entry is None else left_ms)
         return number
 
+    @tracked
     async def update(
         self, key: Data, function: Callable[[V], V | Data], *, default: V | None = None, ttl_ms: Duration | None = None
     ) -> V | None:
@@ -291,9 +300,16 @@ class AsyncTransaction(Generic[V]):
         priority: int = 0,
         dedup: Data = "",
         dedup_ms: Duration = 0,
+        any_client: bool = False,
     ) -> str:
         """Like `AsyncQueue.put`, when the transaction commits. Returns the job's id, which differs in each run. A
-        duplicate is dropped, and the rest of the transaction still commits."""
+        duplicate is dropped, and the rest of the transaction still commits.
+
+        `queue` must be a handle of this transaction's client. `any_client` lifts that rule, for libraries that have a
+        client of their own: the job then goes to the queue of the same name and table in this transaction's cluster.
+        """
+        if arguments.flag("any_client", any_client):
+            queue = self._own_handle(queue)
         with self._lock:
             return self._jobs().enqueue(self._state, queue, value, delay_ms, priority, dedup, dedup_ms)
 
@@ -302,6 +318,13 @@ class AsyncTransaction(Generic[V]):
         If the job is no longer held, `transact` raises LeaseLostError and writes nothing."""
         with self._lock:
             self._jobs().ack(self._state, job)
+
+    def _own_handle(self, queue: AsyncQueue[T]) -> AsyncQueue[T]:
+        from flotta._async.queues import AsyncQueue
+
+        if not isinstance(queue, AsyncQueue):
+            raise InvalidArgumentError("queue must be a result of a client's queue()")
+        return AsyncQueue(self._calls.of_table(queue.table), queue._spec)
 
     def _jobs(self) -> AsyncTxnJobs:
         from flotta._async.txn_jobs import AsyncTxnJobs  # most programs have no queues
@@ -332,6 +355,7 @@ class AsyncTransaction(Generic[V]):
             self._check_open()
             self._written[key] = step
 
+    @tracked
     async def commit(self, *, write: bool = True) -> bool:
         """Commit now and end the transaction. This is optional: `transact` commits when the function returns.
 
@@ -343,7 +367,9 @@ class AsyncTransaction(Generic[V]):
         with self._lock:
             self._check_open()
             if write:
-                self._state.closed_by, self._state.committed = "its commit", OutcomeUnknownError(_IN_DOUBT)
+                self._check_calls_finished(own_call="commit")
+                self._state.closed_by = "its commit"
+                self._state.committed = OutcomeUnknownError(_IN_DOUBT)
         return await self._commit() if write else await self._send(self._txns(write=False))
 
     def _check_open(self) -> None:
@@ -354,6 +380,14 @@ class AsyncTransaction(Generic[V]):
                 outcome = _IN_DOUBT
             raise InvalidArgumentError(f"a transaction was used after {self._state.closed_by}; {outcome}")
 
+    def _check_calls_finished(self, *, own_call: str = "") -> None:
+        names = list(self._open_calls.values())
+        if own_call:
+            names.remove(own_call)
+        if names and not self._state.closed_by:
+            problem = f"the transaction's call of {names[0]}() was not awaited, is still running or was cancelled"
+            raise InvalidArgumentError(f"{problem}; {_NOT_WRITTEN}")
+
     def _new_attempts(self) -> Attempts:
         """For one request. Requests run concurrently, so they share only the deadline."""
         if self._attempts.is_over():
@@ -361,18 +395,22 @@ class AsyncTransaction(Generic[V]):
         return self._attempts.__copy__()
 
     async def _run(self, function: Callable[[AsyncTransaction[Any]], Awaitable[R]]) -> R:
-        """The result of the function. Reads that are still in flight afterwards raise an error."""
+        """The result of the function. Calls that are still in flight afterwards raise an error."""
         began_s = time.monotonic()
         try:
             result = arguments.finished(await returned_by(function, self), self)
+            self._check_calls_finished()
             await self._prepare()
             if self._state.request_id and self._state.committed is None:
                 self._state.kept_result = encode_result(result)
+            with self._lock:
+                self._check_calls_finished()  # another task may have begun one meanwhile
+                self._state.closed_by = self._state.closed_by or _RETURNED
             return result
         finally:
             self._state.took_s = time.monotonic() - began_s
             with self._lock:
-                self._state.closed_by = self._state.closed_by or "its function had returned"
+                self._state.closed_by = self._state.closed_by or _RETURNED
 
     async def _confirm_result(self) -> bool:
         """Commit, unless the function has. False: there was a conflict."""

@@ -1,0 +1,47 @@
+"""Detects calls that the program has made but not finished, such as one whose `await` is missing.
+
+A commit or an acknowledgement that ignored such a call would silently lose its effect.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import wraps
+from types import MethodType
+from typing import Any, TypeVar, cast
+
+F = TypeVar("F", bound=Callable[..., Any])
+OpenCalls = dict[object, str]  # the name of each call's method
+
+
+def tracked(method: F) -> F:
+    """List each call in its object's `_open_calls` until it returns or raises an Exception. A call that never starts,
+    is cancelled or is interrupted stays listed."""
+    return cast("F", _TrackedMethod(method))
+
+
+class _TrackedMethod:
+    """A descriptor, so that the class still shows the plain method to `inspect` and `mock`."""
+
+    def __init__(self, method: Callable[..., Any]) -> None:
+        @wraps(method)  # Python's warning about a missing await then names the method
+        async def run(owner: Any, call: object, arguments: tuple[Any, ...], options: dict[str, Any]) -> Any:
+            try:
+                result = await method(owner, *arguments, **options)
+            except Exception:
+                del owner._open_calls[call]
+                raise
+            del owner._open_calls[call]
+            return result
+
+        @wraps(method)
+        def begin(owner: Any, /, *arguments: Any, **options: Any) -> Any:
+            call = object()
+            owner._open_calls[call] = method.__name__
+            return run(owner, call, arguments, options)
+
+        self.__wrapped__ = method
+        self._begin = begin
+
+    def __get__(self, owner: object, _kind: object = None) -> Callable[..., Any]:
+        return self.__wrapped__ if owner is None else MethodType(self._begin, owner)

@@ -1,0 +1,92 @@
+"""A transaction commits only after all of its calls have finished."""
+
+import asyncio
+import inspect
+from contextlib import suppress
+from unittest import mock
+
+import pytest
+from fake_shard import FakeShard, async_table
+from flotta import AsyncJob, AsyncTransaction, InvalidArgumentError
+
+CALLS = {
+    "get": lambda t: t.get("k"),
+    "get_many": lambda t: t.get_many(["k"]),
+    "scan": lambda t: t.scan(),
+    "increment": lambda t: t.increment("k"),
+    "update": lambda t: t.table("default").update("k", bytes.upper),
+}
+
+
+class SlowShard:
+    """Answers no read, so that calls stay in flight. Records the commits that write."""
+
+    def __init__(self):
+        self.writes = []
+        self.table = async_table(self._send)
+
+    async def _send(self, request):
+        if not hasattr(request, "txn"):
+            await asyncio.Event().wait()
+        self.writes += request.txn.success
+        return FakeShard().answer(request)
+
+
+async def never_awaited(t, call, _tasks):
+    call(t).close()  # as the garbage collector does
+
+
+async def in_a_task(t, call, tasks):
+    tasks.append(asyncio.create_task(call(t)))
+
+
+async def in_a_task_of_a_helper(t, call, tasks):
+    async def helper():
+        await call(t)
+
+    tasks.append(asyncio.create_task(helper()))
+
+
+async def cancelled(t, call, _tasks):
+    with suppress(TimeoutError):
+        await asyncio.wait_for(call(t), 0.001)
+
+
+@pytest.mark.parametrize("name", CALLS)
+@pytest.mark.parametrize("misuse", [never_awaited, in_a_task, in_a_task_of_a_helper, cancelled])
+@pytest.mark.parametrize("commits_itself", [False, True])
+async def test_unfinished_call_prevents_the_commit(name, misuse, commits_itself):
+    shard = SlowShard()
+    tasks = []
+
+    async def function(t):
+        t.put("other", "1")
+        await misuse(t, CALLS[name], tasks)
+        if commits_itself:
+            await asyncio.sleep(0)
+            await t.commit()
+
+    with pytest.raises(InvalidArgumentError, match=rf"call of {name}\(\) was not awaited.*; nothing was written$"):
+        await shard.table.transact(function)
+    assert shard.writes == []
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)
+
+
+async def test_call_that_raised_has_finished():
+    shard = SlowShard()
+
+    async def function(t):
+        with suppress(InvalidArgumentError):
+            await t.get(7)
+        t.put("k", "1")
+
+    await shard.table.transact(function)
+    assert [step.put.key for step in shard.writes] == [b"k"]
+
+
+def test_tracked_methods_can_be_inspected_and_mocked():
+    methods = inspect.getmembers(AsyncTransaction, inspect.iscoroutinefunction)
+    assert {name for name, _ in methods if not name.startswith("_")} == {*CALLS, "commit"}
+    assert isinstance(mock.create_autospec(AsyncJob, instance=True).retry, mock.AsyncMock)
