@@ -61,3 +61,10 @@ def run_children():
 
 def undecorated(path):
     Path(path).touch()
+
+
+@task(takes_context=True)
+def fail_at_first(context, failures):
+    if context.attempt <= failures:
+        raise ConnectionError(f"attempt {context.attempt}")
+    return context.attempt

@@ -24,7 +24,8 @@ from django.tasks import signals, task
 from django.tasks.exceptions import InvalidTask, InvalidTaskBackend, TaskException, TaskResultDoesNotExist
 from django.test import override_settings
 from django.utils import timezone
-from flotta import FlottaError, Job, LeaseLostError, RateLimitedError
+from flotta import FlottaError, Job, LeaseLostError, PayloadTooLargeError, RateLimitedError
+from flotta._core import queue_spec
 from flotta.contrib.django_tasks import TaskBackend, worker
 from flotta.contrib.django_tasks.backend import record_key
 from flotta_cluster.queue_rows import QueueKeys
@@ -115,6 +116,31 @@ class Checks(unittest.TestCase):
         for result, error, log in zip(results, expected.values(), logs.records, strict=True):
             self.assertEqual((status(result), result.attempts), ("FAILED", 1))
             self.assertEqual([result.errors[0].exception_class, log.exc_info[0]], [error, error])
+
+    def test_failed_tasks_are_retried_if_configured(self):
+        self.enterContext(configured(RETRIES=2, ATTEMPTS_MAX=1))
+        self.enterContext(mock.patch.object(queue_spec, "BACKOFF_MS", 0))
+        recovers, fails = tasks.fail_at_first.enqueue(2), tasks.fail_at_first.enqueue(3)
+        with self.assertLogs(worker.logger), self.assertLogs("django.tasks", "ERROR") as logs:
+            burst()
+        self.assertEqual((status(recovers), recovers.return_value, len(recovers.errors)), ("SUCCESSFUL", 3, 2))
+        self.assertEqual((status(fails), len(logs.records)), ("FAILED", 1))
+        self.assertEqual([error.traceback.split()[-1] for error in fails.errors], ["1", "2", "3"])
+
+    def test_task_does_not_start_without_its_lease(self):
+        result = tasks.fail_at_first.enqueue(0)
+        job = self.enterContext(backend.queue("default").consume()).take()[0]
+        with mock.patch.object(Job, "is_held", False):
+            worker.TaskWorker(backend)._run("default", job)
+        self.assertEqual(status(result), "READY")
+
+    def test_result_above_the_value_limit_does_not_repeat_the_task(self):
+        result, table = tasks.echo.enqueue(), type(backend.shared.table)
+        outcomes = [mock.DEFAULT, PayloadTooLargeError("the value is too large")]
+        transact = mock.Mock(wraps=backend.shared.table.transact, side_effect=outcomes)
+        with mock.patch.object(table, "transact", transact), self.assertLogs(worker.logger):
+            burst()
+        self.assertEqual((status(result), result.attempts), ("FAILED", 1))
 
     def test_priorities_delays_and_queue_selection(self):
         now = timezone.now()

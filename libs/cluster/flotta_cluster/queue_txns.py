@@ -52,6 +52,13 @@ def released(keys: QueueKeys, job_id: str, held: Marker) -> NextMarker:
     return _queued(keys, job_id, marker)
 
 
+def snoozed(keys: QueueKeys, job_id: str, held: Marker, delay_ms: int) -> NextMarker:
+    """Ready after `delay_ms`, with the attempt refunded."""
+    marker = Marker(attempts_max=held.attempts_max, dedup=held.dedup, delay_ms=delay_ms)
+    marker.attempts = max(0, held.attempts - 1)
+    return _queued(keys, job_id, marker)
+
+
 def failed(keys: QueueKeys, job_id: str, held: Marker, error: str, delay_ms: int | None) -> NextMarker:
     """Ready after `delay_ms`. Dead if that is None, or after the last attempt."""
     error = error[:ERROR_BYTES_MAX].encode(errors="replace")[:ERROR_BYTES_MAX].decode(errors="ignore")

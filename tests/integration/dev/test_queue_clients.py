@@ -19,6 +19,7 @@ from flotta import (
     LeaseLostError,
     NoTableError,
     OutcomeUnknownError,
+    PayloadTooLargeError,
     PermissionDeniedError,
     PreconditionFailedError,
     UnavailableError,
@@ -141,6 +142,138 @@ def test_failing_job_dies_and_can_be_redriven(queue, monkeypatch):
     assert sum(record.exc_info is not None for record in records) == 3
     assert [queue.redrive(job_id), queue.redrive()] == [1, 0]
     assert ready(queue) == [(1, 0)]
+
+
+def test_snooze_spends_no_attempt(client):
+    queue = client.queue(next(NAMES), int, attempts_max=1)
+    job_id = queue.put(1)
+    consumer = queue.consume()
+    for delay_ms in (0, 1, 600_000):
+        with take(consumer) as job:
+            job.snooze(delay_ms)
+        assert job.attempt == 1
+    info = queue.get(job_id)
+    assert (info.state, info.attempts) == ("delayed", 0)
+
+
+async def test_job_is_not_acknowledged_if_its_snooze_was_not_awaited(address):
+    async with AsyncClient(address, timeout_ms=WAIT_MS) as client:
+        queue = client.queue(next(NAMES), int)
+        job_id = await queue.put(1)
+        async for job in queue.consume(idle_ms=0):
+            async with job:
+                job.snooze(1).close()
+        assert (await queue.get(job_id)).error == "its call of snooze() was not awaited"
+
+
+def lease_seconds(client, queue):
+    (row,) = client.table(queue.table).scan(queue._keys.lease())
+    return round((row.expire_time_ms - row.update_time_ms) / 1000)
+
+
+def test_recovered_job_has_a_longer_lease_until_the_next_take(client, queue):
+    queue.put_many([1, 2])
+    consumer = queue.consume(lease_ms=100_000)
+    held = []
+    for seconds in (100, 400, 1_600):
+        if held:
+            expire_leases(client, queue)
+        held.append(take(consumer))
+        assert (held[-1].value, lease_seconds(client, queue)) == (1, seconds)
+    held.append(take(consumer))
+    assert (held[-1].value, lease_seconds(client, queue)) == (2, 100)
+
+
+def test_lease_is_not_extended_while_it_covers_another_job(client, queue):
+    queue.put_many([1, 2])
+    consumer = queue.consume(lease_ms=100_000)
+    lost = consumer.take(2)
+    expire_leases(client, queue)
+    again = [take(consumer), take(consumer)]
+    assert [job.is_held for job in lost + again] == [False, False, True, True]
+    assert lease_seconds(client, queue) == 100
+
+
+async def test_job_that_blocks_its_renewals_succeeds_in_the_end(address, caplog):
+    async def finish(t):
+        await t.increment(queue.name)
+        t.ack(job)
+
+    async with AsyncClient(address, timeout_ms=WAIT_MS) as client:
+        queue = client.queue(next(NAMES), int)
+        await queue.put(1)
+        with Client(address, timeout_ms=WAIT_MS) as other:
+            async for job in queue.consume(lease_ms=500, idle_ms=0):
+                async with job:
+                    time.sleep(1)  # noqa: ASYNC251
+                    for stolen in other.queue(queue.name).consume().take(timeout_ms=0):
+                        stolen.release()
+                    await client.transact(finish)
+        assert ((await client.get(queue.name)).value, job.is_recovered) == (b"1", True)
+    assert "code held the GIL or blocked the event loop" in caplog.text
+
+
+def test_take_returns_no_job_whose_lease_is_lost(client, queue, monkeypatch):
+    original = consumers.until_known
+
+    def lose_the_lease(*arguments, **options):
+        monkeypatch.setattr(consumers, "until_known", original)
+        response = original(*arguments, **options)
+        expire_leases(client, queue)
+        consumer._keeper.lease.valid_until_s = 0.0
+        return response
+
+    queue.put(1)
+    consumer = queue.consume()
+    monkeypatch.setattr(consumers, "until_known", lose_the_lease)
+    assert take(consumer).is_held
+
+
+@pytest.mark.parametrize("value_bytes_max", [100, 5])
+def test_failure_is_recorded_under_a_small_value_limit(client, value_bytes_max):
+    queue = client.queue("jobs", int, table=next(NAMES), backoff_ms=1)
+    job_id = queue.put(1)
+    client.set_table_options(queue.table, value_bytes_max=value_bytes_max)
+
+    def is_refused():
+        with suppress(PayloadTooLargeError):
+            client.table(queue.table).put("probe", bytes(101))
+            return False
+        return True
+
+    wait_until(is_refused)
+    consumer = queue.consume(lease_ms=2_000)
+    with take(consumer):
+        raise ValueError("é" * 900)
+    again = take(consumer)
+    assert again.attempt == 2
+    expected = "ValueError: ééé" if value_bytes_max == 100 else "its consumer's lease ended"
+    assert queue.get(job_id).error.startswith(expected)
+
+
+@pytest.mark.parametrize(("shards", "in_transaction"), [(1, False), (4, False), (1, True)])
+def test_table_that_lost_its_tags_gets_no_jobs(client, shards, in_transaction):
+    def enqueue():
+        if in_transaction:
+            client.transact(lambda t: t.enqueue(queue, 1))
+        else:
+            queue.put_many(range(9))
+
+    queue = client.queue("jobs", int, table=next(NAMES))
+    enqueue()
+    client.drop_table(queue.table)
+    client.create_table(queue.table, shards=shards)
+    with pytest.raises(InvalidArgumentError, match="has no tags"):
+        enqueue()
+    assert client.table(queue.table).count() == 0
+
+
+def test_queue_of_another_client_needs_any_client(address, client, queue):
+    with Client(address, timeout_ms=WAIT_MS) as other:
+        with pytest.raises(InvalidArgumentError, match="this client's queue"):
+            other.transact(lambda t: t.enqueue(queue, 1))
+        other.transact(lambda t: t.enqueue(queue, 2, any_client=True))
+    assert drain(queue) == [2]
 
 
 def test_undecodable_job_is_buried(client, queue):

@@ -1,7 +1,9 @@
-"""Races in a consumer's bookkeeping, and the order of job ids."""
+"""Races in a consumer's bookkeeping, its leases and backoff, and the order of job ids."""
 
+import pytest
 from flotta import Entry
-from flotta._core.job_lease import AckBatch, ConsumerLease, JobLedger
+from flotta._core.job_lease import LEASE_MS_MAX, AckBatch, ConsumerLease, JobLedger, extended_lease_ms
+from flotta._core.queue_spec import QueueSpec
 from flotta._core.queue_state import SharedQueueState
 from flotta_cluster.queue_rows import QueueKeys
 from flotta_proto.flotta.queues_pb2 import Marker, TakenJob
@@ -43,3 +45,23 @@ def test_positions_survive_clock_jitter_but_follow_a_correction():
     state = SharedQueueState()
     positions = [state.next_position(now_ms) for now_ms in (900_000, 899_990, 900_001, 1_000)]
     assert positions == [(900_000, 1), (900_000, 2), (900_001, 1), (1_000, 1)]
+
+
+def attempts_of(spec):
+    _, txn = spec.enqueue_txn(lambda: (1, 1), ["job"], 0, 0, "", 0)
+    return Marker.FromString(txn.success[1].put.value).attempts_max
+
+
+def test_default_retries_outlast_an_hour_with_the_worst_jitter():
+    spec = QueueSpec("mail", bytes, None, None, None)
+    assert sum(spec.retry_delay_ms(attempt, 1.0) for attempt in range(1, attempts_of(spec))) > 3_600_000
+
+
+@pytest.mark.parametrize(("options", "attempts"), [((7, None, None), 7), ((None, 0, None), 5), ((None, None, 9), 5)])
+def test_handle_with_retry_arguments_keeps_its_attempts(options, attempts):
+    assert attempts_of(QueueSpec("mail", bytes, *options)) == attempts
+
+
+def test_extended_lease_grows_up_to_a_limit():
+    assert [extended_lease_ms(1_000, Marker(attempts=n)) for n in (2, 3, 4, 25)] == [4_000, 16_000, 64_000, 64_000]
+    assert extended_lease_ms(LEASE_MS_MAX, Marker(attempts=2)) == LEASE_MS_MAX

@@ -184,9 +184,9 @@ class AsyncClient(AsyncTable[bytes]):
         name: str,
         *,
         table: str = ...,
-        attempts_max: int = ...,
-        backoff_ms: Duration = ...,
-        backoff_ms_max: Duration = ...,
+        attempts_max: int | None = ...,
+        backoff_ms: Duration | None = ...,
+        backoff_ms_max: Duration | None = ...,
     ) -> AsyncQueue[bytes]: ...
 
     @overload
@@ -196,9 +196,9 @@ class AsyncClient(AsyncTable[bytes]):
         values: type[T] | Codec[T],
         *,
         table: str = ...,
-        attempts_max: int = ...,
-        backoff_ms: Duration = ...,
-        backoff_ms_max: Duration = ...,
+        attempts_max: int | None = ...,
+        backoff_ms: Duration | None = ...,
+        backoff_ms_max: Duration | None = ...,
     ) -> AsyncQueue[T]: ...
 
     @overload
@@ -208,9 +208,9 @@ class AsyncClient(AsyncTable[bytes]):
         values: Any,
         *,
         table: str = ...,
-        attempts_max: int = ...,
-        backoff_ms: Duration = ...,
-        backoff_ms_max: Duration = ...,
+        attempts_max: int | None = ...,
+        backoff_ms: Duration | None = ...,
+        backoff_ms_max: Duration | None = ...,
     ) -> AsyncQueue[Any]: ...
 
     def queue(
@@ -219,15 +219,16 @@ class AsyncClient(AsyncTable[bytes]):
         values: Any = bytes,
         *,
         table: str = "queues",
-        attempts_max: int = 5,
-        backoff_ms: Duration = 1_000,
-        backoff_ms_max: Duration = 600_000,
+        attempts_max: int | None = None,
+        backoff_ms: Duration | None = None,
+        backoff_ms_max: Duration | None = None,
     ) -> AsyncQueue[Any]:
         """Return a handle for the durable queue called `name`. This sends no request; the first producer or consumer
         creates `table`. `values` is the type of the jobs, as in `table`.
 
         Jobs added through this handle are dead after `attempts_max` attempts. Its consumers retry a failed job after
-        about `backoff_ms`, which doubles with each attempt up to `backoff_ms_max`.
+        about `backoff_ms` (1 s), which doubles with each attempt up to `backoff_ms_max` (10 minutes). By default a job
+        has 25 attempts, which last about two hours. If you set only the backoff, it has 5.
         """
         from flotta._async.queues import AsyncQueue
         from flotta._core.queue_spec import QueueSpec

@@ -9,10 +9,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Generic, Self
 
-from flotta_cluster.queue_rows import priority_of
+from flotta_cluster.queue_rows import DELAY_MS_MAX, priority_of
 from flotta_cluster.queue_txns import FINISHED, NextMarker
 
 from flotta._async.job_keeper import AsyncJobKeeper
+from flotta._async.open_calls import OpenCalls, tracked
+from flotta._core import arguments
 from flotta._core.job_lease import AckBatch, JobHold
 from flotta._core.lock_lease import now_s
 from flotta.errors import LeaseLostError
@@ -38,9 +40,14 @@ class AsyncJob(Generic[V]):
     _batch: AckBatch | None = None
 
     def __init__(self, keeper: AsyncJobKeeper, hold: JobHold) -> None:
-        self._keeper, self._hold = keeper, hold
-        self.id, self.token, self.priority = hold.id, hold.version, priority_of(hold.id)
-        self.attempt, self.attempts_max = hold.marker.attempts, hold.marker.attempts_max
+        self._keeper = keeper
+        self._hold = hold
+        self._open_calls: OpenCalls = {}
+        self.id = hold.id
+        self.token = hold.version
+        self.priority = priority_of(hold.id)
+        self.attempt = hold.marker.attempts
+        self.attempts_max = hold.marker.attempts_max
         self.is_recovered = hold.marker.recovered
         hold.job = weakref.ref(self)
 
@@ -56,14 +63,23 @@ class AsyncJob(Generic[V]):
         """Delete the job, because it is done."""
         await self._settle(lambda _: FINISHED)
 
+    @tracked
     async def retry(self, *, delay_ms: Duration | None = None, error: str = "") -> None:
         """Run the job again after `delay_ms`; None uses the queue's backoff. After its last attempt, it is dead."""
         await self._settle(self._keeper.retry_with(error, delay_ms))
 
+    @tracked
     async def release(self) -> None:
         """Make the job ready again, without counting this attempt."""
         await self._settle(self._keeper.released)
 
+    @tracked
+    async def snooze(self, delay_ms: Duration) -> None:
+        """Run the job again after `delay_ms`, without counting this attempt."""
+        delay = arguments.delay_ms("delay_ms", delay_ms, DELAY_MS_MAX)
+        await self._settle(partial(self._keeper.snoozed, delay))
+
+    @tracked
     async def bury(self, *, error: str = "") -> None:
         """Make the job dead, without further attempts."""
         await self._settle(partial(self._keeper.buried, str(error)))
@@ -72,23 +88,34 @@ class AsyncJob(Generic[V]):
         return self
 
     async def __aexit__(self, _kind: object, error: BaseException | None, _trace: object) -> bool:
-        keeper, hold, is_failure = self._keeper, self._hold, isinstance(error, Exception)
-        if keeper.is_inherited:
+        if self._keeper.is_inherited:
             return False
-        if is_failure:
+        if isinstance(error, Exception):
             _LOG.error("%r failed", self, exc_info=error)
+            await self._retry_or_log(_describe(error), None)
+            return True
         if error is not None:
-            reason = "".join(traceback.format_exception_only(error)).strip()
-            await keeper.settle_or_log([hold], partial(keeper.retried, reason, None if is_failure else 0))
-        elif hold.is_in_doubt:  # an acknowledgement could overtake the transaction, and so discard its writes
-            await keeper.settle_or_log([hold], partial(keeper.retried, "its transaction did not commit", None))
+            await self._retry_or_log(_describe(error), 0)
+        elif self._hold.is_in_doubt:  # an acknowledgement could overtake the transaction, and so discard its writes
+            await self._retry_or_log("its transaction did not commit", None)
+        elif self._hold.decision is None and (names := list(self._open_calls.values())):
+            reason = f"its call of {names[0]}() was not awaited"
+            _LOG.error("%r failed: %s", self, reason)
+            await self._retry_or_log(reason, None)
         else:
-            with keeper.lock:
-                holds = [hold] if self._batch is None else self._batch.add(hold, now_s())
-            await keeper.settle_or_log(holds, lambda _: FINISHED)
-            if lost := ", ".join(hold.id for hold in holds if hold.is_lost):
-                _LOG.warning("jobs of queue %r finished too late, and may run again: %s", keeper.queue.name, lost)
-        return is_failure
+            await self._ack_or_log()
+        return False
+
+    async def _retry_or_log(self, reason: str, delay_ms: int | None) -> None:
+        await self._keeper.settle_or_log([self._hold], partial(self._keeper.retried, reason, delay_ms))
+
+    async def _ack_or_log(self) -> None:
+        keeper = self._keeper
+        with keeper.lock:
+            holds = [self._hold] if self._batch is None else self._batch.add(self._hold, now_s())
+        await keeper.settle_or_log(holds, lambda _: FINISHED)
+        if lost := ", ".join(hold.id for hold in holds if hold.is_lost):
+            _LOG.warning("jobs of queue %r finished too late, and may run again: %s", keeper.queue.name, lost)
 
     async def _settle(self, decision: Callable[[JobHold], NextMarker]) -> None:
         await self._keeper.settle([self._hold], decision)
@@ -100,3 +127,7 @@ class AsyncJob(Generic[V]):
         if self._keeper.is_inherited:
             return LeaseLostError(f"{name} belongs to the parent process")
         return LeaseLostError(f"{name} is no longer held: it is already settled, or another consumer may run it")
+
+
+def _describe(error: BaseException) -> str:
+    return "".join(traceback.format_exception_only(error)).strip()

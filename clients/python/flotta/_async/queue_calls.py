@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import Protocol, TypeVar
 
 from flotta_cluster.hashing import has_tags, table_of
 from flotta_cluster.queue_rows import QUEUE_PREFIX
-from flotta_proto.flotta.txn_pb2 import Txn
+from flotta_proto.flotta.txn_pb2 import DeleteStep, Step, Txn
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._async import table_admin
@@ -55,7 +56,9 @@ async def with_table(calls: AsyncCalls, attempts: Attempts, send: Callable[[], A
 
 async def ensure_table(calls: AsyncCalls, attempts: Attempts) -> None:
     """A table without tags would accept jobs that no consumer can take. The check needs no coordinator."""
-    name, probe = calls.table, get_request(QUEUE_PREFIX, Consistency.EVENTUAL)
+    name = calls.table
+    probe = get_request(QUEUE_PREFIX, Consistency.EVENTUAL)
+    began_s = time.monotonic()
     with nothing_written():
         while (status := (await calls.send(probe, "", attempts.left_s() * 1000)).status).code == Status.NO_TABLE:
             try:
@@ -68,8 +71,33 @@ async def ensure_table(calls: AsyncCalls, attempts: Attempts) -> None:
         if status.code != Status.NOT_FOUND:
             raise_unless_ok(status)
     if not has_tags(table_of(status.shard_id)):
-        raise InvalidArgumentError(f"table {name} has no tags, so it cannot hold queues; choose another with table=")
-    calls.cluster.job_queues.checked_tables.add(name)
+        raise _without_tags(name)
+    calls.cluster.job_queues.note_checked(name, began_s)
+
+
+async def commit_new_rows(calls: AsyncCalls, txn: Txn, attempts: Attempts) -> bool:
+    """Commit a transaction that only adds rows of a queue, and return whether its compares held. Creates the table if
+    necessary. If the table has been replaced by one without tags, removes the rows again and raises an error."""
+    checked_tables = calls.cluster.job_queues.checked_tables
+    was_checked = calls.table in checked_tables
+    try:
+        response = await with_table(calls, attempts, partial(commit, calls, txn, attempts))
+    except InvalidArgumentError:
+        if was_checked:  # without tags, the rows may be in several shards
+            checked_tables.discard(calls.table)
+            await ensure_table(calls, attempts)
+        raise
+    if not has_tags(table_of(response.status.shard_id)):
+        checked_tables.discard(calls.table)
+        if response.succeeded:
+            deletions = [Step(delete=DeleteStep(key=step.put.key)) for step in txn.success]
+            await commit(calls, Txn(success=deletions), attempts)
+        raise _without_tags(calls.table)
+    return response.succeeded
+
+
+def _without_tags(table: str) -> InvalidArgumentError:
+    return InvalidArgumentError(f"table {table} has no tags, so it cannot hold queues; choose another with table=")
 
 
 def scan_rows(

@@ -15,9 +15,8 @@ from flotta_proto.flotta.txn_pb2 import Txn
 from flotta._async.calls import AsyncCalls
 from flotta._async.consumers import AsyncConsumer
 from flotta._async.job_markers import AsyncJobMarkers, due_ms_of
-from flotta._async.queue_calls import commit_unchanged, in_commits, read_rows, with_table
+from flotta._async.queue_calls import commit_new_rows, commit_unchanged, in_commits, read_rows
 from flotta._async.queue_stats import read_queue_stats
-from flotta._async.transactions import commit
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.messages import PAGE_ROWS_MAX
@@ -161,7 +160,7 @@ class AsyncQueue(Generic[V]):
 
     async def _add(self, txn: Txn, timeout_ms: Duration | None) -> bool:
         attempts = self._calls.attempts(timeout_ms)
-        return (await with_table(self._calls, attempts, partial(commit, self._calls, txn, attempts))).succeeded
+        return await commit_new_rows(self._calls, txn, attempts)
 
     async def _describe(self, rows: list[Entry], state: JobState, attempts: Attempts) -> list[JobInfo[V]]:
         by_id = {job_id: row for row in rows if (job_id := layout.job_id_of(row.key))}

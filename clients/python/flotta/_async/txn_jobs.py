@@ -5,6 +5,7 @@ Their writes join the transaction at once, each with its condition, so an acknow
 
 from __future__ import annotations
 
+import time
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
@@ -55,7 +56,7 @@ class AsyncTxnJobs:
         """Create missing tables, and return the duplicates. The transaction has to `read` their keys, so that the
         earlier job is still waiting at the commit, and will see its writes."""
         for name in list(self._tables):
-            if name not in self._calls.cluster.job_queues.checked_tables:
+            if not self._calls.cluster.job_queues.was_just_checked(name, time.monotonic()):
                 await ensure_table(self._calls.of_table(name), attempts)
                 self._tables[name] = True
         duplicates = []

@@ -3,7 +3,8 @@
 Invariants:
 - A lease counts from the moment when its renewal was sent, so it ends before the cluster's does.
 - A delivery reaches the program or is released as an orphan, never both.
-- The first decision about a delivery is final.
+- The first decision about a delivery is final; only its error text may be shortened.
+- A lease is extended only for a job that is held alone, so one job never delays the recovery of another.
 """
 
 from __future__ import annotations
@@ -18,6 +19,10 @@ from flotta_proto.flotta.queues_pb2 import Marker, TakenJob
 
 ACKS_TOGETHER = 5  # the most that fit into a simple transaction, which servers apply in native code
 QUICK_JOBS_S = 0.05
+LEASE_MS_MIN = 500
+LEASE_MS_MAX = 86_400_000
+LEASE_GROWTH = 4  # with each attempt of a recovered job
+LEASE_GROWTH_STEPS_MAX = 3
 
 
 @dataclass(slots=True, eq=False)
@@ -25,6 +30,7 @@ class ConsumerLease:
     name: str  # never reused: other consumers may be recovering the jobs of an expired lease
     valid_until_s: float
     is_lost: bool = False
+    extended_ms: int = 0  # the TTL of its row, while that is longer than the consumer's `lease_ms`
 
     def is_valid(self, now_s: float) -> bool:
         return not self.is_lost and now_s < self.valid_until_s
@@ -46,6 +52,24 @@ class JobHold:
     is_deferred: bool = False  # the heartbeat has to send the decision
     is_in_doubt: bool = False  # a transaction that acknowledges it may still commit
     is_lost: bool = False
+
+
+def extended_lease_ms(lease_ms: int, marker: Marker) -> int:
+    """The lease for a job whose last consumer lost its own, perhaps because the job blocked the renewals."""
+    steps = min(max(1, marker.attempts - 1), LEASE_GROWTH_STEPS_MAX)
+    factor: int = LEASE_GROWTH**steps
+    return min(lease_ms * factor, LEASE_MS_MAX)
+
+
+def shorten_errors(holds: Iterable[JobHold]) -> bool:
+    """Halve the longest errors in the holds' decisions, for a table that refused them. False: there are none."""
+    markers = {hold: Marker.FromString(hold.decision.value) for hold in holds if hold.decision}
+    longest = max((len(marker.error.encode()) for marker in markers.values()), default=0)
+    for hold, marker in markers.items():
+        if marker.error and hold.decision:
+            marker.error = marker.error.encode()[: longest // 2].decode(errors="ignore")
+            hold.decision = NextMarker(hold.decision.key, marker.SerializeToString())
+    return longest > 0
 
 
 class AckBatch:
@@ -91,6 +115,11 @@ class JobLedger:
             return None
         hold = self.holds[delivery] = JobHold(lease, job.id, *delivery, job.marker)
         return hold
+
+    def is_only_job(self, hold: JobHold) -> bool:
+        """Whether all other jobs of its lease have a decision."""
+        others = (other for other in self.holds.values() if other is not hold and other.lease is hold.lease)
+        return all(other.decision is not None for other in others)
 
     def reconcile(self, lease: ConsumerLease, listed: Iterable[QueueRow]) -> None:
         """Release orphans: jobs that a take won, but whose reply was lost. A marker must be unknown in two listings,

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from flotta_cluster import queue_rows as layout
+from flotta_cluster.backoff import backoff
 from flotta_cluster.queue_txns import enqueue_txn
 from flotta_proto.flotta.queues_pb2 import Marker
 from flotta_proto.flotta.txn_pb2 import Txn
@@ -16,18 +17,41 @@ from flotta._core.values import values_of
 from flotta.errors import InvalidArgumentError, PayloadTooLargeError
 from flotta.models import Data, Duration
 
+ATTEMPTS_DEFAULT = 25  # with the default backoff, they outlast an outage of well over an hour
+ATTEMPTS_WITH_OWN_BACKOFF = 5  # programs that set only the backoff have tuned it to this number
+BACKOFF_MS = 1_000
+BACKOFF_MS_MAX = 600_000
+
 
 class QueueSpec:
     def __init__(
-        self, name: str, values: Any, attempts_max: int, backoff_ms: Duration, backoff_ms_max: Duration
+        self,
+        name: str,
+        values: Any,
+        attempts_max: int | None,
+        backoff_ms: Duration | None,
+        backoff_ms_max: Duration | None,
     ) -> None:
         self.name = arguments.name("name", name)
         if fault := layout.queue_name_fault(self.name):
             raise InvalidArgumentError(f"name {fault}")
-        self.keys, self._values = layout.QueueKeys(self.name), values_of(values)
+        self.keys = layout.QueueKeys(self.name)
+        self._values = values_of(values)
+        if attempts_max is None:
+            has_own_backoff = backoff_ms is not None or backoff_ms_max is not None
+            attempts_max = ATTEMPTS_WITH_OWN_BACKOFF if has_own_backoff else ATTEMPTS_DEFAULT
+        if backoff_ms is None:
+            backoff_ms = BACKOFF_MS
+        if backoff_ms_max is None:
+            backoff_ms_max = BACKOFF_MS_MAX
         self._attempts_max = arguments.within("attempts_max", attempts_max, 1, layout.ATTEMPTS_MAX)
-        self.backoff_ms = arguments.delay_ms("backoff_ms", backoff_ms, layout.DELAY_MS_MAX)
-        self.backoff_ms_max = arguments.delay_ms("backoff_ms_max", backoff_ms_max, layout.DELAY_MS_MAX)
+        self._backoff_ms = arguments.delay_ms("backoff_ms", backoff_ms, layout.DELAY_MS_MAX)
+        self._backoff_ms_max = arguments.delay_ms("backoff_ms_max", backoff_ms_max, layout.DELAY_MS_MAX)
+
+    def retry_delay_ms(self, attempt: int, jitter: float) -> int:
+        """The delay after this attempt has failed. `jitter`, from 0 to 1, shortens it by up to a quarter."""
+        longest_ms = backoff(attempt - 1, self._backoff_ms, self._backoff_ms_max)
+        return round(longest_ms * (1 - jitter / 4))
 
     def enqueue_txn(
         self,

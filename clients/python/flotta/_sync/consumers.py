@@ -22,13 +22,13 @@ from flotta_proto.flotta import queues_pb2 as pb
 
 from flotta._core import arguments
 from flotta._core.attempts import Attempts, jitter
-from flotta._core.job_lease import AckBatch, ConsumerLease, JobHold
+from flotta._core.job_lease import LEASE_MS_MAX, LEASE_MS_MIN, AckBatch, ConsumerLease, JobHold
 from flotta._core.lock_lease import now_s
 from flotta._core.messages import raise_unless_ok
 from flotta._core.queue_spec import QueueSpec
 from flotta._core.retries import CLUSTER_FAILURES
 from flotta._sync.calls import Calls
-from flotta._sync.job_keeper import LEASE_MS_MIN, JobKeeper
+from flotta._sync.job_keeper import JobKeeper
 from flotta._sync.jobs import Job
 from flotta._sync.primitives import Event, current_owner, from_any_thread, spawn
 from flotta._sync.transactions import until_known
@@ -38,11 +38,11 @@ from flotta.transport.liveness import SLOW_S
 from flotta.transport.methods import service
 
 _TAKE = service(pb, "Queues", "queues")["Take"]
-LEASE_MS_MAX = 86_400_000
 POLL_S = 20.0
 BUSY_POLL_MS = int(SLOW_S * 1000 / 2)  # short enough for the pipeline, which is cheaper than a stream of its own
 END_POLL_MS = 1_000
-PAUSE_S, PAUSE_S_MAX = 0.05, 1.0
+PAUSE_S = 0.05
+PAUSE_S_MAX = 1.0
 
 
 class _JobPoll:
@@ -97,7 +97,8 @@ class Consumer(Generic[V]):
             batch = AckBatch(len(jobs), now_s())
             try:
                 while jobs and jobs[0].is_held and not self._is_stopped:
-                    jobs[0]._hold.started_s, jobs[0]._batch = now_s(), batch
+                    jobs[0]._hold.started_s = now_s()
+                    jobs[0]._batch = batch
                     yield jobs.pop(0)
             finally:
                 holds = batch.close() + [job._hold for job in jobs]
@@ -110,7 +111,8 @@ class Consumer(Generic[V]):
         An outage is logged, and raises UnavailableError only if it outlasts the timeout. That can take the client's
         own timeout longer. Raises NoTableError if the queue's table has been dropped.
         """
-        jobs = self._take(arguments.within("count", count, 1, TAKE_JOBS_MAX), _seconds("timeout_ms", timeout_ms))
+        count = arguments.within("count", count, 1, TAKE_JOBS_MAX)
+        jobs = self._take(count, _seconds("timeout_ms", timeout_ms))
         for job in jobs:
             job._hold.started_s = now_s()
         return jobs
@@ -137,15 +139,23 @@ class Consumer(Generic[V]):
         if self._notify is not None and not self._keeper.is_inherited:
             self._notify()
 
-    def close(self) -> None:
-        """Stop, retry all unsettled jobs at once, and end the lease. Closing the client also does this."""
+    def close(self, *, has_crashed: bool = False) -> None:
+        """Stop, retry all unsettled jobs at once, and end the lease. Closing the client also does this.
+
+        Pass `has_crashed` if one of those jobs may have broken the worker. They are then recovered as if it had been
+        killed: one at a time, and with `is_recovered` set.
+        """
+        has_crashed = arguments.flag("has_crashed", has_crashed)
         self.stop()
-        if self._owner == current_owner():
-            try:
-                if (poll := self._poll) is not None:
-                    self._abandon(poll)
-            finally:
-                self._keeper.close()
+        if self._owner != current_owner():
+            return
+        if has_crashed:
+            self._keeper.forget_running_jobs()
+        try:
+            if (poll := self._poll) is not None:
+                self._abandon(poll)
+        finally:
+            self._keeper.close()
 
     def _wake(self) -> None:
         self._stopped.set()
@@ -163,11 +173,15 @@ class Consumer(Generic[V]):
         self._keeper.settle_or_log([job._hold for job in jobs], self._keeper.released)
 
     def _take(self, count: int, wait_s: float) -> list[Job[V]]:
-        until_s, failures = time.monotonic() + wait_s, 0
+        until_s = time.monotonic() + wait_s
+        failures = 0
         while not self._is_stopped:
-            poll = self._poll_once(count, min(max(0.0, until_s - time.monotonic()), POLL_S))
-            if jobs := self._decode(poll.jobs):
+            left_s = max(0.0, until_s - time.monotonic())
+            poll = self._poll_once(count, min(left_s, POLL_S))
+            jobs = self._decode(poll.jobs)
+            if jobs and all(job.is_held for job in jobs):
                 return jobs
+            self._give_back(jobs)
             left_s = until_s - time.monotonic()
             if poll.error is None:
                 if left_s <= 0 and not poll.jobs:
@@ -178,7 +192,8 @@ class Consumer(Generic[V]):
                 raise UnavailableError(f"no job was taken: {poll.error}") from poll.error
             else:
                 self._keeper.warn("cannot take jobs, and keeps trying", poll.error)
-                self._stopped.wait(min(left_s, backoff(failures, PAUSE_S, PAUSE_S_MAX, jitter())))
+                pause_s = backoff(failures, PAUSE_S, PAUSE_S_MAX, jitter())
+                self._stopped.wait(min(left_s, pause_s))
                 failures += 1
         return []
 
@@ -193,13 +208,19 @@ class Consumer(Generic[V]):
                 self._keeper.settle_or_log([job._hold], partial(self._keeper.buried, str(error)))
         return decoded
 
-    def _poll_once(self, count: int, wait_s: float) -> _JobPoll:
-        """A finished poll, or an empty one if the consumer is stopped or other callers kept it busy."""
-        keeper, poll, until_s = self._keeper, _JobPoll(), time.monotonic() + wait_s
+    def _check_owner(self) -> None:
         if self._owner is None:
-            keeper.process, self._notify, self._owner = os.getpid(), from_any_thread(self._wake), current_owner()
+            self._keeper.process = os.getpid()
+            self._notify = from_any_thread(self._wake)
+            self._owner = current_owner()
         if self._owner != current_owner():
             raise InvalidArgumentError("the consumer belongs to another process or event loop; call consume() again")
+
+    def _poll_once(self, count: int, wait_s: float) -> _JobPoll:
+        """A finished poll, or an empty one if the consumer is stopped or other callers kept it busy."""
+        self._check_owner()
+        poll = _JobPoll()
+        until_s = time.monotonic() + wait_s
         try:
             while (other := self._start(poll, count, until_s)) is not poll:
                 left_s = max(until_s - time.monotonic(), PAUSE_S_MAX)
@@ -220,7 +241,8 @@ class Consumer(Generic[V]):
         keeper = self._keeper
         with keeper.lock:
             if self._poll is None and not self._is_stopped:
-                keeper.keep_alive(self, until_s - time.monotonic() + keeper.calls.timeout_ms / 1000 + 2 * PAUSE_S_MAX)
+                request_s = until_s - time.monotonic() + keeper.calls.timeout_ms / 1000
+                keeper.keep_alive(self, request_s + 2 * PAUSE_S_MAX)
                 self._poller = spawn(partial(self._run, poll, count, until_s))
                 self._poll = poll  # only now, so that an interrupt leaves none that never ends
             return self._poll or poll
@@ -232,42 +254,60 @@ class Consumer(Generic[V]):
                 return
             keeper.ledger.begin_take()
         try:
-            if not self._fetch(poll, count, until_s) and not self._fetch(poll, count, until_s):
-                raise UnavailableError("a new lease expired before its first use; lease_ms may be too short")
+            self._fetch(poll, count, until_s)
             if poll.is_abandoned:
                 self._give_back(poll.jobs)
         except Exception as error:
-            poll.error, keeper.may_have_orphans = error, True
+            poll.error = error
+            keeper.may_have_orphans = True
             if isinstance(error, NoTableError):
-                keeper.lease, keeper.may_create_table = None, True
+                keeper.lease = None
+                keeper.may_create_table = True
         finally:
             self._poll = None
             poll.done.set()
             poll.done_or_stopped.set()
 
-    def _fetch(self, poll: _JobPoll, count: int, until_s: float) -> bool:
-        """Add the jobs of one take to `poll`. False: the lease has expired."""
+    def _fetch(self, poll: _JobPoll, count: int, until_s: float) -> None:
+        """Add the jobs of one take to `poll`. If the lease has expired, take again under a new one."""
         keeper = self._keeper
-        lease = None if self._is_stopped or keeper.is_inherited else keeper.current_lease()
-        if lease is None or poll.is_abandoned:
-            return True
-        wait_ms = max(0, math.ceil((until_s - time.monotonic()) * 1000))
-        wait_ms = min(wait_ms, BUSY_POLL_MS) if self._is_busy else wait_ms
-        response = self._send(lease, count, wait_ms, Attempts(wait_ms + keeper.calls.timeout_ms))
+        for _ in range(2):
+            if self._is_stopped or keeper.is_inherited:
+                return
+            lease = keeper.lease_for_take()
+            if poll.is_abandoned:
+                return
+            wait_ms = max(0, math.ceil((until_s - time.monotonic()) * 1000))
+            if self._is_busy:
+                wait_ms = min(wait_ms, BUSY_POLL_MS)
+            attempts = Attempts(wait_ms + keeper.calls.timeout_ms)
+            response = self._send(lease, count, wait_ms, attempts)
+            self._receive(poll, lease, response)
+            if poll.jobs and not poll.is_abandoned:
+                keeper.prepare_delivery(poll.jobs[0]._hold)
+            if not response.lease_lost:
+                return
+        raise UnavailableError("a new lease expired before its first use; lease_ms may be too short")
+
+    def _receive(self, poll: _JobPoll, lease: ConsumerLease, response: pb.TakeResponse) -> None:
+        keeper = self._keeper
         self._is_busy = bool(response.jobs)
         with keeper.lock:
-            lease.is_lost = lease.is_lost or response.lease_lost
+            if response.lease_lost:
+                lease.is_lost = True
             for taken in response.jobs:
                 if (hold := keeper.ledger.receive(lease, taken)) is not None:
-                    poll.jobs.append(Job(keeper, hold))
-                    poll.jobs[-1].value = taken.body
+                    job: Job[Any] = Job(keeper, hold)
+                    job.value = taken.body
+                    poll.jobs.append(job)
             if not self._is_stopped:
                 keeper.keep_alive(self, PAUSE_S_MAX)
-        return not response.lease_lost
 
     def _send(self, lease: ConsumerLease, count: int, wait_ms: int, attempts: Attempts) -> pb.TakeResponse:
-        calls, name = self._keeper.calls, self._queue.name
-        request = pb.TakeRequest(table=calls.table, queue=name, consumer=lease.name, jobs_max=count, wait_ms=wait_ms)
+        calls = self._keeper.calls
+        request = pb.TakeRequest(
+            table=calls.table, queue=self._queue.name, consumer=lease.name, jobs_max=count, wait_ms=wait_ms
+        )
         waits = wait_ms > BUSY_POLL_MS
         response: pb.TakeResponse = until_known(calls, _TAKE, request, attempts, writes=True, waits=waits)
         raise_unless_ok(response.status)
@@ -275,7 +315,8 @@ class Consumer(Generic[V]):
 
     def _abandon(self, poll: _JobPoll) -> None:
         """End a poll, so that it wins no job for a process that is about to exit."""
-        poll.is_abandoned, attempts = True, Attempts(END_POLL_MS)
+        poll.is_abandoned = True
+        attempts = Attempts(END_POLL_MS)
         while self._poll is poll and not attempts.is_over() and not self._keeper.is_inherited:
             if (lease := self._keeper.lease) is not None:
                 with suppress(FlottaError):  # the poll then ends by itself

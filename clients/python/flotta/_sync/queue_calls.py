@@ -3,13 +3,14 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Protocol, TypeVar
 
 from flotta_cluster.hashing import has_tags, table_of
 from flotta_cluster.queue_rows import QUEUE_PREFIX
-from flotta_proto.flotta.txn_pb2 import Txn
+from flotta_proto.flotta.txn_pb2 import DeleteStep, Step, Txn
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._core.attempts import Attempts
@@ -56,7 +57,9 @@ def with_table(calls: Calls, attempts: Attempts, send: Callable[[], R]) -> R:
 
 def ensure_table(calls: Calls, attempts: Attempts) -> None:
     """A table without tags would accept jobs that no consumer can take. The check needs no coordinator."""
-    name, probe = calls.table, get_request(QUEUE_PREFIX, Consistency.EVENTUAL)
+    name = calls.table
+    probe = get_request(QUEUE_PREFIX, Consistency.EVENTUAL)
+    began_s = time.monotonic()
     with nothing_written():
         while (status := (calls.send(probe, "", attempts.left_s() * 1000)).status).code == Status.NO_TABLE:
             try:
@@ -69,8 +72,33 @@ def ensure_table(calls: Calls, attempts: Attempts) -> None:
         if status.code != Status.NOT_FOUND:
             raise_unless_ok(status)
     if not has_tags(table_of(status.shard_id)):
-        raise InvalidArgumentError(f"table {name} has no tags, so it cannot hold queues; choose another with table=")
-    calls.cluster.job_queues.checked_tables.add(name)
+        raise _without_tags(name)
+    calls.cluster.job_queues.note_checked(name, began_s)
+
+
+def commit_new_rows(calls: Calls, txn: Txn, attempts: Attempts) -> bool:
+    """Commit a transaction that only adds rows of a queue, and return whether its compares held. Creates the table if
+    necessary. If the table has been replaced by one without tags, removes the rows again and raises an error."""
+    checked_tables = calls.cluster.job_queues.checked_tables
+    was_checked = calls.table in checked_tables
+    try:
+        response = with_table(calls, attempts, partial(commit, calls, txn, attempts))
+    except InvalidArgumentError:
+        if was_checked:  # without tags, the rows may be in several shards
+            checked_tables.discard(calls.table)
+            ensure_table(calls, attempts)
+        raise
+    if not has_tags(table_of(response.status.shard_id)):
+        checked_tables.discard(calls.table)
+        if response.succeeded:
+            deletions = [Step(delete=DeleteStep(key=step.put.key)) for step in txn.success]
+            commit(calls, Txn(success=deletions), attempts)
+        raise _without_tags(calls.table)
+    return response.succeeded
+
+
+def _without_tags(table: str) -> InvalidArgumentError:
+    return InvalidArgumentError(f"table {table} has no tags, so it cannot hold queues; choose another with table=")
 
 
 def scan_rows(

@@ -21,9 +21,8 @@ from flotta._core.request_ids import WriteIds
 from flotta._sync.calls import Calls
 from flotta._sync.consumers import Consumer
 from flotta._sync.job_markers import JobMarkers, due_ms_of
-from flotta._sync.queue_calls import commit_unchanged, in_commits, read_rows, with_table
+from flotta._sync.queue_calls import commit_new_rows, commit_unchanged, in_commits, read_rows
 from flotta._sync.queue_stats import read_queue_stats
-from flotta._sync.transactions import commit
 from flotta.errors import DecodeError, InvalidArgumentError, NoTableError
 from flotta.models import Data, Duration, Entry, JobInfo, JobState, QueueStats, V
 
@@ -162,7 +161,7 @@ class Queue(Generic[V]):
 
     def _add(self, txn: Txn, timeout_ms: Duration | None) -> bool:
         attempts = self._calls.attempts(timeout_ms)
-        return (with_table(self._calls, attempts, partial(commit, self._calls, txn, attempts))).succeeded
+        return commit_new_rows(self._calls, txn, attempts)
 
     def _describe(self, rows: list[Entry], state: JobState, attempts: Attempts) -> list[JobInfo[V]]:
         by_id = {job_id: row for row in rows if (job_id := layout.job_id_of(row.key))}

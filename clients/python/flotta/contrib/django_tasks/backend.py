@@ -23,14 +23,15 @@ from django.utils.module_loading import import_string
 from flotta_cluster.queue_rows import ATTEMPTS_MAX, JOB_ID, QueueKeys, queue_name_fault
 
 from flotta import Queue
-from flotta._sync.consumers import LEASE_MS_MAX
-from flotta._sync.job_keeper import LEASE_MS_MIN
+from flotta._core.job_lease import LEASE_MS_MAX, LEASE_MS_MIN
+from flotta._core.queue_spec import ATTEMPTS_DEFAULT
 from flotta.contrib._tables import shared_table, warn_of_unknown_options
 
 Record = dict[str, Any]
 QUEUE_NAME_MAX = 30  # Django promises result ids under 64 characters
 _OPTIONS = {  # default, min, max
-    "ATTEMPTS_MAX": (5, 1, ATTEMPTS_MAX),
+    "ATTEMPTS_MAX": (ATTEMPTS_DEFAULT, 1, ATTEMPTS_MAX),
+    "RETRIES": (0, 0, ATTEMPTS_MAX - 1),
     "LEASE_MS": (30_000, LEASE_MS_MIN, LEASE_MS_MAX),
     "RESULT_TTL_MS": (86_400_000, 1, 4 * 10**12),
 }
@@ -48,7 +49,10 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no type 
         if not isinstance(params.get("LOCATION"), str):
             raise InvalidTaskBackend(f"TASKS[{alias!r}] needs a LOCATION, such as flotta://localhost:7000/queues")
         warn_of_unknown_options("the task backend's OPTIONS", self.options, *_OPTIONS)
-        self.attempts_max, self.lease_ms, self.result_ttl_ms = map(self._option, _OPTIONS)
+        self.retries = self._option("RETRIES")
+        self.attempts_max = max(self._option("ATTEMPTS_MAX"), self.retries + 1)
+        self.lease_ms = self._option("LEASE_MS")
+        self.result_ttl_ms = self._option("RESULT_TTL_MS")
         self.shared = shared_table(params["LOCATION"], timeout_ms=10_000, tags=True)
 
     def validate_task(self, task: Task) -> None:
@@ -82,7 +86,7 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no type 
                 raise TaskResultDoesNotExist(result_id)
             record |= json.loads(job.body) | {"status": _STATUSES[job.state]}
             if job.state == "dead":
-                record["errors"] = [["django.tasks.exceptions.TaskException", job.error]]
+                record["errors"] = [*record.get("errors", ()), ["django.tasks.exceptions.TaskException", job.error]]
         return self.build_result(self.load_task(name, record), job_id, record)
 
     def queue(self, name: str) -> Queue[bytes]:

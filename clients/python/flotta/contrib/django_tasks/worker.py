@@ -1,6 +1,6 @@
 """Runs tasks, and stores each result in the commit that acknowledges its job.
 
-A task that raises has failed, and is not retried. A job is retried only if it leaves no result.
+A task that raises has failed, unless it has `RETRIES` left. Otherwise a job is retried only if it leaves no result.
 """
 
 from __future__ import annotations
@@ -18,13 +18,16 @@ from django.tasks import Task, TaskContext
 from django.tasks.signals import task_finished, task_started
 from django.utils.json import normalize_json
 
-from flotta import Consumer, FlottaError, Job, LeaseLostError, Transaction
+from flotta import Consumer, FlottaError, Job, LeaseLostError, PayloadTooLargeError, Transaction
 from flotta.contrib._tables import OUTAGE_ERRORS
 from flotta.contrib.django_tasks.backend import Record, TaskBackend, record_key
 
 logger = logging.getLogger(__package__)
 RETURN_BYTES_MAX = 4 << 20  # with the largest call, a record stays within the limit of a value
 TRACEBACK_CHARACTERS_MAX = 100_000
+EARLIER_ERRORS_MAX = 10  # of a retried task
+EARLIER_TRACEBACK_CHARACTERS_MAX = 10_000
+SHARED_ATTEMPTS_MAX = 2  # after these, an interrupted task runs apart from other such tasks
 BACKOFF_S = 1.0
 
 
@@ -41,7 +44,7 @@ class TaskWorker:
         try:
             for job in consumer:
                 with job:
-                    if job.is_recovered and job.attempt > job.attempts_max // 2:
+                    if job.is_recovered and job.attempt > min(job.attempts_max // 2, SHARED_ATTEMPTS_MAX):
                         self._rerun(queue_name, job)
                     else:
                         self._run(queue_name, job)
@@ -71,6 +74,9 @@ class TaskWorker:
             job.release()
             time.sleep(BACKOFF_S)
             return
+        if not job.is_held:  # the start was recorded only after an outage
+            job.release()
+            return
         result = self._backend.build_result(task, job.id, record | {"status": "RUNNING"})
         context = [TaskContext(task_result=result)] if task.takes_context else []
         reset_queries()
@@ -83,8 +89,13 @@ class TaskWorker:
         except BaseException as error:  # signals go to the main thread, so even SystemExit is the task's own
             path = f"{type(error).__module__}.{type(error).__qualname__}"
             traceback = "".join(format_exception(error))[:TRACEBACK_CHARACTERS_MAX]
-            # Django's receiver logs the exception that is being handled.
-            self._finish(task, job, record | {"status": "FAILED", "errors": [[path, traceback]]})
+            if job.attempt <= self._backend.retries and job.attempt < job.attempts_max:
+                logger.warning("job %s of queue %s failed, and will be retried", job.id, queue_name, exc_info=True)
+                self._retry(queue_name, job, path, traceback)
+            else:
+                errors = [*record.get("errors", ()), [path, traceback]]
+                # Django's receiver logs the exception that is being handled.
+                self._finish(task, job, record | {"status": "FAILED", "errors": errors})
         else:
             self._finish(task, job, record | {"status": "SUCCESSFUL", "return_value": value})
         finally:
@@ -102,8 +113,26 @@ class TaskWorker:
 
         return self._table.transact(start)
 
+    def _retry(self, queue_name: str, job: Job[bytes], path: str, traceback: str) -> None:
+        key = record_key(queue_name, job.id)
+        error = [path, traceback[-EARLIER_TRACEBACK_CHARACTERS_MAX:]]
+
+        def record_error(t: Transaction[bytes]) -> None:
+            entry = t.get(key)
+            record: Record = json.loads(entry.value) if entry else {}
+            if record and "status" not in record:  # otherwise it has expired, or another worker has finished the task
+                record["errors"] = [*record.get("errors", ()), error][-EARLIER_ERRORS_MAX:]
+                t.put(key, json.dumps(record), ttl_ms=self._backend.result_ttl_ms)
+
+        try:
+            self._table.transact(record_error)
+        except FlottaError as failure:
+            logger.warning("cannot record the error of job %s of queue %s: %s", job.id, queue_name, failure)
+        job.retry(error=path)
+
     def _finish(self, task: Task, job: Job[bytes], record: Record) -> None:
-        backend, record = self._backend, record | {"finished_at": time.time()}
+        backend = self._backend
+        record = record | {"finished_at": time.time()}
 
         def finish(t: Transaction[bytes]) -> None:
             t.put(record_key(task.queue_name, job.id), json.dumps(record), ttl_ms=backend.result_ttl_ms)
@@ -114,6 +143,10 @@ class TaskWorker:
             try:
                 self._table.transact(finish, timeout_ms=max(backend.lease_ms, backend.shared.timeout_ms))
                 break
+            except PayloadTooLargeError as error:  # another run would only repeat the task's effects
+                logger.error("cannot store the result of job %s of queue %s: %s", job.id, task.queue_name, error)
+                job.bury(error=f"its result cannot be stored: {error}")
+                return
             except OUTAGE_ERRORS as error:
                 if not job.is_held:
                     raise
