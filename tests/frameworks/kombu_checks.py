@@ -5,6 +5,7 @@ import os
 import sys
 import time
 import unittest
+import uuid
 import warnings
 from datetime import UTC, datetime, timedelta
 
@@ -156,22 +157,37 @@ class Checks(unittest.TestCase):
     def test_temporary_queues_get_each_message_once_and_store_nothing(self):
         topic, table = Exchange("news", "topic"), self.client.table("broker-exchanges")
 
-        def subscribe(name):
+        def subscribe(name, **options):
             bindings = [binding(topic, "a.*"), binding(topic, "*.b")]
-            self.consume(Broadcast("all"), Queue(name, bindings, durable=False, auto_delete=True))
+            self.consume(Broadcast("all"), Queue(name, bindings, durable=False, auto_delete=True, **options))
 
         def permanent_rows():
             return [row for row in table.scan() if not row.expire_time_ms]
 
-        subscribe("first")
+        subscribe("first", exclusive=True)
         rows = permanent_rows()
-        subscribe("second")
+        subscribe(f"second.{uuid.uuid4()}")
         for key in ("a.b", "a.b", "c.c", "c.b"):
             self.publish(key, exchange="news", routing_key=key)
         self.publish("all", exchange="all")
         self.assertCountEqual([self.receive().payload for _ in range(8)], ["a.b", "a.b", "c.b", "all"] * 2)
         self.assertRaises(TimeoutError, self.connection.drain_events, timeout=0)
         self.assertEqual(permanent_rows(), rows)
+
+    def test_named_auto_delete_queue_is_stored_and_shared(self):
+        queue = Queue(self.name, Exchange(self.name, "topic"), "a.#", durable=False, auto_delete=True)
+        self.publish(1, 2, exchange=self.name, routing_key="a.b", declare=[queue])
+        first, second = (queue(self.connect().default_channel) for _ in range(2))
+        for bound in (first, second):
+            bound.declare()
+        self.assertEqual([first.get().payload, second.get().payload, first.get()], [1, 2, None])
+
+    def test_topic_wildcards_are_as_documented(self):
+        queue = Queue(self.name, Exchange(self.name, "topic"), "a.#", channel=self.connection.default_channel)
+        queue.declare()
+        for key in ("a", "a.b", "a.b.c"):
+            self.publish(key, exchange=self.name, routing_key=key)
+        self.assertEqual([queue.get().payload, queue.get().payload, queue.get()], ["a.b", "a.b.c", None])
 
     def test_events_keep_their_order_and_are_flushed_on_close(self):
         self.consume(self.app.events.Receiver(self.connection).queue)

@@ -8,6 +8,7 @@ from celery import Celery
 
 app = Celery(broker=os.environ["BROKER_URL"], broker_transport="flotta.contrib.kombu:Transport")
 app.conf.broker_transport_options = {"lease_ms": int(os.environ["LEASE_MS"])}
+app.conf.result_backend = os.environ["BROKER_URL"] + "-results"
 app.conf.task_acks_late = app.conf.task_reject_on_worker_lost = True
 FOLDER = Path(os.environ["RECORDS"])
 

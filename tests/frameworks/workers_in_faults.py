@@ -18,6 +18,8 @@ from typing import TYPE_CHECKING
 
 import flotta
 from celery import Celery
+from celery.exceptions import WorkerLostError
+from flotta_cluster.queue_rows import QueueKeys
 from process_cluster import ProcessCluster, running
 
 if TYPE_CHECKING:
@@ -25,6 +27,7 @@ if TYPE_CHECKING:
 
 SHORT_LEASE_MS = 2_000
 ATTEMPTS_MAX = 3
+POOLS = ("prefork", "threads", "gevent", "solo")
 
 
 def wait_until(condition: Callable[[], object], what: str) -> None:
@@ -45,9 +48,15 @@ class Fleet:
         self.client = stack.enter_context(flotta.Client(gateways, timeout_ms=30_000))
         self.queue = self.client.queue(uuid.uuid4().hex, table="jobs")
         self.app = Celery(broker=f"{gateways}/jobs", broker_transport="flotta.contrib.kombu:Transport")
+        self.app.conf.result_backend = f"{gateways}/jobs-results"
         self.app.conf.broker_transport_options = {"attempts_max": ATTEMPTS_MAX}
 
     def start(self, name: str, *flags: str, lease_ms: int = 30_000) -> subprocess.Popen[bytes]:
+        worker = self.spawn(name, *flags, lease_ms=lease_ms)
+        wait_until(lambda: self.app.control.ping([f"{name}@test"]), f"{name} answers a ping")
+        return worker
+
+    def spawn(self, name: str, *flags: str, lease_ms: int) -> subprocess.Popen[bytes]:
         variables = self.environment.variables(
             BROKER_URL=self.app.conf.broker_url, LEASE_MS=str(lease_ms), RECORDS=str(self.folder), C_FORCE_ROOT="1"
         )
@@ -55,7 +64,6 @@ class Fleet:
         command += ["-c", "2", "-n", f"{name}@test", "-Q", self.queue.name, *flags]
         worker = self.stack.enter_context(subprocess.Popen(command, env=variables, cwd=self.folder, process_group=0))
         self.stack.callback(self.kill, worker)
-        wait_until(lambda: self.app.control.ping([f"{name}@test"]), f"{name} answers a ping")
         return worker
 
     def kill(self, worker: subprocess.Popen[bytes]) -> None:
@@ -125,11 +133,54 @@ def long_task_runs_once_until_its_worker_is_killed(fleet: Fleet) -> None:
 
 def task_that_kills_its_process_becomes_a_dead_letter(fleet: Fleet) -> None:
     fleet.start("a", "--loglevel", "CRITICAL")
-    fleet.send("poison", crash=True)
+    result = fleet.app.AsyncResult(fleet.send("poison", crash=True))
     for number in range(20):
         fleet.send(number)
     fleet.expect(*range(20), interrupted=("poison",) * ATTEMPTS_MAX)
     assert len(fleet.queue.dead()) == 1
+    assert isinstance(result.get(timeout=60, propagate=False), WorkerLostError)
+
+
+def task_whose_workers_all_died_gets_a_failure(fleet: Fleet) -> None:
+    result = fleet.app.AsyncResult(fleet.send("poison"))
+    for _ in range(ATTEMPTS_MAX):
+        consumer = fleet.queue.consume()
+        jobs = consumer.take(timeout_ms=60_000)
+        consumer.close(has_crashed=True)
+        assert len(jobs) == 1
+    fleet.start("a", "--loglevel", "CRITICAL")
+    assert isinstance(result.get(timeout=60, propagate=False), WorkerLostError)
+    fleet.expect()
+    assert len(fleet.queue.dead()) == 1
+
+
+def start_busy_worker(fleet: Fleet, pool: str, lease_ms: int) -> tuple[subprocess.Popen[bytes], Callable[[], None]]:
+    """It runs the task "long" until the returned function is called, and has prefetched the tasks 0 and 1."""
+    fleet.send("long", gated=True)
+    fleet.send(0)
+    fleet.send(1)
+    worker = fleet.spawn("a", "--pool", pool, "-c", "1", lease_ms=lease_ms)
+    wait_until(lambda: fleet.records()["start long"], "the long task starts")
+    assert fleet.queue.stats().running == 3
+    return worker, (fleet.folder / "long").touch
+
+
+def warm_shutdown_returns_prefetched_tasks_at_once(fleet: Fleet, pool: str) -> None:
+    worker, finish = start_busy_worker(fleet, pool, 600_000)
+    worker.terminate()
+    wait_until(lambda: fleet.queue.stats().ready == 2, "the prefetched tasks are ready again")
+    finish()
+    assert worker.wait(60) == 0
+    assert fleet.records() == Counter(["start long", "end long"])
+    assert [job.attempts for job in fleet.queue.peek()] == [0, 0]
+
+
+def prefetched_tasks_do_not_start_after_a_lost_lease(fleet: Fleet, pool: str) -> None:
+    _, finish = start_busy_worker(fleet, pool, SHORT_LEASE_MS)
+    fleet.client.table("jobs").delete_range(QueueKeys(fleet.queue.name).lease())
+    time.sleep(SHORT_LEASE_MS / 1000)  # by then the worker no longer counts on it
+    finish()
+    fleet.expect("long", "long", 0, 1)
 
 
 def new_worker_learns_of_a_revoked_eta_task(fleet: Fleet) -> None:
@@ -165,10 +216,13 @@ def failovers_lose_and_repeat_nothing(fleet: Fleet) -> None:
 
 
 SCENARIOS = [
-    *(partial(pool_works_and_shuts_down_warm, pool=pool) for pool in ("prefork", "threads", "gevent", "solo")),
+    *(partial(pool_works_and_shuts_down_warm, pool=pool) for pool in POOLS),
+    *(partial(warm_shutdown_returns_prefetched_tasks_at_once, pool=pool) for pool in POOLS),
+    *(partial(prefetched_tasks_do_not_start_after_a_lost_lease, pool=pool) for pool in POOLS),
     cold_shutdown_returns_tasks_at_once,
     long_task_runs_once_until_its_worker_is_killed,
     task_that_kills_its_process_becomes_a_dead_letter,
+    task_whose_workers_all_died_gets_a_failure,
     new_worker_learns_of_a_revoked_eta_task,
     worker_survives_dropped_tables,
     failovers_lose_and_repeat_nothing,  # last, because its victims stay down

@@ -14,6 +14,9 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
+
+from kombu.transport import virtual
 
 import flotta
 from flotta._threads import new_waiter, wake
@@ -34,6 +37,13 @@ def _drain(jobs: deque[flotta.Job[bytes]]) -> Iterator[flotta.Job[bytes]]:
             yield jobs.popleft()
 
 
+class JobMessage(virtual.Message):  # type: ignore[misc]
+    """A message that came from a stored queue."""
+
+    inbox: JobInbox
+    is_exhausted: bool  # it is delivered only so that a worker records its failure
+
+
 class JobInbox:
     """With `capacity`, a thread takes that many jobs into `unread` whenever it is empty, and calls `notify`."""
 
@@ -44,11 +54,17 @@ class JobInbox:
         self.unread: deque[flotta.Job[bytes]] = deque()
         self.delivered: dict[str, flotta.Job[bytes]] = {}  # by delivery tag
         self.error: Exception | None = None
-        self._notify, self._process = notify, os.getpid()
+        self._notify = notify
+        self._process = os.getpid()
+        self._unstarted: dict[str, flotta.Job[bytes]] = {}  # by tag; the thread that pops a job starts or releases it
+        self._releases: deque[flotta.Job[bytes]] = deque()
         self._acks: deque[flotta.Job[bytes]] = deque()
-        self._take_waiter, self._ack_waiter = new_waiter(), new_waiter()
+        self._take_waiter = new_waiter()
+        self._ack_waiter = new_waiter()
         self._is_taking = capacity is not None
-        self._is_stopped = self._is_closing = self._has_crashed = False
+        self._is_stopped = False
+        self._is_closing = False
+        self._has_crashed = False
         self.thread = threading.Thread(target=self._acknowledge, name="flotta-ack", daemon=True)
         self.thread.start()
         if capacity:
@@ -58,18 +74,60 @@ class JobInbox:
     def deliver(self) -> Iterator[tuple[str, flotta.Job[bytes]]]:
         """Moves unread jobs to `delivered`, one at a time, and yields each with its tag."""
         for job in _drain(self.unread):
-            if job.is_held:  # otherwise the consumer returns it
-                self.delivered[tag := f"{job.id}.{job.token}"] = job
+            if job.is_held:
+                tag = f"{job.id}.{job.token}"
+                self.delivered[tag] = job
                 self.resume()
                 yield tag, job
+            else:
+                self._release(job)
+
+    def await_start(self, tag: str) -> None:
+        """The receiver of a delivered job promises to call `start` before it runs it. Until then, `stop` returns it."""
+        if job := self.delivered.get(tag):
+            self._unstarted[tag] = job
+            if self._is_stopped:
+                self._release_unstarted()
+
+    def start(self, tag: str) -> bool:
+        """Whether the job may run. If not, it goes back to the queue."""
+        job = self._unstarted.pop(tag, None)
+        if job is None:
+            return False
+        if job.is_held:
+            return True
+        logger.warning("job %s is not started, because the lease on it may be lost", job.id)
+        self.delivered.pop(tag, None)
+        self._release(job)
+        return False
+
+    def _release_unstarted(self) -> None:
+        for tag in list(self._unstarted):
+            if job := self._unstarted.pop(tag, None):
+                self._releases.append(job)
+                self.delivered.pop(tag, None)
+        wake(self._ack_waiter)
+
+    def _release(self, job: flotta.Job[bytes]) -> None:
+        self._releases.append(job)
+        wake(self._ack_waiter)
+        wake(self._take_waiter)
+
+    def bury(self, tag: str, error: str) -> None:
+        self.settle(tag, partial(self.consumer.bury, error=error))
+        wake(self._take_waiter)
 
     def settle(self, tag: str, send: Callable[[Jobs], Jobs] | None = None) -> None:
         """Passes a delivered job to `send`, or acknowledges it in the background."""
+        self._unstarted.pop(tag, None)
+        job = self.delivered.get(tag)
+        if job is None:  # `stop` has returned it meanwhile
+            return
         if send:
-            self._send(send, [self.delivered[tag]])
+            self._send(send, [job])
         else:
-            self._acks.append(self.delivered[tag])
-        del self.delivered[tag]
+            self._acks.append(job)
+        self.delivered.pop(tag, None)
         wake(self._ack_waiter)
 
     def resume(self) -> None:
@@ -80,11 +138,12 @@ class JobInbox:
             wake(self._take_waiter)
 
     def stop(self) -> None:
+        """Takes no more jobs, and returns those that have not started."""
         if self._process == os.getpid():
             self._is_stopped = True
             self.consumer.stop()
+            self._release_unstarted()
             wake(self._take_waiter)
-            wake(self._ack_waiter)
 
     def close(self, *, has_crashed: bool = False) -> None:
         """Sends pending acknowledgements, and returns all other jobs to the queue. Any delivered job may have caused a
@@ -97,14 +156,16 @@ class JobInbox:
 
     def _take(self, capacity: Callable[[], int]) -> None:
         suspects: Jobs = []
-        pause_s, taken_s = PAUSE_S_MIN, 0.0
+        pause_s = PAUSE_S_MIN
+        taken_s = 0.0
         try:
             while not self._is_stopped:
                 if not self.unread and (count := capacity()) and not any(job.is_held for job in suspects):
                     jobs = self.consumer.take(count)
                     # A job that may be killing its workers must not use up the attempts of others.
                     suspects = [job for job in jobs if job.attempt > max(1, job.attempts_max // 2)]
-                    pause_s, taken_s = PAUSE_S_MIN, time.monotonic()
+                    pause_s = PAUSE_S_MIN
+                    taken_s = time.monotonic()
                     self.unread.extend(jobs)
                     self._notify()
                     if 1 < len(jobs) < count:
@@ -123,20 +184,22 @@ class JobInbox:
             wake(self._ack_waiter)
 
     def _acknowledge(self) -> None:
-        with self.consumer:
+        try:
             while self._is_taking or not self._is_stopped or (self.delivered and not self._is_closing):
                 self._ack_waiter.acquire()
-                if self._acks:
-                    self._send(self.consumer.ack, list(_drain(self._acks)))
+                if self._acks or self._releases:
+                    self._flush()
                     time.sleep(ACK_INTERVAL_S)
-            self._send(self.consumer.ack, list(_drain(self._acks)))
-            if self._has_crashed:
-                with self.consumer._keeper.lock:
-                    for job in list(self.delivered.values()):
-                        self.consumer._keeper.ledger.remove(job._hold, is_lost=True)
-            else:
+            self._flush()
+            if not self._has_crashed:
                 self._send(self.consumer.release, list(self.delivered.values()))
+        finally:
+            self.consumer.close(has_crashed=self._has_crashed)
         atexit.unregister(self.close)
+
+    def _flush(self) -> None:
+        self._send(self.consumer.ack, list(_drain(self._acks)))
+        self._send(self.consumer.release, list(_drain(self._releases)))
 
     def _send(self, send: Callable[[Jobs], Jobs], jobs: Jobs) -> None:
         try:

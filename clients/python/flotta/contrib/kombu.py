@@ -19,20 +19,21 @@ import time
 from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
 from functools import partial
 from typing import Any
 from urllib.parse import quote
 
 from amqp.protocol import queue_declare_ok_t
-from flotta_cluster.queue_rows import PRIORITY_MAX, queue_name_fault
+from flotta_cluster.queue_rows import ATTEMPTS_MAX, PRIORITY_MAX, queue_name_fault
 from kombu.transport import TRANSPORT_ALIASES, virtual
 from kombu.utils import json
 
 import flotta
 from flotta._threads import new_waiter, wake
 from flotta.contrib._kombu_exchanges import EventBatcher, ExchangeSubscription, StoredExchange, logger
-from flotta.contrib._kombu_inbox import BATCH_MAX, JobInbox
+from flotta.contrib._kombu_inbox import BATCH_MAX, JobInbox, JobMessage
 from flotta.contrib._tables import OUTAGE_ERRORS, fit_key, shared_table, warn_of_unknown_options
 from flotta.urls import parse_url
 
@@ -41,6 +42,7 @@ OPTIONS = {"lease_ms": 30_000, "attempts_max": 20}  # a crash costs each prefetc
 KOMBU_OPTIONS = ("max_retries", "interval_start", "interval_step", "interval_max", "connect_retries_timeout")
 EVENTS = "celeryev"  # Celery's exchange
 EARLIEST_ZONE = timezone(timedelta(hours=14))
+GENERATED_NAME = re.compile(r"^amq\.gen-|\.[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$")  # by us, kombu or Celery
 Inbox = JobInbox | ExchangeSubscription
 
 # `celery report` and `inspect conf` resolve the URL without `broker_transport`.
@@ -62,6 +64,12 @@ def _delay_ms(eta: Any) -> int:
     return max(0, math.ceil((due.replace(tzinfo=due.tzinfo or EARLIEST_ZONE).timestamp() - time.time()) * 1000))
 
 
+@dataclass(frozen=True)
+class AutoDeleteQueue:
+    is_durable: bool
+    is_private: bool  # no other connection can consume it
+
+
 class BrokerChannel(virtual.Channel):  # type: ignore[misc]
     """Uses kombu's message format and exchange declarations, but not its polling or its restoring by copy."""
 
@@ -72,7 +80,7 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
         self._transport = connection  # kombu clears `connection` on close
         self._prefetch = 0
         self.has_tasks = False  # whether it has delivered a Celery task
-        self._auto_delete: dict[str, bool] = {}  # such queues, and whether each is durable
+        self._auto_delete: dict[str, AutoDeleteQueue] = {}
         self._subscriptions: dict[str, ExchangeSubscription] = {}
         self._polled: dict[str, JobInbox] = {}
         self._inboxes: list[JobInbox] = []  # also cancelled ones that still hold jobs
@@ -82,7 +90,8 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
         """Only a passive declaration counts the messages, since each producer declares its queues."""
         queue = queue or f"amq.gen-{os.urandom(16).hex()}"
         if options.get("auto_delete"):
-            self._auto_delete[queue] = bool(options.get("durable"))
+            is_private = bool(options.get("exclusive") or GENERATED_NAME.search(queue))
+            self._auto_delete[queue] = AutoDeleteQueue(bool(options.get("durable")), is_private)
         return queue_declare_ok_t(queue, self._size(queue) if passive else 0, 0)
 
     def _size(self, queue: str) -> int:
@@ -110,8 +119,13 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
     def _is_temporary(self, queue: str, exchange: str) -> bool:
         if exchange == EVENTS or exchange.endswith(".pidbox"):  # also if declared durable: nothing would delete it
             return True
-        kind, is_durable = self.typeof(exchange).type, self._auto_delete.get(queue)
-        return queue in self._auto_delete and (kind == "fanout" or (kind == "topic" and not is_durable))
+        declared = self._auto_delete.get(queue)
+        if declared is None:
+            return False
+        kind = self.typeof(exchange).type
+        if kind == "topic":
+            return declared.is_private and not declared.is_durable
+        return bool(kind == "fanout")  # as with kombu's Redis transport, each consumer gets every message
 
     def queue_bind(self, queue: str, exchange: str, routing_key: str = "", arguments: Any = None, **_: Any) -> None:
         stored = StoredExchange(self._transport.exchanges, exchange)
@@ -143,7 +157,14 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
         self._inplace_augment_message(message, exchange, routing_key)
         if properties.get("expiration") and "task" not in headers:  # a worker records that its task has expired
             message["expires_s"] = time.time() + float(properties["expiration"]) / 1000
-        body, queues, was_sent = json.dumps(message), {routing_key}, False
+        attempts_max = self._transport.options["attempts_max"]
+        if "task" in headers and type(attempts_max) is int and 0 < attempts_max < ATTEMPTS_MAX:
+            # The cluster makes dead letters without a worker. One more delivery lets a worker record the failure.
+            message["attempts_max"] = attempts_max
+            attempts_max += 1
+        body = json.dumps(message)
+        queues = {routing_key}
+        was_sent = False
         if exchange == EVENTS:
             self._transport.send_event(routing_key, body)
             return
@@ -153,12 +174,12 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
         if not queues and not was_sent and "task" in headers:
             raise flotta.InvalidArgumentError(f"no queue is bound to exchange {exchange!r} for key {routing_key!r}")
         delay_ms, priority = _delay_ms(headers.get("eta")), self._get_message_priority(message)
-        for queue in map(self._transport.queue, queues):
+        for name in queues:
+            queue = self._transport.queue(name, attempts_max)
             if transaction is None:
                 queue.put(body, delay_ms=delay_ms, priority=priority)
             else:
-                queue._calls = transaction._calls.of_table(queue.table)  # it belongs to the application's client
-                transaction.enqueue(queue, body, delay_ms=delay_ms, priority=priority)
+                transaction.enqueue(queue, body, delay_ms=delay_ms, priority=priority, any_client=True)
 
     def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False) -> None:
         self._prefetch = prefetch_count
@@ -222,11 +243,13 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
                 envelope = json.loads(job.value)
                 envelope["properties"]["delivery_tag"] = tag
                 envelope["properties"]["delivery_info"]["redelivered"] = job.attempt > 1
-                message = self.Message(envelope, channel=self)
+                message = JobMessage(envelope, channel=self)
+                message.inbox = inbox
+                message.is_exhausted = job.attempt > envelope.get("attempts_max", math.inf)
                 has_expired = envelope.get("expires_s", math.inf) < time.time()
             except Exception as error:  # the body can be anything
                 logger.error("job %s is not a kombu message, and is now a dead letter: %r", job.id, error)
-                inbox.settle(tag, partial(inbox.consumer.bury, error=f"not a kombu message: {error!r}"))
+                inbox.bury(tag, f"not a kombu message: {error!r}")
                 continue
             if no_ack or has_expired:
                 inbox.settle(tag)
@@ -296,6 +319,10 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         for step in ("Mingle", "Gossip"):
             if module := sys.modules.get(f"celery.worker.consumer.{step.lower()}"):
                 getattr(module, step).compatible_transports.add(self.driver_type)
+        if "celery.worker.consumer" in sys.modules:
+            from flotta.contrib._kombu_worker import connect_signals  # kombu also works without Celery
+
+            connect_signals()
 
     def driver_version(self) -> str:
         return flotta.__version__
@@ -315,8 +342,9 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         self._jobs.run(lambda table: table.get("ready"))
         return super().establish_connection()
 
-    def queue(self, name: str) -> flotta.Queue[bytes]:
-        attempts_max = self.options["attempts_max"]
+    def queue(self, name: str, attempts_max: int | None = None) -> flotta.Queue[bytes]:
+        if attempts_max is None:
+            attempts_max = self.options["attempts_max"]
         return self._jobs.client.queue(_queue_name(name), table=self._jobs.name, attempts_max=attempts_max)
 
     def send_event(self, routing_key: str, message: str) -> None:

@@ -1,0 +1,83 @@
+"""Connects the kombu transport to a Celery worker, which keeps prefetched tasks in queues of its own.
+
+Invariants: a task starts only while its job is held. A task that has used up its deliveries is marked as failed.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+from weakref import WeakSet
+
+from celery import signals
+from celery.exceptions import TaskRevokedError, WorkerLostError
+from celery.worker import state
+
+from flotta.contrib._kombu_inbox import JobInbox, JobMessage, logger
+
+THREAD_POOL = "celery.concurrency.thread"
+GEVENT_POOL = "celery.concurrency.gevent"
+
+_inboxes: WeakSet[JobInbox] = WeakSet()  # those that have delivered a task
+
+
+def connect_signals() -> None:
+    """Idempotent."""
+    signals.task_received.connect(_on_task_received)
+    signals.worker_shutting_down.connect(_on_shutdown)
+
+
+def _on_shutdown(**_: Any) -> None:
+    """Runs in a signal handler. Some pools keep the worker's own shutdown waiting until a task has finished."""
+    for inbox in list(_inboxes):
+        inbox.stop()
+
+
+def _on_task_received(sender: Any, request: Any, **_: Any) -> None:
+    message = request.message
+    if not isinstance(message, JobMessage):
+        return
+    _inboxes.add(message.inbox)
+    if message.is_exhausted:
+        _guard(request, "execute_using_pool", TaskRevokedError)
+        _fail(request)
+        return
+    message.inbox.await_start(message.delivery_tag)
+    # These two pools accept tasks that they cannot start yet, and call `on_accepted` just before they do.
+    pool_modules = {kind.__module__ for kind in type(sender.pool).__mro__}
+    if THREAD_POOL in pool_modules:
+        _guard(request, "on_accepted", TaskRevokedError)
+    elif GEVENT_POOL in pool_modules:
+        from greenlet import GreenletExit  # ends a greenlet without a traceback
+
+        _guard(request, "on_accepted", GreenletExit)
+    else:
+        _guard(request, "execute_using_pool", TaskRevokedError)
+
+
+def _guard(request: Any, method: str, refusal: type[BaseException]) -> None:
+    """Make the request's `method` raise `refusal` if the task must not start."""
+
+    def start(*arguments: Any, **options: Any) -> Any:
+        delattr(request, method)  # uncovers the method of its class, and ends the reference cycle
+        message = request.message
+        if not message.inbox.start(message.delivery_tag):
+            if not message.is_exhausted:
+                logger.info("task %s[%s] is not started here, and will be delivered again", request.name, request.id)
+            state.task_ready(request)
+            raise refusal(request.id)
+        return getattr(request, method)(*arguments, **options)
+
+    setattr(request, method, start)
+
+
+def _fail(request: Any) -> None:
+    """Store the failure first, so that a crash in between leaves no dead letter with a pending result."""
+    message = request.message
+    reason = "every delivery ended without a result, because its worker was lost or requeued it"
+    logger.error("task %s[%s] is now a dead letter: %s", request.name, request.id, reason)
+    try:
+        request.task.backend.mark_as_failure(
+            request.id, WorkerLostError(reason), request=request._context, store_result=request.store_errors
+        )
+    finally:
+        message.inbox.bury(message.delivery_tag, reason)
