@@ -162,7 +162,8 @@ def _class(
             yield _code(f"{member}: {_annotation(inspect.signature(value.fget).return_annotation)}")  # type: ignore[arg-type]
         else:
             yield _code(_signature(member, getattr(one, member)))
-        there = [vars(place)[member] for place in getattr(told_by, "__mro__", ()) if member in vars(place)]
+        places = getattr(told_by, "__mro__", ())
+        there = [inspect.unwrap(vars(place)[member]) for place in places if member in vars(place)]
         yield f"{_told(value, there)}\n"
 
 
@@ -174,7 +175,8 @@ def _members(one: type, others: set[type]) -> list[tuple[str, Any]]:
         is_told = any(other in one.__mro__ and place in other.__mro__ for other in others)
         if is_told or place is object or not place.__module__.startswith("flotta"):
             continue
-        for name, value in vars(place).items():
+        for name, stored in vars(place).items():
+            value = stored if isinstance(stored, classmethod | staticmethod) else inspect.unwrap(stored)
             is_member = isinstance(value, property | classmethod | staticmethod) or inspect.isfunction(value)
             if is_member and not name.startswith("_"):
                 found[name] = value

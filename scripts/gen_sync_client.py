@@ -28,7 +28,7 @@ SUBSTITUTIONS = tuple(
         (r"\bStopAsyncIteration\b", "StopIteration"),
         (r"\bAsyncIterator\b", "Iterator"),
         (r"\bAwaitable\[([^\[\]]+)\]", r"\1"),
-        (r"\bimport Awaitable, ", "import "),
+        (r"\bAwaitable, ", ""),
         (r"\b_async\b", "_sync"),
         (r"The asyncio client. `flotta._sync` is generated .* make changes here.", "The blocking client."),
     )
