@@ -13,12 +13,7 @@ Invariant: an error promises that the request was not carried out, except in the
 from __future__ import annotations
 
 import enum
-from typing import ClassVar, Final
-
-# Begins the message of a PreconditionFailed, followed by the index's name in single quotes. Clients rely on this text,
-# because a message passes through every protocol and through gateways of every release.
-DUPLICATE_PREFIX: Final = "duplicate value in unique index "
-SOURCE_PREFIX: Final = "the source of this mirror answers: "  # a mirror puts this before it
+from typing import ClassVar
 
 
 class KvCode(enum.IntEnum):
@@ -121,6 +116,12 @@ class PreconditionFailed(ServiceError):
     kv_code = KvCode.PRECONDITION_FAILED
     http_status = 412
     name = "PRECONDITION_FAILED"
+
+
+class LockLost(PreconditionFailed):
+    """The lock that guards a write no longer has the writer's fencing token."""
+
+    name = "LOCK_LOST"
 
 
 class RateLimited(ServiceError):

@@ -1,8 +1,8 @@
 """Translates errors to gRPC statuses and back.
 
 A server sends the status code of the error's class, its message, and routing hints as trailers. The caller gets the
-same error class back, so it never has to compare texts. Three classes of `errors.py` change: NoTable comes back as
-NotFound, OtherCluster as Unavailable, and ConnectionLost as Timeout.
+same error class back, so it never has to compare texts. Four classes of `errors.py` change: NoTable comes back as
+NotFound, OtherCluster as Unavailable, ConnectionLost as Timeout, and LockLost as PreconditionFailed.
 """
 
 from __future__ import annotations

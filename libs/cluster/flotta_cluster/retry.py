@@ -25,6 +25,7 @@ from typing import cast
 from flotta_proto.flotta.storage_pb2 import Reply
 from flotta_proto.kvdb.gateway_pb2 import Status
 
+from flotta_cluster import older_peers
 from flotta_cluster.backoff import backoff
 from flotta_cluster.errors import KvCode, ServiceError
 
@@ -77,6 +78,8 @@ class Failure:
     mirrored: bool = False  # the table follows one of another cluster, which takes the writes
     locked: bool = False  # a transaction across shards has locked a key
     cut_off: bool = False  # the sender cannot reach the shard, but another gateway may
+    duplicate_index: str = ""  # the unique index that has refused the write
+    unknown_kind: bool = False  # the node's release lacks the kind of the request
 
 
 def failure_of_reply(reply: Reply, address: str, shard_count: int) -> Failure:
@@ -103,6 +106,8 @@ def failure_of_reply(reply: Reply, address: str, shard_count: int) -> Failure:
         reply.decided,
         reply.mirrored,
         reply.locked,
+        duplicate_index=older_peers.duplicate_index(reply),
+        unknown_kind=older_peers.is_unknown_kind(reply),
     )
 
 
@@ -263,5 +268,6 @@ def status_of(failure: Failure) -> Status:
         leader_hint=failure.leader_hint or failure.new_node_hint,
         shard_id=failure.shard_id,
         cut_off=failure.cut_off,
+        duplicate_index=failure.duplicate_index,
         retry_after_ms=failure.retry_after_ms or (RETRY_AFTER_MS if failure.code in _CERTAINLY_NOT else 0),
     )

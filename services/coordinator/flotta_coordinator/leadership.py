@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from flotta_cluster.errors import NotLeader, ServiceError, Unavailable
 from flotta_consensus.api import RoleChange
-from flotta_proto.flotta.cluster_pb2 import DiskReport
+from flotta_proto.flotta.cluster_pb2 import DiskReport, NodeHeartbeatResponse
 from flotta_proto.flotta.gateways_pb2 import AdminService, Gateway
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
 from flotta_replica.node.group import Role
@@ -60,6 +60,7 @@ class LeaderSession:
         self.indexes = IndexReports()
         self.levels: dict[str, int] = {}  # release levels of storage nodes, from their heartbeats
         self.releases: dict[str, str] = {}  # the release of each storage node, for people
+        self.tls_modes: dict[str, str] = {}  # the `tls_mode` of each storage node, from its heartbeats
         self.map_versions: dict[str, int] = {}  # the map version of each storage node, from its heartbeats
         self.advice: dict[str, tuple[ReportedNotice, ...]] = {}  # of each storage node, from its heartbeats
         self.disks: dict[str, DiskReport] = {}  # of the nodes that have reserved space, or lack it
@@ -99,7 +100,7 @@ class LeaderSession:
                 nodes.setdefault(notice, []).append(node_id)
         return nodes
 
-    def exchange_disks(self, state: ClusterState, node_id: str, own: DiskReport) -> tuple[int, dict[str, str]]:
+    def exchange_disks(self, state: ClusterState, node_id: str, own: DiskReport) -> NodeHeartbeatResponse:
         """Store a node's report. Returns what other ALIVE nodes have reserved on its disk, and their shortages."""
         others = {
             name: disk
@@ -109,7 +110,14 @@ class LeaderSession:
         self.all_disks[node_id] = own
         self.disks = others | ({node_id: own} if own.reserved_bytes or own.shortage else {})
         reserved = sum(disk.reserved_bytes for disk in others.values() if own.disk_id and disk.disk_id == own.disk_id)
-        return reserved, {name: disk.shortage for name, disk in others.items() if disk.shortage}
+        answer = NodeHeartbeatResponse(neighbour_reserved_bytes=reserved)
+        for name, disk in others.items():
+            if not disk.shortage:
+                continue
+            answer.disk_shortages[name] = disk.shortage
+            if disk.HasField("refuses_puts"):
+                answer.refuses_puts[name] = disk.refuses_puts
+        return answer
 
     def notices_of_others(self, now_ms: int) -> list[tuple[str, NodeNotice]]:
         """Problems that gateways and admin services report, each with the address of the process."""

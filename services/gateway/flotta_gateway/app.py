@@ -8,12 +8,11 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Sequence
-from functools import partial
 from typing import Any
 from uuid import uuid4
 
 from flotta_cluster.cluster_ids import cluster_metadata
-from flotta_cluster.health.health_call import ADDRESS, CREDENTIALS, CUT_OFF, PROBLEM, REMARK
+from flotta_cluster.health.health_call import ADDRESS, CREDENTIALS, PROBLEM, REMARK
 from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
 from flotta_proto.flotta.gateways_pb2 import Gateway as GatewayRecord
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
@@ -210,7 +209,7 @@ class Gateway:
         self._supervisor.spawn("health", follow_readiness(self._server, self._server.services, self.core.readiness))
         self._supervisor.spawn("coordinators", self._coordinators.run())
         self._supervisor.spawn("figures", self._stats_recorder.run(), critical=False)
-        self._supervisor.spawn("partitions", self.core.detect_partitions(partial(self._server.report, CUT_OFF)))
+        self._supervisor.spawn("partitions", self.core.detect_partitions(self._server.report))
         self._supervisor.spawn("cluster", self._follow())
         if self._settings.shared_port is not None:
             self._supervisor.spawn("shared port", self._share(self._settings.shared_port))

@@ -149,14 +149,15 @@ class GatewayCore:
         if self.mirrors is not None:
             self._supervisor.spawn("mirrors", self.mirrors.run())
 
-    async def detect_partitions(self, publish: Callable[[str], None]) -> None:
-        """Runs until cancelled. `publish` gets the text for health checks."""
+    async def detect_partitions(self, publish: Callable[[str, str], None]) -> None:
+        """Runs until cancelled. `publish` gets the name and value of each trailer for health checks."""
         partition = self.dispatcher.partition
         while True:
             await asyncio.sleep(CHECK_MS / 1000)
             unreachable = {link.address: link.is_silent for link in self.links.links() if not link.is_up}
             partition.update(unreachable, self.maps.current, self._clock.monotonic_ms())
-            publish(partition.report)
+            for name, value in partition.trailers().items():
+                publish(name, value)
 
     async def _watch(self) -> None:
         await self.credentials.known()

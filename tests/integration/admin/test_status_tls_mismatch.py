@@ -144,11 +144,17 @@ async def test_recovery_is_refused_while_a_mismatched_member_runs(cluster, files
         ("prefer", None, "require", "answers without TLS, but other nodes have tls_mode prefer"),
     ],
 )
-async def test_live_node_incompatible_with_the_rollout_is_reported(files, others, server, mode, problem):
+@pytest.mark.parametrize("are_older_nodes", [False, True])
+async def test_live_node_incompatible_with_the_rollout_is_reported(
+    files, others, server, mode, problem, are_older_nodes
+):
     state = pb.ClusterState()
     async with port(files["ours"], others) as first, port(files[server], mode) as second:
         for name, address, its_mode in (("node-1", first, others), ("node-2", second, mode)):
             state.nodes[name].CopyFrom(pb.NodeRecord(node_id=name, address=address, status=pb.ALIVE))
+            if not are_older_nodes:
+                state.nodes[name].detail.tls_mode = its_mode
+                continue
             for kind, text in plaintext_notices(Tls(files["ours"], its_mode)).items():
                 state.nodes[name].detail.notices.add(kind=kind, text=text)
         findings = await of_silent_processes(state, (), Tls(files["ours"]))

@@ -20,6 +20,7 @@ import grpc
 import pytest
 from dev_process import dev
 from flotta import primatomic
+from flotta._core.rpc_failures import error_name
 from flotta._sync import client_locks
 from flotta_cluster.namespaces import LOCK_NAMESPACE
 from flotta_proto.primatomic.locks_pb2 import AcquireLockRequest, ReleaseLockRequest
@@ -116,10 +117,13 @@ def test_acquiring_a_busy_lock_times_out(client: primatomic.Client, gateway: str
 def test_using_a_lost_lock_raises(client: primatomic.Client) -> None:
     with pytest.raises(primatomic.FailedPrecondition), client.lock(APP, "lost") as held:
         assert client.force_release_lock(APP, "lost")
-        with pytest.raises(primatomic.FailedPrecondition):
+        with pytest.raises(primatomic.FailedPrecondition) as caught:
             held.put_key("k", b"v")
+        refusal = caught.value
         with pytest.raises(primatomic.FailedPrecondition):
             held.delete_key("k")
+    assert error_name(refusal) == "LOCK_LOST"
+    assert f"token {held.token}" in str(refusal)  # older clients look for these words
 
 
 def test_holder_is_visible_and_is_notified_of_loss(client: primatomic.Client) -> None:

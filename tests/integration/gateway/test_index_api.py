@@ -180,7 +180,9 @@ def test_query_within_a_tag_reads_one_shard(new_table):
     assert index.count() == len(rows)
 
 
-def test_duplicate_fails_every_write_whole_and_without_a_retry(new_table):
+def test_duplicate_fails_every_write_whole_and_without_a_retry(new_table, monkeypatch):
+    # With other words, only the typed field can identify the error.
+    monkeypatch.setattr("flotta_storage.requests.replies.DUPLICATE_PREFIX", "a duplicate value of ")
     users, taken, runs = new_table(shards=3, tags=True), User("x"), []
     users.put_many({"{a}1": taken, "{a}2": User("y")})
     users.create_index("email", ["$tag", "email"], unique=True)
@@ -206,7 +208,7 @@ def test_duplicate_fails_every_write_whole_and_without_a_retry(new_table):
         assert pickle.loads(pickle.dumps(caught.value)).index == "email"
         assert keys(users.scan()) == "{a}1{a}2"
     assert runs == groups * 2
-    with mock.patch("flotta._core.messages.is_duplicate", return_value=False):  # as in SDKs without indexes
+    with mock.patch("flotta._core.messages.duplicate_index", return_value=""):  # as in SDKs without indexes
         for names in groups:
             with pytest.raises(flotta.FlottaError, match="duplicate value"):
                 users.put_many(dict.fromkeys(names, taken))

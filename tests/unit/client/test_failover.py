@@ -3,7 +3,8 @@
 import pytest
 from flotta.transport.calls import Kind
 from flotta.transport.liveness import TICK_S
-from flotta_cluster.health.health_call import CUT_OFF, ISOLATED
+from flotta_cluster.health.health_call import CUT_OFF, CUT_OFF_CODE
+from flotta_cluster.older_peers import ISOLATED
 from h2.settings import SettingCodes
 from http2_peer import Peer, Wired
 
@@ -105,15 +106,23 @@ def test_a_call_in_failover_backoff_leaves_a_cut_off_gateway_later():
     assert call.failure.is_failover
 
 
-@pytest.mark.parametrize("report", [ISOLATED, "it cannot reach 1 of the storage nodes"])
-def test_backoff_never_keeps_a_call_at_an_isolated_gateway(report):
+@pytest.mark.parametrize(
+    ("trailers", "is_isolated"),
+    [
+        ({CUT_OFF: "in other words", CUT_OFF_CODE: "isolated"}, True),
+        ({CUT_OFF: "in other words", CUT_OFF_CODE: "partial"}, False),
+        ({CUT_OFF: ISOLATED}, True),
+        ({CUT_OFF: "it cannot reach 1 of the storage nodes"}, False),
+    ],
+)
+def test_backoff_never_keeps_a_call_at_an_isolated_gateway(trailers, is_isolated):
     """During a long election all gateways report something, so a call can use up its quick failovers."""
     wired = Wired()
-    wired.peer.health_trailers = ((CUT_OFF, report),)
+    wired.peer.health_trailers = tuple(trailers.items())
     call = sent(wired)
     call.failover_delay_s = 4
     wired.wait(1)
-    assert (call.failure is not None) == (report == ISOLATED)
+    assert (call.failure is not None) == is_isolated
 
 
 def test_an_upload_over_a_slow_link_is_not_silence():

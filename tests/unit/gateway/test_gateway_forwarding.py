@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from fake_cluster import wait_until
-from flotta_cluster.errors import SOURCE_PREFIX
+from flotta_cluster.older_peers import SOURCE_PREFIX
 from flotta_cluster.retry import Failure
 from flotta_gateway.dispatch.kv_call import KvCall
 from flotta_gateway.dispatch.node_call import NodeCall, whole_reply

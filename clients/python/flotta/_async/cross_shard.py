@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import partial
 
+from flotta_cluster import older_peers
 from flotta_cluster.hashing import DEFAULT_TABLE, table_of
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, GetRequest, Status
@@ -39,8 +40,11 @@ from flotta.transport.status import Code, RpcError
 _COMMIT_ACROSS = service(pb, "CrossShard", "transactions across shards")["Commit"]
 _COMMIT_KEYED = service(pb, "CrossShard", "transactions with a request_id")["CommitKeyed"]
 _NO_OPTIONS = pb.CrossShardRequest()
-_SETTING = "cross_shard_transactions"  # a gateway that has it turned off names it in its refusal
 LAYOUTS_MAX = 1_000
+
+
+class _TurnedOffError(InvalidArgumentError):
+    """The gateway has transactions across shards turned off."""
 
 
 async def answer_to(
@@ -75,7 +79,8 @@ async def answer_to(
         return await _across_shards(calls, txns, attempts, options)
     except InvalidArgumentError as refusal:
         cause = refusal.__cause__
-        if _SETTING not in str(refusal) and not (isinstance(cause, RpcError) and cause.code is Code.UNIMPLEMENTED):
+        is_unimplemented = isinstance(cause, RpcError) and cause.code is Code.UNIMPLEMENTED
+        if not is_unimplemented and not isinstance(refusal, _TurnedOffError):
             raise
         error = InvalidArgumentError(response.status.message, shard_id=response.status.shard_id)
         error.add_note(str(refusal))
@@ -112,6 +117,8 @@ async def _across_shards(
             proves_nothing=_is_not_ok,
             retry_fields=retry_fields,
         )
+        if older_peers.is_cross_shard_off(response):
+            raise _TurnedOffError(response.status.message)
         raise_unless_ok(response.status)
     except FlottaError as error:
         if attempts.in_doubt and not isinstance(error, OutcomeUnknownError):

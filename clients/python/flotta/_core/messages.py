@@ -14,7 +14,7 @@ from functools import partial
 from operator import attrgetter
 from typing import Any, Generic
 
-from flotta_cluster.errors import DUPLICATE_PREFIX, SOURCE_PREFIX
+from flotta_cluster.older_peers import duplicate_index
 from flotta_proto.flotta import kv_pb2
 from flotta_proto.flotta.kv_pb2 import ScanColumns, ScanRequest, ScanResponse
 from flotta_proto.kvdb import gateway_pb2 as pb
@@ -208,19 +208,13 @@ def version_of(response: pb.PutResponse | pb.DeleteResponse) -> int | None:
     return response.version
 
 
-def is_duplicate(status: pb.Status) -> bool:
-    is_refusal = status.code in (pb.Status.PRECONDITION_FAILED, pb.Status.INVALID_ARGUMENT)  # the latter across shards
-    return is_refusal and status.message.removeprefix(SOURCE_PREFIX).startswith(DUPLICATE_PREFIX)
-
-
 def raise_unless_ok(status: pb.Status) -> None:
     code = status.code
     if code == _OK:
         return
     if code == pb.Status.RATE_LIMITED:
         raise errors.RateLimitedError(status.message, shard_id=status.shard_id, retry_after_ms=status.retry_after_ms)
-    if is_duplicate(status):
-        index = status.message.partition("'")[2].partition("'")[0]
+    if index := duplicate_index(status):
         raise errors.DuplicateError(status.message, shard_id=status.shard_id, index=index)
     message = _OPTIONS.sub(lambda found: _ARGUMENTS[found.group(1)], status.message) or pb.Status.Code.Name(code)
     raise ERRORS.get(code, errors.InternalError)(message, shard_id=status.shard_id)

@@ -25,13 +25,14 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
+from flotta_cluster.older_peers import duplicate_index
 from flotta_proto.flotta import kv_pb2
 from flotta_proto.flotta.txn_pb2 import CallRequest, CallResponse, CommitRequest, CrossShardRequest
 from flotta_proto.kvdb import gateway_pb2 as pb
 
 from flotta import errors
 from flotta._core.attempts import Attempts
-from flotta._core.messages import ERRORS, Request, is_duplicate, response_of
+from flotta._core.messages import ERRORS, Request, response_of
 from flotta._core.request_ids import REMEMBERED_MS, TIMED, WriteIds, WriteResponse
 from flotta.errors import OutcomeUnknownError
 
@@ -80,7 +81,7 @@ def raise_in_doubt(response: WriteResponse) -> None:
     if isinstance(response, CallResponse) and response.decided:
         return
     status = response.status
-    if is_duplicate(status):  # the shard records it under the request id
+    if duplicate_index(status):  # the shard records it under the request id
         return
     if response.untimely or status.code == pb.Status.RATE_LIMITED or ERRORS.get(status.code) in _PROVE_NOTHING:
         raise errors.OutcomeUnknownError(f"an earlier attempt may have been carried out; {status.message}")

@@ -64,6 +64,16 @@ def is_refusal(error: RpcError) -> bool:
     return error.code is Code.UNAVAILABLE and name not in ("", Unfinished.name)
 
 
+def error_name(error: BaseException) -> str:
+    """The name that a gateway gave to the failure behind an error; empty if it gave none."""
+    cause = error.__cause__
+    while cause is not None:
+        if isinstance(cause, RpcError):
+            return cause.trailers.get("x-flotta-error", "")
+        cause = cause.__cause__
+    return ""
+
+
 def is_overload(error: RpcError) -> bool:
     """Whether the gateway did nothing, because it is overloaded or a limit of the credential is reached."""
     return error.code is Code.RESOURCE_EXHAUSTED and "larger than" not in error.details

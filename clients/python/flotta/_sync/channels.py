@@ -164,7 +164,7 @@ class Channels:
                 dial(address, self.tls, kind, from_any_thread(partial(self._adopt, pool, kind, dialing)))
                 pool.dialing = dialing  # only now, so that an interrupt leaves none that never ends
             if not self._closed.is_set() and not dialing.done.wait(end_s - time.monotonic()):
-                raise copy(pool.failure) or not_sent(f"no answer within {max(0.0, timeout_s):.1f} s")
+                raise copy(pool.failure) or _connect_timeout(timeout_s)
             if failure := copy(pool.failure):
                 raise failure
         raise not_sent(CLOSED)
@@ -259,3 +259,9 @@ class Stream:
 
     def _is_ready(self) -> bool:
         return bool(self._call.stream and self._call.stream.messages) or self._has_ended()
+
+
+def _connect_timeout(timeout_s: float) -> RpcError:
+    failure = not_sent(f"no answer within {max(0.0, timeout_s):.1f} s")
+    failure.is_connect_timeout = True
+    return failure

@@ -29,10 +29,12 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Final, cast
 
+from flotta_cluster import older_peers
 from flotta_proto.primatomic import locks_pb2 as pb
 
 from flotta._core.lock_lease import SILENT_S, Lease, now_s
 from flotta._core.primatomic_arguments import checked
+from flotta._core.rpc_failures import error_name
 from flotta._interruptions import Block, watched_exit
 from flotta._sync.lock_heartbeat import LockHeartbeat, new_session
 from flotta._sync.primitives import Background, call_back, current_caller, current_owner, is_gone
@@ -105,8 +107,7 @@ class HeldLock:
         try:
             self._locks._call(method, kind, methods=_HOLDERS, changes=True, guard=guard, **fields)
         except FailedPrecondition as error:
-            # Other refusals, such as that of a read-only namespace, do not name the token.
-            if f"token {self.token}" in str(error):
+            if older_peers.is_lock_lost(error_name(error), str(error), self.token):
                 self._lease.lose()
             raise
 

@@ -31,24 +31,23 @@ async def ask_coordinator(address: str, timeout_s: float, tls: Tls | None) -> Co
 
 @asynccontextmanager
 async def _calls_to(address: str, tls: Tls | None) -> AsyncIterator[tuple[process_queries.Call, Reason]]:
-    certificates: dict[str, str] = {}  # by the details of a failure
+    failures: dict[str, RpcError] = {}  # by their details
     channels = AsyncChannels(tls)
 
     async def call(path: str, request: bytes, timeout_s: float) -> RpcAnswer:
         try:
             done = await channels.call(address, Rpc(Kind.ALONE, path, request, time.monotonic() + timeout_s))
         except RpcError as error:
-            certificates[error.details] = error.certificate
-            is_silent = not error.was_sent and error.details.startswith("no answer within")
-            return RpcAnswer(
-                (Code.DEADLINE_EXCEEDED if is_silent else error.code).name, error.details, b"", error.trailers
-            )
+            failures[error.details] = error
+            code = Code.DEADLINE_EXCEEDED if error.is_connect_timeout else error.code
+            return RpcAnswer(code.name, error.details, b"", error.trailers)
         return RpcAnswer(Code.OK.name, "", done.reply or b"", done.trailers)
 
     async def reason(details: str) -> Diagnosis:
-        if certificate := certificates.get(details):
-            return Diagnosis(UNREACHABLE, certificate)
-        if "through the proxy" in details:  # the probe connects directly
+        failure = failures.get(details)
+        if failure is not None and failure.certificate:
+            return Diagnosis(UNREACHABLE, failure.certificate)
+        if failure is not None and failure.is_proxied:  # the probe connects directly
             return Diagnosis(UNREACHABLE)
         return await asyncio.to_thread(diagnose, tls, address, details)
 

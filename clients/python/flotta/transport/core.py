@@ -12,7 +12,10 @@ Invariants:
 
 from __future__ import annotations
 
-from flotta_cluster.health.health_call import CHECK, CUT_OFF, ISOLATED, RELEASE
+from collections.abc import Mapping
+
+from flotta_cluster.health.health_call import CHECK, CUT_OFF, RELEASE
+from flotta_cluster.older_peers import is_isolated
 from google.protobuf.message import DecodeError
 from h2.exceptions import ProtocolError
 
@@ -56,6 +59,7 @@ class Core:
         self._liveness = ServerLiveness(kind, now_s)
         self._check: Stream | None = None  # the open health check
         self._cut_off = ""  # by the last one
+        self._is_isolated = False  # by the same
 
     @property
     def is_idle(self) -> bool:
@@ -142,12 +146,20 @@ class Core:
             is_owed = http2.room > 0 or self._kind is not Kind.WAITING
             liveness.is_checking = is_owed and liveness.is_check_due(oldest_s, now_s)
             if liveness.is_checking and http2.room <= 0 and self._cut_off:
-                self._fail_over(self._cut_off, now_s - SLOW_S, now_s)
+                self._fail_over_slow_calls(now_s)
 
-    def _fail_over(self, reason: str, submitted_s: float, now_s: float) -> None:
-        """End the calls that were submitted by then, and can continue at another gateway."""
+    def _take_health(self, trailers: Mapping[str, str]) -> None:
+        self._cut_off = trailers.get(CUT_OFF, "")
+        self._is_isolated = is_isolated(trailers)
+
+    def _fail_over_slow_calls(self, now_s: float) -> None:
+        self._fail_over(self._cut_off, now_s - SLOW_S, now_s, at_once=self._is_isolated)
+
+    def _fail_over(self, reason: str, submitted_s: float, now_s: float, *, at_once: bool = False) -> None:
+        """End the calls that were submitted by then, and can continue at another gateway. `at_once`: without their
+        failover delay."""
         for call in [*self._pipeline.open.values(), *self._alone.values(), *self._queue]:
-            is_due = reason == ISOLATED or now_s - call.submitted_s >= call.failover_delay_s
+            is_due = at_once or now_s - call.submitted_s >= call.failover_delay_s
             is_movable = (call.may_fail_over and is_due) or call.stream is None
             if is_movable and call.submitted_s <= submitted_s and call.deadline_s - now_s > FAILOVER_S:
                 failure = RpcError(Code.UNAVAILABLE, reason, was_sent=call.stream is not None)
@@ -203,16 +215,18 @@ class Core:
             self._answered_s, self._asked_then = now_s, self._asked
             self._owed_s = 0.0 if self.is_idle or self._kind is Kind.STREAM else now_s
         if self._check is not None and (status := self._check.status) is not None:
-            self._check, liveness.is_checking, self._cut_off = None, False, status.trailers.get(CUT_OFF, "")
+            self._check = None
+            liveness.is_checking = False
+            self._take_health(status.trailers)
             if self._cut_off:
-                self._fail_over(self._cut_off, now_s - SLOW_S, now_s)
+                self._fail_over_slow_calls(now_s)
         if self.http2.is_leaving or self._pipeline.is_leaving:
             # A GOAWAY is no reason to fail over: proxies send it routinely.
             self.is_leaving, self.is_retired = self._pipeline.is_leaving, True
 
     def _take_probe(self, probe: Rpc, now_s: float) -> None:
         self._liveness.round_trip_s = now_s - probe.submitted_s
-        self._cut_off = probe.trailers.get(CUT_OFF, "")
+        self._take_health(probe.trailers)
         if RELEASE not in probe.trailers:  # by default, other gRPC servers close a connection after three early pings
             self.http2.pings_uploads = False
             self._liveness.probe_rarely()

@@ -17,7 +17,7 @@ from binascii import b2a_base64
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import SplitResult, unquote_to_bytes
 
 from flotta_runtime.tls.process_tls import Tls
@@ -38,6 +38,14 @@ _SO_NOSIGPIPE = 0x1022  # from <sys/socket.h> on macOS
 _PROXY_ANSWER_BYTES_MAX = 16 << 10
 
 
+class _FailedAttempt(NamedTuple):
+    """In sort order, an attempt that had connected comes last: its reason says the most."""
+
+    had_connected: bool
+    reason: str
+    is_late: bool
+
+
 def dial(address: str, tls: Tls | None, kind: Kind, deliver: Callable[[Wire | RpcError], None]) -> None:
     """`deliver` is called once, in any thread, with the connection or with the error."""
     run = _Dial(address, tls if tls is not None and tls.dials else None, kind, deliver).run
@@ -53,7 +61,7 @@ class _Dial:
         self._deliver = [deliver]  # empty once it was called
         self._proxy: SplitResult | None = None
         self._places: list[tuple[int, Any]] = []  # address family and address
-        self._failures: list[tuple[bool, str]] = []  # whether TCP had connected, and the reason
+        self._failures: list[_FailedAttempt] = []
 
     def run(self) -> None:
         try:
@@ -99,9 +107,9 @@ class _Dial:
         except Exception as error:  # the callers get it as the reason
             is_late = isinstance(error, TimeoutError)
             reason = f"no answer within {CONNECT_S:.1f} s" if is_late else describe(error)
-            self._failures.append((is_connected, reason if self._proxy is None else f"through the proxy: {reason}"))
+            self._failures.append(_FailedAttempt(is_connected, reason, is_late))
             if len(self._failures) == len(self._places):
-                self._finish(self._failure(max(self._failures)[1]))
+                self._finish(self._failure(max(self._failures)))
         finally:
             unused.close()
             ended.set()
@@ -121,8 +129,12 @@ class _Dial:
         _probe(wire := Wire(sock, core, layer))
         return wire
 
-    def _failure(self, reason: str) -> RpcError:
+    def _failure(self, attempt: _FailedAttempt) -> RpcError:
+        is_proxied = self._proxy is not None
+        reason = f"through the proxy: {attempt.reason}" if is_proxied else attempt.reason
         failure = not_sent(reason)
+        failure.is_proxied = is_proxied
+        failure.is_connect_timeout = attempt.is_late and not is_proxied  # the proxy may be the silent one
         if self._tls is not None:
             from flotta_runtime.tls.certificate_problems import certificate_problem  # few programs need it
 

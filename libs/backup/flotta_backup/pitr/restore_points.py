@@ -11,6 +11,10 @@ from flotta_cluster.times import EPOCH, format_time, parse_time
 _END_MS = (datetime(9000, 1, 1, tzinfo=UTC) - EPOCH) // timedelta(milliseconds=1)
 
 
+class MissingTimeZone(InvalidArgument):
+    """A time is valid except that it has no zone."""
+
+
 @dataclass(frozen=True, slots=True)
 class RestorePoint:
     """A point in time, with the time zone in which it was given."""
@@ -37,7 +41,7 @@ def parse_restore_point(text: str) -> RestorePoint:
     try:
         found = parse_time(text)
         if found.tzinfo is None:
-            raise InvalidArgument(f"until: {text!r:.100} lacks its time zone: add Z, or an offset such as +01:00")
+            raise MissingTimeZone(f"until: {text!r:.100} lacks its time zone: add Z, or an offset such as +01:00")
         ms = (found - EPOCH) // timedelta(milliseconds=1)
     except (ValueError, OverflowError) as error:
         raise InvalidArgument(f"until: {text!r:.100} is not a time such as 2026-12-24T09:30:00Z") from error

@@ -15,9 +15,12 @@ PROBLEM = "x-flotta-problem"  # what the process says is wrong with it
 RELEASE = "x-flotta-release"  # the release of the process
 NOT_READY = "x-flotta-not-ready"  # why the process cannot do its work
 CUT_OFF = "x-flotta-cut-off"  # why slow calls at this gateway should move to another one
+CUT_OFF_CODE = "x-flotta-cut-off-code"  # the same for programs
 ADDRESS = "x-flotta-address"  # the address that a gateway reports to the coordinators
 CREDENTIALS = "x-flotta-credentials"  # "none": no credential exists yet, so tokens are not checked
-ISOLATED = "it cannot reach most storage nodes"  # a value of CUT_OFF: any other gateway is probably better
+# Values of CUT_OFF_CODE:
+PARTIAL_CODE = "partial"  # some shards are out of reach
+ISOLATED_CODE = "isolated"  # most storage nodes are, so any other gateway is probably better
 
 
 def ask(service: str) -> bytes:

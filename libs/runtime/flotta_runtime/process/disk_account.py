@@ -24,7 +24,6 @@ if TYPE_CHECKING:
 RETRY_MS: Final = 10_000  # a refused job that has not retried by then counts as cancelled
 CHECK_BYTES: Final = 4 << 20  # jobs may write this much between two checks
 MARGIN_BYTES_MIN: Final = 4 * CHECK_BYTES  # above the reserve, for what is written between two checks
-REFUSES_PUTS: Final = "; the node refuses puts"  # ends the reported shortage of such a node; other releases match it
 
 
 class _RefusedJob(NamedTuple):
@@ -104,14 +103,10 @@ class DiskAccount:
         missing_bytes = -self.unreserved_bytes()
         return f"needs at least {self.describe(missing_bytes)}" if missing_bytes > 0 else ""
 
-    def reported_shortage(self) -> str:
-        """The `shortage` for heartbeats. Jobs stop earlier than puts, so it says whether puts are refused too."""
-        shortage = self.shortage()
-        return shortage + REFUSES_PUTS if shortage and self.disk and self.disk.room.is_reserve else shortage
-
-    def set_shortages(self, reported: Mapping[str, str]) -> None:
-        self.shortages = {node: text.removesuffix(REFUSES_PUTS) for node, text in reported.items()}
-        self.full_nodes = {node: self.shortages[node] for node, text in reported.items() if text.endswith(REFUSES_PUTS)}
+    def set_shortages(self, shortages: Mapping[str, str], full_nodes: Iterable[str]) -> None:
+        """Store what other nodes lack. Jobs stop earlier than puts, so only the `full_nodes` among them refuse puts."""
+        self.shortages = shortages
+        self.full_nodes = {node_id: shortages[node_id] for node_id in full_nodes}
 
     def missing_bytes(self) -> dict[str, float]:
         """How much more free space each waiting job needs on this disk."""

@@ -8,6 +8,7 @@ there are no limits.
 from __future__ import annotations
 
 from flotta_cluster.health.findings import PLAINTEXT_ACCEPTED
+from flotta_cluster.older_peers import TLS_MODE_WORDS
 
 from flotta_runtime.config.addresses import split_address
 from flotta_runtime.logging import get_logger
@@ -42,7 +43,8 @@ def plaintext_notices(tls: Tls | None) -> dict[str, str]:
     """By kind of notice: that `tls_mode` lets the ports accept plaintext, and which hosts use that."""
     if tls is None or not tls.is_optional:
         return {}
-    return {PLAINTEXT_ACCEPTED: f"tls_mode {tls.mode} still accepts plaintext, {tls.plaintext_clients.summary()}"}
+    mode = TLS_MODE_WORDS.format(tls.mode)
+    return {PLAINTEXT_ACCEPTED: f"{mode}still accepts plaintext, {tls.plaintext_clients.summary()}"}
 
 
 def log_exposure(service: str, listen: str, tls: Tls | None, *, writes: str = "", http: str = "") -> str:

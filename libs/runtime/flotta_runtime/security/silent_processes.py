@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Iterator, Sequence
 
+from flotta_cluster import older_peers
 from flotta_cluster.health.findings import (
     CERTIFICATE_ENDS,
     NODE_CUT_OFF,
@@ -73,9 +74,9 @@ def _rollout_checks(nodes: Sequence[pb.NodeRecord], tls: Tls | None) -> Iterator
 
 
 def _optional_mode(node: pb.NodeRecord) -> str:
-    """`allow` or `prefer`, as the text of `plaintext_notices` says; otherwise empty."""
-    text = "".join(notice.text for notice in node.detail.notices if notice.kind == PLAINTEXT_ACCEPTED)
-    return next((mode for mode in ("allow", "prefer") if f"tls_mode {mode} " in text), "")
+    """`allow` or `prefer` if the node accepts plaintext beside TLS; otherwise empty."""
+    notices = [notice.text for notice in node.detail.notices if notice.kind == PLAINTEXT_ACCEPTED]
+    return older_peers.optional_tls_mode(node.detail.tls_mode, notices)
 
 
 def _tls_mismatch(node: pb.NodeRecord, tls: Tls | None, advice: str) -> ClusterFinding | None:

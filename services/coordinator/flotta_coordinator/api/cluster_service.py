@@ -106,6 +106,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
         session = self._member.leadership.require()
         session.levels[node.node_id] = request.level
         session.releases[node.node_id] = request.release[:RELEASE_CHARS_MAX]
+        session.tls_modes[node.node_id] = request.tls_mode[:RELEASE_CHARS_MAX]
         session.map_versions[node.node_id] = request.map_version
         session.advice[node.node_id] = wire.notices(request.advice)
         session.indexes.take(node.node_id, request.indexes)
@@ -120,10 +121,10 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
             for finished in session.indexes.finished_builds(self._member.store.state()):
                 await self._member.pipeline.submit(finished)
         state = self._member.store.state()
-        reserved, shortages = session.exchange_disks(state, node.node_id, request.disk)
-        return pb.NodeHeartbeatResponse(
-            accepted=True, map_version=state.map_version, neighbour_reserved_bytes=reserved, disk_shortages=shortages
-        )
+        answer = session.exchange_disks(state, node.node_id, request.disk)
+        answer.accepted = True
+        answer.map_version = state.map_version
+        return answer
 
     async def ListDecisions(self, request: pb.ListDecisionsRequest, context: Context) -> pb.ListDecisionsResponse:
         state = await self._member.fresh(context)

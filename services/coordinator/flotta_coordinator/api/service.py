@@ -92,6 +92,7 @@ class CoordinatorService(MemberService, coordinator_pb2_grpc.CoordinatorServicer
         heard_ms = None if silent_ms is None else clock.wall_ms() - silent_ms
         record = wire.node_record(node, heard_ms, session.notices(node, clock.monotonic_ms()))
         record.detail.release = session.releases.get(node.node_id, "")
+        record.detail.tls_mode = session.tls_modes.get(node.node_id, "")
         return record
 
     # --- the watch, on the leader -------------------------------------------------------------------------------------

@@ -11,7 +11,8 @@ from dataclasses import replace
 from typing import Final
 
 from flotta_cluster.errors import KvCode
-from flotta_cluster.health.health_call import ISOLATED
+from flotta_cluster.health.health_call import CUT_OFF, CUT_OFF_CODE, ISOLATED_CODE, PARTIAL_CODE
+from flotta_cluster.older_peers import ISOLATED
 from flotta_cluster.retry import Failure, Fate
 from flotta_cluster.shard_map import Route, ShardMap
 from flotta_cluster.text_format import name_some
@@ -25,6 +26,7 @@ LASTING_MS: Final = 5_000  # by then, a node that is really gone is SUSPECT
 class PartitionDetector:
     def __init__(self) -> None:
         self.report = ""  # why clients with slow calls should try another gateway; empty: they should not
+        self._code = ""  # the same for programs
         self._since_ms: dict[str, float] = {}
         self._lasting: set[str] = set()
 
@@ -41,9 +43,19 @@ class PartitionDetector:
             shard.leader in lost or 2 * len(lost.intersection(shard.replicas)) >= len(shard.replicas) > 0
             for shard in current.shards.values()
         )
-        self.report = f"it cannot reach {len(lost)} of the storage nodes" if is_cut_off else ""
         if 2 * len(lost) > len(alive):
+            self._code = ISOLATED_CODE
             self.report = ISOLATED
+        elif is_cut_off:
+            self._code = PARTIAL_CODE
+            self.report = f"it cannot reach {len(lost)} of the storage nodes"
+        else:
+            self._code = ""
+            self.report = ""
+
+    def trailers(self) -> dict[str, str]:
+        """The trailers for health checks. Their values are empty while the gateway is not cut off."""
+        return {CUT_OFF: self.report, CUT_OFF_CODE: self._code}
 
     def unreached(self, addresses: Iterable[str]) -> list[str]:
         """The given nodes that another gateway may reach, but this one does not."""

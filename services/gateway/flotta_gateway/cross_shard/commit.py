@@ -58,7 +58,6 @@ from flotta_gateway.cross_shard.part_calls import (
     failure_of_status,
     finish_of,
     is_duplicate,
-    is_unknown_kind,
     not_written,
     operation_of,
     ordered_abort,
@@ -208,7 +207,7 @@ class _Commit:
             (answer,) = await self._ask(RESERVE, [(part, part.txn)])
             if isinstance(answer, Reply):
                 self._has_queued |= bool(answer.value)
-            elif not is_unknown_kind(answer):
+            elif not answer.unknown_kind:
                 self.release()
                 if not answer.locked and not self._is_gone(part):
                     raise RequestFailed(not_written(answer))

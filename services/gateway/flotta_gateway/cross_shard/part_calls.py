@@ -7,7 +7,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
-from flotta_cluster.errors import DUPLICATE_PREFIX, KvCode
+from flotta_cluster import older_peers
+from flotta_cluster.errors import KvCode
 from flotta_cluster.permissions import Right
 from flotta_cluster.requests.node_requests import add_trace
 from flotta_cluster.retry import Failure, Fate
@@ -104,17 +105,13 @@ def finish_of(attempt: pb.Attempt, verdict: Verdict) -> pb.Finish:
     return pb.Finish(attempt_id=attempt.id, decision=verdict.decision if verdict.decision.votes else None)
 
 
-def is_unknown_kind(failure: Failure) -> bool:
-    return failure.code is KvCode.INVALID_ARGUMENT and failure.message.startswith("kind is")
-
-
 def is_duplicate(failure: Failure) -> bool:
-    return failure.code is KvCode.PRECONDITION_FAILED and failure.message.startswith(DUPLICATE_PREFIX)
+    return failure.code is KvCode.PRECONDITION_FAILED and bool(failure.duplicate_index)
 
 
 def not_written(failure: Failure) -> Failure:
     """Return the failure of a step that cannot commit anything, as the client gets it."""
-    if is_unknown_kind(failure):
+    if failure.unknown_kind:
         text = (
             f"storage node {failure.address} runs a release without such transactions across shards: upgrade it first"
         )
@@ -126,4 +123,10 @@ def not_written(failure: Failure) -> Failure:
 
 
 def failure_of_status(status: Status) -> Failure:
-    return Failure(Fate.REPLIED, KvCode(status.code), status.message, retry_after_ms=status.retry_after_ms)
+    return Failure(
+        Fate.REPLIED,
+        KvCode(status.code),
+        status.message,
+        retry_after_ms=status.retry_after_ms,
+        duplicate_index=older_peers.duplicate_index(status),
+    )

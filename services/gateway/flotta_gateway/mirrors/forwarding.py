@@ -32,8 +32,9 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import replace
 from typing import Any, Final, Protocol
 
-from flotta_cluster.errors import SOURCE_PREFIX, KvCode
+from flotta_cluster.errors import KvCode
 from flotta_cluster.hashing import shard_name, table_of
+from flotta_cluster.older_peers import SOURCE_PREFIX
 from flotta_cluster.requests.request_kinds import KINDS
 from flotta_cluster.retry import Failure, Fate
 from flotta_cluster.shard_map import Route

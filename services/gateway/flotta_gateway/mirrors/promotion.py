@@ -163,7 +163,7 @@ class MirrorPromotion:
         try:
             await shard.local.import_ids(page)
         except RequestFailed as refused:
-            if refused.failure.code is KvCode.INVALID_ARGUMENT and refused.failure.message.startswith("kind is"):
+            if refused.failure.unknown_kind:
                 raise PreconditionFailed(OLD_NODES) from refused
             raise
         return page

@@ -139,7 +139,11 @@ class BatchReply:
             self._elsewhere.append(reply)
         self._is_unfinished = self._is_unfinished or reply.code in ELSEWHERE or reply.code == Status.TIMEOUT
         status = Status(
-            code=reply.code, message=reply.message, shard_id=reply.shard_id, retry_after_ms=reply.retry_after_ms
+            code=reply.code,
+            message=reply.message,
+            shard_id=reply.shard_id,
+            retry_after_ms=reply.retry_after_ms,
+            duplicate_index=reply.duplicate_index,
         )
         response = CallResponse(
             status=status,

@@ -13,6 +13,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from math import isfinite
 
+from flotta_cluster import older_peers
 from flotta_cluster.errors import ServiceError
 from flotta_consensus.api import Members, RoleChange
 from flotta_consensus.groups import Groups
@@ -22,6 +23,7 @@ from flotta_proto.flotta import cluster_pb2 as pb
 from flotta_proto.flotta.cluster_pb2_grpc import ClusterStub
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
 from flotta_runtime.logging import get_logger
+from flotta_runtime.process.disk_account import DiskAccount
 from flotta_runtime.release import release
 
 from flotta_storage.cluster.hello import refused_by
@@ -214,12 +216,8 @@ class Heartbeats:
             advice=self._advice(),
             unreachable=self._parts.unreachable(),
             reached_coordinators=self._parts.reached_coordinators(),
-            disk=pb.DiskReport(
-                disk_id=account.disk.disk_id if account.disk else 0,
-                reserved_bytes=sum(account.reserved.copy().values()),
-                shortage=account.reported_shortage(),
-                unreserved_bytes=int(unreserved) if isfinite(unreserved := account.unreserved_bytes()) else None,
-            ),
+            disk=disk_report(account),
+            tls_mode=self._parts.settings.tls_mode,
             planned_restart=self._parts.directory.start.follows_clean_stop and not self.accepted,
         )
         try:
@@ -232,7 +230,7 @@ class Heartbeats:
             account.full_nodes = {}  # nor a stale report puts
             return
         account.neighbour_bytes = answer.neighbour_reserved_bytes
-        account.set_shortages(answer.disk_shortages)
+        account.set_shortages(older_peers.disk_shortages(answer), older_peers.full_nodes(answer))
         self._model.connected_until_ms = self._clock.monotonic_ms() + 2 * self._heartbeat_ms
         if answer.superseded:
             self._parts.directory.start.withdraw()
@@ -292,3 +290,16 @@ class Heartbeats:
         if reason != self._logged_failure:
             self._logged_failure = reason
             self._log.warning("heartbeat failed", reason=reason)
+
+
+def disk_report(account: DiskAccount) -> pb.DiskReport:
+    report = pb.DiskReport(reserved_bytes=sum(account.reserved.copy().values()), shortage=account.shortage())
+    if account.disk is not None:
+        report.disk_id = account.disk.disk_id
+        report.refuses_puts = bool(report.shortage) and account.disk.room.is_reserve
+    if report.refuses_puts:
+        report.shortage += older_peers.REFUSES_PUTS
+    unreserved_bytes = account.unreserved_bytes()
+    if isfinite(unreserved_bytes):
+        report.unreserved_bytes = int(unreserved_bytes)
+    return report

@@ -166,6 +166,7 @@ class PartRequests:
 
 def _refusal(reply: Reply) -> Verdict:
     status = Status(code=reply.code, message=reply.message, retry_after_ms=reply.retry_after_ms)
+    status.duplicate_index = reply.duplicate_index
     return Verdict(kind=Verdict.STALE, refusal=status)
 
 

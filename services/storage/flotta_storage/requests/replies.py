@@ -13,9 +13,9 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from flotta_cluster.errors import DUPLICATE_PREFIX
 from flotta_cluster.indexes.definitions import LIST_ITEMS_MAX
 from flotta_cluster.indexes.values import PARTS_BYTES_MAX
+from flotta_cluster.older_peers import DUPLICATE_PREFIX, UNKNOWN_KIND_PREFIX
 from flotta_cluster.requests.request_kinds import KINDS
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, REQUEST_ID_BYTES_MAX
 from flotta_consensus.api import Rejected, RejectReason, RoleChange, StateCorrupt, Unknown
@@ -92,9 +92,11 @@ def violated(request: Operation, violation: bytes, revision: int) -> Reply:
     """A unique or strict index refused the write. `violation`: as in `WriteObstacle`."""
     name = violation[1:].decode(errors="replace")
     code = Status.INVALID_ARGUMENT
+    duplicate_index = ""
     if violation[0] == StepFailure.DUPLICATE:
         code = Status.PRECONDITION_FAILED
         text = f"{DUPLICATE_PREFIX}'{name}'"
+        duplicate_index = name
     elif violation[0] == StepFailure.QUEUE_ROW:
         text = f"a table with the unique index '{name}' cannot hold queues: use another table"
     else:
@@ -103,7 +105,13 @@ def violated(request: Operation, violation: bytes, revision: int) -> Reply:
             f"declared types and at most {PARTS_BYTES_MAX} encoded bytes, with up to {LIST_ITEMS_MAX} items in a list; "
             "in a unique index, `$tag` needs a key with a tag"
         )
-    return _reply(request, code, text, revision=revision, decided=bool(request.request_id))
+    is_logged = bool(request.request_id)
+    return _reply(request, code, text, revision=revision, decided=is_logged, duplicate_index=duplicate_index)
+
+
+def unknown_kind(request: Operation) -> Reply:
+    text = f"{UNKNOWN_KIND_PREFIX}{request.kind}, which this release does not know"
+    return Reply(call=request.call, code=Status.INVALID_ARGUMENT, message=text, unknown_kind=True)
 
 
 def rate_limited(request: Operation) -> Reply:

@@ -35,7 +35,6 @@ from flotta_proto.flotta.storage_pb2 import (
     Reply,
     ReplyFrame,
 )
-from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta_storage.cluster.stamps import FrameStamps
 from flotta_storage.core.key_locks import Footprint
@@ -118,8 +117,7 @@ class RequestHandler:
             elif (kind := KINDS.get(request.kind)) is not None:
                 by_part.setdefault(kind.part, []).append(request)
             else:
-                text = f"kind is {request.kind}, which this release does not know"
-                answer([Reply(call=request.call, code=Status.INVALID_ARGUMENT, message=text)], 0)
+                answer([replies.unknown_kind(request)], 0)
         # By group: the entry that a state must have to answer reads of this frame. The highest index counts.
         read_indexes = dict(sorted([(barrier.group_id, barrier.index) for barrier in barriers])) if barriers else {}
         if merged := by_part.pop(MERGED_SCANS, None):

@@ -81,7 +81,7 @@ class GatewayProcess(ClusterNode):
         self.server.allow({service: OpenService()})
         handler = grpc.unary_unary_rpc_method_handler(check, bytes, bytes)
         self.server.add_registered_method_handlers(service, {method: handler})
-        await core.detect_partitions(lambda report: trailers.update({CUT_OFF: report}))
+        await core.detect_partitions(trailers.__setitem__)
 
     async def main(self, loop: SimLoop) -> None:
         supervisor = await supervised("gateway", self)

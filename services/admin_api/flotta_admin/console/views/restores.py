@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 from fastapi import APIRouter
 from flotta_backup.format.files import read_manifest
-from flotta_backup.pitr.restore_points import RestorePoint, parse_restore_point
+from flotta_backup.pitr.restore_points import MissingTimeZone, RestorePoint, parse_restore_point
 from flotta_backup.restore_plan import RestoreSpec
 from flotta_backup.stores.places import in_s3
 from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed, ServiceError
@@ -218,7 +218,5 @@ def _parse_time(text: str) -> RestorePoint | None:
     with_zone = f"{text}Z" if ":" in text else f"{text} 00:00Z"
     try:
         return parse_restore_point(text)
-    except InvalidArgument as error:
-        if "lacks its time zone" in error.message:
-            return parse_restore_point(with_zone)
-        raise
+    except MissingTimeZone:
+        return parse_restore_point(with_zone)

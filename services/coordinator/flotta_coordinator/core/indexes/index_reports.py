@@ -6,9 +6,9 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final, NamedTuple, cast
 
-from flotta_cluster.errors import DUPLICATE_PREFIX
 from flotta_cluster.hashing import shard_name
 from flotta_cluster.health.findings import INDEX_INVALID_ROWS
+from flotta_cluster.older_peers import DUPLICATE_PREFIX
 from flotta_proto.flotta.cluster_pb2 import IndexReport
 from flotta_proto.flotta.indexes_pb2 import IndexStatus
 

@@ -37,9 +37,9 @@ class CrossShardService(CrossShardServicer):
     async def _serve(
         self, request: CrossShardRequest, context: Any, *, only_reserves: bool = False
     ) -> CrossShardResponse:
+        if not self._gateway.settings.cross_shard_transactions:
+            return CrossShardResponse(status=status_after(InvalidArgument(DISABLED)), turned_off=True)
         try:
-            if not self._gateway.settings.cross_shard_transactions:
-                raise InvalidArgument(DISABLED)
             if only_reserves:
                 return await self._commits.reserve(request, self._gateway.deadline_ms(context))
             attempts = router_attempts(context)

@@ -12,6 +12,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from flotta_cluster import older_peers
 from flotta_cluster.errors import InvalidArgument, KvCode
 from flotta_cluster.hashing import DEFAULT_TABLE, hashed_parts
 from flotta_cluster.requests.call_many_results import CallManyResults
@@ -201,6 +202,7 @@ def _failure_of(response: CallResponse) -> Failure:
         time_ms=response.time_ms,
         shard_count=response.shard_count,
         decided=response.decided,
+        duplicate_index=older_peers.duplicate_index(status),
     )
 
 

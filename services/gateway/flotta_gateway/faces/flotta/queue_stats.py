@@ -41,7 +41,7 @@ class QueueStatisticsService(QueueStatisticsServicer):
             page = await self._count_page(request, self._gateway.deadline_ms(context))
         except (ServiceError, RequestFailed) as error:
             status = status_after(error)
-            if status.message.startswith(f"kind is {QUEUE_STATS},"):
+            if isinstance(error, RequestFailed) and error.failure.unknown_kind:
                 status = status_after(PreconditionFailed("queues need a newer release: upgrade the storage nodes"))
             return ListQueuesResponse(status=status)
         page.status.code = Status.OK

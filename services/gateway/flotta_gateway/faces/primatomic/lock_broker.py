@@ -202,7 +202,7 @@ class LockBroker:
             reply = await reply_to(self._dispatcher, self.table, _operation(request), deadline_ms)
         except RequestFailed as failed:
             failure = failed.failure
-            if failure.code == KvCode.INVALID_ARGUMENT and failure.message.startswith("kind is"):
+            if failure.unknown_kind:
                 text = "a storage node runs a release without locks: upgrade it"
                 raise RequestFailed(replace(failure, code=KvCode.UNAVAILABLE, message=text)) from failed
             raise

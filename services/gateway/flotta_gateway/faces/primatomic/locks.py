@@ -8,9 +8,10 @@ from collections.abc import Callable
 from functools import partialmethod
 from typing import Any, Final
 
-from flotta_cluster.errors import InvalidArgument, NotFound, PayloadTooLarge, PreconditionFailed, RateLimited
+from flotta_cluster.errors import InvalidArgument, LockLost, NotFound, PayloadTooLarge, PreconditionFailed, RateLimited
 from flotta_cluster.namespace_rows import held_key
 from flotta_cluster.namespaces import LOCK_NAMESPACE
+from flotta_cluster.older_peers import LOST_TOKEN_WORDS
 from flotta_cluster.permissions import Right
 from flotta_cluster.requests.request_checks import check_size, check_ttl
 from flotta_proto.flotta.locks_pb2 import LockAnswer, LockRequest
@@ -229,8 +230,7 @@ class HolderService(HolderServiceServicer):
             deadline_ms, request_id = self._gateway.deadline_ms(context), request_id_of(context)
             done = await self._rows.commit(table, key, txn, deadline_ms, request_id)
         if not done.succeeded:
-            # Clients look for "token" with the number.
-            raise PreconditionFailed(f"lock {guard.lock!r} no longer has the token {guard.token}")
+            raise LockLost(f"lock {guard.lock!r} no longer has the {LOST_TOKEN_WORDS.format(guard.token)}")
 
 
 def _check_code(code: LockAnswer.Code.ValueType, key: str, namespace: str) -> None:

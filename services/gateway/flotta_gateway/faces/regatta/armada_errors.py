@@ -7,7 +7,8 @@ from contextlib import contextmanager
 from typing import Final
 
 from flotta_cluster import errors, retry
-from flotta_cluster.errors import SOURCE_PREFIX, KvCode
+from flotta_cluster.errors import KvCode
+from flotta_cluster.older_peers import without_source
 
 from flotta_gateway.dispatch.attempt_failures import SOURCE
 from flotta_gateway.dispatch.node_call import RequestFailed
@@ -21,11 +22,16 @@ LONG_VALUE: Final = "value length exceeded max allowed value"
 OF_LEADERS: Final = "method {} not implemented for follower"
 LONG_ANSWER: Final = "the answer to the transaction would be too large (over 4 MiB): get fewer rows, or get them alone"
 
+
+class Busy(errors.Unavailable):
+    """The request was refused for now, because of a limit."""
+
+
 # Code → class and text of the error. An empty text keeps the failure's own. Other codes are FAILED_PRECONDITION.
 _ERRORS: Final[dict[KvCode, tuple[type[errors.ServiceError], str]]] = {
     KvCode.NO_TABLE: (errors.NotFound, NO_TABLE),
     KvCode.TIMEOUT: (errors.Unavailable, TIMEOUT),
-    KvCode.RATE_LIMITED: (errors.Unavailable, BUSY),
+    KvCode.RATE_LIMITED: (Busy, BUSY),
     KvCode.NOT_LEADER: (errors.Unavailable, NOT_READY),
     KvCode.SHARD_MOVED: (errors.Unavailable, NOT_READY),
     KvCode.UNAVAILABLE: (errors.Unavailable, ""),
@@ -52,7 +58,7 @@ class UnknownError(errors.ServiceError):
 def from_failure(failure: retry.Failure) -> errors.ServiceError:
     """The error for a request that was refused or not answered."""
     kind, text = _ERRORS.get(failure.code, (errors.PreconditionFailed, ""))
-    error = kind(text or failure.message.removeprefix(SOURCE_PREFIX))
+    error = kind(text or without_source(failure.message))
     return kind(_of_leader(error)) if failure.address == SOURCE else error
 
 

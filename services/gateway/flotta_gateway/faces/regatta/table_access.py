@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, TypeVar
 
-from flotta_cluster.errors import NotFound, Unavailable
+from flotta_cluster.errors import NotFound
 from flotta_cluster.hashing import DEFAULT_TABLE, shard_name
 from flotta_cluster.permissions import Right
 from flotta_cluster.retry import Failure, pause_ms
@@ -23,7 +23,7 @@ from flotta_gateway.core.scans import PagePlan
 from flotta_gateway.dispatch.call import UNNAMED_CALLER, Presented
 from flotta_gateway.dispatch.node_call import NodeCall, answers_to
 from flotta_gateway.face_context import FaceContext
-from flotta_gateway.faces.regatta.armada_errors import BUSY, NO_TABLE, armada_errors
+from flotta_gateway.faces.regatta.armada_errors import NO_TABLE, Busy, armada_errors
 from flotta_gateway.scanner import ScanPage, ScanSource
 
 T = TypeVar("T")
@@ -94,9 +94,9 @@ class TableAccess:
         while True:
             try:
                 return await step(until_ms if until_ms is not None else clock.monotonic_ms() + step_ms)
-            except Unavailable as error:
+            except Busy:
                 wait_ms = pause_ms(pauses, 0.5)
-                if error.message != BUSY or clock.monotonic_ms() + wait_ms >= give_up_ms:
+                if clock.monotonic_ms() + wait_ms >= give_up_ms:
                     raise
                 await asyncio.sleep(wait_ms / 1000)
                 pauses += 1

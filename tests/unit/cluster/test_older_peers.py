@@ -1,0 +1,134 @@
+"""Typed fields decide, and the sentences that older releases parse keep their words.
+
+The sentences are spelled out here on purpose: they are a wire format, and must not follow a change of the source.
+"""
+
+from types import SimpleNamespace
+
+import pytest
+from flotta_cluster import older_peers
+from flotta_cluster.errors import KvCode
+from flotta_cluster.retry import failure_of_reply, status_of
+from flotta_gateway.core.partition import LASTING_MS, PartitionDetector
+from flotta_gateway.faces.flotta.cross_shard import DISABLED
+from flotta_proto.flotta.cluster_pb2 import NodeHeartbeatResponse
+from flotta_proto.flotta.storage_pb2 import Operation, Reply
+from flotta_proto.flotta.txn_pb2 import CrossShardResponse
+from flotta_proto.kvdb.coordinator_pb2 import ALIVE, NodeRecord
+from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_runtime.process.disk_account import DiskAccount
+from flotta_runtime.process.disk_space import DiskSpace
+from flotta_storage.cluster.heartbeat import disk_report
+from flotta_storage.requests import replies
+from flotta_storage.txns.txn_steps import StepFailure
+
+MIB = 1 << 20
+REWORDED = "in other words"
+
+
+@pytest.mark.parametrize(("free_mib", "refuses_puts"), [(400, True), (600, False), (5_000, False)])
+def test_disk_report_has_the_field_and_the_sentence(free_mib, refuses_puts):
+    disk = SimpleNamespace(room=DiskSpace(free_mib * MIB, 10_000 * MIB, 512 * MIB), disk_id=1, folder="data")
+    report = disk_report(DiskAccount(disk))
+    assert report.HasField("refuses_puts")
+    assert report.refuses_puts == refuses_puts
+    assert report.shortage.endswith("; the node refuses puts") == refuses_puts
+
+
+def test_full_nodes_are_known_by_the_field_or_else_by_the_sentence():
+    shortages = {
+        "new-full": REWORDED,
+        "new-short": "needs space; the node refuses puts",
+        "old-full": "needs space; the node refuses puts",
+        "old-short": "needs space",
+    }
+    answer = NodeHeartbeatResponse(disk_shortages=shortages, refuses_puts={"new-full": True, "new-short": False})
+    assert older_peers.full_nodes(answer) == {"new-full", "old-full"}
+    assert older_peers.disk_shortages(answer)["old-full"] == "needs space"
+
+
+def test_isolated_gateway_sends_the_code_and_the_sentence():
+    current = SimpleNamespace(nodes={"n1": NodeRecord(address="n1:1", status=ALIVE)}, shards={})
+    detector = PartitionDetector()
+    for now_ms in (0, LASTING_MS):
+        detector.update({"n1:1": True}, current, now_ms)
+    sentence = "it cannot reach most storage nodes"
+    assert detector.trailers() == {"x-flotta-cut-off": sentence, "x-flotta-cut-off-code": "isolated"}
+    assert older_peers.is_isolated({"x-flotta-cut-off": sentence})
+    assert older_peers.is_isolated({"x-flotta-cut-off": REWORDED, "x-flotta-cut-off-code": "isolated"})
+    assert not older_peers.is_isolated({"x-flotta-cut-off": sentence, "x-flotta-cut-off-code": "partial"})
+    detector.update({}, current, LASTING_MS + 1)
+    assert not any(detector.trailers().values())
+
+
+def test_duplicate_has_the_field_and_the_sentence():
+    reply = replies.violated(Operation(), bytes([StepFailure.DUPLICATE]) + b"email", 1)
+    assert reply.code == Status.PRECONDITION_FAILED
+    assert reply.message == "duplicate value in unique index 'email'"
+    assert reply.duplicate_index == "email"
+    assert older_peers.SOURCE_PREFIX == "the source of this mirror answers: "
+
+
+@pytest.mark.parametrize(
+    ("fields", "index"),
+    [
+        ({"message": REWORDED, "duplicate_index": "email"}, "email"),
+        ({"message": "duplicate value in unique index 'email'"}, "email"),
+        ({"message": "the source of this mirror answers: duplicate value in unique index 'email'"}, "email"),
+        ({"message": "duplicate value in unique index "}, ""),
+        ({"message": "table 'users' is read-only"}, ""),
+    ],
+)
+def test_gateway_passes_a_duplicate_on_as_a_field(fields, index):
+    failure = failure_of_reply(Reply(code=Status.PRECONDITION_FAILED, **fields), "n1:1", 1)
+    assert status_of(failure).duplicate_index == index
+
+
+def test_duplicate_after_an_attempt_in_doubt_is_no_duplicate():
+    assert not older_peers.duplicate_index(Status(code=Status.TIMEOUT, duplicate_index="email"))
+
+
+def test_unknown_kind_has_the_field_and_the_sentence():
+    reply = replies.unknown_kind(Operation(kind=99))
+    assert reply.code == KvCode.INVALID_ARGUMENT
+    assert reply.message.startswith("kind is 99,")
+    assert reply.unknown_kind
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_unknown"),
+    [
+        ({"message": REWORDED, "unknown_kind": True}, True),
+        ({"message": "kind is 99, which this release does not know"}, True),
+        ({"message": "kind is 14, it must be GET, PUT, DELETE or SCAN"}, True),
+        ({"message": "key is empty"}, False),
+    ],
+)
+def test_unknown_kind_is_known_by_the_field_or_else_by_the_sentence(fields, is_unknown):
+    failure = failure_of_reply(Reply(code=Status.INVALID_ARGUMENT, **fields), "n1:1", 1)
+    assert failure.unknown_kind == is_unknown
+
+
+@pytest.mark.parametrize("mode", ["allow", "prefer"])
+def test_tls_mode_is_known_by_the_field_or_else_by_the_sentence(mode):
+    notice = f"tls_mode {mode} still accepts plaintext"
+    assert older_peers.optional_tls_mode("", [notice]) == mode
+    assert older_peers.optional_tls_mode(mode, [REWORDED]) == mode
+    assert older_peers.optional_tls_mode("require", [notice]) == ""
+
+
+def test_cross_shard_refusal_is_known_by_the_field_or_else_by_the_sentence():
+    def refusal(message, **fields):
+        return CrossShardResponse(status=Status(code=Status.INVALID_ARGUMENT, message=message), **fields)
+
+    assert "cross_shard_transactions" in DISABLED
+    assert older_peers.is_cross_shard_off(refusal(REWORDED, turned_off=True))
+    assert older_peers.is_cross_shard_off(refusal("this gateway has `cross_shard_transactions` turned off"))
+    assert not older_peers.is_cross_shard_off(refusal("key is empty"))
+
+
+def test_lost_lock_is_known_by_the_name_or_else_by_the_sentence():
+    assert older_peers.LOST_TOKEN_WORDS.format(7) == "token 7"
+    assert older_peers.is_lock_lost("LOCK_LOST", REWORDED, 7)
+    assert older_peers.is_lock_lost("PRECONDITION_FAILED", "lock 'jobs' no longer has the token 7", 7)
+    assert not older_peers.is_lock_lost("PRECONDITION_FAILED", "table jobs is read-only", 7)
