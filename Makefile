@@ -27,7 +27,7 @@ COLLECT := $(PYTHON) -m pytest --collect-only --quiet --quiet
 	bank-cross-shard bank-mirrored bank-embedded self-care overload fuzz bench-tools bench bench-full counts soak profile k6-gateway-bench \
 	k6-admin-bench ghz-gateway-bench vegeta-admin-bench docs site console-pictures release help \
 	test-frameworks kubernetes-test alerts-test growth limits \
-	nightly network-test indexes-test queues-test
+	nightly network-test indexes-test public-data-test queues-test
 
 ##@ Every day
 
@@ -220,6 +220,9 @@ growth: build ## fill a table until it has split twice and spread to six nodes, 
 
 indexes-test: build ## compare indexes with SQLite, and race for a unique value, while leaders are killed; MINUTES=5
 	INDEXES_SECONDS=$$(($(or $(MINUTES),5) * 60)) $(PYTHON) -m pytest -q -s tests/robustness/indexes_under_faults.py
+
+public-data-test: build ## load public data sets as they ship and as pandas saves them, and compare index queries with SQLite
+	$(PYTHON) -m pytest -q -s tests/robustness/public_data.py
 
 queues-test: build ## run 20,000 jobs while workers, gateways and leaders are killed and the table splits
 	$(PYTHON) -m pytest -q -s tests/robustness/queues_under_faults.py

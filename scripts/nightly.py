@@ -71,6 +71,7 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
     keep_files = "PYTEST_ADDOPTS=--basetemp=build/nightly"
     bank = f"{keep_files}-bank BANK_SEED={base} make bank-cross-shard MINUTES={minutes}"
     indexes = f"{keep_files}-indexes INDEXES_SEED={base} make indexes-test MINUTES={minutes}"
+    public_data = f"{keep_files}-public-data PUBLIC_DATA_SEED={base} make public-data-test"
     queues = f"{keep_files}-queues QUEUES_SEED={base} make queues-test"
     frameworks = f"make test-frameworks SEEDS={seeds} SIM_BASE={base}"
     mixed = f"make mixed-releases OTHER={shlex.quote(str(options.other or OTHER_RELEASE))}"
@@ -87,6 +88,7 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
         Part("bank-cross-shard", bank, 15 + minutes, r"\d+ requests in serial order"),
         Part("growth", f"{keep_files}-growth make growth", 35, r"[\d,]+ rows, \d+ transfers, .* restores"),
         Part("indexes", indexes, 15 + 2 * minutes, r"equal to SQLite: .*|\d+ failovers"),
+        Part("public-data", public_data, 60, r"^flights-.* equal SQLite's|^\d+ passed"),
         Part("queues", queues, 35, r"\d+ jobs took effect once.*|a job of ten leases ran once"),
         Part("platforms", "make check-platforms", 45, r"no issues found in \d+ source files"),
         Part("limits", "make limits", 90, r"^\d+ limits hold.*"),

@@ -258,6 +258,8 @@ def test_json_may_be_cut_anywhere(read_chars: int, monkeypatch: pytest.MonkeyPat
         ('{"id": "\\ud800"}', "line 1: key column 'id'"),
         ('[{"id": 1},\n{"id": 2}', "line 2, record 3: the file ends inside the array"),
         ('[{"id": 1},\n{"id":\n 2,}\n]', "line 3, record 2: "),
+        ('// people\n[{"id": 1, "a": 2}]', "line 2 looks like JSON; remove the comments"),
+        ('```json\n[\n {\n  "id": 1,\n  "a": 2\n }\n]\n```', "line 2 looks like JSON"),
         ("[[1, 2]]", "expected a JSON object, but found '[1, 2]]'"),
         (gzip.compress(PEOPLE_CSV.encode())[:-9], "the compressed file is incomplete or corrupt"),
         (zipped({"a.csv": "", "b.csv": ""}), "contains 2 files, such as 'a.csv', 'b.csv'"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import csv
 import difflib
+import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from itertools import chain, filterfalse
@@ -25,6 +26,7 @@ from flotta.bulk.row_warnings import WarningSummary
 SAMPLE_LINES = 100
 SAMPLE_CHARS = 1 << 20
 NAMES_SHOWN = 30
+_JSON_LINE = re.compile(r'[\[ \t]*\{\s*"|\s*[\[{]+\s*\Z')
 _TOTAL_LABELS = ("total", "totals", "grand total", "sum")
 
 
@@ -35,6 +37,8 @@ def scan_csv(
     csv.field_size_limit(CELL_CHARS_MAX)
     sample = _take_sample(lines, options.header_line)
     header = find_header(sample, options)
+    if not options.header_line:
+        _reject_json(header, sample)
     names = field_names(header)
     key_positions = [_position(name, header, names) for name in options.key_columns if name != ROW_NUMBER]
     types = {names[_position(name, header, names)]: declared for name, declared in options.types.items()}
@@ -85,6 +89,13 @@ def _take_sample(lines: Lines, header_line: int) -> list[str]:
         if number > header_line and (number >= header_line + SAMPLE_LINES or chars > SAMPLE_CHARS):
             break
     return sample
+
+
+def _reject_json(header: CsvHeader, sample: Sequence[str]) -> None:
+    """JSON below a comment or a code fence would otherwise be read as CSV."""
+    for number, text in enumerate(sample[: header.line], start=1):
+        if _JSON_LINE.match(text):
+            raise BadInput(f"line {number} looks like JSON; remove the comments or titles above it")
 
 
 def _position(name: str, header: CsvHeader, names: Sequence[str]) -> int:
