@@ -5,6 +5,7 @@ from __future__ import annotations
 import gzip
 import io
 import json
+import os
 import re
 import shlex
 import tracemalloc
@@ -175,6 +176,24 @@ def test_case_of_a_name_matters_only_between_columns() -> None:
     assert [*load("ID,id\n1,2\n")] == [b"2"]
 
 
+def test_declared_numbers_can_be_ambiguous_too() -> None:
+    with pytest.raises(BadInput, match="--decimal"):
+        column(["+1,234"], types={"x": ColumnType("float")})
+
+
+def test_file_without_a_header_gets_a_warning() -> None:
+    _, records = read("Ann,31\nBo,45\n", "$row")
+    assert records.warnings == ["line 1: read as the header, although '31' looks like a value"]
+
+
+def test_zip_archive_in_a_pipe() -> None:
+    reading_end, writing_end = os.pipe()
+    os.write(writing_end, zipped({"people.csv": PEOPLE_CSV}))
+    os.close(writing_end)
+    with open(reading_end, "rb") as pipe, unpacked(pipe) as content:
+        assert content.read().decode() == PEOPLE_CSV
+
+
 def test_other_columns_show_the_decimal_mark() -> None:
     assert load("id;a;b\n1;1,234;0,5\n")[b"1"] == {"id": 1, "a": 1.234, "b": 0.5}
     with pytest.raises(BadInput, match="column 'a'"):
@@ -245,6 +264,7 @@ def test_json_may_be_cut_anywhere(read_chars: int, monkeypatch: pytest.MonkeyPat
         ("id,a\n4.00638E+12,x\n", "line 2: id is '4.00638E+12', which looks like a key that a spreadsheet has changed"),
         ("id\n" + "x" * 1025, "line 2: the key has 1025 bytes; the limit is 1024"),
         ("Ids;a\n1;2\n", "there is no column 'id'; did you mean 'Ids'? the header in line 1 has 'Ids', 'a'"),
+        ("name,state\nAnn,WA\nBo,ID\nCy,OR\n", "there is no column 'id'; the header in line 1 has 'name'"),
         ("id,a,id\n1,2,3\n", "line 1: columns 1 and 3 are both called 'id'"),
         ("id,a;id\n1,2;3\n", "line 1: the separator may be ',' or ';'; pass --separator"),
         ("id,a\n1,2\n3\n", "line 3 has 1 cell, but the header in line 1 has 2"),

@@ -14,6 +14,7 @@ from pathlib import PurePosixPath
 from typing import IO, Any
 
 from flotta.bulk.fields import BadInput
+from flotta.bulk.records.spool import temporary_space
 
 _GZIP = b"\x1f\x8b"
 _ZIP = (b"PK\x03\x04", b"PK\x05\x06")  # an archive with files, and an empty one
@@ -56,8 +57,9 @@ def unpacked(file: io.BufferedReader) -> Iterator[io.BufferedReader]:
 
 def _open_member(file: IO[bytes], stack: ExitStack) -> IO[bytes]:
     if not file.seekable():  # an archive's directory is at its end
-        copy = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
-        shutil.copyfileobj(file, copy)
+        with temporary_space():
+            copy = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
+            shutil.copyfileobj(file, copy)
         file = copy
     try:
         archive = stack.enter_context(zipfile.ZipFile(file))

@@ -90,9 +90,9 @@ def shape_of(cell: str, decimal_mark: str = "") -> Shape:
     if time_type := time_type_of(text):
         return Shape(time_type)
     if number := _match_number(text, decimal_mark):
-        if not _is_lossless(number):
-            return TEXT
         notation = Notation.PLAIN if decimal_mark else _notation(number)
+        if not _is_lossless(number):
+            return Shape("str", notation)  # which matters if the column is declared to have numbers
         return Shape("int" if _is_whole(number) else "float", notation)
     if not decimal_mark and any(pattern.fullmatch(text) for pattern in _GROUPED.values()):
         return Shape("float", Notation.THOUSANDS)

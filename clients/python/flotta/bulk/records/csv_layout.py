@@ -128,7 +128,11 @@ def _header_with(rows: Sequence[CsvHeader], wanted: set[str]) -> CsvHeader | Non
     if not named:
         return None
     widest = max(row.width for row in named)
-    return next(row for row in named if 2 * row.width > widest)
+    header = next(row for row in named if 2 * row.width > widest)
+    for row in rows:
+        if row.line < header.line and row.width >= max(header.width, 2):
+            return None  # that is no title, so the names are probably the values of a record
+    return header
 
 
 def _first_full_row(rows: Sequence[CsvHeader]) -> CsvHeader:

@@ -15,7 +15,7 @@ from flotta_cluster.text_format import count
 from flotta.bulk.fields import BadInput
 from flotta.bulk.formats import CELL_CHARS_MAX, Lines, explain_csv_error
 from flotta.bulk.mangled_cells import is_mangled
-from flotta.bulk.records.cells import MISSING, PLAIN_FLOAT, PLAIN_INT, json_encoder
+from flotta.bulk.records.cells import MISSING, PLAIN_FLOAT, PLAIN_INT, json_encoder, shape_of
 from flotta.bulk.records.chunks import CHUNK_CHARS, CHUNK_RECORDS, Chunk, ScannedFile
 from flotta.bulk.records.csv_layout import CsvHeader, field_name, field_names, find_header, titles_above
 from flotta.bulk.records.inference import Column, ColumnProfile, infer_columns
@@ -67,6 +67,7 @@ def scan_csv(
         _warn_about_total(*last_row, warnings)
 
     columns = infer_columns(profiles, header.separator, options)
+    _warn_about_missing_header(header, columns, warnings)
     stored = {}
     for position, column in enumerate(columns):
         is_padding = not header.cells[position].strip() and profiles[position].missing[""] == profiles[position].cells
@@ -93,7 +94,8 @@ def _take_sample(lines: Lines, header_line: int) -> list[str]:
 
 def _reject_json(header: CsvHeader, sample: Sequence[str]) -> None:
     """JSON below a comment or a code fence would otherwise be read as CSV."""
-    for number, text in enumerate(sample[: header.line], start=1):
+    last_line = header.line + 1 if len(header.cells) == 1 else header.line
+    for number, text in enumerate(sample[:last_line], start=1):
         if _JSON_LINE.match(text):
             raise BadInput(f"line {number} looks like JSON; remove the comments or titles above it")
 
@@ -127,6 +129,15 @@ def _warn_about_total(line: int, cells: Sequence[str], warnings: WarningSummary)
     label = next(cell.strip() for cell in cells if cell.strip())
     if label.lower().removesuffix(":") in _TOTAL_LABELS:
         warnings.add(line, ("total", f"the last row starts with {label!r}, but it is read as a record like any other"))
+
+
+def _warn_about_missing_header(header: CsvHeader, columns: Sequence[Column], warnings: WarningSummary) -> None:
+    for cell, column in zip(header.cells, columns, strict=True):
+        if column.type.name != "str" and shape_of(cell).type == column.type.name:
+            warnings.add(
+                header.line, ("no-header", f"read as the header, although {cell.strip()!r} looks like a value")
+            )
+            return
 
 
 def _reject_mangled_keys(name: str, cells: Sequence[str], places: Sequence[int]) -> None:

@@ -21,7 +21,6 @@ from flotta.bulk.records.cells import (
     OTHER_TIME,
     PLAIN_FLOAT,
     PLAIN_INT,
-    TEXT,
     Notation,
     Shape,
     shape_of,
@@ -64,6 +63,7 @@ class ColumnProfile:
         self.examples: dict[Shape, Example] = {}  # the first cell of each shape
         self._null_cells = MISSING | options.nulls
         self._decimal_mark = options.decimal_mark
+        self._is_declared = name in options.types
         self._is_text = False
 
     def add(self, cells: Sequence[str], lines: Sequence[int]) -> None:
@@ -81,9 +81,10 @@ class ColumnProfile:
             shape = shape_of(cell, self._decimal_mark)
             if shape not in self.examples:
                 self.examples[shape] = Example(lines[cells.index(cell)], cell[:40])
-            if shape == TEXT:
+            if shape.type == "str":
                 self.text_cells += counts[cell]
-        self._is_text = self.text_cells >= TEXT_CELLS_DECISIVE and self.is_mostly_text
+        if not self._is_declared:
+            self._is_text = self.text_cells >= TEXT_CELLS_DECISIVE and self.is_mostly_text
 
     def _unusual(self, cells: Iterable[str]) -> Iterable[str]:
         """The cells without those that cannot change the result, which saves most of the time."""
@@ -155,8 +156,9 @@ def _text_column(profile: ColumnProfile, note: str) -> Column:
 
 def _mixture(profile: ColumnProfile) -> str:
     """Names the cell that keeps a column from having another type."""
-    if TEXT in profile.examples:
-        return f"text, because {profile.examples[TEXT]}; see --type and --null"
+    texts = [example for shape, example in profile.examples.items() if shape.type == "str"]
+    if texts:
+        return f"text, because {min(texts)}; see --type and --null"
     first, *others = profile.examples
     other = next(shape for shape in others if shape.type != first.type and {shape.type, first.type} != _NUMBER_TYPES)
     return f"text, because {profile.examples[first]} and {profile.examples[other]}"
