@@ -1,7 +1,7 @@
 """The transactions that add, move and remove the jobs of a queue. Pure.
 
-Invariant: a marker is replaced or deleted only while it has the version that the caller saw. So a job keeps exactly
-one marker, and a consumer with a stale token changes nothing.
+Invariant: a marker is replaced or deleted only while it is as the caller saw it. So a job keeps exactly one
+marker, and a consumer with a stale token changes nothing.
 """
 
 from __future__ import annotations
@@ -29,6 +29,16 @@ class NextMarker(NamedTuple):
     value: bytes
 
 
+class UnmergedJob(NamedTuple):
+    """A job that was stored without a look at its deduplication row."""
+
+    keys: QueueKeys
+    job_id: str
+    marker_key: bytes
+    marker: bytes
+    dedup_row: bytes
+
+
 FINISHED = NextMarker(b"", b"")  # the job is deleted
 
 
@@ -41,6 +51,45 @@ def enqueue_txn(keys: QueueKeys, bodies: dict[str, bytes], marker: Marker, dedup
         if marker.dedup:
             txn.compares.add(key=keys.dedup(marker.dedup), target=Compare.VERSION)
             _put(txn, keys.dedup(marker.dedup), job_id.encode(), dedup_ms)
+    return txn
+
+
+def duplicate_txn(enqueue: Txn) -> Txn:
+    """Replaces the `enqueue_txn` of one job if another has its key. It holds while any job has the key.
+
+    Deleting the absent body changes nothing, but lets the queue's shard decide a transaction across shards. That shard
+    takes no locks, so neither takes nor other producers wait for the key.
+    """
+    body, _, dedup = enqueue.success
+    txn = Txn()
+    _delete_unchanged(txn, body.put.key, 0)
+    txn.compares.add(key=dedup.put.key, target=Compare.EXISTS)
+    return txn
+
+
+def postpone_dedup(keys: QueueKeys, enqueue: Txn) -> tuple[Txn, UnmergedJob]:
+    """Remove the deduplication row from the `enqueue_txn` of one job."""
+    body, marker, dedup = enqueue.success
+    job = UnmergedJob(keys, job_id_of(body.put.key), marker.put.key, marker.put.value, dedup.put.key)
+    return Txn(success=[body, marker]), job
+
+
+def merge_txn(jobs: Sequence[UnmergedJob], *, is_key_taken: bool) -> Txn:
+    """Delete jobs that share a key, unless one has run. If the key is free, the first job stays and gets it."""
+    txn = Txn()
+    for job in jobs:
+        txn.compares.add(key=job.marker_key, target=Compare.VALUE, value=job.marker)
+    duplicates = jobs
+    if not is_key_taken:
+        first, *duplicates = jobs
+        txn.compares.add(key=first.dedup_row, target=Compare.VERSION)
+        _put(txn, first.dedup_row, first.job_id.encode())
+        _put(txn, first.marker_key, first.marker)  # a cancellation that has found no key must start again
+    for job in duplicates:
+        txn.success.add().delete.key = job.marker_key
+        txn.success.add().delete.key = job.keys.body(job.job_id)
+        if job.keys.due_ms_of(job.marker_key):
+            txn.success.add().delete.key = job.keys.pointer(job.job_id)
     return txn
 
 

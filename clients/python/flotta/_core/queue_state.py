@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from typing import Any
 
+from flotta._core.contended_dedup import ContendedDedup
 from flotta._core.request_ids import APART_MS
 
 _JOBS_PER_MS = 1 << 16
@@ -16,6 +17,7 @@ class SharedQueueState:
         self.checked_tables: set[str] = set()  # they existed, with tags
         self._checked_s: dict[str, float] = {}
         self.consumers: dict[object, Any] = {}  # by heartbeat; the client closes them
+        self.contended = ContendedDedup()
         self._position = 0
         self._lock = threading.RLock()
 

@@ -93,6 +93,11 @@ class _RunState(RunAccesses):
         self.closed_by = ""  # once this is set, the reads and writes no longer change
         self.committed: bool | FlottaError | None = None  # None: no commit has begun; False: there was a conflict
 
+    def merge_duplicates(self, attempts: Attempts) -> None:
+        """Not after a commit that was interrupted, or got no answer."""
+        if self.jobs is not None and not isinstance(self.committed, OutcomeUnknownError):
+            self.jobs.merge_duplicates(attempts)
+
     def listed_rows(self) -> list[pb.CrossShardRequest.Rows]:
         """What a gateway needs to validate scans of several shards. Without it, it refuses only those."""
         return self.scanned if sum(len(rows.keys) for rows in self.scanned) <= SCANNED_ROWS_MAX else []
@@ -333,11 +338,11 @@ class Transaction(Generic[V]):
     def _prepare(self) -> None:
         """Make the last reads before the commit. Raises AlreadyExistsError if a key put with `if_absent` exists."""
         if self._state.jobs is not None and not self._state.closed_by:
-            duplicates = self._state.jobs.prepare(self._get_stored, self._new_attempts())
+            duplicates = self._state.jobs.prepare(self._new_attempts())
             with self._lock:
                 self._check_open()
                 for name, txn in duplicates:
-                    self._state.remove(name, txn)
+                    self._state.jobs.drop(self._state, name, txn)
         for name, table in list(self._state.tables.items()):
             if not self._state.closed_by and (keys := list(table.absent)):
                 for key, entry in zip(keys, self._get_stored(name, keys), strict=True):
@@ -450,6 +455,8 @@ class Transaction(Generic[V]):
         try:
             if not (self._state.snapshot.is_consistent and self._state.only_reads()):
                 txns = self._txns(write=True)
+            if self._state.jobs is not None:
+                txns = self._state.jobs.begin_commit(txns)
             self._state.committed = OutcomeUnknownError(_IN_DOUBT)  # stays if the commit is interrupted
             self._state.committed = succeeded = self._send(txns, self._state.kept_result)
         except FlottaError as error:
@@ -551,6 +558,7 @@ def transact(
             reservation.release()
             if state.jobs is not None:
                 state.jobs.check_held(transaction._new_attempts())
+                state.jobs.note_conflict(state, transaction._new_attempts())
             if conflicts > CONFLICTS_AT_ONCE and not calls.cluster.rest(attempts):
                 raise UnavailableError("nothing was done")
             for place in state.contended(before)[:1]:
@@ -568,6 +576,7 @@ def transact(
         turn.leave(state.passed_on, state.written_in(turn.place))
         reservation.release()
         snapshot.close()
+        state.merge_duplicates(attempts)
 
 
 def update(
