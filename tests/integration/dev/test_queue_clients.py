@@ -8,6 +8,7 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 
 import grpc
 import pytest
@@ -24,7 +25,7 @@ from flotta import (
     PreconditionFailedError,
     UnavailableError,
 )
-from flotta._sync import consumers, cross_shard, job_keeper, queue_calls, table_admin
+from flotta._sync import consumers, cross_shard, job_keeper, job_merges, queue_calls, table_admin
 from flotta_cluster.queue_rows import QueueKeys
 from flotta_proto.flotta.queues_pb2 import TakeRequest
 from flotta_proto.flotta.queues_pb2_grpc import QueuesStub
@@ -378,6 +379,50 @@ def test_only_the_committed_run_enqueues_and_acknowledges(client, queue):
     with pytest.raises(LeaseLostError):
         client.transact(work)
     assert (client.get(queue.name).value, drain(queue), job_rows(client, queue)) == (b"31", [9, 4, 4], [])
+
+
+def contend_for_key(client, queue):
+    """The key's job is taken after a transaction has read the key, so that transaction must add its own."""
+    queue.put(0, dedup="shared")
+    original = cross_shard.answer_to
+
+    def commit_after_take(*arguments):
+        patch.undo()
+        assert drain(queue) == [0]
+        return original(*arguments)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(cross_shard, "answer_to", commit_after_take)
+        client.transact(lambda t: (t.put(queue.name, "changed"), t.enqueue(queue, 1, dedup="shared")))
+    assert queue.put(2, dedup="shared") is None
+    assert drain(queue) == [1]
+
+
+@pytest.mark.parametrize("delay_ms", [0, 600_000])
+def test_transactions_with_a_contended_key_run_once_and_leave_one_job(client, queue, delay_ms):
+    def change(number, t):
+        runs.append(number)
+        t.put(f"{queue.name}/{number}", "changed")
+        t.enqueue(queue, number, dedup="shared", delay_ms=delay_ms)
+
+    contend_for_key(client, queue)
+    runs = []
+    with ThreadPoolExecutor(9) as pool, queue.consume() as consumer:
+        if delay_ms:  # a waiting take moves the markers meanwhile
+            pool.submit(consumer.take, timeout_ms=WAIT_MS)
+        list(pool.map(lambda number: client.transact(partial(change, number)), range(40)))
+    assert sorted(runs) == list(range(40))
+    assert queue.put(99, dedup="shared") is None
+    assert (queue.purge(), job_rows(client, queue)) == (1, [])
+
+
+def test_failed_merge_keeps_the_commit_and_the_job(client, queue, fail_once, caplog):
+    contend_for_key(client, queue)
+    queue.put(3, dedup="shared")
+    fail_once(job_merges, "commit", UnavailableError("down"))
+    client.transact(lambda t: t.enqueue(queue, 4, dedup="shared"))
+    assert "may run although they are duplicates" in caplog.text
+    assert drain(queue) == [3, 4]
 
 
 def test_stale_jobs_change_nothing_and_the_consumer_continues(client, queue):
