@@ -1,9 +1,11 @@
 """The queue simulator's checker accepts a correct history, and rejects one that breaks each invariant."""
 
 import pytest
+from flotta import QueueStats
 from flotta_proto.flotta.queues_pb2 import Marker
 from flotta_sim.checkers import SafetyViolation
 from worlds.queues.checker import ACK, RELEASE, RETRY, TXN_ACK, JobRecord, PlannedTake, QueueChecker
+from worlds.queues.inspections import check_purge, check_stats
 from worlds.queues.state import QueueRow, QueueState
 
 
@@ -25,10 +27,11 @@ class QueueLog:
 
     def put(self, job, **options):
         record = self.checker.expect(job.encode(), JobRecord(**options))
-        self.write({f"b/{job}": job.encode(), f"w/0/{job}" if record.delay_ms else f"r/{job}": b""})
+        marker = Marker(attempts_max=2, delay_ms=record.delay_ms).SerializeToString()
+        self.write({f"b/{job}": job.encode(), f"w/0/{job}" if record.delay_ms else f"r/{job}": marker})
 
     def move(self, job, place, attempts, **options):
-        marker = Marker(attempts=attempts).SerializeToString()
+        marker = Marker(attempts=attempts, attempts_max=2).SerializeToString()
         self.write({self.checker.state.jobs[job].key: None, f"{place}/{job}": marker}, **options)
 
     def take(self, job, consumer="ann", attempt=1, request="", **options):
@@ -194,3 +197,41 @@ def test_retried_take_wins_nothing_new(log):
         log.checker.check_reply("id", jobs)
     with rejected("won jobs twice"):
         log.checker.check_reply("id", [("3", 9)])
+
+
+def test_due_job_is_overtaken(log):
+    log.put("0", delay_ms=1)
+    log.write({})
+    with rejected("overtook b'0'"):
+        log.take("1")
+
+
+@pytest.mark.parametrize("has_rival", [False, True])
+def test_unmerged_job_is_dropped_only_for_a_rival(log, has_rival):
+    log.put("2", dedup="k", is_in_transaction=True)
+    if has_rival:
+        log.write({"k/k": b"1"})
+        log.remove("2")
+        return
+    with rejected("disappeared"):
+        log.remove("2")
+
+
+def test_purge_of_running_job(log):
+    log.take("1")
+    log.checker.purges_running = 1
+    with rejected("asked for nothing"):
+        log.remove("1")
+
+
+def test_abandoned_job_must_be_counted_as_ready_and_purged(log):
+    log.take("1")
+    check_purge([log.checker.state], dead=False)
+    log.now_ms = 100
+    log.write({})
+    states = [log.checker.state]
+    check_stats(QueueStats("mail", ready=1, consumers=1), states)
+    with rejected("matches no state"):
+        check_stats(QueueStats("mail", running=1, consumers=1), states)
+    with rejected("outlived a purge"):
+        check_purge(states, dead=False)

@@ -4,9 +4,11 @@
 2. A job is redelivered only after its holder has returned it or the lease has ended, and then with a higher token.
 3. A stale token changes nothing, and the writes beside `t.ack` happen once.
 4. No job is delivered early, or more often than its limit allows.
-5. A take gets the first unlocked ready jobs.
-6. A live deduplication key admits no second job.
+5. A take gets the first unlocked ready jobs, including due and abandoned ones.
+6. A live deduplication key admits no second job. A transaction may store its job without the key, and that job is then
+   dropped only for one that is taken later.
 7. Once faults stop, every job completes or is dead. `scenarios.py` checks that no consumer waits beside a ready job.
+8. Only jobs that are not running are cancelled. `inspections.py` checks statistics and purges.
 
 Each job has a unique body, which identifies it before its producer knows the id.
 """
@@ -23,11 +25,14 @@ from flotta_sim.checkers import SafetyViolation
 from worlds.queues.state import DEAD, HELD, READY, WAITING, QueueState, StoredJob
 
 ACK, TXN_ACK, RETRY, RELEASE, BURY = "ack", "t.ack", "retry", "release", "bury"
+TOMORROW_MS = 86_400_000
 
 
 class PlannedTake(NamedTuple):
     at_us: int  # when the leader chose its jobs
     job_ids: Collection[str] = ()  # one stays ready if its consumer's lease has ended since
+    moved_ids: Collection[str] = ()  # by its upkeep
+    is_full: bool = False  # its upkeep may have left due jobs unmoved
 
 
 @dataclass
@@ -40,6 +45,7 @@ class JobGrant:
     delay_ms: int = 0  # of that retry
     is_confirmed: bool | None = None  # whether that call succeeded; None: unknown
     settled_by: str = ""  # empty while it is held, and after a take has recovered it
+    is_contested: bool = False  # its lease had ended, so a cancellation or redrive may have settled it instead
 
 
 @dataclass
@@ -50,11 +56,14 @@ class JobRecord:
     priority: int = 0
     dedup: str = ""
     dedup_ms: int = 0
+    is_in_transaction: bool = False
     is_committed: bool | None = None  # None: its producer does not know
     may_be_cancelled: bool = False
 
     job_id: str = ""  # empty until it is stored
     may_be_duplicate: bool = False
+    is_unmerged: bool = False  # it was stored without its key
+    is_absorbed: bool = False  # another job has had the key since
     dedup_until_ms: float = 0
     due_ms: int = 0
     attempts: int = 0
@@ -71,6 +80,9 @@ class QueueChecker:
     def __init__(self, attempts_max: int, count: Callable[[str], None] = lambda event: None) -> None:
         self.records: dict[bytes, JobRecord] = {}  # by body
         self.state = QueueState({}, 0)
+        self.history = [self.state]
+        self.purges_running = 0
+        self.is_calm = False  # no fault delays the upkeep, so takes must wait for all of it
         self._attempts_max, self._count = attempts_max, count
         self._ended_leases: set[str] = set()
         self._ready_since_us: dict[str, int] = {}  # of unlocked ready jobs, by id
@@ -80,6 +92,8 @@ class QueueChecker:
 
     def check_entry(self, after: QueueState, applied_us: int, take: PlannedTake | None = None) -> None:
         before, self.state = self.state, after
+        self.history.append(after)
+        self._note_absorbed(after)
         for key in before.locked:
             require(key not in after.locked or before.rows.get(key) == after.rows.get(key), f"locked {key} changed")
         require(not after.consumers & self._ended_leases, "a lease that had ended is live again")
@@ -94,20 +108,49 @@ class QueueChecker:
                 self._check_take(old, new, take)
             elif old is None:
                 self._check_enqueue(job_id, new)
+            elif old.place == HELD and self._may_be_removed_from_holder(old, new):
+                self._check_removal_from_holder(old, new)
             elif old.place == HELD:
                 self._check_settlement(old, new)
+            elif new is not None and new.key == old.key:
+                self._check_claim(job_id, new)
             else:
                 self._check_cancel_or_redrive(old, new)
             if new and (stored := new.marker.attempts) != (made := self.records[new.body].attempts):
                 raise SafetyViolation(f"{new.body!r} counts {stored} attempts after {made}")
-        ready = (job_id for job_id, job in after.jobs.items() if job.place == READY and not after.is_locked(job))
+        ready = (job_id for job_id, job in after.jobs.items() if self._can_be_taken(job))
         self._ready_since_us = {job_id: self._ready_since_us.get(job_id, applied_us) for job_id in ready}
+
+    def _can_be_taken(self, job: StoredJob) -> bool:
+        return self.state.state_of(job, self.state.now_ms) == "ready" and not self.state.is_locked(job)
+
+    def _note_absorbed(self, state: QueueState) -> None:
+        for job_id, job in self.history[-2].jobs.items():
+            record = self.records[job.body]
+            owners = {self.history[-2].key_owner(record.dedup), state.key_owner(record.dedup)}
+            record.is_absorbed |= record.is_unmerged and bool(owners - {"", job_id})
 
     def _check_enqueue(self, job_id: str, job: StoredJob) -> None:
         record, written_ms = self.records.get(job.body), job.row.update_ms
         require(record and job.place in (READY, WAITING), f"no client has enqueued {job.key}")
         require(not record.job_id, f"{job.body!r} was stored twice")
         record.job_id, record.due_ms = job_id, written_ms + record.delay_ms
+        if record.dedup and record.is_in_transaction and not record.dedup_ms:
+            record.is_unmerged = self.state.key_owner(record.dedup) != job_id
+        if record.is_unmerged:
+            self._count("jobs_stored_unmerged")
+        else:
+            self._check_key_is_free(record, job)
+
+    def _check_claim(self, job_id: str, job: StoredJob) -> None:
+        record = self.records[job.body]
+        require(record.is_unmerged and self.state.key_owner(record.dedup) == job_id, f"a client rewrote {job.key}")
+        record.is_unmerged = False
+        self._check_key_is_free(record, job)
+        self._count("keys_claimed")
+
+    def _check_key_is_free(self, record: JobRecord, job: StoredJob) -> None:
+        written_ms = job.row.update_ms
         for rival in self._rivals(record):
             require(rival.dedup_until_ms <= written_ms, f"{job.body!r} passed the live key {record.dedup}")
             rival.may_be_duplicate |= rival.is_committed is None
@@ -138,10 +181,39 @@ class QueueChecker:
             record.dedup_until_ms = 0
         for job_id, since_us in self._ready_since_us.items():
             other = state.jobs[job_id]
-            if other.place == READY and since_us < take.at_us and job_id not in take.job_ids:
+            if since_us < take.at_us and self._was_available(job_id, other, take):
                 is_first = (-record.priority, record.job_id) < (-self.records[other.body].priority, job_id)
                 require(is_first, f"{name} overtook {other.body!r}")
                 self._count("orders_compared")
+
+    def _was_available(self, job_id: str, job: StoredJob, take: PlannedTake) -> bool:
+        """Whether a job that was ready before a take could have been granted by it, and was not."""
+        if job_id in take.job_ids or not self._can_be_taken(job):
+            return False
+        if job.place == READY:
+            return True
+        return job_id not in take.moved_ids and (self.is_calm or not take.is_full)
+
+    def _may_be_cancelled(self, record: JobRecord) -> bool:
+        return record.may_be_cancelled or self.purges_running > 0
+
+    def _may_be_removed_from_holder(self, old: StoredJob, new: StoredJob | None) -> bool:
+        state = self.state.state_of(old, self.state.now_ms)
+        if new is None:
+            return state != "running" and self._may_be_cancelled(self.records[old.body])
+        return state == "dead" and new.place == READY and not new.marker.attempts
+
+    def _check_removal_from_holder(self, old: StoredJob, new: StoredJob | None) -> None:
+        record = self.records[old.body]
+        grant = record.grants[old.row.version]
+        grant.is_contested = grant.request in ((RELEASE,) if new else (ACK, TXN_ACK))
+        if new is None:
+            record.removed_by = "cancel"
+            if self.state.key_owner(record.dedup) != record.job_id:
+                record.dedup_until_ms = 0
+        else:
+            record.attempts = 0
+        self._count("abandoned_jobs_removed")
 
     def _check_settlement(self, old: StoredJob, new: StoredJob | None) -> None:
         record = self.records[old.body]
@@ -163,8 +235,12 @@ class QueueChecker:
 
     def _check_cancel_or_redrive(self, old: StoredJob, new: StoredJob | None) -> None:
         record = self.records[old.body]
+        if new is None and record.is_absorbed and not self._may_be_cancelled(record):
+            record.removed_by = "merge"
+            self._count("duplicates_merged")
+            return
         if new is None:
-            require(record.may_be_cancelled, f"{old.body!r} disappeared from {old.key}")
+            require(self._may_be_cancelled(record), f"{old.body!r} disappeared from {old.key}")
             record.removed_by, record.dedup_until_ms = "cancel", 0
         else:
             require((old.place, new.place) == (DEAD, READY), f"a client moved {old.key} to {new.key}")
@@ -202,7 +278,9 @@ class QueueChecker:
         return grant
 
     def unfinished(self) -> list[str]:
-        return [job.key for job in self.state.jobs.values() if job.place != DEAD] + list(self.state.locked)
+        """Without the jobs for tomorrow."""
+        jobs = [job for job in self.state.jobs.values() if self.records[job.body].delay_ms < TOMORROW_MS]
+        return [job.key for job in jobs if job.place != DEAD] + list(self.state.locked)
 
     def check_end(self, orders: Mapping[bytes, bool], effects: Mapping[bytes, int]) -> None:
         """By body: whether the row beside `t.enqueue` exists, and how often the write beside `t.ack` happened."""
@@ -210,8 +288,13 @@ class QueueChecker:
             for is_committed in (record.is_committed, orders.get(body)):
                 require(not is_committed or record.job_id or record.may_be_duplicate, f"{body!r} was lost")
                 require(is_committed is not False or not record.job_id, f"{body!r} exists though its enqueue failed")
+            allowed_times = [record.removed_by == TXN_ACK]
             for grant in record.grants.values():
+                if grant.is_contested:
+                    if grant.request == TXN_ACK:
+                        allowed_times = [0, 1] if grant.is_confirmed is None else [grant.is_confirmed]
+                    continue
                 is_done = grant.settled_by == grant.request
                 require(grant.is_confirmed in (None, is_done), f"{grant.request} of {body!r} had the wrong result")
             times = effects.get(body, 0)
-            require(times == (record.removed_by == TXN_ACK), f"the effect of {body!r} happened {times} times")
+            require(times in allowed_times, f"the effect of {body!r} happened {times} times")

@@ -21,7 +21,7 @@ from flotta_sim.observed import ObservedMachine
 from flotta_storage.core.keys import DATA_PREFIX, LOCK_PREFIX
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import Stage, read_state
-from flotta_storage.queues import queue_rounds
+from flotta_storage.queues import queue_rounds, take_plan
 from flotta_storage.queues.take_command import take_payload
 
 from worlds.cluster.world import ClusterWorld
@@ -56,7 +56,10 @@ class EntryObserver:
         """Records the true time of the plan, because its stamp may be ahead."""
         payload = take_payload(stamp_ms, take)
         job_ids = {move.job_id.decode() for grant in take.grants for move in grant.moves}
-        self._takes.setdefault(payload, PlannedTake(self._cluster.world.scheduler.now_us, job_ids))
+        moved_ids = {move.job_id.decode() for move in take.upkeep}
+        is_full = len(take.upkeep) >= take_plan.UPKEEP_MOVES_MAX
+        self._transcript.count("full_plans", is_full)
+        self._takes.setdefault(payload, PlannedTake(self._cluster.world.scheduler.now_us, job_ids, moved_ids, is_full))
         return payload
 
     def _observe(self, group: int, machine: Machine, entries: list[LogEntry]) -> None:

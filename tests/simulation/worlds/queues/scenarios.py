@@ -142,7 +142,8 @@ class QueueScenarios:
         leader, *followers = sorted(replicas, key=lambda node: not node.backend.duties.leads(replicas[node]))
         for _ in range(2):  # a renewal may have been on its way
             if row := self._checker.state.rows.get(lease):
-                await asyncio.sleep((row.expire_ms - leader.wall_ms() - RACE_MS) / 1_000)
+                now_ms = leader.backend._parts.stamps.of(replicas[leader])
+                await asyncio.sleep((row.expire_ms - now_ms - RACE_MS) / 1_000)
         for node in followers:
             node.pause()
             self._cluster.world.scheduler.after(2 * RACE_MS * US_PER_MS, node.resume)

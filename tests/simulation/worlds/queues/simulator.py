@@ -5,8 +5,9 @@ from __future__ import annotations
 from campaign import Simulator
 
 from worlds.queues.front import CALL_FAULTS
+from worlds.queues.ready_scenarios import READY_SCENARIOS
 from worlds.queues.scenarios import SCENARIOS
-from worlds.queues.world import lasting_fault_of, run_queues
+from worlds.queues.world import has_clock_jumps, lasting_fault_of, run_queues
 
 _DEMANDED = (
     "jobs_put", "jobs_enqueued_with_rows", "enqueues_failed", "duplicates_dropped", "jobs_cancelled", "jobs_redriven",
@@ -14,7 +15,8 @@ _DEMANDED = (
     "settled_by_t.ack", "settled_by_retry", "settled_by_release", "settled_by_bury", "settlements_in_doubt",
     "stale_tokens", "unreceived_jobs_released", "jobs_recovered", "jobs_dead_by_expiry", "workers_killed",
     "workers_paused", "children_compared", "merges", "move_ordered", "crashes", "partitions", "lasting_faults",
-    *CALL_FAULTS, *SCENARIOS,
+    "jobs_for_tomorrow", "full_plans", "purges", "abandoned_jobs_removed", "stats_compared", "clock_jumps",
+    "jobs_stored_unmerged", "keys_claimed", "duplicates_merged", *CALL_FAULTS, *SCENARIOS, *READY_SCENARIOS,
 )  # fmt: skip
 
 SIMULATOR = Simulator(
@@ -22,5 +24,8 @@ SIMULATOR = Simulator(
     run_queues,
     {name: name.replace("_", " ") for name in _DEMANDED},
     ("jobs_past_lasting_locks",),
-    {"lasting-fault": (lasting_fault_of, tuple(SCENARIOS))},
+    {
+        "lasting-fault": (lasting_fault_of, (*SCENARIOS, *READY_SCENARIOS, "clock_jumps")),
+        "clock-jumps": (has_clock_jumps, ("lasting_faults",)),
+    },
 )

@@ -35,13 +35,18 @@ class StoredJob(NamedTuple):
     def marker(self) -> Marker:
         return Marker.FromString(self.row.value)
 
+    @property
+    def due_ms(self) -> int:
+        """Of a waiting job."""
+        return int(self.key.split("/")[1], 16) or self.row.update_ms + self.marker.delay_ms
+
 
 class QueueState:
     """Keys lack the queue's prefix. `locked`: the keys that transactions across shards have locked."""
 
     def __init__(self, rows: Mapping[str, QueueRow], now_ms: int, locked: Collection[str] = ()) -> None:
         self.rows, self.now_ms, self.locked = rows, now_ms, locked
-        self.consumers = {key[2:] for key, row in rows.items() if key[0] == "c" and row.expire_ms > now_ms}
+        self.consumers = self.consumers_at(now_ms)
         self.jobs: dict[str, StoredJob] = {}  # by id
         for key in rows:
             if key[0] in MARKERS:
@@ -60,6 +65,25 @@ class QueueState:
         if f"b/{job_id}" not in self.rows:
             raise SafetyViolation(f"the marker {key} has no body")
         self.jobs[job_id] = StoredJob(self.rows[f"b/{job_id}"].value, key, self.rows[key])
+
+    def consumers_at(self, now_ms: int) -> set[str]:
+        return {key[2:] for key, row in self.rows.items() if key[0] == "c" and row.expire_ms > now_ms}
+
+    def state_of(self, job: StoredJob, now_ms: int) -> str:
+        """As users see it."""
+        if job.place == WAITING and job.due_ms > now_ms:
+            return "delayed"
+        if job.place == HELD:
+            lease = self.rows.get(f"c/{job.consumer}")
+            if lease is not None and lease.expire_ms > now_ms:
+                return "running"
+            return "ready" if job.marker.attempts < job.marker.attempts_max else "dead"
+        return "dead" if job.place == DEAD else "ready"
+
+    def key_owner(self, dedup: str) -> str:
+        """The id of the job that has this deduplication key; empty if it is free."""
+        row = self.rows.get(f"k/{dedup}")
+        return "" if row is None or 0 < row.expire_ms <= self.now_ms else row.value.decode()
 
     def is_locked(self, job: StoredJob) -> bool:
         return job.key in self.locked or f"k/{job.marker.dedup.decode()}" in self.locked

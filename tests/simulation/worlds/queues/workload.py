@@ -13,7 +13,19 @@ from flotta import AsyncClient, AsyncConsumer, AsyncJob, AsyncQueue, LeaseLostEr
 from flotta_sim.clock import stream
 from flotta_sim.world import World
 
-from worlds.queues.checker import ACK, BURY, RELEASE, RETRY, TXN_ACK, JobGrant, JobRecord, QueueChecker, require
+from worlds.queues.checker import (
+    ACK,
+    BURY,
+    RELEASE,
+    RETRY,
+    TOMORROW_MS,
+    TXN_ACK,
+    JobGrant,
+    JobRecord,
+    QueueChecker,
+    require,
+)
+from worlds.queues.inspections import check_purge, check_stats
 
 FAULTS = (flotta.UnavailableError, flotta.OutcomeUnknownError, flotta.RateLimitedError)
 TABLES = DATA_TABLE, QUEUE_TABLE = "default", "queues"
@@ -23,7 +35,8 @@ ATTEMPTS_MAX = 3
 
 
 class QueueWorkload:
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: World, *, clocks_jump: bool) -> None:
+        self._clocks_jump = clocks_jump
         self._transcript, self._rng = world.transcript, stream(world.seed, "queues/workload")
         self._attempts_max = {name: self._rng.randint(1, ATTEMPTS_MAX) for name in BUSY_QUEUES} | {QUIET_QUEUE: 10}
         self.checkers = {name: QueueChecker(n, world.transcript.count) for name, n in self._attempts_max.items()}
@@ -38,9 +51,12 @@ class QueueWorkload:
 
     # --- producers
 
+    def _new_body(self, name: str) -> bytes:
+        return b"{%b}%d" % (name.encode(), next(self._serials))
+
     @contextmanager
     def _enqueuing(self, name: str, options: dict[str, Any]) -> Iterator[bytes]:
-        body = b"{%b}%d" % (name.encode(), next(self._serials))
+        body = self._new_body(name)
         record = self.checkers[name].expect(body, JobRecord(**options))
         try:
             yield body
@@ -54,6 +70,16 @@ class QueueWorkload:
         with self._enqueuing(name, options) as body:
             self.checkers[name].check_put(body, await self.queue(client, name).put(body, **options))
 
+    async def schedule(self, client: AsyncClient, name: str, count: int) -> None:
+        """Add jobs for tomorrow, whose ids precede those of most others."""
+        options = {"delay_ms": TOMORROW_MS, "priority": 1}
+        bodies = [self._new_body(name) for _ in range(count)]
+        records = [self.checkers[name].expect(body, JobRecord(**options)) for body in bodies]
+        await self.queue(client, name).put_many(bodies, **options)
+        for record in records:
+            record.is_committed = True
+        self._transcript.count("jobs_for_tomorrow", count)
+
     async def enqueue(self, client: AsyncClient, name: str, table: str = DATA_TABLE, **options: Any) -> None:
         """With a row in `table`. All such transactions increment one key, so some abort after their prepare."""
 
@@ -62,7 +88,7 @@ class QueueWorkload:
             t.put(b"order/" + body, b"")
             t.enqueue(self.queue(client, name), body, **options)
 
-        with self._enqueuing(name, options) as body:
+        with self._enqueuing(name, options | {"is_in_transaction": True}) as body:
             self._orders.append(body)
             await client.table(table).transact(order)
             self._transcript.count("jobs_enqueued_with_rows")
@@ -71,23 +97,66 @@ class QueueWorkload:
         rng = self._rng
         name, kind = rng.choice(BUSY_QUEUES), rng.random()
         options = {"delay_ms": rng.choice((0, 0, 0, 30, 400)), "priority": rng.choice((0, 0, -1, 5))}
-        if rng.random() < 0.3:
+        if rng.random() < 0.4:
             options |= {"dedup": "key", "dedup_ms": rng.choice((0, 0, 300))}
-        if kind < 0.5:
+        if kind < 0.45:
             await self.put(client, name, **options)
-        elif kind < 0.85:
+        elif kind < 0.9:
             await self.enqueue(client, name, rng.choice(TABLES), **options)
         else:
             with suppress(*FAULTS):
-                await (self._cancel(client, name) if kind < 0.95 else self.queue(client, name).redrive())
+                await self.schedule(client, name, rng.randint(4, 10))
 
-    async def _cancel(self, client: AsyncClient, name: str) -> None:
+    # --- operators
+
+    async def operate(self, client: AsyncClient) -> None:
+        name = self._rng.choice(BUSY_QUEUES)
+        (action,) = self._rng.choices(("count", "cancel", "redrive", "purge", "purge dead"), (8, 4, 2, 1.5, 0.5))
+        jobs = list(self.checkers[name].state.jobs)
+        with suppress(*FAULTS):
+            if action == "count":
+                await self.count(client, name)
+            elif action == "redrive":
+                await self.queue(client, name).redrive()
+            elif action != "cancel":
+                await self.purge(client, name, dead=action == "purge dead")
+            elif jobs:
+                await self.cancel(client, name, self._rng.choice(jobs))
+
+    async def count(self, client: AsyncClient, name: str) -> None:
+        history = self.checkers[name].history
+        start = len(history) - 1
+        stats = await self.queue(client, name).stats()
+        check_stats(stats, history[start:])
+        self._transcript.count("stats_compared")
+
+    async def cancel(self, client: AsyncClient, name: str, job_id: str) -> None:
         checker = self.checkers[name]
-        if jobs := list(checker.state.jobs.values()):
-            record = checker.records[self._rng.choice(jobs).body]
-            record.may_be_cancelled = True
-            if await self.queue(client, name).cancel(record.job_id):
-                require(record.removed_by == "cancel", f"{record.job_id} outlived its cancellation")
+        job = checker.state.jobs[job_id]
+        record = checker.records[job.body]
+        record.may_be_cancelled = True
+        start = len(checker.history) - 1
+        if await self.queue(client, name).cancel(job_id):
+            require(record.removed_by == "cancel", f"{job_id} outlived its cancellation")
+            return
+        states = checker.history[start:]
+        was_idle = all(job_id in s.jobs and s.state_of(s.jobs[job_id], s.now_ms) != "running" for s in states)
+        require(not was_idle, f"{job.key} was not running, but could not be cancelled")
+
+    async def purge(self, client: AsyncClient, name: str, *, dead: bool = False) -> None:
+        checker = self.checkers[name]
+        start = len(checker.history) - 1
+        checker.purges_running += 1
+        try:
+            await self.queue(client, name).purge(dead=dead)
+        except FAULTS:
+            for job in checker.state.jobs.values():  # its last request may still arrive
+                checker.records[job.body].may_be_cancelled = True
+            raise
+        finally:
+            checker.purges_running -= 1
+        check_purge(checker.history[start:], dead=dead)
+        self._transcript.count("purges")
 
     # --- consumers
 
@@ -114,7 +183,8 @@ class QueueWorkload:
         self.busy_loop = asyncio.get_running_loop()
         await asyncio.sleep(rng.random() * rng.choice((0, 0.05, 0.05, 0.4)))
         stored = self.checkers[name].state.jobs.get(job.id)
-        require(not job.is_held or (stored and stored.row.version == job.token), f"{job} is lost, but is_held")
+        is_held = stored is not None and stored.row.version == job.token
+        require(is_held or not job.is_held or self._clocks_jump, f"{job} is lost, but is_held")
         request = rng.choices((ACK, TXN_ACK, RETRY, RELEASE, BURY), (4, 6, 3, 1, 0.5))[0]
         if request == TXN_ACK:
             await self.ack_with_effect(client.table(rng.choice(TABLES)), job, grant)

@@ -1,7 +1,7 @@
 """The SDK's producers and consumers against the cluster simulator's processes. `checker.py` lists the invariants.
 
-A run has random faults, after which the queues must drain. Then comes one of `scenarios.py`, or `lasting_faults.py`.
-Clocks drift, but never jump.
+A run has random faults, after which the queues must drain. Then comes one of `scenarios.py`, and one of
+`ready_scenarios.py`, or else `lasting_faults.py`. Plans are tiny, so that a dozen jobs are a backlog.
 """
 
 from __future__ import annotations
@@ -24,16 +24,19 @@ from flotta_sim.checkers import LivenessViolation
 from flotta_sim.clock import US_PER_S, stream
 from flotta_sim.muted_logs import muted_logs
 from flotta_sim.rpc import sim_dial
+from flotta_storage.queues import delay_backlog, take_plan
 from sim.result import RunResult
 
 from worlds.cluster.convergence import shards_unsettled
 from worlds.cluster.lasting_faults import REPLICAS_OF_ORDERS
+from worlds.cluster.profile import ClusterProfile
 from worlds.cluster.splits import check_indexes, slow_pruning
 from worlds.cluster.world import ClusterWorld
 from worlds.indexes.world import draw_profile
 from worlds.queues.entries import EntryObserver
 from worlds.queues.front import CallFaults, QueueFront
 from worlds.queues.lasting_faults import QueueLiveness
+from worlds.queues.ready_scenarios import READY_SCENARIOS, ReadyScenarios
 from worlds.queues.scenarios import SCENARIOS, QueueScenarios
 from worlds.queues.workload import BUSY_QUEUES, QUEUE_TABLE, QueueWorkload
 from worlds.sdk.process import ClientProcess, simulated_sdk
@@ -42,6 +45,7 @@ from worlds.sdk.tcp import PathProfile
 RUN_S = 2.5
 DRAIN_S = 30
 TIMEOUT_MS = 1_200
+CLOCKS_SETTLE_S = 5  # until nodes believe the corrected clocks, and these have caught up with group time
 
 
 def lasting_fault_of(seed: int) -> str:
@@ -49,11 +53,24 @@ def lasting_fault_of(seed: int) -> str:
     return faults[seed // 8 % len(faults)].name if seed % 8 == 7 else ""
 
 
+def has_clock_jumps(seed: int) -> bool:
+    return seed % 4 == 1
+
+
+def _draw_profile(seed: int) -> ClusterProfile:
+    profile = replace(draw_profile(seed), lasting_fault=lasting_fault_of(seed))
+    if not has_clock_jumps(seed):
+        return profile
+    faults = replace(profile.faults, clock_jump_every_ms=300, clock_jump_max_ms=5_000)
+    return replace(profile, faults=faults, clocks=replace(profile.clocks, believed_after_ms=400))
+
+
 class QueueWorld:
     def __init__(self, cluster: ClusterWorld) -> None:
         self._cluster, self._transcript = cluster, cluster.world.transcript
         self._rng = stream(cluster.world.seed, "queues/faults")
-        self._workload, self._faults = QueueWorkload(cluster.world), CallFaults()
+        self._workload = QueueWorkload(cluster.world, clocks_jump=has_clock_jumps(cluster.world.seed))
+        self._faults = CallFaults()
         self._entries = EntryObserver(cluster, self._workload.checkers)
         self._fronts = [QueueFront(gateway, self._faults, self._workload.checkers) for gateway in cluster.gateways]
         self._processes: list[ClientProcess] = []
@@ -102,12 +119,17 @@ class QueueWorld:
         workload.stop_consumers()
         await self._wait("the workers", lambda: len(self._workers))
         await self._wait("the cluster", lambda: shards_unsettled(cluster))
+        if has_clock_jumps(cluster.world.seed):
+            await asyncio.sleep(CLOCKS_SETTLE_S)
         self._waits_for = "the last phase"
         if cluster.profile.lasting_fault:
             await QueueLiveness(cluster, self._main, workload).run()
         else:
             client, name = self._new_client(), list(SCENARIOS)[cluster.world.seed % len(SCENARIOS)]
             await QueueScenarios(cluster, workload, self._entries, self._faults, client).run(name)
+            name = list(READY_SCENARIOS)[cluster.world.seed % len(READY_SCENARIOS)]
+            await READY_SCENARIOS[name](ReadyScenarios(workload, self._faults, client))
+            self._transcript.count(name)
             await workload.check_end(client)
             await client.close()  # not after a violation, which the return of held jobs would mask
         self._waits_for = ""
@@ -125,7 +147,8 @@ class QueueWorld:
         self._start_worker()
         self._faults.probability = self._rng.choice((0, 0.03, 0.1))
         cluster.nemesis.resume()
-        steps = ((produce, 0.3), (produce, 0.3), (self._reshard, 0.6), (self._disturb_worker, 2))
+        operate = partial(self._workload.operate, client)
+        steps = ((produce, 0.3), (produce, 0.3), (operate, 0.4), (self._reshard, 0.6), (self._disturb_worker, 2))
         for step, pause_s in steps:
             cluster.spawn(self._main, self._repeat(step, pause_s))
         await asyncio.sleep(RUN_S)
@@ -133,6 +156,8 @@ class QueueWorld:
         cluster.operator.stop()
         cluster.world.scheduler.after(0, cluster.nemesis.stop)
         await self._wait("the producers", lambda: self._steps_running)
+        for node in cluster.world.nodes.values():
+            node.wall_offset_ms = 0
 
     async def _repeat(self, step: Callable[[], Awaitable[None]], pause_s: float) -> None:
         await asyncio.sleep(self._rng.random() * pause_s)
@@ -188,8 +213,14 @@ class QueueWorld:
 
 def run_queues(seed: int, echo: Callable[[str], None] | None = None) -> RunResult:
     """Run one seed to its end, or to the step that broke something."""
-    with muted_logs(), patch.object(logging.getLogger("flotta"), "disabled", True), slow_pruning():
-        cluster = ClusterWorld(replace(draw_profile(seed), lasting_fault=lasting_fault_of(seed)), echo)
+    with (
+        muted_logs(),
+        patch.object(logging.getLogger("flotta"), "disabled", True),
+        patch.object(take_plan, "UPKEEP_MOVES_MAX", 3),
+        patch.multiple(delay_backlog, SURVEY_ROWS=8, LISTED_MAX=4),
+        slow_pruning(),
+    ):
+        cluster = ClusterWorld(_draw_profile(seed), echo)
         result = cluster.run_to_result(QueueWorld(cluster).run)
         # A killed worker's async generators await when they are finalized, which Python would report in a later run.
         with patch("sys.unraisablehook", lambda report: None):
