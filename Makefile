@@ -191,7 +191,8 @@ test-frameworks: build ## run upstream framework tests against flotta.contrib (m
 kvdb-sequences: build ## replay the requests of KvDB's scripts and load tools; TRANSPORT=grpcio uses grpcio
 	FLOTTA_TEST_TRANSPORT=$(TRANSPORT) $(PYTHON) -m pytest -q -s tests/e2e/test_kvdb_sequences.py
 
-mixed-releases: build ## test a cluster that mixes this release with the built checkout OTHER=/path (five minutes)
+mixed-releases: build ## test a cluster that mixes this release with the built checkout OTHER=/path (six minutes)
+	$(PYTHON) tests/releases/mixed_queue.py $(OTHER)
 	$(PYTHON) tests/releases/mixed_cluster.py $(OTHER)
 
 ##@ Long tests
