@@ -25,6 +25,7 @@ from flotta_sim.checkers import SafetyViolation
 from worlds.queues.state import DEAD, HELD, READY, WAITING, QueueState, StoredJob
 
 ACK, TXN_ACK, RETRY, RELEASE, BURY = "ack", "t.ack", "retry", "release", "bury"
+SNOOZE = "snooze"
 TOMORROW_MS = 86_400_000
 
 
@@ -42,7 +43,7 @@ class JobGrant:
     attempt: int
     is_received: bool = False  # by the application
     request: str = ""  # how the application has asked to settle it
-    delay_ms: int = 0  # of that retry
+    delay_ms: int = 0  # of that retry or snooze
     is_confirmed: bool | None = None  # whether that call succeeded; None: unknown
     settled_by: str = ""  # empty while it is held, and after a take has recovered it
     is_contested: bool = False  # its lease had ended, so a cancellation or redrive may have settled it instead
@@ -222,11 +223,13 @@ class QueueChecker:
         if request == TXN_ACK and new:  # `with job` follows a failed transaction by a retry
             request = RETRY
         retried = (DEAD,) if record.attempts >= self._attempts_max else (READY, WAITING)
-        allowed = {"": (), ACK: (None,), TXN_ACK: (None,), RELEASE: (READY,), BURY: (DEAD,), RETRY: retried}[request]
+        removals = {ACK: (None,), TXN_ACK: (None,)}
+        moves = {RELEASE: (READY,), SNOOZE: (WAITING,), BURY: (DEAD,), RETRY: retried}
+        allowed = (removals | moves).get(request, ())
         place = new and new.place
         require(place in allowed, f"{old.body!r} went to {place}, but its holder asked for {request or 'nothing'}")
         grant.settled_by = request
-        record.attempts -= request == RELEASE
+        record.attempts -= request in (RELEASE, SNOOZE)
         if new is None:
             record.removed_by = request
         elif place != DEAD:

@@ -16,7 +16,8 @@ _DEMANDED = (
     "stale_tokens", "unreceived_jobs_released", "jobs_recovered", "jobs_dead_by_expiry", "workers_killed",
     "workers_paused", "children_compared", "merges", "move_ordered", "crashes", "partitions", "lasting_faults",
     "jobs_for_tomorrow", "full_plans", "purges", "abandoned_jobs_removed", "stats_compared", "clock_jumps",
-    "jobs_stored_unmerged", "keys_claimed", "duplicates_merged", *CALL_FAULTS, *SCENARIOS, *READY_SCENARIOS,
+    "jobs_stored_unmerged", "keys_claimed", "duplicates_merged", "settled_by_snooze",
+    *CALL_FAULTS, *SCENARIOS, *READY_SCENARIOS,
 )  # fmt: skip
 
 SIMULATOR = Simulator(

@@ -18,6 +18,7 @@ from worlds.queues.checker import (
     BURY,
     RELEASE,
     RETRY,
+    SNOOZE,
     TOMORROW_MS,
     TXN_ACK,
     JobGrant,
@@ -185,7 +186,7 @@ class QueueWorkload:
         stored = self.checkers[name].state.jobs.get(job.id)
         is_held = stored is not None and stored.row.version == job.token
         require(is_held or not job.is_held or self._clocks_jump, f"{job} is lost, but is_held")
-        request = rng.choices((ACK, TXN_ACK, RETRY, RELEASE, BURY), (4, 6, 3, 1, 0.5))[0]
+        request = rng.choices((ACK, TXN_ACK, RETRY, RELEASE, SNOOZE, BURY), (4, 6, 3, 1, 1, 0.5))[0]
         if request == TXN_ACK:
             await self.ack_with_effect(client.table(rng.choice(TABLES)), job, grant)
         elif request == ACK and job.token % 3:
@@ -194,6 +195,9 @@ class QueueWorkload:
         elif request == RETRY:
             grant.delay_ms = rng.choice((0, 150))
             await self.settle(grant, RETRY, job.retry(delay_ms=grant.delay_ms))
+        elif request == SNOOZE:
+            grant.delay_ms = 100
+            await self.settle(grant, SNOOZE, job.snooze(grant.delay_ms))
         else:
             await self.settle(grant, request, getattr(job, request)())
 
