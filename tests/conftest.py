@@ -10,6 +10,7 @@ deadline, because a slow machine is not a failure. PROPERTIES=fresh draws new ex
 import gc
 import os
 from collections.abc import Generator, Iterator
+from pathlib import Path
 from typing import Any
 
 import hypothesis
@@ -20,6 +21,12 @@ from hypothesis.internal.conjecture import providers
 pytest_plugins = ["cpu_times", "line_coverage", "suite_markers", "system_marker"]
 collect_ignore = ["frameworks"]  # `make test-frameworks` runs them, in other virtual environments
 MEMORY, MEMORY_BYTES_MIN = "/dev/shm", 4 << 30
+
+# A failed assertion in a support module shows its values, as one in a test does.
+for folder in ("in_process", "integration", "unit"):
+    for path in (Path(__file__).parent / folder).rglob("*.py"):
+        if not path.stem.startswith(("test_", "conftest")):
+            pytest.register_assert_rewrite(path.stem)
 
 for name, the_same in (("same", True), ("fresh", False)):
     slow = (hypothesis.HealthCheck.too_slow,)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 from calm_cluster import small_cluster
 from calm_site import CalmSite
+from coordinator_requests import create
+from credential_users import Users, said
 from flotta_cluster.errors import PermissionDenied, Unauthenticated
 from flotta_gateway.mirrors import mirror_commands
 from flotta_gateway.mirrors.open_mirrors import locks_out_anonymous
@@ -13,8 +15,7 @@ from flotta_proto.flotta import kv_tables_pb2 as kv
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
 from flotta_proto.flotta.mirror_pb2 import CreateMirrorRequest
 from flotta_proto.kvdb.gateway_pb2 import GetRequest
-from test_permissions_in_process import Users, said
-from test_sources import Site, create
+from source_client import Site
 
 
 def close_table(users):

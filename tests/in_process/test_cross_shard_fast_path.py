@@ -2,6 +2,8 @@
 
 import pytest
 from calm_cluster import small_cluster
+from credential_users import Users
+from cross_shard_steps import Node, absent, create, id_at, new_key, puts
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_proto.flotta import access_pb2
 from flotta_proto.flotta import storage_pb2 as pb
@@ -10,8 +12,6 @@ from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub, TransactionsStub
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_storage.cross_shard.holds import RESHAPING
 from flotta_storage.cross_shard.part_requests import PartRequests
-from test_cross_shard import Node, new_key, puts
-from test_cross_shard_features import Users, absent, create, id_at
 
 
 def request_of(node, **txns):

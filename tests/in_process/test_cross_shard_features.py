@@ -4,58 +4,26 @@ disks and drops."""
 import pytest
 from calm_cluster import small_cluster
 from calm_site import CalmSite
+from credential_users import Users
+from cross_shard_steps import Node, absent, commit, create, id_at, keep_parts_open, new_key, puts, value_in
 from flotta_consensus.api import Committed, Unknown
-from flotta_proto.flotta import access_pb2, kv_tables_pb2, tables_pb2
+from flotta_proto.flotta import access_pb2, tables_pb2
 from flotta_proto.flotta import cross_shard_pb2 as cross
 from flotta_proto.flotta import storage_pb2 as pb
-from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
-from flotta_proto.flotta.txn_pb2 import Compare, CrossShardRequest, Txn
+from flotta_proto.flotta.txn_pb2 import CrossShardRequest, Txn
 from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub
 from flotta_proto.kvdb.gateway_pb2 import GetRequest, PutRequest, Status
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_storage.cross_shard.part_requests import PartRequests
-from flotta_storage.cross_shard.recovery import PartRecovery
 from flotta_storage.replicas.replica_table import Replica
-from test_cross_shard import Node, commit, new_key, puts
-from test_permissions_in_process import Users
-from test_watched_changes import Watch
+from watch_steps import Watch
 
 
 @pytest.fixture
 def node():
     with small_cluster(shards=2) as cluster:
         yield Node(cluster)
-
-
-def absent(*keys):
-    return Txn(compares=[Compare(key=key, target=Compare.VERSION) for key in keys])
-
-
-def id_at(node, offset_ms=0):
-    return f"flotta:{node.cluster.world.world.wall_ms + offset_ms}:x"
-
-
-def create(node, *names):
-    for name in names:
-        node.cluster.call(TablesStub, "Create", tables_pb2.CreateTableRequest(name=name, num_shards=1))
-
-
-def value_in(node, table, key, address=""):
-    request = kv_tables_pb2.GetRequest(table=table, get={"key": key})
-    response = node.cluster.call(KvStub, "Get", request, address=address)
-    assert response.status.code in (Status.OK, Status.NOT_FOUND)
-    return response.kv.value
-
-
-def keep_parts_open(monkeypatch):
-    """Gateways send no finish, and shards cannot reach the home, until `monkeypatch.undo`."""
-
-    async def unanswered(recovery, request):
-        return cross.ResolveResponse()
-
-    monkeypatch.setattr("flotta_gateway.cross_shard.commit._Commit._finish", lambda *_: None)
-    monkeypatch.setattr(PartRecovery, "resolve", unanswered)
 
 
 @pytest.mark.parametrize("offset_ms", [-3_600_000, 3_600_000])

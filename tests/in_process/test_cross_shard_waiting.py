@@ -2,6 +2,7 @@
 
 import pytest
 from calm_cluster import small_cluster
+from cross_shard_steps import NUMBERS, RANGE, Node, commit, new_key, puts
 from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_cluster.requests.txn_checks import HOLD_MS_MAX
 from flotta_gateway.dispatch.dispatcher import Dispatcher
@@ -15,7 +16,6 @@ from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, PutRequest, Status
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_runtime.security.method_access import token_metadata
 from flotta_sim.rpc import TOKEN
-from test_cross_shard import NUMBERS, RANGE, Node, commit, new_key, puts
 
 
 @pytest.fixture(scope="module")

@@ -4,7 +4,7 @@ from calm_cluster import small_cluster
 from flotta_proto.flotta import indexes_pb2 as pb
 from flotta_proto.flotta.indexes_pb2_grpc import IndexesStub, IndexQueriesStub
 from flotta_storage.indexes import builder
-from test_prepared_splits import KEYS, ask, put
+from slow_splits import KEYS, ask, put
 
 
 def test_build_waits_for_a_full_follower_and_resumes_after_a_failover(monkeypatch):

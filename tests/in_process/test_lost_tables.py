@@ -2,6 +2,8 @@
 
 import pytest
 from calm_cluster import small_cluster
+from credential_users import Users
+from cross_shard_steps import commit, keep_parts_open, puts, value_in
 from flotta_cluster.hashing import shard_index
 from flotta_coordinator.api.operator_service import OperatorService
 from flotta_coordinator.core.state import NodeStatus, OperationStatus
@@ -12,9 +14,6 @@ from flotta_runtime.security.method_access import token_metadata
 from flotta_sim.rpc import TOKEN
 from flotta_storage.cross_shard.incomplete import IncompleteTransactions
 from grpc.aio import AioRpcError
-from test_cross_shard import commit, puts
-from test_cross_shard_features import keep_parts_open, value_in
-from test_permissions_in_process import Users
 
 LOST_AFTER_MS = 2_000
 

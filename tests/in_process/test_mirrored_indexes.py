@@ -16,13 +16,16 @@ from flotta_proto.flotta.indexes_pb2_grpc import IndexesStub, IndexQueriesStub
 from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
-from test_there_and_back import paris, rome  # noqa: F401 - fixtures
+from mutual_mirrors import (
+    paris_fixture,  # noqa: F401 - a fixture
+    rome_fixture,  # noqa: F401 - a fixture
+)
 
 USERS = "users"
 
 
 @pytest.fixture
-def sites(rome, paris):  # noqa: F811
+def sites(rome, paris):
     rome.order(TablesStub, "Create", tables_pb2.CreateTableRequest(name=USERS))
     for key in b"abcd":
         put(rome, bytes([key]), -key)

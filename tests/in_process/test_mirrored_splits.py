@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 
 import pytest
+from coordinator_requests import order
 from flotta_cluster.features import Feature
 from flotta_coordinator.api import mirrors_service
 from flotta_gateway.mirrors.replication.shard_copier import ShardCopier
@@ -18,22 +19,18 @@ from flotta_storage.history.files import FileLimits
 from flotta_storage.mirrors import mirror_requests
 from flotta_storage.split import split_leader
 from harness.features import withhold_feature
-from test_mirror_promises import KEYS, outcomes, sites, writes  # noqa: F401 - `sites` is a fixture
-from test_sources import order
+from mirrored_sites import (
+    KEYS,
+    copy_of,
+    outcomes,
+    sites_fixture,  # noqa: F401 - a fixture
+    values,
+    writes,
+)
 from worlds.shards.history_disk import SimDirectory
 
 
-def copy_of(sites):  # noqa: F811
-    return sites.paris.world.map_rules.newest.default_table.mirror.copy
-
-
-def values(sites):  # noqa: F811
-    """Of `KEYS` at the mirror."""
-    requests = (kv.GetRequest(key=key) for key in KEYS)
-    return {sites.rome.call(KvGatewayStub, "Get", request, address=sites.address).kv.value for request in requests}
-
-
-def test_splits_need_no_copy_and_keep_mirror_guarantees(sites, monkeypatch):  # noqa: F811
+def test_splits_need_no_copy_and_keep_mirror_guarantees(sites, monkeypatch):
     requests = writes("")[:3]  # of one key
     first = outcomes(sites, requests)
     sites.put_all(b"before")
@@ -69,7 +66,7 @@ def test_splits_need_no_copy_and_keep_mirror_guarantees(sites, monkeypatch):  # 
 
 
 @pytest.mark.parametrize("older", ["source", "nodes", "coordinators"])
-def test_older_release_forces_one_new_copy(sites, older, monkeypatch):  # noqa: F811
+def test_older_release_forces_one_new_copy(sites, older, monkeypatch):
     if older == "source":
         check = source_requests.check_request
 
@@ -91,7 +88,7 @@ def test_older_release_forces_one_new_copy(sites, older, monkeypatch):  # noqa: 
     assert copy_of(sites) == 2
 
 
-def test_older_node_without_a_replica_also_forces_a_new_copy(sites):  # noqa: F811
+def test_older_node_without_a_replica_also_forces_a_new_copy(sites):
     """A replica may move there, and that release cannot read the record of the split."""
     sites.begin(nodes=2, replicas=1)
     (spare,) = (node.node_num for node in sites.paris.world.storages if not node.table)
@@ -103,7 +100,7 @@ def test_older_node_without_a_replica_also_forces_a_new_copy(sites):  # noqa: F8
 
 
 @pytest.mark.parametrize("stage", ["preparing", "node down", "pruning"])
-def test_a_mirror_is_promoted_if_its_source_is_lost_during_a_split(sites, stage, monkeypatch):  # noqa: F811
+def test_a_mirror_is_promoted_if_its_source_is_lost_during_a_split(sites, stage, monkeypatch):
     """From the switch on, it also follows its source again."""
     sites.put_all(b"before")
     nodes = 3 if stage == "node down" else 1
@@ -139,7 +136,7 @@ def test_a_mirror_is_promoted_if_its_source_is_lost_during_a_split(sites, stage,
         assert len({node.table.of_shard("shard-1").mirror_progress() for node in paris.storages}) == 1
 
 
-def test_history_files_avoid_recopying_after_source_split_and_restart(sites, monkeypatch):  # noqa: F811
+def test_history_files_avoid_recopying_after_source_split_and_restart(sites, monkeypatch):
     for node in sites.rome.world.storages:
         node.history_files = SimDirectory(random.Random(1)), FileLimits(1 << 30, 3_600_000, segment_bytes_max=300)
     sites.restart()

@@ -18,8 +18,11 @@ from flotta_proto.flotta.queues_pb2 import Marker
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_storage.queues import job_counts, led_queues, monitor, queue_progress, stats_requests
-from test_prepared_splits import ask
-from test_there_and_back import paris, rome  # noqa: F401 - fixtures
+from mutual_mirrors import (
+    paris_fixture,  # noqa: F401 - a fixture
+    rome_fixture,  # noqa: F401 - a fixture
+)
+from slow_splits import ask
 
 MAIL = QueueKeys("mail")
 NUMBERS = itertools.count()
@@ -155,7 +158,7 @@ def test_series_move_with_the_leadership():
         assert list_queues(calm)[0].dead == 1
 
 
-def test_mirror_has_statistics_but_no_series_until_it_is_promoted(rome, paris):  # noqa: F811
+def test_mirror_has_statistics_but_no_series_until_it_is_promoted(rome, paris):
     create_table(rome.cluster)
     put(rome.cluster, MAIL.dead(job()))
     paris.follows("queues")

@@ -6,6 +6,8 @@ from functools import partial
 
 import pytest
 from calm_cluster import calm_cluster
+from coordinator_requests import create, order
+from credential_users import Users
 from flotta_cluster.namespace_rows import HELD_BOUNDS, LOCK_COUNTER_KEY, held_key, lock_key, region_key
 from flotta_gateway.mirrors.source.rules import UNKNOWN_HOLDER
 from flotta_proto.flotta import access_pb2
@@ -30,8 +32,7 @@ from flotta_proto.flotta.txn_pb2 import (
 from flotta_proto.flotta.txn_pb2_grpc import TransactionsStub
 from flotta_proto.kvdb.gateway_pb2 import KeyValue, RequestContext, Status
 from lock_programs import Program
-from test_permissions_in_process import Users
-from test_sources import Site, create, order
+from source_client import Site
 from worlds.cluster import world as cluster_world
 
 WRITES = {

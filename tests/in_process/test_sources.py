@@ -8,6 +8,7 @@ from typing import Any
 import grpc
 import pytest
 from calm_cluster import CalmCluster, calm_cluster
+from coordinator_requests import create, order
 from flotta_cluster.hashing import shard_index
 from flotta_proto.flotta import access_pb2
 from flotta_proto.flotta import mirror_pb2 as pb
@@ -26,43 +27,15 @@ from flotta_proto.flotta.storage_pb2 import (
     Cleared,
     Operation,
     OperationKind,
-    Reply,
     ScanPart,
     ScanRange,
     ShardChanges,
 )
-from flotta_proto.flotta.tables_pb2 import CreateTableRequest, DropTableRequest
+from flotta_proto.flotta.tables_pb2 import DropTableRequest
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.kvdb.gateway_pb2 import STRONG, Status
 from flotta_runtime.security.credentials import digest_of
-from flotta_runtime.security.method_access import token_metadata
-from flotta_sim.rpc import TOKEN
-
-
-class Site:
-    """A gateway of another cluster, with a token or without."""
-
-    def __init__(self, cluster: CalmCluster, token: str = "") -> None:
-        self.cluster = cluster
-        self.metadata: tuple[tuple[str, str], ...] = (("authorization", f"Bearer {token}"),) if token else ()
-
-    def describe(self, *table_ids: str) -> pb.DescribeResponse:
-        request = pb.DescribeRequest(table_ids=table_ids)
-        return self._call("Describe", request)  # type: ignore[no-any-return]
-
-    def ask(self, table_id: str, request: Operation, index: int = 0) -> Reply:
-        answer = self._call("Ask", pb.AskRequest(table_id=table_id, shard_index=index, request=request))
-        return answer.reply  # type: ignore[no-any-return]
-
-    def scan(self, table_id: str, index: int = 0, **scan: Any) -> ScanPart:
-        wanted = ScanRange(**{"rows_max": 10, "bytes_max": 1_000} | scan)
-        reply = self.ask(table_id, Operation(kind=SCAN, consistency=STRONG, scan=wanted), index)
-        assert reply.code == Status.OK, reply
-        return ScanPart.FromString(reply.value)
-
-    def _call(self, method: str, request: Any) -> Any:
-        call = getattr(SourcesStub(self.cluster.channel()), method)
-        return self.cluster.run(call(request, timeout=5, metadata=self.metadata))
+from source_client import Site
 
 
 @pytest.fixture(scope="module")
@@ -74,18 +47,6 @@ def cluster() -> Iterator[CalmCluster]:
 @pytest.fixture
 def site(cluster: CalmCluster) -> Site:
     return Site(cluster)
-
-
-def create(cluster: CalmCluster, name: str) -> str:
-    """The id of a new table."""
-    made = cluster.call(TablesStub, "Create", CreateTableRequest(name=name), timeout=20)
-    return str(made.table.table_id)
-
-
-def order(cluster: CalmCluster, stub: Any, method: str, request: Any) -> Any:
-    """A request to the coordinators."""
-    call = getattr(stub(cluster.channel(cluster.world.coordinators[0].address)), method)
-    return cluster.run(call(request, timeout=20, metadata=token_metadata(TOKEN)))
 
 
 def test_tables_are_described_and_a_drop_is_proven(cluster: CalmCluster, site: Site) -> None:

@@ -9,13 +9,24 @@ from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_storage.core.keys import data_key
 from harness.features import withhold_feature
-from test_mirror_promises import sites  # noqa: F401 - a fixture
-from test_mirrored_splits import copy_of, values
-from test_prepared_splits import KEYS, ask, calm, job, put, reshard, spaces  # noqa: F401 - `calm` is a fixture
+from mirrored_sites import (
+    copy_of,
+    sites_fixture,  # noqa: F401 - a fixture
+    values,
+)
+from slow_splits import (
+    KEYS,
+    ask,
+    calm_fixture,  # noqa: F401 - a fixture
+    job,
+    put,
+    reshard,
+    spaces,
+)
 from worlds.cluster.splits import check_indexes
 
 
-def test_a_mirror_serves_reads_until_its_split_has_space(sites):  # noqa: F811
+def test_a_mirror_serves_reads_until_its_split_has_space(sites):
     sites.put_all(b"before")
     sites.begin()
     paris = sites.paris.world
@@ -32,7 +43,7 @@ def test_a_mirror_serves_reads_until_its_split_has_space(sites):  # noqa: F811
     assert (copy_of(sites), values(sites)) == (1, {b"after"})
 
 
-def test_unprepared_split_waits_for_its_leader_but_not_full_followers(calm, monkeypatch):  # noqa: F811
+def test_unprepared_split_waits_for_its_leader_but_not_full_followers(calm, monkeypatch):
     withhold_feature(monkeypatch, operator_service, Feature.PREPARED_SPLITS)
     nodes, before = calm.world.storages, spaces(calm)
     for node in nodes:
@@ -58,7 +69,7 @@ def test_unprepared_split_waits_for_its_leader_but_not_full_followers(calm, monk
 
 
 @pytest.mark.parametrize("status", ["DONE", "CANCELLED"])
-def test_merge_waits_for_the_disk_of_a_follower(calm, status):  # noqa: F811
+def test_merge_waits_for_the_disk_of_a_follower(calm, status):
     nodes = calm.world.storages
     for node in nodes:
         node.backend.copies.step_pause_s = 0
@@ -85,7 +96,7 @@ def test_merge_waits_for_the_disk_of_a_follower(calm, status):  # noqa: F811
     assert {calm.call(KvGatewayStub, "Get", kv.GetRequest(key=key)).kv.value for key in KEYS} == {b"second"}
 
 
-def test_mirror_copy_waits_for_space_but_changes_do_not(sites):  # noqa: F811
+def test_mirror_copy_waits_for_space_but_changes_do_not(sites):
     sites.begin()
     account = sites.paris.world.storages[0].backend.disk_account
     account.spare_bytes = lambda: -1
@@ -101,7 +112,7 @@ def test_mirror_copy_waits_for_space_but_changes_do_not(sites):  # noqa: F811
 
 
 @pytest.mark.parametrize("fault", ["down", "full"])
-def test_rows_expire_while_a_follower_lacks_the_children(calm, monkeypatch, fault):  # noqa: F811
+def test_rows_expire_while_a_follower_lacks_the_children(calm, monkeypatch, fault):
     withhold_feature(monkeypatch, operator_service, Feature.PREPARED_SPLITS)
     nodes = calm.world.storages
     follower, _, leader = sorted(nodes, key=lambda node: node.backend.duties.leads(node.table.of_shard("shard-0")))

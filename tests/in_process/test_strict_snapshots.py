@@ -2,6 +2,8 @@
 
 import pytest
 from calm_cluster import small_cluster
+from credential_users import Users
+from cross_shard_steps import Node, commit, create, new_key, puts, request_at
 from flotta_proto.flotta import access_pb2
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.txn_pb2 import OpenTablesRequest, ScanRequest
@@ -10,9 +12,6 @@ from flotta_proto.kvdb.gateway_pb2 import PutRequest, Status
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_storage.views.view_requests import Views
 from flotta_storage.views.write_pauses import WritePauses
-from test_cross_shard import Node, commit, new_key, puts, request_at
-from test_cross_shard_features import create
-from test_permissions_in_process import Users
 
 REFUSED = Status.PRECONDITION_FAILED
 

@@ -11,7 +11,7 @@ from flotta_gateway.watches import watch_service
 from flotta_proto.flotta import txn_pb2, txn_pb2_grpc
 from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
 from flotta_storage.watches.history import History
-from test_watched_changes import Watch, order, put
+from watch_steps import Watch, order, put
 
 KEYS = [next(key for n in range(999) if key_hash(key := b"k%d" % n) % 6 == index) for index in range(6)]
 

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 import pytest
 from admin_support import TOKEN, FakeShards, admin, client
 from certificates import Authority
+from filled_cluster import fill
 from flotta.command_line.overview import ADVICE, gather
 from flotta_cluster.errors import Unavailable
 from flotta_cluster.health.process_findings import collect_answers, findings_of
@@ -22,7 +23,6 @@ from flotta_runtime.security.exposure import plaintext_notices
 from flotta_runtime.security.port_probe import PortProbe, diagnose, probe_port
 from flotta_runtime.security.silent_processes import of_silent_processes
 from flotta_runtime.tls.process_tls import Tls
-from test_admin_status import fill
 
 from scripts.free_ports import free_address
 

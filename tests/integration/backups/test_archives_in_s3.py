@@ -12,6 +12,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from archive_steps import archived
+from backup_commands import flotta
+from backup_tables import KEYS, create, fill, rows
 from fake_cluster import StallingProxy
 from flotta_admin.backups.archiver import archiver, backup_schedule, rounds
 from flotta_admin.backups.shard_client import ShardClient
@@ -19,11 +22,8 @@ from flotta_admin.cluster import presence
 from flotta_backup.stores import s3_store
 from flotta_backup.stores.store import Store, StoredFile, StoreFailed
 from flotta_cluster.errors import Unavailable
+from restore_times import named, newest_change_ms
 from s3_server import KEY, READER, SECRET, S3Server, s3_server
-from test_archives import archived
-from test_backup_commands import flotta
-from test_backups_of_tables import create, fill, rows
-from test_restores_to_a_moment import KEYS, named, newest_change_ms
 from whole_cluster import WholeCluster, running, until
 
 pytestmark = pytest.mark.system

@@ -4,29 +4,15 @@ detected.
 
 from __future__ import annotations
 
-import asyncio
-import json
 from pathlib import Path
-from typing import Any
 
-from built_command_line import command_line
+from backup_commands import flotta
 from flotta.models import Put
 from flotta_storage.core.keys import data_key
 from flotta_storage.core.rows import encode_row
-from typer.testing import CliRunner
-from whole_cluster import KEY, WholeCluster, running, until
+from whole_cluster import WholeCluster, running, until
 
 KEYS = [f"key/{n}" for n in range(300)]
-
-
-async def flotta(cluster: WholeCluster, *arguments: str, code: int = 0) -> Any:
-    """What a verb printed, as JSON; it must end with `code`."""
-    url = f"http://127.0.0.1:{cluster.admin.port}"
-    environ = {"FLOTTA_ADMIN": url, "FLOTTA_ADMIN_API_KEY": KEY, "FLOTTA_CONFIG": "", "TERM": "dumb"}
-    runner = CliRunner(env=environ | {"XDG_CONFIG_HOME": str(cluster.folder)})
-    ended = await asyncio.to_thread(runner.invoke, command_line(), [*arguments, "--json"])
-    assert ended.exit_code == code, (arguments, ended.output, ended.stderr)
-    return json.loads(ended.stdout) if ended.stdout.strip() else ended.stderr
 
 
 async def test_backups_are_made_checked_and_restored_from_the_command_line(tmp_path: Path) -> None:

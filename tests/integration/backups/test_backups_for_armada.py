@@ -9,13 +9,13 @@ import re
 from pathlib import Path
 
 import pytest
+from backup_commands import flotta
+from backup_tables import KEYS, create, done, fill, rows, sizes, tables
 from flotta import PermissionDeniedError
 from flotta_backup.format import armada
 from flotta_proto.flotta.kv_tables_pb2 import PutRequest
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_runtime.armada_rows import Packer
-from test_backup_commands import flotta
-from test_backups_of_tables import KEYS, create, done, fill, rows, sizes, tables
 from whole_cluster import WholeCluster, running, until
 
 MANUAL = (Path(__file__).resolve().parents[3] / "docs" / "armada.md").read_text("utf-8")

@@ -3,13 +3,17 @@
 from unittest import mock
 
 import pytest
+from archive_steps import ARCHIVING, archived
+from backup_tables import done
 from flotta import DuplicateError, IndexField, InvalidArgumentError
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_coordinator.core.indexes.index_reports import IndexReports
 from flotta_proto.flotta.operator_pb2 import ListUnfinishedResponse
-from test_archives import ARCHIVING, archived
-from test_backups_of_tables import done
-from test_restores_to_a_moment import named, newest_change_ms, quickly  # noqa: F401 - a fixture
+from restore_times import (
+    named,
+    newest_change_ms,
+    quickly,  # noqa: F401 - a fixture
+)
 from whole_cluster import running
 
 

@@ -8,8 +8,8 @@ import shutil
 from pathlib import Path
 
 import pytest
+from backup_commands import flotta
 from flotta import FlottaError
-from test_backup_commands import flotta
 from whole_cluster import running, until
 
 STORED = Path(__file__).parents[2] / "releases" / "backups"

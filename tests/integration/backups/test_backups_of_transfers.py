@@ -6,6 +6,7 @@ from random import Random
 from uuid import uuid4
 
 import pytest
+from archive_steps import ARCHIVING, archived
 from flotta_admin.backups.archiver import backup_schedule, follower, rounds
 from flotta_admin.backups.archiver.chains import Chains
 from flotta_admin.backups.archiver.clock import ArchiveClock
@@ -24,7 +25,6 @@ from flotta_cluster.hashing import shard_index, table_of
 from flotta_proto.flotta.storage_pb2 import ShardChanges
 from flotta_runtime.clock import SYSTEM_CLOCK, SystemClock
 from flotta_runtime.rpc.server import dialer
-from test_archives import ARCHIVING, archived
 from whole_cluster import SHARED, running, until
 
 ACCOUNTS = list("abcd")  # in four shards

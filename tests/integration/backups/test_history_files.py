@@ -8,9 +8,15 @@ from pathlib import Path
 from unittest import mock
 
 import pytest
+from archive_steps import (
+    ARCHIVING,
+    Writer,
+    archived,
+    contents,
+    quickly,  # noqa: F401 - a fixture
+)
 from flotta import CompactedError
 from flotta_storage.replicas.leader_duties import LeaderDuties
-from test_archives import ARCHIVING, Writer, archived, contents, quickly  # noqa: F401 - a fixture
 from whole_cluster import WholeCluster, running, until
 
 

@@ -5,36 +5,22 @@ from __future__ import annotations
 import errno
 import os
 import time
-from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
-from flotta_admin.backups.archiver import backup_schedule, rounds
+from archive_steps import ARCHIVING, archived, contents
+from backup_commands import flotta
+from backup_tables import KEYS, create, fill, rows
 from flotta_admin.backups.shard_client import ShardClient
 from flotta_backup.format import files
 from flotta_backup.pitr.coverage import SPLIT
 from flotta_cluster.errors import Unavailable
-from test_archives import ARCHIVING, archived, contents
-from test_backup_commands import flotta
-from test_backups_of_tables import create, fill, rows
-from whole_cluster import WholeCluster, running, until
-
-KEYS = [b"%03d" % n for n in range(200)]
-
-
-@pytest.fixture(autouse=True)
-def quickly(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rounds, "EVERY_S", 0.3)
-    monkeypatch.setattr(backup_schedule, "PAUSE_MS", 200)
-
-
-def named(time_ms: int) -> str:
-    return datetime.fromtimestamp(time_ms / 1000, UTC).isoformat(timespec="milliseconds")
-
-
-async def newest_change_ms(cluster: WholeCluster, table: str) -> int:
-    entries = [entry async for entry in cluster.client.table(table).scan()]
-    return max(entry.update_time_ms for entry in entries)
+from restore_times import (
+    named,
+    newest_change_ms,
+    quickly,  # noqa: F401 - a fixture
+)
+from whole_cluster import running, until
 
 
 async def test_deleted_range_is_restored_alongside_the_live_table(tmp_path: Path) -> None:

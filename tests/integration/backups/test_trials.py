@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from backup_commands import flotta
 from built_command_line import command_line
 from flotta import Client, PermissionDeniedError
 from flotta.command_line.scratch_cluster import RESERVE_BYTES, ScratchCluster
@@ -23,7 +24,6 @@ from flotta_runtime.process import disk_watch
 from flotta_runtime.process.disk_space import DiskSpace
 from flotta_storage.settings import StorageSettings
 from made_archive import MadeArchive, MadeTable
-from test_backup_commands import flotta
 from typer.testing import CliRunner
 from whole_cluster import running
 

@@ -11,12 +11,12 @@ from unittest import mock
 
 import pytest
 from coordinator_harness import CALL_S, Coordinators, eventually, join_nodes
+from coordinator_recovery import RecoveryClient, number_of, refused_start
 from flotta_consensus.api import Members, node_of
 from flotta_coordinator.core.recovery.coordinator_transitions import PLACES
 from flotta_coordinator.recovery.coordinator_recovery import QuorumRecovery
 from flotta_replica.node.member_changes import MemberChanges, MemberTargets
 from flotta_runtime.errors import StartupError
-from test_coordinators_recovered import RecoveryClient, number_of, refused_start
 
 
 async def test_two_of_three_are_replaced_one_after_the_other(tmp_path: Path) -> None:

@@ -9,9 +9,9 @@ from pathlib import Path
 import grpc.aio
 import pytest
 from coordinator_harness import Client, Coordinators, eventually
+from coordinator_recovery import RecoveryClient
 from flotta_runtime.errors import StartupError
-from test_coordinators_recovered import RecoveryClient
-from test_nodes_and_their_addresses import Nodes, listed
+from registered_nodes import Nodes, listed
 
 from scripts.free_ports import free_port
 

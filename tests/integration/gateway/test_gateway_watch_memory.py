@@ -14,7 +14,7 @@ from flotta_gateway.watches import backpressure, delivery, feeds
 from flotta_proto.flotta import storage_pb2
 from flotta_proto.flotta.watch_pb2 import Position, Row
 from flotta_proto.kvdb.gateway_pb2 import Status
-from test_gateway_watches import Watch
+from gateway_watch import Watch
 
 KEY = b"k" * 12
 VALUE = bytes(2 << 20)

@@ -12,16 +12,13 @@ import pytest
 from fake_cluster import FakeCluster, wait_until
 from fake_history import history_cluster
 from flotta_cluster.errors import PermissionDenied
-from flotta_cluster.grpc_errors import from_rpc_error
 from flotta_proto.flotta import access_pb2 as access
 from flotta_proto.flotta import storage_pb2
-from flotta_proto.flotta.watch_pb2 import Position, Row, WatchRequest, WatchResponse
-from flotta_proto.flotta.watch_pb2_grpc import WatchesStub
+from flotta_proto.flotta.watch_pb2 import Position, Row, WatchResponse
 from flotta_proto.kvdb import coordinator_pb2
 from flotta_proto.kvdb.gateway_pb2 import PutRequest, Status
 from flotta_runtime.security.credentials import digest_of
-
-SMALL_WINDOW = [("grpc.http2.bdp_probe", 0)]  # what the client does not read stays at the gateway
+from gateway_watch import Watch
 
 
 @pytest.fixture(params=["native", "grpcio"])
@@ -35,56 +32,6 @@ async def cluster() -> AsyncIterator[FakeCluster]:
     await made.start()
     yield made
     await made.stop()
-
-
-class Watch:
-    """A client's watch, with everything that it received."""
-
-    def __init__(self, gateway: Any, token: str = "", **wanted: Any) -> None:
-        self._channel = grpc.aio.insecure_channel(f"127.0.0.1:{gateway.port}", options=SMALL_WINDOW)
-        self.call = WatchesStub(self._channel).Watch(
-            WatchRequest(**wanted), metadata=(("authorization", f"Bearer {token}"),) if token else ()
-        )
-        self.position = Position()
-
-    async def begin(self) -> Watch:
-        """Returns once the watch has its first message, so that it receives every later change."""
-        first = await self.read()
-        assert not first.changes
-        return self
-
-    async def read(self) -> WatchResponse:
-        async with asyncio.timeout(20):
-            response = await self.call.read()
-        assert isinstance(response, WatchResponse), response
-        for ids in ("cluster_id", "table_id"):
-            if getattr(response.position, ids):
-                setattr(self.position, ids, getattr(response.position, ids))
-        moved = {(shard.shard_index, shard.shard_count) for shard in response.position.shards}
-        kept = [shard for shard in self.position.shards if (shard.shard_index, shard.shard_count) not in moved]
-        del self.position.shards[:]
-        self.position.shards.extend((*kept, *response.position.shards))
-        return response
-
-    async def rows(self, count: int) -> list[tuple[bytes, bytes | None]]:
-        """The next rows that were written: None for a deleted one."""
-        found: list[tuple[bytes, bytes | None]] = []
-        while len(found) < count:
-            for change in (await self.read()).changes:
-                found += [(row.key, None if row.deleted else row.value) for row in change.rows]
-        assert len(found) == count, found
-        return found
-
-    async def error(self) -> Any:
-        async with asyncio.timeout(20):
-            with pytest.raises(grpc.aio.AioRpcError) as caught:
-                while True:
-                    await self.read()
-        return from_rpc_error(caught.value)
-
-    async def close(self) -> None:
-        self.call.cancel()
-        await self._channel.close()
 
 
 async def test_watch_delivers_changes_of_its_prefix_in_order(cluster, start_gateway):

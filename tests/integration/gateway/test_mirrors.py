@@ -13,7 +13,6 @@ from flotta import FlottaError
 from flotta_cluster.errors import KvCode
 from flotta_cluster.hashing import shard_index
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
-from flotta_gateway.app import Gateway
 from flotta_gateway.app import start as start_gateway
 from flotta_gateway.dispatch.shard_calls import PinnedTable
 from flotta_gateway.mirrors import mirror_commands, rejoins
@@ -26,25 +25,16 @@ from flotta_gateway.mirrors.replication.table_list_poller import OWN
 from flotta_gateway.settings import GatewaySettings
 from flotta_proto.flotta import access_pb2
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
-from flotta_proto.flotta.mirror_pb2 import ListMirrorsRequest, MirrorRequest, MirrorStatus, PromoteMirrorRequest
+from flotta_proto.flotta.mirror_pb2 import ListMirrorsRequest, MirrorRequest, PromoteMirrorRequest
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
-from flotta_proto.flotta.storage_pb2 import DELETE, PUT, DigestRequest, Operation
-from flotta_proto.flotta.storage_pb2_grpc import ShardsStub
-from flotta_proto.primatomic import kv_pb2 as namespace_pb
-from flotta_proto.primatomic.kv_pb2_grpc import KeyValueServiceStub
+from flotta_proto.flotta.storage_pb2 import DELETE, PUT, Operation
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.security.credentials import digest_of
 from flotta_runtime.security.method_access import token_metadata
+from mirror_pairs import Sites, begin, mirrors_of, put_in_namespace, rows_of, same, statuses
 from whole_cluster import ANY, SHARED, WholeCluster, running, until
 
 from scripts.free_ports import free_address
-
-Sites = tuple[WholeCluster, WholeCluster]
-
-
-def address_of(cluster: WholeCluster) -> str:
-    assert cluster.gateway is not None
-    return f"127.0.0.1:{cluster.gateway.port}"
 
 
 @pytest.fixture
@@ -62,45 +52,6 @@ async def sites(rome: WholeCluster, tmp_path: Path) -> AsyncIterator[Sites]:
         yield rome, paris
 
 
-async def begin(rome: WholeCluster, paris: WholeCluster) -> None:
-    await paris.stop_gateway()
-    paris.of_gateway = {"mirror_source": (address_of(rome),)}
-    await paris.start_gateway()
-
-
-def mirrors_of(gateway: Gateway | None) -> Mirrors:
-    assert gateway is not None and gateway.core.mirrors is not None
-    return gateway.core.mirrors
-
-
-def statuses(cluster: WholeCluster) -> dict[str, MirrorStatus]:
-    return {one.name: one for one in mirrors_of(cluster.gateway).statuses()}
-
-
-async def rows_of(cluster: WholeCluster, table: str) -> dict[int, bytes]:
-    """For each shard a digest of its rows, with versions, times and ends of life."""
-    assert cluster.gateway is not None
-    found = cluster.gateway.core.maps.current.table(table)
-    if found is None:
-        return {}
-    digests = {}
-    async with grpc.aio.insecure_channel(cluster.nodes["node-1"].address) as channel:
-        answer = await ShardsStub(channel).Digest(DigestRequest(), metadata=token_metadata("token"))
-        for replica in answer.replicas:
-            for index, route in enumerate(found.routes):
-                if route is not None and route.shard_id == replica.shard_id:
-                    digests[index] = replica.sha256
-    return digests
-
-
-def same(rome: WholeCluster, paris: WholeCluster, table: str) -> Callable[[], Awaitable[bool]]:
-    async def is_same() -> bool:
-        there, here = await asyncio.gather(rows_of(rome, table), rows_of(paris, table))
-        return bool(there) and there == here
-
-    return is_same
-
-
 def is_reported_whole(cluster: WholeCluster, table: str) -> Callable[[], Awaitable[bool]]:
     """The coordinator learns that a copy is complete from the gateway's next report."""
 
@@ -110,13 +61,6 @@ def is_reported_whole(cluster: WholeCluster, table: str) -> Callable[[], Awaitab
         return any(status.name == table and status.whole for status in listed.mirrors)
 
     return is_whole
-
-
-async def put_in_namespace(cluster: WholeCluster, key: str, value: bytes) -> None:
-    async with grpc.aio.insecure_channel(address_of(cluster)) as channel:
-        app = KeyValueServiceStub(channel)
-        await app.CreateNamespace(namespace_pb.CreateNamespaceRequest(namespace="app"))
-        await app.PutKey(namespace_pb.PutKeyRequest(namespace="app", key=key, value=value))
 
 
 async def test_tables_are_copied_and_followed(sites: Sites) -> None:

@@ -29,7 +29,7 @@ from flotta_runtime.process import disk_watch
 from flotta_runtime.process.disk_space import DiskSpace
 from flotta_runtime.security.credentials import digest_of
 from flotta_runtime.security.method_access import token_metadata
-from test_mirrors import Sites, address_of, begin, mirrors_of, put_in_namespace, rows_of, same, statuses
+from mirror_pairs import Sites, address_of, begin, mirrors_of, put_in_namespace, rows_of, same, statuses
 from whole_cluster import ANY, SHARED, WholeCluster, running, until
 
 GIB = 1 << 30

@@ -12,7 +12,7 @@ from flotta_proto.flotta.sizes_pb2 import ReadSizesRequest
 from flotta_proto.flotta.sizes_pb2_grpc import SizesStub
 from flotta_runtime.process import disk_watch
 from flotta_runtime.process.disk_space import DiskSpace
-from test_mirrors import begin, same, statuses
+from mirror_pairs import begin, same, statuses
 from whole_cluster import WholeCluster, running, until
 
 GIB = 1 << 30

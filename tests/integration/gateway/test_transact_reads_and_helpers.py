@@ -5,9 +5,12 @@ import pytest
 from flotta import AlreadyExistsError, Client, InvalidArgumentError, PayloadTooLargeError, PreconditionFailedError
 from flotta._sync import snapshot_reads
 from flotta_gateway.cross_shard import parts
-from test_transact_across_shards import ONE_SHARD, client, commits_of, served
-
-__all__ = ["client", "served"]
+from transact_cluster import (
+    ONE_SHARD,
+    client_fixture,  # noqa: F401 - a fixture
+    commits_of,
+    served_fixture,  # noqa: F401 - a fixture
+)
 
 
 @pytest.fixture(autouse=True)

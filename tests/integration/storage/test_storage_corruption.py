@@ -10,9 +10,8 @@ import grpc.aio
 import pytest
 from flotta_proto.flotta import storage_pb2, storage_pb2_grpc
 from flotta_storage.disk.repairs import ReplicaRepairs
+from replica_steps import THREE, equal_digests, fill
 from storage_cluster import METADATA, OK, Cluster, Code, get, put
-from test_storage_moves_live import fill
-from test_storage_nodes import THREE, equal_digests
 
 ROWS = 400
 

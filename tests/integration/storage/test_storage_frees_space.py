@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import os
 
+from replica_steps import engine
 from storage_cluster import Cluster, delete, put
-from test_storage_small_replicas import engine
 
 
 async def test_files_shrink_after_deletes(cluster: Cluster, monkeypatch) -> None:

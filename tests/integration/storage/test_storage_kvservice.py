@@ -14,8 +14,9 @@ from flotta_proto.kvdb import kvstore_pb2 as kv
 from flotta_proto.kvdb import replication_pb2, replication_pb2_grpc
 from flotta_storage import app
 from flotta_storage.app import StorageNode
+from replica_steps import THREE
 from storage_cluster import METADATA, Cluster
-from test_storage_nodes import STRANGE, THREE
+from unusual_rows import UNUSUAL_ROWS
 
 NO_TEXT = b"\xff\x00\xfe\n"
 
@@ -39,12 +40,12 @@ async def leader_set(cluster: Cluster, key: bytes, value: bytes) -> None:
 async def test_get_set_delete_ping(cluster: Cluster) -> None:
     await cluster.open(3)
     await cluster.create_shards(1, THREE)
-    for key, value in STRANGE:
+    for key, value in UNUSUAL_ROWS:
         await leader_set(cluster, key, value)
     for node in THREE:
         stub = cluster.kv(node)
         assert (await stub.Ping(kv.PingRequest())).message == "pong"
-        for key, value in STRANGE:
+        for key, value in UNUSUAL_ROWS:
             if value != NO_TEXT:
                 assert (await stub.Get(kv.KeyRequest(key=key), metadata=METADATA)).value == value
         assert (await stub.Get(kv.KeyRequest(key=b"absent"), metadata=METADATA)).value == b""

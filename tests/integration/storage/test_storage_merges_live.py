@@ -6,9 +6,9 @@ import asyncio
 
 from flotta_cluster.hashing import shard_index
 from flotta_proto.flotta import storage_pb2 as pb
+from replica_steps import THREE, equal_digests
+from reshard_rows import TEST_KEYS, check_all, fill, lose_log
 from storage_cluster import Cluster, Code, get, put
-from test_storage_nodes import THREE, equal_digests
-from test_storage_splits_live import TEST_KEYS, check_all, fill, lose_log
 
 
 class Writers:

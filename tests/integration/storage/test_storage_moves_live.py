@@ -9,26 +9,9 @@ import pytest
 from flotta_proto.kvdb import coordinator_pb2
 from flotta_runtime.errors import StartupError
 from flotta_runtime.process.tasks import TaskFailed
-from flotta_storage.replicas.replica_manager import ReplicaManager
 from machine_names import machines
+from replica_steps import THREE, equal_digests, fill, manager, move
 from storage_cluster import Cluster, Code, get, put
-from test_storage_nodes import THREE, equal_digests
-
-
-def manager(cluster: Cluster, node_id: str) -> ReplicaManager:
-    backend = cluster.nodes[node_id].backend
-    assert backend is not None
-    return backend.manager
-
-
-async def fill(cluster: Cluster, count: int, prefix: bytes = b"k") -> None:
-    answers = await cluster.settle_all(*(put(prefix + b"%d" % number, b"v" * 100) for number in range(count)))
-    assert {answer.code for answer in answers} == {Code.OK}
-
-
-async def move(cluster: Cluster, targets: list[str]) -> None:
-    await cluster.set_targets("shard-0", targets)
-    await cluster.until(lambda: cluster.voters("shard-0") == set(targets))
 
 
 async def test_leader_moves_cleanly_to_a_fourth_node_and_back(cluster: Cluster) -> None:

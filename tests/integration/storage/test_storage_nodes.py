@@ -5,38 +5,13 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.kvdb import gateway_pb2
 from flotta_storage.app import DATA_SERVICES
 from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 from grpc_health.v1.health_pb2_grpc import HealthStub
+from replica_steps import THREE, equal_digests
 from storage_cluster import Cluster, Code, get, put
-
-THREE = ["node-1", "node-2", "node-3"]
-STRANGE = [
-    (b"newline\n", b"a\nSET other x\n"),
-    (b"empty", b""),
-    (b"\x00", b"\x00\x00"),
-    (b"\xff\xfe", b"\xff\x00\xfe\n"),
-    (b"\xfe\xff", b"not the same key"),
-    (b"key with spaces", b" "),
-    (b"k" * 1024, b"long key"),
-    ("ключ".encode(), "значение".encode()),
-]
-
-
-async def equal_digests(cluster: Cluster, shard_id: str, node_ids: list[str]) -> list[pb.ReplicaDigest]:
-    """Wait until all replicas are at the same log position, then they must have the same content."""
-
-    digests: list[pb.ReplicaDigest] = []
-
-    async def level() -> bool:
-        digests[:] = await cluster.digests(shard_id, node_ids)
-        return len(digests) == len(node_ids) and len({digest.applied_index for digest in digests}) == 1
-
-    await cluster.until_async(level)
-    assert len({(digest.sha256, digest.keys, digest.epoch) for digest in digests}) == 1
-    return digests
+from unusual_rows import UNUSUAL_ROWS
 
 
 async def test_grpc_health_follows_readiness(cluster: Cluster) -> None:
@@ -94,12 +69,12 @@ async def test_sole_voter_stops_without_waiting(cluster: Cluster, monkeypatch: p
 async def test_arbitrary_bytes_survive_restarting_every_node(cluster: Cluster) -> None:
     await cluster.open(3)
     await cluster.create_shards(2, THREE)
-    written = await cluster.settle_all(*(put(key, value) for key, value in STRANGE))
+    written = await cluster.settle_all(*(put(key, value) for key, value in UNUSUAL_ROWS))
     assert {reply.code for reply in written} == {Code.OK}
     await cluster.stop_all()
     await asyncio.gather(*(cluster.start(node) for node in THREE))
-    replies = await cluster.settle_all(*(get(key) for key, _ in STRANGE))
-    assert [(reply.code, reply.value) for reply in replies] == [(Code.OK, value) for _, value in STRANGE]
+    replies = await cluster.settle_all(*(get(key) for key, _ in UNUSUAL_ROWS))
+    assert [(reply.code, reply.value) for reply in replies] == [(Code.OK, value) for _, value in UNUSUAL_ROWS]
     assert [reply.version for reply in replies] == [reply.version for reply in written]
     for shard in ("shard-0", "shard-1"):
         await equal_digests(cluster, shard, THREE)

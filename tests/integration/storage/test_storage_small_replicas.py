@@ -4,16 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from flotta_replica.engine.rocks_engine import RocksEngine
+from replica_steps import THREE, engine, equal_digests, fill, manager, move
 from storage_cluster import Cluster
-from test_storage_moves_live import fill, manager, move
-from test_storage_nodes import THREE, equal_digests
-
-
-def engine(cluster: Cluster, node_id: str) -> RocksEngine:
-    backend = cluster.nodes[node_id].backend
-    assert backend is not None and isinstance(backend.engine, RocksEngine)
-    return backend.engine
 
 
 async def test_removed_replica_frees_its_space_and_others_can_grow(cluster: Cluster) -> None:

@@ -1,22 +1,11 @@
 """When a table needs a full backup, and where a later archiver continues."""
 
+from archive_chains import DAY, ONE, TWO, rooted
 from flotta_admin.backups.archiver.chains import ENDING_MS, Chains
 from flotta_backup.format.names import ShardKey
 from flotta_backup.pitr.reading import ArchiveReader
 from flotta_backup.stores.store import FolderStore
 from made_archive import MadeArchive, MadeTable
-
-ONE, TWO = ShardKey("t1", 0, 2), ShardKey("t1", 1, 2)
-DAY = 1_000
-
-
-def rooted():
-    chains = Chains()
-    chains.tables_are({"t1": ("orders", [ONE, TWO])}, 0)
-    for key in (ONE, TWO):
-        chains.begin(key, 10, 100)
-    assert chains.take_root("t1", 100, {ONE: 10, TWO: 15})
-    return chains
 
 
 def test_full_backup_counts_only_with_subsequent_changes():

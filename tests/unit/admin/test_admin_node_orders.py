@@ -5,24 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 import pytest
+from cluster_states import state_of
 from flotta_admin.console.cancel_effects import TOO_LATE, cancelling
 from flotta_admin.console.node_effects import DrainForecast, forecast_drain, removed_at_once, status_effects
 from flotta_proto.flotta.operator_pb2 import Job
 from flotta_proto.kvdb import coordinator_pb2 as pb
-
-
-def state_of(*shards: str, nodes: str = "abcd", zones: str = "", factor: int = 3) -> pb.ClusterState:
-    """Each shard is the names of its nodes, the leader first."""
-    state = pb.ClusterState(partitioning=pb.PartitioningConfig(num_shards=len(shards), replication_factor=factor))
-    for number, name in enumerate(nodes):
-        detail = pb.NodeDetail(node_num=number + 1, placeable=True)
-        zone = zones[number] if zones else ""
-        state.nodes[name].CopyFrom(pb.NodeRecord(node_id=name, status=pb.ALIVE, zone=zone, detail=detail))
-    for number, names in enumerate(shards):
-        name, detail = f"shard-{number}", pb.ShardDetail(phase=pb.ShardDetail.ACTIVE, shard_count=len(shards))
-        record = pb.ShardRecord(shard_id=name, replicas=names, leader=names[0], detail=detail)
-        state.shards[name].CopyFrom(record)
-    return state
 
 
 def forecast(state: pb.ClusterState, node_id: str, draining: Sequence[str]) -> DrainForecast:

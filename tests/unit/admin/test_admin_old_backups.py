@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from copier_fakes import Coordinators, copier_of, quickly, under_way, until, write
 from flotta_admin.backups.saving import old_backups
 from flotta_admin.backups.saving.backup import Backup
 from flotta_admin.backups.saving.retention import OldBackup, outdated
@@ -17,7 +18,6 @@ from flotta_backup.trials import Trial, remember
 from flotta_cluster.errors import InvalidArgument, Unavailable
 from flotta_proto.flotta import operator_pb2 as pb
 from made_archive import MadeArchive, MadeTable
-from test_admin_copier import Coordinators, copier_of, quickly, under_way, until, write
 
 __all__ = ["quickly"]  # the fixture
 DAY_MS = 86_400_000

@@ -11,26 +11,14 @@ from flotta_admin.backups.restoring.restored_versions import revision_base
 from flotta_admin.backups.restoring.unfinished import check_names, wanted_tables
 from flotta_backup.format import armada_manifest
 from flotta_backup.format.armada_manifest import SavedFile
-from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, decode, encode
+from flotta_backup.format.manifest import decode, encode
 from flotta_backup.format.saved_permissions import permissions_of, saved_grants
 from flotta_backup.restore_plan import RestoreSpec, Target, targets
 from flotta_cluster.errors import AlreadyExists, InvalidArgument, PreconditionFailed, ServiceError
-from flotta_cluster.hashing import shard_name
 from flotta_proto.flotta import access_pb2 as access
 from flotta_proto.flotta.operator_pb2 import ListUnfinishedResponse
 from flotta_proto.kvdb import coordinator_pb2 as kvdb
-
-
-def saved(name: str, table_id: str, **options: Any) -> SavedTable:
-    numbers = {"epoch": 1, "applied_index": 5, "revision": 5, "group_time_ms": 9, "rows": 0, "file_bytes": 20}
-    shard = ShardFile(shard_id=shard_name(table_id, 0), shard_index=0, shard_count=1, sha256="0" * 64, **numbers)
-    sizes = {"num_shards": 1, "replication_factor": 3}
-    return SavedTable(name=name, table_id=table_id, **sizes, shards=[shard], options=options)
-
-
-def manifest(*tables: SavedTable, has_rights: bool = True) -> Manifest:
-    times = {"begun_ms": 1, "ended_ms": 2}
-    return Manifest(cluster_id="c", map_version=9, **times, tables=list(tables), has_rights=has_rights)
+from saved_manifests import manifest, saved
 
 
 def state_of(*names: str) -> kvdb.ClusterState:

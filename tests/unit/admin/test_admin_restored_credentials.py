@@ -26,7 +26,7 @@ from flotta_coordinator.core.credentials import OPEN
 from flotta_proto.flotta import access_pb2 as pb
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
 from planner_world import World
-from test_admin_restore_orders import manifest, saved
+from saved_manifests import manifest, saved
 
 HOUR_MS = 3_600_000
 FIRST, SECOND, NEWEST, OTHER = (letter * 64 for letter in "fa5e")

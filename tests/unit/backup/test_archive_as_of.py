@@ -8,45 +8,15 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from flotta_backup.format import files
+from archive_restores import T0, refusal, restored
 from flotta_backup.format.frames import FIRST_LINE, frames_in
-from flotta_backup.format.manifest import Manifest
 from flotta_backup.format.names import ChangesName, parse
 from flotta_backup.pitr import as_of, newest_rows
-from flotta_backup.pitr.as_of import BackupAsOf
-from flotta_backup.pitr.plan import Wanted, make_plan, newest_ms
+from flotta_backup.pitr.plan import Wanted, make_plan
 from flotta_backup.pitr.reading import ArchiveReader, ForeignArchive
 from flotta_backup.pitr.restore_points import RestorePoint
 from flotta_backup.stores.store import FolderStore
-from flotta_cluster.errors import PreconditionFailed
-from made_archive import MadeArchive, MadeTable, Rows
-
-T0 = 1_798_104_600_000  # 2026-12-24 09:30:00 UTC
-
-
-def restored(
-    archive: MadeArchive, until_ms: int | None, *tables: MadeTable, **options: bool
-) -> tuple[dict[str, Rows], str]:
-    """The rows of each table in the backup that is made, and what it says of missing changes."""
-    path, reader = archive.folder.with_name("made"), ArchiveReader(FolderStore(archive.folder))
-    named = RestorePoint(until_ms or newest_ms(reader.survey()))
-    wanted = Wanted(named if until_ms else None, named, [table.name for table in tables] or None, **options)
-    making = BackupAsOf(reader, files.begin(path), wanted)
-    try:
-        for _ in making.steps():
-            pass
-        files.complete(path, making.document)
-        manifest = files.read_manifest(path)
-        found = {table.name: rows_of(path, manifest, table.name) for table in manifest.tables}
-        assert len(list(path.iterdir())) == 1 + len(manifest.shards), "nothing else is left in the folder"
-        return found, making.lacking
-    finally:
-        files.remove(path, completed=True)
-
-
-def rows_of(path: Path, manifest: Manifest, name: str) -> Rows:
-    shards = next(table.shards for table in manifest.tables if table.name == name)
-    return {row.key: row for shard in shards for rows in files.read_rows(path, shard) for row in rows}
+from made_archive import MadeArchive, MadeTable
 
 
 def written_at_random(folder: Path, seed: int) -> tuple[MadeArchive, MadeTable]:
@@ -93,12 +63,6 @@ def archived_minute(folder: Path) -> tuple[MadeArchive, MadeTable, list[Path]]:
         if second % 2 == 0:
             paths.append(archive.end_round(T0 + 1_000 * second + 500))
     return archive, table, paths
-
-
-def refusal(archive: MadeArchive, until_ms: int | None) -> str:
-    with pytest.raises(PreconditionFailed) as refused:
-        restored(archive, until_ms)
-    return refused.value.message
 
 
 def test_lost_changes_are_a_gap_until_the_next_full_backup(tmp_path: Path) -> None:

@@ -5,14 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from flotta_admin.backups.archiver.change_log import ChangeLog
+from archive_requests import chosen
+from archive_restores import T0, join, restored
 from flotta_backup.pitr.plan import NotYet
 from flotta_backup.pitr.reading import ArchiveReader
 from flotta_backup.stores.store import FolderStore
 from flotta_cluster.errors import PreconditionFailed
 from made_archive import MadeArchive, MadeTable
-from test_archive_as_of import T0, restored
-from test_archive_orders import chosen
 
 
 def create(archive: MadeArchive, name: str, table_id: str, now_ms: int) -> MadeTable:
@@ -28,11 +27,6 @@ def create(archive: MadeArchive, name: str, table_id: str, now_ms: int) -> MadeT
 def drop(archive: MadeArchive, table: MadeTable) -> None:
     archive.tables.remove(table)
     archive.map_version += 1
-
-
-def join(archive: MadeArchive) -> None:
-    store = FolderStore(archive.folder)
-    ChangeLog(store, archive.cluster_id, archive.run, "77aa").join(ArchiveReader(store).survey(), 0)
 
 
 def table_ids(archive: MadeArchive, until_ms: int | None) -> list[str]:

@@ -5,16 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from archive_requests import HERE, NOW, T0, chosen
 from flotta_backup.format import files
-from flotta_backup.pitr.choice import ChosenBackup, choose_backup, made_backups
+from flotta_backup.pitr.choice import choose_backup, made_backups
 from flotta_backup.pitr.restore_points import RestorePoint, parse_restore_point
 from flotta_backup.restore_plan import RestoreSpec
 from flotta_cluster.errors import AlreadyExists, InvalidArgument, NotFound, PreconditionFailed, ServiceError
-from flotta_proto.kvdb.coordinator_pb2 import ClusterState, TableRecord
 from made_archive import MadeArchive, MadeTable
-
-T0 = 1_798_104_600_000  # 2026-12-24 09:30:00 UTC
-NOW = T0 + 3_600_000
 
 
 @pytest.fixture
@@ -35,27 +32,6 @@ def archive(tmp_path: Path) -> MadeArchive:
     made.save(T0 + 21_000, T0 + 21_100, [new])
     made.end_round(T0 + 30_000)
     return made
-
-
-HERE = ClusterState(
-    cluster_id="c",
-    tables=[
-        TableRecord(table_id="t10009", name="orders", num_shards=1, replication_factor=1),
-        TableRecord(table_id="t10012", name="old", num_shards=1, replication_factor=1),
-    ],
-)
-
-
-def chosen(
-    archive: MadeArchive,
-    until_ms: int | None,
-    *tables: str,
-    names: dict[str, str] | None = None,
-    unfinished: dict[str, list[str]] | None = None,
-) -> ChosenBackup:
-    ordered = RestoreSpec(tables or None, names or {})
-    until = None if until_ms is None else RestorePoint(until_ms)
-    return choose_backup(archive.folder, ordered, until, HERE, unfinished or {}, NOW)
 
 
 def test_tables_have_their_names_as_of_the_restore_time(archive: MadeArchive) -> None:

@@ -2,6 +2,8 @@
 
 from random import Random
 
+from archive_restores import T0
+from archived_transactions import Story
 from flotta_backup.pitr import transaction_gaps
 from flotta_backup.pitr.plan import Wanted, make_plan
 from flotta_backup.pitr.reading import ArchiveReader
@@ -11,8 +13,6 @@ from flotta_backup.pitr.transaction_gaps import UNSETTLED, all_gaps
 from flotta_backup.stores.store import FolderStore
 from flotta_cluster.errors import PreconditionFailed
 from made_archive import MadeArchive, MadeTable
-from test_archive_as_of import T0
-from test_archive_transactions import Story
 
 SEEDS = [*range(25), 131]  # in the last one, two full backups of a table overlap
 

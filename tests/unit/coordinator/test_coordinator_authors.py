@@ -17,8 +17,8 @@ from flotta_coordinator.core.state import Decision
 from flotta_coordinator.core.transitions import decode_commands, encode_commands
 from flotta_runtime.security.requested_by import CHARS_MAX, HEADER, REQUESTED_BY, author_metadata, author_of
 from planner_world import World
-from test_coordinator_pipeline import register, running
-from test_coordinator_splits import world_of
+from scripted_pipeline import register, running
+from table_steps import world_of
 
 ANN = "credential ann"
 

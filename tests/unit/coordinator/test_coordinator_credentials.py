@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from credential_steps import DIGEST, OTHER, create, grant
 from flotta_cluster.features import Feature
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
 from flotta_coordinator.api.cluster_service import too_old
@@ -19,28 +20,12 @@ from flotta_coordinator.core.credentials import Token
 from flotta_coordinator.core.results import Applied, RejectCode
 from flotta_proto.flotta.cluster_pb2 import NodeHeartbeatRequest
 from planner_world import World
-from test_coordinator_splits import refused, world_of
-from test_coordinator_staged_tables import seal, stage
-from test_coordinator_tables import make
-
-DIGEST, OTHER = "a" * 64, "b" * 64
+from table_steps import make, refused, seal, stage, world_of
 
 
 @pytest.fixture
 def world() -> World:
     return world_of()
-
-
-def create(world: World, name: str, digest: str = DIGEST) -> None:
-    result = world.submit(CreateCredential(name, digest, "ann"))
-    assert isinstance(result, Applied), result
-
-
-def grant(world: World, name: str, scope: str, right: int, **limits: int) -> Applied:
-    fields = {"rate": 0, "bytes": 0, "keys": 0, **limits}
-    result = world.submit(SetGrant(name, scope, right, by="ann", **fields))
-    assert isinstance(result, Applied), result
-    return result
 
 
 def test_grants_apply_and_table_grants_take_precedence(world: World) -> None:

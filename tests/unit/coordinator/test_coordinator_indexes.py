@@ -11,9 +11,7 @@ from flotta_coordinator.core.indexes.index_reports import IndexReports
 from flotta_coordinator.core.indexes.records import IndexedField, TableIndexSpec
 from flotta_proto.flotta.cluster_pb2 import IndexReport, NodeHeartbeatRequest
 from planner_world import World
-from test_coordinator_splits import refused, world_of
-from test_coordinator_staged_tables import seal, stage
-from test_coordinator_tables import make
+from table_steps import make, refused, seal, stage, world_of
 
 DUPLICATES = {"phase": IndexReport.DUPLICATES, "duplicates": [{"value": b"s:ann#", "keys": [b"secret", b"other"]}]}
 

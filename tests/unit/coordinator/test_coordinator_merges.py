@@ -20,7 +20,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from planner_world import POLICY, World
 from property_examples import examples
-from test_coordinator_splits import NODES, begin, num_shards, refused, world_of
+from table_steps import NODES, begin, num_shards, refused, world_of
 
 
 @pytest.fixture

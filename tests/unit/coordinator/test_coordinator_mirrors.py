@@ -6,8 +6,8 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
+from credential_steps import create, grant
 from flotta_cluster.features import Feature
-from flotta_cluster.hashing import shard_name
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
 from flotta_coordinator.api import wire
 from flotta_coordinator.api.cluster_service import too_old
@@ -17,7 +17,6 @@ from flotta_coordinator.core.commands.mirror_commands import (
     CancelMirror,
     CommitMirror,
     CopyMirror,
-    CreateMirror,
     DropMirror,
     FinishMirror,
     PromoteMirror,
@@ -32,7 +31,6 @@ from flotta_coordinator.core.commands.table_commands import (
     SetShardCount,
     SetTableOptions,
 )
-from flotta_coordinator.core.mirrors import mirror_of
 from flotta_coordinator.core.operations.operations import running
 from flotta_coordinator.core.reported_mirrors import reported_mirrors
 from flotta_coordinator.core.results import Applied, RejectCode
@@ -42,54 +40,16 @@ from flotta_proto.flotta.cluster_pb2 import NodeHeartbeatRequest
 from flotta_proto.flotta.gateways_pb2 import Gateway
 from flotta_proto.flotta.mirror_pb2 import MirrorStatus
 from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
+from mirror_table_steps import APP, BAD, DEFAULT, EXISTS, ORDERS, ROME, SOURCE, UNMET, mirror, now, retry, shown
 from planner_world import World
-from test_coordinator_credentials import create, grant
-from test_coordinator_splits import refused, world_of
-from test_coordinator_staged_tables import seal, stage
-from test_coordinator_tables import make
+from table_steps import make, refused, seal, stage, world_of
 
-ROME = "rome"
-SOURCE = "t10007"
-ORDERS = CreateMirror(ROME, SOURCE, "orders", 2, 3)
-DEFAULT = CreateMirror(ROME, "default", "default", 2, 3)
-APP = CreateMirror(ROME, "t10008", "ns/app", 1, 3)
-EXISTS, UNMET, BAD = RejectCode.ALREADY_EXISTS, RejectCode.FAILED_PRECONDITION, RejectCode.INVALID_ARGUMENT
 NOT_FOUND = RejectCode.NOT_FOUND
 
 
 @pytest.fixture
 def world() -> World:
     return world_of()
-
-
-def mirror(world: World, order: CreateMirror = ORDERS) -> Table:
-    """The mirror after this command, with leaders."""
-    result = world.submit(order)
-    assert isinstance(result, Applied), result
-    table = now(world, order)
-    for index in range(table.num_shards):
-        world.report(shard_name(table.table_id, index))
-    return table
-
-
-def shown(world: World, order: CreateMirror = ORDERS) -> Table:
-    world.do(ShowMirror(mirror(world, order).table_id))
-    return now(world, order)
-
-
-def now(world: World, order: CreateMirror = ORDERS) -> Table:
-    table = mirror_of(world.state, order.cluster_id, order.source_id)
-    assert table is not None
-    return table
-
-
-def retry(world: World, command: Any) -> str:
-    """The answer to a command that changes nothing."""
-    before = world.state
-    result = world.submit(command)
-    assert isinstance(result, Applied), result
-    assert world.state is before
-    return result.reply.message
 
 
 # --- the life of a mirror ---------------------------------------------------------------------------------------------

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import pytest
+from credential_steps import create, grant
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
 from flotta_coordinator.core.commands.table_commands import CreateNamespace
 from flotta_coordinator.core.results import Applied, RejectCode
 from planner_world import World
-from test_coordinator_credentials import create, grant
-from test_coordinator_splits import refused, world_of
+from table_steps import refused, world_of
 
 
 @pytest.fixture

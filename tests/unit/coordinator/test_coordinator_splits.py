@@ -12,49 +12,18 @@ from flotta_coordinator.core.commands.shard_commands import MoveReplica, ReportS
 from flotta_coordinator.core.commands.table_commands import SetShardCount
 from flotta_coordinator.core.operations.operations import left
 from flotta_coordinator.core.planner.explain import explain
-from flotta_coordinator.core.results import Applied, CommandRejection
-from flotta_coordinator.core.state import NodeStatus, Operation, OperationKind, OperationStatus, Purpose, ShardPhase
+from flotta_coordinator.core.results import Applied
+from flotta_coordinator.core.state import NodeStatus, OperationKind, OperationStatus, Purpose, ShardPhase
 from hypothesis import given
 from hypothesis import strategies as st
 from planner_world import POLICY, World
 from property_examples import examples
-
-NODES = ("n1", "n2", "n3", "n4")
-
-
-def world_of(shards: int = 2, factor: int = 3) -> World:
-    world = World()
-    for node_id in NODES:
-        world.join(node_id)
-    world.create(shards, factor)
-    world.tick(60_000)
-    world.converge(100)
-    return world
+from table_steps import NODES, begin, num_shards, refused, world_of
 
 
 @pytest.fixture
 def world() -> World:
     return world_of()
-
-
-def begin(world: World, number: int) -> Operation:
-    result = world.submit(SetShardCount("default", number))
-    assert isinstance(result, Applied), result
-    return world.state.operations[result.reply.operation]
-
-
-def refused(world: World, command: Any) -> CommandRejection:
-    before = world.state
-    result = world.submit(command)
-    assert isinstance(result, CommandRejection), result
-    assert world.state is before
-    return result
-
-
-def num_shards(world: World) -> int:
-    table = world.state.default_table
-    assert table is not None
-    return table.num_shards
 
 
 def test_children_are_awaited_until_split_off_and_led(world: World) -> None:

@@ -17,32 +17,16 @@ from flotta_coordinator.core.commands.table_commands import (
 )
 from flotta_coordinator.core.known_gateways import GATEWAYS_MAX, HEARD_MS, SILENT_MS_MAX, KnownGateways
 from flotta_coordinator.core.results import Applied, RejectCode
-from flotta_coordinator.core.state import Table, TableOptions
+from flotta_coordinator.core.state import TableOptions
 from flotta_coordinator.core.tables.staged_tables import WRITES_MEANWHILE, staged
 from flotta_proto.flotta.gateways_pb2 import Gateway
 from planner_world import World
-from test_coordinator_splits import refused, world_of
-from test_coordinator_tables import make
+from table_steps import make, refused, seal, stage, world_of
 
 
 @pytest.fixture
 def world() -> World:
     return world_of()
-
-
-def seal(world: World, table: Table, *indexes: int, revision: int = 1) -> None:
-    for index in indexes:
-        world.report(f"{table.table_id}-{index}", sealed=True, revision=revision)
-
-
-def stage(world: World, name: str, revision: int = 0, token: str = "") -> Table:
-    result = world.submit(StageTable(name, token, revision))
-    assert isinstance(result, Applied), result
-    table = staged(world.state, name)
-    assert table is not None
-    for index in range(table.num_shards):
-        world.report(f"{table.table_id}-{index}")
-    return table
 
 
 def test_staged_table_matches_the_table_it_replaces(world: World) -> None:

@@ -20,22 +20,12 @@ from flotta_coordinator.core.state import Table, TableOptions
 from flotta_coordinator.core.transitions import apply
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from planner_world import World
-from test_coordinator_splits import begin, refused, world_of
+from table_steps import begin, make, refused, world_of
 
 
 @pytest.fixture
 def world() -> World:
     return world_of()
-
-
-def make(world: World, name: str, shards: int = 2) -> Table:
-    result = world.submit(CreateTable(name, shards, 3, "once"))
-    assert isinstance(result, Applied), result
-    table = world.state.table_named(name)
-    assert table is not None
-    for index in range(shards):
-        world.report(f"{table.table_id}-{index}")
-    return table
 
 
 def restore_of(world: World, name: str) -> CreateTablesForRestore:

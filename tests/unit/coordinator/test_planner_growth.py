@@ -31,7 +31,7 @@ from flotta_coordinator.core.size_reports import SizeReports
 from flotta_coordinator.core.state import NodeStatus
 from flotta_proto.flotta.sizes_pb2 import NodeUsage, ReplicaReport, RowCount, SizeReport
 from planner_world import POLICY, World
-from test_coordinator_splits import refused
+from table_steps import refused
 
 GIB = 1 << 30
 EVEN, TAG = (1 / 2, 1 / 3, 1 / 5), (0.99, 0.99, 0.99)

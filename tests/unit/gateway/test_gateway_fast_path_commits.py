@@ -8,7 +8,7 @@ from flotta_proto.flotta.storage_pb2 import DECIDE, FINISH, PREPARE, Reply
 from flotta_proto.flotta.txn_pb2 import CrossShardRequest, CrossShardResponse
 from flotta_proto.kvdb.gateway_pb2 import Status
 from gateway_support import SHARDS, Cluster
-from test_gateway_fast_path_requests import SECOND_US, Routed
+from routed_requests import SECOND_US, Routed
 
 TXN = {
     "compares": [{"key": b"b", "target": "VERSION", "version": 4}, {"key": b"c"}],

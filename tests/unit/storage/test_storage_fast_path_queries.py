@@ -17,7 +17,7 @@ from flotta_proto.flotta.kv_pb2 import ScanRequest
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
 from flotta_storage.indexes.build_commands import build_payload, define_payload
 from flotta_storage.indexes.catalog import IndexSpec
-from test_storage_merged_scans import KEYS, MergingNodes, keys_in
+from merging_nodes import KEYS, MergingNodes, keys_in
 
 SAMPLES = {
     ("a", 1): ["", "Zoë #{%}", "x" * 300],

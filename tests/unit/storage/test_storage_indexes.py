@@ -35,7 +35,7 @@ from flotta_storage.split.child_machines import begin_children, complete_childre
 from flotta_storage.split.early_copy import ChildPlan, EarlyCopy
 from flotta_storage.split.split_commands import Split, SplitKind, prune_payload, split_payload
 from flotta_storage.txns.txn_command import TxnKind, txn_payload
-from test_storage_child_machines import CHILDREN, REGISTRY, T0, VOTERS, content, entry, make, records
+from split_children import CHILDREN, REGISTRY, T0, VOTERS, content, entry, make, records
 
 PLAIN = IndexSpec(ord("#"), "name", False, (("a", 1, b""),))
 UNIQUE = PLAIN._replace(unique=True)

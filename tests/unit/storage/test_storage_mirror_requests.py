@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from typing import Any
 
 import pytest
-from flotta_cluster.features import Feature
 from flotta_cluster.hashing import shard_index
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_cluster.values import value_of
@@ -34,53 +33,12 @@ from flotta_storage.calls.functions import Functions
 from flotta_storage.core.unsafe_recovery import REVISIONS_SKIPPED
 from flotta_storage.mirrors.mirror_requests import REVISIONS_AHEAD
 from flotta_storage.mirrors.step_checks import VERSION_MAX
-from handler_setup import Setup, at_once, get, put
+from handler_setup import at_once, get, put
+from mirror_node import Node
 from mirror_support import first_page, gone, row, step
 from shop_functions import registry
 
 REFUSED = Status.PRECONDITION_FAILED
-
-
-class Node(Setup):
-    """A node whose map calls `default` a mirror."""
-
-    def __init__(self, *, copy: int = 1, **limits: Any) -> None:
-        super().__init__(**limits)
-        self.level = Feature.MIRRORS.level
-        self.machine = self.groups.machine
-        self.follow(copy)
-
-    def follow(self, copy: int) -> None:
-        """The coordinators say which copy of its source the table is; 0: it is no mirror."""
-        mirror = coordinator_pb2.MirrorOf(cluster_id="other", table_id="t1", copy=copy) if copy else None
-        self.rule(coordinator_pb2.TableOptions(read_only=copy > 0, mirror=mirror))
-
-    def send(self, one: Step | bytes = b"", **fields: Any) -> pb.Reply:
-        value = one if isinstance(one, bytes) else one.SerializeToString()
-        (reply,) = self.run(pb.Operation(kind=pb.MIRROR, value=value, **fields))
-        assert (self.budget.requests, self.budget.bytes) == (0, 0)
-        return reply
-
-    def progress(self, one: Step | bytes = b"") -> Progress:
-        """What the node answers to a step, or to a question."""
-        reply = self.send(one)
-        assert (reply.code, reply.revision) == (Status.OK, self.revision), reply
-        return Progress.FromString(reply.value)
-
-    @property
-    def revision(self) -> int:
-        return self.machine.revision(self.machine.applied_index())
-
-    def promote(self) -> int:
-        """The group time at which the mirror ends."""
-        at = self.progress()
-        at.copy = max(at.copy, 1)
-        ended = Progress()
-        ended.CopyFrom(at)
-        ended.ended_ms = 1
-        ended_ms = self.progress(step(at, ended)).ended_ms
-        self.follow(0)
-        return ended_ms
 
 
 def test_shard_reports_its_progress_and_accepts_steps() -> None:

@@ -16,7 +16,7 @@ from flotta_storage.split.split_commands import Child, Split, split_payload
 from flotta_storage.txns import txn_requests
 from flotta_storage.txns.read_txns import Overdue, read_txn
 from handler_setup import Setup, put
-from test_storage_txns import Shard
+from txn_shard import Shard
 
 KEYS = [b"a", b"b", b"c", b"d", b"e"]
 STEP = Step(get=GetStep(key=b"k"))

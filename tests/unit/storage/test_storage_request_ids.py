@@ -14,8 +14,8 @@ from flotta_replica import dedup
 from flotta_storage.core.dedup import SKEW_MS, WINDOW_MS
 from flotta_storage.mirrors import request_ids
 from handler_setup import put
+from mirror_node import Node
 from mirror_support import first_page
-from test_storage_mirror_requests import Node
 
 
 def new_source() -> Node:

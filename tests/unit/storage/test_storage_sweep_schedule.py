@@ -2,30 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from types import SimpleNamespace
-from typing import Any
-
+from counting_replica import CountingView, replica_of
 from flotta_storage.core.dedup import WINDOW_MS
 from flotta_storage.core.writes import Write
 from flotta_storage.deletion.sweep_schedule import IDS_LATE_MS, IDS_WAIT_MS, SWEEP_EVERY_MS, SweepSchedule
-from flotta_storage.replicas.replica_table import Replica
-from storage_support import DictView, ShardModel
-
-
-class CountingView(DictView):
-    scans = 0
-
-    def scan(self, *bounds: Any, **how: Any) -> Iterator[tuple[bytes, bytes]]:
-        CountingView.scans += 1
-        return super().scan(*bounds, **how)
-
-
-def replica_of(shard: ShardModel, number: int = 7) -> Any:
-    machine = SimpleNamespace(
-        applied_index=lambda: shard.index, view=lambda: CountingView(shard.rows), kept_row=shard.rows.get
-    )
-    return Replica("shard-0", 1, number, machine)  # type: ignore[arg-type]
+from storage_support import ShardModel
 
 
 def test_rows_are_read_once_per_state() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from random import Random
 
 import pytest
+from counting_replica import replica_of
 from flotta_replica.dedup import EXPIRY, ROWS
 from flotta_replica.overlay import Layer
 from flotta_storage.core import dedup, keys
@@ -16,9 +17,8 @@ from flotta_storage.deletion.sweep_schedule import IDS_SWITCH_MS, IDS_WAIT_MS, S
 from flotta_storage.merge.merge_target import MergeKind
 from flotta_storage.mirrors import request_ids
 from flotta_storage.split.open_splits import OpenSplit, encode_open_split
+from merge_steps import KEYS, Merge, write_of
 from storage_support import ShardModel
-from test_storage_merges import KEYS, Merge, write_of
-from test_storage_sweep_schedule import replica_of
 
 T0 = 10 * WINDOW_MS
 
