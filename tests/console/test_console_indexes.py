@@ -7,7 +7,7 @@ import shlex
 
 import pytest
 from built_command_line import command_line
-from flotta import Client, IndexField
+from flotta import Client, IndexField, IndexWarning
 from typer.testing import CliRunner
 
 PAGE = "indexes?table=citizens&name=city"
@@ -20,7 +20,8 @@ def citizens(cluster):
         table = client.table("citizens", dict)
         table.put_many({f"p{age}": {"city": "Oslo", "age": age} for age in range(105)})
         table.put_many({"nomad": {"age": -1}, "wrong": {"city": 5}, "<i>": {"city": '"><b>'}})
-        table.create_index("city", [IndexField("city", str), IndexField("age", int)])
+        with pytest.warns(IndexWarning):
+            table.create_index("city", [IndexField("city", str), IndexField("age", int)])
         yield
         client.drop_table("citizens")
 
@@ -54,6 +55,7 @@ def test_list_links_to_each_index(signed_in):
         ("value0=Oslo&value1=&start=9&end=11&order=descending", "Oslo --start 9 --end 11 --reverse", ["p10", "p9"]),
         ("value0=%5CN&end=0", r"'\N' --end 0", ["nomad"]),
         ("value0=Rome", "Rome", []),
+        ("prefix=%22", "--prefix '\"'", ["<i>"]),
         ("invalid=1", "--invalid", ["wrong"]),
     ],
 )
@@ -83,6 +85,8 @@ def test_values_are_escaped_and_not_cached(signed_in):
         (f"{PAGE}&value0=Oslo&start=old", 400, "Range of age: 'old' is not a valid int"),
         (f"{PAGE}&value1=7", 400, "fill in the fields before it"),
         (f"{PAGE}&value0=Oslo&value1=7&end=9", 400, "all are filled in"),
+        (f"{PAGE}&value0=Oslo&prefix=1", 400, "Prefix needs a string field"),
+        (f"{PAGE}&prefix=O&end=P", 400, "not both"),
         (f"{PAGE}&page=AAAA", 400, "token"),
         (f"{PAGE}x", 404, "Index 'cityx' not found"),
         ("indexes?table=absent", 404, "absent"),
@@ -92,6 +96,30 @@ def test_form_explains_bad_input(signed_in, address, status, message):
     page = signed_in.get(address)
     assert page.status_code == status
     assert message in html.unescape(re.search(r'role="alert">(.*)', page.text)[1])
+
+
+def test_invalid_rows_are_reported(signed_in, index):
+    assert "which searches can miss" in signed_in.get(f"{PAGE}&value0=Rome").text
+    warning = "warning: index city of citizens has 1 invalid row, such as b'wrong'."
+    for line in ("scan city Oslo", "scan city --count", "create city city:str age:int"):
+        assert index(line).stderr.count(warning) == 1
+    assert index("scan city --invalid").stderr == ""
+
+
+def test_field_options_and_console_times(signed_in, index, cluster):
+    with Client(cluster.endpoints()["gateway"], timeout_ms=60_000) as client:
+        row = {"tags": ["Red", "blue"], "price": "1.50", "seen": "2026-01-31T09:00Z"}
+        client.table("citizens", dict).put("tagged", row)
+        index("create tags tags:str:list:ignore_case price:decimal seen:datetime --strict")
+        assert "tags:str:list:ignore_case" in index("list").stdout
+        assert index("scan tags RED 1.5 --keys-only").stdout == "tagged\n"
+        assert "(list of str, ignoring case)" in signed_in.get("indexes?table=citizens").text
+        for shown in ("2026-01-31 09:00:00 UTC", "2026-01-31 14:30:00 UTC%2B05:30"):
+            page = signed_in.get(f"indexes?table=citizens&name=tags&value0=RED&value1=1.5&value2={shown}")
+            assert keys_on(page) == ["tagged"]
+            assert "can miss" not in page.text
+        index("drop tags")
+        client.table("citizens").delete("tagged")
 
 
 def test_commands_create_list_and_drop(index):
@@ -108,6 +136,9 @@ def test_commands_create_list_and_drop(index):
     ("line", "code", "message"),
     [
         ("create age age", 2, "needs a type"),
+        ("create age age:int:set", 2, "use list or ignore_case"),
+        ("create towns city:str --strict", 2, "b'wrong'"),
+        ("scan city --prefix O --end P", 2, "cannot be combined"),
         ("create age age:number", 2, "str, int"),
         ("create age age:int=old", 2, "age: 'old' is not a valid int"),
         ("create city age:int", 3, "another definition"),

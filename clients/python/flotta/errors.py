@@ -74,6 +74,17 @@ class DuplicateError(PreconditionFailedError):
         self.index = index
 
 
+class IndexWarning(UserWarning):
+    """Queries of the index named by `index` can miss or misplace rows. `key` is one such row, if any is known.
+    `invalid_rows` is the number of invalid rows that were counted, and 0 for other causes."""
+
+    def __init__(self, message: str, *, index: str = "", key: bytes = b"", invalid_rows: int = 0) -> None:
+        super().__init__(message)
+        self.index = index
+        self.key = key
+        self.invalid_rows = invalid_rows
+
+
 class RateLimitedError(FlottaError):
     """The cluster is overloaded, or the credential has hit one of its limits. Retry after `retry_after_ms`."""
 

@@ -9,7 +9,7 @@ from unittest import mock
 import flotta
 import grpc
 import pytest
-from flotta import DuplicateError, IndexField, InvalidArgumentError, NoIndexError, PreconditionFailedError
+from flotta import DuplicateError, IndexField, IndexWarning, InvalidArgumentError, NoIndexError, PreconditionFailedError
 from flotta._core.retries import raise_in_doubt
 from flotta_coordinator.core.indexes.index_reports import IndexReports
 from flotta_proto.kvdb import gateway_pb2 as kv
@@ -69,12 +69,14 @@ def test_queries_merge_shards_in_the_order_of_the_index(client, new_table, reque
     users, progress = new_table(shards=3), []
     users.put_many({"a": User("x", 2.5), "b": User("x", -1), "c": User("x"), "d": User("xy", 0), "e": User(None)})
     client.table(request.node.name).put("f", "not JSON")
-    index = users.create_index("best", ["email", "score"], on_progress=progress.append)
+    with pytest.warns(IndexWarning):
+        index = users.create_index("best", ["email", "score"], on_progress=progress.append)
+    assert [entry.value for entry in index.invalid()] == [b"not JSON"]
+    users.delete("f")
     assert (progress[-1].state, progress[-1].shards_ready, progress[-1].rows) == ("ready", 3, 6)
     assert keys(index.scan(page_size=2)) == keys(index.scan(reverse=True, page_size=2))[::-1] == "ecbad"
     assert [keys(index.scan("x", end=2.5)), keys(index.scan("x", start=0)), keys(index.scan(None))] == ["b", "a", "e"]
     assert (index.count(), index.get("xy", -0.0).value, index.get("x", 7)) == (5, User("xy", 0), None)
-    assert [entry.value for entry in index.invalid()] == [b"not JSON"]
     assert pickle.loads(pickle.dumps(index)).count("x", consistency=flotta.Consistency.EVENTUAL) == 3
     with users.snapshot() as view:
         users.put("a", User("x", -1))

@@ -10,7 +10,7 @@ from uuid import UUID
 import pydantic
 import pytest
 from flotta import IndexField, InvalidArgumentError
-from flotta._core.index_fields import definition_of, info_of
+from flotta._core.index_fields import WantedIndex, info_of
 from flotta._core.values import values_of
 from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.indexes.queries import range_of
@@ -21,6 +21,10 @@ from hypothesis import strategies as st
 from typing_extensions import TypedDict
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
+
+
+def definition_of(name, fields, unique, values):
+    return WantedIndex(name, fields, unique, False, values).definition()
 
 
 class Plan(enum.Enum):
@@ -90,6 +94,9 @@ class Point(TypedDict):
         (Account, "office.city", "str", "Rome"),
         (Account, "parent.parent.id", "uuid", None),
         (Account, "plan", "str", "free"),
+        (Account, "price", "decimal", None),
+        (Account, "labels", "str", None),
+        (Account, IndexField("made", pydantic.NaiveDatetime), "naive_datetime", None),
         (Account, "tier", "int", 2),
         (Account, "score", "float", 1.0),
         (Account, "active", "bool", False),
@@ -120,12 +127,16 @@ def test_field_gets_its_type_and_default(kind, wanted, type_name, default):
         (Account, ["born.year"], "has no field"),
         (Account, [IndexField("born", str)], "is of type date, not str"),
         (Account, ["work.country"], "several defaults"),
+        (Account, [IndexField("price", float)], "is of type decimal, not float"),
+        (Account, [IndexField("born", is_list=True)], "is of type date, not a list"),
+        (Account, [IndexField("born", ignore_case=True)], "ignore_case needs a string"),
+        (Account, [IndexField("labels", default="a")], "takes no default"),
         (Point | Address, ["country"], "several defaults"),
         (dict[str, Address], ["home.country"], "several defaults"),
         (Profile, ["user_name"], "alias 'userName'"),
         (Renamed, ["email"], "alias 'mail'"),
         (Renamed, ["home.city"], "alias 'homes.0'"),
-        *((Account, [path], "needs one of the types") for path in ("price", "photo", "pause", "mixed", "labels")),
+        *((Account, [path], "needs one of the types") for path in ("photo", "pause", "mixed")),
         *((Profile, [path], "it stores user_name, at$") for path in ("userName", "secret", "initial")),
         (Account, "id", "must be a list"),
         (Account, [5], "field is"),

@@ -104,7 +104,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         """Create a secondary index over one to four fields of the table's JSON values. The table keeps serving.
 
         A field is a path such as `address.city`, or `$created`, `$updated` or `$tag`. If the table's type does not
-        declare it, pass an `IndexField`. From now on, a typed handle refuses values that the index cannot hold.
+        declare it, pass an `IndexField`. From now on, this typed handle refuses values that the index cannot hold.
 
         With `unique`, a write that repeats another row's values raises DuplicateError; nulls are exempt. The table must
         have one shard, or the index must begin with `$tag`.
@@ -113,14 +113,15 @@ class AsyncTable(AsyncKeyCalls[V]):
         one exists. Both raise InvalidArgumentError. A new unique index is always strict.
 
         Raises AlreadyExistsError if the name is taken, unless `exist_ok` is set and the definition is the same. With
-        `wait`, the call ends with `AsyncIndex.wait`, which gets `on_progress` and `timeout_ms`.
+        `wait`, the call ends with `AsyncIndex.wait`, which gets `on_progress` and `timeout_ms`, and gives an
+        IndexWarning if the index has invalid rows.
         """
         index, attempts = self.index(name), self._calls.attempts(timeout_ms)
         if on_progress is not None:
             callback("on_progress", on_progress, "that takes an IndexInfo")
         await index._create(fields, unique, strict, flag("exist_ok", exist_ok), attempts)
         if wait:
-            await index.wait(on_progress=on_progress, timeout_ms=timeout_ms and attempts.left_s() * 1000)
+            await index._finish_creation(on_progress, timeout_ms and attempts.left_s() * 1000)
         return index
 
     async def indexes(self, *, timeout_ms: Duration | None = None) -> list[IndexInfo]:

@@ -1,6 +1,9 @@
-"""Finds the type and the default of a field in a table's type.
+"""Finds the type and the default that a table's type declares for the stored form of a field.
 
 It reads pydantic's JSON Schema of the stored form, which covers models, dataclasses, TypedDicts and custom serializers.
+A serializer can make the schema wrong, so `class_fields` combines this with `decoded_fields`.
+
+Invariant: the results never change, because they define the indexes of release 0.6.
 """
 
 from __future__ import annotations

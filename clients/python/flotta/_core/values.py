@@ -18,6 +18,8 @@ if TYPE_CHECKING:
     from flotta._core.json_codec import JsonCodec
 
 T = TypeVar("T")
+WriteCheck = Callable[[object, object, bytes], None]
+"""Takes a key, a value and its encoding, and raises if they must not be written."""
 _PROBLEMS_MAX = 3  # in one message
 
 
@@ -30,7 +32,7 @@ class Values:
         self._encode: Callable[[Any], Any]
         self._decode: Callable[[bytes], Any]
         self.json: JsonCodec | None = None
-        self.index_checks: dict[str, Callable[[object], None]] = {}  # by index; replaced, since threads iterate it
+        self.index_checks: dict[str, WriteCheck] = {}  # by index; replaced, since threads iterate it
         self.is_ordered = kind is str  # whether its bytes sort as its values do
         if kind is str:
             self._encode, self._decode = str.encode, bytes.decode
@@ -49,9 +51,10 @@ class Values:
         return Values, (self.kind,)
 
     def encode(self, key: object, value: object) -> bytes:
+        data = arguments.value(self._convert(key, value, self._encode))
         for check in self.index_checks.values():
-            check(value)
-        return arguments.value(self._convert(key, value, self._encode))
+            check(key, value, data)
+        return data
 
     def update(self, key: bytes, stored: bytes, function: Callable[[Any], Any]) -> tuple[Any, bytes]:
         """Apply `function` to a stored value. Returns the result, and its bytes with the unknown fields of `stored`."""
@@ -59,9 +62,10 @@ class Values:
         if self.json is not None:
             encode = self._convert(key, value, partial(self.json.encoder_after, stored, matches=self.matches))
         value = function(value)
+        data = arguments.value(self._convert(key, value, encode))
         for check in self.index_checks.values():
-            check(value)
-        return value, arguments.value(self._convert(key, value, encode))
+            check(key, value, data)
+        return value, data
 
     def matches(self, value: object, data: bytes) -> bool:
         """Whether `data` is JSON that decodes to `value`."""

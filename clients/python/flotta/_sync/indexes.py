@@ -5,36 +5,30 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import Any, Final, Generic
 
-from flotta_cluster.indexes.definitions import is_extended, satisfies
 from flotta_cluster.indexes.queries import set_prefix
+from flotta_cluster.indexes.values import NULL
 from flotta_proto.flotta import indexes_pb2 as pb
-from flotta_proto.flotta.kv_pb2 import ScanRequest
+from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
 from flotta_proto.flotta.txn_pb2 import Snapshot
+from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
-from flotta._core.index_fields import check_indexable, client_errors, definition_of, index_name, info_of, part_of
+from flotta._core.index_checks import write_check
+from flotta._core.index_fields import WantedIndex, client_errors, index_name, info_of, part_of
+from flotta._core.index_warnings import indexes_of
 from flotta._core.messages import page_token, scan_request, sizes
-from flotta._core.retries import nothing_written
 from flotta._sync.calls import Calls
+from flotta._sync.index_audits import IndexAudit
+from flotta._sync.index_calls import get_status, list_statuses, send_create, send_drop, send_query
 from flotta._sync.primitives import Event
 from flotta._sync.scans import Pager, Scan
-from flotta.errors import (
-    AlreadyExistsError,
-    DecodeError,
-    DuplicateError,
-    InvalidArgumentError,
-    NoIndexError,
-    UnavailableError,
-)
+from flotta.errors import AlreadyExistsError, DecodeError, DuplicateError, InvalidArgumentError, UnavailableError
 from flotta.models import Consistency, Duration, Entry, IndexField, IndexInfo, V
-from flotta.transport.methods import service
 
-_METHODS = service(pb, "Indexes", "secondary indexes") | service(pb, "IndexQueries", "secondary indexes")
 POLL_S_MIN: Final = 0.02
 POLL_S_MAX: Final = 0.5
 STALL_S: Final = 300
@@ -45,18 +39,27 @@ class _IndexPager(Pager):
         super().__init__(calls, timeout_ms)
         self._query = query
 
+    def ask(self, request: ScanRequest) -> ScanResponse:
+        deadline_s = self._calls.attempts(self._timeout_ms).deadline_s
+        page = super().ask(request)
+        if page.status.code == Status.OK and not self._query.invalid:
+            audit = IndexAudit(self._calls, self._with_scan(request), deadline_s - time.monotonic())
+            audit.check_page(page)
+        return page
+
     def _send(self, request: ScanRequest, attempts: Attempts) -> Any:
+        return send_query(self._calls, self._with_scan(request), attempts)
+
+    def _with_scan(self, request: ScanRequest) -> pb.QueryRequest:
         query = pb.QueryRequest(scan=request)
         query.MergeFrom(self._query)
-        response = self._calls.cluster.exchange(_METHODS["Query"], query, attempts, table=query.table)
-        if response.status.code == Status.NOT_FOUND:
-            raise NoIndexError(response.status.message)
-        return response
+        return query
 
 
 class Index(Generic[V]):
     """A secondary index, returned by a table's `index` and `create_index`. Queries raise NoIndexError if it does not
-    exist, and PreconditionFailedError until it is ready."""
+    exist, PreconditionFailedError until it is ready, and InvalidArgumentError if the table's class has another default
+    for a field. They give an IndexWarning if they may miss rows."""
 
     def __init__(self, calls: Calls, name: str, snapshot: Snapshot | None = None) -> None:
         self._calls = calls
@@ -82,8 +85,10 @@ class Index(Generic[V]):
         """Scan the entries whose leading fields equal `values`, ordered by the fields and then by key.
 
         None matches null, which sorts first. With `start` or `end`, the next field must lie in [start, end), and cannot
-        be null. The value for `$tag` is the text between the braces, or a key with that tag, such as
-        `flotta.key(tag="ann")`. The other arguments are as in the table's `scan`.
+        be null. With `prefix`, it must be a string that begins so. The value for `$tag` is the text between the braces,
+        or a key with that tag, such as `flotta.key(tag="ann")`. The other arguments are as in the table's `scan`.
+
+        The value for a list field is one item. A query that does not fix it returns a row once for each matching item.
 
         A row whose fields change between two pages may appear twice or never, unless you read a snapshot.
         """
@@ -114,13 +119,18 @@ class Index(Generic[V]):
         max_staleness_ms: Duration = 0,
         timeout_ms: Duration | None = None,
     ) -> Entry[V] | None:
-        """Return the entry with these values in all fields, or None. Raises DuplicateError if there are several."""
+        """Return the entry with these values in all fields, or None. Raises DuplicateError if there are several.
+
+        Null identifies no row, so this raises InvalidArgumentError instead of returning a row for the value None.
+        """
         request = scan_request(b"", b"", b"", consistency=consistency, max_staleness_ms=max_staleness_ms)
         query = self._query(values)
         query.all_fields = True
         scan: Scan[V] = Scan(_IndexPager(self._calls, timeout_ms, query), request, 2, 0)
         entries = [entry for entry in scan]
-        if len(entries) > 1:
+        if entries and NULL in query.values:
+            raise InvalidArgumentError(f"get cannot look up None in index {self.name}; use scan for rows with a null")
+        if len(entries) > 1 and entries[0].key != entries[1].key:
             keys = f"{entries[0].key!r} and {entries[1].key!r}"
             raise DuplicateError(f"the rows {keys} both match in index {self.name}; use scan", index=self.name)
         return entries[0] if entries else None
@@ -134,8 +144,8 @@ class Index(Generic[V]):
         token: bytes | str = b"",
         timeout_ms: Duration | None = None,
     ) -> Scan[bytes]:
-        """Scan the rows that queries omit, with their values as bytes: those that are not JSON objects, or whose fields
-        have the wrong type or take more than 512 bytes."""
+        """Scan the rows that queries can miss, with their values as bytes: those that are not JSON objects, or whose
+        fields have the wrong type or take more than 512 bytes."""
         request, query = scan_request(b"", b"", b""), self._query(())
         request.keys_only, request.page_token, query.invalid = bool(keys_only), page_token(token), True
         pager = _IndexPager(self._calls.of_table(self._calls.table), timeout_ms, query)
@@ -143,22 +153,28 @@ class Index(Generic[V]):
 
     def info(self, *, timeout_ms: Duration | None = None) -> IndexInfo:
         """Return the definition and the state of the index."""
-        return info_of(self._status(self._calls.attempts(timeout_ms)))
+        return info_of(get_status(self._calls, self.name, self._calls.attempts(timeout_ms)))
 
     def wait(
         self, *, on_progress: Callable[[IndexInfo], object] | None = None, timeout_ms: Duration | None = None
     ) -> IndexInfo:
         """Wait until the index is ready, and pass its state to `on_progress` at least twice a second.
 
-        Raises DuplicateError if a unique index has failed. Raises UnavailableError after `timeout_ms`, or by default
-        after five minutes without progress; the build continues.
+        Raises DuplicateError if the build has found duplicates, and InvalidArgumentError if that of a strict index has
+        found invalid rows. Raises UnavailableError after `timeout_ms`, or by default after five minutes without
+        progress; the build continues.
         """
         if on_progress is not None:
             arguments.callback("on_progress", on_progress, "that takes an IndexInfo")
-        deadline_s, pause_s, previous = self._calls.attempts(timeout_ms).deadline_s, POLL_S_MIN, None
+        return info_of(self._wait(on_progress, timeout_ms))
+
+    def _wait(self, on_progress: Callable[[IndexInfo], object] | None, timeout_ms: Duration | None) -> pb.IndexStatus:
+        deadline_s = self._calls.attempts(timeout_ms).deadline_s
+        pause_s = POLL_S_MIN
+        previous = None
         while True:
             left_ms = None if timeout_ms is None else max(deadline_s - time.monotonic(), POLL_S_MAX) * 1000
-            status = self._status(self._calls.attempts(left_ms))
+            status = get_status(self._calls, self.name, self._calls.attempts(left_ms))
             info = info_of(status)
             if on_progress is not None:
                 on_progress(info)
@@ -168,9 +184,10 @@ class Index(Generic[V]):
                     raise InvalidArgumentError(message)
                 raise DuplicateError(message, index=self.name)
             if info.state == "ready":
-                return info
+                return status
             if timeout_ms is None and (info.rows, info.shards_ready) != previous:
-                deadline_s, previous = time.monotonic() + STALL_S, (info.rows, info.shards_ready)
+                deadline_s = time.monotonic() + STALL_S
+                previous = (info.rows, info.shards_ready)
             if (left_s := deadline_s - time.monotonic()) <= 0:
                 progress = info.waits_for or f"{info.shards_ready} of {info.shards} shards are ready"
                 raise UnavailableError(f"index {self.name} is still being built: {progress}")
@@ -195,48 +212,53 @@ class Index(Generic[V]):
                 set_prefix(query, arguments.text("prefix", prefix))
         return query
 
-    def _status(self, attempts: Attempts) -> pb.IndexStatus:
-        if (status := (_statuses(self._calls, attempts)).get(self.name)) is None:
-            raise NoIndexError(f"{self._calls.table} has no index {self.name!r}")
-        return status
-
     def _create(
         self, fields: Sequence[str | IndexField], unique: bool, strict: bool, exist_ok: bool, attempts: Attempts
     ) -> None:
         """The index is looked up first, because creating it needs another permission."""
-        calls, index = self._calls, definition_of(self.name, fields, unique, self._calls.values, strict)
-        known = (_statuses(calls, attempts)).get(self.name)
-        if known is None or known.index.error:
-            method = "CreateExtended" if is_extended(index) else "Create"
-            _ask(calls, method, pb.CreateIndexRequest(table=calls.table, index=index), attempts)
-        elif not satisfies(known.index, index):
-            other = f"{list(info_of(known).fields)}, unique={known.index.unique}"
-            raise AlreadyExistsError(f"index {self.name} has another definition: {other}; drop it, or use another name")
-        elif not exist_ok:
+        calls = self._calls
+        wanted = WantedIndex(self.name, fields, unique, strict, calls.values)
+        known = (list_statuses(calls, attempts)).get(self.name)
+        is_new = known is None or bool(known.index.error)
+        if known is None or is_new:
+            is_new = self._start_build(wanted, attempts)
+            known = get_status(calls, self.name, attempts)
+        wanted.check_matches(known.index)
+        if not is_new and not exist_ok:
             raise AlreadyExistsError(f"index {self.name} of {calls.table} already exists")
-        if calls.values is not None and calls.values.json is not None:
-            check = partial(check_indexable, self.name, [field.path for field in index.fields if field.path[0] != "$"])
-            calls.values.index_checks = calls.values.index_checks | {self.name: check}
+        self._remember(wanted, known.index)
+
+    def _start_build(self, wanted: WantedIndex, attempts: Attempts) -> bool:
+        """False if another client has just taken the name, perhaps with a definition that matches too."""
+        try:
+            send_create(self._calls, wanted.definition(), attempts)
+        except AlreadyExistsError:
+            return False
+        return True
+
+    def _remember(self, wanted: WantedIndex, index: IndexDefinition) -> None:
+        values = self._calls.values
+        if values is None or values.json is None:
+            return
+        values.index_checks = values.index_checks | {self.name: write_check(index, values.json)}
+        chosen_defaults = indexes_of(self._calls.connections).chosen_defaults
+        for field in index.fields:
+            if field.path in wanted.paths_with_default:
+                chosen_defaults.add((self._calls.table, self.name, values.name, field.path, field.default_part))
+
+    def _finish_creation(self, on_progress: Callable[[IndexInfo], object] | None, timeout_ms: Duration | None) -> None:
+        attempts = self._calls.attempts(timeout_ms)
+        status = self._wait(on_progress, timeout_ms)
+        left_s = self._calls.timeout_ms / 1000 if timeout_ms is None else attempts.deadline_s - time.monotonic()
+        IndexAudit(self._calls, self._query(()), left_s).check_index(status)
 
     def _drop(self, attempts: Attempts) -> None:
         if (values := self._calls.values) is not None:
             values.index_checks = {name: check for name, check in values.index_checks.items() if name != self.name}
-        index_id = (self._status(attempts)).index.id
-        request = pb.DropIndexRequest(table=self._calls.table, name=self.name, index_id=index_id)
-        _ask(self._calls, "Drop", request, attempts)
+        status = get_status(self._calls, self.name, attempts)
+        send_drop(self._calls, status.index, attempts)
 
 
 def list_indexes(calls: Calls, timeout_ms: Duration | None) -> list[IndexInfo]:
-    return [info_of(status) for status in (_statuses(calls, calls.attempts(timeout_ms))).values()]
-
-
-def _statuses(calls: Calls, attempts: Attempts) -> dict[str, pb.IndexStatus]:
-    with nothing_written("the indexes cannot be listed"):
-        listed = _ask(calls, "List", pb.ListIndexesRequest(table=calls.table), attempts)
-    statuses = {status.index.name: status for status in (*listed.indexes, *listed.extended_indexes)}
-    return dict(sorted(statuses.items()))
-
-
-def _ask(calls: Calls, method: str, request: Any, attempts: Attempts) -> Any:
-    changes = method != "List"
-    return calls.cluster.exchange(_METHODS[method], request, attempts, changes=changes, outlasts_overload=True)
+    statuses = list_statuses(calls, calls.attempts(timeout_ms))
+    return [info_of(status) for status in statuses.values()]

@@ -96,13 +96,15 @@ class KeyClient:
                 return found, page_token
 
     async def indexes(self, token: str, table: str) -> list[indexes_pb2.IndexStatus]:
-        return list((await self._send(token, IndexesStub, "List", indexes_pb2.ListIndexesRequest(table=table))).indexes)
+        """In the order of their names."""
+        listed = await self._send(token, IndexesStub, "List", indexes_pb2.ListIndexesRequest(table=table))
+        return sorted([*listed.indexes, *listed.extended_indexes], key=lambda status: status.index.name)
 
-    async def query(self, token: str, query: indexes_pb2.QueryRequest) -> tuple[list[pb.KeyValue], bytes]:
-        """One page of an index, and the token of the next."""
+    async def query(self, token: str, query: indexes_pb2.QueryRequest) -> kv_pb2.ScanResponse:
+        """One page of an index."""
         answer: kv_pb2.ScanResponse = await self._send(token, IndexQueriesStub, "Query", query)
         _raise_unless_ok(answer.status)
-        return list(answer.entries), answer.next_page_token
+        return answer
 
     async def queues(
         self, token: str, table: str, name: str = "", page_token: bytes = b"", count_max: int = 0

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import json
 import sys
+import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import asdict
-from typing import Annotated, Any
+from typing import Annotated, Any, Final
 
 import typer
 from flotta_cluster.errors import InvalidArgument
@@ -23,7 +24,7 @@ from flotta.command_line.commands.keys import Gateway, Json, Table, Timeout
 from flotta.command_line.commands.scan import Count, KeysOnly, Limit, Token, check_count, print_rows
 from flotta.command_line.help_pages import GroupWithHelp
 from flotta.command_line.support import INDEX_HINT, Exit, explained, fail, find, gateway_hint, token_bytes
-from flotta.errors import InvalidArgumentError
+from flotta.errors import IndexWarning, InvalidArgumentError
 from flotta.models import IndexField, IndexInfo
 
 group = typer.Typer(
@@ -37,6 +38,7 @@ group = typer.Typer(
     """,
 )
 Name = Annotated[str, Argument(metavar="NAME", help="Index name.")]
+_FIELD_OPTIONS: Final = ("list", "ignore_case")
 
 
 @group.command()
@@ -44,6 +46,7 @@ def create(
     name: Name,
     fields: Annotated[list[str], Argument(metavar="FIELD...", help="One to four of PATH:TYPE or PATH:TYPE=DEFAULT.")],
     unique: Annotated[bool, Option("--unique", help="Reject rows with the same values as another.")] = False,
+    strict: Annotated[bool, Option("--strict", help="Reject rows that do not fit the index.")] = False,
     no_wait: Annotated[bool, Option("--no-wait", help="Return as soon as the build has started.")] = False,
     table: Table = DEFAULT_TABLE,
     gateway: Gateway = None,
@@ -52,11 +55,14 @@ def create(
 ) -> None:
     """Create an index, and show the progress of its build.
 
-    The types are str, int, float, bool, date, datetime and uuid. The fields `$created`, `$updated` and `$tag` need
-    none. If you interrupt the command, the build continues; run it again to wait. --timeout applies to each request.
+    The types are str, int, float, decimal, bool, date, datetime, naive_datetime and uuid. The fields `$created`,
+    `$updated` and `$tag` need none. Add `:list` to the type for a list, and `:ignore_case` to treat A to Z as a to z.
+
+    If you interrupt the command, the build continues; run it again to wait. --timeout applies to each request.
 
     Examples:
         flotta index create recent customer:str '$created'
+        flotta index create tagged tags:str:list:ignore_case
     """
     last_line = ""
 
@@ -68,7 +74,9 @@ def create(
 
     with _open_table(table, gateway, timeout) as handle:
         parsed = [_parse_field(field) for field in fields]
-        index = handle.create_index(name, parsed, unique=unique, exist_ok=True, wait=not no_wait, on_progress=report)
+        index = handle.create_index(
+            name, parsed, unique=unique, strict=strict, exist_ok=True, wait=not no_wait, on_progress=report
+        )
         info = index.info()
     summary = f"{name} is {info.state}; {_details(info)}".removesuffix("; ")
     print(json.dumps(asdict(info), indent=2, default=str) if json_ else printable(summary))
@@ -89,7 +97,8 @@ def list_(table: Table = DEFAULT_TABLE, gateway: Gateway = None, timeout: Timeou
     listing = tables.table("index", "fields", "unique", "state", "details")
     for info in indexes:
         fields = " ".join(map(_format_field, info.fields))
-        listing.add_row(info.name, fields, "yes" if info.unique else "no", info.state, _details(info))
+        details = "; ".join(filter(None, ("strict" if info.strict else "", _details(info))))
+        listing.add_row(info.name, fields, "yes" if info.unique else "no", info.state, details)
     tables.console().print(listing)
 
 
@@ -115,6 +124,7 @@ def scan(
     values: Annotated[list[str] | None, Argument(metavar="[VALUE]...", help="Values of the leading fields.")] = None,
     start: Annotated[str | None, Option("--start", metavar="VALUE", help="Start of the range (inclusive).")] = None,
     end: Annotated[str | None, Option("--end", metavar="VALUE", help="End of the range (exclusive).")] = None,
+    prefix: Annotated[str | None, Option("--prefix", metavar="TEXT", help="Beginning of a string.")] = None,
     limit: Limit = None,
     keys_only: KeysOnly = False,
     count: Count = False,
@@ -128,16 +138,21 @@ def scan(
 ) -> None:
     r"""List or count the rows with given field values.
 
-    Prints rows as `flotta scan` does, in index order. --start and --end apply to the field after the last VALUE. The
-    VALUE `\N` matches null. Put `--` before negative values.
+    Prints rows as `flotta scan` does, in index order. --start, --end and --prefix apply to the field after the last
+    VALUE. The VALUE `\N` matches null. Put `--` before negative values.
 
     Examples:
         flotta index scan recent ann --reverse --limit 20
     """
-    texts, has_range = values or [], start is not None or end is not None
+    texts = values or []
+    has_range = start is not None or end is not None or prefix is not None
     check_count(count, keys_only, reverse, limit, token)
     if invalid and (texts or has_range or count or reverse):
-        fail("--invalid lists all invalid rows", Exit.USAGE, "omit VALUE, --start, --end, --count and --reverse")
+        fail(
+            "--invalid lists all invalid rows",
+            Exit.USAGE,
+            "omit VALUE, --start, --end, --prefix, --count and --reverse",
+        )
     paging: dict[str, Any] = {"limit": limit or 0, "keys_only": keys_only, "token": token_bytes(token, "--token")}
     with _open_table(table, gateway, timeout) as handle:
         index = handle.index(name)
@@ -145,34 +160,67 @@ def scan(
         if len(texts) + has_range > len(fields):
             fail(f"too many values: the fields are {' '.join(map(_format_field, fields))}", Exit.USAGE, INDEX_HINT)
         fixed = [None if text == NULL_TEXT else _parse(field, text) for field, text in zip(fields, texts, strict=False)]
-        low, high = (None if text is None else _parse(fields[len(texts)], text) for text in (start, end))
+        bounds: dict[str, Any] = {"prefix": prefix}
+        for bound, text in (("start", start), ("end", end)):
+            if text is not None:
+                bounds[bound] = _parse(fields[len(texts)], text)
         if count:
-            number = index.count(*fixed, start=low, end=high)
+            number = index.count(*fixed, **bounds)
             print(json.dumps({"count": number}) if json_ else number)
             return
-        rows = (
-            index.invalid(**paging) if invalid else index.scan(*fixed, start=low, end=high, reverse=reverse, **paging)
-        )
+        rows = index.invalid(**paging) if invalid else index.scan(*fixed, **bounds, reverse=reverse, **paging)
         print_rows(rows, paging["token"], keys_only, json_)
 
 
 @contextmanager
 def _open_table(name: str, gateway: str | None, timeout: str) -> Iterator[TableHandle[bytes]]:
     where = find(gateway=gateway)
-    with explained(gateway_hint(where), "run the command again", INDEX_HINT), client_of(where, timeout) as client:
+    with (
+        explained(gateway_hint(where), "run the command again", INDEX_HINT),
+        client_of(where, timeout) as client,
+        _printed_warnings(),
+    ):
         yield client.table(name)
 
 
+@contextmanager
+def _printed_warnings() -> Iterator[None]:
+    """Prints each IndexWarning once, without Python's file name and line."""
+    printed: set[str] = set()
+
+    def show(message: Warning | str, *_: Any, **__: Any) -> None:
+        if str(message) not in printed:
+            printed.add(str(message))
+            print(printable(f"warning: {message}"), file=sys.stderr)
+
+    with warnings.catch_warnings():
+        warnings.simplefilter("always", IndexWarning)
+        warnings.showwarning = show
+        yield
+
+
 def _parse_field(text: str) -> IndexField:
-    declaration, has_default, default = text.partition("=")
-    path, _, type_name = declaration.partition(":")
+    declaration, has_default, default_text = text.partition("=")
+    path, _, typing = declaration.partition(":")
+    type_name, *options = typing.split(":")
     if not type_name and not path.startswith("$"):
         raise InvalidArgumentError(f"FIELD {text!r} needs a type, as in {path}:str")
-    return IndexField(path, type_name, _parse(IndexField(path, type_name), default) if has_default else None)
+    for option in options:
+        if option not in _FIELD_OPTIONS:
+            raise InvalidArgumentError(f"FIELD {text!r} has the option {option!r}; use {' or '.join(_FIELD_OPTIONS)}")
+    default = _parse(IndexField(path, type_name), default_text) if has_default else None
+    return IndexField(path, type_name, default, ignore_case="ignore_case" in options, is_list="list" in options)
 
 
 def _format_field(field: IndexField) -> str:
-    return f"{field.path}:{field.type}" + ("" if field.default is None else f"={field.default}")
+    text = f"{field.path}:{field.type}"
+    if field.is_list:
+        text += ":list"
+    if field.ignore_case:
+        text += ":ignore_case"
+    if field.default is not None:
+        text += f"={field.default}"
+    return text
 
 
 def _parse(field: IndexField, text: str) -> Any:

@@ -7,8 +7,9 @@ from typing import Any
 
 from fastapi import APIRouter
 from flotta_cluster.errors import InvalidArgument, NotFound, ServiceError
-from flotta_cluster.indexes.definitions import type_name
-from flotta_cluster.indexes.values import NULL, NULL_TEXT, encode_part, parse_value
+from flotta_cluster.indexes.definitions import is_strict, type_name
+from flotta_cluster.indexes.queries import set_prefix
+from flotta_cluster.indexes.values import NULL, NULL_TEXT, encode_field_part, parse_value
 from flotta_proto.flotta.indexes_pb2 import QueryRequest
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition, IndexField
 from starlette.responses import Response
@@ -30,24 +31,31 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         try:
             content["indexes"] = listed = await client.indexes(visit.viewer.token, table)
             if name:
-                content["index"] = index = next((one.index for one in listed if one.index.name == name), None)
-                if index is None:
+                selected = next((listing for listing in listed if listing.index.name == name), None)
+                if selected is None:
                     raise NotFound(f"Index {name[:80]!r} not found. It may have been dropped.")
-                query = _parse_query(table, index, form)
+                content["index"] = selected.index
+                query = _parse_query(table, selected.index, form)
                 query.scan.page_token = parse_page_token(page)
-                rows, token = await client.query(visit.viewer.token, query)
-                content["rows"] = [describe_row(table, row) for row in rows]
-                content["following"] = next_page_link(link("indexes", **form), token)
+                result = await client.query(visit.viewer.token, query)
+                content["rows"] = [describe_row(table, row) for row in result.entries]
+                content["following"] = next_page_link(link("indexes", **form), result.next_page_token)
+                content["invalid_rows"] = selected.invalid_rows
+                content["has_invalid_rows"] = result.has_invalid_rows
         except ServiceError as error:
             content |= {"problem": sentence(error), "needs_token": needs_token(visit.viewer, error)}
             status = error.http_status
         template = "index_query.html" if content["index"] else "indexes.html"
-        return visit.show(template, status, table=table, form=form, type_name=type_name, **content)
+        return visit.show(
+            template, status, table=table, form=form, describe_type=_describe_type, is_strict=is_strict, **content
+        )
 
 
 def _parse_query(table: str, index: IndexDefinition, form: Mapping[str, str]) -> QueryRequest:
     query = QueryRequest(table=table, index=index.name, invalid="invalid" in form)
-    query.scan.limit, query.scan.keys_only, query.scan.reverse = ROWS, True, form.get("order") == "descending"
+    query.scan.limit = ROWS
+    query.scan.keys_only = True
+    query.scan.reverse = form.get("order") == "descending"
     if query.invalid:
         return query
     for at, field in enumerate(index.fields):
@@ -55,16 +63,41 @@ def _parse_query(table: str, index: IndexDefinition, form: Mapping[str, str]) ->
             if len(query.values) < at:
                 raise InvalidArgument(f"To search by {field.path}, fill in the fields before it.")
             query.values.append(NULL if text == NULL_TEXT else _parse_part(field, text))
+    if not any(form.get(bound) for bound in ("start", "end", "prefix")):
+        return query
+    if len(query.values) == len(index.fields):
+        raise InvalidArgument("A range or prefix applies to the first empty field, but all are filled in.")
     for bound in ("start", "end"):
         if text := form.get(bound):
-            if len(query.values) == len(index.fields):
-                raise InvalidArgument("A range applies to the first empty field, but all are filled in.")
             setattr(query, bound, _parse_part(index.fields[len(query.values)], text, "Range of"))
+    if prefix := form.get("prefix"):
+        if query.start or query.end:
+            raise InvalidArgument("Search by a range or by a prefix, not both.")
+        set_prefix(query, prefix)
     return query
 
 
 def _parse_part(field: IndexField, text: str, label: str = "Field") -> bytes:
+    if field.type == IndexField.DATETIME:
+        text = _iso_time(text)
     try:
-        return encode_part("the value", parse_value(type_name(field), text))
+        return encode_field_part("the value", parse_value(type_name(field), text))
     except InvalidArgument as error:
         raise InvalidArgument(f"{label} {field.path}: {error.message}") from None
+
+
+def _iso_time(text: str) -> str:
+    """Accepts a time as the console shows it: `2026-01-31 09:00:00 UTC`, or with an offset after `UTC`."""
+    time, has_zone, offset = text.strip().partition(" UTC")
+    if not has_zone:
+        return time
+    return time + (offset or "Z")
+
+
+def _describe_type(field: IndexField) -> str:
+    text = type_name(field)
+    if field.is_list:
+        text = f"list of {text}"
+    if field.type == IndexField.STR_IGNORE_CASE:
+        text += ", ignoring case"
+    return text

@@ -1,0 +1,56 @@
+"""The requests about secondary indexes."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from flotta_cluster.indexes.definitions import is_extended
+from flotta_proto.flotta import indexes_pb2 as pb
+from flotta_proto.flotta.kv_pb2 import ScanResponse
+from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
+from flotta_proto.kvdb.gateway_pb2 import Status
+
+from flotta._async.calls import AsyncCalls
+from flotta._core.attempts import Attempts
+from flotta._core.retries import nothing_written
+from flotta.errors import NoIndexError
+from flotta.transport.methods import service
+
+_METHODS = service(pb, "Indexes", "secondary indexes") | service(pb, "IndexQueries", "secondary indexes")
+_CREATE_EXTENDED = _METHODS["CreateExtended"]._replace(
+    feature="strict indexes, or indexes over lists, decimals, naive datetimes or strings that ignore case"
+)
+
+
+async def send_query(calls: AsyncCalls, query: pb.QueryRequest, attempts: Attempts) -> ScanResponse:
+    response: ScanResponse = await calls.cluster.exchange(_METHODS["Query"], query, attempts, table=query.table)
+    if response.status.code == Status.NOT_FOUND:
+        raise NoIndexError(response.status.message)
+    return response
+
+
+async def list_statuses(calls: AsyncCalls, attempts: Attempts) -> dict[str, pb.IndexStatus]:
+    """By name, in that order."""
+    request = pb.ListIndexesRequest(table=calls.table)
+    with nothing_written("the indexes cannot be listed"):
+        listed: Any = await calls.cluster.exchange(_METHODS["List"], request, attempts, outlasts_overload=True)
+    statuses = {status.index.name: status for status in (*listed.indexes, *listed.extended_indexes)}
+    return dict(sorted(statuses.items()))
+
+
+async def get_status(calls: AsyncCalls, name: str, attempts: Attempts) -> pb.IndexStatus:
+    statuses = await list_statuses(calls, attempts)
+    if name not in statuses:
+        raise NoIndexError(f"{calls.table} has no index {name!r}")
+    return statuses[name]
+
+
+async def send_create(calls: AsyncCalls, index: IndexDefinition, attempts: Attempts) -> None:
+    method = _CREATE_EXTENDED if is_extended(index) else _METHODS["Create"]
+    request = pb.CreateIndexRequest(table=calls.table, index=index)
+    await calls.cluster.exchange(method, request, attempts, changes=True, outlasts_overload=True)
+
+
+async def send_drop(calls: AsyncCalls, index: IndexDefinition, attempts: Attempts) -> None:
+    request = pb.DropIndexRequest(table=calls.table, name=index.name, index_id=index.id)
+    await calls.cluster.exchange(_METHODS["Drop"], request, attempts, changes=True, outlasts_overload=True)

@@ -1,0 +1,83 @@
+"""What a client has learned about its indexes, and the warnings that report it.
+
+The state belongs to the client, because programs make a new table handle for each request. Threads share it without a
+lock: a race only repeats a lookup or a warning.
+"""
+
+from __future__ import annotations
+
+import sys
+import warnings
+from dataclasses import dataclass, field
+from typing import Any, Final
+from weakref import WeakKeyDictionary
+
+from flotta.errors import IndexWarning
+
+_ENTRIES_MAX: Final = 1_024
+
+
+@dataclass
+class Finding:
+    """The result of a lookup, which queries repeat until the next one is due."""
+
+    due_s: float = 0
+    message: str = ""  # empty: all is well
+    key: bytes = b""
+    invalid_rows: int = 0
+    definition: bytes = b""
+
+
+@dataclass
+class ClientIndexes:
+    findings: dict[tuple[object, ...], Finding] = field(default_factory=dict)
+    chosen_defaults: set[tuple[object, ...]] = field(default_factory=set)  # those passed to `create_index`
+
+    def finding(self, *subject: object) -> Finding:
+        if subject not in self.findings and len(self.findings) >= _ENTRIES_MAX:
+            self.findings = {}
+        return self.findings.setdefault(subject, Finding())
+
+
+_CLIENTS: Final[WeakKeyDictionary[object, ClientIndexes]] = WeakKeyDictionary()
+_REGISTRIES: Final[dict[str, dict[Any, Any]]] = {}  # by file name
+
+
+def indexes_of(connections: object) -> ClientIndexes:
+    return _CLIENTS.get(connections) or _CLIENTS.setdefault(connections, ClientIndexes())
+
+
+def invalid_rows_message(index: str, table: str, count: int, is_complete: bool, key: bytes) -> str:
+    """Without a key, the rows could not be read."""
+    if key:
+        number = f"{count:,}" if is_complete else f"at least {count:,}"
+        noun = "row" if count == 1 else "rows"
+        finding = f"has {number} invalid {noun}, such as {key!r:.200}"
+    else:
+        finding = "may have invalid rows"
+    advice = "List them with `invalid()` or `flotta index scan --invalid`"
+    return f"index {index} of {table} {finding}. Queries can miss such rows. {advice}"
+
+
+def misplaced_row_message(index: str, owner: str, path: str, key: bytes) -> str:
+    return (
+        f"index {index} has another value for {path!r} than {owner} reads in row {key!r:.200}, so queries can miss or "
+        "misplace such rows. Indexes read the stored JSON, and run no validator, alias or default_factory"
+    )
+
+
+def warn(warning: IndexWarning) -> None:
+    """Attributes the warning to the program's line that called the SDK.
+
+    Python records each text that it has shown in the caller's module, permanently. These texts have counts and keys,
+    so they go to registries with a bound.
+    """
+    frame = sys._getframe()
+    while frame.f_back is not None and frame.f_globals.get("__name__", "").startswith("flotta."):
+        frame = frame.f_back
+    filename = frame.f_code.co_filename
+    registry = _REGISTRIES.setdefault(filename, {})
+    if len(registry) >= _ENTRIES_MAX:
+        registry.clear()
+    module = frame.f_globals.get("__name__", "<string>")
+    warnings.warn_explicit(warning, IndexWarning, filename, frame.f_lineno, module, registry)
