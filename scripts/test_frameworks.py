@@ -81,9 +81,10 @@ class Environment:
             yield f"flotta://{server.endpoints()['gateway']}"
 
     def variables(self, **more: str) -> dict[str, str]:
-        """Variables for a process of this environment. It can import from tests/frameworks."""
+        """Variables for a process of this environment. It can import from tests/frameworks and tests/harness."""
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("FLOTTA_")}
-        return inherited | {"PYTHONPATH": str(MODULES), **more}
+        import_path = os.pathsep.join([str(MODULES), str(ROOT / "tests" / "harness")])
+        return inherited | {"PYTHONPATH": import_path, **more}
 
     def call(self, *words: str | Path, cwd: Path | None = None, **variables: str) -> int:
         """Runs this environment's Python, and returns its exit status."""

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from conformance_support import GATEWAY, Endpoints, Http, names
 from flotta_proto.kvdb import gateway_pb2 as pb
+from waiting import wait_until
 
 pytestmark = pytest.mark.parametrize("transport", ["native", "grpcio"])
 Status = pb.Status
@@ -69,10 +70,7 @@ def test_head_only_omits_only_the_value(endpoints: Endpoints) -> None:
 def test_expired_row_is_hidden_from_every_kind_of_read(endpoints: Endpoints) -> None:
     key = fresh("ttl")
     done(endpoints, "Put", key, value=b"v", options=pb.WriteOptions(ttl_ms=300))
-    deadline = time.monotonic() + 30
-    while call(endpoints, "Get", key).status.code != Status.NOT_FOUND:
-        assert time.monotonic() < deadline, "a TTL of 300 ms has not passed after 30 s"
-        time.sleep(0.05)
+    wait_until(lambda: call(endpoints, "Get", key).status.code == Status.NOT_FOUND, "the row expires")
     created = done(endpoints, "Put", key, value=b"w", options=pb.WriteOptions(if_not_exists=True))
     assert done(endpoints, "Get", key).kv.version == created.version, "what has expired does not stand in the way"
 

@@ -10,6 +10,7 @@ import pytest
 from conformance_support import GARBAGE, MIB, Endpoints, changes_nothing, names, refused, trace
 from flotta_proto.flotta.kv_pb2 import BatchItem, BatchRequest, BatchResponse, ScanRequest, ScanResponse
 from flotta_proto.kvdb import gateway_pb2 as pb
+from waiting import wait_until
 
 both_transports = pytest.mark.parametrize("transport", ["native", "grpcio"])
 BATCH = "/flotta.kv.v1.Kv/Batch"
@@ -103,10 +104,7 @@ def test_expired_rows_are_omitted(endpoints: Endpoints) -> None:
     assert responses[0].entries[0].expire_time_ms > 0
     assert sum(response.count for response in pages(endpoints, prefix=b"brief:", count_only=True)) == 1
     # Sweeping is written to the shards' logs: not while another test watches these.
-    deadline = time.monotonic() + 60
-    while keys_of_shards(endpoints) > keys_before + 1:
-        assert time.monotonic() < deadline, "what has expired was never swept"
-        time.sleep(0.1)
+    wait_until(lambda: keys_of_shards(endpoints) <= keys_before + 1, "expired rows are swept", max_pause_s=0.1)
 
 
 def test_pages_of_large_rows_are_bounded(endpoints: Endpoints) -> None:

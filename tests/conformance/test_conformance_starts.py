@@ -14,7 +14,6 @@ import shutil
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from contextlib import redirect_stderr, redirect_stdout
 from pathlib import Path
@@ -31,6 +30,7 @@ from flotta_gateway.settings import GatewaySettings
 from flotta_runtime.config.settings_load import parse_args
 from flotta_storage.settings import StorageSettings
 from loop_thread import LoopThread
+from waiting import wait_until
 
 from scripts.free_ports import free_address, free_base_port
 
@@ -332,8 +332,7 @@ def down(site: Site) -> Iterator[Callable[[str], None]]:
 
     def kill(name: str) -> None:
         site.cluster.kill(name)
-        while answers(site.cluster.port(name)):
-            time.sleep(0.01)
+        wait_until(lambda: not answers(site.cluster.port(name)), timeout_s=120)
 
     yield kill
     asyncio.run(site.cluster.command("start"))

@@ -22,7 +22,6 @@ from conformance_support import (
     Endpoint,
     Endpoints,
     changes_nothing,
-    eventually,
     length_delimited,
     names,
     refused,
@@ -33,6 +32,7 @@ from flotta_proto.flotta import storage_pb2 as storage
 from flotta_proto.kvdb import gateway_pb2
 from flotta_proto.kvdb import kvstore_pb2 as kv
 from flotta_runtime.links import hello_of
+from waiting import wait_until
 
 Code = gateway_pb2.Status
 VALUE_MAX = 16 * MIB
@@ -52,7 +52,7 @@ def ask_leader(endpoints: Endpoints, method: str, request: Any, reply: Any) -> A
         answer = endpoint.raw(KV + method, request.SerializeToString())
         return None if answer.trailers.get("x-flotta-error") == "NOT_LEADER" else answer
 
-    answer = eventually(asked, f"the leader of the key takes {method}")
+    answer = wait_until(asked, f"the leader of the key takes {method}")
     assert answer.code.name == "OK", answer
     return reply.FromString(answer.body)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -10,6 +9,7 @@ import httpx
 import pytest
 from console_browser import Console
 from dev_process import Dev
+from waiting import wait_until
 
 KEY_BY_HEADER = "X-Admin-Api-Key"
 
@@ -109,8 +109,7 @@ def test_bad_input_is_reported_and_changes_nothing(web: httpx.Client, orders: st
 def test_invalid_restore_input_redisplays_the_form(web: httpx.Client, orders: str) -> None:
     order = {"directory": "for-forms", "tables": [orders]}
     number = web.post("/admin/backups", json=order).json()["operation"]["id"]
-    while web.get(f"/admin/ops/{number}").json()["status"] == "RUNNING":
-        time.sleep(0.1)
+    wait_until(lambda: web.get(f"/admin/ops/{number}").json()["status"] != "RUNNING", timeout_s=120, max_pause_s=0.1)
     good = {"from": "for-forms", "table": orders, "as": "forms"}
     for wrong, message in (
         ({"table": ""}, "Enter the name of the table to restore"),

@@ -17,6 +17,7 @@ from pathlib import Path
 import forks
 import pytest
 from dev_process import dev
+from waiting import wait_until
 
 from scripts.free_ports import free_base_port, free_port
 
@@ -99,8 +100,10 @@ def test_all_workers_follow_the_settings_of_a_cluster(tmp_path: Path) -> None:
             for writer, colour in zip(addresses, ("blue", "green"), strict=True):
                 assert asked(writer, colour.encode(), tmp_path)["version"]
                 for address in addresses:
-                    while asked(address, None, tmp_path)["value"] != colour:
-                        time.sleep(0.05)
+                    wait_until(
+                        lambda address=address, colour=colour: asked(address, None, tmp_path)["value"] == colour,
+                        timeout_s=120,
+                    )
 
 
 def asked(address: str, put: bytes | None, folder: Path) -> dict[str, object]:

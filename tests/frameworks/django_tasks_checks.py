@@ -7,7 +7,6 @@ import os
 import signal
 import sys
 import tempfile
-import time
 import unittest
 import warnings
 from datetime import timedelta
@@ -29,6 +28,7 @@ from flotta._core import queue_spec
 from flotta.contrib.django_tasks import TaskBackend, worker
 from flotta.contrib.django_tasks.backend import record_key
 from flotta_cluster.queue_rows import QueueKeys
+from waiting import wait_until
 
 URL = sys.argv.pop(1)
 SHORT_LEASE_MS = 1_500
@@ -51,13 +51,6 @@ def job_id(result):
     return result.id.partition(":")[0]
 
 
-def until(condition):
-    deadline = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
-
-
 class Checks(unittest.TestCase):
     def setUp(self):
         self.file = Path(self.enterContext(tempfile.TemporaryDirectory()), "file")
@@ -73,7 +66,7 @@ class Checks(unittest.TestCase):
         return process
 
     def wait_for_attempt(self, number):
-        until(Path(f"{self.file}-started-{number}").exists)
+        wait_until(Path(f"{self.file}-started-{number}").exists)
 
     def exit_code(self, process):
         process.join(60)
@@ -170,7 +163,7 @@ class Checks(unittest.TestCase):
             self.assertTrue(backend.queue("default").cancel(job_id(cancelled)))
             self.assertEqual(status(expired), "READY")
             burst()
-        until(lambda: not backend.shared.table.get(record_key("default", job_id(expired))))
+        wait_until(lambda: not backend.shared.table.get(record_key("default", job_id(expired))))
         for result_id in (expired.id, cancelled.id, "", 7, *(f"{'0' * 32}:{name}" for name in "}\ud800x")):
             self.assertRaises(TaskResultDoesNotExist, backend.get_result, result_id)
 
@@ -248,7 +241,7 @@ class Checks(unittest.TestCase):
         self.two_tasks_of_a_dead_worker()
         result = tasks.echo.enqueue()
         self.start_worker("default", "--threads=3")
-        until(lambda: status(result) == "SUCCESSFUL")
+        wait_until(lambda: status(result) == "SUCCESSFUL")
 
     def test_tasks_that_may_kill_workers_do_not_run_together(self):
         with configured(ATTEMPTS_MAX=3):
@@ -260,7 +253,7 @@ class Checks(unittest.TestCase):
 
         with mock.patch.object(Job, "release", release):
             self.start_worker("default", "--threads=2")
-        until(lambda: [*map(status, results)] == ["SUCCESSFUL"] * 2)
+        wait_until(lambda: [*map(status, results)] == ["SUCCESSFUL"] * 2)
         self.assertLess(min(result.finished_at for result in results), max(result.started_at for result in results))
 
     def test_sigterm_finishes_the_running_task_and_takes_no_other(self):
@@ -268,9 +261,9 @@ class Checks(unittest.TestCase):
         process = self.start_worker()
         self.wait_for_attempt(1)
         mail = tasks.echo.using(queue_name="mail").enqueue()
-        until(lambda: status(mail) == "SUCCESSFUL")
+        wait_until(lambda: status(mail) == "SUCCESSFUL")
         process.terminate()
-        until(lambda: not list(backend.shared.table.scan(QueueKeys("mail").lease())))
+        wait_until(lambda: not list(backend.shared.table.scan(QueueKeys("mail").lease())))
         self.file.touch()
         self.assertEqual((self.exit_code(process), status(running), status(waiting)), (0, "SUCCESSFUL", "READY"))
 
@@ -278,12 +271,12 @@ class Checks(unittest.TestCase):
         tasks.wait_for_file.enqueue(str(self.file))
         process = self.start_worker()
         self.wait_for_attempt(1)
-        until(lambda: process.terminate() or process.exitcode is not None)
+        wait_until(lambda: process.terminate() or process.exitcode is not None)
         self.assertEqual(process.exitcode, 1)
 
     def test_dropped_table_ends_the_worker(self):
         result, process = tasks.echo.enqueue(), self.start_worker("default")
-        until(lambda: status(result) == "SUCCESSFUL")
+        wait_until(lambda: status(result) == "SUCCESSFUL")
         backend.shared.client.drop_table("queues")
         self.assertEqual(self.exit_code(process), 1)
         self.assertRaises(TaskResultDoesNotExist, result.refresh)
@@ -292,9 +285,9 @@ class Checks(unittest.TestCase):
         with configured(ATTEMPTS_MAX=2):
             result = tasks.kill_worker.enqueue()
         workers = [self.start_worker("default", LEASE_MS=SHORT_LEASE_MS) for _ in range(3)]
-        until(lambda: status(result) == "FAILED")
+        wait_until(lambda: status(result) == "FAILED")
         self.assertIs(result.errors[0].exception_class, TaskException)
-        until(lambda: -signal.SIGKILL in [process.exitcode for process in workers])
+        wait_until(lambda: -signal.SIGKILL in [process.exitcode for process in workers])
 
     def test_stale_worker_cannot_replace_the_result(self):
         result = tasks.wait_for_file.enqueue(str(self.file))
@@ -304,7 +297,7 @@ class Checks(unittest.TestCase):
         successor = self.start_worker("default")
         self.wait_for_attempt(2)
         self.file.touch()
-        until(lambda: status(result) == "SUCCESSFUL")
+        wait_until(lambda: status(result) == "SUCCESSFUL")
         stale.terminate()
         os.kill(stale.pid, signal.SIGCONT)
         self.assertEqual(self.exit_code(stale), 0)

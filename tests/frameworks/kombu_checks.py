@@ -3,7 +3,6 @@
 import logging
 import os
 import sys
-import time
 import unittest
 import uuid
 import warnings
@@ -13,17 +12,11 @@ import flotta
 from celery import Celery
 from kombu import Connection, Exchange, Queue, binding
 from kombu.common import Broadcast
+from waiting import wait_until
 
 URL = sys.argv.pop(1)
 BROKER = f"{URL}/broker?timeout_ms=30000"
 TRANSPORT = "flotta.contrib.kombu:Transport"
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + 30
-    while not condition():
-        assert time.monotonic() < deadline, "the condition never held"
-        time.sleep(0.02)
 
 
 class Checks(unittest.TestCase):

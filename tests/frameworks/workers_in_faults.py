@@ -21,6 +21,7 @@ from celery import Celery
 from celery.exceptions import WorkerLostError
 from flotta_cluster.queue_rows import QueueKeys
 from process_cluster import ProcessCluster, running
+from waiting import wait_until
 
 if TYPE_CHECKING:
     from scripts.test_frameworks import Environment
@@ -28,13 +29,6 @@ if TYPE_CHECKING:
 SHORT_LEASE_MS = 2_000
 ATTEMPTS_MAX = 3
 POOLS = ("prefork", "threads", "gevent", "solo")
-
-
-def wait_until(condition: Callable[[], object], what: str) -> None:
-    deadline = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out waiting until {what}"
-        time.sleep(0.1)
 
 
 class Fleet:

@@ -12,13 +12,14 @@ import json
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 from flotta_proto.flotta import cluster_pb2, storage_pb2
 from flotta_proto.kvdb import coordinator_pb2
 from flotta_runtime.config.setting_types import Transport
 from process_cluster import ProcessCluster
+from waiting import wait_until
 
 COORDINATOR = "/kvdb.coordinator.Coordinator/"
 CLUSTER = "/flotta.cluster.v1.Cluster/"
@@ -42,7 +43,6 @@ BY_ITSELF = {
     "operation-done",
 }
 PLANNED = {"shard-leader-wanted", "shard-leader-given-up", "shard-move", "shard-members", "shard-moved"}
-T = TypeVar("T")
 _OPTIONS = [
     ("grpc.max_receive_message_length", 64 * MIB),
     ("grpc.max_send_message_length", 64 * MIB),
@@ -58,15 +58,6 @@ class Answer:
     details: str
     body: bytes = b""
     trailers: dict[str, str] = field(default_factory=dict)
-
-
-def eventually(look: Callable[[], T | None], what: str) -> T:
-    """What `look` finds, once it finds something."""
-    deadline = time.monotonic() + 60
-    while (result := look()) is None:
-        assert time.monotonic() < deadline, f"not within a minute: {what}"
-        time.sleep(0.05)
-    return result
 
 
 def length_delimited(number: int, content: bytes) -> bytes:
@@ -215,9 +206,8 @@ class Endpoints:
 
     def leader(self) -> Endpoint:
         """Waits for a leader and returns it: on a slow machine there may be an election at any time."""
-        return eventually(
-            lambda: next((endpoint for endpoint in self.coordinators if self._leads(endpoint)), None), "one leads"
-        )
+        leader: Endpoint = wait_until(lambda: next(filter(self._leads, self.coordinators), None), "one leads")
+        return leader
 
     def follower(self) -> Endpoint:
         return next(endpoint for endpoint in self.coordinators if not self._leads(endpoint))

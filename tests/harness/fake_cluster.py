@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import deque
-from collections.abc import Callable
 from typing import Any
 
 import grpc
@@ -16,13 +15,6 @@ from flotta_proto.kvdb import coordinator_pb2 as cp
 from flotta_proto.kvdb import coordinator_pb2_grpc as cp_grpc
 
 from scripts.free_ports import free_port
-
-
-async def wait_until(condition: Callable[[], bool], timeout_s: float = 60) -> None:
-    """Return as soon as `condition()` holds; TimeoutError if it never does."""
-    async with asyncio.timeout(timeout_s):
-        while not condition():  # noqa: ASYNC110 - the condition is any state at all, and has no event
-            await asyncio.sleep(0.01)
 
 
 class FakeCoordinator(cp_grpc.CoordinatorServicer):

@@ -19,6 +19,7 @@ from typing import Any, get_args
 import certificates
 import grpc.aio
 import process_pool
+import waiting
 from flotta.command_line.admin_api import AdminApi
 from flotta_admin.bootstrap import bootstrap
 from flotta_proto.flotta import storage_pb2, storage_pb2_grpc
@@ -317,23 +318,9 @@ def https_context(files: TlsFiles) -> ssl.SSLContext:
     return context
 
 
-async def until(check: Callable[[], Any], what: str, seconds: float = 60) -> Any:
-    """Repeat an async check until it answers something true. It backs off, since a check through the admin API costs
-    the cluster about 10 ms of CPU."""
-    last: object = None
-    pause_s = 0.03
-    try:
-        async with asyncio.timeout(seconds):
-            while True:
-                try:
-                    if last := await check():
-                        return last
-                except (RuntimeError, OSError, grpc.aio.AioRpcError) as error:
-                    last = error
-                await asyncio.sleep(pause_s)
-                pause_s = min(1.5 * pause_s, 0.25)
-    except TimeoutError as error:
-        raise AssertionError(f"{what}: not within {seconds} s; last: {last!r}") from error
+async def until(check: Callable[[], Any], what: str, timeout_s: float = waiting.TIMEOUT_S) -> Any:
+    """`waiting.until`, which also retries the errors of processes that are down or starting."""
+    return await waiting.until(check, what, timeout_s, retry_on=(RuntimeError, OSError, grpc.aio.AioRpcError))
 
 
 @asynccontextmanager

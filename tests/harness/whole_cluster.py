@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Any
@@ -27,6 +27,7 @@ from flotta_storage.replicas.leader_duties import LeaderDuties
 from flotta_storage.settings import StorageSettings
 from loop_thread import LoopThread
 from pydantic import SecretStr
+from waiting import until
 
 from scripts.free_ports import free_address
 
@@ -171,15 +172,6 @@ class WholeCluster:
 
     async def map(self) -> dict[str, Any]:
         return dict((await self.web.get("/admin/cluster/shard-map")).json())
-
-
-async def until(check: Callable[[], Awaitable[bool]], seconds: float = 60) -> None:
-    """Polls with backoff, because most checks are HTTP requests, which take CPU time from what is waited for."""
-    pause_s = 0.02
-    async with asyncio.timeout(seconds):
-        while not await check():
-            await asyncio.sleep(pause_s)
-            pause_s = min(1.5 * pause_s, 0.25)
 
 
 @asynccontextmanager

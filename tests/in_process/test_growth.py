@@ -67,25 +67,17 @@ def notes(calm, name):
     ]
 
 
-def until(calm, is_reached, step_ms=1_000):
-    for _ in range(120_000 // step_ms):
-        if is_reached():
-            return
-        calm.wait(step_ms)
-    raise AssertionError("not within two minutes of virtual time")
-
-
 def test_large_table_gets_advice_and_splits_with_grow_enabled(calm):
     calm.call(TablesStub, "Create", pb.CreateTableRequest(name="carts", replication_factor=1), timeout=20)
     keys = sorted(b"user:%d:cart:%d" % (number, number) for number in range(100, 190))
     fill(calm, "carts", keys)
-    until(calm, lambda: notes(calm, "carts"))
+    calm.until(lambda: notes(calm, "carts"), step_ms=1_000)
     (advice,) = notes(calm, "carts")
     assert advice.startswith("table-large: carts has a shard larger than 16KiB") and "set carts --grow`" in advice
     assert table(calm, "carts").num_shards == 1
 
     assert "no longer the whole table" in set_grow(calm, "carts").message
-    until(calm, lambda: table(calm, "carts").num_shards > 1 and not notes(calm, "carts"))
+    calm.until(lambda: table(calm, "carts").num_shards > 1 and not notes(calm, "carts"), step_ms=1_000)
     grown = table(calm, "carts")
     assert (grown.num_shards, grown.options.grow) == (3, True)
     why = ask(calm, "ExplainShard", cluster_pb2.ExplainShardRequest(shard_id=grown.shards[2].shard_id))
@@ -94,21 +86,21 @@ def test_large_table_gets_advice_and_splits_with_grow_enabled(calm):
     assert [entry.key for entry in page.entries] == keys
 
     fill(calm, "carts", [b"order:%d" % number for number in range(90)])
-    until(calm, lambda: table(calm, "carts").num_shards > 3)
+    calm.until(lambda: table(calm, "carts").num_shards > 3, step_ms=1_000)
 
 
 def test_a_huge_tag_is_named_and_splits_nothing(calm):
     created = create(calm, "tagged", tags=True)
     assert created.message == "tagged is created; it has 3 shards, and splits by itself as it grows"
     fill(calm, "tagged", [b"{ann}:%d" % number for number in range(50)])
-    until(calm, lambda: notes(calm, "tagged"))
+    calm.until(lambda: notes(calm, "tagged"), step_ms=1_000)
     reason = "a shard of tagged is larger than 8KiB, but no split would divide it: most of its data has one tag or key"
     assert notes(calm, "tagged") == [f"growth-waits: {reason}"]
     shard_id = table(calm, "tagged").shards[0].shard_id
     assert reason in ask(calm, "ExplainShard", cluster_pb2.ExplainShardRequest(shard_id=shard_id)).next
     changed = set_grow(calm, "tagged", False, value_bytes_max=9).table
     assert (changed.num_shards, changed.options.grow, changed.options.value_bytes_max) == (3, False, 9)
-    until(calm, lambda: not notes(calm, "tagged"))
+    calm.until(lambda: not notes(calm, "tagged"), step_ms=1_000)
 
 
 @pytest.mark.parametrize(("is_preparing", "status"), [(True, "CANCELLED"), (False, "DONE")])
@@ -122,7 +114,7 @@ def test_a_drop_cancels_an_automatic_split_or_waits_for_its_end(calm, monkeypatc
         operations = calm.world.coordinators[0].state().operations.values()
         return next((operation for operation in operations if operation.subject == table_id), None)
 
-    until(calm, lambda: split() is not None and split().is_preparing == is_preparing, step_ms=20)
+    calm.until(lambda: split() is not None and split().is_preparing == is_preparing, step_ms=20)
     assert split().status.value == "RUNNING"
     calm.call(TablesStub, "Drop", pb.DropTableRequest(name="dropped"), timeout=30)
     assert (split().status.value, split().by) == (status, "the planner")
@@ -137,7 +129,7 @@ def test_automatic_split_waits_for_backups_reports_space_and_stops_if_disabled(c
     def blocked():
         return [note for note in ask(calm, "ListNotes", cluster_pb2.ListNotesRequest()).notes if "undone" in note.text]
 
-    until(calm, blocked)
+    calm.until(blocked, step_ms=1_000)
     (note,) = blocked()
     assert note.kind == "operation-waits" and "has no disk space" in note.text
     number = int(note.subject)
@@ -147,7 +139,7 @@ def test_automatic_split_waits_for_backups_reports_space_and_stops_if_disabled(c
     def job():
         return ask(calm, "ListJobs", operator_pb2.ListJobsRequest(number=number), OperatorStub).jobs[0]
 
-    until(calm, lambda: job().waits_for.startswith("the replicas are ready, but"))
+    calm.until(lambda: job().waits_for.startswith("the replicas are ready, but"), step_ms=1_000)
     assert not blocked()
     assert set_grow(calm, "undone", False).message.endswith(f"operation {number}, its automatic split, is cancelled")
     ask(calm, "EndCopy", operator_pb2.EndCopyRequest(number=backup, outcome="done"), OperatorStub)
@@ -158,10 +150,10 @@ def test_automatic_split_waits_for_backups_reports_space_and_stops_if_disabled(c
 def test_node_advice_never_counts_as_a_problem(calm):
     (node,), texts = calm.world.storages, ["set something"]
     node.backend.notices.add_advice("of-a-later-release", lambda: "".join(texts))
-    until(calm, lambda: notes(calm, node.name))
+    calm.until(lambda: notes(calm, node.name), step_ms=1_000)
     assert notes(calm, node.name) == [f"of-a-later-release: {node.name}: set something"]
     texts.clear()
-    until(calm, lambda: not notes(calm, node.name))
+    calm.until(lambda: not notes(calm, node.name), step_ms=1_000)
 
 
 @pytest.mark.parametrize("older", ["coordinators are stopped, or run", "runs"])
@@ -188,6 +180,6 @@ def test_an_emptied_table_gets_merge_advice(calm, monkeypatch):
     assert not notes(calm, "emptied")
     deletes = [kv_pb2.BatchItem(delete=kv.DeleteRequest(key=key)) for key in keys]
     calm.call(KvStub, "Batch", kv_tables_pb2.BatchRequest(table="emptied", items=deletes))
-    until(calm, lambda: notes(calm, "emptied"))
+    calm.until(lambda: notes(calm, "emptied"), step_ms=1_000)
     (advice,) = notes(calm, "emptied")
     assert advice.startswith("many-shards: emptied has 16 shards") and "watches must reload" in advice

@@ -40,11 +40,7 @@ class Outage:
         return self.cluster.run(getattr(stub, method)(request, timeout=5, metadata=token_metadata(TOKEN)))
 
     def until(self, condition):
-        for _ in range(3_000):
-            if condition():
-                return
-            self.cluster.wait(10)
-        raise AssertionError(f"it did not happen: {self.state.decisions[-3:]}")
+        self.cluster.until(condition, 30_000, describe=lambda: self.state.decisions[-3:])
 
     def node_of(self, shard_id):
         node_id = self.state.shards[shard_id].members[0].node_id

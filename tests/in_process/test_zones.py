@@ -57,14 +57,6 @@ def problems(calm):
     return [finding.kind for finding in findings_of_notes(notes) if finding.is_problem]
 
 
-def until(calm, is_reached):
-    for _ in range(120):
-        if is_reached():
-            return
-        calm.wait(500)
-    raise AssertionError("not within a minute of virtual time")
-
-
 @contextmanager
 def paused(*nodes):
     for node in nodes:
@@ -77,14 +69,14 @@ def paused(*nodes):
 def test_leader_zone_survives_split_outage_and_merge(calm):
     node = calm.world.storages[2]
     prefer(calm, "c")
-    until(calm, lambda: leaders(calm) == [node.name])
+    calm.until(lambda: leaders(calm) == [node.name], 60_000, step_ms=500)
     ask(calm, OperatorStub, "SetShardCount", operator_pb2.SetShardCountRequest(table="default", num_shards=4))
-    until(calm, lambda: leaders(calm) == [node.name] * 4)
+    calm.until(lambda: leaders(calm) == [node.name] * 4, 60_000, step_ms=500)
     with paused(node):
-        until(calm, lambda: "leader-zone-unmet" in problems(calm))
-    until(calm, lambda: leaders(calm) == [node.name] * 4 and not problems(calm))
+        calm.until(lambda: "leader-zone-unmet" in problems(calm), 60_000, step_ms=500)
+    calm.until(lambda: leaders(calm) == [node.name] * 4 and not problems(calm), 60_000, step_ms=500)
     ask(calm, OperatorStub, "SetShardCount", operator_pb2.SetShardCountRequest(table="default", num_shards=2))
-    until(calm, lambda: leaders(calm) == [node.name] * 2)
+    calm.until(lambda: leaders(calm) == [node.name] * 2, 60_000, step_ms=500)
 
 
 def test_gateway_and_coordinator_apply_or_refuse_option_sets(calm):
@@ -116,7 +108,7 @@ def test_leader_zone_needs_upgraded_coordinators(calm, monkeypatch):
 def test_reads_use_the_local_replica_and_fall_back(calm, gateway):
     local, *remote = calm.world.storages
     prefer(calm, "c")
-    until(calm, lambda: leaders(calm) == [remote[1].name])
+    calm.until(lambda: leaders(calm) == [remote[1].name], 60_000, step_ms=500)
     version = calm.call(KvGatewayStub, "Put", kv.PutRequest(key=b"k", value=b"v")).version
     calm.wait(1_000)
 
@@ -132,7 +124,9 @@ def test_reads_use_the_local_replica_and_fall_back(calm, gateway):
         check_reads(0.1)  # too short for a retry
     with paused(local):
         check_reads(1.5)  # enough for one
-        until(calm, lambda: calm.world.gateways[gateway].maps.current.nodes[local.name].status != ALIVE)
+        calm.until(
+            lambda: calm.world.gateways[gateway].maps.current.nodes[local.name].status != ALIVE, 60_000, step_ms=500
+        )
         check_reads(0.1)
     calm.wait(3_000)
     with paused(*remote):

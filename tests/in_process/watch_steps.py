@@ -47,13 +47,12 @@ class Watch:
         return self._cluster.world.world.scheduler.now_us / 1e6
 
     def until(self, condition: Any) -> None:
-        for _ in range(3_000):
+        def holds() -> Any:
             if self._reading.done():
                 self._reading.result()
-            if condition():
-                return
-            self._cluster.wait(10)
-        fail(f"it received {self.copy.delivered} and {self.error}")
+            return condition()
+
+        self._cluster.until(holds, 30_000, describe=lambda: f"it received {self.copy.delivered} and {self.error}")
 
     def next(self, count: int = 1) -> list[dict[bytes, bytes | None]]:
         """The rows of the next changes; None for a deleted one."""

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import json
 import subprocess
-import time
 from collections.abc import Callable
 from typing import Any
+
+import waiting
 
 TIMEOUT_S = 300
 
@@ -36,9 +37,6 @@ def apply(*objects: object) -> None:
     kubectl("apply", "--server-side", "--force-conflicts", "--filename=-", stdin=listed)
 
 
-def wait_until(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + TIMEOUT_S
-    while not condition():
-        if time.monotonic() > deadline:
-            raise Failed(f"waited {TIMEOUT_S} s in vain until {what}")
-        time.sleep(1)
+def wait_until(condition: Callable[[], object], what: str) -> None:
+    """`waiting.wait_until` at the pace of Kubernetes."""
+    waiting.wait_until(condition, what, TIMEOUT_S, max_pause_s=1)

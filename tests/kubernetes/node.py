@@ -121,7 +121,7 @@ def start_control_plane() -> None:
         --service-account-issuer=https://{ADDRESS} --service-account-key-file={pair.cert}
         --service-account-signing-key-file={pair.key} --service-cluster-ip-range={SERVICES}
         --authorization-mode=RBAC""")
-    wait_until("the API server is ready", lambda: answers("--raw", "/readyz") == "ok")
+    wait_until(lambda: answers("--raw", "/readyz") == "ok", "the API server is ready")
     common = f"--kubeconfig={kubeconfig} --leader-elect=false --secure-port=0"
     start(f"kube-controller-manager {common} --flex-volume-plugin-dir={HOME}/plugins")
     start(f"kube-scheduler {common}")
@@ -211,7 +211,7 @@ def main() -> None:
     start_kubelet()
     image.load()
     make_volumes()
-    wait_until("the node is ready", lambda: " Ready " in answers("nodes"))
+    wait_until(lambda: " Ready " in answers("nodes"), "the node is ready")
     print("ready")
     while (pid := os.wait()[0]) not in daemons:  # init also inherits orphans
         pass

@@ -59,8 +59,8 @@ def succeeds(*words: str) -> bool:
 
 def wait_until_healthy() -> None:
     wanted = sum(workload["spec"]["replicas"] for workload in get("statefulsets,deployments")["items"])
-    wait_until("all pods are ready", lambda: [is_ready(pod) for pod in pods().values()] == [True] * wanted)
-    wait_until("`flotta status` succeeds", lambda: succeeds("kubectl", "--namespace=flotta", *IN_ADMIN_POD, "status"))
+    wait_until(lambda: [is_ready(pod) for pod in pods().values()] == [True] * wanted, "all pods are ready")
+    wait_until(lambda: succeeds("kubectl", "--namespace=flotta", *IN_ADMIN_POD, "status"), "`flotta status` succeeds")
 
 
 def node_in(pod: str) -> str:
@@ -113,7 +113,7 @@ def delete_all(writer: Writer) -> str:
 def scale_out(_: Writer) -> None:
     upgrade_with(storage={"replicas": 4})
     node = node_in("flotta-storage-3")
-    wait_until("the new node has replicas", lambda: node in kubectl(*IN_ADMIN_POD, "shards", "--json"))
+    wait_until(lambda: node in kubectl(*IN_ADMIN_POD, "shards", "--json"), "the new node has replicas")
 
 
 def scale_in(_: Writer) -> None:
@@ -135,7 +135,7 @@ def lose_volume(_: Writer) -> None:
 def lose_coordinator(_: Writer) -> None:
     follow("A coordinator lost its volume", 0)
     dry_run = blocks("A coordinator lost its volume")[1].replace(" --yes", "").split()
-    wait_until("the coordinator can be replaced", lambda: succeeds(*dry_run))
+    wait_until(lambda: succeeds(*dry_run), "the coordinator can be replaced")
     follow("A coordinator lost its volume", 1)
 
 
@@ -163,7 +163,7 @@ def rollback(_: Writer) -> None:
     expect(secrets() == new, "the rollback changed the Secret")
     # Any change of a pod makes the kubelet update its files at once.
     kubectl("annotate", "pods", "--selector=app.kubernetes.io/component=admin", "--overwrite", f"at={time.time()}")
-    wait_until("the admin service accepts the new key", lambda: accepts(new["admin-api-key"]))
+    wait_until(lambda: accepts(new["admin-api-key"]), "the admin service accepts the new key")
     expect(not accepts(old["admin-api-key"]), "the admin service still accepts the old key")
 
 

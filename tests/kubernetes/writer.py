@@ -59,7 +59,7 @@ class Writer:
     def wait_for_writes(self) -> None:
         """Until there were enough further writes to reach every shard."""
         wanted = len(self.writes) + 100
-        wait_until("writes are acknowledged", lambda: len(self.writes) >= wanted or not self._is_running())
+        wait_until(lambda: len(self.writes) >= wanted or not self._is_running(), "writes are acknowledged")
         if not self._is_running():
             raise Failed("the writer has crashed")
 

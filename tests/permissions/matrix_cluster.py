@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import AsyncIterator, Callable, Collection
+from collections.abc import AsyncIterator, Collection
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -30,7 +30,8 @@ from flotta_storage.replicas.digest import digest
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message_factory import GetMessageClass
 from matrix_discovery import Registered, recording, reflected_methods
-from whole_cluster import ANY, KEY, SHARED, WholeCluster, running, until
+from waiting import until
+from whole_cluster import ANY, KEY, SHARED, WholeCluster, running
 
 SECRET = "xyzzy"
 """In the value of a row, in the name of a table, and in the session of a lock's holder."""
@@ -163,7 +164,7 @@ class MatrixCluster:
             await self.execute(table, kind="PUT", key=ROW, value=VALUE)
         self._own_tables = set(self.state.tables)
         known = self.whole.admin._credentials
-        await eventually(lambda: "cluster-admin" in known._by_name and known._named("cluster-admin").cluster)
+        await until(lambda: "cluster-admin" in known._by_name and known._named("cluster-admin").cluster)
         for caller in CALLERS.values():
             answer = await send_http(
                 self.whole.admin.port, "POST", "/console/sign-in", {}, data={"secret": caller.secret}
@@ -208,7 +209,7 @@ class MatrixCluster:
                 and all(gateway.core.maps.current.version == state.map_version for gateway in self.gateways)
             )
 
-        await eventually(is_idle)
+        await until(is_idle)
 
     def _running(self) -> list[Operation]:
         return [
@@ -284,7 +285,7 @@ class MatrixCluster:
             )
             return known and gateway.core.maps.current.table(table) is not None
 
-        await eventually(lambda: all(map(knows, self.gateways)))
+        await until(lambda: all(map(knows, self.gateways)))
         return table
 
     async def new_table(self) -> str:
@@ -382,12 +383,6 @@ class MatrixCluster:
 def _is_worked_on(operation: Operation) -> bool:
     """Whether the admin service will end it. The planner of this cluster ends none."""
     return operation.kind in OUTSIDE and operation.subject != NOT_HERE and operation.steps != IDLE_STEPS
-
-
-async def eventually(check: Callable[[], object]) -> None:
-    async with asyncio.timeout(TIMEOUT_S):
-        while not check():  # noqa: ASYNC110 - state of several services, which none of them signals
-            await asyncio.sleep(0.005)
 
 
 @asynccontextmanager

@@ -17,6 +17,7 @@ from flotta_proto.flotta import kv_pb2, watch_pb2
 from flotta_proto.kvdb import gateway_pb2 as pb
 from flotta_proto.primatomic import locks_pb2
 from http2_peer import Peer, PeerStream
+from waiting import wait_until
 
 OK = pb.Status(code=pb.Status.OK)
 
@@ -83,13 +84,6 @@ class PortableGateway(socketserver.ThreadingTCPServer):
     def _put(self, request: pb.PutRequest) -> pb.PutResponse:
         self.rows[request.key] = request.value
         return pb.PutResponse(status=OK, version=1)
-
-
-def wait_until(condition: Callable[[], object]) -> None:
-    deadline_s = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.01)
 
 
 @contextmanager

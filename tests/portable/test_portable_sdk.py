@@ -19,7 +19,8 @@ from flotta._threads import Event
 from flotta.transport import socket_watcher, targets
 from flotta.transport.wire import describe
 from flotta_runtime.tls.process_tls import is_refusal
-from portable_gateway import ctrl_c_when, wait_until
+from portable_gateway import ctrl_c_when
+from waiting import wait_until
 
 HOUR_MS = 3_600_000
 LARGE = bytes(range(256)) * 1024

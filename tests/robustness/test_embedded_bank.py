@@ -21,6 +21,7 @@ import pytest
 from bank_ledger import SECONDS, Book, Transfer, check
 from faults import sh
 from process_cluster import in_group
+from waiting import wait_until
 
 from scripts.free_ports import free_base_port
 
@@ -98,14 +99,18 @@ def disturb(bank: Bank, until_s: float) -> Counter[str]:
     return faults
 
 
-def wait_until(bank: Bank, holds: Callable[[str], bool], what: str) -> None:
-    """Until it holds for every node."""
-    for _ in range(1200):
+def wait_for_all_nodes(bank: Bank, holds: Callable[[str], bool], what: str) -> None:
+    def holds_for_all() -> bool:
         if all(map(holds, NODES)):
-            return
+            return True
         assert all(process.poll() is None for process in bank.running.values()), bank.errors()
-        time.sleep(0.1)
-    raise AssertionError(f"not in time: {what}\n{bank.errors()}")
+        return False
+
+    try:
+        wait_until(holds_for_all, what, 180, max_pause_s=0.1)
+    except AssertionError as error:
+        error.add_note(str(bank.errors()))
+        raise
 
 
 def each_node_transfers(bank: Bank) -> None:
@@ -116,7 +121,7 @@ def each_node_transfers(bank: Bank) -> None:
         return journal.read_bytes().count(b'"ended_s"') if journal.exists() else 0
 
     before = {name: acknowledged(name) for name in NODES}
-    wait_until(bank, lambda name: acknowledged(name) >= before[name] + 10, "every node transfers money")
+    wait_for_all_nodes(bank, lambda name: acknowledged(name) >= before[name] + 10, "every node transfers money")
 
 
 def book_of(bank: Bank) -> Book:
@@ -141,7 +146,7 @@ def test_transfers_are_atomic_and_applied_exactly_once(tmp_path: Path) -> None:
         faults = disturb(bank, time.monotonic() + SECONDS)
         each_node_transfers(bank)
         (tmp_path / "close").touch()
-        wait_until(bank, lambda name: (tmp_path / f"{name}.end").exists(), "every node has read all rows")
+        wait_for_all_nodes(bank, lambda name: (tmp_path / f"{name}.end").exists(), "every node has read all rows")
         ends = [json.loads((tmp_path / f"{name}.end").read_text()) for name in NODES]
         (tmp_path / "end").touch()
         assert [process.wait(60) for process in bank.running.values()] == [0] * len(NODES), bank.errors()

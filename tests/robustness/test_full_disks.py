@@ -8,12 +8,12 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from fake_cluster import wait_until
 from faults import fill, small_disk
 from flotta_cluster.hashing import shard_index
 from flotta_proto.flotta.storage_pb2 import CompactRequest
 from flotta_runtime.errors import StartupError
 from storage_cluster import METADATA, Cluster, Code, delete, get, put
+from waiting import until
 
 pytestmark = pytest.mark.system
 NODES = ["node-1", "node-2", "node-3"]
@@ -63,9 +63,7 @@ async def test_deletes_free_full_disks(tmp_path: Path) -> None:
                 written += done
                 refused = 0 if done else refused + AT_ONCE
                 number += AT_ONCE
-            await wait_until(
-                lambda: any("disk-nearly-full" in notice for notice in cluster.coordinator.notices.values())
-            )
+            await until(lambda: any("disk-nearly-full" in notice for notice in cluster.coordinator.notices.values()))
             await delete_all(cluster, written)
             for node_id in NODES:
                 await cluster.shards(node_id).Compact(CompactRequest(), metadata=METADATA)

@@ -11,7 +11,7 @@ flow control, RocksDB, signals) is for tests/integration and tests/e2e.
 
 from __future__ import annotations
 
-from collections.abc import Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from typing import Any, TypeVar
@@ -89,6 +89,21 @@ class CalmCluster:
     def wait(self, ms: int) -> None:
         scheduler = self.world.world.scheduler
         scheduler.run_until(scheduler.now_us + ms * US_PER_MS)
+
+    def until(
+        self,
+        condition: Callable[[], object],
+        timeout_ms: int = 120_000,
+        *,
+        step_ms: int = 10,
+        describe: Callable[[], object] = str,
+    ) -> None:
+        """Advances virtual time until the condition is true. After a timeout, `describe` reports the state."""
+        for _ in range(timeout_ms // step_ms):
+            if condition():
+                return
+            self.wait(step_ms)
+        raise AssertionError(f"not within {timeout_ms} ms of virtual time. {describe()}")
 
 
 def calm_cluster(

@@ -11,11 +11,11 @@ import grpc
 import pytest
 from armada_client import Armada, refused
 from armada_cluster import ArmadaCluster, armada_cluster
-from conformance_support import eventually
 from flotta_proto.regatta import maintenance_pb2
 from flotta_proto.regatta import regatta_pb2 as pb
 from flotta_proto.regatta.mvcc_pb2 import Compare, RequestOp
 from two_sites import address_of
+from waiting import wait_until
 
 ZERO = b"\x00"
 INVALID, MISSING = grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.NOT_FOUND
@@ -34,9 +34,7 @@ def sites(cluster: ArmadaCluster, tmp_path_factory: pytest.TempPathFactory) -> I
     rome.put(rome.table(TABLE.decode()), {b"before": b"v"})
     with armada_cluster(tmp_path_factory.mktemp("paris"), mirror_source=(address_of(cluster.whole),)) as mirroring:
         paris = mirroring.client
-        eventually(
-            lambda: list(paris.tables.List(pb.ListTablesRequest()).tables) or None, "the table is shown in Paris"
-        )
+        wait_until(lambda: list(paris.tables.List(pb.ListTablesRequest()).tables), "the table is shown in Paris")
         yield Sites(rome, paris)
 
 
@@ -79,7 +77,7 @@ def test_acknowledged_write_is_visible_in_both_clusters(sites: Sites) -> None:
 
 def test_reads_are_local_and_follow_the_source(sites: Sites) -> None:
     sites.rome.put(TABLE, {b"of rome": b"v"})
-    assert eventually(lambda: values(sites.paris, b"of rome") or None, "the row") == {b"of rome": b"v"}
+    assert wait_until(lambda: values(sites.paris, b"of rome"), "the row") == {b"of rome": b"v"}
     read = pb.TxnRequest(table=TABLE, success=[RequestOp(request_range=RequestOp.Range(key=b"of rome"))])
     answer = sites.paris.kv.Txn(read)
     assert (answer.succeeded, answer.responses[0].response_range.kvs[0].value) == (True, b"v")

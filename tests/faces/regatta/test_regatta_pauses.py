@@ -15,7 +15,8 @@ from flotta_gateway import snapshots
 from flotta_proto.regatta.regatta_pb2 import RangeRequest
 from flotta_proto.regatta.regatta_pb2_grpc import KVStub
 from flotta_storage.views.view_requests import Views
-from whole_cluster import running, until
+from waiting import until
+from whole_cluster import running
 
 ROWS = 40  # far more than a connection has room for
 SMALL_WINDOW = [("grpc.http2.bdp_probe", 0), ("grpc.max_receive_message_length", -1)]

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 import pytest
 from armada_client import Armada
 from armada_cluster import ArmadaCluster, armada_cluster
-from conformance_support import eventually
 from flotta_proto.regatta import regatta_pb2 as pb
 from flotta_proto.regatta.mvcc_pb2 import KeyValue
+from waiting import wait_until
 
 ZERO = b"\x00"
 
@@ -58,17 +58,17 @@ def test_storage_nodes_have_metrics_under_armadas_names(cluster: ArmadaCluster, 
         pages = cluster.node_metrics()
         return pages if all(text in page for page in pages for text in wanted) else None
 
-    def has_applied() -> bool | None:
+    def has_applied() -> bool:
         lines = [line for page in cluster.node_metrics() for line in page.splitlines() if line.startswith(named)]
-        return max(float(line.split()[-1]) for line in lines) >= 3 or None
+        return max(float(line.split()[-1]) for line in lines) >= 3
 
-    eventually(has_applied, "the leader applies the put, up to 20 ms after its answer")
+    wait_until(has_applied, "the leader applies the put, up to 20 ms after its answer")
     assert len(cluster.node_metrics()) == 3
     assert pages_with('flotta_storage_table_replicas{table="measured"} 1.0')
     assert pages_with(f'regatta_table_storage_disk_usage_bytes{{shard_id="{header.shard_id}",table="measured"}} ')
     copied = 'regatta_replication_index{role="leader",table="measured"} '
-    eventually(lambda: pages_with(f"{copied}{header.revision:.1f}"), "followers apply the put, too")
-    pages = eventually(
+    wait_until(lambda: pages_with(f"{copied}{header.revision:.1f}"), "followers apply the put, too")
+    pages = wait_until(
         lambda: pages_with("raftnode_has_leader{", "raftnode_term{"), "nodes look at their groups twice a second"
     )
     numbers = {number for page in pages for number in re.findall('raftnode_term{replicaid="(.*?)"', page)}

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 import httpx
 from cheap_admin import http_client, start_admin
@@ -30,8 +30,6 @@ from scripts.free_ports import free_address
 
 TOKEN = "internal-token"
 KEY = "admin-key"
-
-T = TypeVar("T")
 
 
 class Cluster:
@@ -379,15 +377,6 @@ async def sign_in(web: httpx.AsyncClient) -> None:
     web.headers["sec-fetch-site"] = "same-origin"
     answer = await web.post("/console/sign-in", data={"secret": KEY})
     assert answer.status_code == 303, answer.text
-
-
-async def until(look: Callable[[], Awaitable[T]], is_right: Callable[[T], object]) -> T:
-    """What `look` returns as soon as it is right."""
-    async with asyncio.timeout(60):
-        while True:
-            if is_right(found := await look()):
-                return found
-            await asyncio.sleep(0.02)
 
 
 async def add_nodes(web: httpx.AsyncClient, count: int = 3) -> None:

@@ -10,7 +10,8 @@ from flotta import AsyncClient
 from flotta_proto.flotta.tables_pb2 import CreateTableRequest
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_runtime.security.requested_by import HEADER
-from whole_cluster import WholeCluster, running, until
+from waiting import until
+from whole_cluster import WholeCluster, running
 
 
 async def token_of(cluster: WholeCluster, name: str, **grant: Any) -> str:

@@ -16,7 +16,8 @@ from flotta_admin.operations.seals import Seals
 from flotta_admin.service import AdminService
 from manual_clock import ManualClock
 from pydantic import SecretStr
-from whole_cluster import running, until
+from waiting import until
+from whole_cluster import running
 
 CODES = "/admin/console/codes"
 PAGE = {"accept": "text/html,*/*;q=0.8"}

@@ -6,7 +6,8 @@ from pathlib import Path
 from typing import Any
 
 import httpx
-from whole_cluster import running, until
+from waiting import until
+from whole_cluster import running
 
 AT = "/admin/credentials"
 

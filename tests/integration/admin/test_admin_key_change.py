@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from admin_support import KEY, TOKEN, admin, client, sign_in, until
+from admin_support import KEY, TOKEN, admin, client, sign_in
 from flotta_admin.operations import key_files
 from flotta_admin.settings import AdminSettings
+from waiting import until
 
 NEW = "the new key"
 
@@ -25,7 +26,7 @@ async def test_rotation_accepts_both_keys_then_ends_old_sessions(cluster, paths,
 
         assert (await code(KEY), await code(NEW), await code("")) == (200, 401, 401)
         paths["api_key_also_file"].write_text(NEW + "\n")
-        await until(lambda: code(NEW), lambda status: status == 200)
+        await until(lambda: code(NEW), accept=lambda status: status == 200)
         assert await code(KEY) == 200
         await sign_in(web)
         assert (await web.get("/console/nodes")).status_code == 200
@@ -35,7 +36,7 @@ async def test_rotation_accepts_both_keys_then_ends_old_sessions(cluster, paths,
             assert (await other.get("/console/nodes")).status_code == 200
 
         paths["api_key_also_file"].replace(paths["api_key_file"])
-        await until(lambda: code(KEY), lambda status: status == 401)
+        await until(lambda: code(KEY), accept=lambda status: status == 401)
         assert await code(NEW) == 200
         assert (await web.get("/console/nodes")).status_code == 303
 
@@ -74,9 +75,9 @@ async def test_unusable_key_file_raises_a_notice_until_fixed(cluster, paths, mon
             return service._notices().get("admin-key-unusable", "")
 
         paths["api_key_file"].write_text("")
-        await until(notice, lambda text: "is empty. The previous key stays valid" in text)
+        await until(notice, accept=lambda text: "is empty. The previous key stays valid" in text)
         paths["api_key_file"].write_text(NEW)
-        await until(notice, lambda text: not text)
+        await until(notice, accept=lambda text: not text)
 
 
 def test_unusable_second_key_fails_startup(paths):

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 
 import pytest
-from admin_support import Cluster, admin, until
+from admin_support import Cluster, admin
 from flotta_admin.cluster.known_map import NOT_YET, MapCache
 from flotta_admin.service import AdminService
 from flotta_proto.kvdb import coordinator_pb2 as pb
+from waiting import until
 
 
 @pytest.fixture
@@ -33,11 +34,11 @@ async def test_last_map_is_kept_while_there_is_no_leader(cluster: Cluster, servi
     keeper: MapCache = service.context.known_map
     first = await keeper.latest()
     cluster.follow(-1)
-    found = await until(keeper.latest, lambda known: known.silence)
+    found = await until(keeper.latest, accept=lambda known: known.silence)
     assert (found.view, found.confirmed_ms >= first.confirmed_ms) == (first.view, True)
     assert "the coordinators have no leader" in found.silence
     cluster.follow(1)
-    await until(keeper.latest, lambda known: not known.silence)
+    await until(keeper.latest, accept=lambda known: not known.silence)
 
 
 async def test_there_is_no_map_before_a_coordinator_has_led(cluster: Cluster, service: AdminService) -> None:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from whole_cluster import running, until
+from waiting import until
+from whole_cluster import running
 
 
 async def test_machine_may_restart_only_if_the_others_keep_quorum(tmp_path):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack
 from typing import Any
@@ -15,6 +14,7 @@ from flotta_admin.operations import compactions, operation
 from flotta_cluster.errors import PreconditionFailed
 from flotta_proto.flotta.operator_pb2 import Job
 from flotta_proto.kvdb import coordinator_pb2 as pb
+from waiting import until
 
 CONFIG = "/admin/config"
 
@@ -133,9 +133,7 @@ async def test_request_for_one_shard_never_expands_to_all(web: httpx.AsyncClient
 
 
 async def followed(cluster: Cluster, number: int, check: Callable[[Job], bool]) -> Job:
-    async with asyncio.timeout(60):
-        while not check(cluster.operations[number]):  # noqa: ASYNC110 - there is no event to await
-            await asyncio.sleep(0.02)
+    await until(lambda: check(cluster.operations[number]))
     return cluster.operations[number]
 
 
@@ -217,9 +215,7 @@ async def test_nodes_drop_a_cancelled_compaction(
         node.left = 5
     number = int((await web.post("/admin/ops/compact", json={})).headers["x-operation-id"])
     cluster.operations[number].status = "CANCELLED"
-    async with asyncio.timeout(60):
-        while not all(node.dropped for node in nodes.values()):  # noqa: ASYNC110 - as above
-            await asyncio.sleep(0.02)
+    await until(lambda: all(node.dropped for node in nodes.values()))
 
 
 async def test_compaction_fails_if_nodes_stay_unresponsive(

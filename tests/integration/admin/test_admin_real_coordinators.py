@@ -12,7 +12,7 @@ from unittest import mock
 
 import httpx
 import pytest
-from admin_support import TOKEN, admin, client, until
+from admin_support import TOKEN, admin, client
 from flotta_admin.cluster.known_map import MapCache
 from flotta_coordinator.app import CoordinatorApp, launch
 from flotta_coordinator.group import GROUP
@@ -23,6 +23,7 @@ from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.own_cluster import OwnCluster
 from flotta_runtime.rpc.server import channel
 from pydantic import SecretStr
+from waiting import until
 
 from scripts.free_ports import free_address
 
@@ -203,12 +204,12 @@ async def test_large_map_is_updated_by_deltas(stack: AsyncExitStack, tmp_path: P
         assert (await init_when_nodes_beat(web, 4, 2)).status_code == 200
         await all_led(web)
     keeper = MapCache(coordinators, OwnCluster(), SYSTEM_CLOCK, whole_max=0)
-    first = await until(keeper.latest, lambda known: known.confirmed_ms)
+    first = await until(keeper.latest, accept=lambda known: known.confirmed_ms)
     assert await coordinators.map_changes(first.state.map_version) is None
     assert (await web.post("/admin/nodes/node-2/status", content="DEAD")).status_code == 200
     assert (await web.post("/admin/nodes", json={"node_id": "node-7", "address": "localhost:8007"})).status_code == 200
     with mock.patch.object(coordinators, "newer_state", side_effect=AssertionError("the whole map was fetched")):
-        found = await until(keeper.latest, lambda known: "node-7" in known.state.nodes)
+        found = await until(keeper.latest, accept=lambda known: "node-7" in known.state.nodes)
     assert found.state == await coordinators.state(all_tables=True)
     assert first.state.nodes["node-2"].status == coordinator_pb2.ALIVE, "others may still look at that version"
     await keeper.close()

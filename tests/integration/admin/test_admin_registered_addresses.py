@@ -9,7 +9,8 @@ from pathlib import Path
 import grpc.aio
 import pytest
 from flotta_proto.flotta import kv_pb2, txn_pb2, txn_pb2_grpc
-from whole_cluster import WholeCluster, running, until
+from waiting import until
+from whole_cluster import WholeCluster, running
 
 
 class Listener:

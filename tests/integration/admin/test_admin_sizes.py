@@ -10,7 +10,8 @@ import pytest
 from built_command_line import command_line
 from flotta import AsyncClient, PreconditionFailedError
 from typer.testing import CliRunner
-from whole_cluster import KEY, running, until
+from waiting import until
+from whole_cluster import KEY, running
 
 SAME_SITE = {"sec-fetch-site": "same-origin"}
 ROWS = {b"order:%d" % number: bytes(number % 9) for number in range(300)}

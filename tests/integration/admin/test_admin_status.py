@@ -7,9 +7,10 @@ from typing import Any
 
 import httpx
 import pytest
-from admin_support import KEY, Cluster, admin, client, storage_node, until
+from admin_support import KEY, Cluster, admin, client, storage_node
 from filled_cluster import fill
 from flotta_proto.kvdb import coordinator_pb2 as pb
+from waiting import until
 
 MARKUP = "<img src=x onerror=alert(1)>"
 
@@ -36,7 +37,7 @@ async def page(web: httpx.AsyncClient) -> str:
     async def look() -> str:
         return (await web.get("/console/")).text
 
-    return await until(look, lambda text: "Checking the cluster" not in text)
+    return await until(look, accept=lambda text: "Checking the cluster" not in text)
 
 
 async def test_a_healthy_cluster(web: httpx.AsyncClient) -> None:
@@ -73,7 +74,7 @@ async def test_the_last_map_is_shown_while_no_coordinator_leads(cluster: Cluster
         cluster.state.nodes["node-1"].address = address
         assert (await status(web))["healthy"]
         cluster.follow(-1)
-        found = await until(lambda: status(web), lambda report: report["problems"] and report["map_silence"])
+        found = await until(lambda: status(web), accept=lambda report: report["problems"] and report["map_silence"])
         (problem,) = found["problems"]
         assert (
             "the coordinators have no leader, although 3 of 3 respond; running storage nodes still serve data"
@@ -103,7 +104,9 @@ async def test_markup_in_names_is_escaped(cluster: Cluster, web: httpx.AsyncClie
     cluster.changed("shard-leader", "t7-0")
     cluster.decisions[0].reason = MARKUP
     link = "table?name=%3Cimg%20src%3Dx%20onerror%3Dalert%281%29%3E&amp;why=t7-0"
-    text = await until(lambda: page(web), lambda text: "&lt;img src=x onerror=alert(1)&gt;" in text and link in text)
+    text = await until(
+        lambda: page(web), accept=lambda text: "&lt;img src=x onerror=alert(1)&gt;" in text and link in text
+    )
     assert MARKUP not in text
 
 
@@ -112,6 +115,6 @@ async def test_page_stays_short_with_ten_thousand_tables(cluster: Cluster, web: 
     fill(cluster, tables=10_000)
     cluster.changed("tables", "")
     cluster.decisions.clear()
-    text = await until(lambda: page(web), lambda text: "10,000" in text)
+    text = await until(lambda: page(web), accept=lambda text: "10,000" in text)
     assert "No problems" in text
     assert len(text) < len(short) + 1_000

@@ -7,7 +7,8 @@ from urllib.parse import quote
 
 import httpx
 from admin_support import Cluster, add_nodes, admin, client
-from whole_cluster import WholeCluster, running, until
+from waiting import until
+from whole_cluster import WholeCluster, running
 
 ODD = "order lines: 100% ü?#&"
 SIZES = {"num_shards": 2, "replication_factor": 3}

@@ -11,7 +11,8 @@ import pytest
 from archive_contents import ArchiveContents, Event, Rows
 from flotta import AsyncTransaction
 from flotta_admin.backups.archiver import backup_schedule, follower, rounds
-from whole_cluster import WholeCluster, until
+from waiting import until
+from whole_cluster import WholeCluster
 
 ARCHIVING = {"archive": "archive"}
 

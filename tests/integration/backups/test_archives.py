@@ -25,7 +25,8 @@ from flotta_admin.cluster import presence
 from flotta_backup.stores.store import FolderStore, NewFile
 from flotta_storage.replicas.leader_duties import LeaderDuties
 from made_archive import MadeArchive
-from whole_cluster import running, until
+from waiting import until
+from whole_cluster import running
 
 
 async def test_archive_matches_the_cluster_history_exactly(tmp_path: Path) -> None:

@@ -24,7 +24,8 @@ from flotta_backup.stores.store import Store, StoredFile, StoreFailed
 from flotta_cluster.errors import Unavailable
 from restore_times import named, newest_change_ms
 from s3_server import KEY, READER, SECRET, S3Server, s3_server
-from whole_cluster import WholeCluster, running, until
+from waiting import until
+from whole_cluster import WholeCluster, running
 
 pytestmark = pytest.mark.system
 

@@ -10,7 +10,8 @@ from backup_commands import flotta
 from flotta.models import Put
 from flotta_storage.core.keys import data_key
 from flotta_storage.core.rows import encode_row
-from whole_cluster import WholeCluster, running, until
+from waiting import until
+from whole_cluster import WholeCluster, running
 
 KEYS = [f"key/{n}" for n in range(300)]
 

@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 from flotta import AlreadyExistsError, AsyncClient, Entry, Put, VersionMismatchError
 from flotta.models import Delete, Get
-from whole_cluster import WholeCluster, running, until
+from waiting import until
+from whole_cluster import WholeCluster, running
 
 
 async def all_of(client: AsyncClient, keys: Iterable[str]) -> dict[str, Entry | None]:

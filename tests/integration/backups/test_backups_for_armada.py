@@ -16,7 +16,8 @@ from flotta_backup.format import armada
 from flotta_proto.flotta.kv_tables_pb2 import PutRequest
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_runtime.armada_rows import Packer
-from whole_cluster import WholeCluster, running, until
+from waiting import until
+from whole_cluster import WholeCluster, running
 
 MANUAL = (Path(__file__).resolve().parents[3] / "docs" / "armada.md").read_text("utf-8")
 GOLDEN = "5cc50dc8f85f6ab733c9cff534a398dd"  # of foo=bar in the table regatta-test

@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 from flotta import RateLimitedError
-from whole_cluster import running, until
+from waiting import until
+from whole_cluster import running
 
 
 async def test_a_restored_queue_keeps_its_jobs_and_drains_on_a_full_disk(tmp_path, monkeypatch):

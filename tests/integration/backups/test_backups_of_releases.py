@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 from backup_commands import flotta
 from flotta import FlottaError
-from whole_cluster import running, until
+from waiting import until
+from whole_cluster import running
 
 STORED = Path(__file__).parents[2] / "releases" / "backups"
 BEFORE = "2026-12-26T05:55:30.672Z"

@@ -22,7 +22,8 @@ from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_replica.node.group_node import GroupNode
 from flotta_runtime.rpc.server import channel
 from made_archive import MadeArchive, MadeTable
-from whole_cluster import WholeCluster, running, until
+from waiting import until
+from whole_cluster import WholeCluster, running
 
 
 async def put(cluster: WholeCluster, table: str, key: bytes) -> int:

@@ -25,7 +25,8 @@ from flotta_cluster.hashing import shard_index, table_of
 from flotta_proto.flotta.storage_pb2 import ShardChanges
 from flotta_runtime.clock import SYSTEM_CLOCK, SystemClock
 from flotta_runtime.rpc.server import dialer
-from whole_cluster import SHARED, running, until
+from waiting import until
+from whole_cluster import SHARED, running
 
 ACCOUNTS = list("abcd")  # in four shards
 

@@ -17,7 +17,8 @@ from archive_steps import (
 )
 from flotta import CompactedError
 from flotta_storage.replicas.leader_duties import LeaderDuties
-from whole_cluster import WholeCluster, running, until
+from waiting import until
+from whole_cluster import WholeCluster, running
 
 
 async def restart_all_nodes(cluster: WholeCluster) -> None:

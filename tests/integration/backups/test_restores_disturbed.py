@@ -19,7 +19,8 @@ from flotta_admin.operations import operation
 from flotta_admin.operations.operation import RunningOperation
 from flotta_admin.service import AdminService
 from flotta_coordinator.api import operator_service
-from whole_cluster import WholeCluster, running, until
+from waiting import until
+from whole_cluster import WholeCluster, running
 
 KEYS = [f"key/{n}" for n in range(60)]
 

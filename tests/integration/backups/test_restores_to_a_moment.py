@@ -20,7 +20,8 @@ from restore_times import (
     newest_change_ms,
     quickly,  # noqa: F401 - a fixture
 )
-from whole_cluster import running, until
+from waiting import until
+from whole_cluster import running
 
 
 async def test_deleted_range_is_restored_alongside_the_live_table(tmp_path: Path) -> None:

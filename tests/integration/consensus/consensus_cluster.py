@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from pathlib import Path
 
 import flotta_native
@@ -20,6 +19,7 @@ from flotta_consensus.peer_link import PeerLinkOptions
 from flotta_runtime.links import Links
 from flotta_runtime.rpc.server import build_server, service_of
 from flotta_runtime.rpc.turns import Turns
+from waiting import until
 
 from scripts.free_ports import free_address
 
@@ -226,16 +226,6 @@ async def equal(processes: list[Process]) -> list[str]:
     states = [process.machine().dump() for process in processes]
     assert len(set(states)) == 1
     return processes[0].machine().rows
-
-
-async def until(condition: Callable[[], bool], what: str) -> None:
-    """Wait for something that must come; the test's own timeout bounds it with a name."""
-    try:
-        async with asyncio.timeout(STEP_MS / 1000):
-            while not condition():  # noqa: ASYNC110 - conditions of many kinds, none of which could set an event
-                await asyncio.sleep(0.02)
-    except TimeoutError:
-        raise AssertionError(f"never happened: {what}") from None
 
 
 def voters_of(*node_nums: int) -> Members:

@@ -7,7 +7,8 @@ import threading
 from pathlib import Path
 
 import pytest
-from consensus_cluster import STEP_MS, Cluster, Process, until
+from consensus_cluster import STEP_MS, Cluster, Process
+from waiting import until
 
 
 async def test_a_second_cancellation_does_not_leave_close_waiting(

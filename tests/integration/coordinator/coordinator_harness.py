@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -17,6 +17,7 @@ from flotta_proto.flotta import cluster_pb2, cluster_pb2_grpc
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_proto.kvdb import coordinator_pb2_grpc
 from flotta_runtime.rpc.server import Channel, channel
+from waiting import until
 
 from scripts.free_ports import free_address
 
@@ -24,21 +25,6 @@ TOKEN = "test-token"
 CALL_S = 20.0
 WAIT_S = 60.0
 LAST_HAND_OVER_MS = 50
-
-
-async def eventually(condition: Callable[[], Awaitable[Any] | Any], reason: str) -> Any:
-    """The first true answer. Fails by name when there is none for a long time."""
-    pause_s = 0.01
-    async with asyncio.timeout(WAIT_S):
-        while True:
-            result = condition()
-            if isinstance(result, Awaitable):
-                result = await result
-            if result:
-                return result
-            await asyncio.sleep(pause_s)
-            pause_s = min(1.5 * pause_s, 0.1)
-    raise AssertionError(reason)
 
 
 class Client:
@@ -185,7 +171,7 @@ class Coordinators:
     async def leader(self) -> str:
         """The member that leads and is ready to serve."""
         leading = lambda: next((name for name, app in self.apps.items() if app.is_leader), "")  # noqa: E731
-        leader_id: str = await eventually(leading, "no coordinator leads")
+        leader_id: str = await until(leading, "no coordinator leads")
         return leader_id
 
     async def followers(self) -> list[str]:

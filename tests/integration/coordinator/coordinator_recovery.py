@@ -7,9 +7,10 @@ from typing import Any
 
 import grpc.aio
 import pytest
-from coordinator_harness import CALL_S, Client, Coordinators, eventually
+from coordinator_harness import CALL_S, Client, Coordinators
 from flotta_proto.flotta import roster_pb2, roster_pb2_grpc
 from flotta_runtime.errors import StartupError
+from waiting import until
 
 
 class RecoveryClient:
@@ -46,7 +47,7 @@ class RecoveryClient:
             objection = await self.replace(name)
             return "" if "a moment ago" in objection or "do not form a quorum" in objection else objection
 
-        text: str = await eventually(done, f"{name} is still seen, or others are not")
+        text: str = await until(done, f"{name} is still seen, or others are not")
         return text
 
     async def refused(self, survey: roster_pb2.RosterSurvey, *gone: str, **more: Any) -> str:

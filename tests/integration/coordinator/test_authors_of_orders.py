@@ -4,11 +4,12 @@ the field.
 
 from __future__ import annotations
 
-from coordinator_harness import CALL_S, Client, Coordinators, eventually
+from coordinator_harness import CALL_S, Client, Coordinators
 from flotta_cluster.features import Feature
 from flotta_proto.flotta import cluster_pb2
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_runtime.security.requested_by import HEADER
+from waiting import until
 
 ANN = "credential ann"
 
@@ -28,9 +29,7 @@ async def authors(client: Client) -> dict[str, str]:
 
 async def test_author_of_a_forwarded_request_reaches_all_coordinators(three: Coordinators) -> None:
     nodes = [app.node for app in three.apps.values()]
-    await eventually(
-        lambda: all(node.level() >= Feature.AUTHORS.level for node in nodes), "some levels are not reported"
-    )
+    await until(lambda: all(node.level() >= Feature.AUTHORS.level for node in nodes), "some levels are not reported")
     follower = three.client((await three.followers())[0])
     await register(follower, "node-1")
     await follower.register("node-2", "node-2:1")

@@ -11,7 +11,7 @@ from unittest import mock
 import grpc
 import grpc.aio
 import pytest
-from coordinator_harness import CALL_S, Client, Coordinators, eventually, join_nodes, report_leaders
+from coordinator_harness import CALL_S, Client, Coordinators, join_nodes, report_leaders
 from flotta_coordinator.app import launch
 from flotta_coordinator.store import MetadataStore
 from flotta_proto.flotta import cluster_pb2, operator_pb2
@@ -19,6 +19,7 @@ from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_proto.kvdb import raft_pb2, raft_pb2_grpc
 from flotta_runtime.errors import StartupError
+from waiting import until
 
 from scripts.free_ports import free_port
 
@@ -363,7 +364,7 @@ async def test_busy_port_or_foreign_directory_fails_startup_clearly(one: Coordin
 
 async def test_readiness_follows_the_group(one: Coordinators) -> None:
     app = one.apps["c1"]
-    await eventually(lambda: app.readiness() == (True, "leads"), "never ready")
+    await until(lambda: app.readiness() == (True, "leads"), "never ready")
     assert app.http_port > 0
     text = app.metrics.render().decode()
     assert "flotta_coordinator_is_leader 1.0" in text

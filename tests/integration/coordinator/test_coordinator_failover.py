@@ -10,7 +10,7 @@ from pathlib import Path
 import grpc
 import grpc.aio
 import pytest
-from coordinator_harness import CALL_S, WAIT_S, Coordinators, eventually, join_nodes, report_leaders
+from coordinator_harness import CALL_S, WAIT_S, Coordinators, join_nodes, report_leaders
 from flotta.command_line.overview import gather
 from flotta_cluster.health.overview import ProcessNotice
 from flotta_consensus.levels import LEVEL
@@ -21,6 +21,7 @@ from flotta_replica.node.forwarding import FORWARDED
 from flotta_runtime.errors import StartupError
 from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 from grpc_health.v1.health_pb2_grpc import HealthStub
+from waiting import until
 
 
 async def test_bootstrap_through_any_member(three: Coordinators) -> None:
@@ -108,10 +109,10 @@ async def test_members_agree_on_the_leader_and_all_releases(three: Coordinators)
             and replies[list(three.apps).index(leader)].is_leader
         )
 
-    assert await eventually(agreed, "the members disagree about who leads")
+    assert await until(agreed, "the members disagree about who leads")
     # Each knows the releases of all: the next leader must know them also if one member is away by then.
     nodes = [app.node for app in three.apps.values()]
-    await eventually(lambda: {node.level() for node in nodes} == {LEVEL}, "some members never exchanged their levels")
+    await until(lambda: {node.level() for node in nodes} == {LEVEL}, "some members never exchanged their levels")
 
 
 async def known_leader(three: Coordinators) -> str:
@@ -122,7 +123,7 @@ async def known_leader(three: Coordinators) -> str:
         calls = [three.client(name).coordinator.GetCoordinatorLeader(request, timeout=CALL_S) for name in three.apps]
         return {reply.leader_id for reply in await asyncio.gather(*calls)} == {leader}
 
-    await eventually(is_known, "a follower does not know the leader")
+    await until(is_known, "a follower does not know the leader")
     return leader
 
 
@@ -181,7 +182,7 @@ async def test_a_new_leader_serves_the_same_map_and_resumes_watches(three: Coord
 
     await three.start(leader)
     returned = three.apps[leader]
-    assert await eventually(lambda: returned.readiness()[0], "the restarted member never caught up")
+    assert await until(lambda: returned.readiness()[0], "the restarted member never caught up")
     assert (await three.client(leader).map()).map_version == before.map_version + 1
 
 
@@ -282,8 +283,8 @@ async def test_a_verdict_is_one_decision_on_every_member(tmp_path: Path) -> None
         async def both_dead() -> bool:
             return {node.status for node in (await follower.map()).nodes.values()} == {pb.DEAD}
 
-        await eventually(both_dead, "the nodes were not declared dead")
-        assert await eventually(lambda: same_everywhere(three), "the members disagree")
+        await until(both_dead, "the nodes were not declared dead")
+        assert await until(lambda: same_everywhere(three), "the members disagree")
         log = await decisions(three, next(iter(three.apps)))
         for node_id in ("node-1", "node-2"):
             kinds = [kind for _, kind, subject in log if subject == node_id]

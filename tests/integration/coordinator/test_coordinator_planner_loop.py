@@ -11,7 +11,7 @@ from unittest import mock
 import grpc
 import grpc.aio
 import pytest
-from coordinator_harness import CALL_S, Coordinators, eventually, join_nodes, report_leaders
+from coordinator_harness import CALL_S, Coordinators, join_nodes, report_leaders
 from flotta_coordinator.core.commands.node_commands import NodeObservation
 from flotta_coordinator.core.failure_detector import FailureDetector
 from flotta_coordinator.core.state import Node
@@ -21,6 +21,7 @@ from flotta_proto.flotta import operator_pb2 as operator
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_runtime.clock import SYSTEM_CLOCK
+from waiting import until
 
 HASTE = {
     "liveness_check_ms": 100,
@@ -103,7 +104,7 @@ class Nodes:
         async def so_often() -> bool:
             return len(await self.decided(words)) >= times
 
-        await eventually(so_often, f"{words!r}, {times} times")
+        await until(so_often, f"{words!r}, {times} times")
 
     async def explained(self) -> cluster_pb2.ExplainShardResponse:
         request = cluster_pb2.ExplainShardRequest(shard_id="shard-0")
@@ -142,23 +143,23 @@ async def test_stalled_move_is_reported_and_redirected(tmp_path: Path) -> None:
     async with living(tmp_path, 5) as nodes:
         nodes.lag = 500
         nodes.silence("node-2")
-        first = await eventually(nodes.targets, "node-2 is replaced")
+        first = await until(nodes.targets, "node-2 is replaced")
         (coming,) = {target.node_id for target in first} - {"node-1", "node-3"}
 
         async def reported() -> list[str]:
             return [line for line in (await nodes.explained()).now if "is 500 log entries behind" in line]
 
-        assert await eventually(reported, "the new replica's lag is known") == [
+        assert await until(reported, "the new replica's lag is known") == [
             f"the new replica on {coming} is 500 log entries behind"
         ]
         assert (await nodes.explained()).health == "MOVING"
         nodes.stall_move()
-        await eventually(lambda: nodes.decided("has made no progress"), "the move is given up")
+        await until(lambda: nodes.decided("has made no progress"), "the move is given up")
 
         async def elsewhere() -> list[pb.ReplicaRef]:
             return [target for target in await nodes.targets() if target.node_id not in (coming, "node-1", "node-3")]
 
-        (other,) = await eventually(elsewhere, "it goes to the other node")
+        (other,) = await until(elsewhere, "it goes to the other node")
         assert {coming, other.node_id} == {"node-4", "node-5"}
         targets = [target.replica_id for target in await nodes.targets()]
         nodes.voters, nodes.epoch = targets, 2
@@ -166,7 +167,7 @@ async def test_stalled_move_is_reported_and_redirected(tmp_path: Path) -> None:
         async def healthy() -> bool:
             return (await nodes.explained()).health == "HEALTHY"
 
-        await eventually(healthy, "the shard is where it was wanted")
+        await until(healthy, "the shard is where it was wanted")
         assert {member.node_id for member in (await nodes.client.map()).shards["shard-0"].detail.members} == {
             *("node-1", "node-3"),
             other.node_id,
@@ -178,7 +179,7 @@ async def test_replacement_goes_to_the_zone_without_a_replica(tmp_path: Path) ->
         for node_id, zone in (("node-1", "a"), ("node-2", "b"), ("node-3", "c"), ("node-4", "a"), ("node-5", "b")):
             assert (await nodes.client.register(node_id, f"{node_id}:8001", zone)).success
         nodes.silence("node-2")
-        targets = await eventually(nodes.targets, "node-2 is replaced")
+        targets = await until(nodes.targets, "node-2 is replaced")
         assert {target.node_id for target in targets} == {"node-1", "node-3", "node-5"}
         (reason,) = await nodes.decided("gets a replica on")
         assert "node-5 (zone b)" in reason
@@ -192,7 +193,7 @@ async def test_flapping_node_temporarily_gets_nothing_new(tmp_path: Path) -> Non
             await nodes.decided_times("node-4 is SUSPECT", times)
             nodes.revive("node-4")
             await nodes.decided_times("node-4 was SUSPECT and sent a heartbeat", times)
-        (reason,) = await eventually(lambda: nodes.decided("node-4 came back"), "the planner says so")
+        (reason,) = await until(lambda: nodes.decided("node-4 came back"), "the planner says so")
         waits = "it gets no replicas and leads no shards until it has been ALIVE for 50 s"
         assert reason == f"node-4 came back 2 times recently: {waits}"
 
@@ -200,7 +201,7 @@ async def test_flapping_node_temporarily_gets_nothing_new(tmp_path: Path) -> Non
 async def test_a_shard_that_lost_its_quorum_is_only_reported(tmp_path: Path) -> None:
     async with living(tmp_path, 5) as nodes:
         nodes.silence("node-2", "node-3")
-        (sentence,) = await eventually(lambda: nodes.decided("lost quorum"), "the loss is noted")
+        (sentence,) = await until(lambda: nodes.decided("lost quorum"), "the loss is noted")
         assert "node-2, node-3 are DEAD" in sentence
         assert (await nodes.explained()).health == "QUORUM_LOST"
         response = await nodes.client.cluster.ListNotes(
@@ -210,8 +211,8 @@ async def test_a_shard_that_lost_its_quorum_is_only_reported(tmp_path: Path) -> 
         assert (note.subject, note.text, note.since_ms > 0) == ("default", sentence, True)
         assert await nodes.targets() == []
         nodes.revive("node-3")
-        await eventually(lambda: nodes.decided("resolved: 1 shard of default"), "it has its quorum again")
-        assert await eventually(nodes.targets, "and is repaired")
+        await until(lambda: nodes.decided("resolved: 1 shard of default"), "it has its quorum again")
+        assert await until(nodes.targets, "and is repaired")
 
 
 async def test_a_drain_does_not_delay_the_recovery_from_lost_disks(tmp_path: Path) -> None:
@@ -238,7 +239,7 @@ async def test_a_drain_does_not_delay_the_recovery_from_lost_disks(tmp_path: Pat
             except grpc.aio.AioRpcError:
                 return False  # the leader still waits for heartbeats
 
-        await eventually(possible, "both are DEAD for long enough")
+        await until(possible, "both are DEAD for long enough")
         for node_id in ("node-2", "node-3"):
             drain = operator.DrainNodeRequest(node_id=node_id)
             assert (await orders.DrainNode(drain, metadata=metadata, timeout=CALL_S)).success
@@ -251,7 +252,7 @@ async def test_change_right_after_a_planner_run_is_handled_promptly(one: Coordin
     for _ in range(2):  # the second change comes while the planner pauses
         looks = member.planner_loop.looks
         await member.group.propose(payload([], member.pipeline.now_ms()), 10_000)
-        await eventually(lambda before=looks: member.planner_loop.looks > before, "the planner runs again")
+        await until(lambda before=looks: member.planner_loop.looks > before, "the planner runs again")
 
 
 async def test_requests_return_their_operation_or_an_error(tmp_path: Path) -> None:
@@ -263,7 +264,7 @@ async def test_requests_return_their_operation_or_an_error(tmp_path: Path) -> No
         assert (begun.success, begun.job.kind, begun.job.status, begun.job.steps) == (True, "drain", "RUNNING", 1)
         again = await orders.DrainNode(drain, metadata=client.metadata, timeout=CALL_S)
         assert again.job.number == begun.job.number
-        await eventually(nodes.targets, "the replica is to leave")
+        await until(nodes.targets, "the replica is to leave")
         cancel = operator.CancelJobRequest(number=begun.job.number)
         ended = await orders.CancelJob(cancel, metadata=client.metadata, timeout=CALL_S)
         assert ended.success and ended.job.status == "CANCELLED"
@@ -271,7 +272,7 @@ async def test_requests_return_their_operation_or_an_error(tmp_path: Path) -> No
         assert (twice.success, twice.rejection.code) == (False, "FAILED_PRECONDITION")
         listed = await orders.ListJobs(operator.ListJobsRequest(), metadata=client.metadata, timeout=CALL_S)
         assert [job.number for job in listed.jobs] == [begun.job.number]
-        await eventually(lambda: nodes.decided("the drain that required it has ended"), "the move is given up")
+        await until(lambda: nodes.decided("the drain that required it has ended"), "the move is given up")
         with pytest.raises(grpc.aio.AioRpcError) as refused:
             bad = operator.DrainNodeRequest(node_id="a b")
             await orders.DrainNode(bad, metadata=client.metadata, timeout=CALL_S)

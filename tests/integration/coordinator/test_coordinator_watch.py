@@ -10,11 +10,12 @@ from typing import Any
 import grpc
 import grpc.aio
 import pytest
-from coordinator_harness import Coordinators, eventually, join_nodes
+from coordinator_harness import Coordinators, join_nodes
 from flotta_coordinator.store import payload
 from flotta_proto.flotta import access_pb2
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
 from flotta_proto.kvdb import coordinator_pb2 as pb
+from waiting import until
 
 
 async def test_kvdbs_clients_get_the_whole_map_and_ours_get_records(one: Coordinators) -> None:
@@ -146,7 +147,7 @@ async def test_watchers_are_capped_and_cancelling_frees_a_slot(quick: Coordinato
     second_stream = quick.apps["c1"].member.watchers
     assert len(second_stream) == 2
     await client.close()
-    await eventually(lambda: len(second_stream) == 0, "a cancelled watcher was never forgotten")
+    await until(lambda: len(second_stream) == 0, "a cancelled watcher was never forgotten")
 
 
 async def test_watchers_see_a_dead_node_return_at_another_address(one: Coordinators) -> None:

@@ -11,11 +11,12 @@ from unittest import mock
 
 import grpc.aio
 import pytest
-from coordinator_harness import CALL_S, Coordinators, eventually, join_nodes, report_leaders
+from coordinator_harness import CALL_S, Coordinators, join_nodes, report_leaders
 from coordinator_recovery import RecoveryClient, number_of, refused_start
 from flotta_coordinator.core.recovery.coordinator_transitions import PLACES, VERSION_LEAP
 from flotta_proto.flotta import roster_pb2
 from flotta_runtime.errors import StartupError
+from waiting import until
 
 
 async def leaderless(client: RecoveryClient) -> roster_pb2.RosterSurvey:
@@ -25,7 +26,7 @@ async def leaderless(client: RecoveryClient) -> roster_pb2.RosterSurvey:
         survey = await client.survey()
         return None if survey.leader_id else survey
 
-    answer: roster_pb2.RosterSurvey = await eventually(look, "it still believes in a leader")
+    answer: roster_pb2.RosterSurvey = await until(look, "it still believes in a leader")
     return answer
 
 
@@ -80,7 +81,7 @@ async def test_survivor_continues_alone_and_lost_coordinators_are_replaced(tmp_p
         for name in ("c2", "c3"):
             shutil.rmtree(tmp_path / name)
             await cluster.start(name)
-        await eventually(lambda: whole(recovery), "all three vote again")
+        await until(lambda: whole(recovery), "all three vote again")
         numbers = {name: app.member.coordinators.name(number_of(app)) for name, app in cluster.apps.items()}
         assert numbers == {"c1": "c1", "c2": "c2", "c3": "c3"}
         assert {number_of(cluster.apps[name]) for name in ("c2", "c3")} == {2 + PLACES, 3 + 2 * PLACES}
@@ -124,7 +125,7 @@ async def test_removed_coordinators_with_their_own_leader_exit_once_notified(tmp
         with mock.patch("flotta_coordinator.recovery.coordinator_recovery.QuorumRecovery.check_objections"):
             await cluster.start("c2", "c3")
             leading = lambda: next((name for name in ("c2", "c3") if cluster.apps[name].is_leader), "")  # noqa: E731
-            leader = await eventually(leading, "they do not elect each other")
+            leader = await until(leading, "they do not elect each other")
         async with asyncio.timeout(CALL_S):
             with pytest.raises(StartupError, match=f"continued without the data directory of {leader}, as c1 reports"):
                 await cluster.apps[leader].wait()

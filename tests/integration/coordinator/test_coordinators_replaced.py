@@ -10,13 +10,14 @@ from pathlib import Path
 from unittest import mock
 
 import pytest
-from coordinator_harness import CALL_S, Coordinators, eventually, join_nodes
+from coordinator_harness import CALL_S, Coordinators, join_nodes
 from coordinator_recovery import RecoveryClient, number_of, refused_start
 from flotta_consensus.api import Members, node_of
 from flotta_coordinator.core.recovery.coordinator_transitions import PLACES
 from flotta_coordinator.recovery.coordinator_recovery import QuorumRecovery
 from flotta_replica.node.member_changes import MemberChanges, MemberTargets
 from flotta_runtime.errors import StartupError
+from waiting import until
 
 
 async def test_two_of_three_are_replaced_one_after_the_other(tmp_path: Path) -> None:
@@ -35,18 +36,18 @@ async def test_two_of_three_are_replaced_one_after_the_other(tmp_path: Path) -> 
         (tmp_path / lost).rename(tmp_path / "away")
         # An empty directory alone is a forgotten vote.
         await refused_start(cluster, lost, f"recover coordinators --replace {lost}")
-        looked = await eventually(lambda: silent(client, lost), f"{lost} is silent")
+        looked = await until(lambda: silent(client, lost), f"{lost} is silent")
         assert f"its data directory (number {lost[1:]}) is no longer used" in looked
         assert not cluster.apps[leader].store.state().recoveries.replaced
         assert f"{lost} is marked as lost: start it" in await client.given_up(lost)
         assert f"{lost} is already marked as lost" in await client.replace(lost)
         assert await cluster.client(leader).map() == before
         first, second, third = (int(name[1:]) for name in (leader, other, lost))
-        await eventually(lambda: vote(cluster, first, second), f"{lost} votes no more")
+        await until(lambda: vote(cluster, first, second), f"{lost} votes no more")
         assert (await cluster.client(leader).hello("node-2", "store-2")).accepted
 
         await cluster.start(lost)
-        await eventually(lambda: vote(cluster, first, second, third + PLACES), "all three vote again")
+        await until(lambda: vote(cluster, first, second, third + PLACES), "all three vote again")
         assert number_of(cluster.apps[lost]) == third + PLACES
         assert f"{lost} is not lost: it responds to" in await client.replace(lost)
         await cluster.stop(lost, leader)
@@ -59,7 +60,7 @@ async def test_two_of_three_are_replaced_one_after_the_other(tmp_path: Path) -> 
         assert f"{other} is marked as lost: start it" in await client.given_up(other)
         await cluster.start(other)
         numbers = (first, second + 2 * PLACES, third + PLACES)
-        await eventually(lambda: vote(cluster, *numbers), "all three vote again, and only they")
+        await until(lambda: vote(cluster, *numbers), "all three vote again, and only they")
         assert number_of(cluster.apps[other]) == second + 2 * PLACES
 
         await cluster.stop(lost)
@@ -101,7 +102,7 @@ async def test_next_leader_resumes_an_interrupted_replacement(tmp_path: Path) ->
             with mock.patch.object(QuorumRecovery, "check_objections"):  # as if it reached no peer that knows
                 await cluster.start(lost)
             await ends(cluster, lost)
-            await eventually(lambda: vote(cluster, 1, 2, 3, 4, 5), "there is a leader, and nothing has changed")
+            await until(lambda: vote(cluster, 1, 2, 3, 4, 5), "there is a leader, and nothing has changed")
             first = await cluster.leader()
             await cluster.stop(lost)
             shutil.rmtree(tmp_path / lost)
@@ -110,9 +111,9 @@ async def test_next_leader_resumes_an_interrupted_replacement(tmp_path: Path) ->
             busy.set()
             second = await cluster.leader()
             place, rest = int(lost[1:]), {1, 2, 3, 4, 5} - {int(lost[1:])}
-            await eventually(lambda: vote(cluster, *rest), f"{lost} votes no more")
+            await until(lambda: vote(cluster, *rest), f"{lost} votes no more")
             await cluster.start(lost)
-            await eventually(lambda: vote(cluster, *rest, place + PLACES), f"{lost} votes again")
+            await until(lambda: vote(cluster, *rest, place + PLACES), f"{lost} votes again")
             assert "is not lost: it responds to" in await RecoveryClient(cluster.client(second)).replace(lost)
         finally:
             await cluster.close()

@@ -8,10 +8,11 @@ from pathlib import Path
 
 import grpc.aio
 import pytest
-from coordinator_harness import Client, Coordinators, eventually
+from coordinator_harness import Client, Coordinators
 from coordinator_recovery import RecoveryClient
 from flotta_runtime.errors import StartupError
 from registered_nodes import Nodes, listed
+from waiting import until
 
 from scripts.free_ports import free_port
 
@@ -44,7 +45,7 @@ async def test_copied_node_is_refused_and_the_original_keeps_serving(one: Coordi
     assert (await client.map()).nodes["node-1"].address == original.address
     await original.stop()
     moved = await nodes.start("node-1")
-    await eventually(lambda: _at(client, moved.address), "the node is on the map with its new address")
+    await until(lambda: _at(client, moved.address), "the node is on the map with its new address")
     assert await notes_about(client, "node-1") == ""
 
 
@@ -60,7 +61,7 @@ async def test_a_node_that_only_asks_leaves_no_trace(one: Coordinators, nodes: N
     assert (await client.map()).nodes["node-1"].address == address
     again = await nodes.start("node-1")
     assert again.backend is not None
-    await eventually(lambda: again.backend.heartbeats.accepted > 1, "the original is let in again")
+    await until(lambda: again.backend.heartbeats.accepted > 1, "the original is let in again")
 
 
 async def test_stale_node_directory_is_refused_after_coordinator_restart(one: Coordinators, nodes: Nodes) -> None:
@@ -86,12 +87,12 @@ async def test_coordinator_that_is_behind_its_nodes_serves_nothing(one: Coordina
     assert (await one.client("c1").init(2, 1)).success
     node = await nodes.start("node-2")
     both = (node, known)  # only the heartbeats of a node that the copy knows are looked at
-    await eventually(lambda: min(each.model.version for each in both) >= 4, "the nodes have the newest map")
+    await until(lambda: min(each.model.version for each in both) >= 4, "the nodes have the newest map")
     await one.stop("c1")
     shutil.rmtree(one.root / "c1")
     (one.root / "copy").rename(one.root / "c1")
     await one.start("c1")
-    await eventually(lambda: "older copy" in one.apps["c1"].readiness()[1], "the coordinator says why it is not ready")
+    await until(lambda: "older copy" in one.apps["c1"].readiness()[1], "the coordinator says why it is not ready")
     assert not one.apps["c1"].readiness()[0]
     with pytest.raises(grpc.aio.AioRpcError, match="older copy"):
         await one.client("c1").register("node-3", "127.0.0.1:7999")
@@ -101,7 +102,7 @@ async def test_coordinator_that_is_behind_its_nodes_serves_nothing(one: Coordina
     newest = node.model.version
     answer = await recovery.recover(survey, seen_term=survey.term, seen_map_version=newest)
     assert answer.map_version > newest, "operators who have nothing newer can continue from it"
-    await eventually(lambda: one.apps["c1"].readiness()[0], "it serves again")
+    await until(lambda: one.apps["c1"].readiness()[0], "it serves again")
 
 
 async def _at(client: Client, address: str) -> bool:
@@ -123,4 +124,4 @@ async def test_heartbeats_are_accepted_if_only_an_earlier_start_was_logged(one: 
     (one.root / "copy").rename(one.root / "c1")
     await one.start("c1")
     before = node.backend.heartbeats.accepted
-    await eventually(lambda: node.backend.heartbeats.accepted > before + 1, "its heartbeats count")
+    await until(lambda: node.backend.heartbeats.accepted > before + 1, "its heartbeats count")

@@ -11,7 +11,7 @@ from unittest import mock
 import grpc
 import grpc.aio
 import pytest
-from coordinator_harness import CALL_S, Client, Coordinators, eventually, join_nodes
+from coordinator_harness import CALL_S, Client, Coordinators, join_nodes
 from flotta_cluster.features import Feature
 from flotta_coordinator.api import mirrors_service, tables_service
 from flotta_proto.flotta import cluster_pb2
@@ -22,6 +22,7 @@ from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
 from flotta_proto.flotta.tables_pb2 import DropTableRequest
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState, GetShardMapRequest, MirrorOf
+from waiting import until
 
 ORDERS = pb.CreateMirrorRequest(
     cluster_id="rome", source=pb.SourceTable(name="orders", table_id="t10007", num_shards=2)
@@ -147,7 +148,7 @@ async def test_create_succeeds_only_once_nodes_refuse_client_writes(one: Coordin
     short_wait = mock.patch.object(tables_service, "time_left_ms", return_value=tables_service.ANSWER_MS + 100)
     async with running(client) as node:
         await client.init(1, 1)
-        await eventually(lambda: _is_led(client), "the shard is led")
+        await until(lambda: _is_led(client), "the shard is led")
         await node.say()
         node.lags = True
         with short_wait:

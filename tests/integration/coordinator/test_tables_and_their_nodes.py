@@ -8,7 +8,7 @@ from pathlib import Path
 import grpc
 import grpc.aio
 import pytest
-from coordinator_harness import Client, Coordinators, eventually, join_nodes
+from coordinator_harness import Client, Coordinators, join_nodes
 from flotta_cluster.features import Feature
 from flotta_consensus.levels import NOT_HEARD
 from flotta_coordinator.member import WaitLimits
@@ -23,6 +23,7 @@ from flotta_proto.flotta.tables_pb2 import (
     StageTableRequest,
 )
 from flotta_proto.flotta.tables_pb2_grpc import NamespacesStub, StagedTablesStub, TablesStub
+from waiting import until
 
 
 async def create(client: Client) -> tuple[str, str]:
@@ -101,7 +102,7 @@ async def test_retried_create_is_answered_before_all_releases_are_known(one: Coo
     await say(client, 1, level=Feature.TAGS.level)
     request = CreateTableRequest(name="orders", token="once")
     creating = asyncio.ensure_future(stub.CreateWithTags(request, metadata=client.metadata, timeout=20))
-    await eventually(lambda: tables(client), "the table is there")
+    await until(lambda: tables(client), "the table is there")
     (table,) = (await stub.List(ListTablesRequest(with_shards=True), metadata=client.metadata, timeout=5)).tables
     (shard,) = table.shards
     (replica,) = (member.replica_id for member in shard.detail.members)
@@ -126,7 +127,7 @@ async def test_create_waits_until_its_namesake_is_fully_dropped(one: Coordinator
     (table,) = (await stub.List(ListTablesRequest(with_shards=True), metadata=client.metadata, timeout=5)).tables
     (shard,) = table.shards
     dropping = stub.Drop(DropTableRequest(name="orders"), metadata=client.metadata, timeout=20)
-    await eventually(lambda: _is_hidden(client), "the name is hidden at once")
+    await until(lambda: _is_hidden(client), "the name is hidden at once")
     request = CreateTableRequest(name="orders", token="another")
     creating = asyncio.ensure_future(stub.Create(request, metadata=client.metadata, timeout=20))
     (replica,) = (member.replica_id for member in shard.detail.members)
@@ -143,7 +144,7 @@ async def test_create_waits_until_its_namesake_is_fully_dropped(one: Coordinator
     )
     await say(client, 1, report)
     assert (await dropping).table_id == table.table_id
-    await eventually(lambda: tables(client), "the name is free, and the next table there")
+    await until(lambda: tables(client), "the name is free, and the next table there")
     creating.cancel()
 
 

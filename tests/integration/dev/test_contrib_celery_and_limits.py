@@ -7,7 +7,6 @@ import pickle
 import re
 import subprocess
 import sys
-import time
 import uuid
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -23,6 +22,7 @@ from celery.app.task import Context
 from dev_process import Dev, dev
 from flotta.contrib.celery import Scheduler
 from flotta.contrib.limits import Storage
+from waiting import wait_until
 
 from scripts.free_ports import free_address
 
@@ -156,8 +156,9 @@ def test_a_credential_needs_only_its_existing_table(server: Dev, gateway: str) -
     token = server.cli("credential", "create", "worker").stdout.decode().strip()
     assert server.cli("credential", "grant", "worker", "write", "--table", "granted").returncode == 0
     assert server.cli("credential", "revoke", "anonymous", "--table", "granted").returncode == 0
-    while Storage(f"flotta://{gateway}/granted{PATIENT}").check():  # until the gateway has the new permissions
-        time.sleep(0.05)
+    wait_until(
+        lambda: not Storage(f"flotta://{gateway}/granted{PATIENT}").check(), "the gateway has the new permissions", 120
+    )
     assert Storage(f"flotta://{token}@{gateway}/granted{PATIENT}").incr("key", 60) == 1
     backend = application(f"flotta://:{token}@{gateway}/granted{PATIENT}").backend
     backend.mark_as_done("task", 1)

@@ -29,6 +29,7 @@ from flotta_runtime.config.addresses import split_address
 from flotta_runtime.errors import RestartNeeded, StartupError
 from flotta_runtime.process.tasks import TaskFailed
 from typer.testing import CliRunner
+from waiting import wait_until
 from web_proxy import web_proxy
 
 
@@ -301,11 +302,9 @@ def test_status_reports_tokens_are_unchecked_before_the_first_credential(shared:
     def warns() -> bool:
         return "no credential exists yet" in flotta(run, "status", FLOTTA_TOKEN="wrong").stdout
 
-    while not warns():
-        time.sleep(0.3)
+    wait_until(warns, timeout_s=120, max_pause_s=0.3)
     assert flotta(run, "credential", "create", "billing").exit_code == 0
-    while warns():  # gateways look once a second
-        time.sleep(0.3)
+    wait_until(lambda: not warns(), timeout_s=120, max_pause_s=0.3)
 
 
 def test_dev_mode_archives_like_an_admin_service(tmp_path: Path) -> None:

@@ -20,7 +20,8 @@ from documented import check_output, in_a_shell
 from flotta import AsyncClient, TlsFiles
 from flotta_gateway.settings import GatewaySettings
 from flotta_runtime.config.settings_load import load_settings
-from whole_cluster import KEY, WholeCluster, running, until
+from waiting import until
+from whole_cluster import KEY, WholeCluster, running
 
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "mirrors.md"
 ADDRESSES = {"rome": "rome1:7000,rome2:7000", "paris": "paris1:7000,paris2:7000"}

@@ -29,6 +29,7 @@ from flotta._sync import consumers, cross_shard, job_keeper, job_merges, queue_c
 from flotta_cluster.queue_rows import QueueKeys
 from flotta_proto.flotta.queues_pb2 import TakeRequest
 from flotta_proto.flotta.queues_pb2_grpc import QueuesStub
+from waiting import wait_until
 
 NAMES = (f"name-{number}" for number in itertools.count())
 WAIT_MS = 60_000
@@ -93,13 +94,6 @@ def job_rows(client, queue):
 
 def expire_leases(client, queue):
     assert client.table(queue.table).delete_range(queue._keys.lease())
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + WAIT_MS / 1000
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
 
 
 def wait_for_consumer(client, queue):

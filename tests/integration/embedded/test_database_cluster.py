@@ -16,6 +16,7 @@ from flotta_embedded.database import node_tasks
 from flotta_embedded.database.layout import prefix_of
 from flotta_embedded.database.node_tasks import compare_digests
 from flotta_proto.kvdb import kvstore_pb2, kvstore_pb2_grpc
+from waiting import until
 
 from scripts.free_ports import free_address
 
@@ -34,15 +35,6 @@ async def three(tmp_path: Path) -> AsyncIterator[Nodes]:
     await nodes.start("a", "b", "c")
     yield nodes
     await nodes.close()
-
-
-async def until(condition: Any, text: str) -> None:
-    """`condition` comes true soon."""
-    for _ in range(600):
-        if condition():
-            return
-        await asyncio.sleep(0.05)
-    raise AssertionError(f"not in time: {text}")
 
 
 async def test_any_node_accepts_a_command_and_reads_its_writes(three: Nodes) -> None:

@@ -11,7 +11,8 @@ from flotta_cluster.health.process_findings import outdated_admins
 from flotta_gateway.cross_shard.commit import _Commit
 from flotta_proto.flotta.gateways_pb2 import AdminService, GatewayList
 from typer.testing import CliRunner
-from whole_cluster import KEY, WholeCluster, running, until
+from waiting import until
+from whole_cluster import KEY, WholeCluster, running
 
 
 async def flotta(cluster, *arguments, stdin=None):

@@ -25,7 +25,8 @@ from flotta_proto.kvdb.gateway_pb2 import (
 )
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_runtime.security.method_access import token_metadata
-from whole_cluster import WholeCluster, running, until
+from waiting import until
+from whole_cluster import WholeCluster, running
 
 CLIENTS = 8
 SHARDS = 3

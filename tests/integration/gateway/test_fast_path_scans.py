@@ -10,7 +10,8 @@ from flotta_proto.flotta.kv_pb2_grpc import KvStub
 from flotta_proto.kvdb.gateway_pb2 import PutRequest, Status
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_runtime.security.method_access import token_metadata
-from whole_cluster import running, until
+from waiting import until
+from whole_cluster import running
 
 SHOWN = (("authorization", "Bearer secret"),)
 

@@ -26,7 +26,7 @@ from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
 from flotta_runtime.security.method_access import token_metadata
 from load import key_of_each_shard
 from two_sites import Sites, address_of, two_sites
-from whole_cluster import until
+from waiting import until
 
 
 async def test_forwarded_sdk_writes_are_readable_at_the_mirror(tmp_path: Path) -> None:

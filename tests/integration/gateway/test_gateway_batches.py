@@ -8,12 +8,13 @@ from typing import Any
 
 import grpc
 import pytest
-from fake_cluster import FakeCluster, wait_until
+from fake_cluster import FakeCluster
 from flotta_proto.flotta import storage_pb2 as sp
 from flotta_proto.flotta.kv_pb2 import BatchItem, BatchRequest
 from flotta_proto.flotta.kv_pb2_grpc import KvStub
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_proto.kvdb.gateway_pb2 import Status
+from waiting import until
 
 pytestmark = pytest.mark.parametrize("transport", ["native", "grpcio"])
 Start = Callable[..., Awaitable[tuple[Any, Any]]]
@@ -102,9 +103,9 @@ async def test_cancelled_batch_leaks_nothing(cluster: FakeCluster, start_gateway
     for node in cluster.nodes:
         node.fault = lambda op: "drop"
     batch = asyncio.create_task(ask(gateway, *(put(b"k%d" % (n % 5)) for n in range(20))))
-    await wait_until(lambda: gateway.core.dispatcher.calls_open == 5)
+    await until(lambda: gateway.core.dispatcher.calls_open == 5)
     batch.cancel()
-    await wait_until(lambda: gateway.core.dispatcher.calls_open == 0)
+    await until(lambda: gateway.core.dispatcher.calls_open == 0)
     assert gateway.core.dispatcher.bytes_open == 0
 
 

@@ -9,12 +9,13 @@ from typing import Any
 
 import grpc
 import pytest
-from fake_cluster import FakeCluster, StallingProxy, wait_until
+from fake_cluster import FakeCluster, StallingProxy
 from fake_node import FakeNode
 from flotta_cluster.hashing import shard_index
 from flotta_proto.flotta import storage_pb2 as sp
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_proto.kvdb.gateway_pb2 import Status
+from waiting import until
 
 Start = Callable[..., Awaitable[tuple[Any, Any]]]
 KEY = b"k"
@@ -79,7 +80,7 @@ async def test_moved_shard_triggers_a_map_refresh(cluster: FakeCluster, start_ga
     cluster.move_leader(SHARD, new, tell=False, epoch=2)
     cluster.record_leader(SHARD, announce=False)
     assert (await stub.Put(put())).status.code == Status.OK
-    await wait_until(lambda: gateway.core.maps.current.version == 6)  # the hint may have been quicker
+    await until(lambda: gateway.core.maps.current.version == 6)  # the hint may have been quicker
     assert (await stub.Put(put())).status.code == Status.OK
     assert new.seen[-1].epoch == 2
 
@@ -177,7 +178,7 @@ async def test_a_killed_leader_costs_nothing_but_the_election(cluster: FakeClust
     old, new = cluster.leader_of(SHARD), others(cluster)[0]
     await old.kill()
     # A write that left before the link noticed may have happened, and would be answered so.
-    await wait_until(lambda: sum(link.is_up for link in gateway.core.links.links()) == 2)
+    await until(lambda: sum(link.is_up for link in gateway.core.links.links()) == 2)
     writing = asyncio.ensure_future(stub.Put(put()))
     await asyncio.sleep(0.2)
     assert not writing.done()
@@ -194,7 +195,7 @@ async def test_no_serving_node_returns_unavailable_not_timeout(cluster: FakeClus
     for node in cluster.nodes:
         await node.kill()
     # A write that left before the link noticed may have happened, and would be answered so.
-    await wait_until(lambda: not any(link.is_up for link in gateway.core.links.links()))
+    await until(lambda: not any(link.is_up for link in gateway.core.links.links()))
     answer = await stub.Put(put())
     assert answer.status.code == Status.UNAVAILABLE
     assert "cannot be reached" in answer.status.message
@@ -205,7 +206,7 @@ async def test_a_restarted_node_is_used_again(cluster: FakeCluster, start_gatewa
     await stub.Put(put())
     leader = cluster.leader_of(SHARD)
     await leader.kill()
-    await wait_until(lambda: sum(link.is_up for link in gateway.core.links.links()) == 2)
+    await until(lambda: sum(link.is_up for link in gateway.core.links.links()) == 2)
     await leader.start(leader.port)
     assert (await stub.Put(put())).status.code == Status.OK
     assert len(leader.tokens) == 2
@@ -222,7 +223,7 @@ async def test_the_clients_deadline_holds_against_a_silent_node(cluster: FakeClu
             assert (await request).status.code == Status.TIMEOUT
         except grpc.aio.AioRpcError as error:  # on a busy machine the client's own timer may be the first
             assert error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
-    await wait_until(lambda: gateway.core.dispatcher.calls_open == 0)
+    await until(lambda: gateway.core.dispatcher.calls_open == 0)
     assert [op.deadline_ms <= 400 for op in leader.seen] == [True, True]
 
 
@@ -285,9 +286,9 @@ async def test_client_cancellation_frees_its_request(cluster: FakeCluster, start
     leader = cluster.leader_of(SHARD)
     leader.fault = lambda _op: "drop"
     writing = stub.Put(put())
-    await wait_until(lambda: len(leader.seen) == 1)
+    await until(lambda: len(leader.seen) == 1)
     writing.cancel()
-    await wait_until(lambda: gateway.core.dispatcher.calls_open == 0)
+    await until(lambda: gateway.core.dispatcher.calls_open == 0)
     assert all(link.requests_open == 0 for link in gateway.core.links.links())
 
 
@@ -349,7 +350,7 @@ async def test_stopping_gateway_answers_accepted_requests(cluster: FakeCluster, 
     cluster.leader_of(SHARD).delay_s = 0.15
     writing = stub.Put(put())
     core = gateway.core
-    await wait_until(lambda: core.dispatcher.calls_open + core.fast_path.router.calls_open() == 1)
+    await until(lambda: core.dispatcher.calls_open + core.fast_path.router.calls_open() == 1)
     await gateway.stop()
     assert (await writing).status.code == Status.OK
     with pytest.raises(grpc.aio.AioRpcError):

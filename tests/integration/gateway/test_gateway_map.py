@@ -10,7 +10,7 @@ from typing import Any
 import grpc.aio
 import httpx
 import pytest
-from fake_cluster import FakeCluster, FakeCoordinator, wait_until
+from fake_cluster import FakeCluster, FakeCoordinator
 from flotta_proto.kvdb import coordinator_pb2 as cp
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_proto.kvdb.gateway_pb2 import Status
@@ -19,6 +19,7 @@ from flotta_runtime.process.tasks import TaskFailed
 from flotta_runtime.rpc import coordinator_list
 from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 from grpc_health.v1.health_pb2_grpc import HealthStub
+from waiting import until
 
 Start = Callable[..., Awaitable[tuple[Any, Any]]]
 UNREACHABLE = "127.0.0.1:1"
@@ -47,7 +48,7 @@ async def test_requests_before_the_first_map_wait_for_it(cluster: FakeCluster, s
     assert early.status.code == Status.UNAVAILABLE
     assert "this gateway has not received a shard map from a coordinator yet" in early.status.message
     writing = stub.Put(gw.PutRequest(key=b"k", value=b"v"), timeout=20)
-    await wait_until(lambda: gateway.core.dispatcher.calls_open == 1)
+    await until(lambda: gateway.core.dispatcher.calls_open == 1)
     await cluster.coordinator.start(port)
     assert (await writing).status.code == Status.OK
 
@@ -78,7 +79,7 @@ async def test_redirect_to_an_unlisted_coordinator_is_followed(start_gateway: St
         follower.redirect = leader.address
         gateway, stub = await start_gateway(cluster, coordinators=(follower.address,))
         assert await put_works(stub)
-        await wait_until(lambda: gateway.core.maps.watching == leader.address)
+        await until(lambda: gateway.core.maps.watching == leader.address)
         assert leader.watches
     finally:
         await cluster.stop()
@@ -88,11 +89,11 @@ async def test_redirect_to_an_unlisted_coordinator_is_followed(start_gateway: St
 async def test_deltas_update_the_map(cluster: FakeCluster, start_gateway: Start, records: bool) -> None:
     gateway, stub = await start_gateway(cluster)
     cluster.coordinator.records = records
-    await wait_until(lambda: bool(gateway.core.maps.watching))
+    await until(lambda: bool(gateway.core.maps.watching))
     gets = cluster.coordinator.gets
     for node in (*cluster.nodes, cluster.nodes[0]):
         cluster.move_leader("shard-1", node)
-    await wait_until(lambda: gateway.core.maps.current.version == cluster.state.map_version)
+    await until(lambda: gateway.core.maps.current.version == cluster.state.map_version)
     assert gateway.core.maps.current.routes[1].leader == cluster.nodes[0].address
     assert (cluster.coordinator.gets == gets) is records
     assert await put_works(stub)
@@ -100,11 +101,11 @@ async def test_deltas_update_the_map(cluster: FakeCluster, start_gateway: Start,
 
 async def test_a_gap_in_the_deltas_is_filled(cluster: FakeCluster, start_gateway: Start) -> None:
     gateway, _ = await start_gateway(cluster)
-    await wait_until(lambda: bool(gateway.core.maps.watching))
+    await until(lambda: bool(gateway.core.maps.watching))
     cluster.move_leader("shard-1", cluster.nodes[2], tell=False)
     cluster.record_leader("shard-1", announce=False)
     cluster.move_leader("shard-2", cluster.nodes[0])
-    await wait_until(lambda: gateway.core.maps.current.version == 7)
+    await until(lambda: gateway.core.maps.current.version == 7)
     assert gateway.core.maps.current.routes[1].leader == cluster.nodes[2].address
 
 
@@ -113,18 +114,18 @@ async def test_without_a_watch_the_map_is_polled(cluster: FakeCluster, start_gat
     gateway, stub = await start_gateway(cluster)
     assert await put_works(stub)
     cluster.move_leader("shard-1", cluster.nodes[2])
-    await wait_until(lambda: gateway.core.maps.current.version == 6)
+    await until(lambda: gateway.core.maps.current.version == 6)
     assert gateway.core.maps.watching == ""
 
 
 async def test_closed_map_watch_is_reopened(cluster: FakeCluster, start_gateway: Start) -> None:
     gateway, _ = await start_gateway(cluster)
-    await wait_until(lambda: bool(gateway.core.maps.watching))
+    await until(lambda: bool(gateway.core.maps.watching))
     cluster.coordinator.end_watches()
-    await wait_until(lambda: not gateway.core.maps.watching)
-    await wait_until(lambda: bool(gateway.core.maps.watching))
+    await until(lambda: not gateway.core.maps.watching)
+    await until(lambda: bool(gateway.core.maps.watching))
     cluster.move_leader("shard-1", cluster.nodes[2])
-    await wait_until(lambda: gateway.core.maps.current.version == 6)
+    await until(lambda: gateway.core.maps.current.version == 6)
 
 
 async def test_a_silent_watch_is_checked_with_another_coordinator(start_gateway: Start) -> None:
@@ -134,11 +135,11 @@ async def test_a_silent_watch_is_checked_with_another_coordinator(start_gateway:
         stale.state = cp.ClusterState()
         stale.state.CopyFrom(cluster.state)
         gateway, _ = await start_gateway(cluster, map_idle_ms=200)
-        await wait_until(lambda: gateway.core.maps.watching == stale.address)
+        await until(lambda: gateway.core.maps.watching == stale.address)
         # The coordinator that is watched has been cut off from the others, and hears no more.
         cluster.state.map_version = 9
-        await wait_until(lambda: gateway.core.maps.current.version == 9)
-        await wait_until(lambda: gateway.core.maps.watching == fresh.address)
+        await until(lambda: gateway.core.maps.current.version == 9)
+        await until(lambda: gateway.core.maps.watching == fresh.address)
     finally:
         await cluster.stop()
 
@@ -152,10 +153,10 @@ async def test_the_map_never_goes_back(start_gateway: Start) -> None:
         cluster.state.map_version = 50
         versions: list[int] = []
         gateway, _ = await start_gateway(cluster, coordinators=(ahead.address, behind.address))
-        await wait_until(lambda: gateway.core.maps.watching == ahead.address)
+        await until(lambda: gateway.core.maps.watching == ahead.address)
         gateway.core.maps._on_change = lambda shard_map, _: versions.append(shard_map.version)
         await ahead.kill()
-        await wait_until(lambda: gateway.core.maps.watching == behind.address)
+        await until(lambda: gateway.core.maps.watching == behind.address)
         behind.send(cp.ShardMapDelta(new_map_version=6, previous_map_version=5, full_state=behind.state))
         await asyncio.sleep(0.2)
         assert gateway.core.maps.current.version == 50
@@ -194,10 +195,10 @@ async def test_late_coordinator_of_another_cluster_is_skipped(
         foreign.tells_cluster = not is_old
         await foreign.kill()
         gateway, stub = await start_gateway(cluster)
-        await wait_until(lambda: gateway.core.maps.watching == own.address)
+        await until(lambda: gateway.core.maps.watching == own.address)
         await foreign.start(port)
         if not is_old:
-            await wait_until(lambda: bool(gateway.own.foreign))
+            await until(lambda: bool(gateway.own.foreign))
         await own.kill()
         foreign.send(cp.ShardMapDelta(new_map_version=1001, previous_map_version=1))
         await asyncio.sleep(0.5)
@@ -239,9 +240,7 @@ async def test_readiness_follows_the_map_and_metrics_count(cluster: FakeCluster,
         await cluster.coordinator.start(port)
         assert await put_works(stub)
         assert (await http.get("/readyz")).status_code == 200
-        await wait_until(
-            lambda: all(link.is_up for link in gateway.core.links.links())
-        )  # the key's own was enough so far
+        await until(lambda: all(link.is_up for link in gateway.core.links.links()))  # the key's own was enough so far
         text = (await http.get("/metrics")).text
     assert 'flotta_gateway_requests_total{code="OK",operation="PUT"} 1.0' in text
     assert "flotta_gateway_map_version 5.0" in text

@@ -8,13 +8,14 @@ from typing import Any
 
 import grpc
 import pytest
-from fake_cluster import FakeCluster, wait_until
+from fake_cluster import FakeCluster
 from fake_node import TOKEN
 from flotta_cluster.hashing import shard_index
 from flotta_gateway.dispatch.kv_call import KvCall
 from flotta_proto.flotta import storage_pb2 as sp
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_proto.kvdb.gateway_pb2 import Status
+from waiting import until
 
 pytestmark = pytest.mark.parametrize("transport", ["native", "grpcio"])
 Start = Callable[..., Awaitable[tuple[Any, Any]]]
@@ -103,7 +104,7 @@ async def test_options_reach_the_node(cluster: FakeCluster, start_gateway: Start
 async def test_turn_sends_one_frame_per_node(cluster: FakeCluster, start_gateway: Start) -> None:
     gateway, stub = await start_gateway(cluster)
     await stub.Get(gw.GetRequest(key=b"warm"))
-    await wait_until(lambda: sum(link.is_up for link in gateway.core.links.links()) == 3)
+    await until(lambda: sum(link.is_up for link in gateway.core.links.links()) == 3)
     for node in cluster.nodes:
         node.frames.clear()
     answers: list[bytes] = []
@@ -111,7 +112,7 @@ async def test_turn_sends_one_frame_per_node(cluster: FakeCluster, start_gateway
     gateway.core.dispatcher.submit(
         [KvCall(sp.PUT, gw.PutRequest(key=b"k%d" % i, value=b"v"), deadline_ms, answers.append) for i in range(200)]
     )
-    await wait_until(lambda: len(answers) == 200)
+    await until(lambda: len(answers) == 200)
     assert all(gw.PutResponse.FromString(answer).status.code == Status.OK for answer in answers)
     assert [len(node.frames) for node in cluster.nodes] == [1, 1, 1]
     assert sum(node.frames[0] for node in cluster.nodes) == 200
@@ -121,7 +122,7 @@ async def test_turn_sends_one_frame_per_node(cluster: FakeCluster, start_gateway
 async def test_only_eventual_reads_are_spread_across_replicas(cluster: FakeCluster, start_gateway: Start) -> None:
     gateway, stub = await start_gateway(cluster)
     await stub.Put(gw.PutRequest(key=b"k", value=b"v"))
-    await wait_until(lambda: sum(link.is_up for link in gateway.core.links.links()) == 3)
+    await until(lambda: sum(link.is_up for link in gateway.core.links.links()) == 3)
     for _ in range(9):
         await stub.Get(gw.GetRequest(key=b"k", options=gw.ReadOptions(consistency=gw.EVENTUAL)))
     assert all(any(op.kind == sp.GET for op in node.seen) for node in cluster.nodes)
@@ -185,7 +186,7 @@ async def test_a_cluster_without_shards_says_what_to_do(start_gateway: Start) ->
     try:
         cluster.state.map_version = 0
         gateway, stub = await start_gateway(cluster)
-        await wait_until(lambda: gateway.core.maps.answered)
+        await until(lambda: gateway.core.maps.answered)
         answer = await stub.Put(put())
         assert answer.status.code == Status.UNAVAILABLE
         assert "POST /admin/config/shard-init" in answer.status.message

@@ -7,12 +7,13 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
-from fake_cluster import FakeCluster, wait_until
+from fake_cluster import FakeCluster
 from flotta_cluster.hashing import shard_index
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.errors import StartupError
 from flotta_runtime.process.tasks import TaskFailed
+from waiting import until
 
 Start = Callable[..., Awaitable[tuple[Any, Any]]]
 KEY = b"k"
@@ -31,15 +32,15 @@ async def test_stopping_node_drains_and_gets_no_new_requests(cluster: FakeCluste
     link = next(link for link in gateway.core.links.links() if link.address == old.address)
     old.delay_s = 0.3
     writing = asyncio.ensure_future(stub.Put(put(b"before")))
-    await wait_until(lambda: len(old.seen) == 2)
+    await until(lambda: len(old.seen) == 2)
     old.delay_s = 0.0
     connections = len(old.tokens)
     old.leave()
-    await wait_until(lambda: not link.is_up)
+    await until(lambda: not link.is_up)
     cluster.move_leader(SHARD, new)
     assert (await stub.Put(put(b"after"))).status.code == Status.OK
     assert (await writing).status.code == Status.OK, "it had it before it left"
-    await wait_until(lambda: len(old.tokens) > connections)  # left, and looked for again
+    await until(lambda: len(old.tokens) > connections)  # left, and looked for again
     assert [op.value for op in old.seen] == [b"v", b"before"]
     assert [op.value for op in cluster.shards.applied] == [b"v", b"before", b"after"]
 
@@ -61,12 +62,12 @@ async def test_writes_continue_during_a_rolling_restart(cluster: FakeCluster, st
     writers = [asyncio.create_task(write(writer)) for writer in range(8)]
     for node in list(cluster.nodes):
         count = len(written)
-        await wait_until(lambda count=count: len(written) > count + 20)
+        await until(lambda count=count: len(written) > count + 20)
         for shard_id in list(cluster.shards.leaders):
             if cluster.shards.leaders[shard_id] == node.address:
                 cluster.move_leader(shard_id, next(candidate for candidate in cluster.nodes if candidate is not node))
         node.leave()
-        await wait_until(lambda node=node: not node.connected)
+        await until(lambda node=node: not node.connected)
         await node.kill()
         await node.start(node.port)
     stop.set()
@@ -96,7 +97,7 @@ async def test_gateway_fails_clearly_if_no_node_supports_links(
         monkeypatch.undo()
         gateway, stub = await start_gateway(cluster, deadline_default_ms=500)
         monkeypatch.setattr("flotta_runtime.links.NOT_SPOKEN_SECONDS", 0.2)
-        await wait_until(lambda: any(link.is_up for link in gateway.core.links.links()))
+        await until(lambda: any(link.is_up for link in gateway.core.links.links()))
         cluster.move_leader(SHARD, second)
         for _ in range(3):
             answer = await stub.Put(put())

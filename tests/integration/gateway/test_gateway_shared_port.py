@@ -8,7 +8,7 @@ from pathlib import Path
 
 import grpc.aio
 import pytest
-from fake_cluster import FakeCoordinator, wait_until
+from fake_cluster import FakeCoordinator
 from flotta import AsyncClient
 from flotta.command_line import overview
 from flotta_cluster.health.processes import CoordinatorAnswer, Peer
@@ -18,6 +18,7 @@ from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_runtime.config.settings_load import SettingsError, load_settings
 from flotta_runtime.process.tasks import TaskFailed
+from waiting import until
 
 from scripts.free_ports import free_port
 
@@ -41,7 +42,7 @@ def join(cluster, start_gateway):
     async def join(port):
         before = listeners(port)
         started = await start_gateway(cluster, shared_port=port)
-        await wait_until(lambda: listeners(port) > before)
+        await until(lambda: listeners(port) > before)
         return started
 
     return join
@@ -59,10 +60,10 @@ async def test_a_gateway_without_a_shard_map_takes_no_connections(cluster, start
     late.leads = late.watchable = False
     try:
         await start_gateway(cluster, shared_port=port, coordinators=(late.address,))
-        await wait_until(lambda: late.gets > 1)
+        await until(lambda: late.gets > 1)
         assert listeners(port) == 1
         late.leads = late.watchable = True
-        await wait_until(lambda: listeners(port) == 2)
+        await until(lambda: listeners(port) == 2)
     finally:
         await late.kill()
 
@@ -73,7 +74,7 @@ async def test_connections_are_spread_and_the_port_outlives_a_gateway(join):
     second, own_port = await join(port)
     for _ in range(40):  # all go to one gateway once in 2**39 runs
         await put_on_a_new_connection(port)
-    await wait_until(lambda: puts_of(first) + puts_of(second) == 40)
+    await until(lambda: puts_of(first) + puts_of(second) == 40)
     assert puts_of(first) and puts_of(second)
     await first.stop()
     for _ in range(10):
@@ -93,10 +94,10 @@ async def test_a_client_keeps_writing_while_its_gateway_stops(cluster, join):
 
     async with AsyncClient(f"127.0.0.1:{port}", timeout_ms=30_000) as client, asyncio.TaskGroup() as tasks:
         tasks.create_task(write(client))
-        await wait_until(lambda: len(written) > 5)
+        await until(lambda: len(written) > 5)
         second, _ = await join(port)
         await first.stop()
-        await wait_until(lambda: puts_of(second) > 5)
+        await until(lambda: puts_of(second) > 5)
         stop.set()
     assert [operation.value for operation in cluster.shards.applied] == written
 

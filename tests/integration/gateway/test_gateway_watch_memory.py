@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
-from fake_cluster import FakeCluster, wait_until
+from fake_cluster import FakeCluster
 from fake_history import history_cluster
 from flotta_gateway.dispatch import reply_memory
 from flotta_gateway.watches import backpressure, delivery, feeds
@@ -15,6 +15,7 @@ from flotta_proto.flotta import storage_pb2
 from flotta_proto.flotta.watch_pb2 import Position, Row
 from flotta_proto.kvdb.gateway_pb2 import Status
 from gateway_watch import Watch
+from waiting import until
 
 KEY = b"k" * 12
 VALUE = bytes(2 << 20)
@@ -47,8 +48,8 @@ async def close(gateway: Any, *watches: Watch) -> None:
     """Close the watches, and wait until their memory is free."""
     for watch in watches:
         await watch.close()
-    await wait_until(lambda: gateway.core.watches.open_count == 0)
-    await wait_until(lambda: gateway.core.watches.memory.free_bytes(0) == reply_memory.SMALL_LIMIT_BYTES)
+    await until(lambda: gateway.core.watches.open_count == 0)
+    await until(lambda: gateway.core.watches.memory.free_bytes(0) == reply_memory.SMALL_LIMIT_BYTES)
     assert not gateway.core.watches._feeds and not held(gateway)
 
 
@@ -57,7 +58,7 @@ async def test_unread_watches_wait_for_memory_and_lose_nothing(cluster, start_ga
     watches = [await watch.begin() for watch in nested(gateway)]
     other = await Watch(gateway, prefix=b"other").begin()
     await cluster.shards.change("shard-1", Row(key=KEY, value=VALUE))
-    await wait_until(lambda: gateway.core.watches.delivery.changes_sent > 0)
+    await until(lambda: gateway.core.watches.delivery.changes_sent > 0)
     await cluster.shards.change("shard-1", Row(key=KEY, value=b"next"), Row(key=b"other", value=b"small"))
     assert await other.rows(1) == [(b"other", b"small")]
     assert held(gateway) == len(watches) - 3
@@ -70,7 +71,7 @@ async def test_unread_present_rows_wait_for_memory(cluster, start_gateway):
     gateway, _ = await start_gateway(cluster, scan_bytes_max=16 << 20)  # for four pages at a time
     await cluster.shards.change("shard-1", Row(key=KEY, value=VALUE))
     watches = nested(gateway, present=True)
-    await wait_until(lambda: held(gateway) >= len(watches) - 3)
+    await until(lambda: held(gateway) >= len(watches) - 3)
     assert await asyncio.gather(*(watch.rows(1) for watch in watches)) == [[(KEY, VALUE)]] * len(watches)
     await close(gateway, *watches)
 

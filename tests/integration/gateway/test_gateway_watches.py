@@ -9,7 +9,7 @@ from typing import Any
 import grpc
 import grpc.aio
 import pytest
-from fake_cluster import FakeCluster, wait_until
+from fake_cluster import FakeCluster
 from fake_history import history_cluster
 from flotta_cluster.errors import PermissionDenied
 from flotta_proto.flotta import access_pb2 as access
@@ -19,6 +19,7 @@ from flotta_proto.kvdb import coordinator_pb2
 from flotta_proto.kvdb.gateway_pb2 import PutRequest, Status
 from flotta_runtime.security.credentials import digest_of
 from gateway_watch import Watch
+from waiting import until
 
 
 @pytest.fixture(params=["native", "grpcio"])
@@ -47,8 +48,8 @@ async def test_watch_delivers_changes_of_its_prefix_in_order(cluster, start_gate
     assert len(await others.rows(10)) == 10
     await watch.close()
     await others.close()
-    await wait_until(lambda: gateway.core.watches.open_count == 0)
-    await wait_until(lambda: sum(node.waiting for node in cluster.nodes) <= 4)  # requests that were abandoned
+    await until(lambda: gateway.core.watches.open_count == 0)
+    await until(lambda: sum(node.waiting for node in cluster.nodes) <= 4)  # requests that were abandoned
     assert gateway.core.dispatcher.calls_open == 0
 
 
@@ -175,7 +176,7 @@ async def test_too_many_watches_are_refused(cluster, start_gateway):
     third = Watch(gateway)
     assert (await third.error()).name == "RATE_LIMITED"
     await open_ones[0].close()
-    await wait_until(lambda: gateway.core.watches.open_count == 1)
+    await until(lambda: gateway.core.watches.open_count == 1)
     open_ones.append(await Watch(gateway).begin())
     for watch in (*open_ones, third):
         await watch.close()
@@ -202,9 +203,9 @@ async def test_shutdown_closes_a_watch_whose_client_never_reads(cluster, start_g
     silent = await Watch(gateway).begin()
     for number in range(100):
         await cluster.shards.change("shard-1", Row(key=b"k", value=b"%d" % number * 100_000))
-    await wait_until(lambda: any(watcher.positions() is None for watcher in gateway.core.watches._open))
+    await until(lambda: any(watcher.positions() is None for watcher in gateway.core.watches._open))
     stopping = asyncio.create_task(gateway.stop())
-    await wait_until(lambda: gateway.core.watches.open_count == 0)
+    await until(lambda: gateway.core.watches.open_count == 0)
     await stopping
     await silent.close()
 

@@ -13,7 +13,8 @@ from flotta_coordinator.member import CoordinatorMember
 from flotta_gateway.mirrors.source.service import SourcesService
 from two_sites import Sites, address_of
 from typer.testing import CliRunner
-from whole_cluster import KEY, running, until
+from waiting import until
+from whole_cluster import KEY, running
 
 
 @pytest.fixture

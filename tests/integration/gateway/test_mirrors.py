@@ -32,7 +32,8 @@ from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.security.credentials import digest_of
 from flotta_runtime.security.method_access import token_metadata
 from mirror_pairs import Sites, begin, mirrors_of, put_in_namespace, rows_of, same, statuses
-from whole_cluster import ANY, SHARED, WholeCluster, running, until
+from waiting import until
+from whole_cluster import ANY, SHARED, WholeCluster, running
 
 from scripts.free_ports import free_address
 

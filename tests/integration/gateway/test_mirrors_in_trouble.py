@@ -30,7 +30,8 @@ from flotta_runtime.process.disk_space import DiskSpace
 from flotta_runtime.security.credentials import digest_of
 from flotta_runtime.security.method_access import token_metadata
 from mirror_pairs import Sites, address_of, begin, mirrors_of, put_in_namespace, rows_of, same, statuses
-from whole_cluster import ANY, SHARED, WholeCluster, running, until
+from waiting import until
+from whole_cluster import ANY, SHARED, WholeCluster, running
 
 GIB = 1 << 30
 

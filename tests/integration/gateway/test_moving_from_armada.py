@@ -17,7 +17,8 @@ from flotta_gateway.mirrors.mirrors import Mirrors
 from flotta_proto.flotta.mirror_pb2 import MirrorStatus, PromoteMirrorRequest
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
 from flotta_runtime.security.method_access import token_metadata
-from whole_cluster import WholeCluster, running, until
+from waiting import until
+from whole_cluster import WholeCluster, running
 
 
 def mirrors_of(cluster: WholeCluster) -> Mirrors:

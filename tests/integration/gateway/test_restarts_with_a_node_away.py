@@ -5,7 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from flotta import AsyncClient, AsyncTransaction
-from whole_cluster import WholeCluster, running, until
+from waiting import until
+from whole_cluster import WholeCluster, running
 
 NODES = ("node-1", "node-2", "node-3")
 

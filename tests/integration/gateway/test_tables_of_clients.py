@@ -14,6 +14,7 @@ from flotta import Client, Consistency, Delete, Get, Put, TableInfo
 from flotta_gateway.app import start as start_gateway
 from flotta_gateway.settings import GatewaySettings
 from loop_thread import LoopThread
+from waiting import wait_until
 from whole_cluster import ANY, SHARED, WholeCluster, running_in_thread
 
 KEYS = [b"k%02d" % number for number in range(40)]
@@ -151,8 +152,7 @@ def test_no_write_begins_after_a_table_is_read_only(request: pytest.FixtureReque
 
     with ThreadPoolExecutor(1) as pool:
         writing = pool.submit(write)
-        while len(written) < 8 and not writing.done():
-            time.sleep(0.01)
+        wait_until(lambda: len(written) >= 8 or writing.done(), timeout_s=120)
         ruled = client.set_table_options(name, read_only=True)
         frozen = time.monotonic()
         with pytest.raises(flotta.PreconditionFailedError, match=f"table {name} is read-only"):

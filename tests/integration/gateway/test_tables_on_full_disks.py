@@ -13,7 +13,8 @@ from flotta_proto.flotta.sizes_pb2_grpc import SizesStub
 from flotta_runtime.process import disk_watch
 from flotta_runtime.process.disk_space import DiskSpace
 from mirror_pairs import begin, same, statuses
-from whole_cluster import WholeCluster, running, until
+from waiting import until
+from whole_cluster import WholeCluster, running
 
 GIB = 1 << 30
 

@@ -28,7 +28,8 @@ from flotta_runtime.rpc.server import dialer
 from flotta_storage.app import start as start_storage
 from flotta_storage.settings import StorageSettings
 from pydantic import SecretStr
-from whole_cluster import ANY, KEY, SHARED, WholeCluster, running, until
+from waiting import until
+from whole_cluster import ANY, KEY, SHARED, WholeCluster, running
 
 Two = tuple[WholeCluster, WholeCluster]
 

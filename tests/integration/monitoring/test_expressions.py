@@ -17,7 +17,8 @@ from typing import Any, Final
 import httpx
 import pytest
 import yaml
-from whole_cluster import WholeCluster, running, until
+from waiting import until
+from whole_cluster import WholeCluster, running
 
 from scripts.free_ports import free_address
 

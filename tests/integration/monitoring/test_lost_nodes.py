@@ -5,7 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 import httpx
-from whole_cluster import running, until
+from waiting import until
+from whole_cluster import running
 
 PREFIX = "flotta_coordinator_"
 

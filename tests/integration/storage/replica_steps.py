@@ -6,6 +6,7 @@ from flotta_proto.flotta import storage_pb2 as pb
 from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_storage.replicas.replica_manager import ReplicaManager
 from storage_cluster import Cluster, Code, put
+from waiting import until
 
 THREE = ["node-1", "node-2", "node-3"]
 
@@ -19,7 +20,7 @@ async def equal_digests(cluster: Cluster, shard_id: str, node_ids: list[str]) ->
         digests[:] = await cluster.digests(shard_id, node_ids)
         return len(digests) == len(node_ids) and len({digest.applied_index for digest in digests}) == 1
 
-    await cluster.until_async(level)
+    await until(level)
     assert len({(digest.sha256, digest.keys, digest.epoch) for digest in digests}) == 1
     return digests
 

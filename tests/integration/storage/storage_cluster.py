@@ -7,7 +7,7 @@ leaders and stale maps are the test's to set.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -24,6 +24,7 @@ from flotta_runtime.tls.process_tls import Tls, TlsFiles
 from flotta_storage.app import StorageNode, start
 from flotta_storage.replicas.leader_duties import LeaderDuties
 from flotta_storage.settings import StorageSettings
+from waiting import until
 
 from scripts.free_ports import free_port
 
@@ -410,21 +411,14 @@ class Cluster:
     def leader(self, shard_id: str) -> str:
         return self.coordinator.state.shards[shard_id].leader
 
-    async def until(self, condition: Callable[[], object], timeout_s: float = 60) -> None:
-        """Checks after each change of the map, and with backoff for any other state."""
-        pause_s, coordinator = 0.02, self.coordinator
-        async with asyncio.timeout(timeout_s):
-            while not condition():
-                coordinator.next_change = coordinator.next_change or asyncio.get_running_loop().create_future()
-                await asyncio.wait([coordinator.next_change], timeout=pause_s)
-                pause_s = min(1.5 * pause_s, 0.2)
+    async def until(self, condition: Callable[[], object]) -> None:
+        """Also checks after each change of the map, so that it misses no short-lived state."""
+        await until(condition, sleep=self._sleep_until_map_changes)
 
-    async def until_async(self, condition: Callable[[], Awaitable[object]], timeout_s: float = 60) -> None:
-        pause_s = 0.05
-        async with asyncio.timeout(timeout_s):
-            while not await condition():
-                await asyncio.sleep(pause_s)
-                pause_s = min(1.5 * pause_s, 0.3)
+    async def _sleep_until_map_changes(self, timeout_s: float) -> None:
+        if self.coordinator.next_change is None:
+            self.coordinator.next_change = asyncio.get_running_loop().create_future()
+        await asyncio.wait([self.coordinator.next_change], timeout=timeout_s)
 
     async def execute(self, node_id: str, *requests: storage_pb2.Operation) -> list[storage_pb2.Reply]:
         """One frame to one node, and the replies in the order of the requests."""

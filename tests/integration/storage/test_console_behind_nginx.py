@@ -14,7 +14,8 @@ import pytest
 from flotta_admin.console.sessions import TOKEN_CHARS_MAX
 from process_cluster import ROOT
 from reverse_proxies import running_proxy
-from whole_cluster import KEY, running, until
+from waiting import until
+from whole_cluster import KEY, running
 
 SECRET = b"s" * 32
 VALUE_BYTES = 16 << 20

@@ -12,6 +12,7 @@ from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.kvdb import coordinator_pb2, gateway_pb2
 from replica_steps import THREE, equal_digests
 from storage_cluster import METADATA, Cluster, Code, delete, get, put
+from waiting import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -118,7 +119,7 @@ async def test_expired_row_is_hidden_from_strong_reads_and_swept_everywhere(clus
     (read,) = await cluster.settle(get(b"short"))
     if read.code == Code.OK:
         assert read.expire_time_ms == read.update_time_ms + 150
-    await cluster.until_async(lambda: is_absent(cluster, b"short"))
+    await until(lambda: is_absent(cluster, b"short"))
     (again,) = await cluster.settle(put(b"short", b"w", if_not_exists=True))
     assert again.code == Code.OK and again.version > written.version
 
@@ -126,7 +127,7 @@ async def test_expired_row_is_hidden_from_strong_reads_and_swept_everywhere(clus
         digests = await cluster.digests("shard-0", THREE)
         return all(digest.keys == before + 2 for digest in digests)
 
-    await cluster.until_async(swept)
+    await until(swept)
     await equal_digests(cluster, "shard-0", THREE)
 
 

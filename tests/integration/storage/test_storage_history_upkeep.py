@@ -10,6 +10,7 @@ import pytest
 from flotta_runtime.process.disk_space import DiskSpace
 from flotta_storage.history import upkeep
 from storage_cluster import Cluster, Code, put
+from waiting import until
 
 GIB = 1 << 30
 
@@ -31,7 +32,7 @@ async def test_files_are_synced_trimmed_when_full_and_deleted_with_replica(
         assert (await cluster.settle(put(b"k", b"v")))[0].code == Code.OK
         return bool(list(directory.glob("*")))
 
-    await cluster.until_async(has_files_after_a_put)
+    await until(has_files_after_a_put)
     (file,) = directory.iterdir()
     assert (file.stat().st_mode & 0o777, directory.stat().st_mode & 0o777) == (0o600, 0o700)
     await cluster.until(lambda: {file.stat().st_ino, directory.stat().st_ino} <= synced)
@@ -44,7 +45,7 @@ async def test_files_are_synced_trimmed_when_full_and_deleted_with_replica(
 
     shutil.rmtree(directory)
     free[0] = 50 * GIB
-    await cluster.until_async(has_files_after_a_put)
+    await until(has_files_after_a_put)
 
     await cluster.start("node-2", history_disk_bytes="1GiB")
     await cluster.set_targets("shard-0", ["node-2"])

@@ -17,6 +17,7 @@ from flotta_storage.app import StorageNode
 from replica_steps import THREE
 from storage_cluster import METADATA, Cluster
 from unusual_rows import UNUSUAL_ROWS
+from waiting import until
 
 NO_TEXT = b"\xff\x00\xfe\n"
 
@@ -153,7 +154,7 @@ async def test_readiness_and_metrics(cluster: Cluster) -> None:
         code, text = await http(port, "/readyz")
         return code == 200 and "2 replicas" in text
 
-    await cluster.until_async(ready)
+    await until(ready)
     _, metrics = await http(port, "/metrics")
     assert "flotta_storage_replicas 2.0" in metrics
     total = 0
@@ -167,7 +168,7 @@ async def test_readiness_and_metrics(cluster: Cluster) -> None:
         code, text = await http(port, "/readyz")
         return code == 503 and "has no known leader" in text
 
-    await cluster.until_async(leaderless)
+    await until(leaderless)
     assert (await http(port, "/livez"))[0] == 200
 
 

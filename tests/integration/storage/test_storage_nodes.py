@@ -12,6 +12,7 @@ from grpc_health.v1.health_pb2_grpc import HealthStub
 from replica_steps import THREE, equal_digests
 from storage_cluster import Cluster, Code, get, put
 from unusual_rows import UNUSUAL_ROWS
+from waiting import until
 
 
 async def test_grpc_health_follows_readiness(cluster: Cluster) -> None:
@@ -108,7 +109,7 @@ async def test_nodes_restart_and_serve_while_no_coordinator_answers(cluster: Clu
         (reply,) = await cluster.execute("node-1", get(b"k", shard_id="shard-0"))
         return reply.code == Code.OK and reply.value == b"v"
 
-    await cluster.until_async(served)
+    await until(served)
 
 
 async def test_overload_is_answered_early_and_changes_nothing(cluster: Cluster) -> None:

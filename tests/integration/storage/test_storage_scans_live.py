@@ -46,7 +46,7 @@ async def test_a_scan_outlives_its_leaders_and_their_replicas(cluster: Cluster, 
         await cluster.start(stopped)
         moved = [node for node in NODES if node != cluster.leader("shard-1")]
         await cluster.set_targets("shard-1", moved)
-        await cluster.until(lambda: cluster.voters("shard-1") == set(moved), 60)
+        await cluster.until(lambda: cluster.voters("shard-1") == set(moved))
         page = await anext(pages)
         entries += page.entries
         assert {entry.guarantee for entry in page.entries} == {Guarantee.LINEARIZABLE}

@@ -6,6 +6,7 @@ import pytest
 from flotta_proto.flotta import storage_pb2
 from flotta_storage.core.unsafe_recovery import REVISIONS_SKIPPED
 from storage_cluster import METADATA, OK, Cluster, Code, get, put
+from waiting import until
 
 pytestmark = pytest.mark.timeout(120)
 NODES = ("node-1", "node-2", "node-3")
@@ -22,7 +23,7 @@ async def bereaved(cluster: Cluster) -> tuple[list[storage_pb2.Reply], str]:
         digests = await cluster.digests("shard-0", NODES)
         return len({(digest.applied_index, digest.sha256) for digest in digests}) == 1
 
-    await cluster.until_async(same)
+    await until(same)
     left = "node-3" if cluster.leader("shard-0") != "node-3" else "node-1"
     for node_id in NODES:
         if node_id != left:
@@ -50,7 +51,7 @@ async def test_survivor_continues_and_returning_replicas_have_no_effect(cluster:
     async def without_leader() -> bool:
         return not (await surveyed(cluster, left)).leader_replica
 
-    await cluster.until_async(without_leader)
+    await until(without_leader)
     survivor = await cluster.recover("shard-0", left)
     await cluster.until(lambda: list(cluster.coordinator.reports["shard-0"].voters) == [survivor.replica_id])
     report = cluster.coordinator.reports["shard-0"]
@@ -78,7 +79,7 @@ async def test_survivor_continues_and_returning_replicas_have_no_effect(cluster:
             len(digests) == 3 and len({(digest.applied_index, digest.sha256, digest.epoch) for digest in digests}) == 1
         )
 
-    await cluster.until_async(same)
+    await until(same)
     (reply,) = await cluster.settle(get(b"key 2"))
     assert reply.value == b"before"
 

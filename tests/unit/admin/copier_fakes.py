@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -76,12 +75,6 @@ def write(directory: Path) -> Manifest:
 
 def under_way(number: int) -> bool:
     return any(task.get_name() == f"operation {number}" for task in asyncio.all_tasks())
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(60):
-        while not condition():  # noqa: ASYNC110 - an arbitrary condition has no event to await
-            await asyncio.sleep(0.001)
 
 
 def copier_of(coordinators: Any, root: Path) -> Copier:

@@ -14,7 +14,6 @@ from copier_fakes import (
     copier_of,
     quickly,  # noqa: F401 - a fixture
     under_way,
-    until,
     write,
 )
 from flotta_admin.backups.saving.backup import Backup
@@ -22,6 +21,7 @@ from flotta_backup.format import files
 from flotta_backup.format.manifest import Manifest
 from flotta_cluster.errors import Timeout, Unavailable
 from flotta_runtime.saved_rows import SavedRow
+from waiting import until
 
 
 def read(directory: Path) -> list[SavedRow]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -12,6 +11,7 @@ from flotta_admin.operations import operation as operation_module
 from flotta_admin.operations.operation import OperationEnded, RunningOperation, run_to_completion
 from flotta_cluster.errors import Timeout, Unavailable
 from flotta_proto.flotta import operator_pb2 as pb
+from waiting import until
 
 ACCEPTED = pb.OrderResponse(success=True)
 REFUSED = pb.OrderResponse(message="number: operation 7 has ended already: it is CANCELLED")
@@ -45,12 +45,6 @@ def hurry(monkeypatch: pytest.MonkeyPatch) -> None:
 def made(**answers: list[Any]) -> tuple[RunningOperation, Any]:
     coordinators: Any = Coordinators(**answers)
     return RunningOperation(coordinators, 7), coordinators
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(60):
-        while not condition():  # noqa: ASYNC110 - an arbitrary condition has no event to await
-            await asyncio.sleep(0.001)
 
 
 async def test_work_continues_while_reports_are_accepted_or_lost() -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from copier_fakes import Coordinators, copier_of, quickly, under_way, until, write
+from copier_fakes import Coordinators, copier_of, quickly, under_way, write
 from flotta_admin.backups.saving import old_backups
 from flotta_admin.backups.saving.backup import Backup
 from flotta_admin.backups.saving.retention import OldBackup, outdated
@@ -18,6 +18,7 @@ from flotta_backup.trials import Trial, remember
 from flotta_cluster.errors import InvalidArgument, Unavailable
 from flotta_proto.flotta import operator_pb2 as pb
 from made_archive import MadeArchive, MadeTable
+from waiting import until
 
 __all__ = ["quickly"]  # the fixture
 DAY_MS = 86_400_000

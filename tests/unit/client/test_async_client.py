@@ -11,13 +11,13 @@ import flotta
 import grpc
 import grpc.aio
 import pytest
-from fake_cluster import wait_until
 from fake_gateway import FakeGateway, Said
 from flotta import AsyncClient, Consistency, Entry, Get, Guarantee
 from flotta_cluster.errors import Unavailable, Unfinished
 from flotta_proto.flotta import storage_pb2
 from flotta_proto.kvdb import gateway_pb2 as gw
 from grpc_health.v1 import health, health_pb2_grpc
+from waiting import until
 
 UNREACHABLE = "127.0.0.1:1"
 
@@ -162,7 +162,7 @@ async def test_lost_read_is_unavailable_and_not_in_doubt(
     """An attempt was lost, and then there was no gateway: nothing can have been carried out."""
     gateway.script = [grpc.StatusCode.UNAVAILABLE] * 100
     call = asyncio.ensure_future(read(client))
-    await wait_until(lambda: bool(gateway.seen))
+    await until(lambda: bool(gateway.seen))
     await gateway.kill()
     with pytest.raises(flotta.UnavailableError, match=r"^no gateway can be reached"):
         await call

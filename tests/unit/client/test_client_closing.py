@@ -9,13 +9,14 @@ from types import SimpleNamespace
 
 import flotta
 import pytest
-from fake_cluster import FakeCluster, wait_until
+from fake_cluster import FakeCluster
 from fake_node import TOKEN
 from flotta import AsyncClient, Client, Get, Put
 from flotta._async import channels
 from flotta.transport.calls import Kind, Rpc
 from flotta_proto.kvdb import gateway_pb2 as gw
 from grpc import StatusCode
+from waiting import until
 
 BUSY = gw.Status(code=gw.Status.RATE_LIMITED, message="busy", retry_after_ms=60_000)
 CALLS = {
@@ -50,7 +51,7 @@ async def test_close_fails_a_call_in_another_thread(gateway, name, said):
     gateway.script = [said]
     client = Client(gateway.address, timeout_ms=120_000)
     call = asyncio.create_task(asyncio.to_thread(CALLS[name], client))
-    await wait_until(lambda: gateway.seen)
+    await until(lambda: gateway.seen)
     await asyncio.to_thread(client.close)
     result = await ended(call)
     assert isinstance(result[0] if isinstance(result, list) else result, flotta.FlottaError)
@@ -60,7 +61,7 @@ async def test_close_fails_a_call_without_cancelling_its_task(gateway):
     gateway.script = ["hang"]
     client = AsyncClient(gateway.address, timeout_ms=120_000)
     call = asyncio.create_task(client.put("k", "v"))
-    await wait_until(lambda: gateway.seen)
+    await until(lambda: gateway.seen)
     await client.close()
     assert isinstance(await ended(call), flotta.OutcomeUnknownError)
     assert not call.cancelled()
@@ -70,7 +71,7 @@ async def test_cancelled_task_exits(gateway):
     gateway.script = ["hang"]
     client = AsyncClient(gateway.address, timeout_ms=120_000)
     call = asyncio.create_task(client.put("k", "v"))
-    await wait_until(lambda: gateway.seen)
+    await until(lambda: gateway.seen)
     call.cancel()
     await client.close()
     assert isinstance(await ended(call), asyncio.CancelledError)
@@ -81,7 +82,7 @@ async def test_a_write_in_doubt_stays_in_doubt(gateway):
     gateway.script = [StatusCode.UNAVAILABLE, BUSY]
     client = AsyncClient(gateway.address, timeout_ms=120_000)
     call = asyncio.create_task(client.put("k", "v"))
-    await wait_until(lambda: len(gateway.seen) == 2)
+    await until(lambda: len(gateway.seen) == 2)
     await client.close()
     assert isinstance(await ended(call), flotta.OutcomeUnknownError)
     assert gateway.rows[b"k"].value == b"v"
@@ -92,7 +93,7 @@ async def test_a_write_in_doubt_stays_in_doubt_without_a_gateway(cluster):
     node.fault = lambda _: "apply-and-die"
     client = smart(AsyncClient, cluster)
     call = asyncio.create_task(client.batch([Put("k", "v"), Get("other")]))
-    await wait_until(lambda: node.seen)
+    await until(lambda: node.seen)
     await node.kill()
     await client.close()
     written, read = await ended(call)
@@ -104,7 +105,7 @@ async def test_close_interrupts_the_wait_for_the_first_map(cluster):
     cluster.coordinator.hang = True
     client = smart(AsyncClient, cluster)
     call = asyncio.create_task(client.get("k"))
-    await wait_until(lambda: cluster.coordinator.asked)
+    await until(lambda: cluster.coordinator.asked)
     await client.close()
     result = await ended(call)
     assert isinstance(result, flotta.UnavailableError)
@@ -165,7 +166,7 @@ async def test_replaced_connections_close_with_the_client(gateway, monkeypatch):
     for tls.generation in (0, 1):
         call = Rpc(Kind.ALONE, "/kvdb.gateway.KvGateway/Get", b"", time.monotonic() + 60)
         calls.append(asyncio.create_task(opened.call(gateway.address, call)))
-        await wait_until(lambda: len(gateway.seen) == len(calls))
+        await until(lambda: len(gateway.seen) == len(calls))
     assert len(gateway.peers) == 2 and not calls[0].done()
     await opened.close()
     assert [error.details for error in await asyncio.gather(*calls, return_exceptions=True)] == [channels.CLOSED] * 2

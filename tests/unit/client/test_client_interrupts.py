@@ -8,7 +8,6 @@ import os
 import signal
 import sys
 import threading
-import time
 import traceback
 import weakref
 from concurrent.futures import ThreadPoolExecutor
@@ -23,6 +22,7 @@ from fake_watches import FakeWatches
 from flotta import AsyncClient, Client, OutcomeUnknownError, primatomic
 from flotta_proto.primatomic import locks_pb2
 from loop_thread import LoopThread
+from waiting import wait_until
 
 SDK = str(Path(flotta.__file__).parent)
 TIMEOUT_MS = 30_000
@@ -121,13 +121,6 @@ def no_pauses(monkeypatch):
     monkeypatch.setattr("flotta._core.attempts.PAUSE_MS", 1)
 
 
-def until(condition, message=None):
-    end_s = time.monotonic() + 30
-    while not condition():
-        assert time.monotonic() < end_s, message
-        time.sleep(0.001)
-
-
 class Bystander:
     """A thread that has a call open in each round, and must get its own reply."""
 
@@ -180,7 +173,7 @@ def test_interrupt_that_drops_connection_leaves_unretryable_call_in_doubt(gatewa
     ):
         gateway.script = ["hang"]
         other = pool.submit(client.put, "k", "v")
-        until(lambda: gateway.seen)
+        wait_until(lambda: gateway.seen)
         (opened,) = client._calls.cluster._channels._pools.values()
         core, main = opened.connections[0].core, threading.get_ident()
         submit = core.submit
@@ -226,7 +219,7 @@ def test_threads_continue_while_a_handler_blocks_the_reader(gateway):
         raise TimeLimit
 
     def signal_when_waiting():
-        until(lambda: gateway.seen)
+        wait_until(lambda: gateway.seen)
         os.kill(os.getpid(), signal.SIGUSR1)
 
     gateway.script = ["hang"]
@@ -375,12 +368,12 @@ def test_interrupted_lock_is_freed_and_others_are_renewed(monkeypatch):
             entered = []
             lines.survives(block)
             heartbeat = client._here()
-            until(lambda: not heartbeat.held(), lines.place)  # noqa: B023
-            until(lambda: all(work.is_done() for work in heartbeat._ending.values()))  # noqa: B023
+            wait_until(lambda: not heartbeat.held(), lines.place)  # noqa: B023
+            wait_until(lambda: all(work.is_done() for work in heartbeat._ending.values()))  # noqa: B023
             assert entered == [True] or not client.granted, lines.place  # only an exit may leave it to its timeout
             with client.lock("app", "other") as other:
                 begun_s = other._lease.confirmed_s
-                until(lambda: other._lease.confirmed_s > begun_s, lines.place)  # noqa: B023
+                wait_until(lambda: other._lease.confirmed_s > begun_s, lines.place)  # noqa: B023
     assert {"locks.py", "lock_heartbeat.py", "lock_lease.py"} <= lines.files()
 
 
@@ -391,7 +384,7 @@ async def test_a_cancellation_keeps_its_message(gateway):
         for is_connected in (False, True):
             call = asyncio.create_task(client.get("k"))
             await asyncio.sleep(0)
-            await asyncio.to_thread(until, lambda: gateway.seen) if is_connected else None
+            await asyncio.to_thread(wait_until, lambda: gateway.seen) if is_connected else None
             call.cancel("by a scope")
             with pytest.raises(asyncio.CancelledError, match="by a scope"):
                 await call

@@ -9,12 +9,12 @@ from typing import Any
 
 import flotta
 import pytest
-from fake_cluster import wait_until
 from fake_gateway import FakeGateway
 from fake_watches import FakeWatches
 from flotta import AsyncClient, Client
 from grpc import StatusCode
 from loop_thread import LoopThread
+from waiting import until
 
 
 @pytest.fixture(autouse=True)
@@ -59,7 +59,7 @@ async def test_watch_delivers_changes_made_after_it_starts(client: AsyncClient, 
         await watches.change({b"web:a": None})
         assert await rows(changes, 2) == [[(b"web:a", b"1")], [(b"web:a", None)]]
     assert [(one.table, one.prefix) for one in watches.seen] == [("t", b"web:")]
-    await wait_until(lambda: not watches.open)
+    await until(lambda: not watches.open)
 
 
 async def test_next_times_out_and_the_token_advances(client: AsyncClient, watches: FakeWatches) -> None:
@@ -169,7 +169,7 @@ async def test_watch_fails_over_from_a_silent_gateway(
     monkeypatch.setattr("flotta._async.watches.SILENT_S", 0.1)
     async with client.watch() as changes:
         waiting = asyncio.create_task(rows(changes, 1))
-        await wait_until(lambda: len(watches.seen) > 2)
+        await until(lambda: len(watches.seen) > 2)
         await watches.change({b"a": b"1"})
         assert await waiting == [[(b"a", b"1")]]
 
@@ -216,7 +216,7 @@ async def test_close_stops_a_loop_in_another_task(client: AsyncClient, watches: 
 
         waiting = asyncio.create_task(follow())
         await watches.change({b"a": b"1"})
-        await wait_until(lambda: changes.token == watches._position(watches.revisions).SerializeToString())
+        await until(lambda: changes.token == watches._position(watches.revisions).SerializeToString())
         await (changes if closes == "watch" else client).close()
         async with asyncio.timeout(30):
             assert [one.rows for one in await waiting] == [[(b"a", b"1")]]

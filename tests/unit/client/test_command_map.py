@@ -10,11 +10,12 @@ from typing import Any
 
 import pytest
 from built_command_line import command_line, run_main
-from fake_cluster import FakeCluster, wait_until
+from fake_cluster import FakeCluster
 from flotta.command_line.map_changes import MapChange, changes
 from flotta_cluster.shard_map import ShardMap
 from flotta_proto.kvdb import coordinator_pb2 as cp
 from typer.testing import CliRunner
+from waiting import until
 
 UNREACHABLE = "127.0.0.1:1"
 Run = Callable[..., Awaitable[Any]]
@@ -119,7 +120,7 @@ async def test_status_shows_one_of_two_clusters_and_says_so(flotta_cli: Run, bot
 async def test_changes_are_shown_as_they_happen(flotta_cli: Run, cluster: FakeCluster) -> None:
     for json_ in (False, True):
         watching = asyncio.create_task(flotta_cli("watch-map", "--count", "2", *(["--json"] if json_ else [])))
-        await wait_until(lambda: bool(cluster.coordinator.watches))
+        await until(lambda: bool(cluster.coordinator.watches))
         first = cluster.state.map_version
         for node in (1, 2):
             cluster.move_leader(
@@ -128,7 +129,7 @@ async def test_changes_are_shown_as_they_happen(flotta_cli: Run, cluster: FakeCl
         ended = await watching
         assert ended.exit_code == 0
         lines = ended.stdout.splitlines()
-        await wait_until(lambda: not cluster.coordinator.watches)
+        await until(lambda: not cluster.coordinator.watches)
         if json_:
             assert [json.loads(line)["map_version"] for line in lines] == [first, first + 1, first + 2]
             assert json.loads(lines[1])["changes"][0]["subject"] == "shard-0"

@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 from built_command_line import command_line
-from fake_cluster import wait_until
 from fake_gateway import FakeGateway
 from fake_watches import FakeWatches
 from grpc import StatusCode
 from typer.testing import CliRunner
+from waiting import until
 
 Run = Callable[..., Awaitable[Any]]
 
@@ -45,7 +45,7 @@ def watch(gateway: FakeGateway, tmp_path: Path) -> Run:
 async def test_prints_one_line_per_row_and_a_resume_token(watch: Run, watches: FakeWatches) -> None:
     await watches.change({b"user:1": b"ann"})
     running = asyncio.create_task(watch("user:", "--present", "-n", "3", "--table", "people"))
-    await wait_until(lambda: watches.open)
+    await until(lambda: watches.open)
     await watches.change({b"other": b"1"})
     await watches.change({b"user:2": b"two\nlines\x1b[2J", b"user:1": None})
     await watches.change({}, clear=[(b"a", b"")])
@@ -79,7 +79,7 @@ async def test_prints_one_line_per_row_and_a_resume_token(watch: Run, watches: F
 async def test_json_says_when_all_present_rows_were_printed(watch: Run, watches: FakeWatches) -> None:
     await watches.change({b"a": b"1"})
     running = asyncio.create_task(watch("--present", "--json", "-n", "1"))
-    await wait_until(lambda: watches.open)
+    await until(lambda: watches.open)
     await watches.change({b"a": b"2"})
     lines = [json.loads(line) for line in (await running).stdout.splitlines()]
     assert [(len(line["rows"]), bool(line["token"])) for line in lines] == [(1, False), (0, True), (1, True)]
@@ -88,7 +88,7 @@ async def test_json_says_when_all_present_rows_were_printed(watch: Run, watches:
 async def test_missing_changes_are_explained(watch: Run, watches: FakeWatches) -> None:
     await watches.change({b"a": b"1"})
     running = asyncio.create_task(watch("-n", "1"))
-    await wait_until(lambda: watches.open)
+    await until(lambda: watches.open)
     await watches.change({b"a": b"2"})
     token = (await running).stderr.rpartition(" ")[2].strip()
     await watches.change({b"a": b"3"})
@@ -100,7 +100,7 @@ async def test_missing_changes_are_explained(watch: Run, watches: FakeWatches) -
 
 async def test_a_watch_that_ends_names_its_token(watch: Run, watches: FakeWatches) -> None:
     running = asyncio.create_task(watch())
-    await wait_until(lambda: watches.open)
+    await until(lambda: watches.open)
     await watches.end(StatusCode.NOT_FOUND)
     ended = await running
     assert ended.exit_code == 1

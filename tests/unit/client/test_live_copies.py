@@ -10,7 +10,6 @@ from typing import Any
 
 import flotta
 import pytest
-from fake_cluster import wait_until
 from fake_gateway import FakeGateway
 from fake_watches import FakeWatches
 from flotta import AsyncClient, Client, primatomic
@@ -18,6 +17,7 @@ from flotta._core.live_rows import LiveRows
 from flotta._sync.live import AS_BYTES
 from grpc import StatusCode
 from loop_thread import LoopThread
+from waiting import until
 
 
 @pytest.fixture(autouse=True)
@@ -61,7 +61,7 @@ async def test_copy_starts_complete_and_follows_changes(client: AsyncClient, wat
         copy.get(5)  # type: ignore[call-overload]
     before = copy.copy()
     await watches.change({b"web:0": None, b"web:8": b"2"})
-    await wait_until(lambda: "web:8" in copy)
+    await until(lambda: "web:8" in copy)
     assert before == rows
     del rows[b"web:0"]
     assert copy == rows | {b"web:8": b"2"}
@@ -83,7 +83,7 @@ async def test_readers_see_all_rows_during_a_reload(client: AsyncClient, watches
         assert set(seen) <= {6} and copy == watches.rows
     with pytest.raises(flotta.UnavailableError, match="this copy was closed"):
         copy.get("last")
-    await wait_until(lambda: not watches.open)
+    await until(lambda: not watches.open)
 
 
 async def test_copy_survives_the_loss_of_its_gateway(
@@ -95,7 +95,7 @@ async def test_copy_survives_the_loss_of_its_gateway(
     await watches.change({b"other": b"2"})
     assert copy["other"] == b"1"
     await gateway.start(port)
-    await wait_until(lambda: copy["other"] == b"2")
+    await until(lambda: copy["other"] == b"2")
 
 
 @pytest.mark.parametrize(
@@ -116,14 +116,14 @@ async def test_denied_copy_serves_nothing_until_access_returns(
             return True
         return False
 
-    await wait_until(refuses)
+    await until(refuses)
     with pytest.raises(kind):
         len(copy)
     with pytest.raises(kind):
         await client.live()
     await watches.change({b"other": None})
     watches.script.clear()
-    await wait_until(lambda: not refuses())
+    await until(lambda: not refuses())
     assert copy == watches.rows
 
 
@@ -141,10 +141,10 @@ async def test_copy_survives_a_failing_token_callback(gateway: FakeGateway, watc
         copy = await client.live()
         troubles.append(OSError("no token today"))
         await watches.end(StatusCode.UNAVAILABLE)
-        await wait_until(lambda: not troubles)
+        await until(lambda: not troubles)
         assert copy == watches.rows
         await watches.change({b"other": b"2"})
-        await wait_until(lambda: copy["other"] == b"2")
+        await until(lambda: copy["other"] == b"2")
 
 
 @pytest.mark.parametrize("has_gateway", [True, False])
@@ -165,7 +165,7 @@ async def test_copy_closes_with_its_client(
         except flotta.UnavailableError as error:
             return "the client is closed" in str(error)
 
-    await wait_until(is_over)
+    await until(is_over)
 
 
 async def test_initial_load_times_out(gateway: FakeGateway, watches: FakeWatches) -> None:

@@ -24,6 +24,7 @@ from flotta._async.lock_heartbeat import HEARTBEAT_EVERY_S
 from flotta._core import lock_lease
 from flotta_proto.primatomic import locks_pb2 as pb
 from manual_clock import ManualClock
+from waiting import wait_until
 
 LIFE_MS = 300
 
@@ -70,8 +71,7 @@ def test_short_ttl_lock_is_renewed_regardless_of_earlier_locks(client: Noted, mo
     with client.lock("app", "first"):
         pass
     with client.lock("app", "short") as held:
-        while held.is_held and not client.calls_to("KeepAlive short"):
-            time.sleep(0.02)
+        wait_until(lambda: not held.is_held or client.calls_to("KeepAlive short"), timeout_s=120)
         assert held.is_held
     client.close()
 

@@ -21,6 +21,7 @@ from flotta_proto.flotta.pipeline_pb2 import Reply, ReplyFrame
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_runtime.tls.process_tls import Tls
 from loop_thread import LoopThread
+from waiting import wait_until
 
 
 @pytest.fixture
@@ -70,13 +71,6 @@ def client(kind, gateway):
         yield made
 
 
-def until(condition):
-    end_s = time.monotonic() + 30
-    while not condition():
-        assert time.monotonic() < end_s
-        time.sleep(0.005)
-
-
 def put(key, **named):
     return lambda client: client.put(key, "v", **named)
 
@@ -113,13 +107,13 @@ def test_unreferenced_client_closes_its_stream(gateway, loop):
 
     loop.run(use())
     assert on_the_stream(gateway) == 1
-    until(lambda: gc.collect() >= 0 and not gateway.pipeline.streams)
+    wait_until(lambda: gc.collect() >= 0 and not gateway.pipeline.streams)
 
 
 def test_one_slow_request_holds_up_no_other(client, gateway):
     gateway.script = ["hang"]
     slow = client.start([put("slow", timeout_ms=20_000)])
-    until(lambda: not gateway.script)
+    wait_until(lambda: not gateway.script)
     assert len([result for result in run(client, *[put("k")] * 200) if isinstance(result, int)]) == 200
     client.close()
     (outcome,) = slow()
@@ -133,8 +127,8 @@ def test_one_slow_request_does_not_cause_failover(kind, start):
         one(client, put("k"))
         first.script = ["hang"]
         slow = client.start([put("slow", timeout_ms=400)])
-        until(lambda: not first.script)
-        until(lambda: one(client, put("k")) and first.pipeline.cancelled)
+        wait_until(lambda: not first.script)
+        wait_until(lambda: one(client, put("k")) and first.pipeline.cancelled)
         assert isinstance(slow()[0], flotta.OutcomeUnknownError)
         assert one(client, put("k")) > 2
         assert second.seen == []
@@ -143,10 +137,10 @@ def test_one_slow_request_does_not_cause_failover(kind, start):
 def test_each_call_has_its_own_deadline(client, gateway):
     gateway.script = ["hang", "hang"]
     (long,) = [client.start([put("long", timeout_ms=25_000)])]
-    until(lambda: len(gateway.script) == 1)
+    wait_until(lambda: len(gateway.script) == 1)
     (result,) = run(client, put("short", timeout_ms=300))
     assert isinstance(result, flotta.OutcomeUnknownError)
-    until(lambda: gateway.pipeline.cancelled)
+    wait_until(lambda: gateway.pipeline.cancelled)
     assert one(client, put("k")) == 2
     client.close()
     assert isinstance(long()[0], flotta.OutcomeUnknownError)
@@ -174,7 +168,7 @@ def test_lost_stream_retries_only_retryable_requests(kind, gateway, idempotent):
         one(client, put("first"))
         gateway.script = ["hang"]
         waiting = client.start([put("k")])
-        until(lambda: not gateway.script)
+        wait_until(lambda: not gateway.script)
         gateway.pipeline.streams[0].say(None)
         (result,) = waiting()
     tries = [request for request in gateway.seen if request.key == b"k"]
@@ -193,14 +187,14 @@ def test_draining_gateway_finishes_requests_while_new_ones_go_elsewhere(kind, st
         (stream,) = leaving.pipeline.streams
         leaving.script = ["hang"]
         slow = client.start([put("slow")])
-        until(lambda: not leaving.script)
+        wait_until(lambda: not leaving.script)
         number = max(stream.open)
         stream.say(ReplyFrame(leaving=True))
-        until(lambda: one(client, put("k")) and other.seen)
+        wait_until(lambda: one(client, put("k")) and other.seen)
         assert one(client, put("last")) == len(other.seen)
         stream.release(reply_of_77(number))
         assert slow() == [77]
-        until(lambda: stream not in leaving.pipeline.streams)
+        wait_until(lambda: stream not in leaving.pipeline.streams)
 
 
 def test_gateway_without_pipeline_support_gets_single_calls(kind, gateway):
@@ -226,7 +220,7 @@ def test_new_token_is_sent_on_a_new_stream(kind, gateway):
         one(client, put("first"))
         gateway.script = ["hang"]
         slow = client.start([put("slow")])  # the second call with a token opens a stream
-        until(lambda: not gateway.script)
+        wait_until(lambda: not gateway.script)
         (old,) = gateway.pipeline.streams
         token = "two"
         one(client, put("k"))
@@ -236,7 +230,7 @@ def test_new_token_is_sent_on_a_new_stream(kind, gateway):
         number = max(old.open)
         old.release(reply_of_77(number))
         assert slow() == [77]
-        until(lambda: old not in gateway.pipeline.streams)
+        wait_until(lambda: old not in gateway.pipeline.streams)
 
 
 def test_pipeline_survives_tls_file_rotation(kind, start, tmp_path, monkeypatch):
@@ -249,13 +243,13 @@ def test_pipeline_survives_tls_file_rotation(kind, start, tmp_path, monkeypatch)
         assert len(gateway.pipeline.tokens) == 1
         assert on_the_stream(gateway) > 0
         replace(own_certificate, authority.sign("client-2"))
-        until(lambda: one(client, put("k")) and len(gateway.pipeline.tokens) == 2)
+        wait_until(lambda: one(client, put("k")) and len(gateway.pipeline.tokens) == 2)
 
 
 def test_pending_calls_fail_when_the_client_closes(client, gateway):
     gateway.script = ["hang"] * 20
     waiting = client.start([put("k")] * 20)
-    until(lambda: not gateway.script)
+    wait_until(lambda: not gateway.script)
     client.close()
     result = waiting()
     assert {type(error) for error in result} == {flotta.OutcomeUnknownError}
@@ -285,7 +279,7 @@ def test_unretryable_write_is_not_sent_on_a_closed_connection(kind, gateway):
             assert one(client, put("k")) == version
             if gateway.pipeline.streams:
                 gateway.pipeline.streams[0].say(None)
-            until(lambda: not gateway.pipeline.streams)
+            wait_until(lambda: not gateway.pipeline.streams)
             time.sleep(0.05)  # the client has no word of it before it looks
 
 
@@ -296,12 +290,12 @@ def test_cancelled_task_withdraws_its_request(gateway):
 
         async def give_up(client):
             call = asyncio.create_task(client.put("k", "v"))
-            await asyncio.to_thread(until, lambda: not gateway.script)
+            await asyncio.to_thread(wait_until, lambda: not gateway.script)
             call.cancel()
             await call
 
         assert isinstance(run(client, give_up)[0], asyncio.CancelledError)
-        until(lambda: gateway.pipeline.cancelled)
+        wait_until(lambda: gateway.pipeline.cancelled)
         assert one(client, put("other")) == 2
 
 
@@ -354,4 +348,4 @@ def test_unclosed_client_leaves_no_warning_or_thread(gateway):
         gc.collect()
     """
     assert program(text, gateway.address) == ["5", "5"]
-    until(lambda: not gateway.pipeline.streams)
+    wait_until(lambda: not gateway.pipeline.streams)

@@ -7,12 +7,13 @@ from collections.abc import AsyncIterator
 
 import flotta
 import pytest
-from fake_cluster import FakeCluster, wait_until
+from fake_cluster import FakeCluster
 from fake_node import TOKEN, FakeNode
 from flotta import AsyncClient, Consistency, Delete, Entry, Get, Guarantee, Put
 from flotta_cluster.hashing import key_hash
 from flotta_proto.flotta import storage_pb2 as sp
 from flotta_proto.kvdb.gateway_pb2 import Status
+from waiting import until
 
 UNREACHABLE = "127.0.0.1:1"
 
@@ -97,14 +98,14 @@ async def test_hint_is_followed_before_the_map_updates(client: AsyncClient, clus
 
 async def test_a_change_of_the_map_is_followed(client: AsyncClient, cluster: FakeCluster) -> None:
     await client.put("k", "v")
-    await wait_until(lambda: any(coordinator.watches for coordinator in cluster.coordinators))
+    await until(lambda: any(coordinator.watches for coordinator in cluster.coordinators))
     shard = shard_of("k")
     old = cluster.leader_of(shard)
     new = next(node for node in cluster.nodes if node is not old)
     cluster.move_leader(shard, new, epoch=2)
     leaders = client._calls.cluster
     assert isinstance(leaders, flotta._async.leaders.AsyncLeaders)
-    await wait_until(lambda: leaders.map.current.shards[shard].epoch == 2)
+    await until(lambda: leaders.map.current.shards[shard].epoch == 2)
     before = len(old.seen)
     assert await client.put("k", "w") == 102
     assert len(old.seen) == before
@@ -214,7 +215,7 @@ async def test_unreachable_cluster_and_wrong_token_are_reported(cluster: FakeClu
             await client.put("k", "v", timeout_ms=50)
         leaders = client._calls.cluster
         assert isinstance(leaders, flotta._async.leaders.AsyncLeaders)
-        await wait_until(lambda: "empty" in leaders.map.trouble)
+        await until(lambda: "empty" in leaders.map.trouble)
         with pytest.raises(flotta.UnavailableError, match="the cluster is empty"):
             await client.put("k", "v", timeout_ms=50)
 

@@ -8,13 +8,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 import flotta
 import pytest
-from fake_cluster import FakeCluster, wait_until
+from fake_cluster import FakeCluster
 from fake_node import TOKEN
 from flotta import Client, Entry, Get, Put
 from flotta._sync.leaders import Leaders
 from flotta_cluster.hashing import key_hash
 from flotta_proto.flotta import storage_pb2 as sp
 from loop_thread import LoopThread
+from waiting import until
 
 
 @pytest.fixture
@@ -74,9 +75,9 @@ def test_hints_and_the_watch_are_followed(client: Client, cluster: FakeCluster, 
     first, second = [node for node in cluster.nodes if node is not old]
 
     async def move() -> None:
-        await wait_until(lambda: bool(cluster.coordinator.watches))
+        await until(lambda: bool(cluster.coordinator.watches))
         cluster.move_leader(shard, second, epoch=2)
-        await wait_until(lambda: leaders.map.current.shards[shard].epoch == 2)
+        await until(lambda: leaders.map.current.shards[shard].epoch == 2)
 
     cluster.move_leader(shard, first, tell=False)
     assert client.put("k", "w") == 102

@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from fake_cluster import wait_until
 from fake_hub import FakeHub
 from flotta_consensus.identity import DataDirectory, Identity
 from flotta_consensus.levels import LEVEL, NOT_HEARD
@@ -20,6 +19,7 @@ from flotta_consensus.raft_service import NOT_READY, STOPPING, WRONG_TOKEN
 from flotta_proto.flotta import raft_pb2
 from flotta_runtime.links import Links, hello_of, metadata_of
 from flotta_runtime.rpc.turns import Turns
+from waiting import until
 
 FAST = PeerLinkOptions(backoff_first_ms=1, backoff_longest_ms=2)
 HOST: Any = object()  # the hub is asked to attach it, and does not look at it
@@ -55,7 +55,7 @@ class Setup:
         self.tasks = [asyncio.create_task(self.links.run()), asyncio.create_task(self.transport.run())]
 
     async def connecting(self, attempt: int = 1) -> int:
-        await wait_until(lambda: len(self.hub.connects) >= attempt)
+        await until(lambda: len(self.hub.connects) >= attempt)
         return self.hub.connects[attempt - 1][0]
 
     def greeting(self, identity: Identity = TWO, known: str = "") -> bytes:
@@ -103,12 +103,12 @@ async def test_queued_frames_are_sent_before_the_host_is_bound(setup: Setup) -> 
     setup.transport.send(2, b"two")
     assert setup.hub.sends == []
     setup.hub.up(link, setup.greeting())
-    await wait_until(lambda: len(setup.hub.raft) > 1)
+    await until(lambda: len(setup.hub.raft) > 1)
     assert setup.hub.sent(link) == [b"one", b"two"]
     assert setup.hub.raft == [ATTACHED, ("bind", (link, 2))]
     assert setup.directory.peers.store_of_node("node-2") == "store-2"
     setup.transport.send(2, b"given out while it was bound")
-    await wait_until(lambda: len(setup.hub.sent(link)) == 3)
+    await until(lambda: len(setup.hub.sent(link)) == 3)
     assert setup.reports == [] and setup.inbox.lost == []
 
 
@@ -125,10 +125,10 @@ async def test_wrong_peer_is_sent_nothing(setup: Setup, greeting: raft_pb2.Ident
     setup.transport.send(2, b"secret")
     link = await setup.connecting()
     setup.hub.up(link, greeting.SerializeToString() if greeting is not None else b"\xff\xff")
-    await wait_until(lambda: link in setup.hub.closed)
+    await until(lambda: link in setup.hub.closed)
     assert complaint in setup.hub.closed[link]
     setup.hub.down(link, "closed")
-    await wait_until(lambda: bool(setup.reports))
+    await until(lambda: bool(setup.reports))
     assert complaint in setup.reports[0]
     assert setup.hub.sends == [] and setup.hub.raft == [ATTACHED]
     assert setup.inbox.lost == [2]
@@ -138,9 +138,9 @@ async def test_idle_link_is_checked_without_backoff(setup: Setup, monkeypatch: p
     setup.transport.meet([2])
     link = await setup.connecting()
     setup.hub.up(link, setup.greeting())
-    await wait_until(lambda: len(setup.hub.raft) > 1)
+    await until(lambda: len(setup.hub.raft) > 1)
     setup.hub.down(link, "no answer")
-    await wait_until(lambda: bool(setup.inbox.lost))
+    await until(lambda: bool(setup.inbox.lost))
     monkeypatch.setattr("flotta_consensus.peer_link.backoff", lambda *_: 3_600_000)
     monkeypatch.setattr("flotta_consensus.link_transport.CHECK_SECONDS", 0.001)
     setup.tasks.append(asyncio.create_task(setup.transport.check_links(lambda: [1, 2])))
@@ -153,27 +153,27 @@ async def test_failure_is_reported_once_and_retried(setup: Setup) -> None:
     for attempt in range(1, 4):
         setup.transport.send(2, b"x")
         setup.hub.refusal(await setup.connecting(attempt), "another cluster")
-        await wait_until(lambda attempt=attempt: len(setup.inbox.lost) == attempt)
+        await until(lambda attempt=attempt: len(setup.inbox.lost) == attempt)
     assert setup.reports == ["node number 2 at b:2: another cluster"]
     setup.transport.send(2, b"x")
     link = await setup.connecting(4)
     setup.hub.up(link, setup.greeting())
-    await wait_until(lambda: len(setup.hub.raft) > 1)
+    await until(lambda: len(setup.hub.raft) > 1)
     setup.hub.down(link, "another cluster")
-    await wait_until(lambda: len(setup.reports) == 2)
+    await until(lambda: len(setup.reports) == 2)
 
 
 async def test_dead_link_reconnects_when_there_is_something_to_send(setup: Setup) -> None:
     setup.transport.send(2, b"x")
     link = await setup.connecting()
     setup.hub.up(link, setup.greeting())
-    await wait_until(lambda: len(setup.hub.raft) > 1)
+    await until(lambda: len(setup.hub.raft) > 1)
     setup.hub.down(link, "cut")
-    await wait_until(lambda: setup.inbox.lost == [2])
+    await until(lambda: setup.inbox.lost == [2])
     setup.transport.send(2, b"again")
     link = await setup.connecting(2)
     setup.hub.up(link, setup.greeting())
-    await wait_until(lambda: setup.hub.sent(link) == [b"again"])
+    await until(lambda: setup.hub.sent(link) == [b"again"])
 
 
 async def test_link_lost_while_recording_its_peer_is_not_bound(setup: Setup) -> None:
@@ -181,7 +181,7 @@ async def test_link_lost_while_recording_its_peer_is_not_bound(setup: Setup) -> 
     link = await setup.connecting()
     setup.hub.up(link, setup.greeting())
     setup.hub.down(link, "cut")
-    await wait_until(lambda: setup.inbox.lost == [2])
+    await until(lambda: setup.inbox.lost == [2])
     assert setup.hub.raft == [ATTACHED] and setup.hub.sends == []
 
 
@@ -196,15 +196,15 @@ async def test_unrecordable_peer_is_sent_nothing_and_retried(setup: Setup, monke
         setup.transport.send(2, b"x")
         link = await setup.connecting()
         setup.hub.up(link, setup.greeting())
-        await wait_until(lambda: link in setup.hub.closed)
+        await until(lambda: link in setup.hub.closed)
         setup.hub.down(link, "closed")
-        await wait_until(lambda: setup.inbox.lost == [2])
+        await until(lambda: setup.inbox.lost == [2])
     assert "No space left" in setup.reports[0]
     assert setup.hub.sends == [] and setup.hub.raft == [ATTACHED]
     setup.transport.send(2, b"again")
     link = await setup.connecting(2)
     setup.hub.up(link, setup.greeting())
-    await wait_until(lambda: setup.hub.sent(link) == [b"again"])
+    await until(lambda: setup.hub.sent(link) == [b"again"])
 
 
 # Links of peers
@@ -212,24 +212,24 @@ async def test_unrecordable_peer_is_sent_nothing_and_retried(setup: Setup, monke
 
 async def test_peer_is_accepted_and_its_first_frames_are_delivered(setup: Setup) -> None:
     setup.hub.hello(7, PURPOSE, setup.hello())
-    await wait_until(lambda: 7 in setup.hub.accepted)
+    await until(lambda: 7 in setup.hub.accepted)
     assert setup.hub.raft == [ATTACHED, ("accept", (7, 2))]
     identity = raft_pb2.Identity.FromString(setup.hub.accepted[7])
     assert (identity.node_id, identity.node_num, identity.known_store_id) == ("node-1", 1, "store-2")
     setup.hub.frame(7, b"frame")
-    await wait_until(lambda: setup.inbox.frames == [b"frame"])
+    await until(lambda: setup.inbox.frames == [b"frame"])
 
 
 async def test_peers_report_their_release_level(setup: Setup) -> None:
     levels = setup.transport.levels
     assert (levels.by_name(), levels.least((1, 2))) == ({"node-1": LEVEL}, NOT_HEARD), "of node-2 nothing is known"
     setup.hub.hello(7, PURPOSE, setup.hello())
-    await wait_until(lambda: 7 in setup.hub.accepted)
+    await until(lambda: 7 in setup.hub.accepted)
     assert (levels.by_name(), levels.least((1, 2))) == ({"node-1": LEVEL, "node-2": LEVEL}, LEVEL)
     for link, level_header in enumerate(({}, {"x-flotta-release-level": "many"}, {"x-flotta-release-level": "3"}), 8):
         says = {name: value for name, value in stream_metadata(TWO, 1, "t") if name != "x-flotta-release-level"}
         setup.hub.hello(link, PURPOSE, hello_of((says | level_header).items()))
-        await wait_until(lambda link=link: link in setup.hub.accepted)
+        await until(lambda link=link: link in setup.hub.accepted)
         assert levels.by_name()["node-2"] == (3 if level_header.get("x-flotta-release-level") == "3" else 0)
     assert levels.least((1, 2)) == 3
     assert setup.directory.peers.level_of(2) == 3
@@ -247,30 +247,30 @@ async def test_peers_report_their_release_level(setup: Setup) -> None:
 )
 async def test_invalid_peers_are_refused(setup: Setup, hello: bytes, reason: str) -> None:
     setup.hub.hello(7, PURPOSE, hello)
-    await wait_until(lambda: 7 in setup.hub.refused)
+    await until(lambda: 7 in setup.hub.refused)
     assert reason in setup.hub.refused[7]
     assert setup.hub.accepted == {} and setup.hub.raft == [ATTACHED]
 
 
 async def test_wiped_node_is_refused_on_return(setup: Setup) -> None:
     setup.hub.hello(7, PURPOSE, setup.hello())
-    await wait_until(lambda: 7 in setup.hub.accepted)
+    await until(lambda: 7 in setup.hub.accepted)
     setup.hub.hello(8, PURPOSE, setup.hello(Identity("node-2", "new-store", "c", 2)))
-    await wait_until(lambda: 8 in setup.hub.refused)
+    await until(lambda: 8 in setup.hub.refused)
     assert "store" in setup.hub.refused[8]
 
 
 async def test_peers_must_retry_before_attach_and_after_shutdown(setup: Setup, tmp_path: Path) -> None:
     setup.hub.hello(7, PURPOSE, setup.hello())
-    await wait_until(lambda: 7 in setup.hub.accepted)
+    await until(lambda: 7 in setup.hub.accepted)
     setup.transport.end_streams()
     assert setup.hub.closed == {7: STOPPING}
     setup.hub.down(7, "done")
     setup.hub.hello(8, PURPOSE, setup.hello())
-    await wait_until(lambda: setup.hub.refused == {8: NOT_READY})
+    await until(lambda: setup.hub.refused == {8: NOT_READY})
     setup.transport.attach(setup.inbox, tmp_path, HOST)
     setup.hub.hello(9, PURPOSE, setup.hello())
-    await wait_until(lambda: 9 in setup.hub.accepted)
+    await until(lambda: 9 in setup.hub.accepted)
     setup.transport.detach()
     assert setup.hub.closed == {7: STOPPING, 9: STOPPING}
     assert setup.hub.raft[-1] == ("detach", None)
@@ -279,9 +279,9 @@ async def test_peers_must_retry_before_attach_and_after_shutdown(setup: Setup, t
 async def test_link_lost_while_recording_its_peer_is_forgotten(setup: Setup) -> None:
     setup.hub.hello(7, PURPOSE, setup.hello())
     setup.hub.down(7, "impatient")
-    await wait_until(lambda: setup.directory.peers.store_of_node("node-2") == "store-2")
+    await until(lambda: setup.directory.peers.store_of_node("node-2") == "store-2")
     setup.hub.hello(8, PURPOSE, setup.hello())
-    await wait_until(lambda: 8 in setup.hub.accepted)
+    await until(lambda: 8 in setup.hub.accepted)
     assert setup.hub.raft == [ATTACHED, ("accept", (8, 2))]
 
 
@@ -293,7 +293,7 @@ async def test_peer_clocks_are_measured_against_the_local_monotonic_clock(tmp_pa
     # At once: the first stamp of a leader is held to the clocks of those who elected it.
     assert setup.transport.peer_clocks.walls_ms(now_ms + 70) == [5_000_070]
     setup.hub.clocks = [(2, 5_001_000, now_ms + 100)]
-    await wait_until(lambda: setup.transport.peer_clocks.walls_ms(now_ms + 100) == [5_001_000])
+    await until(lambda: setup.transport.peer_clocks.walls_ms(now_ms + 100) == [5_001_000])
     for task in setup.tasks:
         task.cancel()
     await asyncio.gather(*setup.tasks, return_exceptions=True)
@@ -304,9 +304,9 @@ async def test_peer_clocks_are_measured_against_the_local_monotonic_clock(tmp_pa
 async def test_peers_receive_the_injected_clock(setup: Setup) -> None:
     now_ms = setup.transport._monotonic_ms
     setup.transport._wall_ms = lambda: now_ms() + 5_000_000
-    await wait_until(lambda: abs(setup.hub.told_ahead_ms - 5_000_000) <= 1)
+    await until(lambda: abs(setup.hub.told_ahead_ms - 5_000_000) <= 1)
     setup.transport._wall_ms = lambda: -7  # before 1970 there is nothing to report
-    await wait_until(lambda: setup.hub.told_ahead_ms == 0)
+    await until(lambda: setup.hub.told_ahead_ms == 0)
 
 
 async def test_link_arriving_during_shutdown_is_refused(setup: Setup) -> None:
@@ -316,6 +316,6 @@ async def test_link_arriving_during_shutdown_is_refused(setup: Setup) -> None:
         pass
     setup.transport._tasks = ended
     setup.hub.hello(7, PURPOSE, setup.hello())
-    await wait_until(lambda: bool(setup.hub.refused))
+    await until(lambda: bool(setup.hub.refused))
     assert setup.hub.refused == {7: STOPPING}
     assert not setup.tasks[0].done(), "the links of the process keep running"

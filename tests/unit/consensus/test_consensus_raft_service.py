@@ -10,7 +10,6 @@ from typing import Any, NoReturn
 
 import grpc
 import pytest
-from fake_cluster import wait_until
 from flotta_consensus.api import NoFailpoints
 from flotta_consensus.core.starts import Start
 from flotta_consensus.identity import DataDirectory, Identity
@@ -18,6 +17,7 @@ from flotta_consensus.peer_identity import PeerGuard, stream_metadata, to_messag
 from flotta_consensus.raft_service import STOPPING, RaftTransportService
 from flotta_consensus.snapshot_stream import SnapshotReceiver
 from flotta_proto.flotta import raft_pb2
+from waiting import until
 
 
 class Aborted(Exception):
@@ -70,7 +70,7 @@ async def test_a_stream_that_is_being_written_to_ends_with_its_status(tmp_path: 
         await asyncio.Event().wait()
 
     serving = asyncio.create_task(service.SendSnapshot(chunks(), context))
-    await wait_until(lambda: context.writing)
+    await until(lambda: context.writing)
     service.end_streams()
     for _ in range(5):
         await asyncio.sleep(0)

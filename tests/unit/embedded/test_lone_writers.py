@@ -11,6 +11,7 @@ from flotta_consensus.core.driver import Driver
 from flotta_consensus.group_host import GroupHost
 from flotta_embedded import AsyncDatabase, CommandError, CommandTxn, DatabaseClosed, DatabaseError, Registry
 from flotta_embedded.database import command_queue
+from waiting import until
 
 registry, RUNS = Registry(), list[int]()
 
@@ -102,9 +103,7 @@ async def test_log_failure_under_a_lone_writer_stops_the_database(
         with pytest.raises(DatabaseError):
             while True:  # until the disk has been quick enough for it
                 await db.command("count", 1)
-        async with asyncio.timeout(10):
-            while not db.trouble:  # noqa: ASYNC110 - there is no event to wait for
-                await asyncio.sleep(0.01)
+        await until(lambda: db.trouble)
         with pytest.raises(DatabaseClosed, match="the disk is gone"):
             await db.command("count", 1)
 

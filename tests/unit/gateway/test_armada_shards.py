@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from typing import Any, cast
 
 import fake_armada
@@ -27,6 +27,7 @@ from flotta_proto.regatta.mvcc_pb2 import Command, KeyValue
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.rpc.server import dialer
 from mirror_source import TakingShard
+from waiting import until
 
 LARGE = 2 << 20
 
@@ -51,14 +52,9 @@ class Move:
         self.running.append(asyncio.create_task(mirror.run()))
         return mirror
 
-    async def until(self, is_so: Callable[[], bool]) -> None:
-        async with asyncio.timeout(30):
-            while not is_so():  # noqa: ASYNC110
-                await asyncio.sleep(0.01)
-
     async def same(self) -> None:
         """Return once all that Armada has is here."""
-        await self.until(lambda: self.local.at.whole and self.local.at.revision >= self.table.index)
+        await until(lambda: self.local.at.whole and self.local.at.revision >= self.table.index)
         assert {key: row.value for key, row in self.local.rows.items()} == self.wanted()
 
     def wanted(self) -> dict[bytes, bytes]:
@@ -68,7 +64,7 @@ class Move:
         """Change a row that is copied first, and let Armada forget that once it is kept here."""
         self.table.put(b"00", b"%d" % self.table.index)
         log = self.source._log
-        await self.until(lambda: bool(log._parts) and log._parts[-1].last >= self.table.index)
+        await until(lambda: bool(log._parts) and log._parts[-1].last >= self.table.index)
         self.table.compact()
 
     async def leave(self) -> None:
@@ -171,7 +167,7 @@ async def test_writes_continue_while_rows_are_copied(move: Move, monkeypatch: py
 
     monkeypatch.setattr(move.local, "take", take_and_write)
     move.follow()
-    await move.until(lambda: move.local.at.key > b"06")
+    await until(lambda: move.local.at.key > b"06")
     await move.same()
     assert move.leader.copies == 1
 
@@ -182,7 +178,7 @@ async def test_interrupted_copy_resumes(move: Move) -> None:
         move.table.put(b"%02d" % number, draw.randbytes(200_000))
     move.leader.cuts = 2
     move.follow()
-    await move.until(lambda: move.leader.copies > 1)
+    await until(lambda: move.leader.copies > 1)
     move.table.put(b"00", b"newer")
     move.table.delete(b"01")
     await move.same()
@@ -246,9 +242,7 @@ async def test_full_spool_fails_a_copy_only_after_log_compaction(
 
     async def take_and_write(step: Any) -> Any:
         if not step.after.whole:
-            await large.until(
-                lambda: large.table.put(b"00", b"%d" % large.table.index) or large.source._log._overflowed
-            )
+            await until(lambda: large.table.put(b"00", b"%d" % large.table.index) or large.source._log._overflowed)
             large.table.put(b"01", b"%d" % large.table.index)
             if compacts:
                 large.table.compact()
@@ -257,7 +251,7 @@ async def test_full_spool_fails_a_copy_only_after_log_compaction(
     monkeypatch.setattr(large.local, "take", take_and_write)
     mirror = large.follow()
     if compacts:
-        await large.until(lambda: mirror.stopped is not None)
+        await until(lambda: mirror.stopped is not None)
         assert "raise mirror_spool_bytes_max (1 bytes) before the next copy" in mirror.problem
     else:
         await large.same()
@@ -274,7 +268,7 @@ async def test_copy_that_cannot_resume_requests_no_rows(large: Move, monkeypatch
 
     monkeypatch.setattr(large.local, "take", take_one)
     large.follow()
-    await large.until(lambda: bool(large.local.at.key))
+    await until(lambda: bool(large.local.at.key))
     await large.leave()
     monkeypatch.setattr(large.local, "take", take)
     large.table.put(b"00", b"newer")
@@ -292,7 +286,7 @@ async def test_copy_that_fails_to_start_is_retried(move: Move, monkeypatch: pyte
     move.table.put(b"a", b"1")
     move.leader.hangs = 2
     move.follow()
-    await move.until(lambda: move.leader.copies == 2)
+    await until(lambda: move.leader.copies == 2)
     assert move.client._begins_s == {"orders": 2.0}
     await move.same()
     assert move.leader.copies == 3
@@ -350,7 +344,7 @@ async def test_restore_is_detected_regardless_of_log_contents(
     assert "was restored or created again" in mirror.problem
     assert move.local.rows == known
     move.follow(copy=2)
-    await move.until(lambda: move.local.at.copy == 2)
+    await until(lambda: move.local.at.copy == 2)
     await move.same()
 
 
@@ -362,7 +356,7 @@ async def test_an_idle_mirror_compares_its_newest_entry(move: Move, monkeypatch:
     move.table.batch((b"a", b"old"))
     mirror = move.follow()
     await move.same()
-    await move.until(lambda: mirror._is_settled)
+    await until(lambda: mirror._is_settled)
     move.leader.tables["orders"] = restored = Table()
     restored.batch((b"a", b"new"))
     async with asyncio.timeout(20):
@@ -418,7 +412,7 @@ async def test_a_key_that_is_too_long_is_named(move: Move) -> None:
     """Armada takes it in transactions."""
     move.table.txn([], [put(b"k" * 1025, b"1")])
     mirror = move.follow()
-    await move.until(lambda: bool(mirror._problem))
+    await until(lambda: bool(mirror._problem))
     assert "has 1025 bytes, and Flotta's keys have 1 to 1024; delete it from the table in Armada" in mirror._problem
     move.table.delete(b"k" * 1025)
     move.table.put(b"a", b"1")
@@ -433,7 +427,7 @@ async def test_range_with_duplicate_rows_is_reread(move: Move) -> None:
     await move.same()
     move.leader.repeats = True
     assert not move.table.txn([there(b"missing")], [delete(b"1", b"5")], [put(b"2", b"newer")])
-    await move.until(lambda: "returned duplicate rows for a range of table orders" in mirror._problem)
+    await until(lambda: "returned duplicate rows for a range of table orders" in mirror._problem)
     move.leader.repeats = False
     await move.same()
     assert move.leader.copies == 1

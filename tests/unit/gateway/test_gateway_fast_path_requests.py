@@ -25,6 +25,7 @@ from flotta_storage.reads.guarantees import STRONG, demand
 from gateway_support import NODES, Cluster, Replies
 from google.protobuf.message import Message
 from routed_requests import METHODS, SECOND_US, Routed, some_context, some_read_options
+from waiting import until
 
 COMMIT = len(METHODS)
 METHODS.append(TransactionHandlers.methods[0].path)
@@ -249,11 +250,9 @@ async def test_requests_of_a_lost_node_are_retried_together(cluster: Cluster) ->
     service, replies = KvHandlers(cluster.door()), Replies()
     first, *others = (NativeAttempt(place, NODES[0], 4, None, "gone", False) for place in range(600))
     service.take([TurnCall(1, 0, batch_of(600, "put"), None, None, Peer(), (1.0, [first]))], replies)
-    while not cluster.sent():  # noqa: ASYNC110 - after a pause
-        await asyncio.sleep(0.005)
+    await until(lambda: cluster.sent(), timeout_s=120)
     service.take([TurnCall(1, 0, b"", None, None, Peer(), (2.0, others))], replies)
-    while len(cluster.sent()) < 600:  # noqa: ASYNC110
-        await asyncio.sleep(0.005)
+    await until(lambda: len(cluster.sent()) >= 600, timeout_s=120)
     assert sum(len(node.frames) for node in cluster.nodes.values()) <= 1 + len(NODES)
     cluster.answer(version=3)
     assert len(kv.BatchResponse.FromString(replies.replies[1]).results) == 600

@@ -7,7 +7,6 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 import pytest
-from fake_cluster import wait_until
 from flotta_cluster.older_peers import SOURCE_PREFIX
 from flotta_cluster.retry import Failure
 from flotta_gateway.dispatch.kv_call import KvCall
@@ -23,6 +22,7 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_storage.core.limits import Limits, check_writable
 from flotta_storage.requests.replies import refused
 from gateway_support import SHARDS, Cluster
+from waiting import until
 
 OF_SOURCE = "t10007"
 LATER = 900  # a revision of the shard here; the source's are lower in these tests
@@ -103,20 +103,20 @@ class Site(Cluster):
 
     async def asked(self, count: int = 1) -> Asked:
         """The newest question to the source, of so many."""
-        await wait_until(lambda: len(self.mirrors.asked) >= count)
+        await until(lambda: len(self.mirrors.asked) >= count)
         assert len(self.mirrors.asked) == count
         return self.mirrors.asked[-1]
 
     async def waits(self, count: int = 1) -> Asked:
-        await wait_until(lambda: len(self.mirrors.waits) >= count)
+        await until(lambda: len(self.mirrors.waits) >= count)
         assert len(self.mirrors.waits) == count
         return self.mirrors.waits[-1]
 
     async def answered(self) -> gw.PutResponse:
-        await wait_until(lambda: bool(self.answers))
+        await until(lambda: bool(self.answers))
         (answer,) = self.answers
         assert self.dispatcher.calls_open == 0 and self.dispatcher.bytes_open == 0
-        await wait_until(lambda: not self.mirrors.tasks)
+        await until(lambda: not self.mirrors.tasks)
         return answer  # type: ignore[no-any-return]
 
 
@@ -173,7 +173,7 @@ async def test_gateway_without_a_source_evaluates_no_condition() -> None:
     site = Site(forwards=False)
     submit_condition(site)
     site.clock.advance(5_000)
-    await wait_until(lambda: bool(site.answers))
+    await until(lambda: bool(site.answers))
     assert site.answers[0].code == Status.UNAVAILABLE and "`mirror_source`" in site.answers[0].message
     assert not site.sent()
 
@@ -372,7 +372,7 @@ async def test_writes_wait_for_promotion_and_then_stay_local() -> None:
     await asyncio.sleep(0.05)  # it is tried again meanwhile
     assert not site.mirrors.asked and not site.sent()
     site.follow(None)
-    await wait_until(lambda: bool(site.sent()))
+    await until(lambda: bool(site.sent()))
     site.answer(version=3, revision=3)
     assert (await site.answered()).version == 3
     assert not site.mirrors.asked
@@ -420,7 +420,7 @@ async def test_read_only_refusal_during_promotion_is_retried_locally() -> None:
     (await site.asked()).answer.set_result(refusal)
     site.promote()
     site.follow(None)
-    await wait_until(lambda: bool(site.sent()))
+    await until(lambda: bool(site.sent()))
     site.answer(version=3, revision=3)
     assert (await site.answered()).version == 3
 
@@ -459,7 +459,7 @@ async def test_node_with_stale_map_is_retried_after_promotion() -> None:
     site.follow(None)
     site.put()
     site.answer(Status.PRECONDITION_FAILED, **refusal_of_node())
-    await wait_until(lambda: bool(site.sent()))
+    await until(lambda: bool(site.sent()))
     site.answer(version=3, revision=3)
     assert (await site.answered()).version == 3
 
@@ -505,7 +505,7 @@ async def test_clear_succeeds_when_the_source_has_fewer_shards() -> None:
     wait = await site.waits()
     assert wait.given[4] is None, "all keys must be here"
     wait.answer.set_result(LATER)
-    await wait_until(lambda: bool(site.answers))
+    await until(lambda: bool(site.answers))
     assert (site.answers[0].value, site.answers[0].revision) == (b"cleared", LATER)
 
 
@@ -518,7 +518,7 @@ async def test_cancelled_write_leaks_nothing() -> None:
             (await site.asked(count)).answer.set_result(source_reply(version=5, revision=5))
         waiting = await phase()
         site.dispatcher.abandon(call)
-        await wait_until(lambda: not site.mirrors.tasks)
+        await until(lambda: not site.mirrors.tasks)
         assert waiting.answer.cancelled()
         assert site.dispatcher.calls_open == 0
     assert not site.answers

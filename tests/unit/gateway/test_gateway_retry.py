@@ -5,7 +5,6 @@ from __future__ import annotations
 from random import Random
 
 import pytest
-from fake_cluster import wait_until
 from flotta_cluster import retry
 from flotta_cluster.errors import KvCode
 from flotta_cluster.retry import NO_ATTEMPTS, AttemptHistory, Failure, Fate, FinalAnswer, Resend, decide, out_of_time
@@ -17,6 +16,7 @@ from gateway_support import Cluster
 from hypothesis import given
 from hypothesis import strategies as st
 from property_examples import examples, generated
+from waiting import until
 
 NODES = ("a:1", "b:1", "c:1")
 CERTAIN = (KvCode.UNAVAILABLE, KvCode.NOT_LEADER, KvCode.SHARD_MOVED)
@@ -205,9 +205,9 @@ async def test_lost_write_succeeds_after_an_overload() -> None:
     request = gw.PutRequest(ctx=gw.RequestContext(request_id="id"), key=b"k", value=b"v", options=options)
     cluster.dispatcher.submit([KvCall(PUT, request, 6_000, results.append)])
     cluster.answer(Status.TIMEOUT)
-    await wait_until(lambda: bool(cluster.sent()))
+    await until(lambda: bool(cluster.sent()))
     cluster.answer(Status.RATE_LIMITED, retry_after_ms=20)
-    await wait_until(lambda: bool(cluster.sent()))
+    await until(lambda: bool(cluster.sent()))
     cluster.answer(version=4)
     (returned,) = map(gw.PutResponse.FromString, results)
     assert (returned.status.code, returned.version) == (Status.OK, 4)

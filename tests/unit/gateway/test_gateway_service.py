@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 
-from fake_cluster import wait_until
 from flotta_gateway.dispatch.kv_call import KvCall
 from flotta_gateway.faces.kvdb import KvdbHandlers
 from flotta_proto.flotta.storage_pb2 import PUT
 from flotta_proto.kvdb.gateway_pb2 import PutRequest, Status
 from gateway_support import Cluster
+from waiting import until
 
 
 class Context:
@@ -26,7 +26,7 @@ async def test_request_cancelled_before_sending_uses_no_capacity() -> None:
     stays = asyncio.create_task(service.Put(PutRequest(key=b"stays", value=b"v"), Context()))
     await asyncio.sleep(0)
     gone.cancel()
-    await wait_until(lambda: len(cluster.sent()) == 2)
+    await until(lambda: len(cluster.sent()) == 2)
     assert sorted(request.key for request in cluster.sent()) == [b"open", b"stays"]
     cluster.answer()
     assert (await stays).status.code == Status.OK

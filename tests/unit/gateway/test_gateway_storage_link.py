@@ -7,12 +7,12 @@ from collections.abc import AsyncIterator, Sequence
 from typing import Any
 
 import pytest
-from fake_cluster import wait_until
 from fake_hub import FakeHub
 from flotta_gateway.storage_link import PURPOSE, Attempt, Reason, StorageLink, StorageLinkOptions, Unanswered
 from flotta_proto.flotta.storage_pb2 import Operation, OperationFrame, Reply, ReplyFrame
 from flotta_runtime.links import Links
 from flotta_runtime.rpc.turns import Turns
+from waiting import until
 
 OPTIONS = StorageLinkOptions(requests_max=4, bytes_max=1_000, frame_bytes=100, reconnect_ms=1, reconnect_ms_max=2)
 
@@ -52,13 +52,13 @@ class Setup:
             return self.link.submit([self.attempt(owner, size) for owner in owners])
 
     async def connecting(self, attempts: int = 1) -> int:
-        await wait_until(lambda: len(self.hub.connects) >= attempts)
+        await until(lambda: len(self.hub.connects) >= attempts)
         return self.hub.connects[attempts - 1][0]
 
     async def up(self, attempts: int = 1) -> int:
         link = await self.connecting(attempts)
         self.hub.up(link)
-        await wait_until(lambda: self.link.is_up)
+        await until(lambda: self.link.is_up)
         return link
 
     def frames(self, link: int) -> list[list[int]]:
@@ -71,7 +71,7 @@ class Setup:
     async def answer(self, link: int, *calls: int, leaving: bool = False) -> None:
         frame = ReplyFrame(replies=[Reply(call=call) for call in calls], leaving=leaving)
         self.hub.frame(link, frame.SerializeToString())
-        await wait_until(lambda: not self.hub._events)
+        await until(lambda: not self.hub._events)
         await asyncio.sleep(0)
 
 
@@ -89,7 +89,7 @@ async def test_queued_requests_flush_on_connect_with_one_frame_per_turn(setup: S
     assert setup.submit("a", "b") is None
     link = await setup.up()
     assert setup.hub.connects[0][1:] == ("node:1", PURPOSE, b"hello")
-    await wait_until(lambda: setup.frames(link) == [[1, 2]])
+    await until(lambda: setup.frames(link) == [[1, 2]])
     await setup.answer(link, 2, 1, 77)
     assert setup.answered == ["b", "a"]
     assert setup.link.requests_open == 0
@@ -103,7 +103,7 @@ async def test_queued_requests_flush_on_connect_with_one_frame_per_turn(setup: S
 async def test_a_refused_connection_leaves_nothing_in_doubt(setup: Setup) -> None:
     setup.submit("a")
     setup.hub.refusal(await setup.connecting(), "wrong token")
-    await wait_until(lambda: bool(setup.lost_for))
+    await until(lambda: bool(setup.lost_for))
     assert setup.lost_for == {"a": (Reason.NOT_SENT, "storage node node:1: wrong token")}
     refused = setup.submit("b")
     assert refused is not None and refused.reason is Reason.NOT_SENT and "wrong token" in refused.message
@@ -121,7 +121,7 @@ async def test_disconnect_leaves_only_sent_requests_in_doubt(setup: Setup) -> No
     with setup.turns:
         setup.link.submit([setup.attempt("unsent")])
         setup.link.down("cut")
-    await wait_until(lambda: len(setup.lost_for) == 3)
+    await until(lambda: len(setup.lost_for) == 3)
     assert setup.lost_for["sent"] == (Reason.LOST, "storage node node:1: cut")
     assert setup.lost_for["unsent"][0] is Reason.NOT_SENT
     again = await setup.up(2)
@@ -186,14 +186,14 @@ async def test_leftovers_of_a_closed_link_never_reach_the_next(setup: Setup) -> 
     link = await setup.up()
     setup.submit("a")
     setup.hub.frame(link, b"\xff\xff")  # no frame at all: the link is closed over it
-    await wait_until(lambda: link in setup.hub.closed)
+    await until(lambda: link in setup.hub.closed)
     setup.hub.down(link, setup.hub.closed[link])
-    await wait_until(lambda: "a" in setup.lost_for)
+    await until(lambda: "a" in setup.lost_for)
     assert setup.lost_for["a"][0] is Reason.LOST
     again = await setup.up(2)
     setup.hub.frame(link, ReplyFrame(leaving=True).SerializeToString())
     setup.submit("b")
-    await wait_until(lambda: setup.frames(again) == [[2]])
+    await until(lambda: setup.frames(again) == [[2]])
     assert setup.link.is_up
 
 

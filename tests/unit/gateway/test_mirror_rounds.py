@@ -9,7 +9,6 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
-from fake_cluster import wait_until
 from flotta_cluster.shard_map import ShardMap
 from flotta_gateway.mirrors import mirrors as rounds
 from flotta_gateway.mirrors.failures import SourceLost
@@ -23,6 +22,7 @@ from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
 from manual_clock import ManualClock
 from mirror_maps import mirror, shard_map, table
+from waiting import until
 
 ORDERS, WEB = table("orders", "t10001", mirror=mirror("t7")), table("web", "t10002", mirror=mirror("t8"))
 
@@ -79,7 +79,7 @@ class Site:
         """Those of the mirrors that are followed after a round."""
         running = asyncio.create_task(self.mirrors.run())
         try:
-            await wait_until(lambda: len(self.mirrors.statuses()) > 0)
+            await until(lambda: len(self.mirrors.statuses()) > 0)
             for _ in range(20):
                 await asyncio.sleep(0)
             return {one.name: one.problem for one in self.mirrors.statuses()}
@@ -138,15 +138,15 @@ async def test_source_is_polled_as_soon_as_its_tables_change(monkeypatch: pytest
     monkeypatch.setattr(site.mirrors._commands, "create_missing", create_missing)
     site.state = b"1"
     running = asyncio.create_task(site.mirrors.run())
-    await wait_until(lambda: site.described == [b"", b"1"])
+    await until(lambda: site.described == [b"", b"1"])
     site.clock.advance(rounds.NEWS_MS)
     site.state = b"2"
     site.changed.set()
-    await wait_until(lambda: site.described == [b"", b"1", b"2"])
+    await until(lambda: site.described == [b"", b"1", b"2"])
     assert looks == [b"1", b"2"]
     site.clock.advance(rounds.ROUND_MS)
     site.changed.set()
-    await wait_until(lambda: site.described == [b"", b"1", b"2", b"2"])
+    await until(lambda: site.described == [b"", b"1", b"2", b"2"])
     assert looks == [b"1", b"2", b"2"]
     running.cancel()
     site.mirrors._poller.stop()
@@ -167,7 +167,7 @@ async def test_promotions_do_not_wait_for_new_tables(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(site.mirrors._commands, "create_missing", create_missing)
     monkeypatch.setattr(site.mirrors, "_promote", promote)
     running = asyncio.create_task(site.mirrors.run())
-    await wait_until(lambda: site.mirrors._creating is not None)
+    await until(lambda: site.mirrors._creating is not None)
     site.current = shard_map(table("orders", "t10001", mirror=mirror("t7", promotion=MirrorOf.PLANNED)))
     async with asyncio.timeout(20):
         await begun.wait()
@@ -182,13 +182,13 @@ async def test_a_gateway_takes_over_as_soon_as_another_one_leaves() -> None:
     own = {one for one in ("t10001", "t10002") if owner_of(one, site.gateways()[:2]) == "own"}
     assert len(own) == 1
     running = asyncio.create_task(site.mirrors.run())
-    await wait_until(lambda: {one.table_id for one in site.mirrors.statuses()} == own)
+    await until(lambda: {one.table_id for one in site.mirrors.statuses()} == own)
     other.source_lost = True
-    await wait_until(lambda: len(site.mirrors.statuses()) == 2)
+    await until(lambda: len(site.mirrors.statuses()) == 2)
     other.source_lost = False
-    await wait_until(lambda: {one.table_id for one in site.mirrors.statuses()} == own)
+    await until(lambda: {one.table_id for one in site.mirrors.statuses()} == own)
     site.others.clear()
-    await wait_until(lambda: len(site.mirrors.statuses()) == 2)
+    await until(lambda: len(site.mirrors.statuses()) == 2)
     running.cancel()
 
 
@@ -196,7 +196,7 @@ async def test_older_source_is_not_long_polled() -> None:
     site = Site()
     running = asyncio.create_task(site.mirrors.run())
     for count in (1, 2):
-        await wait_until(lambda count=count: len(site.described) == count)
+        await until(lambda count=count: len(site.described) == count)
         site.clock.advance(rounds.ROUND_MS)
     assert site.described == [b"", b""]
     running.cancel()
@@ -209,7 +209,7 @@ async def test_source_is_polled_as_soon_as_the_map_arrives() -> None:
     await asyncio.sleep(0)
     assert not site.described
     site.current = known
-    await wait_until(lambda: site.described == [b""])
+    await until(lambda: site.described == [b""])
     running.cancel()
 
 
@@ -236,9 +236,9 @@ async def test_an_unsafe_promotion_does_not_wait_for_the_planned_one(monkeypatch
     site.runs = True
     site.current = promoted(MirrorOf.PLANNED)
     running = asyncio.create_task(site.mirrors.run())
-    await wait_until(lambda: begun == [MirrorOf.PLANNED])
+    await until(lambda: begun == [MirrorOf.PLANNED])
     site.current = promoted(MirrorOf.UNSAFE)
-    await wait_until(lambda: begun == [MirrorOf.PLANNED, MirrorOf.UNSAFE])
+    await until(lambda: begun == [MirrorOf.PLANNED, MirrorOf.UNSAFE])
     assert ended == [MirrorOf.PLANNED]
     for task in (running, *site.tasks):
         task.cancel()

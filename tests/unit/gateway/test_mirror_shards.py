@@ -9,7 +9,6 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
-from fake_cluster import wait_until
 from flotta_cluster.change_rate import ChangeRate
 from flotta_gateway.dispatch.shard_calls import PinnedTable
 from flotta_gateway.mirrors.failures import MirrorStalled, NotReached, SourceDoubtful, SourceHistoryGone, SourceLost
@@ -32,6 +31,7 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_storage.core import unsafe_recovery
 from manual_clock import ManualClock
 from mirror_source import AskedSource, TakingShard, put
+from waiting import until
 
 LOST = SourceLost(True, "the connection broke")
 
@@ -303,7 +303,7 @@ async def test_long_waits_that_fail_become_short(
     site.source.failures = [failure]
     site.source.waits_until_ms = 0
     site.source.end_wait()
-    await wait_until(lambda: mirror.lag_ms > 0)
+    await until(lambda: mirror.lag_ms > 0)
     assert mirror.lag_ms == WAIT_MS
     assert await next_wait(site) == WAIT_MS
     site.clock.advance(SHORT_MS)
@@ -407,7 +407,7 @@ async def test_a_source_starts_its_term_log_after_an_upgrade(site: Site) -> None
     site.source.terms = [term(1, 1)]
     site.clock.advance(shard_copier.TERMS_EVERY_MS)
     site.source.change(put(b"new"))
-    await wait_until(lambda: mirror._terms_due_ms is None)
+    await until(lambda: mirror._terms_due_ms is None)
 
 
 async def test_copy_resumes_where_another_gateway_stopped(site: Site) -> None:
@@ -524,7 +524,7 @@ async def test_helping_gateway_continues_if_it_now_owns_the_mirror(site: Site, m
             site.clock.advance(STANDS_MS)
             return shard.following is not None
 
-        await wait_until(follows)
+        await until(follows)
         async with asyncio.timeout(20):
             if is_own:
                 shard.follow()

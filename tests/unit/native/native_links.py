@@ -11,6 +11,7 @@ from pathlib import Path
 import flotta_native as native
 from link_port import link_port
 from native_cluster import GROUP, replica
+from waiting import wait_until
 
 TIMEOUT_S = 60.0
 TIMEOUT_MS = int(TIMEOUT_S * 1000)
@@ -209,12 +210,13 @@ class Members:
         member.host.stop()
 
     def until(self, holds: Callable[[], bool]) -> None:
-        deadline = time.monotonic() + TIMEOUT_S
-        while not holds():
-            assert time.monotonic() < deadline, "it never came to that"
-            select.select([fd for member in self.up.values() for fd in member.fds()], [], [], 0.05)
-            for member in self.up.values():
-                member.turn()
+        """Runs the members while it waits."""
+        wait_until(holds, sleep=self._turn)
+
+    def _turn(self, timeout_s: float) -> None:
+        select.select([fd for member in self.up.values() for fd in member.fds()], [], [], timeout_s)
+        for member in self.up.values():
+            member.turn()
 
     def leader(self) -> Member:
         self.until(lambda: any(member.leads for member in self.up.values()))

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import select
 import threading
-import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
 import flotta_native as native
 import grpc
+from waiting import wait_until
 
 from scripts.free_ports import free_address
 
@@ -24,16 +24,6 @@ METHODS = [(UNARY, False), (STREAM, True)]
 
 Unary = tuple[int, int, bytes, Any, Any, native.RpcPeer]
 Event = tuple[int, int, int, Any]
-
-
-def until(condition: Callable[[], Any], what: str = "the condition") -> Any:
-    """Wait for a condition; what it came to."""
-    deadline = time.monotonic() + TIMEOUT_S
-    while time.monotonic() < deadline:
-        if result := condition():
-            return result
-        time.sleep(0.005)
-    raise AssertionError(f"{what} did not come true in {TIMEOUT_S} s")
 
 
 class Served:
@@ -88,11 +78,11 @@ class Served:
 
     def opened(self, count: int = 1) -> list[int]:
         """The calls of the first streams."""
-        opens = until(
+        opens = wait_until(
             lambda: [call for kind, call, _, _ in self.events if kind == native.EVENT_OPEN][:count] or None, "a stream"
         )
         if len(opens) < count:
-            until(lambda: sum(event[0] == native.EVENT_OPEN for event in self.events) >= count, "the streams")
+            wait_until(lambda: sum(event[0] == native.EVENT_OPEN for event in self.events) >= count, "the streams")
             return self.opened(count)
         return opens
 

@@ -14,6 +14,7 @@ from typing import Any
 import hpack
 import raw_http2 as h2
 from rpc_harness import TIMEOUT_S, UNARY
+from waiting import wait_until
 
 
 def head(path: str = UNARY, **more: str) -> bytes:
@@ -68,16 +69,16 @@ class Raw:
                     self._read_to_the_end()
         self._answer()
 
-    def until(self, condition: Callable[[], Any], what: str = "the condition") -> Any:
-        deadline = time.monotonic() + TIMEOUT_S
-        while not (result := condition()):
-            assert time.monotonic() < deadline, f"{what} did not come true in {TIMEOUT_S} s"
-            if self.closed:
-                time.sleep(0.005)
-            elif select.select([self.socket], [], [], 0.02)[0]:
-                self._read()
-                self._answer()
-        return result
+    def until(self, condition: Callable[[], Any], what: str = "") -> Any:
+        """Reads and answers frames while it waits."""
+        return wait_until(condition, what, sleep=self._exchange)
+
+    def _exchange(self, timeout_s: float) -> None:
+        if self.closed:
+            time.sleep(timeout_s)
+        elif select.select([self.socket], [], [], timeout_s)[0]:
+            self._read()
+            self._answer()
 
     def answer(self, stream: int) -> dict[str, str]:
         """All headers and trailers of a stream that the server ended."""

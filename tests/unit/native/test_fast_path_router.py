@@ -12,7 +12,7 @@ from flotta_proto.flotta import kv_pb2, storage_pb2
 from flotta_proto.kvdb import gateway_pb2
 from flotta_proto.kvdb.gateway_pb2 import Status
 from native_links import TIMEOUT_S, Pair
-from rpc_harness import until
+from waiting import wait_until
 
 BATCH, OTHER = "/flotta.kv.v1.Kv/Batch", "/test.Echo/Unary"
 OTHERS = 100  # more than the first calls of a connection that Python takes
@@ -48,7 +48,7 @@ class Gateway:
 
     def calls(self) -> list[tuple[object, ...]]:
         """What Python gets next."""
-        until(lambda: select.select([self.server.notify_fd()], [], [], 0)[0], "a call")
+        wait_until(lambda: select.select([self.server.notify_fd()], [], [], 0)[0], "a call")
         return [tuple(call) for call in self.server.poll()[0]]
 
 
@@ -68,7 +68,7 @@ def test_last_reply_of_a_handed_over_call_skips_the_queue(gateway: Gateway) -> N
     assert sorted(attempt[0] for attempt in tried) == [0, 1, 2]
     for _ in range(OTHERS):
         gateway.call(OTHER, b"other")
-    until(lambda: gateway.server.stats().calls == 1 + OTHERS)
+    wait_until(lambda: gateway.server.stats().calls == 1 + OTHERS)
     held = gateway.calls()
     while gateway.server.stats().waiting_calls + len(held) < OTHERS:
         held += gateway.calls()

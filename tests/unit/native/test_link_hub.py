@@ -12,6 +12,7 @@ from pathlib import Path
 import flotta_native as native
 import pytest
 from native_links import BYE, DATA, FRAME, PING, PONG, TIMEOUT_MS, TIMEOUT_S, End, HalfOpen, Pair, framed, hello
+from waiting import wait_until
 
 
 def test_handshake_completes_and_frames_stay_in_order() -> None:
@@ -134,10 +135,7 @@ def test_invalid_hello_is_rejected_without_an_event(said: bytes) -> None:
         raw_peer.settimeout(TIMEOUT_S)
         with contextlib.suppress(ConnectionResetError):  # what it said was not read to its end
             assert raw_peer.recv(1) == b""
-    deadline = time.monotonic() + TIMEOUT_S
-    while (server.hub.stats().turned_away, server.hub.stats().links) != (1, 0):
-        assert time.monotonic() < deadline, server.hub.stats()
-        time.sleep(0.005)
+    wait_until(lambda: (server.hub.stats().turned_away, server.hub.stats().links) == (1, 0))
     assert server.hub.poll() == []
 
 

@@ -14,6 +14,7 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_storage.core.writes import write_payload
 from native_cluster import GROUP, replica
 from native_links import TIMEOUT_MS, TIMEOUT_S, End, HalfOpen, Member, Members, Pair
+from waiting import wait_until
 
 
 @pytest.fixture
@@ -185,10 +186,7 @@ def test_unpolled_frames_are_sent_first(tmp_path: Path) -> None:
         assert 2 not in {node for node, _ in messages}
         assert select.select([host.notify_fd()], [], [], TIMEOUT_S)[0]
         messages += host.poll().messages
-    deadline = time.monotonic() + TIMEOUT_S
-    while [node for node, _, _ in pair.server.hub.peer_clocks()] != [1]:
-        assert time.monotonic() < deadline
-        time.sleep(0.005)
+    wait_until(lambda: [node for node, _, _ in pair.server.hub.peer_clocks()] == [1])
     host.stop()
     assert "the Raft host ended" in pair.client.down(link)
     sink.stop()

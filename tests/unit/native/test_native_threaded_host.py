@@ -13,6 +13,7 @@ from pathlib import Path
 import flotta_native as native
 import pytest
 from native_cluster import GROUP, replica
+from waiting import until
 
 TIMEOUT_S = 60.0
 
@@ -86,8 +87,7 @@ async def test_three_threads_elect_replicate_and_read(tmp_path: Path) -> None:
         assert status.role == native.ROLE_LEADER
         await loopback.everywhere.wait()
         # Read one after the other, and one more may come in between.
-        while sum(host.sync_times()[0]) != host.log_stats().syncs:  # noqa: ASYNC110 - no event to await
-            await asyncio.sleep(0.01)
+        await until(lambda: sum(host.sync_times()[0]) == host.log_stats().syncs, timeout_s=120)
         assert host.log_stats().syncs > 0
     assert list(loopback.applied.values()) == [[b"%d" % request for request in range(1, 501)]] * 3
     for host in loopback.hosts.values():

@@ -8,8 +8,9 @@ import socket
 import flotta_native as native
 import grpc
 import raw_http2 as h2
-from rpc_harness import STREAM, TIMEOUT_S, UNARY, Served, call_unary, channel_to, code_of, served, until
+from rpc_harness import STREAM, TIMEOUT_S, UNARY, Served, call_unary, channel_to, code_of, served
 from rpc_raw import Raw, open_call, raw
+from waiting import wait_until
 
 EXHAUSTED = grpc.StatusCode.RESOURCE_EXHAUSTED
 
@@ -27,7 +28,7 @@ def test_calls_over_the_cap_are_refused_until_capacity_frees() -> None:
         futures = [channel.unary_unary(UNARY).future(b"%d" % n, timeout=TIMEOUT_S) for n in range(4)]
         stream = channel.stream_stream(STREAM)(iter([]), timeout=TIMEOUT_S)
         running.opened()
-        until(lambda: len(running.unary) == 4)
+        wait_until(lambda: len(running.unary) == 4)
         for path in (UNARY, STREAM):
             assert code_of(channel, b"", path) == (EXHAUSTED, "too many calls are in flight")
         stats = running.server.stats()
@@ -38,13 +39,13 @@ def test_calls_over_the_cap_are_refused_until_capacity_frees() -> None:
         running.on_unary = lambda call: (call[0], call[2])
         assert call_unary(channel, b"again") == b"again"
         stream.cancel()
-        until(lambda: running.server.stats().calls == 0)
+        wait_until(lambda: running.server.stats().calls == 0)
 
 
 def test_in_flight_request_bytes_are_bounded_across_connections() -> None:
     with served(echo=False, request_bytes_max=100_000) as running, raw(running.port) as one, raw(running.port) as other:
         one.send(unary(1, b"a" * 60_000))
-        until(lambda: len(running.unary) == 1)
+        wait_until(lambda: len(running.unary) == 1)
         assert running.server.stats().request_bytes == 60_000
         # Also of messages that are not whole yet, and of streams.
         other.send(unary(1, b"b" * 60_000))
@@ -52,12 +53,12 @@ def test_in_flight_request_bytes_are_bounded_across_connections() -> None:
         other.send(open_call(3, STREAM), h2.data(3, h2.message(b"", claimed_bytes=90_000) + b"c" * 50_000))
         assert other.code(3) == EXHAUSTED.value[0]
         other.send(h2.data(3, b"", end=True), unary(5, b"d" * 30_000))
-        until(lambda: len(running.unary) == 2)
+        wait_until(lambda: len(running.unary) == 2)
         assert running.server.stats().refused_request_bytes == 2
         running.server.reply_many([(call[0], b"") for call in running.unary])
         assert (one.code(1), other.code(5)) == (0, 0)
-        until(lambda: running.server.stats().request_bytes == 0)
-        until(lambda: any(event[0] == native.EVENT_CANCELLED for event in running.events))
+        wait_until(lambda: running.server.stats().request_bytes == 0)
+        wait_until(lambda: any(event[0] == native.EVENT_CANCELLED for event in running.events))
         assert sum(event[0] == native.EVENT_CANCELLED for event in running.events) == 1
 
 
@@ -67,7 +68,7 @@ def test_decompressed_bytes_count_towards_the_limit() -> None:
         body = h2.data(1, h2.message(packed, compressed=True), end=True)
         client.send(open_call(1, grpc_encoding="gzip"), body)
         assert client.code(1) == EXHAUSTED.value[0]
-        until(lambda: running.server.stats().request_bytes == 0)
+        wait_until(lambda: running.server.stats().request_bytes == 0)
 
 
 def test_connections_over_the_cap_are_closed() -> None:
@@ -80,7 +81,7 @@ def test_connections_over_the_cap_are_closed() -> None:
                 assert third.recv(1) == b""
             assert running.server.stats().refused_connections == 1
             assert "too_many_connections" in kinds(running)
-        until(lambda: running.server.stats().connections == 0)
+        wait_until(lambda: running.server.stats().connections == 0)
         with channel_to(running.address) as channel:
             assert call_unary(channel, b"x") == b"x"
 
@@ -90,11 +91,11 @@ def test_stream_limit_is_advertised_and_enforced() -> None:
         client.until(lambda: client.settings.get(h2.MAX_CONCURRENT_STREAMS) == 3)
         client.send(*(unary(stream) for stream in (1, 3, 5, 7)))
         client.until(lambda: client.resets.get(7) == "REFUSED_STREAM")
-        until(lambda: len(running.unary) == 3)
+        wait_until(lambda: len(running.unary) == 3)
         running.server.reply_many([(call[0], b"") for call in running.unary])
         assert [client.code(stream) for stream in (1, 3, 5)] == [0, 0, 0]
         client.send(unary(9))
-        until(lambda: len(running.unary) == 4)
+        wait_until(lambda: len(running.unary) == 4)
 
 
 def test_oversized_metadata_is_refused_by_grpc_or_http() -> None:
@@ -120,16 +121,16 @@ def test_burst_of_cancels_is_not_an_attack() -> None:
     with served(echo=False) as running, channel_to(running.address) as channel:
         for _ in range(2):
             futures = [channel.unary_unary(UNARY).future(b"x") for _ in range(900)]
-            until(lambda: running.server.stats().calls == 900)
+            wait_until(lambda: running.server.stats().calls == 900)
             for future in futures:
                 future.cancel()
-            until(lambda: running.server.stats().calls == 0)
-        until(lambda: running.ended and set(running.ended) == {call[0] for call in running.unary})
+            wait_until(lambda: running.server.stats().calls == 0)
+        wait_until(lambda: running.ended and set(running.ended) == {call[0] for call in running.unary})
         running.on_unary = lambda call: (call[0], call[2])
         assert call_unary(channel, b"alive") == b"alive"
         stats = running.server.stats()
         assert (stats.connections_total, stats.resets) == (1, 1_800)
-        until(lambda: running.server.stats().calls == 0)
+        wait_until(lambda: running.server.stats().calls == 0)
         assert not kinds(running)
 
 
@@ -139,7 +140,7 @@ def test_calls_cancelled_before_polling_are_not_an_attack() -> None:
         client.send(unary(4_001))
         assert client.code(4_001) == 0
         assert client.goaways == []
-        until(lambda: running.server.stats().calls == 0)
+        wait_until(lambda: running.server.stats().calls == 0)
         assert not kinds(running)
 
 
@@ -162,7 +163,7 @@ def test_reset_flood_closes_only_its_own_connection() -> None:
         assert stats.reset_floods + stats.frame_floods == 1
         assert stats.resets < 5_000
         assert kinds(running) & {"reset_flood", "frame_flood"}
-        until(lambda: running.server.stats().calls == 0)
+        wait_until(lambda: running.server.stats().calls == 0)
 
 
 def test_occasional_stray_frames_never_close_a_connection() -> None:

@@ -9,19 +9,8 @@ from pathlib import Path
 import flotta_native as native
 import grpc
 import pytest
-from rpc_harness import (
-    METHODS,
-    STREAM,
-    TIMEOUT_S,
-    UNARY,
-    Served,
-    call_unary,
-    channel_to,
-    code_of,
-    connected,
-    served,
-    until,
-)
+from rpc_harness import METHODS, STREAM, TIMEOUT_S, UNARY, Served, call_unary, channel_to, code_of, connected, served
+from waiting import wait_until
 
 
 def test_concurrent_unary_calls_share_one_connection() -> None:
@@ -32,7 +21,7 @@ def test_concurrent_unary_calls_share_one_connection() -> None:
         stats = running.server.stats()
         assert (stats.connections, stats.calls_total, stats.messages_out) == (1, 300, 300)
         assert [(path, sum(counts)) for path, counts, _ in running.server.call_times()] == [(UNARY, 300)]
-        until(lambda: running.server.stats().calls == 0)
+        wait_until(lambda: running.server.stats().calls == 0)
         assert (running.server.stats().request_bytes, running.server.stats().reply_bytes) == (0, 0)
         assert len({id(call[5]) for call in running.unary}) == 1, "one peer object a connection"
         assert running.unary[0][5].address.startswith("ipv4:127.0.0.1:")
@@ -69,10 +58,10 @@ def test_server_enforces_deadlines_and_reports_the_ended_call() -> None:
     with served(echo=False) as running, channel_to(running.address) as channel:
         connected(channel)
         assert code_of(channel, b"", timeout=1)[0] == grpc.StatusCode.DEADLINE_EXCEEDED
-        until(lambda: running.ended)
+        wait_until(lambda: running.ended)
         assert running.ended == [running.unary[0][0]]
         running.server.reply_many([(running.ended[0], b"late"), (1 << 60, b"nobody")])
-        until(lambda: len(running.server.call_times()) == 1)
+        wait_until(lambda: len(running.server.call_times()) == 1)
         [(path, counts, total_ns)] = running.server.call_times()
         assert (path, sum(counts)) == (UNARY, 1) and total_ns > 0
         running.on_unary = lambda call: (call[0], call[2])
@@ -83,17 +72,17 @@ def test_cancelled_call_is_reported_only_if_already_delivered() -> None:
     """A call that is given up counts in the durations, too: many slow calls end that way."""
     with served(echo=False) as running, channel_to(running.address) as channel:
         future = channel.unary_unary(UNARY).future(b"")
-        until(lambda: running.unary)
+        wait_until(lambda: running.unary)
         future.cancel()
-        until(lambda: running.ended)
+        wait_until(lambda: running.ended)
         assert running.ended == [running.unary[0][0]]
         assert running.server.stats().resets == 1
         [(path, counts, total_ns)] = running.server.call_times()
         assert (path, sum(counts)) == (UNARY, 1) and total_ns > 0, "a call that was given up took its time, too"
         gone = channel.unary_unary(UNARY).future(b"")
-        until(lambda: len(running.unary) == 2)
+        wait_until(lambda: len(running.unary) == 2)
         channel.close()
-        until(lambda: len(running.ended) == 2)
+        wait_until(lambda: len(running.ended) == 2)
         assert gone.code() == grpc.StatusCode.CANCELLED
 
 
@@ -127,7 +116,7 @@ def test_bidirectional_streams_carry_messages_headers_half_close_and_trailers() 
         assert peer.address.startswith("ipv4:127.0.0.1:")
         message, half_close = native.EVENT_MESSAGE, native.EVENT_HALF_CLOSE
         assert running.events_of(call) == [native.EVENT_OPEN, message, message, message, half_close]
-        until(lambda: running.server.stats().calls == 0)
+        wait_until(lambda: running.server.stats().calls == 0)
         assert running.server.stats().request_bytes == 0
 
 
@@ -159,16 +148,16 @@ def test_abandoned_stream_ends_with_a_cancel_event() -> None:
 
         stream = channel.stream_stream(STREAM)(requests())
         (call,) = running.opened()
-        until(lambda: running.messages_of(call))
+        wait_until(lambda: running.messages_of(call))
         stream.cancel()
-        until(lambda: native.EVENT_CANCELLED in running.events_of(call))
+        wait_until(lambda: native.EVENT_CANCELLED in running.events_of(call))
         stop.set()
         assert running.events_of(call) == [native.EVENT_OPEN, native.EVENT_MESSAGE, native.EVENT_CANCELLED]
         late = channel.stream_stream(STREAM)(iter([]), timeout=0.2)
         with pytest.raises(grpc.RpcError) as caught:
             next(late)
         assert caught.value.code() == grpc.StatusCode.DEADLINE_EXCEEDED
-        until(lambda: running.events[-1][0] == native.EVENT_CANCELLED)
+        wait_until(lambda: running.events[-1][0] == native.EVENT_CANCELLED)
         assert running.server.send_many([(call, b"to nobody")]) == []
 
 
@@ -185,7 +174,7 @@ def test_a_unary_call_with_two_messages_or_none_is_refused() -> None:
 def test_malformed_answers_are_refused_entirely() -> None:
     with served(echo=False) as running, channel_to(running.address) as channel:
         future = channel.unary_unary(UNARY).future(b"", timeout=TIMEOUT_S)
-        call = until(lambda: running.unary)[0][0]
+        call = wait_until(lambda: running.unary)[0][0]
         for bad in [(call, 1), (call, b"", 3), (call, 17, "", None, None), (call, 1, "", None, (("UP", "x"),))]:
             with pytest.raises((ValueError, TypeError)):
                 running.server.reply_many([(call, b"good"), bad])

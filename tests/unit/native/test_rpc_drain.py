@@ -9,8 +9,9 @@ import flotta_native as native
 import grpc
 import pytest
 import raw_http2 as h2
-from rpc_harness import METHODS, STREAM, TIMEOUT_S, UNARY, Served, call_unary, channel_to, served, until
+from rpc_harness import METHODS, STREAM, TIMEOUT_S, UNARY, Served, call_unary, channel_to, served
 from rpc_raw import open_call, raw
+from waiting import wait_until
 
 LAST_OF_ALL = (1 << 31) - 1
 
@@ -23,14 +24,14 @@ def test_drain_serves_calls_in_flight_and_those_racing_goaway() -> None:
     with served(echo=False) as running, raw(running.port, attentive=False) as client:
         client.send(unary(1), open_call(3, STREAM))
         (stream,) = running.opened()
-        until(lambda: len(running.unary) == 1)
+        wait_until(lambda: len(running.unary) == 1)
         running.server.drain()
         client.until(lambda: client.goaways)
         assert client.goaways == [(LAST_OF_ALL, "NO_ERROR")]
         # It has not heard the goodbye yet.
         client.send(unary(5))
-        until(lambda: len(running.unary) == 2)
-        until(lambda: not connects(running.port), "the end of listening")
+        wait_until(lambda: len(running.unary) == 2)
+        wait_until(lambda: not connects(running.port), "the end of listening")
         client.answer_pings()
         client.until(lambda: len(client.goaways) == 2)
         assert client.goaways[1] == (5, "NO_ERROR")
@@ -38,12 +39,12 @@ def test_drain_serves_calls_in_flight_and_those_racing_goaway() -> None:
         running.server.reply_many([(call[0], b"late") for call in running.unary])
         assert [client.code(number) for number in (1, 5)] == [0, 0]
         client.send(h2.data(3, h2.message(b"last words"), end=True))
-        until(lambda: running.messages_of(stream) == [b"last words"])
+        wait_until(lambda: running.messages_of(stream) == [b"last words"])
         assert not client.closed
         running.server.finish(stream, 0)
         assert client.code(3) == 0
         client.until(lambda: client.closed)
-        until(lambda: running.server.stats().connections == 0)
+        wait_until(lambda: running.server.stats().connections == 0)
         with pytest.raises(RuntimeError, match="drained"):
             running.server.start("127.0.0.1:0")
 
@@ -53,7 +54,7 @@ def test_frames_of_a_late_stream_affect_no_other_call(piece_bytes: int) -> None:
     """h2 takes window updates of a late stream for an error, which would end every call on the connection."""
     with served(echo=False) as running, raw(running.port, window=65_535) as client:
         client.send(unary(1))
-        until(lambda: len(running.unary) == 1)
+        wait_until(lambda: len(running.unary) == 1)
         running.server.drain()
         client.until(lambda: len(client.goaways) == 2)
         late = [unary(3), h2.window_update(3, 1), h2.reset(3), open_call(5, STREAM), h2.window_update(5, 1 << 20)]
@@ -97,13 +98,13 @@ def test_no_call_is_lost_while_servers_hand_over_a_port() -> None:
             thread.start()
         for _ in range(5):
             known = len(outcomes)
-            until(lambda known=known: len(outcomes) > known + 50)
+            wait_until(lambda known=known: len(outcomes) > known + 50)
             running.server.stop(grace_ms=int(TIMEOUT_S * 1_000))
             assert running.ended == []
             running.close()
             running = Served(listen=f"127.0.0.1:{port}")
         known = len(outcomes)
-        until(lambda: len(outcomes) > known + 50)
+        wait_until(lambda: len(outcomes) > known + 50)
         over.set()
         for thread in threads:
             thread.join(TIMEOUT_S)
@@ -115,10 +116,10 @@ def test_stop_waits_for_answers_and_cancels_unanswered_calls() -> None:
     """Python is notified of each call that is cut: it would wait for the call for ever."""
     with served(echo=False) as running, channel_to(running.address) as channel:
         future = channel.unary_unary(UNARY).future(b"x", timeout=TIMEOUT_S)
-        call = until(lambda: running.unary)[0][0]
+        call = wait_until(lambda: running.unary)[0][0]
         stopping = threading.Thread(target=running.server.stop, args=(int(TIMEOUT_S * 1_000),))
         stopping.start()
-        until(lambda: not connects(running.port), "the end of listening")
+        wait_until(lambda: not connects(running.port), "the end of listening")
         assert stopping.is_alive()
         running.server.reply_many([(call, b"in time")])
         assert future.result() == b"in time"
@@ -128,13 +129,13 @@ def test_stop_waits_for_answers_and_cancels_unanswered_calls() -> None:
         future = channel.unary_unary(UNARY).future(b"x", timeout=TIMEOUT_S)
         stream = channel.stream_stream(STREAM)(iter([]), timeout=TIMEOUT_S)
         running.opened()
-        call = until(lambda: running.unary)[0][0]
+        call = wait_until(lambda: running.unary)[0][0]
         running.server.stop(grace_ms=50)
         assert future.exception().code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.CANCELLED)
         with pytest.raises(grpc.RpcError):
             next(stream)
-        until(lambda: running.ended == [call])
-        until(lambda: running.events[-1][0] == native.EVENT_CANCELLED)
+        wait_until(lambda: running.ended == [call])
+        wait_until(lambda: running.events[-1][0] == native.EVENT_CANCELLED)
         stats = running.server.stats()
         assert (stats.calls, stats.connections, stats.request_bytes) == (0, 0, 0)
 
@@ -146,7 +147,7 @@ def test_dropped_server_closes_its_connections() -> None:
         client.until(lambda: client.settings)
         del server
         client.until(lambda: client.closed)
-    until(lambda: not connects(port), "the end of listening")
+    wait_until(lambda: not connects(port), "the end of listening")
 
 
 def test_stop_works_before_start_and_when_called_twice() -> None:

@@ -14,8 +14,9 @@ import flotta_native as native
 import grpc
 import pytest
 import raw_http2 as h2
-from rpc_harness import STREAM, UNARY, call_unary, channel_to, served, until
+from rpc_harness import STREAM, UNARY, call_unary, channel_to, served
 from rpc_raw import open_call, raw
+from waiting import wait_until
 
 Codec = tuple[Callable[[bytes], bytes], Callable[[bytes], bytes]]
 CODECS: dict[str, Codec] = {
@@ -55,7 +56,7 @@ def test_requests_are_decompressed_and_replies_compressed_when_useful(encoding: 
         assert [call[2] for call in running.unary] == [*payloads, b"not packed"]
         stats = running.server.stats()
         assert (stats.packed_messages_in, stats.packed_messages_out) == (4, 2)
-        until(lambda: running.server.stats().calls == 0)
+        wait_until(lambda: running.server.stats().calls == 0)
         assert running.server.stats().request_bytes == 0
 
 
@@ -91,7 +92,7 @@ def test_bombs_and_corrupt_messages_are_refused_without_closing_the_connection(e
         client.send(call(7, encoding, pack(b"good")))
         assert client.code(7) == 0
         assert [call[2] for call in running.unary] == [b"good"]
-        until(lambda: running.server.stats().calls == 0)
+        wait_until(lambda: running.server.stats().calls == 0)
         assert running.server.stats().request_bytes == 0
 
 
@@ -193,4 +194,4 @@ def test_non_grpc_request_gets_an_http_error() -> None:
         assert client.answer(1)[":status"] == "405"
         client.send(open_call(3, end=True, content_type="text/html"))
         assert client.answer(3)[":status"] == "415"
-        until(lambda: running.server.stats().calls == 0)
+        wait_until(lambda: running.server.stats().calls == 0)

@@ -6,8 +6,9 @@ import select
 
 import flotta_native as native
 import raw_http2 as h2
-from rpc_harness import METHODS, call_unary, channel_to, served, until
+from rpc_harness import METHODS, call_unary, channel_to, served
 from rpc_raw import Raw, open_call, raw
+from waiting import wait_until
 
 FLOOD = 900  # calls, on each connection of two
 FIRST_CALLS = 32  # of a connection whose replies are not known yet
@@ -32,16 +33,16 @@ def test_quiet_client_is_served_next_turn_despite_a_backlog() -> None:
     with raw(port) as one, raw(port) as two, raw(port) as quiet:
         flooded(one)
         flooded(two)
-        until(lambda: server.stats().waiting_calls == 2 * FLOOD)
+        wait_until(lambda: server.stats().waiting_calls == 2 * FLOOD)
         quiet.send(unary(1, b"quiet"))
-        until(lambda: server.stats().waiting_calls == 2 * FLOOD + 1)
+        wait_until(lambda: server.stats().waiting_calls == 2 * FLOOD + 1)
         first, _, _ = server.poll()
         assert b"quiet" in [call[2] for call in first[:32]]
         assert len(first) == 2 * FIRST_CALLS + 1
         seen = answered = first
         while len(seen) < 2 * FLOOD + 1:
             server.reply_many([(call[0], b"") for call in answered])
-            until(lambda: select.select([server.notify_fd()], [], [], 0)[0], "more calls")
+            wait_until(lambda: select.select([server.notify_fd()], [], [], 0)[0], "more calls")
             answered, _, _ = server.poll()
             assert len(answered) <= 512
             seen = seen + answered
@@ -55,13 +56,13 @@ def test_call_that_ended_while_queued_is_never_delivered() -> None:
     port = server.start("127.0.0.1:0")
     with raw(port) as client, raw(port) as other:
         flooded(client)
-        until(lambda: server.stats().waiting_calls == FLOOD)
+        wait_until(lambda: server.stats().waiting_calls == FLOOD)
         shown, _, _ = server.poll()
         assert len(shown) == FIRST_CALLS
         other.send(unary(1, b"other"))
-        until(lambda: server.stats().waiting_calls == FLOOD - FIRST_CALLS + 1)
+        wait_until(lambda: server.stats().waiting_calls == FLOOD - FIRST_CALLS + 1)
         client.send(*(h2.reset(stream) for stream in range(1, 2 * FLOOD, 2)))
-        until(lambda: server.stats().calls == 1)
+        wait_until(lambda: server.stats().calls == 1)
         unary_calls, _, ended = server.poll()
         assert [call[2] for call in unary_calls] == [b"other"]
         assert sorted(ended) == sorted(call[0] for call in shown)
@@ -74,7 +75,7 @@ def test_slow_reader_gets_backpressure() -> None:
         wait_for_window(client)
         running.on_unary = lambda call: (call[0], bytes(BIG_BYTES) if call[2] == b"big" else call[2])
         client.send(*(unary(stream, b"big") for stream in range(1, 161, 2)))
-        until(lambda: running.server.stats().waiting_calls and running.server.stats().reply_bytes > 8 * BIG_BYTES)
+        wait_until(lambda: running.server.stats().waiting_calls and running.server.stats().reply_bytes > 8 * BIG_BYTES)
         for n in range(20):
             assert call_unary(quiet, b"%d" % n) == b"%d" % n
         stats = running.server.stats()

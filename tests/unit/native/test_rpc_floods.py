@@ -6,8 +6,9 @@ import threading
 
 import pytest
 import raw_http2 as h2
-from rpc_harness import STREAM, UNARY, call_unary, channel_to, served, until
+from rpc_harness import STREAM, UNARY, call_unary, channel_to, served
 from rpc_raw import open_call, raw
+from waiting import wait_until
 
 FLOODS = {
     "pings": h2.frame(h2.PING, 0, 0, bytes(8)),
@@ -46,7 +47,7 @@ def test_excess_streams_are_refused_and_a_flood_disconnects() -> None:
             if client.closed:
                 break
         assert client.closed
-        until(lambda: running.server.stats().calls == 0)
+        wait_until(lambda: running.server.stats().calls == 0)
         assert running.server.stats().frame_floods == 1
 
 

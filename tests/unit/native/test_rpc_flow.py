@@ -7,8 +7,9 @@ from typing import Any
 
 import flotta_native as native
 import raw_http2 as h2
-from rpc_harness import STREAM, TIMEOUT_S, call_unary, channel_to, served, until
+from rpc_harness import STREAM, TIMEOUT_S, call_unary, channel_to, served
 from rpc_raw import open_call, raw
+from waiting import wait_until
 
 WINDOW = 65_536
 
@@ -20,20 +21,20 @@ def test_stream_is_read_no_faster_than_its_handler_consumes() -> None:
         future = channel.stream_unary(STREAM).future(iter([payload] * total), timeout=TIMEOUT_S)
         (call,) = running.opened()
         window_count = WINDOW // len(payload)
-        until(lambda: len(running.messages_of(call)) > window_count)
+        wait_until(lambda: len(running.messages_of(call)) > window_count)
         # At its handler: what fits, and one that does not. Here: another window at the most.
-        until(lambda: running.server.stats().request_bytes > WINDOW)
+        wait_until(lambda: running.server.stats().request_bytes > WINDOW)
         assert len(running.messages_of(call)) <= window_count + 1
         assert running.server.stats().request_bytes <= 2 * WINDOW + 2 * len(payload)
         for consumed in range(total):
-            until(lambda consumed=consumed: len(running.messages_of(call)) > consumed)
+            wait_until(lambda consumed=consumed: len(running.messages_of(call)) > consumed)
             running.server.credit(call, len(payload))
-        until(lambda: native.EVENT_HALF_CLOSE in running.events_of(call))
+        wait_until(lambda: native.EVENT_HALF_CLOSE in running.events_of(call))
         assert running.messages_of(call) == [payload] * total
         running.server.send_many([(call, b"done")])
         running.server.finish(call, 0)
         assert future.result() == b"done"
-        until(lambda: running.server.stats().request_bytes == 0)
+        wait_until(lambda: running.server.stats().request_bytes == 0)
 
 
 def test_message_larger_than_the_window_arrives_intact() -> None:
@@ -52,20 +53,20 @@ def test_empty_messages_are_not_free() -> None:
         count = 10_000
         client.send(open_call(1, STREAM), h2.data(1, h2.message(b"") * count, end=True))
         (call,) = running.opened()
-        until(lambda: running.messages_of(call))
-        held = until(lambda: running.server.stats().request_bytes)
+        wait_until(lambda: running.messages_of(call))
+        held = wait_until(lambda: running.server.stats().request_bytes)
         assert len(running.messages_of(call)) <= WINDOW // 64 + 1
         # Each is consumed by a credit of its own.
         consumed = 0
         while consumed < count:
-            seen = until(lambda consumed=consumed: len(running.messages_of(call)) - consumed)
+            seen = wait_until(lambda consumed=consumed: len(running.messages_of(call)) - consumed)
             for _ in range(seen):
                 running.server.credit(call, 0)
             consumed += seen
-        until(lambda: native.EVENT_HALF_CLOSE in running.events_of(call))
+        wait_until(lambda: native.EVENT_HALF_CLOSE in running.events_of(call))
         assert len(running.messages_of(call)) == count
         assert held > 0
-        until(lambda: running.server.stats().request_bytes == 0)
+        wait_until(lambda: running.server.stats().request_bytes == 0)
         running.server.finish(call, 0)
         assert client.code(1) == 0
 
@@ -75,11 +76,11 @@ def test_empty_messages_are_covered_by_the_credit_of_a_later_one() -> None:
         messages = [b"", b"ab", b"", b"", b"cde", b""]
         client.send(open_call(1, STREAM), h2.data(1, b"".join(map(h2.message, messages))))
         (call,) = running.opened()
-        until(lambda: len(running.messages_of(call)) == len(messages))
+        wait_until(lambda: len(running.messages_of(call)) == len(messages))
         assert running.server.stats().request_bytes == 6 * 64 + 5
         for credit, left in [(2, 4 * 64 + 3), (1, 4 * 64 + 3), (2, 64), (0, 0)]:
             running.server.credit(call, credit)
-            until(lambda left=left: running.server.stats().request_bytes == left, f"{left} bytes after {credit}")
+            wait_until(lambda left=left: running.server.stats().request_bytes == left, f"{left} bytes after {credit}")
         running.server.finish(call, 0)
 
 
@@ -96,13 +97,13 @@ def test_slow_stream_handlers_do_not_block_their_connection() -> None:
 
         calls = [channel.stream_stream(STREAM)(requests()) for _ in range(streams)]
         running.opened(streams)
-        until(lambda: running.server.stats().request_bytes > streams * (1 << 20) * 1.6)
+        wait_until(lambda: running.server.stats().request_bytes > streams * (1 << 20) * 1.6)
         assert call_unary(channel, b"z" * 500_000) == b"z" * 500_000
         assert running.server.stats().request_bytes <= streams * (2 * (1 << 20) + 300_000)
         for call in calls:
             call.cancel()
         stop.set()
-        until(lambda: running.server.stats().request_bytes == 0)
+        wait_until(lambda: running.server.stats().request_bytes == 0)
 
 
 def test_sender_is_paused_until_its_client_reads() -> None:
@@ -114,7 +115,7 @@ def test_sender_is_paused_until_its_client_reads() -> None:
         # The first may be on its way already, and no longer queued.
         assert results in ([[], [], [], [], [slow]], [[], [], [], [slow], [slow]])
         assert running.server.send_many([(slow, b""), (slow, b""), (quick, b"little"), (404, b"nobody")]) == [slow]
-        until(lambda: running.server.stats().reply_bytes > 5 * len(message))
+        wait_until(lambda: running.server.stats().reply_bytes > 5 * len(message))
         client.send(h2.window_update(3, 1_000))
         client.until(lambda: client.data.get(3) == h2.message(b"little"))
         assert native.EVENT_DRAINED not in running.events_of(slow)
@@ -122,7 +123,7 @@ def test_sender_is_paused_until_its_client_reads() -> None:
         client.until(lambda: len(client.data.get(1, b"")) == 60_000)
         assert native.EVENT_DRAINED not in running.events_of(slow)
         client.send(h2.window_update(1, 1_000_000))
-        until(lambda: native.EVENT_DRAINED in running.events_of(slow))
+        wait_until(lambda: native.EVENT_DRAINED in running.events_of(slow))
         assert running.events_of(slow) == [native.EVENT_OPEN, native.EVENT_DRAINED]
         assert running.events_of(quick) == [native.EVENT_OPEN]
         assert running.server.send_many([(slow, message)]) == []
@@ -130,7 +131,7 @@ def test_sender_is_paused_until_its_client_reads() -> None:
         running.server.finish(quick, 0)
         client.send(h2.data(1, b"", end=True), h2.data(3, b"", end=True))
         assert (client.code(1), client.code(3)) == (0, 0)
-        until(lambda: running.server.stats().reply_bytes == 0)
+        wait_until(lambda: running.server.stats().reply_bytes == 0)
         assert client.data[1] == h2.message(message) * 5 + h2.message(b"") * 2 + h2.message(message)
 
 
@@ -159,7 +160,7 @@ def test_stream_to_a_slow_reader_respects_its_high_water_mark() -> None:
                 if running.server.send_many([(call, message)]):
                     drained = running.events_of(call).count(native.EVENT_DRAINED)
                     most.append(running.server.stats().reply_bytes)
-                    until(lambda drained=drained: running.events_of(call).count(native.EVENT_DRAINED) > drained)
+                    wait_until(lambda drained=drained: running.events_of(call).count(native.EVENT_DRAINED) > drained)
             running.server.finish(call, 0)
             sent.set()
 

@@ -8,8 +8,9 @@ import socket
 import flotta_native as native
 import grpc
 import raw_http2 as h2
-from rpc_harness import STREAM, TIMEOUT_S, Served, call_unary, channel_to, served, until
+from rpc_harness import STREAM, TIMEOUT_S, Served, call_unary, channel_to, served
 from rpc_raw import Raw, open_call, raw
+from waiting import wait_until
 
 CANCELLED, UNIMPLEMENTED = grpc.StatusCode.CANCELLED.value[0], grpc.StatusCode.UNIMPLEMENTED.value[0]
 
@@ -26,11 +27,11 @@ def test_incomplete_message_times_out() -> None:
         client.send(open_call(5, STREAM), h2.data(5, h2.message(b"whole") + half))
         assert [client.code(stream) for stream in (1, 3, 5)] == [CANCELLED] * 3
         (call,) = running.opened()
-        until(lambda: native.EVENT_CANCELLED in running.events_of(call))
+        wait_until(lambda: native.EVENT_CANCELLED in running.events_of(call))
         assert running.messages_of(call) == [b"whole"]
         assert running.server.stats().stalled_requests == 3
         assert "unfinished_request" in kinds(running)
-        until(lambda: running.server.stats().request_bytes == 0)
+        wait_until(lambda: running.server.stats().request_bytes == 0)
         assert running.unary == []
 
 
@@ -42,7 +43,7 @@ def test_a_stream_that_is_silent_between_messages_is_left_alone() -> None:
         # Another client times out meanwhile, so time passed.
         assert client.code(3) == CANCELLED
         client.send(h2.data(1, h2.message(b"two"), end=True))
-        until(lambda: native.EVENT_HALF_CLOSE in running.events_of(call))
+        wait_until(lambda: native.EVENT_HALF_CLOSE in running.events_of(call))
         running.server.finish(call, 0)
         assert client.code(1) == 0
 
@@ -57,9 +58,9 @@ def test_unread_reply_times_out_and_frees_its_memory() -> None:
         assert list(client.resets) == [3, 1], "the stream is waited for 30 times as long"
         assert running.server.stats().stalled_replies == 2
         assert "unread_reply" in kinds(running)
-        until(lambda: native.EVENT_CANCELLED in running.events_of(call))
-        until(lambda: running.server.stats().reply_bytes == 0)
-        until(lambda: running.server.stats().calls == 0)
+        wait_until(lambda: native.EVENT_CANCELLED in running.events_of(call))
+        wait_until(lambda: running.server.stats().reply_bytes == 0)
+        wait_until(lambda: running.server.stats().calls == 0)
         client.send(open_call(5), h2.data(5, h2.message(b"small"), end=True))
         assert client.code(5) == 0
 
@@ -69,7 +70,7 @@ def test_answered_call_counts_once_if_its_client_leaves_early() -> None:
         client.send(open_call(1), h2.data(1, h2.message(b"r" * 5_000), end=True))
         client.until(lambda: client.data.get(1), "the first bytes of the reply")
         client.send(h2.reset(1))
-        until(lambda: running.server.stats().calls == 0)
+        wait_until(lambda: running.server.stats().calls == 0)
         client.send(open_call(3), h2.data(3, h2.message(b"next"), end=True))
         assert client.code(3) == 0
         assert running.ended == [], "Python has answered both calls"
@@ -83,7 +84,7 @@ def test_unread_stream_is_dropped_early_under_memory_pressure() -> None:
             client = clients.enter_context(raw(running.port, window=100))
             client.send(open_call(1, STREAM))
             running.server.send_many([(running.opened(count)[-1], b"s" * 100_000)])
-        until(lambda: running.server.stats().stalled_replies)
+        wait_until(lambda: running.server.stats().stalled_replies)
         assert running.server.stats().reply_bytes > 300_000
 
 
@@ -94,10 +95,10 @@ def test_stalled_connection_is_closed_and_frees_its_memory() -> None:
         reply = b"r" * 400_000
         running.on_unary = lambda call: (call[0], reply if call[2] == b"big" else call[2])
         client.send(*(open_call(n) + h2.data(n, h2.message(b"big"), end=True) for n in range(1, 100, 2)))
-        until(lambda: "unread_connection" in kinds(running))
+        wait_until(lambda: "unread_connection" in kinds(running))
         assert call_unary(quiet, b"y") == b"y"
-        until(lambda: running.server.stats().reply_bytes == 0)
-        until(lambda: running.server.stats().connections == 1)
+        wait_until(lambda: running.server.stats().reply_bytes == 0)
+        wait_until(lambda: running.server.stats().connections == 1)
         client.close()
 
 
@@ -109,12 +110,12 @@ def test_full_reply_buffer_refuses_only_clients_that_do_not_read() -> None:
                 client.send(open_call(stream), h2.data(stream, h2.message(b"r" * 100_000), end=True))
                 # Of its share, an eighth, the second one takes the rest.
                 waiting = min(stream // 2 + 1, 2) * 100_000
-                until(lambda waiting=waiting: running.server.stats().reply_bytes > waiting)
+                wait_until(lambda waiting=waiting: running.server.stats().reply_bytes > waiting)
             assert client.code(5) == grpc.StatusCode.RESOURCE_EXHAUSTED.value[0]
             assert running.server.stats().refused_reply_bytes == 1
             assert "unread_replies" in kinds(running)
             assert call_unary(quiet, b"y" * 500_000) == b"y" * 500_000
-        until(lambda: running.server.stats().reply_bytes == 0)
+        wait_until(lambda: running.server.stats().reply_bytes == 0)
 
 
 def test_peer_is_dropped_only_if_it_ignores_pings() -> None:
@@ -145,8 +146,8 @@ def test_connection_without_a_handshake_is_closed() -> None:
                 client.sendall(beginning)
                 while client.recv(1_000):
                     pass
-        until(lambda: running.server.stats().failed_handshakes == 3)
-        until(lambda: running.server.stats().connections == 0)
+        wait_until(lambda: running.server.stats().failed_handshakes == 3)
+        wait_until(lambda: running.server.stats().connections == 0)
 
 
 def test_early_answer_is_not_lost_to_a_reset() -> None:
@@ -158,7 +159,7 @@ def test_early_answer_is_not_lost_to_a_reset() -> None:
         client.send(h2.data(1, body[1_000:], end=True), open_call(3), h2.data(3, h2.message(b""), end=True))
         assert client.code(3) == 0
         assert client.resets == {}
-        until(lambda: running.server.stats().calls == 0)
+        wait_until(lambda: running.server.stats().calls == 0)
 
 
 def test_draining_an_unwanted_request_is_bounded() -> None:
@@ -198,8 +199,8 @@ def test_deadlines_of_finished_calls_leave_nothing_behind() -> None:
                 assert client.code(stream) == 0
         client.send(open_call(4_001, STREAM, grpc_timeout="10H"))
         (call,) = running.opened()
-        until(lambda: running.server.stats().timers == 1)
+        wait_until(lambda: running.server.stats().timers == 1)
         running.server.finish(call, 0)
         assert client.code(4_001) == 0
         client.send(h2.data(4_001, b"", end=True))
-        until(lambda: running.server.stats().timers == 0)
+        wait_until(lambda: running.server.stats().timers == 0)

@@ -15,7 +15,8 @@ from flotta._async.channels import AsyncChannels
 from flotta._sync.channels import Channels
 from flotta.transport.calls import Kind, Rpc
 from flotta_proto.flotta.pipeline_pb2 import Header, ReplyFrame, Request, RequestFrame
-from rpc_harness import METHODS, STREAM, TIMEOUT_S, UNARY, Served, channel_to, served, until
+from rpc_harness import METHODS, STREAM, TIMEOUT_S, UNARY, Served, channel_to, served
+from waiting import wait_until
 
 OPEN = "/flotta.pipeline.v1.Pipeline/Open"
 ALL = [*METHODS, (OPEN, True)]
@@ -69,7 +70,7 @@ def test_each_request_has_its_own_reply_and_waits_for_no_other() -> None:
     with served(echo=False, methods=ALL, streams_per_connection_max=50) as running, pipeline(running) as client:
         assert client.first.requests_max == 50
         client.send(ask(1, b"slow"), ask(2, b"quick"))
-        slow, quick = until(lambda: len(running.unary) == 2 and running.unary)
+        slow, quick = wait_until(lambda: len(running.unary) == 2 and running.unary)
         running.server.reply_many([(quick[0], b"done"), (slow[0], 7, "no: 5 % of it", None, [("why", "b")])])
         frame = next(client.call)
         assert [(reply.number, reply.code, reply.details, reply.message) for reply in frame.replies] == [
@@ -80,7 +81,7 @@ def test_each_request_has_its_own_reply_and_waits_for_no_other() -> None:
         client.end()
         assert next(client.call, None) is None
         assert client.call.code() is grpc.StatusCode.OK
-        until(lambda: is_idle(running))
+        wait_until(lambda: is_idle(running))
 
 
 def test_a_thousand_requests_at_once_are_answered_in_few_frames() -> None:
@@ -111,7 +112,7 @@ def test_deadline_affects_only_its_own_request() -> None:
         client.send(ask(1, timeout_ms=30), ask(2))
         assert client.replies(1) == {1: (4, "the deadline has passed", b"")}
         first, second = running.unary
-        until(lambda: running.ended == [first[0]])
+        wait_until(lambda: running.ended == [first[0]])
         running.server.reply_many([(first[0], b"late"), (second[0], b"in time")])
         assert client.replies(1) == {2: (0, "", b"in time")}
         assert first[4] <= 30 and second[4] is None
@@ -120,11 +121,11 @@ def test_deadline_affects_only_its_own_request() -> None:
 def test_cancelled_request_is_reported_and_its_number_freed() -> None:
     with served(echo=False, methods=ALL) as running, pipeline(running) as client:
         client.send(ask(1), ask(2))
-        until(lambda: len(running.unary) == 2)
+        wait_until(lambda: len(running.unary) == 2)
         client.send(cancelled=[1, 99])
-        until(lambda: running.ended == [running.unary[0][0]])
+        wait_until(lambda: running.ended == [running.unary[0][0]])
         client.send(ask(1, b"again"))
-        until(lambda: len(running.unary) == 3)
+        wait_until(lambda: len(running.unary) == 3)
         running.server.reply_many([(call[0], call[2]) for call in running.unary])
         assert client.replies(2) == {2: (0, "", b""), 1: (0, "", b"again")}
 
@@ -137,7 +138,9 @@ def test_unservable_request_is_refused_and_others_continue() -> None:
         assert {number: code for number, (code, _, _) in replies.items()} == {1: 12, 2: 12, 3: 12, 6: 8}
         assert replies[1][1] == "there is no unary method /test.Echo/Other"
         assert replies[6][1] == "too many requests are open on this stream: the limit is 2"
-        running.server.reply_many([(call[0], b"") for call in until(lambda: len(running.unary) == 2 and running.unary)])
+        running.server.reply_many(
+            [(call[0], b"") for call in wait_until(lambda: len(running.unary) == 2 and running.unary)]
+        )
         assert client.replies(2).keys() == {4, 5}
 
 
@@ -155,7 +158,7 @@ def test_protocol_violation_is_reported_to_the_client(requests: list[Request], t
         with pytest.raises(grpc.RpcError) as error:
             next(client.call)
         assert error.value.details() == text
-        until(lambda: is_idle(running) and len(running.ended) == len(running.unary))
+        wait_until(lambda: is_idle(running) and len(running.ended) == len(running.unary))
 
 
 def test_malformed_frame_is_refused() -> None:
@@ -171,22 +174,22 @@ def test_long_reply_yields_to_others() -> None:
     long = bytes(range(256)) * 40_000
     with served(echo=False, methods=ALL) as running, pipeline(running) as client:
         client.send(ask(1), ask(2), ask(3))
-        calls = until(lambda: len(running.unary) == 3 and running.unary)
+        calls = wait_until(lambda: len(running.unary) == 3 and running.unary)
         running.server.reply_many([(calls[0][0], long), (calls[1][0], b"short"), (calls[2][0], long[1:])])
         replies = client.replies(3)
         assert next(iter(replies)) == 2
         assert replies == {1: (0, "", long), 2: (0, "", b"short"), 3: (0, "", long[1:])}
-        until(lambda: running.server.stats().reply_bytes == 0)
+        wait_until(lambda: running.server.stats().reply_bytes == 0)
 
 
 def test_a_cancelled_request_gets_no_more_of_its_reply() -> None:
     with served(echo=False, methods=ALL) as running, pipeline(running) as client:
         client.send(ask(1))
-        (call,) = until(lambda: running.unary)
+        (call,) = wait_until(lambda: running.unary)
         running.server.reply_many([(call[0], bytes(10 << 20))])
         assert next(client.call).replies[0].more
         client.send(cancelled=[1])
-        until(lambda: running.server.stats().reply_bytes < 1 << 20)
+        wait_until(lambda: running.server.stats().reply_bytes < 1 << 20)
 
 
 def test_unread_replies_pause_further_requests() -> None:
@@ -194,16 +197,16 @@ def test_unread_replies_pause_further_requests() -> None:
     with served(methods=ALL, streams_per_connection_max=10) as running, pipeline(running) as client:
         for frame in range(200):
             client.send(*(ask(20 * frame + number, method="x" * 10_000) for number in range(1, 21)))
-        until(lambda: running.server.stats().request_bytes >= 1 << 20)
+        wait_until(lambda: running.server.stats().request_bytes >= 1 << 20)
         assert {code for code, _, _ in client.replies(4_000).values()} == {12}
-        until(lambda: running.server.stats().request_bytes == 0)
+        wait_until(lambda: running.server.stats().request_bytes == 0)
 
 
 def test_request_metadata_has_the_same_limit_as_a_call() -> None:
     with served(echo=False, methods=ALL, metadata_bytes_max=1_024) as running, pipeline(running) as client:
         client.send(ask(1, metadata=[Header(name="a", value=b"x")] * 100), ask(2, metadata=[Header(name="a")] * 20))
         assert client.replies(1) == {1: (8, "the request has 3800 bytes of metadata: the limit is 1024", b"")}
-        until(lambda: [len(call[3]) for call in running.unary] == [20])
+        wait_until(lambda: [len(call[3]) for call in running.unary] == [20])
         assert running.server.stats().request_bytes > 20 * 32
 
 
@@ -220,9 +223,9 @@ def test_disconnected_client_leaves_nothing_behind() -> None:
     with served(echo=False, methods=ALL) as running:
         with pipeline(running) as client:
             client.send(*(ask(number, b"x" * 1_000, timeout_ms=60_000) for number in range(1, 101)))
-            until(lambda: len(running.unary) == 32)  # more of one connection are shown once some have replies
-        until(lambda: sorted(running.ended) == sorted(call[0] for call in running.unary))
-        until(lambda: is_idle(running))
+            wait_until(lambda: len(running.unary) == 32)  # more of one connection are shown once some have replies
+        wait_until(lambda: sorted(running.ended) == sorted(call[0] for call in running.unary))
+        wait_until(lambda: is_idle(running))
         assert running.server.stats().timers == 0
 
 
@@ -240,13 +243,13 @@ def test_nothing_is_sent_on_a_stream_that_ended_unread() -> None:
         async def call_twice() -> None:
             channels = AsyncChannels(None)
             await channels.call(running.address, request())
-            until(lambda: is_ended(2))
+            wait_until(lambda: is_ended(2))
             assert (await channels.call(running.address, request())).reply == b"echo"
             await channels.close()
 
         channels = Channels(None)
         channels.call(running.address, request())
-        until(lambda: is_ended(1))
+        wait_until(lambda: is_ended(1))
         assert channels.call(running.address, request()).reply == b"echo", "only calls that were not sent are retried"
         channels.close()
         asyncio.run(call_twice())
@@ -267,7 +270,7 @@ def test_open_requests_are_answered_after_the_client_has_half_closed() -> None:
 def test_stopping_server_answers_open_requests_and_notifies_the_client() -> None:
     with served(echo=False, methods=ALL) as running, pipeline(running) as busy, pipeline(running) as idle:
         busy.send(ask(1))
-        (call,) = until(lambda: running.unary)
+        (call,) = wait_until(lambda: running.unary)
         running.server.drain()
         assert next(busy.call) == ReplyFrame(leaving=True)
         running.server.reply_many([(call[0], b"last")])

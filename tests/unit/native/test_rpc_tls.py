@@ -11,7 +11,8 @@ import flotta_native as native
 import grpc
 import pytest
 from certificates import Authority, Pair
-from rpc_harness import TIMEOUT_S, UNARY, call_unary, channel_to, code_of, served, until
+from rpc_harness import TIMEOUT_S, UNARY, call_unary, channel_to, code_of, served
+from waiting import wait_until
 
 
 @pytest.fixture(scope="module")
@@ -53,7 +54,7 @@ def test_only_verified_clients_are_served(authority: Authority, server_pair: Pai
             with secure(running.port, authority.cert, pair) as channel:
                 assert code_of(channel, b"")[0] == grpc.StatusCode.UNAVAILABLE
         assert len(running.unary) == 1
-        until(lambda: "tls_failed" in {kind for kind, _, _ in running.server.notices()})
+        wait_until(lambda: "tls_failed" in {kind for kind, _, _ in running.server.notices()})
 
 
 def test_new_certificate_serves_new_connections_and_old_ones_continue(
@@ -94,11 +95,11 @@ def test_plain_text_silence_and_another_protocol_on_a_tls_port_are_counted(serve
     with served(tls=server_tls(server_pair), stall_ms=300) as running:
         with channel_to(running.address) as channel:
             assert code_of(channel, b"")[0] == grpc.StatusCode.UNAVAILABLE
-        failed = until(lambda: running.server.stats().failed_handshakes)
+        failed = wait_until(lambda: running.server.stats().failed_handshakes)
         with socket.create_connection(("127.0.0.1", running.port), timeout=TIMEOUT_S) as silent:
             assert silent.recv(1) == b""
-        until(lambda: running.server.stats().failed_handshakes > failed)
-        until(lambda: running.server.stats().connections == 0)
+        wait_until(lambda: running.server.stats().failed_handshakes > failed)
+        wait_until(lambda: running.server.stats().connections == 0)
 
 
 def test_unusable_pem_is_named(authority: Authority, server_pair: Pair, tmp_path: Path) -> None:

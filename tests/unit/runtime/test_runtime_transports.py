@@ -16,6 +16,7 @@ from flotta_runtime.metrics import Metrics
 from flotta_runtime.rpc.server import GrpcServer, build_server, client_options
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_methods import BIDI, CLIENT_STREAM, NAME, SERVER_STREAM, UNARY, Kind, failure, open_to_all, path, service
+from waiting import until
 
 from scripts.free_ports import free_address
 
@@ -74,11 +75,6 @@ async def serve(transport: Transport) -> AsyncIterator[Serve]:
         await served.server.stop(0)
 
 
-async def until(event: asyncio.Event) -> None:
-    async with asyncio.timeout(SOON):
-        await event.wait()
-
-
 # --- unary calls ----------------------------------------------------------------------------------------------------
 
 
@@ -117,7 +113,7 @@ async def test_a_handler_knows_its_deadline_and_is_cancelled_at_it(serve: Serve)
     await served.channel.channel_ready()
     got = await failure(served.unary("Wait", timeout=1))
     assert got.code() is grpc.StatusCode.DEADLINE_EXCEEDED
-    await until(cancelled)
+    await until(cancelled.is_set)
     assert left[0] is not None and 0 < left[0] < 1.5
 
 
@@ -143,9 +139,9 @@ async def test_a_handler_is_cancelled_with_its_call(serve: Serve) -> None:
     served = await serve(Wait=(UNARY, wait))
     call = served.unary("Wait")
     asking = asyncio.ensure_future(call)
-    await until(began)
+    await until(began.is_set)
     call.cancel()
-    await until(cancelled)
+    await until(cancelled.is_set)
     await asyncio.gather(asking, return_exceptions=True)
     await served.server.stop(0)
     assert served.handled("Wait", "unary", "Canceled") == 1
@@ -162,9 +158,9 @@ async def test_a_handler_is_cancelled_when_its_client_is_gone(serve: Serve) -> N
 
     served = await serve(Wait=(UNARY, wait))
     asking = asyncio.ensure_future(served.unary("Wait"))
-    await until(began)
+    await until(began.is_set)
     await served.channel.close()
-    await until(ended)
+    await until(ended.is_set)
     await asyncio.gather(asking, return_exceptions=True)
 
 
@@ -305,7 +301,7 @@ async def test_cancelled_stream_ends_its_handler_and_generator(serve: Serve) -> 
     talk = served.stream("Forever")
     assert await talk.read() == b"first"
     talk.cancel()
-    await until(closed)
+    await until(closed.is_set)
 
 
 async def test_slow_client_applies_backpressure_to_its_handler(serve: Serve) -> None:
@@ -327,7 +323,7 @@ async def test_slow_client_applies_backpressure_to_its_handler(serve: Serve) -> 
     served = await serve(Pour=(SERVER_STREAM, pour))
     call = served.channel.unary_stream(path("Pour"))(b"")
     await call.read()
-    await until(blocked)
+    await until(blocked.is_set)
     assert written < chunks / 2
     rest = 0
     while await call.read() is not grpc.aio.EOF:
@@ -374,7 +370,7 @@ async def test_stop_drains_calls_in_flight_and_refuses_new_ones(serve: Serve) ->
 
     served = await serve(Wait=(UNARY, wait))
     first = asyncio.ensure_future(served.unary("Wait", b"first"))
-    await until(began)
+    await until(began.is_set)
     stopping = asyncio.create_task(served.server.stop(SOON * 1_000))
     async with asyncio.timeout(SOON):
         while (got := await failure(served.unary("Wait", b"second", timeout=0.3))).code() is not (
@@ -402,9 +398,9 @@ async def test_stop_cancels_calls_after_the_grace_period(serve: Serve) -> None:
 
     served = await serve(Wait=(UNARY, wait))
     asked = asyncio.ensure_future(failure(served.unary("Wait")))
-    await until(began)
+    await until(began.is_set)
     await served.server.stop(50)
-    await until(ended)
+    await until(ended.is_set)
     assert (await asked).code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.CANCELLED)
 
 

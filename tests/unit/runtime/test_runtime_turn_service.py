@@ -16,6 +16,7 @@ from flotta_runtime.rpc.server import GrpcServer, build_server
 from flotta_runtime.rpc.turn_service import Replier, TurnCall
 from flotta_runtime.rpc.turns import Turns
 from grpc_methods import NAME, UNARY, failure, open_to_all, path, service
+from waiting import until
 
 SOON = 60
 GUARDED = path("Guarded")
@@ -29,17 +30,14 @@ class Recorder:
         self.paths = paths
         self.taken: list[TurnCall] = []
         self.gone: list[int] = []
-        self.news = asyncio.Event()
         self._take = take
 
     def take(self, calls: Sequence[TurnCall], replier: Replier) -> None:
         self.taken.extend(calls)
-        self.news.set()
         self._take(calls, replier)
 
     def ended(self, calls: Sequence[int]) -> None:
         self.gone.extend(calls)
-        self.news.set()
 
 
 class Served:
@@ -93,13 +91,6 @@ def echo(calls: Sequence[TurnCall], replier: Replier) -> None:
 
 def keep(calls: Sequence[TurnCall], replier: Replier) -> None:
     """Answer nothing."""
-
-
-async def until(recorder: Recorder, what: Callable[[], bool]) -> None:
-    async with asyncio.timeout(SOON):
-        while not what():
-            recorder.news.clear()
-            await recorder.news.wait()
 
 
 async def test_turn_service_receives_only_its_own_methods(serve: Serve) -> None:
@@ -157,9 +148,9 @@ async def test_calls_that_end_unanswered_are_reported(serve: Serve) -> None:
     late = await failure(served.call(path("Fast"), timeout=1))
     assert late.code() is grpc.StatusCode.DEADLINE_EXCEEDED
     cancelled = asyncio.ensure_future(served.call(path("Fast")))
-    await until(recorder, lambda: len(recorder.taken) == 2)
+    await until(lambda: len(recorder.taken) == 2)
     cancelled.cancel()
-    await until(recorder, lambda: len(recorder.gone) == 2)
+    await until(lambda: len(recorder.gone) == 2)
     assert recorder.gone == [call.call for call in recorder.taken]
     labels = {"grpc_service": "test.Bytes", "grpc_method": "Fast"}
     assert served.sample("grpc_server_handled_total", **labels, grpc_code="Canceled") == 2
@@ -170,9 +161,9 @@ async def test_answers_given_later_arrive_and_late_ones_are_dropped(serve: Serve
     recorder = Recorder(path("Fast"), take=lambda calls, replier: repliers.append(replier))
     served = await serve(recorder)
     asked = asyncio.ensure_future(served.call(path("Fast"), b"x"))
-    await until(recorder, lambda: len(recorder.taken) == 1)
+    await until(lambda: len(recorder.taken) == 1)
     await failure(served.call(path("Fast"), timeout=1))
-    await until(recorder, lambda: len(recorder.gone) == 1)
+    await until(lambda: len(recorder.gone) == 1)
     for call in recorder.taken:
         repliers[0].reply(call.call, b"late")
         repliers[0].reply(call.call, b"twice")
@@ -239,7 +230,7 @@ async def test_malformed_answer_does_not_affect_the_rest_of_its_turn(serve: Serv
     requests = []
     for number in range(3):
         requests.append(asyncio.ensure_future(served.call(path("Fast"), b"")))
-        await until(recorder, lambda number=number: len(recorder.taken) > number)
+        await until(lambda number=number: len(recorder.taken) > number)
     assert await requests[0] == b"good"
     for call in requests[1:]:
         assert (await failure(call)).code() is grpc.StatusCode.INTERNAL
@@ -269,7 +260,7 @@ async def test_stop_waits_for_pending_turn_service_answers(serve: Serve) -> None
     recorder = Recorder(path("Fast"), take=lambda calls, replier: repliers.append(replier))
     served = await serve(recorder)
     asked = asyncio.ensure_future(served.call(path("Fast")))
-    await until(recorder, lambda: bool(recorder.taken))
+    await until(lambda: bool(recorder.taken))
     stopping = asyncio.create_task(served.server.stop(SOON * 1_000))
     done, _ = await asyncio.wait({stopping}, timeout=0.1)
     assert not done

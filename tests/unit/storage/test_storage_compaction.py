@@ -11,6 +11,7 @@ from typing import Any, cast
 import pytest
 from flotta_storage.disk.compaction import Compactor
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
+from waiting import until
 
 
 class Machine:
@@ -37,9 +38,7 @@ def some(count: int) -> tuple[ReplicaTable, list[Machine]]:
 
 
 async def until_idle(compactor: Compactor, task: asyncio.Task[None]) -> None:
-    async with asyncio.timeout(60):
-        while compactor.waiting and not task.done():  # noqa: ASYNC110 - there is no event to wait for
-            await asyncio.sleep(0.005)
+    await until(lambda: not compactor.waiting or task.done())
 
 
 async def test_compacts_all_replicas_or_the_named_ones() -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 
 import grpc.aio
 from flotta_proto.flotta import storage_pb2 as pb
@@ -11,6 +10,7 @@ from flotta_storage.requests.budget import OVERHEAD_BYTES, Budget
 from flotta_storage.requests.connection import FRAME_BYTES, UNSENT_BYTES_MAX, Answer, Connection, Connections
 from flotta_storage.requests.shards_service import ShardsService
 from handler_setup import Silent
+from waiting import until
 
 
 def new_connection(wakes: list[None] | None = None) -> tuple[Budget, Connection]:
@@ -143,11 +143,6 @@ async def test_slow_gateway_gets_backpressure_and_all_replies_after_half_close()
     class Handler:
         def handle(self, requests: list[pb.Operation], answer: Answer) -> None:
             answer([pb.Reply(call=request.call, value=big) for request in requests], 0)
-
-    async def until(condition: Callable[[], bool]) -> None:
-        async with asyncio.timeout(60):
-            while not condition():  # noqa: ASYNC110 - there is no event to wait for
-                await asyncio.sleep(0)
 
     budget, context = Budget(10, 1 << 30), Context()
     connections = Connections(budget, Silent())

@@ -7,7 +7,6 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
-from fake_cluster import wait_until
 from fake_hub import FakeHub
 from flotta_native import FastPathLanes
 from flotta_proto.flotta import storage_pb2 as pb
@@ -20,6 +19,7 @@ from flotta_storage.requests.budget import Budget
 from flotta_storage.requests.connection import STOPPING, Answer, Connections
 from flotta_storage.requests.request_links import PURPOSE, UNCOUNTED_BYTES, refusal, serve_links
 from handler_setup import Silent
+from waiting import until
 
 HELLO = hello_of(token_metadata("secret"))
 
@@ -76,7 +76,7 @@ class Setup:
     async def open(self, *links: int) -> None:
         for link in links:
             self.hub.hello(link, PURPOSE, HELLO)
-        await wait_until(lambda: set(links) <= set(self.hub.accepted))
+        await until(lambda: set(links) <= set(self.hub.accepted))
 
     def calls(self, link: int) -> list[list[int]]:
         return [[reply.call for reply in pb.ReplyFrame.FromString(frame).replies] for frame in self.hub.sent(link)]
@@ -105,7 +105,7 @@ def test_invalid_links_are_refused() -> None:
 
 async def test_a_wrong_token_is_refused_and_reported(setup: Setup) -> None:
     setup.hub.hello(1, PURPOSE, hello_of(token_metadata("guess")))
-    await wait_until(lambda: bool(setup.hub.refused))
+    await until(lambda: bool(setup.hub.refused))
     assert setup.hub.refused == {1: BAD_TOKEN_TEXT}
     assert setup.reports == [f"a link from ipv4:127.0.0.1 was refused: {BAD_TOKEN_TEXT}"]
     assert len(setup.connections) == 0
@@ -116,7 +116,7 @@ async def test_one_call_sends_the_answers_of_a_turn_to_all_links(setup: Setup) -
     setup.send(1, 11, 12)
     setup.send(2, 21)
     setup.send(1, 13)
-    await wait_until(lambda: bool(setup.hub.sends))
+    await until(lambda: bool(setup.hub.sends))
     assert len(setup.hub.sends) == 1
     assert (setup.calls(1), setup.calls(2)) == ([[11, 12, 13]], [[21]])
     assert setup.budget.bytes == 0
@@ -127,7 +127,7 @@ async def test_late_answers_are_sent_at_the_end_of_their_turn(setup: Setup) -> N
     await setup.open(1)
     setup.send(1, 1)
     setup.send(1, 2)
-    await wait_until(lambda: len(setup.handler.frames) == 2)
+    await until(lambda: len(setup.handler.frames) == 2)
     with setup.turns:
         setup.handler.answer(1)
         setup.handler.answer(0)
@@ -139,21 +139,21 @@ async def test_unsent_answers_count_until_they_are_written(setup: Setup) -> None
     await setup.open(1)
     setup.hub.unsent[1] = UNCOUNTED_BYTES + 1
     setup.send(1, *range(8))
-    await wait_until(lambda: bool(setup.hub.sends))
+    await until(lambda: bool(setup.hub.sends))
     assert setup.budget.bytes > UNCOUNTED_BYTES
     setup.hub.unsent[1] = UNCOUNTED_BYTES
-    await wait_until(lambda: setup.budget.bytes == 0)
+    await until(lambda: setup.budget.bytes == 0)
 
 
 async def test_blocked_answers_are_sent_once_there_is_capacity(setup: Setup) -> None:
     await setup.open(1)
     setup.hub.full.add(1)
     setup.send(1, 1, 2)
-    await wait_until(lambda: bool(setup.hub.sends))
+    await until(lambda: bool(setup.hub.sends))
     assert setup.calls(1) == [] and setup.budget.bytes > 0
     setup.hub.full.clear()
-    await wait_until(lambda: setup.calls(1) == [[1, 2]])
-    await wait_until(lambda: setup.budget.bytes == 0)
+    await until(lambda: setup.calls(1) == [[1, 2]])
+    await until(lambda: setup.budget.bytes == 0)
 
 
 async def test_dead_link_releases_its_budget(setup: Setup) -> None:
@@ -162,11 +162,11 @@ async def test_dead_link_releases_its_budget(setup: Setup) -> None:
     setup.send(1, 1)
     setup.send(1, 2)
     setup.hub.full.add(1)
-    await wait_until(lambda: len(setup.handler.frames) == 2)
+    await until(lambda: len(setup.handler.frames) == 2)
     setup.handler.answer(0)
     assert setup.budget.bytes > 0
     setup.hub.down(1, "cut")
-    await wait_until(lambda: len(setup.connections) == 0)
+    await until(lambda: len(setup.connections) == 0)
     assert setup.budget.bytes == 0
     setup.handler.answer(1)
     assert setup.budget.bytes == 0
@@ -176,15 +176,15 @@ async def test_stopping_node_answers_pending_requests_and_refuses_new_links(setu
     setup.handler.at_once = False
     await setup.open(1)
     setup.send(1, 1)
-    await wait_until(lambda: bool(setup.handler.frames))
+    await until(lambda: bool(setup.handler.frames))
     leaving = asyncio.create_task(setup.connections.leave(60_000))
-    await wait_until(lambda: bool(setup.hub.sent(1)))
+    await until(lambda: bool(setup.hub.sent(1)))
     assert pb.ReplyFrame.FromString(setup.hub.sent(1)[0]).leaving
     setup.hub.hello(2, PURPOSE, HELLO)
-    await wait_until(lambda: setup.hub.refused == {2: STOPPING})
+    await until(lambda: setup.hub.refused == {2: STOPPING})
     assert setup.reports == [], "that is nothing to worry about"
     setup.handler.answer(0)
-    await wait_until(lambda: setup.calls(1) == [[], [1]])
+    await until(lambda: setup.calls(1) == [[], [1]])
     assert not leaving.done()
     setup.hub.down(1, "every request is answered")
     await leaving
@@ -193,5 +193,5 @@ async def test_stopping_node_answers_pending_requests_and_refuses_new_links(setu
 async def test_malformed_frame_closes_the_link(setup: Setup) -> None:
     await setup.open(1)
     setup.hub.frame(1, b"\xff\xff\xff")
-    await wait_until(lambda: 1 in setup.hub.closed)
+    await until(lambda: 1 in setup.hub.closed)
     assert setup.handler.frames == []

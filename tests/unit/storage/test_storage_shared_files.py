@@ -10,6 +10,7 @@ import pytest
 from flotta_consensus.api import StateCorrupt
 from flotta_storage.disk import shared_files
 from flotta_storage.disk.shared_files import SharedFiles
+from waiting import until
 
 
 class Engine:
@@ -62,9 +63,7 @@ async def test_a_grown_replica_moves_long_before_space_is_reclaimed(monkeypatch)
     monkeypatch.setattr(shared_files, "LOOK_S", 0)
     engine = Engine("a")
     task = asyncio.create_task(SharedFiles(engine).run())
-    async with asyncio.timeout(30):
-        while not engine.done:  # noqa: ASYNC110
-            await asyncio.sleep(0.001)
+    await until(lambda: engine.done)
     task.cancel()
     assert engine.done == ["a"]
 
