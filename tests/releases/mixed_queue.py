@@ -69,7 +69,7 @@ async def rotate_leader(cluster: ProcessCluster, led: set[str]) -> None:
         _, table = await cluster.admin("GET", "/admin/tables/queues")
         (shard,) = table["shards"]
         led.add(shard["leader"])
-        await asyncio.to_thread(admin.post, "admin", "shards", shard["shard_id"], "leader", text=node)
+        await asyncio.to_thread(admin.post, "admin", "shards", shard["id"], "leader", text=node)
         await asyncio.sleep(LEAD_S)
 
 
