@@ -2,11 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
+import re
 from datetime import timedelta
+from pathlib import Path
 
 from flotta import PayloadTooLargeError
-from limit_checks import check, refused
+from flotta_cluster.queue_rows import BODY_BYTES_MAX
+from frozen_consumers import QUEUE, TIMEOUT_MS, consumer_processes
+from limit_checks import MIB, Layout, check, for_each, refused
+from process_cluster import until
+
+SMALL_MEMORY_MIB = 80
+CONSUMERS = 60
+PRODUCERS = 4
 
 
 async def drain(queue, **options):
@@ -102,3 +112,37 @@ async def job_error(target, size):
         await consumer.bury(await consumer.take(), error="e" * (size + 1))
     assert [job.error for job in await queue.dead()] == ["e" * size]
     return "as stated"
+
+
+def peak_bytes(pid):
+    """The most resident memory that a process has had, as the kernel has recorded it."""
+    return int(re.search(r"VmHWM:\s+(\d+) kB", Path(f"/proc/{pid}/status").read_text())[1]) << 10
+
+
+@check("memory with the largest jobs", Layout(nodes=3, memory=f"{SMALL_MEMORY_MIB}MiB"))
+async def job_memory(target, node_extra_bytes, gateway_bytes):
+    """Consumers freeze while they wait, win jobs that they do not read, and resume together. This happens twice."""
+    cluster = target.cluster
+    queue = target.client.queue(QUEUE)
+    body = os.urandom(BODY_BYTES_MAX)
+
+    async def is_idle():
+        stats = await queue.stats(timeout_ms=TIMEOUT_MS)
+        assert stats.dead == 0
+        return stats.consumers >= CONSUMERS and stats.ready + stats.delayed + stats.running == 0
+
+    async with consumer_processes(cluster.gateway_address(), CONSUMERS) as consumers:
+        await until(is_idle, "all consumers wait", 120)
+        for _ in range(2):
+            await asyncio.sleep(1)  # for their next takes
+            consumers.freeze()
+            await for_each(lambda _: queue.put(body, timeout_ms=TIMEOUT_MS), range(2 * CONSUMERS), PRODUCERS)
+            assert (await queue.stats(timeout_ms=TIMEOUT_MS)).running > 0
+            consumers.resume()
+            await until(is_idle, "all jobs are acknowledged", 300)
+    node_peak = max(peak_bytes(cluster.pid(f"node-{number}")) for number in range(1, cluster.nodes + 1))
+    gateway_peak = peak_bytes(cluster.pid("gateway"))
+    peaks = f"peaks of {node_peak // MIB} MiB at a node and {gateway_peak // MIB} MiB at the gateway"
+    assert node_peak <= SMALL_MEMORY_MIB * MIB + node_extra_bytes, peaks
+    assert gateway_peak <= gateway_bytes, peaks
+    return f"{CONSUMERS} consumers that freeze and resume, with {peaks}"

@@ -85,7 +85,8 @@ class StorageSettings(TracedSettings):
     memory_bytes: MemoryBytes = Field(
         default=MEMORY_BYTES_DEFAULT,
         description="Memory for RocksDB: its cache, and rows that are not on disk yet. The process uses 100 to 300MiB "
-        "more, plus up to `operation_bytes_max`. On a dedicated server, give its nodes half of the memory in total: "
+        "more, plus up to `operation_bytes_max`; with values or jobs of several MiB, allow 1GiB more in all. "
+        "On a dedicated server, give its nodes half of the memory in total: "
         "the operating system caches files in the rest. Writes slow down with less than 512KiB per replica on the "
         "node. RocksDB's open files and compaction threads grow with it.",
         json_schema_extra={"chosen": "an eighth of the memory of the machine or cgroup, from `80MiB` to `8GiB`"},
