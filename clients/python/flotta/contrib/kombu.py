@@ -95,7 +95,10 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
         return queue_declare_ok_t(queue, self._size(queue) if passive else 0, 0)
 
     def _size(self, queue: str) -> int:
-        return self._transport.queue(queue).stats().ready
+        stats = self._transport.queue(queue).stats()
+        if stats.partial:  # kombu's result cannot say so
+            logger.warning("counting queue %r timed out, so it may have more than %d messages", queue, stats.ready)
+        return stats.ready
 
     def _purge(self, queue: str) -> int:
         return self._transport.queue(queue).purge()
