@@ -754,7 +754,8 @@ def record_log(seed: int, steps: int, *, restored: bool) -> Cluster:
             except (IndexError, ValueError):
                 continue
             by = {"author": "credential ann"} if len(cluster.entries) % 3 == 0 else {}
-            mutations.append((name_of(choice), fields | by))
+            coded = {"coded": True} if len(cluster.entries) % 2 == 0 else {}
+            mutations.append((name_of(choice), fields | by | coded))
         if mutations:
             cluster.do(*mutations)
     cluster.mark()

@@ -60,6 +60,7 @@ class Feature(enum.Enum):
     QUEUES = 23, "queues"
     # the second extraction and `strict` in index definitions; `error_kind` of finish_index
     EXTENDED_INDEXES = 24, "strict indexes and the newer kinds of field"
+    CODED_DECISIONS = 24, "decisions with arguments"  # the field `coded` of all commands
 
     def __init__(self, level: int, label: str) -> None:
         self.level = level

@@ -20,7 +20,7 @@ from flotta_runtime.logging import get_logger
 from flotta_runtime.security.unused_codes import UnusedCodes
 
 from flotta_coordinator.core.broken_links import BrokenLinks
-from flotta_coordinator.core.commands import ClusterCommand, with_known_author
+from flotta_coordinator.core.commands import ClusterCommand, with_coded_decisions, with_known_author
 from flotta_coordinator.core.commands.coordinator_commands import FoundCluster
 from flotta_coordinator.core.commands.copy_commands import RestoreTables
 from flotta_coordinator.core.commands.mirror_commands import CreateMirror
@@ -238,7 +238,8 @@ class Leadership:
 
     def _prepare(self, state: ClusterState, command: ClusterCommand) -> ClusterCommand | CommandRejection:
         session, level = self._session, self._level()
-        command = with_own_address(state, with_known_author(command, level), session.addresses if session else None)
+        command = with_coded_decisions(with_known_author(command, level), level)
+        command = with_own_address(state, command, session.addresses if session else None)
         if session is None:
             return command
         if reason := self.outdated:

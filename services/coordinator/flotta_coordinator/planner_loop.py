@@ -20,7 +20,7 @@ from flotta_runtime.logging import get_logger
 
 from flotta_coordinator.core.capacity_advice import limit_warnings, merge_advice
 from flotta_coordinator.core.commands import ClusterCommand
-from flotta_coordinator.core.decision_messages import in_plain_words
+from flotta_coordinator.core.decisions.sentences import sentence_of
 from flotta_coordinator.core.operations.operation_ends import ended
 from flotta_coordinator.core.operations.waiting import is_running, waits
 from flotta_coordinator.core.planner.explain import ShardExplanation, explain
@@ -92,7 +92,7 @@ class PlannerLoop:
             return found
         growth = f"{table.name} splits by itself when a shard exceeds {size_text(self._policy.shard_bytes)} or is hot"
         if last := _last_reason(state, "shard-count", table.table_id):
-            growth += f"; the last decision: {in_plain_words(last)}"
+            growth += f"; the last decision: {last}"
         return replace(found, now=(*found.now, growth))
 
     def advise(self, state: ClusterState) -> list[ClusterFinding]:
@@ -157,4 +157,6 @@ class PlannerLoop:
 
 
 def _last_reason(state: ClusterState, kind: str, subject: str) -> str:
-    return next((one.reason for one in reversed(state.decisions) if (one.kind, one.subject) == (kind, subject)), "")
+    return next(
+        (sentence_of(one) for one in reversed(state.decisions) if (one.kind, one.subject) == (kind, subject)), ""
+    )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from flotta_coordinator.core.decision_messages import in_plain_words
+from flotta_coordinator.core.decisions.rewording import in_plain_words
 
 MERGE = "2 shards each of orders grow together into one: 4 become 2, and every row of those that go is copied meanwhile"
 

@@ -12,7 +12,7 @@ from dataclasses import replace
 from flotta_proto.flotta.cluster_pb2 import SplitReadiness
 
 from flotta_coordinator.core.commands.operation_commands import SwitchSplit
-from flotta_coordinator.core.decision_messages import in_plain_words
+from flotta_coordinator.core.decisions.rewording import in_plain_words
 from flotta_coordinator.core.operations import split_readiness
 from flotta_coordinator.core.operations.split_readiness import CopyState, NodeReadiness, Preparation, ReplicaCopy
 from flotta_coordinator.core.operations.waiting import standing

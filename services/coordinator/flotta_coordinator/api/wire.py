@@ -27,7 +27,8 @@ from google.protobuf.descriptor import Descriptor
 from google.protobuf.message import Message
 
 from flotta_coordinator.core.commands import copy_commands, shard_commands
-from flotta_coordinator.core.decision_messages import in_plain_words
+from flotta_coordinator.core.decisions.rewording import in_plain_words
+from flotta_coordinator.core.decisions.sentences import sentence_of
 from flotta_coordinator.core.deltas import Delta
 from flotta_coordinator.core.failure_detector import ReportedNotice
 from flotta_coordinator.core.indexes.records import VIOLATIONS, IndexedField, IndexRecord, TableIndexSpec
@@ -279,7 +280,7 @@ def outcome(result: Result, map_version: int) -> dict[str, Any]:
 
 
 def decision_message(decision: Decision) -> cluster_pb2.Decision:
-    return message_of(cluster_pb2.Decision, decision, reason=in_plain_words(decision.reason))
+    return message_of(cluster_pb2.Decision, decision, reason=sentence_of(decision))
 
 
 def shard_reports(reports: Iterable[cluster_pb2.ShardReport]) -> tuple[shard_commands.ShardReport, ...]:

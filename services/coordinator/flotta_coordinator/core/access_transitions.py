@@ -55,7 +55,8 @@ def create_credential(draft: Draft, command: CreateCredential) -> Applied:
     if len(draft.base.credentials) >= CREDENTIALS_MAX:
         raise checks.unmet("name", f"there are {CREDENTIALS_MAX} credentials, the limit")
     draft.put_credential(Credential(command.name, draft.now_ms, tokens))
-    return _finish(draft, "credential-created", command.name, f"{_who(command.by)} created it", "is created")
+    draft.log_access("credential-created", command.name, by=_who(command.by))
+    return draft.finish(f"{command.name} is created")
 
 
 def drop_credential(draft: Draft, command: DropCredential) -> Applied:
@@ -67,7 +68,8 @@ def drop_credential(draft: Draft, command: DropCredential) -> Applied:
     draft.drop_credential(command.name)
     if command.name == ANONYMOUS:
         close(draft, draft.base.tables)
-    return _finish(draft, "credential-dropped", command.name, f"{_who(command.by)} dropped it", "is gone")
+    draft.log_access("credential-dropped", command.name, by=_who(command.by))
+    return draft.finish(f"{command.name} is gone")
 
 
 def rotate_credential(draft: Draft, command: RotateCredential) -> Applied:
@@ -92,8 +94,8 @@ def rotate_credential(draft: Draft, command: RotateCredential) -> Applied:
         text = f"{known.name} has {TOKENS_MAX} valid tokens, the limit: wait until one expires"
         raise checks.unmet("name", f"{text}, or keep none")
     draft.put_credential(replace(known, tokens=(*kept, Token(command.digest))))
-    reason = f"{_who(command.by)} gave it a new token; those of before count for {command.keep_ms // 1000} s"
-    return _finish(draft, "credential-rotated", command.name, reason, "has a new token")
+    draft.log_access("credential-rotated", command.name, by=_who(command.by), keep_s=command.keep_ms // 1000)
+    return draft.finish(f"{command.name} has a new token")
 
 
 def check_grant(grant: SetGrant | SavedGrant) -> None:
@@ -130,8 +132,16 @@ def set_grant(draft: Draft, command: SetGrant) -> Applied:
         for field, what in (("rate", "requests"), ("bytes", "bytes"), ("keys", "keys"))
         if getattr(command, field)
     )
-    reason = f"{_who(command.by)} ruled that it {may}{limits}"
-    return _finish(draft, "credential-granted", command.name, reason, f"{may}{limits}")
+    draft.log_access(
+        "credential-granted",
+        command.name,
+        by=_who(command.by),
+        permission=may,
+        requests_per_s=command.rate or None,
+        bytes_per_s=command.bytes or None,
+        keys_per_s=command.keys or None,
+    )
+    return draft.finish(f"{command.name} {may}{limits}")
 
 
 def _described(draft: Draft, scope: str) -> str:
@@ -155,8 +165,3 @@ def _check_digest(digest: str) -> None:
 
 def _who(by: str) -> str:
     return by[:BY_CHARS_MAX] or "an operator"
-
-
-def _finish(draft: Draft, kind: str, name: str, reason: str, message: str) -> Applied:
-    draft.log_access(kind, name, reason)
-    return draft.finish(f"{name} {message}")

@@ -20,6 +20,8 @@ from flotta_cluster.permissions import ANONYMOUS
 
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.credentials import OPEN, Credential
+from flotta_coordinator.core.decisions.arguments import Value, arguments_of
+from flotta_coordinator.core.decisions.sentences import as_older_releases_store, sentence_of
 from flotta_coordinator.core.operations.operations import left
 from flotta_coordinator.core.results import Applied, Reply
 from flotta_coordinator.core.state import (
@@ -47,12 +49,14 @@ V = TypeVar("V")
 
 
 class Draft:
-    """`by`: who requested the change. Its decisions and its operation name them."""
+    """`by`: who requested the change. Its decisions and its operation name them. `is_coded`: see
+    `ClusterCommand.coded`."""
 
-    def __init__(self, base: ClusterState, now_ms: int, by: str = "") -> None:
+    def __init__(self, base: ClusterState, now_ms: int, by: str = "", *, is_coded: bool = False) -> None:
         self.base = base
         self.now_ms = now_ms
         self._by = by
+        self._is_coded = is_coded
         self.cluster_id = base.cluster_id
         self.counters = base.counters
         self.nodes: dict[str, Node] = {}  # changed records only
@@ -66,8 +70,8 @@ class Draft:
         self._notes: dict[str, Note | None] = {}  # None: removed
         self._credentials: dict[str, Credential | None] = {}  # None: removed
         self._starts: dict[str, NodeStart] = {}
-        self._decisions: list[tuple[str, str, str]] = []
-        self._access_log: list[tuple[str, str, str]] = []
+        self._decisions: list[Decision] = []
+        self._access_log: list[Decision] = []
         self.recoveries = base.recoveries
         self.former = base.former
         self.leap_to = 0  # the map's next version, if it is not the present one plus 1
@@ -137,9 +141,9 @@ class Draft:
         """The permissions of clients without a token."""
         return self.credential(ANONYMOUS) or OPEN
 
-    def log_access(self, kind: str, credential: str, reason: str) -> None:
-        """Record a change of permissions. As in `decide`, the sentence never changes."""
-        self._access_log.append((kind, credential, reason))
+    def log_access(self, code: str, credential: str, /, **arguments: Value) -> None:
+        """Record a change of permissions, as `decide` records a decision."""
+        self._access_log.append(self._decision(code, credential, arguments))
 
     def credentials(self) -> Mapping[str, Credential]:
         return _with(self.base.credentials, self._credentials)
@@ -190,11 +194,30 @@ class Draft:
         which is never used again either."""
         return TABLE_NUMBER_MIN + self.counters.group_id
 
-    def decide(self, kind: str, subject: str, reason: str) -> None:
-        """Record a decision. `reason` is one sentence. It is stored, and coordinators of two releases must store the
-        same rows, so a sentence that a transition makes never changes. `decision_messages.py` has the words that
-        operators read."""
-        self._decisions.append((kind, subject, reason))
+    def decide(self, code: str, subject: str, /, **arguments: Value) -> None:
+        """Record a decision. `code`: its kind, with `/` and a variant if the kind has several sentences. An argument
+        that is None is left out. Coordinators of two releases must store the same rows, so neither the code nor the
+        arguments that a transition records ever change. `decisions/wording.py` has the words that operators read."""
+        self._decisions.append(self._decision(code, subject, arguments))
+
+    def record_planned(self, kind: str, subject: str, reason: str) -> None:
+        """Record a decision of the planner. Its sentence comes with the command, so each leader may word it freely."""
+        self._decisions.append(Decision(0, self.now_ms, 0, kind, subject, reason, self._by))
+
+    def record_resolved(self, note: Note) -> None:
+        """Record that a note no longer holds."""
+        decision = self._decision("note-over", note.subject, {"note": note.text})
+        self._decisions.append(replace(decision, kind=f"{note.kind}-over"))
+
+    def last_decision(self) -> str:
+        """The sentence of the newest decision in this draft."""
+        return sentence_of(self._decisions[-1])
+
+    def _decision(self, code: str, subject: str, values: Mapping[str, Value]) -> Decision:
+        """`finish` adds its number and map version."""
+        kind = code.partition("/")[0]
+        decision = Decision(0, self.now_ms, 0, kind, subject, "", self._by, code, arguments_of(values))
+        return decision if self._is_coded else as_older_releases_store(decision)
 
     def begin_operation(
         self, kind: OperationKind, subject: str, text: str, steps: int, *, before: int = 0, target: str = ""
@@ -228,13 +251,8 @@ class Draft:
         held = default.restoring if default is not None else None
         if default is not None and held is not None and (held.number, held.backup) == (operation.number, ""):
             self.put_table(replace(default, restoring=None))
-        word = status.value.lower()
-        is_so = "has failed" if status is OperationStatus.FAILED else f"is {word}"
-        self.decide(
-            f"operation-{word}",
-            operation.subject,
-            f"operation {operation.number}, {operation.text}, {is_so}: {outcome}",
-        )
+        code = f"operation-{status.value.lower()}"
+        self.decide(code, operation.subject, operation=operation.number, request=operation.text, outcome=outcome)
 
     def fail_operations(self, subjects: Collection[str], outcome: str) -> None:
         """End the running operations for these subjects."""
@@ -327,8 +345,10 @@ class Draft:
             leap=bool(self.leap_to),
         )
 
-    def _numbered(self, made: Iterable[tuple[str, str, str]], first: int, version: int) -> tuple[Decision, ...]:
-        return tuple(Decision(number, self.now_ms, version, *one, self._by) for number, one in enumerate(made, first))
+    def _numbered(self, made: Iterable[Decision], first: int, version: int) -> tuple[Decision, ...]:
+        return tuple(
+            replace(decision, number=number, map_version=version) for number, decision in enumerate(made, first)
+        )
 
 
 def _with(base: Mapping[K, V], changed: Mapping[K, V | None], removed: Iterable[K] = ()) -> Mapping[K, V]:

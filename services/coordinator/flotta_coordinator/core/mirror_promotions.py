@@ -54,7 +54,7 @@ def promote_mirror(draft: Draft, command: PromoteMirror) -> Applied:
     began = mirror.began or (draft.base.map_version if command.cancellable else 0)
     draft.put_table(replace(table, mirror=replace(mirror, promotion=promotion, began=began)))
     how = "with the rows that it has" if command.unsafe else "once it has all changes of its source"
-    draft.decide("mirror-promotion", table.table_id, f"an operator promotes {name}, {how}")
+    draft.decide("mirror-promotion/unsafe" if command.unsafe else "mirror-promotion", table.table_id, table=name)
     return draft.finish(f"{name} is promoted {how}")
 
 
@@ -85,9 +85,7 @@ def commit_mirror(draft: Draft, command: CommitMirror) -> Applied:
     mirror = replace(mirror, promotion=Promotion.UNSAFE, source_moved_at=command.source_moved_at)
     options = replace(table.options, **without_defaults(options_in(command)))
     draft.put_table(replace(table, mirror=mirror, options=options))
-    draft.decide(
-        "mirror-promotion", table.table_id, f"{table.name} has all changes of its source, and ends to follow it"
-    )
+    draft.decide("mirror-promotion/committed", table.table_id, table=table.name)
     return draft.finish(f"the shards of {table.name} may stop mirroring")
 
 
@@ -105,7 +103,7 @@ def cancel_mirror(draft: Draft, command: CancelMirror) -> Applied:
     advice = f"if that is read-only, `flotta table set {name} --writable --yes` in the source cluster makes it writable"
     if mirror.promotion is Promotion.PLANNED:
         draft.put_table(replace(table, mirror=replace(mirror, promotion=Promotion.NONE, began=0)))
-        draft.decide("mirror-promotion", table.table_id, f"an operator cancels the promotion of {name}")
+        draft.decide("mirror-promotion/cancelled", table.table_id, table=name)
     return draft.finish(f"{name} follows its source; {advice}")
 
 
@@ -118,6 +116,7 @@ def finish_mirror(draft: Draft, command: FinishMirror) -> Applied:
         raise checks.unmet("table_id", f"{table.name} is not being promoted")
     takeover = Takeover(mirror.cluster_id, mirror.table_id, mirror.source_moved_at) if mirror.source_moved_at else None
     draft.put_table(replace(table, mirror=None, takeover=takeover, last_copy=mirror.copy if mirror.first_copy else 0))
-    state = "is read-only" if table.options.read_only else "takes writes"
-    draft.decide("mirror-promoted", table.table_id, f"{table.name} follows its source no more, and {state}")
+    draft.decide(
+        "mirror-promoted/read-only" if table.options.read_only else "mirror-promoted", table.table_id, table=table.name
+    )
     return draft.finish(f"{table.name} is promoted")

@@ -18,7 +18,6 @@ from flotta_cluster.hashing import has_tags
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.mirror_commands import RejoinMirror
 from flotta_coordinator.core.draft import Draft
-from flotta_coordinator.core.messages import count
 from flotta_coordinator.core.mirrors import check_new, check_shards_stay, limit_new, mirror_of
 from flotta_coordinator.core.operations.split_transitions import change_shard_count
 from flotta_coordinator.core.results import Applied
@@ -53,11 +52,14 @@ def rejoin_mirror(draft: Draft, command: RejoinMirror) -> Applied:
         options = replace(options, read_only=options.was_read_only, moved_to="", moved_at=0, was_read_only=False)
     table = replace(table, mirror=mirror, options=options, takeover=None)
     draft.put_table(table)
-    why = "an operator gives up its rows" if command.confirmed else "that took it over with all its changes"
-    source = f"table {command.source_id} of cluster {command.cluster_id}"
-    draft.decide("mirror-rejoined", table.table_id, f"{name} becomes a mirror of {source}: {why}")
-    reason = f"the source of {name} has {count(command.num_shards, 'shard')} instead of {table.num_shards}"
-    _, number = change_shard_count(draft, table, command.num_shards, reason)
+    draft.decide(
+        "mirror-rejoined/confirmed" if command.confirmed else "mirror-rejoined",
+        table.table_id,
+        table=name,
+        source_table=command.source_id,
+        source_cluster=command.cluster_id,
+    )
+    _, number = change_shard_count(draft, table, command.num_shards, "shard-count/source-differs", name=name)
     limit_new(draft, table, mirror)
     return draft.finish(f"{name} is a mirror of cluster {command.cluster_id} now", operation=number)
 

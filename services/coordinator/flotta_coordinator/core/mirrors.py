@@ -120,7 +120,7 @@ def show_mirror(draft: Draft, command: ShowMirror) -> Applied:
     if draft.base.table_named(name) is not None:
         raise checks.already_exists("name", f"another table is now named {checks.shown(name)}")
     draft.put_table(apply_limits_of_name(draft, replace(table, name=name, stands_for="")))
-    draft.decide("mirror-shown", table.table_id, f"{table.name} has all rows of its source: it is {name} now")
+    draft.decide("mirror-shown", table.table_id, table=table.name, name=name)
     return draft.finish(f"{table.table_id} has the name {name}")
 
 
@@ -152,11 +152,17 @@ def copy_mirror(draft: Draft, command: CopyMirror) -> Applied:
     )
     table = replace(table, mirror=mirror)
     draft.put_table(table)
-    draft.decide("mirror-copy", table.table_id, f"copy {mirror.copy} of {table.name} begins, from {_source(mirror)}")
+    draft.decide(
+        "mirror-copy",
+        table.table_id,
+        table=table.name,
+        copy=mirror.copy,
+        source_table=mirror.table_id,
+        source_cluster=mirror.cluster_id,
+    )
     message, number = f"all rows of {table.name} will be copied again", 0
     if command.num_shards:
-        reason = f"the source of {table.name} has {count(command.num_shards, 'shard')} instead of {table.num_shards}"
-        change, number = change_shard_count(draft, table, command.num_shards, reason)
+        change, number = change_shard_count(draft, table, command.num_shards, "shard-count/source-differs")
         message += f"; {change}" if number else ""
     return draft.finish(message, operation=number)
 
@@ -172,11 +178,12 @@ def split_mirror(draft: Draft, command: SplitMirror) -> Applied:
         raise checks.unmet("table_id", f"{table.name} is being promoted with the rows that it has")
     if command.num_shards % table.num_shards:
         raise checks.unmet("num_shards", f"must be a multiple of {table.num_shards}, the shard count of {table.name}")
-    reason = f"the source of {table.name} has split into {command.num_shards} shards"
     if not mirror.guarded and command.num_shards != table.num_shards:
         table = replace(table, mirror=replace(mirror, guarded=True))
         draft.put_table(table)
-    message, number = change_shard_count(draft, table, command.num_shards, reason, Prepare.IF_POSSIBLE)
+    message, number = change_shard_count(
+        draft, table, command.num_shards, "shard-count/source-split", Prepare.IF_POSSIBLE
+    )
     return draft.finish(message, operation=number)
 
 
@@ -192,7 +199,7 @@ def drop_mirror(draft: Draft, command: DropMirror) -> Applied:
         raise checks.unmet("source_id", f"{table.name} now follows a different table")
     if table.name == DEFAULT_TABLE:
         raise checks.unmet("table_id", "default cannot be dropped: KvDB's clients need it")
-    begin_drop(draft, table, f"the source of {table.name} was dropped")
+    begin_drop(draft, table, "table-dropped/source", table.name)
     return draft.finish(f"{table.name} is being dropped")
 
 
@@ -232,7 +239,9 @@ def _mark(draft: Draft, table: Table, mirror: MirrorRecord, num_shards: int) -> 
     """Make a mirror of `default` or of a namespace that exists."""
     name = table.name
     if table.mirror is not None or not (name == DEFAULT_TABLE or is_of_namespace(name)):
-        what = "" if table.mirror is None else f", a mirror of {_source(table.mirror)}"
+        what = ""
+        if table.mirror is not None:
+            what = f", a mirror of table {table.mirror.table_id} of cluster {table.mirror.cluster_id}"
         raise checks.already_exists("name", f"table {checks.shown(name)} already exists{what}")
     check_stays(draft.base, table)
     if table.restoring is not None:
@@ -267,9 +276,11 @@ def _limit(draft: Draft, table: Table, most: Right) -> None:
     """Let clients without a token do at most what they may do at the source."""
     if not lower(draft, draft.anonymous(), table.table_id, most):
         return
-    may = f"only {most.name.lower()}" if most else "not use"
-    reason = f"{table.stands_for or table.name} is a mirror: clients without a token may {may} it, as at its source"
-    draft.log_access("credential-granted", ANONYMOUS, reason)
+    name = table.stands_for or table.name
+    if most:
+        draft.log_access("credential-granted/mirror-limited", ANONYMOUS, table=name, permission=most.name.lower())
+    else:
+        draft.log_access("credential-granted/mirror-closed", ANONYMOUS, table=name)
     close(draft, [table.table_id])
 
 
@@ -283,13 +294,15 @@ def _limit_namespace(draft: Draft, table: Table) -> None:
         return
     give(draft, anonymous, table.table_id, Right.NONE)
     name = table.stands_for or table.name
-    draft.log_access("credential-granted", ANONYMOUS, f"{name} is a mirror: clients without a token may not use it")
+    draft.log_access("credential-granted/mirrored-namespace", ANONYMOUS, table=name)
     close(draft, [table.table_id])
 
 
 def _record_source(draft: Draft, table: Table, mirror: MirrorRecord) -> None:
-    draft.decide("mirror-created", table.table_id, f"{table.name} is a mirror of {_source(mirror)}")
-
-
-def _source(mirror: MirrorRecord) -> str:
-    return f"table {mirror.table_id} of cluster {mirror.cluster_id}"
+    draft.decide(
+        "mirror-created",
+        table.table_id,
+        table=table.name,
+        source_table=mirror.table_id,
+        source_cluster=mirror.cluster_id,
+    )

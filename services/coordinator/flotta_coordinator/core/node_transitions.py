@@ -27,11 +27,11 @@ def register_node(draft: Draft, command: RegisterNode) -> Applied:
     if known is None:
         _check_node_limit(draft)
         draft.put_node(Node(command.node_id, command.address, command.zone, NodeStatus.ALIVE))
-        draft.decide("node-registered", command.node_id, f"{command.node_id} was registered at {command.address}")
+        draft.decide("node-registered", command.node_id, address=command.address)
         return draft.finish("Node registered successfully")
     node = _moved(draft, known, command.address, command.zone)
     if node.status is not NodeStatus.ALIVE:
-        draft.decide("node-alive", node.node_id, f"{node.node_id} was {node.status.name} and was registered again")
+        draft.decide("node-alive/registered", node.node_id, status=node.status.name)
     draft.put_node(replace(node, status=NodeStatus.ALIVE, status_pinned=False))
     return draft.finish("Node registered successfully")
 
@@ -53,8 +53,10 @@ def hello_node(draft: Draft, command: HelloNode) -> Applied:
         unseen = _welcomed_unseen(draft, command)
         number = command.node_num if unseen else draft.new_node_num()
         node = replace(node, store_id=command.store_id, node_num=number)
-        had = "had been welcomed by coordinators that are lost: it" if unseen else f"said hello from {node.address} and"
-        draft.decide("node-joined", node.node_id, f"{node.node_id} {had} is node number {number}")
+        if unseen:
+            draft.decide("node-joined/unseen", node.node_id, number=number)
+        else:
+            draft.decide("node-joined", node.node_id, address=node.address, number=number)
     draft.put_node(replace(node, machine=command.machine or node.machine))
     return draft.finish("welcome", node_num=node.node_num)
 
@@ -91,8 +93,7 @@ def set_node_status(draft: Draft, command: SetNodeStatus) -> Applied:
     node = draft.node(command.node_id)
     pinned = status is not NodeStatus.ALIVE
     if draft.put_node(replace(node, status=status, status_pinned=pinned)):
-        held = "until the operator says otherwise" if pinned else "and heartbeats decide again"
-        draft.decide("node-status-set", node.node_id, f"an operator set {node.node_id} to {status.name}, {held}")
+        draft.decide("node-status-set/pinned" if pinned else "node-status-set", node.node_id, status=status.name)
         if status is NodeStatus.DEAD:
             _drop_leaderships_to_come(draft, node.node_id)
     return draft.finish("Node status updated")
@@ -103,9 +104,9 @@ def _heard(draft: Draft, node: Node, *, planned: bool) -> None:
     placeable = node.placeable or node.node_num != 0
     status = node.status if node.status_pinned else NodeStatus.ALIVE
     if placeable and not node.placeable:
-        draft.decide("node-placeable", node.node_id, f"{node.node_id} sent its first heartbeat and may take replicas")
+        draft.decide("node-placeable", node.node_id)
     if status is not node.status:
-        draft.decide("node-alive", node.node_id, f"{node.node_id} was {node.status.name} and sent a heartbeat")
+        draft.decide("node-alive", node.node_id, status=node.status.name)
         earlier_ms = () if planned else node.returns_ms  # after a planned restart, the node settles like a new one
         node = replace(node, returns_ms=(*earlier_ms, draft.now_ms)[-RETURNS_MAX:])
     draft.put_node(replace(node, status=status, placeable=placeable))
@@ -113,15 +114,24 @@ def _heard(draft: Draft, node: Node, *, planned: bool) -> None:
 
 def _silent(draft: Draft, node: Node, status: NodeStatus, seen: NodeObservation) -> None:
     draft.put_node(replace(node, status=status))
-    silence = f"no heartbeat for {seen.silent_ms} ms, the limit is {seen.limit_ms} ms"
     if status is NodeStatus.SUSPECT:
-        draft.decide("node-suspect", node.node_id, f"{node.node_id} is SUSPECT: {silence}")
+        draft.decide("node-suspect", node.node_id, silent_ms=seen.silent_ms, limit_ms=seen.limit_ms)
         return
     leads, holds, stuck = _losses(draft, node.node_id)
-    held = f"it led {leads} and held {holds} shards, " if holds else "it held no shard"
-    if holds:
-        held += f"{stuck} of which cannot commit until more of their nodes are back" if stuck else "all keep a quorum"
-    draft.decide("node-dead", node.node_id, f"{node.node_id} is DEAD: {silence}; {held}")
+    if not holds:
+        draft.decide("node-dead/empty", node.node_id, silent_ms=seen.silent_ms, limit_ms=seen.limit_ms)
+    elif stuck:
+        draft.decide(
+            "node-dead/stuck",
+            node.node_id,
+            silent_ms=seen.silent_ms,
+            limit_ms=seen.limit_ms,
+            led=leads,
+            held=holds,
+            stuck=stuck,
+        )
+    else:
+        draft.decide("node-dead", node.node_id, silent_ms=seen.silent_ms, limit_ms=seen.limit_ms, led=leads, held=holds)
     _drop_leaderships_to_come(draft, node.node_id)
 
 
@@ -142,16 +152,12 @@ def _drop_leaderships_to_come(draft: Draft, node_id: str) -> None:
     for shard in draft.base.shards.values():
         if shard.target_leader == node_id:
             draft.put_shard(replace(shard, target_leader=""))
-            draft.decide(
-                "shard-leader-dropped",
-                shard.shard_id,
-                f"{node_id} is DEAD, so {shard.shard_id} no longer waits for it to lead",
-            )
+            draft.decide("shard-leader-dropped", shard.shard_id, node=node_id)
 
 
 def _moved(draft: Draft, node: Node, address: str, zone: str) -> Node:
     if address != node.address:
-        draft.decide("node-moved", node.node_id, f"{node.node_id} moved from {node.address} to {address}")
+        draft.decide("node-moved", node.node_id, before=node.address, address=address)
     return replace(node, address=address, zone=zone or node.zone)
 
 

@@ -56,10 +56,9 @@ def set_shard_replicas(draft: Draft, command: SetShardReplicas) -> Applied:
         after = replace(shard, target_leader=leader, replicas_pinned=True, leader_pinned=True)
         if draft.put_shard(after):
             if leader not in ("", shard.target_leader):
-                kind, sentence = "shard-leader-wanted", f"an operator wants {leader} to lead {shard.shard_id}"
+                draft.decide("shard-leader-wanted", shard.shard_id, node=leader)
             else:
-                kind, sentence = "shard-pinned", f"an operator wants {shard.shard_id} to stay on {', '.join(wanted)}"
-            draft.decide(kind, shard.shard_id, sentence)
+                draft.decide("shard-pinned", shard.shard_id, nodes=wanted)
         operation = _leadership(draft, shard, leader)
         return draft.finish("Shard replicas updated", new_epoch=shard.epoch, operation=operation)
     kept = {replica.node_id: replica for replica in (*shard.targets, *shard.members)}
@@ -70,10 +69,8 @@ def set_shard_replicas(draft: Draft, command: SetShardReplicas) -> Applied:
     hopeless = draft.node(wanted[0], "replicas").status is NodeStatus.DEAD
     leader = "" if hopeless or wanted[0] == shard.leader else wanted[0]
     if draft.put_shard(moved_by_hand(shard, tuple(targets), leader)):
-        now_on = ", ".join(member.node_id for member in shard.members)
-        draft.decide(
-            "shard-move", shard.shard_id, f"an operator moves {shard.shard_id} from {now_on} to {', '.join(wanted)}"
-        )
+        now_on = [member.node_id for member in shard.members]
+        draft.decide("shard-move", shard.shard_id, sources=now_on, targets=wanted)
     text = f"the placement of {shard.shard_id} on {', '.join(wanted)}"
     operation = _chosen(
         draft, OperationKind.PLACEMENT, shard.shard_id, text, len({*targets} ^ {*shard.members}), ",".join(wanted)
@@ -98,9 +95,11 @@ def set_shard_leader(draft: Draft, command: SetShardLeader) -> Applied:
     node_for_new_replica(draft, command.leader_node_id, "leader_node_id")
     wanted = "" if shard.leader == command.leader_node_id else command.leader_node_id
     if draft.put_shard(replace(shard, target_leader=wanted, leader_pinned=True)):
-        already = "" if wanted else ", which it does"
-        sentence = f"an operator wants {command.leader_node_id} to lead {shard.shard_id}{already}"
-        draft.decide("shard-leader-wanted", shard.shard_id, sentence)
+        draft.decide(
+            "shard-leader-wanted" if wanted else "shard-leader-wanted/already",
+            shard.shard_id,
+            node=command.leader_node_id,
+        )
     return draft.finish("Shard leader updated", operation=_leadership(draft, shard, wanted))
 
 
@@ -183,11 +182,7 @@ def _recall_needed(draft: Draft, shard: Shard) -> None:
         gone = draft.base.gone.get(member.node_id)
         if gone is not None and member.node_id not in draft.nodes:
             draft.recall_node(replace(gone, status=NodeStatus.DEAD, draining=True))
-            draft.decide(
-                "node-recalled",
-                gone.node_id,
-                f"{gone.node_id} was removed, but {shard.shard_id} had committed a replica there: it is to be emptied",
-            )
+            draft.decide("node-recalled", gone.node_id, shard=shard.shard_id)
 
 
 def report_shard_leader(draft: Draft, command: ReportShardLeader) -> Applied:
@@ -300,13 +295,14 @@ def _led_by(shard: Shard, node_id: str, term: int) -> Shard:
 def _record_changes(draft: Draft, before: Shard, after: Shard) -> None:
     shard_id = after.shard_id
     if after.leader != before.leader:
-        was = f"; before it was {before.leader}" if before.leader else ""
-        draft.decide("shard-leader", shard_id, f"{after.leader} leads {shard_id} in term {after.leader_term}{was}")
+        draft.decide(
+            "shard-leader", shard_id, node=after.leader, term=after.leader_term, previous=before.leader or None
+        )
     if after.members != before.members or after.epoch != before.epoch:
-        members = ", ".join(member.node_id for member in after.members)
-        draft.decide("shard-members", shard_id, f"{shard_id} committed epoch {after.epoch} with the replicas {members}")
+        members = [member.node_id for member in after.members]
+        draft.decide("shard-members", shard_id, epoch=after.epoch, nodes=members)
     if before.moving and not after.moving:
-        draft.decide("shard-moved", shard_id, f"{shard_id} is where it was wanted")
+        draft.decide("shard-moved", shard_id)
 
 
 def _check_replica_list(replicas: tuple[str, ...]) -> tuple[str, ...]:

@@ -26,6 +26,7 @@ from flotta_cluster.hashing import DEFAULT_TABLE, shard_modulus, shard_name
 
 from flotta_coordinator.core.codec import later
 from flotta_coordinator.core.credentials import Credential
+from flotta_coordinator.core.decisions.arguments import Argument
 from flotta_coordinator.core.indexes.records import IndexRecord, TableIndexSpec
 from flotta_coordinator.core.planner.quorum import has_quorum
 from flotta_coordinator.core.tables.option_fields import OptionFields
@@ -258,8 +259,10 @@ class Decision:
     map_version: int  # after the decision
     kind: str
     subject: str  # node, shard or table; also a coordinator, a credential, a backup's directory, or the cluster
-    reason: str  # one sentence
+    reason: str  # a stored sentence; empty if there is a `code`
     by: str = later("")  # who requested it; "": automatic or unknown
+    code: str = later("")  # which sentence of `decisions/wording.py` it has
+    arguments: tuple[Argument, ...] = later(())
 
 
 @dataclass(frozen=True, slots=True)

@@ -55,7 +55,8 @@ from flotta_coordinator.core.tables import growing_tables, namespaces, staged_ta
 def apply(state: ClusterState, command: ClusterCommand, now_ms: int) -> Result:
     """The next state with its changes, or a rejection that changes nothing. Deterministic."""
     try:
-        return _TRANSITIONS[type(command)](Draft(state, now_ms, command.author), command)
+        draft = Draft(state, now_ms, command.author, is_coded=command.coded)
+        return _TRANSITIONS[type(command)](draft, command)
     except CommandRefused as refused:
         return refused.rejection
 
@@ -66,7 +67,7 @@ def _found_cluster(draft: Draft, command: coordinator_commands.FoundCluster) -> 
         raise checks.already_exists("cluster_id", f"this is already cluster {draft.cluster_id}")
     if not draft.cluster_id:
         draft.cluster_id = command.cluster_id
-        draft.decide("cluster-founded", command.cluster_id, f"the first leader founded cluster {command.cluster_id}")
+        draft.decide("cluster-founded", command.cluster_id)
     return draft.finish("founded")
 
 

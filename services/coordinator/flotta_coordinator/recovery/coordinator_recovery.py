@@ -26,7 +26,7 @@ from flotta_runtime.logging import get_logger
 from flotta_runtime.rpc.server import Channel, Channels, Dial
 from flotta_runtime.security.requested_by import REQUESTED_BY
 
-from flotta_coordinator.core.commands import with_known_author
+from flotta_coordinator.core.commands import with_coded_decisions, with_known_author
 from flotta_coordinator.core.commands.coordinator_commands import RecoverCoordinators
 from flotta_coordinator.core.recovery.coordinator_transitions import holder_of
 from flotta_coordinator.core.recovery.recovery_rules import (
@@ -144,7 +144,9 @@ class QuorumRecovery:
             request.seen_map_version,
             author=REQUESTED_BY.get(),
         )
-        entry = payload([with_known_author(command, self._member.level())], self._member.pipeline.now_ms())
+        level = self._member.level()
+        command = with_coded_decisions(with_known_author(command, level), level)
+        entry = payload([command], self._member.pipeline.now_ms())
         fresh = replica_id(identity.node_num, sequence_of(mine.replica) + 1)
         self._log.warning(
             "continuing alone", was=mine.replica, replica=fresh, last_index=mine.last_index, gone=list(request.gone)

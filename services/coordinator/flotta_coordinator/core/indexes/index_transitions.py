@@ -42,7 +42,7 @@ def create_index(draft: Draft, command: CreateIndex) -> Applied:
     if sum(FIELD_BYTES + len((field.path + field.default_part).encode()) for field in fields) > DEFINITIONS_BYTES_MAX:
         raise checks.unmet("name", f"the cluster's indexes would exceed {DEFINITIONS_BYTES_MAX} bytes of definitions")
     draft.put_table(_with(table, [*others, IndexRecord(draft.new_sequence(), spec)]))
-    return _decided(draft, table, "index-created", f"{index} is being built")
+    return _decided(draft, table, "index-created", index=spec.name)
 
 
 def drop_index(draft: Draft, command: DropIndex) -> Applied:
@@ -52,7 +52,7 @@ def drop_index(draft: Draft, command: DropIndex) -> Applied:
         return draft.finish("the index is already dropped")
     _check_editable(draft, table)
     draft.put_table(_with(table, (other for other in table.indexes if other is not index)))
-    return _decided(draft, table, "index-dropped", f"index {index.spec.name} of {table.name} is dropped")
+    return _decided(draft, table, "index-dropped", index=index.spec.name)
 
 
 def finish_index(draft: Draft, command: FinishIndex) -> Applied:
@@ -62,10 +62,9 @@ def finish_index(draft: Draft, command: FinishIndex) -> Applied:
         return draft.finish("the index is no longer being built")
     finished = replace(index, ready=not command.error, error=command.error, error_kind=command.error_kind)
     draft.put_table(_with(table, (finished if other is index else other for other in table.indexes)))
-    name = f"index {index.spec.name} of {table.name}"
     if command.error:
-        return _decided(draft, table, "index-failed", f"{name} failed, because of {VIOLATIONS[command.error_kind]}")
-    return _decided(draft, table, "index-ready", f"{name} is ready")
+        return _decided(draft, table, "index-failed", index=index.spec.name, violations=VIOLATIONS[command.error_kind])
+    return _decided(draft, table, "index-ready", index=index.spec.name)
 
 
 def mirror_indexes(draft: Draft, command: MirrorIndexes) -> Applied:
@@ -76,7 +75,7 @@ def mirror_indexes(draft: Draft, command: MirrorIndexes) -> Applied:
         raise checks.unmet("table_id", f"{table.name} no longer follows a source")
     _check_not_resharding(draft, table)
     draft.put_table(inherit_indexes(draft, table, command.specs))
-    return _decided(draft, table, "mirror-indexes", f"{table.name} gets the indexes of its source")
+    return _decided(draft, table, "mirror-indexes")
 
 
 def inherit_indexes(draft: Draft, table: Table, specs: Iterable[TableIndexSpec]) -> Table:
@@ -140,6 +139,6 @@ def _with(table: Table, indexes: Iterable[IndexRecord]) -> Table:
     return replace(table, indexes=tuple(sorted(indexes, key=lambda index: index.spec.name)))
 
 
-def _decided(draft: Draft, table: Table, kind: str, text: str) -> Applied:
-    draft.decide(kind, table.table_id, text)
-    return draft.finish(text)
+def _decided(draft: Draft, table: Table, code: str, **arguments: str) -> Applied:
+    draft.decide(code, table.table_id, table=table.name, **arguments)
+    return draft.finish(draft.last_decision())

@@ -63,7 +63,7 @@ def begin_copy(draft: Draft, command: BeginCopy) -> Applied:
     kind = OperationKind.RESTORE if command.restore else OperationKind.BACKUP
     text = f"the restore from {command.directory}" if command.restore else f"the backup to {command.directory}"
     operation = draft.begin_operation(kind, command.directory, text, 0)
-    draft.decide(f"{kind.value}-begun", command.directory, f"an operator began operation {operation.number}, {text}")
+    draft.decide("restore-begun" if command.restore else "backup-begun", command.directory, operation=operation.number)
     return draft.finish(f"{text} has begun", operation=operation.number)
 
 
@@ -77,11 +77,14 @@ def begin_compaction(draft: Draft, command: BeginCompaction) -> Applied:
     operation = running(draft.base, (OperationKind.COMPACTION,), DEFAULT_TABLE)
     if operation is not None:
         return draft.finish(f"{operation.text} is already in progress", operation=operation.number)
-    of_table = "" if draft.base.default_table is None else f" of {DEFAULT_TABLE}"
+    table_name = None if draft.base.default_table is None else DEFAULT_TABLE
+    of_table = f" of {table_name}" if table_name else ""
     text = f"the compaction of {count(command.steps, 'replica')}{of_table}"
     operation = draft.begin_operation(OperationKind.COMPACTION, DEFAULT_TABLE, text, command.steps)
     draft.put_operation(replace(operation, left=command.steps))
-    draft.decide("compaction-begun", DEFAULT_TABLE, f"an operator began operation {operation.number}, {text}")
+    draft.decide(
+        "compaction-begun", DEFAULT_TABLE, operation=operation.number, replicas=command.steps, table=table_name
+    )
     return draft.finish(f"{text} has begun", operation=operation.number)
 
 

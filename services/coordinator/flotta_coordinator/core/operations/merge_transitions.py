@@ -23,7 +23,7 @@ from flotta_cluster.hashing import shard_name
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.shard_commands import ShardReport
 from flotta_coordinator.core.draft import Draft
-from flotta_coordinator.core.messages import count, name_some
+from flotta_coordinator.core.messages import count
 from flotta_coordinator.core.operations.operations import running
 from flotta_coordinator.core.state import (
     ClusterState,
@@ -44,10 +44,7 @@ def begin(draft: Draft, table: Table, num_shards: int, order: int) -> None:
     draft.put_table(replace(table, num_shards=num_shards, merges_to=0))
     factor = table.num_shards // num_shards
     draft.decide(
-        "shards-merge",
-        table.table_id,
-        f"{factor} shards each of {table.name} grow together into one: {table.num_shards} become {num_shards}, and "
-        "every row of those that go is copied meanwhile",
+        "shards-merge", table.table_id, factor=factor, table=table.name, before=table.num_shards, shards=num_shards
     )
 
 
@@ -81,17 +78,13 @@ def settle(draft: Draft) -> None:
         sources = draft.remaining_shards(by_target.get(shard.shard_id, ()))
         if not sources:
             continue
-        names = name_some([one.shard_id for one in sources])
+        names = [source.shard_id for source in sources]
         if not shard.order:
             _finish(draft, shard, sources, names)
         elif shard.caught_up and not all(one.sealing for one in sources):
             for one in sources:
                 draft.put_shard(replace(one, sealing=True))
-            draft.decide(
-                "shards-sealed",
-                shard.shard_id,
-                f"{shard.shard_id} has all but the newest rows of {names}: they take nothing more, and it follows",
-            )
+            draft.decide("shards-sealed", shard.shard_id, sources=names)
     for table_id in sorted(tables):
         table = draft.table(table_id)
         if not table.merges_to:
@@ -125,16 +118,14 @@ def cancel(draft: Draft, operation: Operation) -> None:
     )
 
 
-def _finish(draft: Draft, shard: Shard, sources: list[Shard], names: str) -> None:
+def _finish(draft: Draft, shard: Shard, sources: list[Shard], names: list[str]) -> None:
     for source in sources:
         draft.fail_operations([source.shard_id], f"{source.shard_id} is no more: {shard.shard_id} has its keys")
         draft.remove_shard(source.shard_id)
     # The former sources of the sources are kept, too: nodes that have been away since may still hold replicas of them.
     merged = (*shard.absorbed, *(group for source in sources for group in (*source.absorbed, source.group_id)))
     draft.put_shard(replace(shard, absorbed=merged))
-    draft.decide(
-        "shards-merged", shard.shard_id, f"{shard.shard_id} has taken over the keys of {names} at epoch {shard.epoch}"
-    )
+    draft.decide("shards-merged", shard.shard_id, sources=names, epoch=shard.epoch)
 
 
 def _has_split(draft: Draft, table: Table) -> bool:

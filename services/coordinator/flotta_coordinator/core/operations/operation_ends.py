@@ -11,6 +11,7 @@ from dataclasses import replace
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.operation_commands import EndOperation
 from flotta_coordinator.core.commands.planner_commands import SetNotes
+from flotta_coordinator.core.decisions.sentences import sentence_of
 from flotta_coordinator.core.messages import count, name_some
 from flotta_coordinator.core.operations.operations import left
 from flotta_coordinator.core.planner.balance import is_calm
@@ -97,7 +98,7 @@ def _outcome(
     recent = (
         made for made in reversed(state.decisions) if made.subject == subject and made.time_ms >= operation.begun_ms
     )
-    cause = next((f" ({made.reason})" for made in recent if made.kind.endswith("-given-up")), "")
+    cause = next((f" ({sentence_of(made)})" for made in recent if made.kind.endswith("-given-up")), "")
     return False, f"{text}{cause}: see `flotta why {subject}`"
 
 

@@ -89,7 +89,7 @@ def _stop_levelling(draft: Draft) -> None:
         if shard.purpose in LEVELLING:
             at_ms = max(1, draft.now_ms)
             draft.put_shard(replace(without_move(shard), cancelled_ms=at_ms))
-            draft.decide("shard-move-cancelled", shard.shard_id, f"an operator cancelled the move of {shard.shard_id}")
+            draft.decide("shard-move-cancelled", shard.shard_id)
 
 
 def running_operation(draft: Draft, number: int) -> Operation:

@@ -52,7 +52,7 @@ def drain_node(draft: Draft, command: DrainNode) -> Applied:
         if operation is not None and not draft.has_operation(operation.number):
             draft.end_operation(operation, OperationStatus.CANCELLED, "an operator ended the drain")
         draft.put_node(replace(node, draining=False))
-        draft.decide("node-undrained", node.node_id, f"an operator ended the drain of {node.node_id}")
+        draft.decide("node-undrained", node.node_id)
         number = operation.number if operation is not None else 0
         return draft.finish(f"the drain of {node.node_id} has ended; it may get replicas again", operation=number)
     kind = OperationKind.DECOMMISSION if command.remove else OperationKind.DRAIN
@@ -61,12 +61,7 @@ def drain_node(draft: Draft, command: DrainNode) -> Applied:
         operation = None
     replicas, leads = holdings(draft.base, node.node_id)
     if draft.put_node(replace(node, draining=True)):
-        draft.decide(
-            "node-draining",
-            node.node_id,
-            f"an operator drains {node.node_id}: {count(leads, 'leadership')}, then {count(replicas, 'replica')} "
-            "are to leave it",
-        )
+        draft.decide("node-draining", node.node_id, leaderships=leads, replicas=replicas)
     if operation is None:
         operation = draft.begin_operation(kind, node.node_id, f"the {kind.value} of {node.node_id}", replicas)
     return draft.finish(
@@ -107,7 +102,7 @@ def remove_node(draft: Draft, command: RemoveNode) -> Applied:
     for note in draft.base.notes.values():
         if note.subject == node.node_id:
             draft.drop_note(note.key)
-    draft.decide("node-removed", node.node_id, f"an operator removed {node.node_id}, which held nothing")
+    draft.decide("node-removed", node.node_id)
     return draft.finish(f"{node.node_id} is removed")
 
 
@@ -130,7 +125,7 @@ def set_replication_factor(draft: Draft, command: SetReplicationFactor) -> Appli
         draft.end_operation(
             operation, OperationStatus.CANCELLED, f"an operator changed the replication factor to {wanted} instead"
         )
-    change_factor(draft, table, wanted, capped)
+    change_factor(draft, table, wanted, takers if takers < wanted else None)
     was = table.replication_factor
     shards = sum(shard.table == table.table_id for shard in draft.base.shards.values())
     of_table = "" if table.name == table.table_id else f" of {table.name}"
@@ -139,14 +134,13 @@ def set_replication_factor(draft: Draft, command: SetReplicationFactor) -> Appli
     return draft.finish(f"the replication factor is {wanted} now, it was {was}{capped}", operation=operation.number)
 
 
-def change_factor(draft: Draft, table: Table, wanted: int, remark: str = "") -> None:
-    """The change that `set_replication_factor` makes, without its checks and its operation."""
+def change_factor(draft: Draft, table: Table, wanted: int, too_few_nodes: int | None = None) -> None:
+    """The change that `set_replication_factor` makes, without its checks and its operation. `too_few_nodes`: the
+    number of nodes that can take replicas, if it is less than `wanted`."""
     draft.put_table(replace(table, replication_factor=wanted))
     _unpin(draft, (shard for shard in draft.base.shards.values() if shard.table == table.table_id))
     draft.decide(
-        "replication-factor",
-        table.table_id,
-        f"an operator changed the replication factor from {table.replication_factor} to {wanted}{remark}",
+        "replication-factor", table.table_id, before=table.replication_factor, factor=wanted, nodes=too_few_nodes
     )
 
 
@@ -156,7 +150,7 @@ def rebalance(draft: Draft, command: Rebalance) -> Applied:
         _table(draft)
     freed = _unpin(draft, draft.base.shards.values())
     if freed:
-        draft.decide("rebalance", DEFAULT_TABLE, f"an operator lets {count(freed, 'shard')} placed by hand be balanced")
+        draft.decide("rebalance", DEFAULT_TABLE, shards=freed)
     operation = running(draft.base, (OperationKind.REBALANCE,), DEFAULT_TABLE)
     if operation is None:
         text = f"the rebalance of {'all tables' if draft.base.default_table is None else DEFAULT_TABLE}"
@@ -191,7 +185,7 @@ def move_replica(draft: Draft, command: MoveReplica) -> Applied:
     whole = len(targets) == draft.base.tables[shard.table].replication_factor
     pinned = shard.replicas_pinned or whole
     draft.put_shard(replace(after, leader_pinned=shard.leader_pinned, replicas_pinned=pinned))
-    draft.decide("shard-move", shard.shard_id, f"an operator moves {shard.shard_id} from {leaving} to {coming}")
+    draft.decide("shard-move", shard.shard_id, sources=leaving, targets=coming)
     text = f"the move of {shard.shard_id} from {leaving} to {coming}"
     operation = draft.begin_operation(OperationKind.MOVE, shard.shard_id, text, 1, target=coming)
     message = f"{shard.shard_id} moves from {leaving} to {coming}"
@@ -207,7 +201,10 @@ def cancel_move(draft: Draft, command: CancelMove) -> Applied:
     targets = ", ".join(target.node_id for target in shard.targets)
     what = f"the move of {shard.shard_id} to {targets}" if targets else f"the hand-over of {shard.shard_id}"
     draft.put_shard(replace(without_move(shard), target_leader="", cancelled_ms=max(1, draft.now_ms)))
-    draft.decide("shard-move-cancelled", shard.shard_id, f"an operator cancelled {what}")
+    if shard.targets:
+        draft.decide("shard-move-cancelled", shard.shard_id, nodes=[target.node_id for target in shard.targets])
+    else:
+        draft.decide("shard-move-cancelled/hand-over", shard.shard_id)
     return draft.finish(f"cancelled {what}; steps that the shard has already committed stay")
 
 

@@ -74,7 +74,7 @@ def hold_default(draft: Draft, command: HoldDefault) -> Applied:
     if running(draft.base, _SHARD_COUNT, table.table_id) is not None:
         raise checks.unmet("number", "the number of shards is being changed; wait until that is done")
     draft.put_table(replace(table, restoring=Restoring(operation.number, operation.subject)))
-    draft.decide("table-held", table.table_id, f"operation {operation.number} is to find out if default is unwritten")
+    draft.decide("table-held", table.table_id, operation=operation.number)
     return draft.finish("default accepts no writes", operation=operation.number)
 
 
@@ -112,7 +112,7 @@ def finish_restore(draft: Draft, command: FinishRestore) -> Applied:
         raise checks.invalid("outcome", f"must have 1 to {OUTCOME_CHARS_MAX} characters, not {len(command.outcome)}")
     for table in _filled_by(draft, operation):
         draft.put_table(replace(table, restoring=None))
-        draft.decide("table-restored", table.table_id, f"{table.name} has all rows, and takes writes")
+        draft.decide("table-restored", table.table_id, table=table.name)
     if operation.outcome != command.outcome:
         draft.put_operation(replace(operation, outcome=command.outcome, left=0, reported_ms=max(1, draft.now_ms)))
     return draft.finish("the tables accept writes, unless they are read-only", operation=operation.number)
@@ -137,7 +137,7 @@ def abandon_restore(draft: Draft, command: AbandonRestore) -> Applied:
         if table.name == DEFAULT_TABLE and table.restoring is not None and table.restoring.backup:
             _empty_default(draft, table, command.avoid)
         elif table.name != DEFAULT_TABLE:
-            begin_drop(draft, table, f"an operator abandoned the restore of {table.name}")
+            begin_drop(draft, table, "table-dropped/abandoned", table.name)
     names = name_some([table.name for table in chosen])
     return draft.finish(f"the restore of {names} is abandoned")
 
@@ -164,7 +164,7 @@ def _drop_hidden_mirror(draft: Draft, name: str) -> None:
     hidden = draft.base.hidden_mirror(name)
     if hidden is not None:
         with contextlib.suppress(CommandRefused):
-            begin_drop(draft, hidden, f"{name} is being restored")
+            begin_drop(draft, hidden, "table-dropped/restored", name)
 
 
 def _make(draft: Draft, one: RestoredTable, restoring: Restoring, command: RestoreTables) -> None:
@@ -190,7 +190,7 @@ def _empty_default(draft: Draft, table: Table, avoid: tuple[str, ...]) -> None:
     above = max(shard.revision_base for shard in shards) + VERSIONS_SKIPPED
     epoch = without_shards(draft, table, table.num_shards)
     create(draft, replace(table, restoring=None, indexes=()), above, epoch=epoch, avoid=avoid)
-    draft.decide("table-emptied", table.table_id, "an operator abandoned the restore of default, which is empty now")
+    draft.decide("table-emptied", table.table_id)
 
 
 def _filled_by(draft: Draft, operation: Operation) -> list[Table]:

@@ -27,6 +27,7 @@ from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.operation_commands import SwitchSplit
 from flotta_coordinator.core.commands.shard_commands import ShardReport
 from flotta_coordinator.core.commands.table_commands import SetShardCount
+from flotta_coordinator.core.decisions.arguments import Value
 from flotta_coordinator.core.draft import REPLICA_SEQUENCE_BITS, Draft
 from flotta_coordinator.core.indexes.index_transitions import prepare_resharding
 from flotta_coordinator.core.messages import count, name_some
@@ -61,17 +62,16 @@ def set_shard_count(draft: Draft, command: SetShardCount) -> Applied:
     if table.mirror is not None:
         text = f"{table.name} is a mirror, which always has as many shards as its source: change their number there"
         raise checks.unmet("table", text)
-    reason = f"an operator wants {command.num_shards} shards of {table.name} instead of {table.num_shards}"
     prepare = Prepare.IF_POSSIBLE if command.prepare else Prepare.NO
-    message, number = change_shard_count(draft, table, command.num_shards, reason, prepare)
+    message, number = change_shard_count(draft, table, command.num_shards, "shard-count", prepare)
     return draft.finish(message, operation=number)
 
 
 def change_shard_count(
-    draft: Draft, table: Table, num_shards: int, reason: str, prepare: Prepare = Prepare.NO
+    draft: Draft, table: Table, num_shards: int, code: str, prepare: Prepare = Prepare.NO, **arguments: Value
 ) -> tuple[str, int]:
     """Begin the operation that changes the number of the table's shards. Returns what happens, as a sentence, and the
-    number of the operation; 0 if there is nothing to change. `reason`: the beginning of the decision."""
+    number of the operation; 0 if there is nothing to change. `code`, `arguments`: of the decision."""
     operation = running(draft.base, (OperationKind.SHARD_COUNT,), table.table_id)
     if operation is not None and operation.target == str(num_shards):
         return f"{table.name} is already being resharded to {num_shards} shards", operation.number
@@ -87,7 +87,9 @@ def change_shard_count(
     multiple = math.lcm(table.num_shards, num_shards)
     _check_way(table, num_shards, multiple)
     checks.check_shards_in_all(len(draft.base.shards) - len(shards), multiple)
-    draft.decide("shard-count", table.table_id, f"{reason}: {_way(table, num_shards, multiple)}")
+    arguments.setdefault("name", table.name)
+    steps = _steps(table.num_shards, num_shards, multiple)
+    draft.decide(code, table.table_id, shards=num_shards, before=table.num_shards, **steps, **arguments)
     splits_to = multiple if multiple != table.num_shards else 0
     only_splits = multiple == num_shards
     change = f"{table.name} from {table.num_shards} {'into' if only_splits else 'to'} {num_shards} shards"
@@ -123,7 +125,7 @@ def switch_split(draft: Draft, command: SwitchSplit) -> Applied:
     _split(draft, table, parents, parents[0].splits_to, int(operation.target))
     end_preparation(draft, operation)
     draft.put_operation(replace(operation, preparing=Prepare.NO))
-    draft.decide("shards-switch", table.table_id, f"the replicas of {table.name} are ready, so its shards split now")
+    draft.decide("shards-switch", table.table_id, table=table.name)
     return draft.finish("switched", operation=operation.number)
 
 
@@ -143,15 +145,15 @@ def _split(draft: Draft, table: Table, parents: list[Shard], shard_count: int, n
         draft.put_table(replace(table, merges_to=num_shards))
 
 
-def _way(table: Table, num_shards: int, multiple: int) -> str:
-    """The steps, as the decision describes them. These words are stored, and coordinators of two releases must store
-    the same, so they never change."""
-    parts, joined = multiple // table.num_shards, multiple // num_shards
-    if joined == 1:
-        return f"each divides into {parts}"
-    if parts == 1:
-        return f"{joined} each grow together into one"
-    return f"each divides into {parts}, and of the {multiple} {joined} each grow together into one"
+def _steps(before: int, after: int, multiple: int) -> dict[str, int]:
+    """The decision's arguments for a split, a merge, or a split into `multiple` shards that a merge follows."""
+    split_factor = multiple // before
+    merge_factor = multiple // after
+    if merge_factor == 1:
+        return {"split_factor": split_factor}
+    if split_factor == 1:
+        return {"merge_factor": merge_factor}
+    return {"split_factor": split_factor, "interim_shards": multiple, "interim_merge_factor": merge_factor}
 
 
 def reported(state: ClusterState, before: Shard, after: Shard, report: ShardReport) -> Shard:
@@ -172,8 +174,9 @@ def record_split(draft: Draft, before: Shard, after: Shard) -> None:
     draft.decide(
         "shard-divided",
         after.shard_id,
-        f"{after.shard_id} divided at epoch {after.epoch}: it keeps one in {after.shard_count // before.shard_count} "
-        f"of its keys, the others go to {name_some(names)}",
+        epoch=after.epoch,
+        factor=after.shard_count // before.shard_count,
+        children=names,
     )
 
 
@@ -189,7 +192,7 @@ def settle(draft: Draft) -> None:
             and len(shards) == wanted
         ):
             draft.put_table(replace(table, num_shards=wanted))
-            draft.decide("shards-divided", name, f"every shard of {table.name} has divided: it has {wanted} shards now")
+            draft.decide("shards-divided", name, table=table.name, shards=wanted)
 
 
 def check_not_splitting(state: ClusterState, shard: Shard) -> None:

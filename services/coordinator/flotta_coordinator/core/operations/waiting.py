@@ -15,7 +15,7 @@ from flotta_cluster.health.findings import (
     drop_lost_advice,
 )
 
-from flotta_coordinator.core.decision_messages import in_plain_words
+from flotta_coordinator.core.decisions.rewording import in_plain_words
 from flotta_coordinator.core.messages import name_some
 from flotta_coordinator.core.planner.plan_memory import ReportedProgress
 from flotta_coordinator.core.planner.plan_view import ClusterView, ShardView

@@ -43,7 +43,7 @@ def move_shard(draft: Draft, command: MoveShard) -> Applied:
     targets = tuple(shard.member_on(node_id) or draft.new_replica(draft.node(node_id)) for node_id in command.nodes)
     leader = shard.target_leader if shard.target_leader in command.nodes else ""
     draft.put_shard(replace(shard, targets=targets, target_leader=leader, purpose=command.purpose, cancelled_ms=0))
-    draft.decide("shard-move", shard.shard_id, command.reason)
+    draft.record_planned("shard-move", shard.shard_id, command.reason)
     return draft.finish("moving", new_epoch=shard.epoch + 1)
 
 
@@ -58,7 +58,7 @@ def hand_over(draft: Draft, command: HandOver) -> Applied:
             "leader_node_id", f"{shard.shard_id} is led by this node, or a leadership transfer is in progress"
         )
     draft.put_shard(replace(shard, target_leader=node.node_id))
-    draft.decide("shard-leader-wanted", shard.shard_id, command.reason)
+    draft.record_planned("shard-leader-wanted", shard.shard_id, command.reason)
     return draft.finish("handing over")
 
 
@@ -68,10 +68,10 @@ def give_up(draft: Draft, command: GiveUp) -> Applied:
     targets = tuple(target.replica_id for target in shard.targets)
     if command.targets and command.targets == targets:
         draft.put_shard(without_move(shard))
-        draft.decide("shard-move-given-up", shard.shard_id, command.reason)
+        draft.record_planned("shard-move-given-up", shard.shard_id, command.reason)
     elif command.target_leader and command.target_leader == shard.target_leader:
         draft.put_shard(replace(shard, target_leader=""))
-        draft.decide("shard-leader-given-up", shard.shard_id, command.reason)
+        draft.record_planned("shard-leader-given-up", shard.shard_id, command.reason)
     else:
         raise checks.unmet("shard_id", f"{shard.shard_id} now has different targets")
     return draft.finish("given up")
@@ -83,12 +83,12 @@ def set_notes(draft: Draft, command: SetNotes) -> Applied:
     standing = {note.key: note for note in notes}
     for note in standing.values():
         if draft.put_note(note):
-            draft.decide(note.kind, note.subject, note.text)
+            draft.record_planned(note.kind, note.subject, note.text)
     for key in sorted(set(command.over) - standing.keys()):
         gone = draft.base.notes.get(key)
         if gone is not None:
             draft.drop_note(key)
-            draft.decide(f"{gone.kind}-over", gone.subject, f"no longer so: {gone.text}")
+            draft.record_resolved(gone)
     return draft.finish("noted")
 
 

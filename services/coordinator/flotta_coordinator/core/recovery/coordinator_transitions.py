@@ -20,7 +20,6 @@ from flotta_coordinator.core.commands.coordinator_commands import (
     ReplaceCoordinator,
 )
 from flotta_coordinator.core.draft import Draft
-from flotta_coordinator.core.messages import count, name_some
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import Numbers, Recoveries, Seat
 
@@ -73,13 +72,13 @@ def recover_coordinators(draft: Draft, command: RecoverCoordinators) -> Applied:
     )
     draft.leap_to = max(base.map_version, command.seen_map_version) + VERSION_LEAP
     missed = max(0, command.seen_map_version - base.map_version)
-    lacks = f"; {count(missed, 'change')} of the map that storage nodes have seen {_are(missed)} lost" if missed else ""
-    others = f", and {name_some(command.given_up)} {_are(len(command.given_up))} given up" if command.given_up else ""
     draft.decide(
         "coordinators-recovered",
         command.node_id,
-        f"an operator ordered it: {command.node_id} goes on alone, whose log ended at index {command.last_index}: "
-        f"{name_some(command.gone)} {_are(len(command.gone))} lost{others}{lacks}",
+        last_index=command.last_index,
+        lost=command.gone,
+        given_up=command.given_up or None,
+        lost_changes=missed or None,
     )
     return draft.finish("recovered")
 
@@ -96,12 +95,7 @@ def replace_coordinator(draft: Draft, command: ReplaceCoordinator) -> Applied:
         raise checks.unmet("node_id", f"{name} now has a different data directory (number {holder}): retry the request")
     seats = tuple(seat for seat in recoveries.seats if seat.node_id != name)
     draft.recoveries = replace(recoveries, seats=seats, replaced=(*recoveries.replaced, holder))
-    draft.decide(
-        "coordinator-given-up",
-        name,
-        f"an operator ordered it: {name} is lost for good, so its data directory (number {holder}) takes part no more, "
-        "and an empty one may take its place",
-    )
+    draft.decide("coordinator-given-up", name, number=holder)
     return draft.finish(f"{name} is marked as lost: start it with an empty data directory, and it will rejoin")
 
 
@@ -125,18 +119,10 @@ def admit_coordinator(draft: Draft, command: AdmitCoordinator) -> Applied:
     admitted = recoveries.admitted + 1
     seat = Seat(command.node_id, command.place + PLACES * admitted, command.store_id)
     draft.recoveries = replace(recoveries, admitted=admitted, seats=(*recoveries.seats, seat))
-    draft.decide(
-        "coordinator-admitted",
-        seat.node_id,
-        f"{seat.node_id} came with an empty data directory, and takes part again as number {seat.node_num}",
-    )
+    draft.decide("coordinator-admitted", seat.node_id, number=seat.node_num)
     return draft.finish("welcome", node_num=seat.node_num)
 
 
 def unless_replaced(node_id: str) -> str:
     """The advice for an operator whose coordinator has permanently lost its directory."""
     return f"unless it is marked as lost first: flotta recover coordinators --replace {node_id}"
-
-
-def _are(number: int) -> str:
-    return "is" if number == 1 else "are"

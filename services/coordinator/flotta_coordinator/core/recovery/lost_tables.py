@@ -43,7 +43,7 @@ def drop_lost_table(draft: Draft, command: DropLostTable) -> Applied:
         if refusal := why_shard_keeps_waiting(draft.base, shard, command, draft.now_ms):
             raise checks.unmet("table", refusal)
     what = f"{name_some(list(lost))} of {table.name} permanently lost quorum"
-    draft.decide("table-lost", table.table_id, f"{what}, and an operator drops the table")
+    draft.decide("table-lost", table.table_id, table=table.name, shards=list(lost))
     version = max(draft.former.version_of(table.name), *(shard.revision_base for shard in shards)) + VERSIONS_SKIPPED
     if table.name == DEFAULT_TABLE:
         abandoned = shards

@@ -82,7 +82,7 @@ def recover_shard(draft: Draft, command: RecoverShard) -> Applied:
         f"{command.last_index}: {name_some(lost)} {'is' if len(lost) == 1 else 'are'} lost, and with "
         f"{'it' if len(lost) == 1 else 'them'} every write that is not in that log, acknowledged ones included"
     )
-    draft.decide("shard-recovered", shard.shard_id, f"an operator ordered it: {what}")
+    draft.decide("shard-recovered", shard.shard_id, node=survivor.node_id, last_index=command.last_index, lost=lost)
     text = f"the recovery of {shard.shard_id} from {survivor.node_id}"
     operation = draft.begin_operation(OperationKind.RECOVER, shard.shard_id, text, 1, target=survivor.node_id)
     return draft.finish(what, new_epoch=record.epoch_min, operation=operation.number)

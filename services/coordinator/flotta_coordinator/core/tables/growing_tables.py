@@ -40,5 +40,7 @@ def grow_table(draft: Draft, command: GrowTable) -> Applied:
     checks.check_range("factor", command.factor, 2, checks.SHARDS_MAX // table.num_shards)
     check_stays(draft.base, table)
     num_shards = table.num_shards * command.factor
-    message, number = change_shard_count(draft, table, num_shards, command.reason, Prepare.ALWAYS)
+    message, number = change_shard_count(
+        draft, table, num_shards, "shard-count/planner", Prepare.ALWAYS, planner_reason=command.reason
+    )
     return draft.finish(message, operation=number)

@@ -48,6 +48,6 @@ def create_namespace(draft: Draft, command: CreateNamespace) -> Applied:
     if command.owner:
         give(draft, owner, table.table_id, Right.ADMIN)
         give(draft, draft.anonymous(), table.table_id, Right.NONE)
-        draft.log_access("credential-granted", owner.name, f"{owner.name} made namespace {command.name}, and owns it")
+        draft.log_access("credential-granted/owner", owner.name, namespace=command.name)
     create(draft, table, draft.base.former.version_of(name), avoid=command.avoid)
     return draft.finish(f"namespace {command.name} is created")

@@ -58,7 +58,7 @@ def stage_table(draft: Draft, command: StageTable) -> Applied:
         return draft.finish(f"{known.name} was already created by this request")
     if known is not None:
         check_stays(draft.base, known)
-        begin_drop(draft, known, f"another table is to take the place of {name}")
+        begin_drop(draft, known, "table-dropped/replaced", name)
     check_free(draft.base, [name])
     check_table_limit(draft)
     number, old = draft.new_table_number(), draft.base.table_named(name)
@@ -102,7 +102,7 @@ def replace_table(draft: Draft, command: ReplaceTable) -> Applied:
             draft.put_table(inherit_indexes(draft, table, old.index_specs))
         seal(draft, old)
         draft.put_table(replace(old, successor=table.table_id))
-        draft.decide("table-sealed", old.table_id, f"{table.table_id} is to take the place of {name}, which is sealed")
+        draft.decide("table-sealed", old.table_id, successor=table.table_id, table=name)
     return draft.finish(f"{table.table_id} takes the name {name}")
 
 
@@ -113,7 +113,7 @@ def unstage_table(draft: Draft, command: UnstageTable) -> Applied:
         return draft.finish(f"there is no table {checks.shown(command.table_id)} any more")
     if not table.stands_for or any(one.successor == table.table_id for one in draft.base.tables.values()):
         return draft.finish(f"{table.table_id} stays: it takes the place of another table")
-    begin_drop(draft, table, f"nobody fills {table.name} any more")
+    begin_drop(draft, table, "table-dropped/unstaged", table.name)
     return draft.finish(f"{table.name} is being dropped")
 
 
@@ -127,11 +127,11 @@ def settle(draft: Draft) -> None:
         shards = [draft.shards.get(shard.shard_id, shard) for shard in of_table if not draft.is_gone(shard)]
         if shards and all(shard.sealed_at for shard in shards):
             _name(draft, draft.table(old.successor), old)
-            remove_sealed(draft, old, shards, f"{old.successor} has its name now")
+            remove_sealed(draft, old, shards, old.successor)
 
 
 def _name(draft: Draft, table: Table, old: Table) -> None:
     if old.number:
         copy_grants(draft, old.table_id, table.table_id)
     draft.put_table(apply_limits_of_name(draft, replace(table, name=old.name, stands_for="", options=old.options)))
-    draft.decide("table-replaced", table.table_id, f"{table.name} has its rows: it is {old.name} now")
+    draft.decide("table-replaced", table.table_id, table=table.name, name=old.name)

@@ -128,8 +128,7 @@ def limit_restored_table(draft: Draft, table_id: str, copied: RestoredTable) -> 
         )
         there = {grant.scope: grant for grant in known.grants if grant.scope in living} | {table_id: least}
         draft.put_credential(replace(known, grants=tuple(there[scope] for scope in sorted(there))))
-        reason = f"{copied.name} was restored: it may do with it what it could with the table that was saved"
-        draft.log_access("credential-granted", known.name, reason)
+        draft.log_access("credential-granted/restored", known.name, table=copied.name)
     close(draft, [table_id])
 
 

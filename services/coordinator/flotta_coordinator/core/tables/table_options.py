@@ -40,10 +40,12 @@ def set_table_options(draft: Draft, command: SetTableOptions) -> Applied:
     text = described(changed) + "".join(_describe_change(changed, name) for name in sorted(changes))
     if options != before:
         draft.put_table(changed)
-        who = (
-            f"cluster {command.moved_to} takes {table.name} over, so" if command.moved_to else "an operator rules that"
-        )
-        draft.decide("table-options", table.table_id, f"{who} {text}")
+        if command.moved_to:
+            draft.decide(
+                "table-options/taken-over", table.table_id, table=table.name, cluster=command.moved_to, options=text
+            )
+        else:
+            draft.decide("table-options", table.table_id, options=text)
     return draft.finish(text)
 
 

@@ -166,7 +166,7 @@ def drop_table(draft: Draft, command: DropTable) -> Applied:
     if table.dropping:
         return draft.finish(f"{table.name} is already being dropped")
     check_stays(draft.base, table)
-    begin_drop(draft, table, f"an operator drops {table.name}")
+    begin_drop(draft, table, "table-dropped", table.name)
     return draft.finish(f"{table.name} is being dropped")
 
 
@@ -176,12 +176,12 @@ def check_stays(state: ClusterState, table: Table) -> None:
         raise checks.unmet("name", f"{checks.shown(table.name)} is being replaced; try again later", passing=True)
 
 
-def begin_drop(draft: Draft, table: Table, reason: str) -> None:
-    """Hide the table's name and have all shards sealed."""
+def begin_drop(draft: Draft, table: Table, code: str, name: str) -> None:
+    """Hide the table's name and have all shards sealed. `code`: of the decision, which calls the table `name`."""
     shards = seal(draft, table)
     keep_limits_of_name(draft, table)
     draft.put_table(replace(table, dropping=True))
-    draft.decide("table-dropped", table.table_id, f"{reason}: {count(len(shards), 'shard')} will be sealed")
+    draft.decide(code, table.table_id, table=name, shards=len(shards))
     remove_sealed(draft, table, shards)
 
 
@@ -222,8 +222,9 @@ def settle(draft: Draft) -> None:
             remove_sealed(draft, table, shards)
 
 
-def remove_sealed(draft: Draft, table: Table, changed: list[Shard], about_name: str = "its name is free") -> None:
-    """Remove those of these shards that are sealed, and the table with its last shard."""
+def remove_sealed(draft: Draft, table: Table, changed: list[Shard], successor: str = "") -> None:
+    """Remove those of these shards that are sealed, and the table with its last shard. `successor`: the id of the table
+    that takes its name."""
     sealed = [shard for shard in changed if shard.sealed_at]
     if not sealed:
         return
@@ -239,7 +240,10 @@ def remove_sealed(draft: Draft, table: Table, changed: list[Shard], about_name: 
     draft.former = with_former(draft.former, table.name, sealed)
     if not left:
         draft.remove_table(table.table_id)
-        draft.decide("table-gone", table.table_id, f"every shard of {table.name} is sealed: {about_name}")
+        if successor:
+            draft.decide("table-gone/replaced", table.table_id, table=table.name, successor=successor)
+        else:
+            draft.decide("table-gone", table.table_id, table=table.name)
 
 
 def with_former(former: Former, name: str, shards: list[Shard]) -> Former:
@@ -285,20 +289,9 @@ def _create(draft: Draft, table: Table, node_ids: list[str], revision_base: int,
     """Put the table and its shards on the map. Returns a remark if they get fewer replicas than ordered."""
     table = apply_limits_of_name(draft, table)
     draft.put_table(table)
-    copies = min(table.replication_factor, len(node_ids))
-    capped = (
-        f", capped from {table.replication_factor} because there are only {copies} nodes"
-        if copies < table.replication_factor
-        else ""
-    )
     zones = {node_id: draft.base.nodes[node_id].zone for node_id in node_ids}
     machines = {node_id: draft.base.nodes[node_id].machine for node_id in node_ids}
-    order = "spread over the machines of" if machines_matter(zones, machines) else "round robin over"
-    if shared_zones(zones.values()):
-        order = f"spread over the zones {', '.join(sorted(set(zones.values())))}, on"
-    made = f"{table.num_shards} shards of {copies} replicas{capped}"
-    named = "" if table.name == table.table_id else f"{table.name}: "
-    draft.decide("table-created", table.table_id, f"{named}{made}, {order} {', '.join(node_ids)}")
+    _record_creation(draft, table, zones, machines)
     placed = place(node_ids, table.num_shards, table.replication_factor, zones, machines)
     for index, chosen in enumerate(led_from(table.options.leader_zone, placed, zones)):
         first_voters = tuple(draft.new_replica(draft.node(node_id)) for node_id in chosen)
@@ -317,13 +310,10 @@ def _create(draft: Draft, table: Table, node_ids: list[str], revision_base: int,
             birth_shard_count=table.num_shards,
         )
         draft.put_shard(shard)
-        draft.decide(
-            "shard-created",
-            shard.shard_id,
-            f"{shard.shard_id} is placed on {', '.join(chosen)}; {chosen[0]} should lead it",
-        )
+        draft.decide("shard-created", shard.shard_id, nodes=chosen, leader=chosen[0])
+    copies = min(table.replication_factor, len(node_ids))
     only = "is only 1 node" if copies == 1 else f"are only {copies} nodes"
-    return f" with {count(copies, 'replica')}, because there {only}" if capped else ""
+    return f" with {count(copies, 'replica')}, because there {only}" if copies < table.replication_factor else ""
 
 
 def check_leader_zone(state: ClusterState, zone: str) -> None:
@@ -410,3 +400,25 @@ def check_nodes_ready(draft: Draft, replication_factor: int) -> list[str]:
             "then initialize the shards",
         )
     return node_ids
+
+
+def _record_creation(draft: Draft, table: Table, zones: dict[str, str], machines: dict[str, str]) -> None:
+    """`zones`, `machines`: by the id of each node that may get replicas."""
+    factor = min(table.replication_factor, len(zones))
+    code = "table-created"
+    zone_names = None
+    if shared_zones(zones.values()):
+        code = "table-created/zones"
+        zone_names = sorted(set(zones.values()))
+    elif machines_matter(zones, machines):
+        code = "table-created/machines"
+    draft.decide(
+        code,
+        table.table_id,
+        table=None if table.name == table.table_id else table.name,
+        shards=table.num_shards,
+        factor=factor,
+        capped_from=table.replication_factor if factor < table.replication_factor else None,
+        zones=zone_names,
+        nodes=list(zones),
+    )

@@ -1,7 +1,7 @@
-"""Rewords stored decisions and operations for display.
+"""Rewords stored sentences for display: decisions from before release level 24, and the texts of operations.
 
-A transition stores its sentences, and coordinators of two releases must store the same rows. So a stored sentence never
-changes, even if a better one is found. Its words are replaced here when it is shown.
+Coordinators of two releases must store the same rows, so a sentence that a transition stores never changes. Decisions
+need no new rule here: change them in `wording.py`.
 """
 
 from __future__ import annotations

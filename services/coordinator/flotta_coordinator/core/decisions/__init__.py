@@ -1,0 +1,1 @@
+"""How decisions are stored, and how they are worded for operators."""

@@ -1,0 +1,75 @@
+"""Decisions are stored as a code with arguments once every coordinator can read that, and worded for display."""
+
+from __future__ import annotations
+
+import ast
+from pathlib import Path
+
+import flotta_coordinator
+import pytest
+from flotta_cluster.features import Feature
+from flotta_coordinator.api.wire import decision_message
+from flotta_coordinator.core import codec
+from flotta_coordinator.core.commands import with_coded_decisions
+from flotta_coordinator.core.commands.node_commands import RegisterNode
+from flotta_coordinator.core.decisions.arguments import arguments_of
+from flotta_coordinator.core.decisions.older_wording import STORED_SENTENCES
+from flotta_coordinator.core.decisions.templates import field_names, fill
+from flotta_coordinator.core.decisions.wording import SENTENCES
+from flotta_coordinator.core.state import ClusterState, Decision
+from flotta_coordinator.core.transitions import apply
+
+LEVEL = Feature.CODED_DECISIONS.level
+
+
+def registration(level: int) -> Decision:
+    command = with_coded_decisions(RegisterNode("node-1", "h:1", ""), level)
+    (decision,) = apply(ClusterState(), command, 5).state.decisions
+    return codec.decode(Decision, codec.encode(decision))
+
+
+def test_older_coordinators_get_no_new_field() -> None:
+    command = with_coded_decisions(RegisterNode("node-1", "h:1", ""), LEVEL - 1)
+    assert "coded" not in codec.to_plain(command)
+    row = codec.to_plain(registration(LEVEL - 1))
+    assert sorted(row) == ["kind", "map_version", "number", "reason", "subject", "time_ms"]
+    assert row["reason"] == "node-1 was registered at h:1"
+
+
+def test_new_words_apply_to_stored_decisions(monkeypatch) -> None:
+    decision = registration(LEVEL)
+    assert decision.reason == ""
+    assert decision_message(decision).reason == "node-1 was registered at h:1"
+    monkeypatch.setitem(SENTENCES, "node-registered", "{address} is now {subject}")
+    assert decision_message(decision).reason == "h:1 is now node-1"
+    assert registration(LEVEL) == decision
+
+
+def test_sentences_use_only_arguments_that_are_stored() -> None:
+    for code, stored in STORED_SENTENCES.items():
+        assert field_names(SENTENCES[code]) <= field_names(stored) | {"subject"}, code
+
+
+def test_every_code_in_a_call_has_a_sentence() -> None:
+    codes = set()
+    for path in Path(flotta_coordinator.__file__).parent.glob("core/**/*.py"):
+        for node in ast.walk(ast.parse(path.read_text())):
+            if isinstance(node, ast.Call) and getattr(node.func, "attr", "") in ("decide", "log_access"):
+                codes |= {part.value for part in ast.walk(node.args[0]) if isinstance(part, ast.Constant)}
+    assert "node-dead/stuck" in codes
+    assert codes <= SENTENCES.keys()
+
+
+@pytest.mark.parametrize(
+    ("template", "values", "sentence"),
+    [
+        ("{n:count shard} {n:is|are} lost", {"n": 1}, "1 shard is lost"),
+        ("{n:count shard} {n:is|are} lost", {"n": 0}, "0 shards are lost"),
+        ("{nodes} {nodes:is|are} lost", {"nodes": ["a", "b"]}, "a, b are lost"),
+        ("a move[ to {nodes}]", {"nodes": None}, "a move"),
+        ("a move[ to {nodes}]", {"nodes": ["a"]}, "a move to a"),
+        ("at {address}[ in {zone}]", {"address": "[::1]:7 {zone} \\1"}, "at [::1]:7 {zone} \\1"),
+    ],
+)
+def test_template_is_filled(template, values, sentence) -> None:
+    assert fill(template, {argument.name: argument for argument in arguments_of(values)}) == sentence
