@@ -23,7 +23,7 @@ COLLECT := $(PYTHON) -m pytest --collect-only --quiet --quiet
 .PHONY: dev up stop test-quick test format run-cluster run-gateway bootstrap-cluster smoke-test cluster-status \
 	logs wipe-data setup build build-release built wheels proto sync-client clean test-system lint test-native \
 	test-python test-python-system compile-tests container-engine compose-test installing kvdb-sequences \
-	mixed-releases sim bank \
+	mixed-releases mixed-full-disk sim bank \
 	bank-cross-shard bank-mirrored bank-embedded self-care overload fuzz bench-tools bench bench-full counts soak profile k6-gateway-bench \
 	k6-admin-bench ghz-gateway-bench vegeta-admin-bench docs site console-pictures release help \
 	test-frameworks kubernetes-test alerts-test growth limits \
@@ -194,6 +194,9 @@ kvdb-sequences: build ## replay the requests of KvDB's scripts and load tools; T
 mixed-releases: build ## test a cluster that mixes this release with the built checkout OTHER=/path (six minutes)
 	$(PYTHON) tests/releases/mixed_queue.py $(OTHER)
 	$(PYTHON) tests/releases/mixed_cluster.py $(OTHER)
+
+mixed-full-disk: build ## test full disks in such a cluster (two minutes; needs root)
+	$(PYTHON) tests/releases/mixed_full_disk.py $(OTHER)
 
 ##@ Long tests
 
