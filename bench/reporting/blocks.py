@@ -74,26 +74,33 @@ def of_soak(result: Result) -> str:
 
 def _summary(everyday: Result) -> str:
     cells = by_cell(everyday.measures)
-    put, get = (
-        {system: rounded(_median(rounds, "rate")) for system, rounds in cells[f"{operation} c=32"].items()}
-        for operation in ("put", "read")
-    )
+    puts = cells["put c=32"]
+    gets = cells["read c=32"]
+    put_rate = rounded(_median(puts["flotta"], "rate"))
+    get_rate = rounded(_median(gets["flotta"], "rate"))
     return (
-        f"With 32 concurrent requests, one Python program writes {put['flotta']} values per second and reads "
-        f"{get['flotta']}.\nWith etcd, it writes {put['etcd']} and reads {get['etcd']}."
+        f"With 32 concurrent requests, one Python program writes {put_rate} values per second and reads {get_rate}.\n"
+        f"That is {_rate_ratio(puts['flotta'], puts['etcd'])} and {_rate_ratio(gets['flotta'], gets['etcd'])} "
+        "times its rate with etcd."
     )
+
+
+def _rate_ratio(ours: Sequence[Measure], theirs: Sequence[Measure]) -> str:
+    """The median of the rounds' ratios, which can differ from the ratio of the median rates."""
+    ratio = ratios(ours, theirs, "rate")
+    return f"{ratio.middle:.2f}" if ratio else "–"
 
 
 def _versus_etcd(workloads: Sequence[tuple[str, Result, Cell]]) -> str:
     rows = []
     for label, result, cell in workloads:
         ours, theirs = (by_cell(result.measures)[cell.name][system] for system in ("flotta", "etcd"))
-        rate, cpu = (ratios(ours, theirs, figure) for figure in ("rate", "servers_cpu_us"))
+        cpu = ratios(ours, theirs, "servers_cpu_us")
         rows.append(
             [
                 label,
                 rounded(_median(ours, "rate")),
-                f"{rate.middle:.2f}" if rate else "–",
+                _rate_ratio(ours, theirs),
                 _latency(ours),
                 _latency(theirs),
                 rounded(_median(ours, "servers_cpu_us")),

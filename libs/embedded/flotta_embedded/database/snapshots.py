@@ -48,7 +48,7 @@ class ReadTable:
         limit: int | None = None,
     ) -> Iterator[Row]:
         """Rows with low <= key < high that begin with `prefix`, in key order. To continue after a page, scan from
-        `last_key + b"\x00"`, or with `reverse` up to `last_key`."""
+        `last_key + bytes(1)`, or with `reverse` up to `last_key`."""
         if limit is not None and limit < 0:
             raise ValueError(f"limit is {limit}; it must be at least 0")
         first, last = bounds(self._prefix, self._end, low, high, prefix)
