@@ -281,6 +281,7 @@ def test_indexes_of_release_0_6_still_match(given_field, current, earlier, is_wa
     wanted = WantedIndex("i", [given_field], False, False, values)
     existing = define([earlier], extraction=0)
     wanted.check_matches(existing)
+    assert wanted.would_create(existing) == (current == earlier)
     assert not review(existing, values).conflicts
     assert bool(review(existing, values).warnings) == is_warned
     if current is not None:
@@ -312,6 +313,7 @@ def test_write_check_has_the_limits_of_storage_nodes(fields, fitting, too_large)
         assert (INVALID in native_parts(index, data)) == (note is too_large)
         assert is_refused(index, values, note, data) == (note is too_large)
         assert not is_refused(define(fields, values, extraction=0), values, note, data)
+        write_check(index, values.json, is_from_older_sdk=True)(KEY, note, data)
 
 
 def test_dict_may_store_other_types():

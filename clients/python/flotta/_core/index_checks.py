@@ -34,12 +34,12 @@ if TYPE_CHECKING:
 _TIME_PART: Final = encode_part("a time", datetime(2000, 1, 1, tzinfo=UTC))  # all have this length
 
 
-def write_check(index: IndexDefinition, codec: JsonCodec) -> WriteCheck:
+def write_check(index: IndexDefinition, codec: JsonCodec, is_from_older_sdk: bool = False) -> WriteCheck:
     """A function that refuses what the table's type allows but the index cannot hold, such as a naive datetime.
 
     A field to which the class gives no single type, as in a dict, may have any. Only a strict index refuses that.
     """
-    if index.extraction == FIRST_EXTRACTION:
+    if index.extraction == FIRST_EXTRACTION or is_from_older_sdk:
         return partial(_check_value, index)
     typed_paths = {field.path for field in index.fields if decoded_field(codec.schema, field.path).type}
     return partial(_check_stored, index, typed_paths)

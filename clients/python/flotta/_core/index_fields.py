@@ -88,6 +88,13 @@ class WantedIndex:
                 f"index {self._name} has another definition: {other}; drop it, or use another name"
             )
 
+    def would_create(self, existing: pb.IndexDefinition) -> bool:
+        """False for an index that matches only by the rules of release 0.6."""
+        try:
+            return satisfies(existing, self.definition())
+        except InvalidArgumentError:
+            return False
+
     def _earlier_definition(self) -> pb.IndexDefinition | None:
         """The one that release 0.6 takes from the table's class, if it accepts the arguments."""
         values = self._values

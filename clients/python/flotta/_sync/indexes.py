@@ -240,7 +240,8 @@ class Index(Generic[V]):
         values = self._calls.values
         if values is None or values.json is None:
             return
-        values.index_checks = values.index_checks | {self.name: write_check(index, values.json)}
+        check = write_check(index, values.json, is_from_older_sdk=not wanted.would_create(index))
+        values.index_checks = values.index_checks | {self.name: check}
         chosen_defaults = indexes_of(self._calls.connections).chosen_defaults
         for field in index.fields:
             if field.path in wanted.paths_with_default:
