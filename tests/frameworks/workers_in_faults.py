@@ -172,6 +172,8 @@ def warm_shutdown_returns_prefetched_tasks_at_once(fleet: Fleet, pool: str) -> N
 def prefetched_tasks_do_not_start_after_a_lost_lease(fleet: Fleet, pool: str) -> None:
     _, finish = start_busy_worker(fleet, pool, SHORT_LEASE_MS)
     fleet.client.table("jobs").delete_range(QueueKeys(fleet.queue.name).lease())
+    with fleet.queue.consume() as rival:  # its take recovers all three tasks
+        rival.release(rival.take(timeout_ms=60_000))
     time.sleep(SHORT_LEASE_MS / 1000)  # by then the worker no longer counts on it
     finish()
     fleet.expect("long", "long", 0, 1)
