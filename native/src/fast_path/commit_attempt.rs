@@ -7,7 +7,7 @@
 
 use super::commit_request::{CommitRequest, ShardPart};
 use super::context::Caller;
-use super::job::Delivery;
+use super::delivery::Delivery;
 use super::request::Kind;
 use crate::kv::ids::attempt_ms;
 use crate::proto::{bytes_in, number_in, put_bytes, put_message, put_number, Value};
@@ -15,6 +15,14 @@ use crate::schema::{
     attempt, code, cross_response, decide, finish, part_request, prepare, reply, status, verdict,
     verdict_kind, FINGERPRINT_BYTES,
 };
+
+/// An attempt that the router is running.
+pub struct Commit {
+    pub attempt: Attempt,
+    /// The deadline of the call, and then that of the finishes.
+    pub deadline_us: u64,
+    pub bytes: usize,
+}
 
 /// No lane takes a `Finish` with this field, so it cannot overtake a prepare that waits for the node's Python.
 const EMPTY_DECISION: [u8; 2] = [(finish::DECISION as u8) << 3 | 2, 0];

@@ -1,9 +1,10 @@
 //! A call that the router has taken: its requests, the outcome of each, and the response.
 
+use super::commit_attempt::Commit;
+use super::delivery::Delivery;
 use super::page::Page;
 use super::reply::Reply;
 use super::request::Kind;
-use super::router::Commit;
 use super::routes::Route;
 use crate::proto::{put_head, varint_len, PREFIX_BYTES};
 use crate::schema::batch_response;
@@ -12,14 +13,6 @@ use std::sync::Arc;
 
 /// Python makes larger responses to batches, and leaves out the values that do not fit.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Delivery {
-    Replied(Bytes),
-    /// The node may have received the request. The text says why there is no reply.
-    Lost(Arc<str>),
-    NotSent(Arc<str>),
-}
 
 /// An ended attempt at one request of a call that Python has to answer.
 #[derive(Debug, PartialEq, Eq)]

@@ -2,13 +2,15 @@
 //! behaviour, and handles every unusual case. The I/O is in `rpc::router_driver` and `link::lanes`.
 //!
 //! At a gateway, `router` handles a call from its arrival to its response:
-//! - `request` parses it, with `context` and `options`. `page` does that for scans, with `page_merge` and `query`.
+//! - `request` parses it, with `context` and `options`. `scan_call` does that for scans, with `page`, `page_merge`
+//!   and `query`.
 //! - `permissions` and `rates` admit it. `counts` and `callers` record its metrics.
 //! - `routes` finds its shards, and `links` batches the requests for each node.
-//! - `job` tracks those requests, and `reply` turns their replies into the response.
+//! - `job` tracks the `delivery` of each, and `reply` turns their replies into the response.
 //! - For a transaction across shards, `commit_request` splits it by shard, and `commit_attempt` runs two-phase commit.
 //!
-//! At a storage node, `lanes` takes `puts` and `gets` out of the gateways' frames, and `host` passes them to Raft:
+//! At a storage node, `lanes` takes `gets`, and `puts` that fit their shard's `lane`, out of the gateways' frames.
+//! `host` passes them to Raft:
 //! - `log_tail` decides, with `recent_ids` and `recent_locks`, whether a put's result is certain. If so, `answers`
 //!   prepares the reply.
 //! - Gets wait for their read barriers. Then Python reads the rows, and `get_run` encodes the replies.
@@ -22,10 +24,12 @@ pub mod commit_attempt;
 pub mod commit_request;
 pub mod context;
 pub mod counts;
+pub mod delivery;
 pub mod get_run;
 pub mod gets;
 pub mod host;
 pub mod job;
+pub mod lane;
 pub mod lanes;
 pub mod links;
 pub mod log_tail;
@@ -42,4 +46,5 @@ pub mod reply;
 pub mod request;
 pub mod router;
 pub mod routes;
+pub mod scan_call;
 pub mod ticket;

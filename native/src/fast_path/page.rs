@@ -7,7 +7,7 @@
 use super::context::{Caller, Context};
 use super::options::ReadOptions;
 use super::page_merge::{merge, Chunk, Layout, NodeShards};
-use super::query::Query;
+use super::query::{after_prefix, Query};
 use super::reply::Reply;
 use super::request::{Kind, Request};
 use super::routes::Table;
@@ -319,12 +319,6 @@ fn bounds_of([prefix, start, end]: [&[u8]; 3]) -> Option<(Vec<u8>, Vec<u8>)> {
     let after = after_prefix(prefix);
     let is_prefix_end = end.is_empty() || (!after.is_empty() && &after[..] < end);
     Some((start.max(prefix).to_vec(), if is_prefix_end { after } else { end.to_vec() }))
-}
-
-/// The first key after all keys with this prefix; empty if there is none.
-pub fn after_prefix(prefix: &[u8]) -> Vec<u8> {
-    let Some(last) = prefix.iter().rposition(|byte| *byte != 0xff) else { return Vec::new() };
-    [&prefix[..last], &[prefix[last] + 1]].concat()
 }
 
 fn is_within_one_tag(start: &[u8], end: &[u8]) -> bool {

@@ -3,7 +3,7 @@
 //! Invariant: a write whose fields `admission.py`, `txn_requests.py` or `part_requests.py` refuses is `None`, or does
 //! not fit its lane.
 
-use super::lanes::Lane;
+use super::lane::Lane;
 use crate::kv::commit_messages::{read_finish, Decide, Part};
 use crate::kv::entry::{Write, FORMAT};
 use crate::kv::ids::attempt_ms;

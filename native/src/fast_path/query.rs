@@ -3,7 +3,6 @@
 //!
 //! Invariant: a query that Python would refuse or convert is `None`, as are those of snapshots and of invalid rows.
 
-use super::page::after_prefix;
 use super::routes::Table;
 use crate::hash::tag;
 use crate::kv::index::{decode_text, is_part, put_text_part, FIELDS_MAX, NULL, PARTS_BYTES_MAX};
@@ -71,4 +70,10 @@ impl<'a> Query<'a> {
         let fits = prefix.len() <= PARTS_BYTES_MAX && (free.is_empty() || !needs_all);
         fits.then_some(Query { index_id: *index_id, definition: definition.clone(), ..query })
     }
+}
+
+/// The first key after all keys with this prefix; empty if there is none.
+pub fn after_prefix(prefix: &[u8]) -> Vec<u8> {
+    let Some(last) = prefix.iter().rposition(|byte| *byte != 0xff) else { return Vec::new() };
+    [&prefix[..last], &[prefix[last] + 1]].concat()
 }

@@ -1,19 +1,16 @@
-//! Reads gets, puts, deletes, batches and scans of clients, and writes them for a storage node.
+//! Reads gets, puts, deletes and batches of clients, and writes them for a storage node.
 //!
 //! Invariant: a call that is malformed, too large or unusual is `None`. Python reports the error, or serves the call.
 
 use super::context::{Caller, Context, Trace};
 use super::options::{ReadOptions, WriteOptions};
-use super::page::{Page, Pages};
-use super::query::Query;
-use super::routes::Table;
 use crate::kv::txn::SimpleTxn;
 use crate::proto::{bytes_field_len, number_field_len, once, put_bytes, put_head, put_number, Fields};
 use crate::schema::{
     batch_item, batch_request, delete_request, get_request, key_request, kind, operation, operation_frame,
-    put_request, table_batch, table_scan, txn_request, KEY_BYTES_MAX,
+    put_request, table_batch, txn_request, KEY_BYTES_MAX,
 };
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 
 /// The numbers are those of `flotta.storage.v1.OperationKind`, and of the fields in a batch item.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -51,9 +48,9 @@ impl Kind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Method {
     /// `None` for a batch.
-    kind: Option<Kind>,
+    pub(super) kind: Option<Kind>,
     /// The message begins with the name of a table.
-    names_table: bool,
+    pub(super) names_table: bool,
 }
 
 impl Method {
@@ -154,31 +151,6 @@ pub fn read(method: Method, message: &[u8], limits: Limits) -> Option<TableReque
     let is_whole = table.is_some() == method.names_table && !requests.is_empty();
     let fits = if method.is_batch() { message.len() <= limits.batch_bytes_max } else { requests.len() == 1 };
     (is_whole && fits && are_apart(&requests)).then_some((table, requests))
-}
-
-/// Like `read`, for a scan.
-pub fn read_scan<'a>(
-    method: Method,
-    message: &'a [u8],
-    limits: Limits,
-    pages: &Pages,
-    tables: &HashMap<Box<str>, Table>,
-) -> Option<(Option<&'a str>, Page, Request<'a>)> {
-    let (mut table, mut scan, mut query) = (None, message, None);
-    if method.kind == Some(Kind::ScanIndex) {
-        let read = query.insert(Query::read(message, tables)?);
-        (table, scan) = (Some(read.table), read.scan);
-    } else if method.names_table {
-        let mut fields = Fields(message);
-        let ((table_scan::TABLE, name), (table_scan::SCAN, inner), None) =
-            (fields.next()??, fields.next()??, fields.next())
-        else {
-            return None;
-        };
-        (table, scan) = (Some(std::str::from_utf8(name.bytes()?).ok()?), inner.bytes()?);
-    }
-    let (page, request) = Page::read_with(scan, pages, query.as_ref())?;
-    (!limits.has_spans || request.trace.parent.is_empty()).then_some((table, page, request))
 }
 
 /// Reads a `flotta.txn.v1.CommitRequest`. The value of its request is the transaction.

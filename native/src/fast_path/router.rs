@@ -11,7 +11,8 @@
 
 use super::commit_attempt::{is_unknown, success, Home};
 use super::counts::{Counts, Times};
-use super::job::{CallAttempts, Delivery, Job, Part};
+use super::delivery::Delivery;
+use super::job::{CallAttempts, Job, Part};
 pub use super::links::Frame;
 use super::links::{Link, Links};
 use super::page::Pages;
@@ -23,7 +24,6 @@ use super::routes::Table;
 use crate::proto::{number_in, Fields, Value};
 use crate::schema::{code, reply, reply_frame};
 use bytes::Bytes;
-pub use commits::Commit;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 

@@ -7,7 +7,8 @@
 use super::fatal_error;
 use super::host::RaftHost;
 use super::link::LinkHub;
-use crate::fast_path::lanes::{Lane, Lanes};
+use crate::fast_path::lane::Lane;
+use crate::fast_path::lanes::Lanes;
 use crate::link::lanes::HostLanes;
 use bytes::Bytes;
 use pyo3::exceptions::PyValueError;

@@ -15,6 +15,7 @@ use super::node_of;
 use super::out::Out;
 use super::responder::{Outcome, Responder};
 use raft::eraftpb::MessageType;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 
 struct OpenRead<D> {
@@ -33,22 +34,36 @@ pub struct DirectReads<R: Responder> {
     asking: Vec<u64>,
 }
 
+/// The state of a group when a read arrived.
+#[derive(Clone, Copy)]
+struct ReadPoint {
+    term: u64,
+    commit_index: u64,
+}
+
+#[derive(Clone, Copy)]
+struct WaitingRead {
+    number: u64,
+    point: ReadPoint,
+}
+
 /// The direct reads that wait for one group.
 #[derive(Default)]
 pub struct ReadQueue {
-    /// The number, the term and the index of each.
-    waiting: VecDeque<(u64, u64, u64)>,
+    waiting: VecDeque<WaitingRead>,
     /// The number of the last beat.
     asked: u64,
 }
 
 impl<R: Responder> Group<R> {
-    /// The term and the index of a read that arrives now. None: beats cannot confirm it.
-    fn read_point(&self) -> Option<(u64, u64)> {
+    /// For a read that arrives now. None: beats cannot confirm it.
+    fn read_point(&self) -> Option<ReadPoint> {
         let raft = &self.node.raft;
         let takes_beats = self.responses.values().all(|response| response.takes_beats);
-        (self.is_leader() && takes_beats && raft.commit_to_current_term())
-            .then_some((raft.term, raft.raft_log.committed))
+        if !self.is_leader() || !takes_beats || !raft.commit_to_current_term() {
+            return None;
+        }
+        Some(ReadPoint { term: raft.term, commit_index: raft.raft_log.committed })
     }
 
     fn is_confirmed(&self, number: u64) -> bool {
@@ -72,19 +87,16 @@ impl<R: Responder> DirectReads<R> {
 
     /// End the waits that are over. Call this after a change of the group's role, members or delivered entries.
     pub fn settle(&mut self, group: &mut Group<R>, out: &mut Out<R::Answer>) {
-        while let Some(&(number, term, index)) = group.read_queue.waiting.front() {
-            if !group.is_leader() || term != group.node.raft.term {
+        while let Some(&WaitingRead { number, point }) = group.read_queue.waiting.front() {
+            if !group.is_leader() || point.term != group.node.raft.term {
                 self.refuse(number, out);
-            } else if let Some(open) = self.open.get_mut(&number) {
-                if index > group.delivered || !group.is_confirmed(number) {
-                    return self.asking.extend((number > group.read_queue.asked).then_some(group.id));
+            } else if point.commit_index <= group.delivered && group.is_confirmed(number) {
+                self.count_group(number, out);
+            } else if self.open.contains_key(&number) {
+                if number > group.read_queue.asked {
+                    self.asking.push(group.id);
                 }
-                open.groups_left -= 1;
-                if open.groups_left == 0 {
-                    let ready =
-                        self.open.remove(&number).map(|open| Outcome::ReadReady(open.read, open.indexes));
-                    out.answers.extend(ready.map(R::answer));
-                }
+                return;
             }
             group.read_queue.waiting.pop_front();
         }
@@ -92,7 +104,7 @@ impl<R: Responder> DirectReads<R> {
 
     /// Refuse the group's reads that arrived before `oldest_tick`, and repeat the beat for the others.
     pub fn retry(&mut self, group: &mut Group<R>, oldest_tick: u64, out: &mut Out<R::Answer>) {
-        for (number, ..) in &group.read_queue.waiting {
+        for WaitingRead { number, .. } in &group.read_queue.waiting {
             let is_late = self.open.get(number).is_some_and(|open| open.since_tick < oldest_tick);
             if is_late || group.read_point().is_none() {
                 self.refuse(*number, out);
@@ -103,11 +115,25 @@ impl<R: Responder> DirectReads<R> {
     }
 
     pub fn refuse_all(&mut self, group: &mut Group<R>, out: &mut Out<R::Answer>) {
-        group.read_queue.waiting.drain(..).for_each(|(number, ..)| self.refuse(number, out));
+        for read in group.read_queue.waiting.drain(..) {
+            self.refuse(read.number, out);
+        }
     }
 
     fn refuse(&mut self, number: u64, out: &mut Out<R::Answer>) {
-        out.answers.extend(self.open.remove(&number).map(|open| R::answer(Outcome::ReadRefused(open.read))));
+        if let Some(open) = self.open.remove(&number) {
+            out.answers.push(R::answer(Outcome::ReadRefused(open.read)));
+        }
+    }
+
+    /// One more group has confirmed the read.
+    fn count_group(&mut self, number: u64, out: &mut Out<R::Answer>) {
+        let Entry::Occupied(mut open) = self.open.entry(number) else { return };
+        open.get_mut().groups_left -= 1;
+        if open.get().groups_left == 0 {
+            let ready = open.remove();
+            out.answers.push(R::answer(Outcome::ReadReady(ready.read, ready.indexes)));
+        }
     }
 }
 
@@ -124,12 +150,12 @@ impl<R: Responder> Host<R> {
             };
             let all = &mut self.direct_reads;
             all.newest += 1;
-            let indexes = points.iter().map(|(_, (_, index))| *index).collect();
+            let indexes = points.iter().map(|(_, point)| point.commit_index).collect();
             let open = OpenRead { read, indexes, groups_left: points.len(), since_tick: self.ticks };
             all.open.insert(all.newest, open);
-            for (id, (term, index)) in points {
+            for (id, point) in points {
                 let Some(group) = self.groups.get_mut(&id) else { continue };
-                group.read_queue.waiting.push_back((all.newest, term, index));
+                group.read_queue.waiting.push_back(WaitingRead { number: all.newest, point });
                 all.settle(group, &mut self.out);
             }
         }
@@ -137,10 +163,13 @@ impl<R: Responder> Host<R> {
 
     /// Send one beat to each node, for all groups whose first waiting read is in none yet.
     pub(super) fn confirm_leadership(&mut self) {
-        let (number, mut beats) = (self.direct_reads.newest, Beats::default());
+        let number = self.direct_reads.newest;
+        let mut beats = Beats::default();
         for id in self.direct_reads.asking.drain(..) {
-            let must_ask = |group: &&mut Group<R>| group.is_leader() && group.read_queue.asked < number;
-            let Some(group) = self.groups.get_mut(&id).filter(must_ask) else { continue };
+            let Some(group) = self.groups.get_mut(&id) else { continue };
+            if !group.is_leader() || group.read_queue.asked >= number {
+                continue;
+            }
             group.read_queue.asked = number;
             for (&replica, _) in group.responses.iter().filter(|(_, response)| response.takes_beats) {
                 beats.add(

@@ -54,3 +54,39 @@ fn raft_may_not_import_kv_or_the_fast_path() {
         "use crate::os; use crate::kv::ids; use crate::{kv}; use super::log; use super::super::fast_path;";
     assert_eq!(violations("raft/host.rs", source), ["kv", "", "fast_path"]);
 }
+
+/// The other files of the fast path that one imports, outside its tests. `router/*` counts as `router`.
+fn fast_path_imports(name: &str, source: &str, depth: usize) -> Vec<String> {
+    let code = source.split_once("mod tests {").map_or(source, |(code, _)| code);
+    let up = "super::".repeat(depth);
+    [up.as_str(), "crate::fast_path::"]
+        .into_iter()
+        .flat_map(|root| code.split(root).skip(1))
+        .filter_map(|rest| rest.split(|letter: char| !letter.is_alphanumeric() && letter != '_').next())
+        .filter(|import| *import != name)
+        .map(str::to_owned)
+        .collect()
+}
+
+#[test]
+fn fast_path_has_no_import_cycles() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/fast_path");
+    let mut imports: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for file in files_in(root.clone()) {
+        let path = file.strip_prefix(&root).unwrap().to_str().unwrap();
+        let steps: Vec<_> = path.trim_end_matches(".rs").split('/').collect();
+        let source = fs::read_to_string(&file).unwrap();
+        imports.entry(steps[0].to_owned()).or_default().extend(fast_path_imports(
+            steps[0],
+            &source,
+            steps.len(),
+        ));
+    }
+    assert!(imports["lanes"].contains(&"puts".to_owned()));
+    loop {
+        let is_leaf = |name: &&String| imports[*name].iter().all(|import| !imports.contains_key(import));
+        let Some(leaf) = imports.keys().find(is_leaf).cloned() else { break };
+        imports.remove(&leaf);
+    }
+    assert!(imports.is_empty(), "these are in a cycle, or import from one: {imports:?}");
+}

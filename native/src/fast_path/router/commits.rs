@@ -3,22 +3,16 @@
 //! The job of a commit outlives its call, until its parts are finished or their shards ask the home by themselves.
 
 use super::{Arrival, Done, Router};
-use crate::fast_path::commit_attempt::{success, Attempt, Outcome};
+use crate::fast_path::commit_attempt::{success, Attempt, Commit, Outcome};
 use crate::fast_path::commit_request::CommitRequest;
-use crate::fast_path::job::{self, CallAttempts, Delivery, Job, Part};
+use crate::fast_path::delivery::Delivery;
+use crate::fast_path::job::{self, CallAttempts, Job, Part};
 use crate::fast_path::request::{Kind, Request};
 use bytes::Bytes;
 
 const FINISH_US: u64 = 1_000_000;
 /// The backoff of a query or a finish, for example while its shard changes leaders.
 const BACKOFF_US: u64 = 50_000;
-
-pub struct Commit {
-    attempt: Attempt,
-    /// The deadline of the call, and then that of the finishes.
-    deadline_us: u64,
-    bytes: usize,
-}
 
 impl<T> Router<T> {
     /// Like `begin`.

@@ -3,8 +3,9 @@
 use super::{Arrival, Router, DEFAULT_TABLE};
 use crate::fast_path::job::{Job, Part};
 use crate::fast_path::page_merge::group_by_node;
-use crate::fast_path::request::{read_scan, Kind, Method, Request};
+use crate::fast_path::request::{Kind, Method, Request};
 use crate::fast_path::routes::Route;
+use crate::fast_path::scan_call::read_scan;
 use bytes::Bytes;
 use std::sync::Arc;
 

@@ -1,0 +1,29 @@
+//! The host's copy of a shard's write gate (`flotta_storage/core/write_gate.py`), with the state it was computed in.
+
+/// The values that apply to writes to a shard.
+#[derive(Debug)]
+pub struct Lane {
+    pub group: u64,
+    pub epoch: u64,
+    /// The last applied entry when the lane was opened.
+    pub applied: u64,
+    /// No entry up to this one still holds a lock.
+    pub unlocked: u64,
+    pub revision_base: u64,
+    pub group_ms: u64,
+    /// Request ids that came by a merge, or from the time when the table was a mirror, name no later time than this.
+    pub ids_until_ms: u64,
+    /// When the table stopped being a mirror. Python checks request ids with an earlier time.
+    pub promoted_ms: u64,
+    /// Whether all replicas know the entries of transactions.
+    pub takes_txns: bool,
+    /// Whether Python would log any valid step of a two-phase commit as it is.
+    pub takes_parts: bool,
+    /// A unique or strict index may refuse any put, so none is answered before it is applied.
+    pub index_checks_writes: bool,
+    /// The time of the cluster, and the clock stamp for entries, when the lane was opened.
+    pub time_ms: u64,
+    pub stamp_ms: u64,
+    pub value_bytes_max: usize,
+    pub opened_us: u64,
+}

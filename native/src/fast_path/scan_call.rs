@@ -1,0 +1,36 @@
+//! Reads the scans and index queries of clients.
+//!
+//! Invariant: as in `request`, a call that is malformed or unusual is `None`.
+
+use super::page::{Page, Pages};
+use super::query::Query;
+use super::request::{Kind, Limits, Method, Request};
+use super::routes::Table;
+use crate::proto::Fields;
+use crate::schema::table_scan;
+use std::collections::HashMap;
+
+/// The table, or `None` for the one of KvDB's clients, the page and its request.
+pub fn read_scan<'a>(
+    method: Method,
+    message: &'a [u8],
+    limits: Limits,
+    pages: &Pages,
+    tables: &HashMap<Box<str>, Table>,
+) -> Option<(Option<&'a str>, Page, Request<'a>)> {
+    let (mut table, mut scan, mut query) = (None, message, None);
+    if method.kind == Some(Kind::ScanIndex) {
+        let read = query.insert(Query::read(message, tables)?);
+        (table, scan) = (Some(read.table), read.scan);
+    } else if method.names_table {
+        let mut fields = Fields(message);
+        let ((table_scan::TABLE, name), (table_scan::SCAN, inner), None) =
+            (fields.next()??, fields.next()??, fields.next())
+        else {
+            return None;
+        };
+        (table, scan) = (Some(std::str::from_utf8(name.bytes()?).ok()?), inner.bytes()?);
+    }
+    let (page, request) = Page::read_with(scan, pages, query.as_ref())?;
+    (!limits.has_spans || request.trace.parent.is_empty()).then_some((table, page, request))
+}
