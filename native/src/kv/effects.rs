@@ -1,12 +1,12 @@
 //! The effects of a log entry on its shard besides changed rows, as far as the entry itself shows them.
+//! `flotta_storage/command_registry.py` declares the effects of each command.
 
 use super::entry::{Write, FORMAT, NAME_AT};
 use crate::proto::{bytes_in, bytes_of, Fields, Value};
-use crate::schema::{call_done, call_round, compare, decide, job_grant, prepare, take_entry, txn, txn_item};
-
-/// Entries that change nothing of their shard but rows, record no request ids, and lock no keys.
-const ROWS_ONLY: [&[u8]; 6] =
-    [b"kv.expire@1", b"kv.expire@2", b"kv.clear@1", b"kv.finish@1", b"kv.fence@1", b"kv.build_index@1"];
+use crate::schema::{
+    call_done, call_round, compare, decide, effects_of, job_grant, prepare, take_entry, txn, txn_item,
+    Effects, IdCommand,
+};
 
 /// The arguments of `kv.txn@1`: flags, epoch, length of the key, length of the request id, key, request id.
 const TXN_KEY_BYTES_AT: usize = 9;
@@ -20,31 +20,30 @@ pub fn keeps_shard_state(entry: &[u8], mut note: impl FnMut(&[u8], &[u8])) -> bo
             note(key, request_id);
         }
     };
-    let left = match name_and_args(entry) {
-        Some((b"kv.write@1", _)) => Write::of(entry).map(|write| note(write.key, write.request_id)),
-        Some((b"kv.txn@1", args)) => txn_id(args).map(|(key, request_id)| note(key, request_id)),
-        Some((b"kv.calls@1", args)) => note_calls(args, note),
-        Some((b"kv.prepare@1" | b"kv.prepare@2", _)) => Some(()),
-        Some((b"kv.decide@1" | b"kv.decide@2", args)) => {
+    let Some((effects, args)) = effects_and_args(entry) else { return false };
+    let is_well_formed = match effects.ids {
+        None => Some(()),
+        Some(IdCommand::Write1) => Write::of(entry).map(|write| note(write.key, write.request_id)),
+        Some(IdCommand::Txn1) => txn_id(args).map(|(key, request_id)| note(key, request_id)),
+        Some(IdCommand::Calls1) => note_calls(args, note),
+        Some(IdCommand::Decide1 | IdCommand::Decide2) => {
             note(bytes_in(args, decide::KEY), bytes_in(args, decide::REQUEST_ID));
             Some(())
         }
-        Some((b"kv.take@1", args)) => {
+        Some(IdCommand::Take1) => {
             for grant in bytes_of(args, take_entry::GRANTS) {
                 note(bytes_in(grant, job_grant::LEASE), bytes_in(grant, job_grant::REQUEST_ID));
             }
             Some(())
         }
-        Some((name, _)) => ROWS_ONLY.contains(&name).then_some(()),
-        None => None,
     };
-    left.is_some()
+    is_well_formed.is_some()
 }
 
 /// Calls `note` with each key that the entry may lock, and with `None` for each range. The application or a lane has
 /// checked the entry, so it is well formed.
 pub fn note_locks(entry: &[u8], mut note: impl FnMut(Option<&[u8]>)) {
-    let Some((b"kv.prepare@1" | b"kv.prepare@2", args)) = name_and_args(entry) else { return };
+    let Some((Effects { locks_keys: true, .. }, args)) = effects_and_args(entry) else { return };
     for txn in bytes_of(args, prepare::TXN) {
         for compare in bytes_of(txn, txn::COMPARES) {
             note(
@@ -62,14 +61,14 @@ pub fn note_locks(entry: &[u8], mut note: impl FnMut(Option<&[u8]>)) {
 
 /// Whether the entry is a step of a two-phase commit. These never wait for a lock.
 pub fn is_commit_step(entry: &[u8]) -> bool {
-    matches!(
-        name_and_args(entry),
-        Some((b"kv.prepare@1" | b"kv.prepare@2" | b"kv.decide@1" | b"kv.decide@2" | b"kv.finish@1", _))
-    )
+    effects_and_args(entry).is_some_and(|(effects, _)| effects.passes_locks)
 }
 
-fn name_and_args(entry: &[u8]) -> Option<(&[u8], &[u8])> {
-    entry.get(NAME_AT..)?.split_at_checked(entry[NAME_AT - 1].into()).filter(|_| entry[0] == FORMAT)
+/// `None`: the entry is malformed, or may change anything of its shard.
+fn effects_and_args(entry: &[u8]) -> Option<(Effects, &[u8])> {
+    let rest = entry.get(NAME_AT..).filter(|_| entry[0] == FORMAT)?;
+    let (name, args) = rest.split_at_checked(entry[NAME_AT - 1].into())?;
+    Some((effects_of(name)?, args))
 }
 
 fn txn_id(args: &[u8]) -> Option<(&[u8], &[u8])> {
@@ -113,8 +112,11 @@ mod tests {
     #[test]
     fn unknown_entries_may_change_the_shard() {
         assert_eq!(ids(&encode(&put(5, b"key", b"value"))), Some(vec![]));
-        assert!(ROWS_ONLY.iter().all(|name| ids(&named(name)) == Some(vec![])));
-        let others = [&b"kv.split@1"[..], b"kv.write@2", b"kv.write@1", b"kv.txn@1", b"kv.txn@2", b""];
+        let rows_only =
+            [&b"kv.expire@1"[..], b"kv.expire@4", b"kv.clear@1", b"kv.finish@1", b"kv.build_index@1"];
+        assert!(rows_only.iter().all(|name| ids(&named(name)) == Some(vec![])));
+        let others =
+            [&b"kv.split@1"[..], b"kv.expire@3", b"kv.write@2", b"kv.write@1", b"kv.txn@1", b"kv.txn@2", b""];
         assert!(others.iter().all(|name| ids(&named(name)).is_none()));
         assert!(ids(b"").is_none() && ids(b"\x01").is_none() && ids(&named(b"kv.expire@1")[..15]).is_none());
         let mut other_format = named(b"kv.expire@1");

@@ -1,25 +1,31 @@
-"""The registry of all commands in a shard's log. Pure."""
+"""All commands of a shard's log, each with its feature and its effects. Pure.
+
+Invariant: indexes are maintained for every command. After changing `COMMANDS`, run `scripts/gen_native_schema.py`.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
+from flotta_cluster.features import Feature
 from flotta_replica.api import Command, Overlay, VectorHandler
 from flotta_replica.registry import Registry
 
-from flotta_storage.backups.restored_rows import LOAD, LOAD_VERSION, load_rows
-from flotta_storage.calls.calls_command import CALLS, CALLS_VERSION, apply_calls
+from flotta_storage.backups.restored_rows import LOAD, load_rows
+from flotta_storage.calls.calls_command import CALLS, apply_calls
 from flotta_storage.core import keys
 from flotta_storage.core.commands import apply_members, apply_writes
+from flotta_storage.core.log_commands import Effect, LogCommand
 from flotta_storage.core.shard_state import Stage
-from flotta_storage.core.unsafe_recovery import RECOVERY, RECOVERY_VERSION, apply_recoveries
+from flotta_storage.core.unsafe_recovery import RECOVERY, apply_recoveries
 from flotta_storage.core.write_runs import apply_write_runs
-from flotta_storage.core.writes import WRITE, WRITE_VERSION
-from flotta_storage.cross_shard import home_commands, part_commands
+from flotta_storage.core.writes import WRITE
+from flotta_storage.cross_shard.home_commands import DECIDE, FENCE, decide, fence
+from flotta_storage.cross_shard.part_commands import FINISH, PREPARE, finish, prepare
 from flotta_storage.cross_shard.simple_parts import apply_parts
-from flotta_storage.deletion.clear_command import CLEAR, CLEAR_VERSION, apply_clears
+from flotta_storage.deletion.clear_command import CLEAR, apply_clears
 from flotta_storage.deletion.expire_command import (
     EXPIRE,
     apply_careful_expiries,
@@ -27,73 +33,115 @@ from flotta_storage.deletion.expire_command import (
     apply_expiries_with_timed_ids,
     sweep_held_shard,
 )
-from flotta_storage.indexes import build_commands
-from flotta_storage.indexes.maintenance import maintain_indexes
-from flotta_storage.merge import merge_source, merge_target
-from flotta_storage.mirrors import mirror_command
-from flotta_storage.mirrors.request_ids import IMPORT, IMPORT_VERSION, import_ids
-from flotta_storage.mirrors.term_log import TERM, TERM_VERSION, record_term
+from flotta_storage.indexes.build_commands import BUILD, DEFINE, build_index, define_indexes
+from flotta_storage.indexes.maintenance import bulk_with_indexes, with_indexes
+from flotta_storage.merge.merge_source import END_HISTORY, SEAL, START_HISTORY, end_history, seal, start_history
+from flotta_storage.merge.merge_target import (
+    CANCEL_MERGE,
+    COPY,
+    MERGE,
+    START_MERGE,
+    cancel_merge,
+    copy,
+    merge,
+    start_merge,
+)
+from flotta_storage.mirrors.mirror_command import MIRROR, REOPEN, apply_steps, record_split, reopen
+from flotta_storage.mirrors.request_ids import IMPORT, import_ids
+from flotta_storage.mirrors.term_log import TERM, record_term
 from flotta_storage.queues.take_command import TAKE, apply_take
 from flotta_storage.split.split_commands import (
     PRUNE,
-    PRUNE_RELEASING_VERSION,
-    PRUNE_VERSION,
     SPLIT,
-    SPLIT_VERSION,
     prune_rows,
     split_shard,
 )
-from flotta_storage.txns.txn_command import TXN, TXN_VERSION, apply_txns
-
-
-def new_registry() -> Registry:
-    registry = Registry(spares_lost_rows=True)
-    registry.vector(WRITE, version=WRITE_VERSION)(apply_writes)
-    registry.vector(EXPIRE, version=1)(apply_expiries)
-    registry.vector(EXPIRE, version=2)(apply_careful_expiries)
-    registry.vector(EXPIRE, version=3)(apply_expiries_with_timed_ids)
-    registry.vector(EXPIRE, version=4)(one_by_one(sweep_held_shard))
-    registry.vector(CLEAR, version=CLEAR_VERSION)(apply_clears)
-    registry.vector(mirror_command.MIRROR, version=1)(mirror_command.apply_steps)
-    registry.vector(mirror_command.MIRROR, version=2)(one_by_one(mirror_command.record_split))
-    registry.vector(mirror_command.REOPEN, version=mirror_command.REOPEN_VERSION)(one_by_one(mirror_command.reopen))
-    registry.vector(IMPORT, version=IMPORT_VERSION)(one_by_one(import_ids))
-    registry.vector(TERM, version=TERM_VERSION)(one_by_one(record_term))
-    registry.vector(TXN, version=TXN_VERSION)(apply_txns)
-    registry.vector(CALLS, version=CALLS_VERSION)(apply_calls)
-    registry.vector(TAKE)(one_by_one(apply_take))
-    registry.vector(LOAD, version=LOAD_VERSION)(one_by_one(load_rows))
-    registry.vector(SPLIT, version=SPLIT_VERSION)(one_by_one(split_shard))
-    registry.vector(PRUNE, version=PRUNE_VERSION)(one_by_one(prune_rows))
-    registry.vector(PRUNE, version=PRUNE_RELEASING_VERSION)(one_by_one(partial(prune_rows, release=True)))
-    registry.vector(RECOVERY, version=RECOVERY_VERSION)(apply_recoveries)
-    registry.vector(merge_source.START_HISTORY, version=merge_source.VERSION)(one_by_one(merge_source.start_history))
-    registry.vector(merge_source.SEAL, version=merge_source.VERSION)(one_by_one(merge_source.seal))
-    registry.vector(merge_source.SEAL, version=2)(one_by_one(partial(merge_source.seal, stage=Stage.SERVES)))
-    registry.vector(merge_source.END_HISTORY, version=merge_source.VERSION)(one_by_one(merge_source.end_history))
-    registry.vector(merge_target.START_MERGE, version=merge_target.VERSION)(one_by_one(merge_target.start_merge))
-    registry.vector(merge_target.COPY, version=merge_target.VERSION)(one_by_one(merge_target.copy))
-    registry.vector(merge_target.MERGE, version=merge_target.VERSION)(one_by_one(merge_target.merge))
-    registry.vector(merge_target.CANCEL_MERGE, version=merge_target.VERSION)(one_by_one(merge_target.cancel_merge))
-    for name, apply in ((part_commands.PREPARE, part_commands.prepare), (home_commands.DECIDE, home_commands.decide)):
-        for version in part_commands.VERSIONS:
-            registry.vector(name, version=version)(partial(apply_parts, name, partial(apply, version=version)))
-    finish = partial(apply_parts, part_commands.FINISH, part_commands.finish)
-    registry.vector(part_commands.FINISH, version=part_commands.VERSION)(finish)
-    registry.vector(home_commands.FENCE, version=part_commands.VERSION)(one_by_one(home_commands.fence))
-    registry.bulk(apply_write_runs)
-    registry.keep_row(keys.LEDGER_KEY)
-    registry.on_members(apply_members)
-    for row_key in (keys.SHARD_KEY, keys.SPLIT_KEY, keys.HISTORY_KEY, keys.MERGE_KEY, keys.MIRROR_KEY, keys.TERMS_KEY):
-        registry.keep_row(row_key)
-    registry.keep_row(keys.INDEXES_KEY)
-    maintain_indexes(registry)  # after all commands that write users' rows
-    for version in (1, 2):
-        registry.vector(build_commands.DEFINE, version=version)(one_by_one(build_commands.define_indexes))
-    registry.vector(build_commands.BUILD)(one_by_one(build_commands.build_index))
-    return registry
+from flotta_storage.txns.txn_command import TXN, apply_txns
 
 
 def one_by_one(apply: Callable[[Overlay, Command], Any]) -> VectorHandler:
     """The handler of a run of entries that are applied one after the other."""
     return lambda overlay, commands: [apply(overlay, command) for command in commands]
+
+
+def _prepares(version: int) -> VectorHandler:
+    return partial(apply_parts, PREPARE, partial(prepare, version=version))
+
+
+def _decides(version: int) -> VectorHandler:
+    return partial(apply_parts, DECIDE, partial(decide, version=version))
+
+
+_PREPARE_EFFECTS: Final = Effect.LOCKS_KEYS | Effect.PASSES_LOCKS
+_DECIDE_EFFECTS: Final = Effect.RECORDS_IDS | Effect.PASSES_LOCKS
+_COPY_EFFECTS: Final = Effect.CHANGES_SHARD | Effect.ADDS_UNCHECKED_ROWS
+_MIRROR_EFFECTS: Final = _COPY_EFFECTS | Effect.CLEARS_RANGES
+
+COMMANDS: Final = (
+    # Requests of clients
+    LogCommand(WRITE, 1, Feature.BASE, Effect.RECORDS_IDS, apply_writes),
+    LogCommand(TXN, 1, Feature.TRANSACTIONS, Effect.RECORDS_IDS, apply_txns),
+    LogCommand(CALLS, 1, Feature.CALLS, Effect.RECORDS_IDS, apply_calls),
+    LogCommand(TAKE, 1, Feature.QUEUES, Effect.RECORDS_IDS, one_by_one(apply_take)),
+    LogCommand(CLEAR, 1, Feature.CLEARS, Effect.CLEARS_RANGES, apply_clears),
+    # Transactions across shards
+    LogCommand(PREPARE, 1, Feature.CROSS_SHARD, _PREPARE_EFFECTS, _prepares(1)),
+    LogCommand(PREPARE, 2, Feature.WAITING_PARTS, _PREPARE_EFFECTS, _prepares(2)),
+    LogCommand(DECIDE, 1, Feature.CROSS_SHARD, _DECIDE_EFFECTS, _decides(1)),
+    LogCommand(DECIDE, 2, Feature.WAITING_PARTS, _DECIDE_EFFECTS, _decides(2)),
+    LogCommand(FINISH, 1, Feature.CROSS_SHARD, Effect.PASSES_LOCKS, partial(apply_parts, FINISH, finish)),
+    LogCommand(FENCE, 1, Feature.CROSS_SHARD, Effect.NONE, one_by_one(fence)),
+    # Expiry
+    LogCommand(EXPIRE, 1, Feature.BASE, Effect.NONE, apply_expiries),
+    LogCommand(EXPIRE, 2, Feature.CLEARS, Effect.NONE, apply_careful_expiries),
+    LogCommand(EXPIRE, 3, Feature.TIMED_IDS, Effect.CHANGES_SHARD, apply_expiries_with_timed_ids),
+    LogCommand(EXPIRE, 4, Feature.HELD_SWEEPS, Effect.NONE, one_by_one(sweep_held_shard)),
+    # Indexes
+    LogCommand(DEFINE, 1, Feature.INDEXES, Effect.CHANGES_SHARD, one_by_one(define_indexes)),
+    LogCommand(DEFINE, 2, Feature.EXTENDED_INDEXES, Effect.CHANGES_SHARD, one_by_one(define_indexes)),
+    LogCommand(BUILD, 1, Feature.INDEXES, Effect.NONE, one_by_one(build_index)),
+    # Restores and recovery
+    LogCommand(LOAD, 1, Feature.BASE, _COPY_EFFECTS, one_by_one(load_rows)),
+    LogCommand(RECOVERY, 1, Feature.BASE, Effect.CHANGES_SHARD, apply_recoveries),
+    # Mirrors
+    LogCommand(MIRROR, 1, Feature.MIRRORS, _MIRROR_EFFECTS, apply_steps),
+    LogCommand(MIRROR, 2, Feature.MIRRORED_SPLITS, _MIRROR_EFFECTS, one_by_one(record_split)),
+    LogCommand(REOPEN, 1, Feature.REJOINS, Effect.CHANGES_SHARD, one_by_one(reopen)),
+    LogCommand(IMPORT, 1, Feature.IMPORTED_IDS, Effect.CHANGES_SHARD, one_by_one(import_ids)),
+    LogCommand(TERM, 1, Feature.TERM_LOGS, Effect.CHANGES_SHARD, one_by_one(record_term)),
+    # Splits
+    LogCommand(SPLIT, 1, Feature.BASE, Effect.CHANGES_SHARD, one_by_one(split_shard)),
+    LogCommand(PRUNE, 1, Feature.BASE, Effect.CHANGES_SHARD, one_by_one(prune_rows)),
+    LogCommand(PRUNE, 2, Feature.RELEASING_PRUNES, Effect.CHANGES_SHARD, one_by_one(partial(prune_rows, release=True))),
+    # Merges
+    LogCommand(START_HISTORY, 1, Feature.BASE, Effect.CHANGES_SHARD, one_by_one(start_history)),
+    LogCommand(SEAL, 1, Feature.BASE, Effect.CHANGES_SHARD, one_by_one(seal)),
+    LogCommand(SEAL, 2, Feature.DIRECT_SEALS, Effect.CHANGES_SHARD, one_by_one(partial(seal, stage=Stage.SERVES))),
+    LogCommand(END_HISTORY, 1, Feature.BASE, Effect.CHANGES_SHARD, one_by_one(end_history)),
+    LogCommand(START_MERGE, 1, Feature.BASE, Effect.CHANGES_SHARD, one_by_one(start_merge)),
+    LogCommand(COPY, 1, Feature.BASE, Effect.CHANGES_SHARD, one_by_one(copy)),
+    LogCommand(MERGE, 1, Feature.BASE, _COPY_EFFECTS, one_by_one(merge)),
+    LogCommand(CANCEL_MERGE, 1, Feature.BASE, Effect.CHANGES_SHARD, one_by_one(cancel_merge)),
+)
+
+_KEPT_ROWS: Final = (
+    keys.LEDGER_KEY,
+    keys.SHARD_KEY,
+    keys.SPLIT_KEY,
+    keys.HISTORY_KEY,
+    keys.MERGE_KEY,
+    keys.MIRROR_KEY,
+    keys.TERMS_KEY,
+    keys.INDEXES_KEY,
+)
+
+
+def new_registry() -> Registry:
+    registry = Registry(spares_lost_rows=True)
+    for command in COMMANDS:
+        registry.vector(command.name, version=command.version)(with_indexes(command))
+    registry.bulk(bulk_with_indexes(apply_write_runs))
+    registry.on_members(apply_members)
+    for row_key in _KEPT_ROWS:
+        registry.keep_row(row_key)
+    return registry

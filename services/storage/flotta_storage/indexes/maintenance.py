@@ -10,37 +10,33 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 from flotta_proto.flotta.cross_shard_pb2 import Part
 from flotta_replica.api import BulkHandler, BulkResult, Command, LiveView, Overlay, VectorHandler
 from flotta_replica.overlay import Layer
-from flotta_replica.registry import Registry
 
-from flotta_storage.backups.restored_rows import LOAD
 from flotta_storage.core import keys
 from flotta_storage.core.ledger import decode_ledger
+from flotta_storage.core.log_commands import Effect, LogCommand
 from flotta_storage.core.rows import READ_AT_ONCE
 from flotta_storage.core.write_runs import WriteResults
-from flotta_storage.deletion.clear_command import CLEAR, has_rows_outside
+from flotta_storage.deletion.clear_command import has_rows_outside
 from flotta_storage.indexes.catalog import IndexCatalog, IndexPhase, Rows, ShardIndex, decode_catalog, read_catalog
 from flotta_storage.indexes.refusals import REFUSALS
 from flotta_storage.indexes.write_checks import find_obstacle, is_uncontended
 from flotta_storage.merge.merge_target import MERGE
-from flotta_storage.mirrors.mirror_command import MIRROR
-
-_DELETE_UNREAD: Final = (CLEAR, MIRROR)
-_ADD_UNCHECKED: Final = (LOAD, MIRROR, MERGE)
 
 Writes = Mapping[bytes, bytes | None]
 ReadRows = Callable[[Sequence[bytes]], list[bytes | None]]
 
 
-def maintain_indexes(registry: Registry) -> None:
-    """Wrap all handlers that are registered so far."""
-    for wire, handler in registry.handlers.items():
-        registry.handlers[wire] = partial(_apply, wire.decode().partition("@")[0], handler)
-    registry.bulk_handlers[:] = [partial(_apply_bulk, handler) for handler in registry.bulk_handlers]
+def with_indexes(declared: LogCommand) -> VectorHandler:
+    return partial(_apply, declared)
+
+
+def bulk_with_indexes(handler: BulkHandler) -> BulkHandler:
+    return partial(_apply_bulk, handler)
 
 
 def pending_entries(catalog: IndexCatalog, parts: Iterable[bytes | None]) -> list[bytes]:
@@ -48,25 +44,28 @@ def pending_entries(catalog: IndexCatalog, parts: Iterable[bytes | None]) -> lis
     return [keys.PENDING_ENTRY_PREFIX + entry for part in parts for entry in catalog.entries(_rows_of_part(part))]
 
 
-def _apply(name: str, handler: VectorHandler, overlay: Overlay, commands: Sequence[Command]) -> list[Any]:
+def _apply(declared: LogCommand, overlay: Overlay, commands: Sequence[Command]) -> list[Any]:
     row = overlay.get(keys.INDEXES_KEY)
     if row is None or not (catalog := decode_catalog(row)).indexes:
-        return handler(overlay, commands)
-    if catalog.checking or name in _DELETE_UNREAD:
-        return [_apply_run(name, handler, overlay, [command])[0] for command in commands]
-    return _apply_run(name, handler, overlay, commands)
+        return declared.handler(overlay, commands)
+    if catalog.checking or Effect.CLEARS_RANGES in declared.effects:
+        return [_apply_run(declared, overlay, [command])[0] for command in commands]
+    return _apply_run(declared, overlay, commands)
 
 
-def _apply_run(name: str, handler: VectorHandler, overlay: Overlay, commands: Sequence[Command]) -> list[Any]:
-    catalog, layer, last = read_catalog(overlay), Layer(overlay), commands[-1]
-    results = handler(layer, commands)
+def _apply_run(declared: LogCommand, overlay: Overlay, commands: Sequence[Command]) -> list[Any]:
+    name = declared.name
+    catalog = read_catalog(overlay)
+    layer = Layer(overlay)
+    last = commands[-1]
+    results = declared.handler(layer, commands)
     rows, parts = _written(layer.written(), keys.DATA_PREFIX), _written(layer.written(), keys.PART_PREFIX)
     if catalog.checking and name in REFUSALS:
         proposed = dict(_rows_of_part(parts[0][1]) if parts else rows)
         if obstacle := find_obstacle(overlay, catalog.checking, proposed, last.now_ms):
             return [REFUSALS[name](overlay, last, obstacle)]
     changed = []
-    if name in _ADD_UNCHECKED and (rows or name == MERGE):
+    if Effect.ADDS_UNCHECKED_ROWS in declared.effects and (rows or name == MERGE):
         complete = (index for index in catalog.indexes if index.phase is not IndexPhase.FILLING)
         changed = [index.filled(index.checked_since) for index in complete]
     if cleared := [bounds for bounds in layer.cleared if bounds[0].startswith(keys.DATA_PREFIX)]:
