@@ -20,6 +20,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import Callable, Sequence
 from copy import deepcopy
 from dataclasses import replace
@@ -104,7 +105,8 @@ class CrossShardCommits:
         try:
             self._gateway.scanner.admit((request.ctx.tenant_id, request.ctx.principal))
             check_request(request, self._limits)
-            return await commit.run(None if lost is None else pb.Attempt.FromString(lost.value))
+            lost_attempt = None if lost is None else pb.Attempt.FromString(lost.value)
+            return await commit.run(lost_attempt)
         except (RequestFailed, ServiceError) as error:
             if not commit.in_doubt or (isinstance(error, RequestFailed) and is_duplicate(error.failure)):
                 raise
@@ -131,7 +133,10 @@ class _Commit:
     def __init__(
         self, gateway: FaceContext, fences: dict[int, int], request: CrossShardRequest, deadline_ms: float
     ) -> None:
-        self._gateway, self._fences, self._request, self._deadline_ms = gateway, fences, request, deadline_ms
+        self._gateway = gateway
+        self._fences = fences
+        self._request = request
+        self._deadline_ms = deadline_ms
         self._request_id = ""  # a request without writes can do no harm twice
         if request.answer or any(table.txn.success for table in request.tables):
             own_id = f"flotta:{gateway.clock.wall_ms()}:g{self._random().hex()}"
@@ -144,43 +149,61 @@ class _Commit:
         self._grace_ms = self._extra_ms // 10  # large transactions also stall this gateway, and so its renewals
         self._renewal: asyncio.TimerHandle | None = None
         self._last_calls: list[PartCall] = []  # of `_ask`
-        self._is_counted = self._has_queued = False
+        self._is_counted = False
+        self._has_queued = False
         self._duplicate: Failure | None = None  # set if only a unique index kept the last attempt from being prepared
-        self._ticket, self._hold_ms = request.ticket, request.hold_ms
+        self._ticket = request.ticket
+        self._hold_ms = request.hold_ms
         self._reserved: Sequence[ShardPart] = ()  # where the ticket may have a reservation that is ours to end
 
     def _random(self) -> bytes:
         return b"".join(int(self._gateway.jitter() * (1 << 32)).to_bytes(4, "big") for _ in range(2))
 
     async def run(self, lost: pb.Attempt | None) -> CrossShardResponse:
-        gateway, stale, has_met_lock = self._gateway, -1, False
-        while True:
-            stale += 1
+        has_met_lock = False
+        for retries in itertools.count():
             parts, map_version = await self._divide()
-            if lost is not None and (ended := await self._end(lost, parts[0], parts[1:], is_query=True)) is not None:
-                return self._response(ended, parts)
-            lost = None
-            if not needs_no_locks(self._request) and not await self._wait_until_up(parts):
+            if lost is not None:
+                committed = await self._end(lost, parts[0], parts[1:], is_query=True)
+                if committed is not None:
+                    return self._response(committed, parts)
+                lost = None
+            needs_locks = not needs_no_locks(self._request)
+            if needs_locks and not await self._wait_until_up(parts):
                 continue
-            if has_met_lock and not await self._queue(parts, stale):
+            if has_met_lock and not await self._queue(parts, retries):
                 continue
-            self._reserved, began_ms = parts if self._ticket else (), gateway.clock.monotonic_ms()
-            work = self._confirm(parts) if needs_no_locks(self._request) else self._attempt(parts, map_version)
-            verdict = await work
+            self._reserved = parts if self._ticket else ()
+            began_ms = self._gateway.clock.monotonic_ms()
+            if needs_locks:
+                verdict = await self._attempt(parts, map_version)
+            else:
+                verdict = await self._confirm(parts)
             if verdict.kind != Verdict.STALE:
-                self._reserved = () if self._request_id else self._reserved  # prepares and decides have ended them
-                if verdict.kind == Verdict.CONFLICT:
-                    await self._raise_duplicate(parts[0])
-                return self._response(verdict, parts)
+                return await self._conclude(verdict, parts)
             self.release()
             if verdict.HasField("refusal"):
                 raise RequestFailed(failure_of_status(verdict.refusal))
             if verdict.is_locked:
-                needed_ms = HOLD_MS_MIN + 2 * int(gateway.clock.monotonic_ms() - began_ms)
-                self._hold_ms = min(max(needed_ms, 2 * self._hold_ms), HOLD_MS_MAX)
-                self._ticket, has_met_lock = int.from_bytes(self._random()) | 1, True
-            elif stale or not verdict.fence or verdict.is_held:  # a raised fence alone needs no pause
-                await gateway.scanner.pause(min(stale // 4, 3), self._deadline_ms, _CHANGING)
+                has_met_lock = True
+                self._take_ticket(attempt_ms=int(self._gateway.clock.monotonic_ms() - began_ms))
+            elif retries or not verdict.fence or verdict.is_held:  # a raised fence alone needs no pause
+                await self._gateway.scanner.pause(min(retries // 4, 3), self._deadline_ms, _CHANGING)
+        raise AssertionError("only a verdict or an error ends the retries")
+
+    async def _conclude(self, verdict: Verdict, parts: Sequence[ShardPart]) -> CrossShardResponse:
+        """Respond with a commit or a conflict."""
+        if self._request_id:
+            self._reserved = ()  # prepares and decides have ended the reservations
+        if verdict.kind == Verdict.CONFLICT:
+            await self._raise_duplicate(parts[0])
+        return self._response(verdict, parts)
+
+    def _take_ticket(self, attempt_ms: int) -> None:
+        """Reserve the keys from now on, each time for longer. `attempt_ms`: how long the last attempt took."""
+        needed_ms = HOLD_MS_MIN + 2 * attempt_ms
+        self._hold_ms = min(max(needed_ms, 2 * self._hold_ms), HOLD_MS_MAX)
+        self._ticket = int.from_bytes(self._random()) | 1
 
     async def _raise_duplicate(self, home: ShardPart) -> None:
         """A duplicate at a prepare is decided as a conflict, so the home recognises a retry of a committed request. It
@@ -191,15 +214,19 @@ class _Commit:
                 raise RequestFailed(self._duplicate)
 
     async def reserve(self) -> CrossShardResponse:
-        tries = 0
+        retries = 0
         while True:
             parts, _ = await self._divide()
-            if not self._hold_ms or (await self._wait_until_up(parts) and await self._queue(parts, tries)):
-                self._reserved = () if self._hold_ms else parts
-                return self._response(Verdict(kind=Verdict.COMMITTED), parts)
-            tries += 1
+            if not self._hold_ms:
+                self._reserved = parts  # `release` ends them
+                break
+            if await self._wait_until_up(parts) and await self._queue(parts, retries):
+                self._reserved = ()  # they are the client's now
+                break
+            retries += 1
+        return self._response(Verdict(kind=Verdict.COMMITTED), parts)
 
-    async def _queue(self, parts: Sequence[ShardPart], tries: int) -> bool:
+    async def _queue(self, parts: Sequence[ShardPart], retries: int) -> bool:
         """Reserve the keys of all parts. Returns False, after a backoff, if that has to begin again."""
         ordered = sorted(parts, key=lambda part: part.group)
         for count, part in enumerate(ordered, 1):
@@ -212,20 +239,23 @@ class _Commit:
                 if not answer.locked and not self._is_gone(part):
                     raise RequestFailed(not_written(answer))
                 until_ms = self._deadline_ms - RESERVE_MARGIN_MS
-                await self._gateway.scanner.pause(tries, until_ms, f"nothing was written: {answer.message}")
+                await self._gateway.scanner.pause(retries, until_ms, f"nothing was written: {answer.message}")
                 return False
         return True
 
     def release(self) -> None:
-        parts, self._reserved = self._reserved, ()
+        parts = self._reserved
+        self._reserved = ()
         if parts:
             self._send(parts, Operation(kind=RESERVE, ticket=self._ticket))
 
     async def _divide(self) -> tuple[list[ShardPart], int]:
         """Check the tables, and divide the request by the newest map. Returns the parts and the map's version."""
-        scanner, pauses = self._gateway.scanner, 0
-        for table in () if self._is_counted else self._request.tables:
-            await scanner.shards(table.name, self._deadline_ms)
+        scanner = self._gateway.scanner
+        if not self._is_counted:
+            for table in self._request.tables:
+                await scanner.shards(table.name, self._deadline_ms)
+        pauses = 0
         while True:
             current = scanner.maps.current
             table_ids = self._check_tables(current)
@@ -258,9 +288,11 @@ class _Commit:
 
     def _check_tables(self, current: ShardMap) -> list[str]:
         """Return the ids of the tables. Runs before each attempt, so that a refused transaction locks nothing."""
-        caller, table_ids = self._gateway.permissions.caller(), list[str]()
+        caller = self._gateway.permissions.caller()
+        table_ids: list[str] = []
         for table in self._request.tables:
-            routes, writes = current.table(table.name), writes_to(self._request, table)
+            routes = current.table(table.name)
+            writes = writes_to(self._request, table)
             if routes is None:
                 raise self._gateway.permissions.missing_table(caller, table.name)
             caller.require(Right.WRITE if writes else Right.READ, routes.table_id, table.name)
@@ -273,7 +305,8 @@ class _Commit:
     def _check_home(self, name: str, routes: TableRoutes) -> None:
         """Refuse a table that lacks the request ids of earlier attempts. A planned move brings them along."""
         self._home_table_id = self._home_table_id or routes.table_id
-        if self._home_table_id not in (routes.table_id, routes.options and routes.options.takeover.table_id):
+        moved_from = routes.options.takeover.table_id if routes.options else None
+        if self._home_table_id not in (routes.table_id, moved_from):
             self.in_doubt |= bool(self._request.retry_table_id)
             raise Unavailable(f"table {name} was dropped and created again")
 
@@ -290,8 +323,10 @@ class _Commit:
         routes = {part.table: part.route for part in parts}
         response = CrossShardResponse(status=Status(code=Status.OK), time_ms=self._time_ms)
         response.succeeded = verdict.kind == Verdict.COMMITTED
-        response.queued, response.answer = self._has_queued, verdict.answer
-        for route in (routes[table.name] for table in self._request.tables):
+        response.queued = self._has_queued
+        response.answer = verdict.answer
+        for table in self._request.tables:
+            route = routes[table.name]
             response.tables.add(table_id=table_of(route.shard_id), shard_count=route.shard_count)
         return response
 
@@ -316,7 +351,9 @@ class _Commit:
         attempt = pb.Attempt(id=attempt_id, home_group=home.group, fence=fence, map_version=map_version)
         if others and home.group not in self._fences:
             first = await self._decline(home, attempt)
-            return self._undecided(home, first, writes=False) if isinstance(first, Failure) else first
+            if isinstance(first, Failure):
+                return self._undecided(home, first, writes=False)
+            return first
         finish: pb.Finish | None = ordered_abort(attempt_id)  # None: only the home knows how the parts end
         try:
             self._renew(attempt_id, parts, is_due=self._grace_ms >= RENEW_EVERY_MS)
@@ -382,15 +419,18 @@ class _Commit:
         """A decide without its part, which cannot commit. It gets the verdict recorded under the request id. Only if
         there is none does it raise the fence, which makes all running attempts of that home stale."""
         query = pb.Decide(attempt=attempt, key=home.key, epoch=home.route.epoch)
-        query.request_id, query.fingerprint = self._request_id.encode(), fingerprint_of(self._request)
+        query.request_id = self._request_id.encode()
+        query.fingerprint = fingerprint_of(self._request)
         return query
 
     async def _prepare(self, attempt: pb.Attempt, parts: Sequence[ShardPart]) -> list[Verdict]:
         asked = [
             (one, pb.Prepare(attempt=attempt, group=one.group, epoch=one.route.epoch, txn=one.txn)) for one in parts
         ]
-        verdicts, duplicates = [], []
-        for part, answer in zip(parts, await self._ask(PREPARE, asked, holds_locks=True), strict=True):
+        answers = await self._ask(PREPARE, asked, holds_locks=True)
+        verdicts: list[Verdict] = []
+        duplicates: list[Failure] = []
+        for part, answer in zip(parts, answers, strict=True):
             if isinstance(answer, Reply):
                 verdicts.append(Verdict.FromString(answer.value))
             elif is_duplicate(answer):
@@ -434,7 +474,8 @@ class _Commit:
         verdict = Verdict.FromString(reply.value)
         if len(self._fences) >= FENCES_MAX:
             self._fences.clear()
-        self._fences[home.group], self._time_ms = verdict.fence, reply.time_ms
+        self._fences[home.group] = verdict.fence
+        self._time_ms = reply.time_ms
         self._gateway.dispatcher.share_fence(home.group, verdict.fence, self._random())
         return verdict
 
@@ -443,7 +484,8 @@ class _Commit:
         self.in_doubt |= writes and failure.code in (KvCode.TIMEOUT, KvCode.INTERNAL)
         if failure.locked:
             return Verdict(kind=Verdict.STALE, is_locked=True)
-        if self._is_gone(home) or (failure.code in (NO_LEADER if writes else UNREACHED) and self._has_time()):
+        retryable_codes = NO_LEADER if writes else UNREACHED
+        if self._is_gone(home) or (failure.code in retryable_codes and self._has_time()):
             return Verdict(kind=Verdict.STALE)
         raise RequestFailed(failure if self.in_doubt else not_written(failure))
 
@@ -460,14 +502,18 @@ class _Commit:
         holds_locks: bool = False,
     ) -> list[Reply | Failure]:
         """Send one request to each part, and return the answers."""
-        dispatcher, self._last_calls = self._gateway.dispatcher, []
+        dispatcher = self._gateway.dispatcher
+        self._last_calls = []
 
         def make(part: ShardPart, message: Message, done: Callable[[Any], None]) -> PartCall:
             request = operation_of(kind, part, message)
             if kind in (PREPARE, RESERVE) or (isinstance(message, pb.Decide) and message.HasField("txn")):
-                request.ticket, request.hold_ms = self._ticket, self._hold_ms if kind == RESERVE else 0
+                request.ticket = self._ticket
+            if kind == RESERVE:
+                request.hold_ms = self._hold_ms
             call = PartCall(dispatcher, part, request, self._request.ctx, until_ms or self._deadline_ms, done)
-            call.holds_locks, call.extra_ms = holds_locks, self._extra_ms if kind in (PREPARE, DECIDE) else 0
+            call.holds_locks = holds_locks
+            call.extra_ms = self._extra_ms if kind in (PREPARE, DECIDE) else 0
             self._last_calls.append(call)
             return call
 
@@ -484,9 +530,11 @@ class _Commit:
         self, parts: Sequence[ShardPart], request: Operation, done: Callable[[Any], None] = lambda _: None
     ) -> None:
         """Send a request to each part, without waiting. It needs no permission: locks must be released in any case."""
-        dispatcher, until_ms = self._gateway.dispatcher, self._gateway.clock.monotonic_ms() + FINISH_MS + self._grace_ms
+        dispatcher = self._gateway.dispatcher
+        until_ms = self._gateway.clock.monotonic_ms() + FINISH_MS + self._grace_ms
         calls = [PartCall(dispatcher, part, deepcopy(request), self._request.ctx, until_ms, done) for part in parts]
         for call in calls:
-            call.presented, call.extra_ms = ALL_ALLOWED, self._grace_ms
+            call.presented = ALL_ALLOWED
+            call.extra_ms = self._grace_ms
         if calls:
             dispatcher.submit_to_shards(calls)
