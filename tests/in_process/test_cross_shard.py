@@ -159,7 +159,7 @@ def test_recovery_can_be_postponed(node, delay):
 
 def test_a_decide_that_is_declined_can_never_commit(node):
     decide = node.decide_of(node.attempt(has_home=True), new_key(0))
-    node.replica(0).holds.begin(RESHAPING, node.process.now_ms)
+    node.process.handler._shards.replicas.hold(node.replica(0), RESHAPING, node.process.now_ms)
     assert node.decide(decide).is_held
     node.replica(0).holds.end(RESHAPING)
     assert node.decide(decide).kind == Verdict.STALE

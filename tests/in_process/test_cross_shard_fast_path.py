@@ -63,7 +63,7 @@ def test_the_router_commits_with_a_ticket_and_ends_its_reservations(node, monkey
 
 @pytest.mark.parametrize("index", [0, 1], ids=["home", "part"])
 def test_a_hold_stops_commits_at_once(node, index):
-    node.replica(index).holds.begin(RESHAPING, node.process.backend.host.now_ms())
+    node.process.handler._shards.replicas.hold(node.replica(index), RESHAPING, node.process.backend.host.now_ms())
     assert commit(node).status.code == Status.UNAVAILABLE
     node.replica(index).holds.end(RESHAPING)
     assert commit(node).succeeded
@@ -87,15 +87,15 @@ def test_a_waiting_put_keeps_new_readers_from_locking_its_key(node):
 
 @pytest.mark.parametrize("is_logged", [False, True])
 def test_a_lost_decide_neither_conflicts_with_its_retry_nor_leaves_locks(node, monkeypatch, is_logged):
-    def lose_the_decide(parts, requests, answer, no_puts):
+    def lose_the_decide(parts, requests, answer):
         if requests[0].kind != pb.DECIDE:
-            return take(parts, requests, answer, no_puts)
+            return take(parts, requests, answer)
         monkeypatch.undo()
         timeout = [pb.Reply(call=requests[0].call, code=Status.TIMEOUT)]
-        return take(parts, requests, lambda _, size: answer(timeout, size), "") if is_logged else answer(timeout, 0)
+        return take(parts, requests, lambda _, size: answer(timeout, size)) if is_logged else answer(timeout, 0)
 
     take, key = PartRequests.take, new_key()
-    node.process.handler.close_lanes()
+    node.process.handler._shards.replicas.gate_changed()
     monkeypatch.setattr(PartRequests, "take", lose_the_decide)
     assert commit(node, puts(new_key(0), key)).succeeded
     assert PartRequests.take is take and node.ask(pb.GET, key=key).value == b"2"

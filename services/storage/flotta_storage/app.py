@@ -193,7 +193,6 @@ class StorageNode:
             parts = NodeParts(
                 *(self._settings, self.directory, self._link, self._asker, self.model, self.replicas, self._clock),
                 *(self._stamps, self._failpoints, self._turns, self.address, self._transport.levels.least),
-                self.handler.close_lanes,
                 self._account,
                 unreachable=lambda: (*self._links.unreachable(), *self._list.unreachable),
                 reached_coordinators=lambda: self._list.reached,

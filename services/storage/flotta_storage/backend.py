@@ -198,7 +198,7 @@ class Backend:
 
     def _map_changed(self, following: ShardMap, delta: ShardMapDelta | None) -> None:
         self._parts.model.take(following, delta)
-        self._parts.map_changed()
+        self._parts.replicas.gate_changed()
         self._parts.stamps.set_machines(following.nodes, self._parts.directory.identity.node_num)
         view = self._parts.model.view
         addresses = {number: view.nodes[node_id] for number, node_id in view.numbers.items() if view.nodes[node_id]}

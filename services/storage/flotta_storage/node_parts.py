@@ -33,7 +33,6 @@ class NodeParts:
     turns: Turns
     address: str  # where others reach this node
     levels: Levels
-    map_changed: Callable[[], None] = lambda: None  # called for every new map, which may have other rules for tables
     disk_account: DiskAccount = field(default_factory=DiskAccount)
     unreachable: Callable[[], Iterable[str]] = tuple  # addresses that this node cannot connect to
     reached_coordinators: Callable[[], Iterable[str]] = tuple

@@ -115,7 +115,6 @@ class RequestPath:
         self._gets = FastPathGets(replicas, stamps.of, budget, self.telemetry)
         serve_links(links, self.handler, self._unchecked, self._connections, access, report, self._puts, self._gets)
         self.telemetry.watch(budget, replicas, stamps, self._puts)
-        replicas.on_removal = self.handler.close_lanes
         self._history = HistoryUpkeep(settings, stamps.now_ms, metrics, account)
         if self._history.is_enabled:
             record_to_files(replicas, self._history.files, lambda: model.map.cluster_id)
@@ -167,7 +166,7 @@ class RequestPath:
             self._log.warning(reason or "the disk has free space: puts are accepted again")
         self.handler.no_puts = reason
         if self._shards.hints.has_full_nodes:  # at every check, because a shard's voters can change too
-            self.handler.close_lanes()
+            self._shards.replicas.gate_changed()
 
     async def leave(self) -> None:
         """Send the gateways elsewhere, and then take nothing more. They have `_LEAVE_MS` to get their replies."""

@@ -76,7 +76,7 @@ async def test_puts_are_refused_while_no_quorum_has_space(cluster: Cluster, monk
     free[second] = GIB // 4
     await cluster.until(lambda: len(account.full_nodes) == 2)
     with monkeypatch.context() as patch:
-        patch.setattr(cluster.nodes[leader].handler, "close_lanes", lambda: closings.append(1))
+        patch.setattr(cluster.nodes[leader].replicas, "gate_watchers", [closings.append])
         await cluster.until(lambda: closings)
     refused, read, deleted = await cluster.settle(put(b"new", b"v"), get(b"k"), delete(b"old"))
     assert (refused.code, read.code, deleted.code) == (Code.RATE_LIMITED, Code.OK, Code.OK)

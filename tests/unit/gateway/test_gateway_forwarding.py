@@ -19,7 +19,8 @@ from flotta_proto.flotta.txn_pb2 import Compare, Txn
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_proto.kvdb.gateway_pb2 import Status
-from flotta_storage.core.limits import Limits, check_writable
+from flotta_storage.core.limits import TableRule
+from flotta_storage.core.write_gate import read_only_refusal
 from flotta_storage.requests.replies import refused
 from gateway_support import SHARDS, Cluster
 from waiting import until
@@ -439,8 +440,7 @@ async def test_read_only_source_is_reported() -> None:
 
 def refusal_of_node() -> dict[str, Any]:
     """What a storage node answers to a write if its map calls the table a mirror."""
-    refusal = check_writable(Limits(-1, "default", mirrored=True))
-    assert refusal is not None
+    refusal = read_only_refusal(TableRule("default", read_only=True, mirror_copy=1))
     reply = refused(Operation(), refusal)
     return {field.name: value for field, value in reply.ListFields() if field.name != "code"}
 

@@ -180,7 +180,7 @@ def test_only_busy_lanes_are_renewed(obstacle: str) -> None:
     if obstacle != "unused":
         setup.run(put())
     if obstacle == "closed":
-        setup.handler.close_lanes()
+        setup.replicas.gate_changed()
     setup.groups.leads = obstacle != "deposed"
     assert not renews(699 if obstacle == "too early" else 700)
     assert renews(1) == (obstacle == "too early")

@@ -367,7 +367,7 @@ async def test_calls_from_before_the_promotion_are_refused_even_in_batches() -> 
         for call, name in enumerate((new, old, new + "2"))
     ]
     many = CallManyRequest(calls=[one(new + "3"), one(old + "4"), one(new + "5")]).SerializeToString()
-    calls.take([*alone, pb.Operation(call=3, kind=pb.CALL_MANY, value=many, **common)], answer, "")
+    calls.take([*alone, pb.Operation(call=3, kind=pb.CALL_MANY, value=many, **common)], answer)
     running = asyncio.create_task(calls.run())
     await asyncio.wait_for(is_over.wait(), 30)
     running.cancel()
@@ -402,7 +402,7 @@ async def test_function_replies_name_the_revision_they_depend_on() -> None:
         pb.Operation(call=0, kind=pb.CALL_MANY, value=many, **common),
         pb.Operation(call=1, kind=pb.CALL, value=reserve.SerializeToString(), request_id="r", **common),
     ]
-    calls.take(asked, answer, "")
+    calls.take(asked, answer)
     running = asyncio.create_task(calls.run())
     await asyncio.wait_for(is_over.wait(), 30)
     running.cancel()

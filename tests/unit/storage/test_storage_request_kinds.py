@@ -22,7 +22,7 @@ def test_read_kinds_are_not_writes():
 
 def test_new_kind_needs_only_a_row_and_a_handler(monkeypatch):
     class Toys:
-        def take(self, requests, answer, no_puts):
+        def take(self, requests, answer):
             answer([pb.Reply(call=request.call, code=Status.OK, value=b"toy") for request in requests], 0)
 
     setup = Setup()

@@ -30,14 +30,14 @@ def test_snapshot_racing_the_first_write_advances_time_to_the_present() -> None:
     replica = SimpleNamespace(group=7, machine=machine, state=lambda: state, applied_revision=lambda: len(stamps))
     shards: Any = SimpleNamespace(
         groups=SimpleNamespace(now_ms=lambda: 5, propose_many_with=propose),
-        admit=lambda request, has_key: (replica, state),
+        admit=lambda request, has_key: SimpleNamespace(replica=replica, state=state),
         budget=SimpleNamespace(take=lambda size: True),
         stamps=SimpleNamespace(of=lambda replica: NOW_MS),
         deadlines=SimpleNamespace(of=lambda request: None),
-        parking=SimpleNamespace(until_settled=lambda replica, until_ms, done: done(0)),
+        parking=SimpleNamespace(until_settled=lambda replica, until_ms, done: done(None)),
         wait_until_ms=lambda request: 0,
     )
     scans: Any = None
     views = Views(shards, scans, lambda delay_s, callback: None)
-    views.take([Operation(kind=OPEN_VIEW, shard_id="shard-0")], lambda found, size: replies.extend(found), "")
+    views.take([Operation(kind=OPEN_VIEW, shard_id="shard-0")], lambda found, size: replies.extend(found))
     assert (stamps, time_ms, len(views), len(replies)) == ([0, NOW_MS], NOW_MS, 1, 1)

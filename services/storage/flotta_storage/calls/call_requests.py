@@ -28,7 +28,8 @@ from google.protobuf.message import DecodeError
 from flotta_storage.calls.call_rounds import Offload, ProposedRound, Rounds
 from flotta_storage.calls.functions import Functions, PreparedCall
 from flotta_storage.calls.waiting_calls import BatchedCall, BatchReply, WaitingCall
-from flotta_storage.core.limits import Refusal, check_conditions, check_key, check_writable
+from flotta_storage.core.limits import Refusal, check_conditions, check_key
+from flotta_storage.cross_shard.waiters import Blocked
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES
@@ -61,7 +62,7 @@ class Calls:
         self._log = get_logger("storage.calls")
         self._begun: asyncio.Queue[str] = asyncio.Queue()  # shards that need a task
 
-    def take(self, requests: Sequence[Operation], answer: Answer, no_puts: str) -> None:
+    def take(self, requests: Sequence[Operation], answer: Answer) -> None:
         admitted: dict[tuple[str, int], int] = {}  # (shard, epoch) -> number of the table's shards
         now_ms, deadlines, budget = self._shards.groups.now_ms(), self._shards.deadlines, self._shards.budget
         refused: list[Reply] = []
@@ -69,7 +70,7 @@ class Calls:
             shard_id, epoch = request.shard_id, request.epoch
             shard_count = admitted.get((shard_id, epoch))
             if shard_count is None:
-                found = self._admitted(request, no_puts)
+                found = self._admitted(request)
                 if isinstance(found, Reply):
                     refused.append(found)
                     continue
@@ -100,16 +101,15 @@ class Calls:
         if refused:
             answer(refused, 0)
 
-    def _admitted(self, request: Operation, no_puts: str) -> int | Reply:
+    def _admitted(self, request: Operation) -> int | Reply:
         """The number of the table's shards, or the reply that refuses the call."""
         found = self._shards.admit(request)
         if isinstance(found, Reply):
             return found
-        _, state, limits = found
-        refusal = check_writable(limits)
+        refusal = found.gate.read_only or found.gate.no_space
         if refusal is not None:
             return replies.refused(request, refusal)
-        return replies.no_room(request, no_puts) if no_puts else state.shard_count
+        return found.state.shard_count
 
     def _is_full(self, shard_id: str, more: int) -> bool:
         return len(self._waiting.get(shard_id, ())) + more > WAITING_MAX
@@ -117,9 +117,9 @@ class Calls:
     def _wait(self, shard_id: str, calls: Sequence[WaitingCall]) -> None:
         self._queue(shard_id, [call for call in calls if not self._is_retry(shard_id, call)])
 
-    def _unlocked(self, shard_id: str, replica: Replica, call: WaitingCall, vote: int) -> None:
-        if vote:
-            call.answer(self._shards.locked(call.as_request(), replica, vote))
+    def _unlocked(self, shard_id: str, replica: Replica, call: WaitingCall, blocked: Blocked | None) -> None:
+        if blocked is not None:
+            call.answer(self._shards.locked(call.as_request(), replica, blocked))
             self._out.send()
         else:
             self._queue(shard_id, [call])

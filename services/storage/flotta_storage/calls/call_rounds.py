@@ -33,12 +33,11 @@ from flotta_storage.calls.calls_command import (
 from flotta_storage.calls.functions import FunctionOutcome, Functions
 from flotta_storage.calls.waiting_calls import WaitingCall, separate_retries
 from flotta_storage.core.key_locks import Footprint
-from flotta_storage.core.limits import check_writable
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.connection import Outbox
-from flotta_storage.requests.shard_access import ShardAccess, request_limits
+from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.txns.txn_command import TxnKind, TxnOutcome
 from flotta_storage.txns.txn_replies import txn_reply
 
@@ -102,13 +101,13 @@ class Rounds:
         turn, retries = separate_retries([call for call in calls if not call.is_answered], known)
         if not turn or self._functions is None:
             return None, retries
-        if replica.level(self._shards.levels) < Feature.CALLS.level:  # a node has joined since the calls arrived
+        gate = self._shards.gate(replica, state)
+        if not gate.knows(Feature.CALLS):  # a node has joined since the calls arrived
             for call in [*turn, *retries]:
                 call.answer(
                     replies.unavailable(call.as_request(), "a new node of the shard has not reported its release yet")
                 )
             return None, []
-        limits = self._shards.hints.limits_of(state.table, self._shards.limits)
         now_ms = self._shards.stamps.now_ms()
         stamp_ms = self._shards.stamps.of(replica, now_ms)
         view = StateReads(replica.machine)
@@ -118,7 +117,7 @@ class Rounds:
             if is_single := bool(replica.indexes().checking):  # an index checks whole log entries
                 turn, retries = turn[:1], [*turn[1:], *retries]
             name = round_name(role.term, self._begun, is_single=is_single)
-            joint = Round(view, state, stamp_ms, request_limits(limits).value_bytes_max, name, earlier)
+            joint = Round(view, state, stamp_ms, gate.limits.value_bytes_max, name, earlier)
             self._out.send()
             self._running[shard_id] = turn
             run = self._functions.run
@@ -135,7 +134,7 @@ class Rounds:
         done = [(call, found) for call, found in zip(turn, ran, strict=False) if found is not None]
         if not done:
             return None, left
-        refusal = check_writable(self._shards.hints.limits_of(state.table, self._shards.limits))
+        refusal = self._shards.gate(replica, state).read_only
         if refusal is not None:  # the table was made read-only meanwhile
             for call, _ in done:
                 call.answer(replies.refused(call.as_request(), refusal))

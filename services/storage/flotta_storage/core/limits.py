@@ -14,10 +14,8 @@ READ_MODES = frozenset(ReadMode.values())
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    value_bytes_max: int = VALUE_BYTES_MAX  # below 0: the table takes no writes of clients
+    value_bytes_max: int = VALUE_BYTES_MAX
     table: str = ""  # the name of the table that has these limits; empty: this node has them
-    restoring: bool = False  # the table takes no writes of clients, because it still lacks rows of a backup
-    mirrored: bool = False  # the table takes no writes of clients, because it follows a table of another cluster
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,26 +30,28 @@ class TableRule:
     mirror_copy: int = 0  # for a mirror: the number of its newest copy; `read_only` is then set, too
     moved: bool = False  # another cluster takes the table over, with its locks; `read_only` is then set, too
 
-    def within(self, limits: Limits) -> Limits:
-        """The limits of the table, on a node with these limits."""
-        if self.read_only:
-            return Limits(-1, self.name, self.restoring, mirrored=self.mirror_copy > 0)
-        if 0 < self.value_bytes_max < limits.value_bytes_max:
-            return Limits(self.value_bytes_max, self.name)
-        return limits
+    @property
+    def is_mirror(self) -> bool:
+        return self.read_only and self.mirror_copy > 0
+
+    @property
+    def is_copying(self) -> bool:
+        """Whether its rows come from a backup or another cluster, so that they may be incomplete or outdated."""
+        return self.is_mirror or (self.read_only and self.restoring)
 
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
     """Why a request is refused. `too_large`: its value exceeds the limit. `unmet`: it is valid, but the state does not
     allow it, such as a write to a read-only table. Otherwise an argument is invalid. `mirrored`: the write belongs to
-    the source of the table."""
+    the source of the table. `no_space`: the disk is nearly full, so a later retry may succeed."""
 
     field: str
     message: str
     too_large: bool = False
     unmet: bool = False
     mirrored: bool = False
+    no_space: bool = False
 
 
 def check_key(key: bytes) -> Refusal | None:
@@ -60,17 +60,6 @@ def check_key(key: bytes) -> Refusal | None:
     if len(key) > KEY_BYTES_MAX:
         return Refusal("key", f"key has {len(key)} bytes, the limit is {KEY_BYTES_MAX}")
     return None
-
-
-def check_writable(limits: Limits) -> Refusal | None:
-    if limits.value_bytes_max >= 0:
-        return None
-    why = "is read-only"
-    if limits.restoring:
-        why = "is being restored: it accepts no writes until it has all rows"
-    elif limits.mirrored:
-        why = "follows a table of another cluster: write through a gateway that has `mirror_source`"
-    return Refusal("table", f"table {limits.table} {why}", unmet=True, mirrored=limits.mirrored)
 
 
 def check_value(value: bytes, limits: Limits) -> Refusal | None:

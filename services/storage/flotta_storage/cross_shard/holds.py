@@ -30,18 +30,16 @@ class WritePause:
 class LeaderHolds:
     is_stuck: bool = False  # a part has been open for long, so a hold would only stop others in vain
     stuck_vote: int = 0  # of the newest such part
-    close_lane: Callable[[], None] = lambda: None  # makes new attempts come to Python, which alone knows the holds
     pause: WritePause | None = None
     locked_attempts: deque[bytes] = field(default_factory=lambda: deque(maxlen=LOCKED_ATTEMPTS_MAX))
     no_lane_until_ms: int = 0
     committing: dict[int, Collection[bytes]] = field(default_factory=dict)  # keys by ticket (`Parking.hand_over`)
     _until_ms: dict[int, int] = field(default_factory=dict)
 
-    def begin(self, holder: int, now_ms: int) -> None:
-        """Begin or renew a hold."""
+    def renew(self, holder: int, now_ms: int) -> None:
+        """Only for `ReplicaTable.hold`, which also notifies the lane."""
         self._until_ms = {other: until_ms for other, until_ms in self._until_ms.items() if until_ms > now_ms}
         self._until_ms[holder] = now_ms + HOLD_MS
-        self.close_lane()
 
     def end(self, holder: int) -> None:
         self._until_ms.pop(holder, None)
@@ -53,7 +51,6 @@ class LeaderHolds:
         So Python declines the retry. If a lane took the retry instead, it must not take the next one."""
         if attempt_id in self.locked_attempts:
             self.no_lane_until_ms = now_ms + HOLD_MS
-            self.close_lane()
         else:
             self.locked_attempts.append(attempt_id)
 

@@ -13,39 +13,18 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
 from flotta_cluster.requests.txn_checks import HOLD_MS_MAX, HOLD_MS_MIN
-from flotta_consensus.api import StateCorrupt
 
 from flotta_storage.core.key_locks import Footprint, blocker
+from flotta_storage.cross_shard.waiters import Blocked, Done, Waiter, WaitState
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
 
 WAITERS_MAX: Final = 2_000  # of one shard
 RESERVATIONS_MAX: Final = 1_000  # of those
-LOOK_EVERY_S: Final = 0.05
-
-Done = Callable[[int], None]
-"""Takes the vote of the part that is still in the way. 0: none is. Below 0: the wait has ended for another reason."""
-
-
-@dataclass(slots=True, eq=False)
-class Waiter:
-    blocker: Callable[[], int]
-    until_ms: int
-    done: Done | None  # None: it has been called; only a granted reservation stays in the queue then
-    claim: Footprint | None = None
-    yields_until_ms: int = 0  # to earlier claims
-    ticket: int = 0  # of a reservation
-    hold_ms: int = 0
-    vote: int = 0  # `blocker` is asked again when this part is finished
-    ahead: Waiter | None = None  # the claim that it waits for
-    follows_reservation: bool = False  # the last claim that it waited for was one
-
-    def blocks(self, wanted: Footprint, stuck_vote: int) -> bool:
-        return self.claim is not None and not 0 < self.vote <= stuck_vote and self.claim.conflicts(wanted)
+POLL_MS: Final = 50
 
 
 def blocking_vote(replica: Replica, wanted: Footprint) -> int:
@@ -72,43 +51,47 @@ class Parking:
     ) -> None:
         """Wait until no lock blocks the footprint, nor an earlier reservation its writes. `after_vote`: also wait for
         this part, which has locked a unique value."""
-        replica.holds.close_lane()  # a lane would not look at the claim
-        last_look_ms = until_ms - int(LOOK_EVERY_S * 1000)  # the write needs the time after `until_ms`
-        yields_until_ms = min(last_look_ms, self._now_ms() + HOLD_MS_MAX) if wanted.writes or wanted.clears else 0
-        find_blocker = partial(blocking_vote, replica, wanted)
-        self._add(replica, Waiter(find_blocker, until_ms, done, wanted, yields_until_ms, vote=after_vote))
+        last_poll_ms = until_ms - POLL_MS  # the write needs the time after `until_ms`
+        waiter = Waiter(until_ms, done, partial(blocking_vote, replica, wanted), claim=wanted, vote=after_vote)
+        if wanted.writes or wanted.clears:
+            waiter.yields_until_ms = min(last_poll_ms, self._now_ms() + HOLD_MS_MAX)
+        self._add(replica, waiter)
 
     def until_finished(self, replica: Replica, vote: int, until_ms: int, done: Done) -> None:
         """Wait for one part."""
-        self._add(replica, Waiter(lambda: vote if replica.ledger().part_at(vote) else 0, until_ms, done))
+        self._add(replica, Waiter(until_ms, done, lambda: vote if replica.ledger().part_at(vote) else 0))
 
     def until_settled(self, replica: Replica, until_ms: int, done: Done) -> None:
         """Wait for the parts that are open now, and not for later ones. Without any, `done` is called at once."""
         revision = replica.applied_revision()
         if replica.ledger().parts:
-            self._add(replica, Waiter(lambda: replica.ledger().oldest_until(revision), until_ms, done))
+            self._add(replica, Waiter(until_ms, done, lambda: replica.ledger().oldest_until(revision)))
         else:
-            done(0)
+            done(None)
 
     def until_committed(self, replica: Replica, key: bytes, until_ms: int, done: Done) -> None:
         """Wait briefly for the proposed writes that have handed the key over, and not for later ones."""
-        committing, tickets = replica.holds.committing, replica.holds.committers_of(key)
-        until_ms = min(until_ms - int(LOOK_EVERY_S * 1000), self._now_ms() + HOLD_MS_MIN)
-        self._add(replica, Waiter(lambda: -1 if committing.keys() & tickets else 0, until_ms, done))
+        committing = replica.holds.committing
+        tickets = replica.holds.committers_of(key)
+        until_ms = min(until_ms - POLL_MS, self._now_ms() + HOLD_MS_MIN)
+        self._add(replica, Waiter(until_ms, done, awaits_commit=lambda: not committing.keys().isdisjoint(tickets)))
 
     def reserve(
         self, replica: Replica, ticket: int, wanted: Footprint, hold_ms: int, until_ms: int, done: Done
     ) -> None:
         """Wait for the keys, and then keep claiming them for `hold_ms`. A known ticket keeps its place and keys."""
         if (known := self.reservation(replica, ticket)) is not None:
-            replaced, known.done, known.until_ms = known.done, done, until_ms
+            replaced = known.done
+            known.done = done
+            known.until_ms = until_ms
             self._schedule_wake(replica)
             if replaced is not None:
-                replaced(-1)
+                replaced(Blocked())
         elif self.is_full(replica) or len(self.reservations.get(replica, ())) >= RESERVATIONS_MAX:
-            done(-1)
+            done(Blocked())
         else:
-            waiter = Waiter(partial(blocking_vote, replica, wanted), until_ms, done, wanted, 0, ticket, hold_ms)
+            find_vote = partial(blocking_vote, replica, wanted)
+            waiter = Waiter(until_ms, done, find_vote, claim=wanted, ticket=ticket, hold_ms=hold_ms)
             self.reservations.setdefault(replica, {})[ticket] = waiter
             self._add(replica, waiter)
 
@@ -118,7 +101,8 @@ class Parking:
     def hand_over(self, replica: Replica, ticket: int) -> None:
         """Grant the next reservation while this one's write is being replicated. Until `release`, gets of its keys wait
         for that write. Scans do not, so a reservation with a range would read outdated rows."""
-        own, queue = self.reservation(replica, ticket), self.reservations.get(replica, {}).values()
+        own = self.reservation(replica, ticket)
+        queue = self.reservations.get(replica, {}).values()
         if own is None or own.claim is None or any(other.claim and other.claim.scans for other in queue):
             return
         if any(other.ahead is own for other in queue):
@@ -158,26 +142,31 @@ class Parking:
 
     def close(self) -> None:
         """End all waits now."""
-        waiting, self._waiting, self.reservations = self._waiting, {}, {}
-        for waiter in [one for some in waiting.values() for one in some]:
+        waiters = [waiter for queue in self._waiting.values() for waiter in queue]
+        self._waiting = {}
+        self.reservations = {}
+        for waiter in waiters:
             if waiter.done is not None:
-                waiter.done(waiter.vote or -1)
+                waiter.done(Blocked(waiter.vote))
 
     def _add(self, replica: Replica, waiter: Waiter) -> None:
         if self.is_full(replica) and waiter.done is not None:
-            waiter.done(self._waiting[replica][-1].vote or -1)
+            waiter.done(Blocked(self._waiting[replica][-1].vote))
             return
         self._waiting.setdefault(replica, []).append(waiter)
+        if waiter.claim is not None:
+            self._replicas.gate_changed(replica)
         self._schedule_wake(replica)
         if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(LOOK_EVERY_S, self._wake_all)
+            self._timer = asyncio.get_running_loop().call_later(POLL_MS / 1000, self._wake_all)
 
     def _unclaim(self, replica: Replica, waiter: Waiter) -> None:
         if waiter.ticket and waiter.claim is not None:
             del self.reservations[replica][waiter.ticket]
             if not self.reservations[replica]:
                 del self.reservations[replica]
-        waiter.claim = waiter.ahead = None
+        waiter.claim = None
+        waiter.ahead = None
 
     def _schedule_wake(self, replica: Replica) -> None:
         if replica in self._waiting and replica not in self._changed:
@@ -189,49 +178,49 @@ class Parking:
         for replica in list(self._waiting):
             self._wake_waiters(replica)
         if self._waiting and self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(LOOK_EVERY_S, self._wake_all)
+            self._timer = asyncio.get_running_loop().call_later(POLL_MS / 1000, self._wake_all)
 
     def _wake_waiters(self, replica: Replica) -> None:
         self._changed.discard(replica)
-        is_here, now_ms = self._replicas.of_group(replica.group) is replica, self._now_ms()
-        open_votes, stuck_vote = {part.vote for part in replica.ledger().parts}, replica.holds.stuck_vote
-        left, reservations, calls = list[Waiter](), list[Waiter](), list[tuple[Done, int]]()
+        is_here = self._replicas.of_group(replica.group) is replica
+        now_ms = self._now_ms()
+        open_votes = {part.vote for part in replica.ledger().parts}
+        stuck_vote = replica.holds.stuck_vote
+        remaining: list[Waiter] = []
+        reservations: list[Waiter] = []
+        callbacks: list[Callable[[], None]] = []
         for waiter in self._waiting.pop(replica, ()):
-            stays = is_here and not (waiter.ticket and waiter.claim is None)
-            if waiter.done is not None:
-                earlier = left if waiter.ticket else reservations if now_ms < waiter.yields_until_ms else ()
-                result = _result_of(waiter, earlier, open_votes, stuck_vote, now_ms) if stays else waiter.vote or -1
-                if result is not None:
-                    calls.append((waiter.done, result))
-                    waiter.done, waiter.until_ms = None, 0 if result else now_ms + waiter.hold_ms
-            if stays and now_ms < waiter.until_ms:
-                left.append(waiter)
+            is_released = bool(waiter.ticket) and waiter.claim is None
+            may_stay = is_here and not is_released
+            if (done := waiter.done) is not None:
+                earlier = _claims_before(waiter, remaining, reservations, now_ms)
+                state = waiter.poll(earlier, open_votes, stuck_vote, now_ms) if may_stay else WaitState.FAILED
+                if state is WaitState.FREE:
+                    callbacks.append(partial(done, None))
+                    waiter.done = None
+                    waiter.until_ms = now_ms + waiter.hold_ms
+                elif state is WaitState.FAILED:
+                    callbacks.append(partial(done, Blocked(waiter.vote)))
+                    waiter.done = None
+                    waiter.until_ms = 0
+            if may_stay and now_ms < waiter.until_ms:
+                remaining.append(waiter)
                 if waiter.ticket:
                     reservations.append(waiter)
             else:
                 self._unclaim(replica, waiter)
-        if left:
-            self._waiting[replica] = left
-        for done, vote in calls:
-            done(vote)
+        if remaining:
+            self._waiting[replica] = remaining
+        for callback in callbacks:  # last, because they may add waiters
+            callback()
 
 
-def _result_of(
-    waiter: Waiter, earlier: Sequence[Waiter], open_votes: set[int], stuck_vote: int, now_ms: int
-) -> int | None:
-    """The argument for `done`; None: it keeps waiting. `earlier`: the waiters to whose claims it yields."""
-    ahead, claim = waiter.ahead, waiter.claim
-    if claim is not None and (not earlier or ahead is None or ahead.claim is None or 0 < ahead.vote <= stuck_vote):
-        waiter.ahead = next((other for other in reversed(earlier) if other.blocks(claim, stuck_vote)), None)
-    if waiter.ahead is not None:
-        waiter.follows_reservation = bool(waiter.ahead.ticket)
-    if waiter.vote not in open_votes and (waiter.ahead is None or (stuck_vote and waiter.ahead is not ahead)):
-        try:
-            waiter.vote = waiter.blocker()
-        except StateCorrupt:
-            return -1  # the request is refused, and its sender tries another replica
-    if waiter.ahead is None and not waiter.vote:
-        return 0
-    # The owner of a reservation may hold others, in healthy shards.
-    gives_up = now_ms >= waiter.until_ms or (waiter.ticket and 0 < waiter.vote <= stuck_vote)
-    return waiter.vote or -1 if gives_up else None
+def _claims_before(
+    waiter: Waiter, earlier: Sequence[Waiter], reservations: Sequence[Waiter], now_ms: int
+) -> Sequence[Waiter]:
+    """The waiters to which it yields. `reservations`: those among `earlier`."""
+    if waiter.ticket:
+        return earlier
+    if now_ms < waiter.yields_until_ms:
+        return reservations
+    return ()

@@ -1,5 +1,5 @@
 """Prepares, decides and finishes, from the request to the reply. Those of simple parts mostly take their shard's lane
-instead (`requests/fast_path_lanes.py`), so a new check here needs its counterpart there.
+instead (`requests/fast_path_lanes.py`), so a new check here must also close that, in `core/write_gate.py`.
 
 Invariant: only the log gives a verdict on a decide, because the request may repeat one that has committed. A leader
 that cannot take a decide logs it as declined, or answers `locked`, which says nothing about its duplicates.
@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 from flotta_cluster.errors import InvalidArgument, PayloadTooLarge
 from flotta_cluster.features import Feature
+from flotta_cluster.requests.request_checks import RequestLimits
 from flotta_cluster.requests.txn_checks import KEYED_ANSWER_BYTES_MAX, check_part, writes_rows
 from flotta_consensus.api import Committed, Outcome
 from flotta_proto.flotta.cross_shard_pb2 import Decide, Finish, Prepare, Verdict
@@ -25,15 +26,16 @@ from google.protobuf.message import DecodeError
 from flotta_storage.cluster.stamps import upkeep_stamp_ms
 from flotta_storage.core.key_locks import footprint_of
 from flotta_storage.core.ledger import ATTEMPT_ID_BYTES
-from flotta_storage.core.limits import Limits, Refusal, check_key, check_writable
+from flotta_storage.core.limits import Refusal, check_key
 from flotta_storage.core.timed_ids import attempt_ms
+from flotta_storage.core.write_gate import WriteGate
 from flotta_storage.cross_shard.home_commands import decide_payloads
 from flotta_storage.cross_shard.part_commands import PARTS_MAX, finish_payload, prepare_payloads
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES
 from flotta_storage.requests.connection import Answer
-from flotta_storage.requests.shard_access import ShardAccess, request_limits
+from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.txns.txn_command import TxnOutcome, owns_all
 from flotta_storage.txns.txn_replies import txn_reply
 
@@ -59,7 +61,7 @@ class PartRequests:
     def __init__(self, shards: ShardAccess) -> None:
         self._shards = shards
 
-    def take(self, requests: Sequence[Operation], answer: Answer, no_puts: str) -> None:
+    def take(self, requests: Sequence[Operation], answer: Answer) -> None:
         """Propose the entries of each shard together, in the order in which they came."""
         shards, at_once = self._shards, list[Reply]()
         by_shard: dict[Replica, list[_Entry]] = {}
@@ -68,8 +70,8 @@ class PartRequests:
             if isinstance(found, Reply):
                 at_once.append(found)
                 continue
-            replica, _, limits = found
-            entry = self._entry(request, replica, limits, no_puts)
+            replica, _, gate = found
+            entry = self._entry(request, replica, gate)
             if isinstance(entry, Reply):
                 at_once.append(entry)
             elif shards.budget.take(entry.size):
@@ -83,7 +85,7 @@ class PartRequests:
             done = partial(self._done, replica, entries, answer)
             shards.groups.propose_many_with(replica.group, [entry.payload for entry in entries], done, timeout_ms)
 
-    def _entry(self, request: Operation, replica: Replica, limits: Limits, no_puts: str) -> _Entry | Reply:
+    def _entry(self, request: Operation, replica: Replica, gate: WriteGate) -> _Entry | Reply:
         if request.kind == RENEW_PART:
             return self._renew(request, replica)
         try:
@@ -96,8 +98,9 @@ class PartRequests:
             return _Entry(request, finish_payload(upkeep_stamp_ms(stamps.of, replica), asked.SerializeToString()))
         if refusal := _malformed(request, asked):
             return replies.refused(request, refusal)
-        declined = self._declined(request, replica, limits, asked.txn, no_puts)
-        version, state = 1 + (replica.level(self._shards.levels) >= Feature.WAITING_PARTS.level), replica.state()
+        declined = _declined(request, gate, asked.txn)
+        version = 2 if gate.knows(Feature.WAITING_PARTS) else 1
+        state = replica.state()
         if version == 1 and state and state.admits(asked.epoch, b"") and not owns_all(state, asked.txn):
             declined = _refusal(replies.needs_upgrade(request, Feature.WAITING_PARTS.label))
         if declined is None and asked.attempt.id in replica.holds.locked_attempts:
@@ -122,20 +125,6 @@ class PartRequests:
             return replies.done(request, declined.SerializeToString())
         stamp_ms = stamps.of(replica) if writes_rows(asked.txn) else upkeep_stamp_ms(stamps.of, replica)
         return _Entry(request, prepare_payloads[version](stamp_ms, asked.SerializeToString()))
-
-    def _declined(self, request: Operation, replica: Replica, limits: Limits, txn: Txn, no_puts: str) -> Verdict | None:
-        """The verdict if the shard takes no part in the attempt. Gateways end an attempt with an empty `txn`."""
-        try:
-            effects = check_part(txn, request_limits(limits))
-        except (InvalidArgument, PayloadTooLarge) as error:
-            refusal: Refusal | None = Refusal("txn", error.message, too_large=isinstance(error, PayloadTooLarge))
-        else:
-            refusal = check_writable(limits) if effects.writes or limits.restoring or limits.mirrored else None
-            if refusal is None and no_puts and effects.makes_rows:
-                return _refusal(replies.no_room(request, no_puts))
-        if refusal is not None:
-            return _refusal(replies.refused(request, refusal))
-        return Verdict(kind=Verdict.STALE, is_held=True) if self._shards.is_held(replica) else None
 
     def _renew(self, request: Operation, replica: Replica) -> Reply:
         """Postpone the recovery of a part, whose prepare may not be applied yet."""
@@ -162,6 +151,22 @@ class PartRequests:
                     value += declined.SerializeToString()
                 found.append(replies.done(request, value, time_ms=now_ms))
         answer(found, sum(entry.size for entry in entries))
+
+
+def _declined(request: Operation, gate: WriteGate, txn: Txn) -> Verdict | None:
+    """The verdict if the shard takes no part in the attempt. Gateways end an attempt with an empty `txn`."""
+    try:
+        effects = check_part(txn, RequestLimits(gate.limits.value_bytes_max))
+    except (InvalidArgument, PayloadTooLarge) as error:
+        invalid = Refusal("txn", error.message, too_large=isinstance(error, PayloadTooLarge))
+        return _refusal(replies.refused(request, invalid))
+    if gate.read_only is not None and (effects.writes or gate.rule.is_copying):
+        return _refusal(replies.refused(request, gate.read_only))
+    if gate.no_space is not None and effects.makes_rows:
+        return _refusal(replies.refused(request, gate.no_space))
+    if gate.is_held:
+        return Verdict(kind=Verdict.STALE, is_held=True)
+    return None
 
 
 def _refusal(reply: Reply) -> Verdict:

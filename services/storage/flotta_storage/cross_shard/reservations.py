@@ -6,7 +6,7 @@ and the locks, so one that expires or is lost in a failover costs only a retry. 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
@@ -19,6 +19,7 @@ from google.protobuf.message import DecodeError
 from flotta_storage.cluster.stamps import upkeep_stamp_ms
 from flotta_storage.core.key_locks import Footprint, footprint_of
 from flotta_storage.core.limits import Refusal
+from flotta_storage.cross_shard.waiters import Blocked
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
@@ -32,7 +33,6 @@ QUEUED: Final = b"queued"
 class Reservations:
     def __init__(self, shards: ShardAccess) -> None:
         self._shards, self._parking = shards, shards.parking
-        self.close_lane: Callable[[Replica], None] = lambda _: None
 
     def divert(self, requests: Sequence[Operation], answer: Answer) -> Sequence[Operation]:
         """Take the writes that wait for a reservation, or end their own. Returns the other requests."""
@@ -64,7 +64,7 @@ class Reservations:
         self._parking.release(replica, ticket)
         answer(answers, size)
 
-    def take(self, requests: Sequence[Operation], answer: Answer, no_puts: str) -> None:
+    def take(self, requests: Sequence[Operation], answer: Answer) -> None:
         for request in requests:
             admitted, wanted = self._shards.admit(request, has_key=False, any_epoch=True), _footprint(request)
             if isinstance(admitted, Reply):
@@ -73,9 +73,9 @@ class Reservations:
                 text = f"a reservation needs a txn, a ticket, and a hold_ms of at most {HOLD_MS_MAX}"
                 answer([replies.refused(request, Refusal("ticket", text))], 0)
             elif not request.hold_ms:
-                self._release_and_answer(admitted[0], request.ticket, answer, [replies.done(request)], 0)
+                self._release_and_answer(admitted.replica, request.ticket, answer, [replies.done(request)], 0)
             elif self._shards.budget.take(_size(request)):
-                self._reserve(admitted[0], request, wanted, answer)
+                self._reserve(admitted.replica, request, wanted, answer)
             else:
                 answer([replies.rate_limited(request)], 0)
 
@@ -87,10 +87,10 @@ class Reservations:
         until_ms = shards.groups.now_ms() + max(left_ms // 2, left_ms - RESERVE_MARGIN_MS)
         queued = QUEUED if parking.is_claimed(replica, wanted, ticket) else b""
 
-        def granted(vote: int, *, is_flushed: bool = False) -> None:
+        def granted(blocked: Blocked | None, *, is_flushed: bool = False) -> None:
             own = parking.reservation(replica, ticket)
-            if vote or own is None:
-                answer([shards.locked(request, replica, vote)], _size(request))
+            if blocked is not None or own is None:
+                answer([shards.locked(request, replica, blocked or Blocked())], _size(request))
             elif is_disconnected(answer):  # a dead gateway's reservations must not expire one after the other
                 self._release_and_answer(replica, ticket, answer, [replies.locked(request)], _size(request))
             elif isinstance(refusal := shards.admit(request, has_key=False, any_epoch=True), Reply):
@@ -104,11 +104,10 @@ class Reservations:
 
         def flushed(_: list[Outcome]) -> None:
             if parking.reservation(replica, ticket) is None:
-                granted(-1)
+                granted(Blocked())
             else:  # a flushed prepare may have locked a key
                 parking.reserve(replica, ticket, wanted, request.hold_ms, until_ms, partial(granted, is_flushed=True))
 
-        self.close_lane(replica)
         parking.reserve(replica, ticket, wanted, request.hold_ms, until_ms, granted)
 
 

@@ -12,7 +12,7 @@ from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_proto.flotta.storage_pb2 import Cleared, Operation, Reply
 
 from flotta_storage.core.key_locks import Footprint
-from flotta_storage.core.limits import Refusal, check_writable
+from flotta_storage.core.limits import Refusal
 from flotta_storage.deletion.clear_command import ClearKind, ClearOutcome, clear_payload
 from flotta_storage.requests import replies
 from flotta_storage.requests.shard_access import LeaderRequest
@@ -27,9 +27,9 @@ def check_bounds(operation: Operation) -> Reply | None:
     return None
 
 
-def serve_clear(request: LeaderRequest, no_puts: str) -> None:
+def serve_clear(request: LeaderRequest) -> None:
     """Deletions are also taken while the disk is nearly full."""
-    if (refusal := check_writable(request.limits)) is not None:
+    if (refusal := request.gate.read_only) is not None:
         request.reply(replies.refused(request.operation, refusal))
     elif request.take_budget():
         stamp_ms, scan = request.shards.stamps.of(request.replica), request.operation.scan

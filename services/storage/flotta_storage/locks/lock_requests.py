@@ -5,13 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from flotta_cluster.hashing import table_of
 from flotta_cluster.namespace_rows import lock_name_fault
 from flotta_proto.flotta.locks_pb2 import LockRequest
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from google.protobuf.message import DecodeError
 
-from flotta_storage.core.limits import Refusal, check_writable
+from flotta_storage.core.limits import Refusal
 from flotta_storage.locks.lock_keeper import LockKeeper, OpenLockRequest
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
@@ -32,12 +31,12 @@ class Locks:
         self._later = later
         self._keepers: dict[int, LockKeeper] = {}  # by group
 
-    def take(self, requests: Sequence[Operation], answer: Answer, no_puts: str) -> None:
+    def take(self, requests: Sequence[Operation], answer: Answer) -> None:
         """Answer invalid requests, and give the others of each shard to its keeper together."""
         refused: list[Reply] = []
         admitted: dict[int, tuple[Replica, list[tuple[OpenLockRequest, LockRequest]]]] = {}
         for operation in requests:
-            found = self._checked(operation, no_puts)
+            found = self._checked(operation)
             size = len(operation.value) + OVERHEAD_BYTES
             if isinstance(found, Reply):
                 refused.append(found)
@@ -63,25 +62,22 @@ class Locks:
     def _over(self, keeper: LockKeeper) -> None:
         self._keepers = {group: one for group, one in self._keepers.items() if one is not keeper}
 
-    def _checked(self, operation: Operation, no_puts: str) -> Reply | tuple[Replica, LockRequest]:
+    def _checked(self, operation: Operation) -> Reply | tuple[Replica, LockRequest]:
         found = self._shards.admit(operation)
         if isinstance(found, Reply):
             return found
-        replica, _, limits = found
+        replica, _, gate = found
         try:
             request = LockRequest.FromString(operation.value)
         except DecodeError:
             return replies.refused(operation, Refusal("lock", "the lock request is malformed"))
         what = request.WhichOneof("what")
         refusal = Refusal("lock", "this release does not know this kind of lock request") if not what else None
-        rule = self._shards.hints.rules.get(table_of(replica.shard_id))
-        if rule is not None and rule.moved:
-            text = f"{limits.table} is read-only because it is moving to another cluster: use its locks there"
+        if gate.rule.moved:
+            text = f"{gate.rule.name} is read-only because it is moving to another cluster: use its locks there"
             refusal = refusal or Refusal("table", text, unmet=True)
-        if what in _MAKES_ROWS or limits.mirrored:  # the locks of a mirror are kept at its source
-            refusal = refusal or check_writable(limits)
-            if refusal is None and no_puts:
-                return replies.no_room(operation, no_puts)
+        if what in _MAKES_ROWS or gate.rule.is_mirror:  # the locks of a mirror are kept at its source
+            refusal = refusal or gate.read_only or gate.no_space
         if what not in _ABOUT_NONE and (fault := lock_name_fault(request.lock)):
             refusal = refusal or Refusal("lock", f"lock {fault}")
         return (replica, request) if refusal is None else replies.refused(operation, refusal)

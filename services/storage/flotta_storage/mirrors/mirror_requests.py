@@ -22,6 +22,7 @@ from flotta_replica.registry import raise_revisions
 from google.protobuf.message import DecodeError
 
 from flotta_storage.core.limits import Refusal
+from flotta_storage.core.write_gate import WriteGate
 from flotta_storage.mirrors.mirror_command import (
     StepKind,
     StepOutcome,
@@ -47,11 +48,11 @@ WRITTEN: Final = "clients wrote to {} before it became a mirror, so nothing is c
 FOREIGN: Final = "rows: one of them does not belong to {}: the source has a different number of shards"
 
 
-def serve_mirror_step(request: LeaderRequest, no_puts: str) -> None:
+def serve_mirror_step(request: LeaderRequest) -> None:
     operation, replica = request.operation, request.replica
     if not operation.value:
         request.after_barrier(lambda _: request.reply(_progress(operation, replica)))
-    elif isinstance(step := _parse_step(request.shards, operation, replica, no_puts), Reply):
+    elif isinstance(step := _parse_step(request.shards, operation, replica, request.gate), Reply):
         request.reply(step)
     elif request.take_budget(len(operation.value)):
         if step.reopens:
@@ -62,7 +63,7 @@ def serve_mirror_step(request: LeaderRequest, no_puts: str) -> None:
             _propose_step(request, step)
 
 
-def _parse_step(shards: ShardAccess, request: Operation, replica: Replica, no_puts: str) -> Step | Reply:
+def _parse_step(shards: ShardAccess, request: Operation, replica: Replica, gate: WriteGate) -> Step | Reply:
     """The step that the request asks for, or the reply to it if nothing has to be logged."""
     try:
         step = Step.FromString(request.value)
@@ -85,9 +86,9 @@ def _parse_step(shards: ShardAccess, request: Operation, replica: Replica, no_pu
         return _progress(request, replica)  # without `has_split`, so the gateway requests a new copy
     if all(row.deleted for row in step.rows):
         return step
-    if not step.before.whole:
-        no_puts = shards.hints.lack_of_space("the mirror copy", request.shard_id) or no_puts
-    return replies.no_room(request, no_puts) if no_puts else step
+    if not step.before.whole and (shortage := shards.hints.lack_of_space("the mirror copy", request.shard_id)):
+        return replies.no_room(request, shortage)
+    return step if gate.no_space is None else replies.refused(request, gate.no_space)
 
 
 def _after_first_entry(request: LeaderRequest, step: Step, result: StepOutcome) -> None:

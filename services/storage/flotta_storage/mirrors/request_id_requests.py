@@ -9,6 +9,7 @@ from google.protobuf.message import DecodeError
 
 from flotta_storage.core.limits import Refusal
 from flotta_storage.core.shard_state import ShardState
+from flotta_storage.core.write_gate import WriteGate
 from flotta_storage.mirrors.mirror_command import StepKind
 from flotta_storage.mirrors.request_ids import PAGE_BYTES, check_page, export_page, import_payload
 from flotta_storage.replicas.replica_table import Replica
@@ -17,12 +18,12 @@ from flotta_storage.requests.hints import Hints
 from flotta_storage.requests.shard_access import LeaderRequest
 
 
-def serve_id_transfer(request: LeaderRequest, no_puts: str) -> None:
+def serve_id_transfer(request: LeaderRequest) -> None:
     operation = request.operation
     if operation.kind == EXPORT_IDS:
         if request.take_budget(PAGE_BYTES):
             request.after_barrier(lambda state: request.reply(_export(request, state)))
-    elif (reply := _answer_without_entry(operation, request.replica, no_puts)) is not None:
+    elif (reply := _answer_without_entry(operation, request.replica, request.gate)) is not None:
         request.reply(reply)
     elif request.take_budget(len(operation.value)):
         payload = import_payload(request.shards.stamps.of(request.replica), request.state.epoch, operation.value)
@@ -47,7 +48,7 @@ def _import_reply(request: Operation, kind: StepKind, hints: Hints) -> Reply:
     return replies.unavailable(request, f"{request.shard_id} does not mirror the shard of these request ids")
 
 
-def _answer_without_entry(request: Operation, replica: Replica, no_puts: str) -> Reply | None:
+def _answer_without_entry(request: Operation, replica: Replica, gate: WriteGate) -> Reply | None:
     """The reply to an import that must not or need not be logged."""
     try:
         page = RequestIds.FromString(request.value)
@@ -59,4 +60,4 @@ def _answer_without_entry(request: Operation, replica: Replica, no_puts: str) ->
         return replies.done(request)
     if replica.mirror_progress() is None:  # a stamped entry would make the shard look written to
         return replies.unavailable(request, f"{request.shard_id} has not begun to copy its source")
-    return replies.no_room(request, no_puts) if no_puts else None
+    return None if gate.no_space is None else replies.refused(request, gate.no_space)

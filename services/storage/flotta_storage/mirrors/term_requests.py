@@ -44,7 +44,7 @@ def _unrecorded_start(replica: Replica, row: bytes) -> int:
     return next((start for start in replica.machine.term_starts if start > logged), 0)
 
 
-def serve_term_log(request: LeaderRequest, no_puts: str) -> None:
+def serve_term_log(request: LeaderRequest) -> None:
     """An answer covers the current term. It is empty while the shard cannot start its log, as during an upgrade."""
     shards, replica = request.shards, request.replica
 

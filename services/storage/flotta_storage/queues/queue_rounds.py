@@ -26,6 +26,7 @@ from flotta_replica.dedup import decode_record, row_key
 from flotta_storage.core.dedup import records_of
 from flotta_storage.core.key_locks import Footprint, first_unreadable
 from flotta_storage.core.rows import header_of
+from flotta_storage.cross_shard.waiters import Blocked
 from flotta_storage.queues.take_command import TAKE_FINGERPRINT, take_payload
 from flotta_storage.queues.take_plan import QueueAlarms, TakePlan, held_jobs, live_row
 from flotta_storage.replicas.replica_table import Replica
@@ -212,7 +213,7 @@ class QueueRounds:
         self._has_claim = True
         self._shards.parking.until_unlocked(self.replica, Footprint(writes=[dedup_row]), until_ms, self._claim_ended)
 
-    def _claim_ended(self, vote: int) -> None:
+    def _claim_ended(self, _blocked: Blocked | None) -> None:
         """The end of a lock wakes the queue by itself."""
         self._has_claim = False
 

@@ -21,6 +21,7 @@ from flotta_proto.flotta.storage_pb2 import Reply
 from google.protobuf.message import DecodeError
 
 from flotta_storage.core.limits import Refusal
+from flotta_storage.cross_shard.waiters import Blocked
 from flotta_storage.queues.job_counts import NO_LIMIT, STEP_ROWS, QueueCount, find_queues
 from flotta_storage.queues.queue_rounds import queue_time_ms
 from flotta_storage.requests import replies
@@ -133,7 +134,7 @@ class QueueStatsRequests:
         self._long: set[_PageCount] = set()
         self._is_scheduled = False
 
-    def serve(self, request: LeaderRequest, no_puts: str) -> None:
+    def serve(self, request: LeaderRequest) -> None:
         """Waits for open transactions across shards, whose enqueues may be acknowledged already."""
         shards = request.shards
         operation = request.operation
@@ -148,9 +149,9 @@ class QueueStatsRequests:
         count = _PageCount(request, asked)
         settled_by_ms = shards.wait_until_ms(operation)
 
-        def begin(vote: int) -> None:
-            if vote:
-                request.reply(shards.locked(operation, request.replica, vote))
+        def begin(blocked: Blocked | None) -> None:
+            if blocked is not None:
+                request.reply(shards.locked(operation, request.replica, blocked))
                 return
             self._running.append(count)
             self._schedule()

@@ -12,12 +12,11 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
 from flotta_cluster.errors import InvalidArgument
-from flotta_cluster.hashing import has_tags
 from flotta_cluster.queue_rows import QUEUE_PREFIX, QueueKeys
 from flotta_cluster.requests.queue_checks import check_take
 from flotta_consensus.api import ReadOutcome, ReadReady, RoleChange, StateCorrupt
@@ -26,7 +25,7 @@ from flotta_proto.flotta.storage_pb2 import TAKE, Operation, Reply
 from google.protobuf.message import DecodeError
 
 from flotta_storage.core.keys import DATA_PREFIX
-from flotta_storage.core.limits import Refusal, check_conditions, check_writable
+from flotta_storage.core.limits import Refusal, check_conditions
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.history.records import NoteRecord, Record
 from flotta_storage.queues.queue_rounds import ParkedTake, QueueRounds
@@ -80,8 +79,7 @@ class Takes:
         self._is_scheduled = self._is_closed = False
         shards.replicas.ledger_watchers.append(self._ledger_changed)
 
-    def take(self, requests: Sequence[Operation], answer: Answer, no_puts: str) -> None:
-        """Ignores `no_puts`: consumers free space."""
+    def take(self, requests: Sequence[Operation], answer: Answer) -> None:
         batches: dict[tuple[Replica, int], list[ParkedTake]] = {}
         for request in requests:
             if isinstance(take := self._parse(request, answer), Refusal):
@@ -133,16 +131,8 @@ class Takes:
         admitted = replies.unavailable(request, STOPPING) if self._is_closed else self._shards.admit(request)
         if isinstance(admitted, Reply):
             return admitted
-        replica, state, limits = admitted
-        refusal = check_writable(limits)
-        if refusal is not None and refusal.mirrored:
-            text = f"table {limits.table} is a mirror: take jobs at its source, or promote it"
-            refusal = replace(refusal, message=text)
-        elif not has_tags(state.table):
-            refusal = Refusal("table", "table must have tags to hold queues")
-        elif replica.indexes().unique:
-            refusal = Refusal("table", "a table with a unique index cannot hold queues: drop the index", unmet=True)
-        return replica if refusal is None else replies.refused(request, refusal)
+        refusal = admitted.gate.no_takes
+        return admitted.replica if refusal is None else replies.refused(request, refusal)
 
     def _arrive(self, replica: Replica, takes: Sequence[ParkedTake], outcome: ReadOutcome) -> None:
         shards = self._shards

@@ -23,6 +23,7 @@ from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, Rej
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 
 from flotta_storage.core.key_locks import writers_of
+from flotta_storage.cross_shard.waiters import Blocked
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.reads.guarantees import STRONG, Demand, ReadConsistency, demand
 from flotta_storage.reads.row_reads import Miss, read_many
@@ -173,13 +174,13 @@ class TurnReads:
         _answer(answered)
         return overdue
 
-    def _unlocked(self, replica: Replica, read: _Read, wall_ms: int | None, vote: int) -> None:
-        if vote:
-            _answer([(read, self._shards.locked(read.request, replica, vote))])
+    def _unlocked(self, replica: Replica, read: _Read, wall_ms: int | None, blocked: Blocked | None) -> None:
+        if blocked is not None:
+            _answer([(read, self._shards.locked(read.request, replica, blocked))])
         else:
             self._read(replica, [read], wall_ms)
 
-    def _after_commit(self, replica: Replica, read: _Read, wall_ms: int | None, _vote: int) -> None:
+    def _after_commit(self, replica: Replica, read: _Read, wall_ms: int | None, _blocked: Blocked | None) -> None:
         """The wait only saves the reader a conflict, so the read is also served if the write is still pending."""
         if self._shards.replicas.of_group(replica.group) is replica:
             self._read(replica, [read], wall_ms)

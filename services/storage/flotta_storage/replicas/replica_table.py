@@ -122,7 +122,7 @@ class ReplicaTable:
         self._by_shard: dict[str, Replica] = {}
         self._by_group: dict[int, Replica] = {}
         self._retired: dict[int, Replica] = {}  # by group
-        self.on_removal: Callable[[], None] = lambda: None  # called before a replica is removed or retired
+        self.gate_watchers: list[Callable[[Replica | None], None]] = []
         self.ledger_watchers: list[Callable[[Replica], None]] = []  # called when a ledger may have changed
 
     def begin_history(self, replica: Replica) -> None:
@@ -141,9 +141,19 @@ class ReplicaTable:
             for watcher in self.ledger_watchers:
                 watcher(self._by_group[group])
 
+    def gate_changed(self, replica: Replica | None = None) -> None:
+        """Call this after a change that may make a write gate stricter (`core/write_gate.py`). None: of any replica."""
+        for watcher in self.gate_watchers:
+            watcher(replica)
+
+    def hold(self, replica: Replica, holder: int, now_ms: int) -> None:
+        """Begin or renew a hold (`cross_shard/holds.py`)."""
+        replica.holds.renew(holder, now_ms)
+        self.gate_changed(replica)
+
     def remove(self, group: int) -> None:
         """Forget a replica. This deletes no rows."""
-        self.on_removal()
+        self.gate_changed()
         self._retired.pop(group, None)
         removed = self._by_group.pop(group, None)
         self.histories.end(group)

@@ -4,16 +4,18 @@ log. Versions are compared later. Many plain puts and gets do not pass here (`re
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from dataclasses import dataclass, field
+from typing import Final
 
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, REQUEST_ID_BYTES_MAX, TTL_MS_MAX
-from flotta_consensus.api import AnswerPlan, RoleChange
+from flotta_consensus.api import AnswerPlan
 from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT, SCAN, SCAN_INDEX, Operation, Reply
 
 from flotta_storage.cluster.stamps import FrameStamps
 from flotta_storage.core import limits as checks
 from flotta_storage.core.limits import CONSISTENCIES, READ_MODES, Limits, Refusal
 from flotta_storage.core.shard_state import ShardState
+from flotta_storage.core.write_gate import WriteGate
 from flotta_storage.core.writes import write_payload
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
@@ -27,7 +29,7 @@ _SHORT_ID: Final = REQUEST_ID_BYTES_MAX // 4
 """A character has at most four bytes, so an id of at most this many characters is never too long."""
 
 
-def check_request(request: Operation, limits: Limits) -> Refusal | None:
+def check_request(request: Operation, limits: Limits, read_only: Refusal | None = None) -> Refusal | None:
     """The first field that is invalid for every shard of the table."""
     kind = request.kind
     if kind in _SCANS:
@@ -39,11 +41,9 @@ def check_request(request: Operation, limits: Limits) -> Refusal | None:
     if kind == GET:
         return checks.check_read(request.consistency, request.read_mode)
     if kind == PUT:
-        refusal = checks.check_writable(limits) or checks.check_value(request.value, limits)
+        refusal = read_only or checks.check_value(request.value, limits)
     elif kind == DELETE:
-        refusal = checks.check_writable(limits) or checks.check_delete(
-            request.ttl_ms, request.if_not_exists, request.value
-        )
+        refusal = read_only or checks.check_delete(request.ttl_ms, request.if_not_exists, request.value)
     else:
         return Refusal("kind", f"kind is {kind}, it must be GET, PUT, DELETE or SCAN")
     return refusal or checks.check_conditions(
@@ -59,6 +59,10 @@ def _go_together(kind: int, conditions: tuple[int, int, bool]) -> bool:
     return ttl_ms <= TTL_MS_MAX and not (if_version_equals and if_not_exists)
 
 
+def _is_splitting(replica: Replica, state: ShardState) -> bool:
+    return state.sealed or replica.open_split() is not None
+
+
 class Proposal:
     """Writes of one shard that are proposed together, since their deadlines are close. `plan`: which of them the Raft
     host may answer by itself."""
@@ -72,79 +76,78 @@ class Proposal:
         self.plan: AnswerPlan | None = None
 
 
-class AdmissionResult(NamedTuple):
-    reads: list[Admitted]
-    scans: list[Admitted]
-    proposals: dict[int, Proposal]  # by their timeout in milliseconds
-    refused: list[Reply]
+@dataclass(slots=True)
+class AdmissionResult:
+    reads: list[Admitted] = field(default_factory=list)
+    scans: list[Admitted] = field(default_factory=list)
+    proposals: dict[int, Proposal] = field(default_factory=dict)  # by their timeout in milliseconds
+    refused: list[Reply] = field(default_factory=list)
+    gate: WriteGate | None = None  # None: there was no write
 
 
 class Admission:
     def __init__(self, shards: ShardAccess) -> None:
         self._shards = shards
-        self.no_puts = ""  # why no put is taken, though deletes are
-
-    def no_puts_for(self, shard_id: str) -> str:
-        """Why this shard takes no puts: this node lacks space, or too many of its voters do."""
-        hints = self._shards.hints
-        if self.no_puts or not hints.has_full_nodes or (replica := self._shards.replicas.of_shard(shard_id)) is None:
-            return self.no_puts
-        return hints.full_quorum(shard_id, replica.machine.members())
 
     def sort(
-        self,
-        requests: Sequence[Operation],
-        replica: Replica,
-        state: ShardState,
-        role: RoleChange | None,
-        stamp: FrameStamps,
-        limits: Limits,
+        self, requests: Sequence[Operation], replica: Replica, state: ShardState, stamps: FrameStamps
     ) -> AdmissionResult:
-        """Check requests for one shard, and encode the writes as log entries. `limits`: of the shard's table."""
-        reads, scans, proposals, refused = found = AdmissionResult([], [], {}, [])
-        splitting = state.sealed or replica.open_split() is not None
-        leads, no_puts = role is not None and role.is_leader, self.no_puts_for(replica.shard_id)
-        budget, deadlines, hints = self._shards.budget, self._shards.deadlines, self._shards.hints
-        term = role.term if role is not None and replica.mirror_progress() is not None else 0  # 0: it was no mirror
+        """Check requests for one shard, and encode the writes as log entries. The checks run for each request, so they
+        are inline, and `check_request` runs only for an unusual one."""
+        result = AdmissionResult()
+        shards = self._shards
+        mirror_term = 0  # the leader's term, if the shard was part of a mirror
         keys = [request.key for request in requests]
-        for request, key, owned in zip(requests, keys, state.own(keys), strict=True):
-            kind, value, epoch = request.kind, request.value, request.epoch
+        for request, key, is_owned in zip(requests, keys, state.own(keys), strict=True):
+            kind = request.kind
             if kind in _SCANS:
-                self._admit_scan(request, state, scans, refused)
+                self._admit_scan(request, state, result.scans, result.refused)
                 continue
-            conditions, request_id = _NO_CONDITIONS, ""
-            if kind == GET:
-                plain = request.consistency in CONSISTENCIES and request.read_mode in READ_MODES
-            else:
-                conditions = (request.ttl_ms, request.if_version_equals, request.if_not_exists)
-                request_id = request.request_id
-                plain = len(value) <= limits.value_bytes_max and len(request_id) <= _SHORT_ID
-                plain = plain and (conditions == _NO_CONDITIONS or _go_together(kind, conditions))
-                plain = plain and (kind == PUT or (kind == DELETE and not value))
-            plain = plain and 0 < len(key) <= KEY_BYTES_MAX
+            value = request.value
+            epoch = request.epoch
             size = len(key) + len(value) + OVERHEAD_BYTES
-            fits = plain or check_request(request, limits) is None
-            if not fits or not owned or (epoch and epoch != state.epoch):
-                refused.append(self.refusal(request, state, limits, splitting=splitting))
-            elif kind != GET and not leads:
-                refused.append(replies.not_leader(request, hints, role))
-            elif term and kind != GET and (no := replies.refused_by_mirror(request, request_id, replica, term)):
-                refused.append(no)
-            elif no_puts and kind == PUT:
-                refused.append(replies.no_room(request, no_puts))
-            elif not budget.take(size):
-                refused.append(replies.rate_limited(request))
-            elif kind == GET:
-                reads.append((request, size))
+            is_routed = is_owned and (not epoch or epoch == state.epoch) and 0 < len(key) <= KEY_BYTES_MAX
+            if kind == GET:
+                if not is_routed or request.consistency not in CONSISTENCIES or request.read_mode not in READ_MODES:
+                    result.refused.append(self.refusal(request, state, splitting=_is_splitting(replica, state)))
+                elif shards.budget.take(size):
+                    result.reads.append((request, size))
+                else:
+                    result.refused.append(replies.rate_limited(request))
+                continue
+            if (gate := result.gate) is None:
+                gate = result.gate = shards.gate(replica, state)
+                if gate.role is not None and replica.mirror_progress() is not None:
+                    mirror_term = gate.role.term
+            conditions = (request.ttl_ms, request.if_version_equals, request.if_not_exists)
+            request_id = request.request_id
+            is_plain = (
+                gate.read_only is None
+                and len(value) <= gate.limits.value_bytes_max
+                and len(request_id) <= _SHORT_ID
+                and (conditions == _NO_CONDITIONS or _go_together(kind, conditions))
+                and (kind == PUT or not value)
+            )
+            is_valid = is_plain or check_request(request, gate.limits, gate.read_only) is None
+            if not is_routed or not is_valid:
+                result.refused.append(self.refusal(request, state, gate, splitting=_is_splitting(replica, state)))
+            elif not gate.is_leader:
+                result.refused.append(replies.not_leader(request, shards.hints, gate.role))
+            elif mirror_term and (reply := replies.refused_by_mirror(request, request_id, replica, mirror_term)):
+                result.refused.append(reply)
+            elif gate.no_space is not None and kind == PUT:
+                result.refused.append(replies.refused(request, gate.no_space))
+            elif not shards.budget.take(size):
+                result.refused.append(replies.rate_limited(request))
             else:
-                proposal = proposals.get(timeout_ms := deadlines.bucket(request))
-                if proposal is None:
-                    proposal = proposals[timeout_ms] = Proposal()
+                timeout_ms = shards.deadlines.bucket(request)
+                if (proposal := result.proposals.get(timeout_ms)) is None:
+                    proposal = result.proposals[timeout_ms] = Proposal()
+                payload = write_payload(stamps.ms(replica), key, value, kind == DELETE, epoch, *conditions, request_id)
                 proposal.requests.append(request)
-                payload = write_payload(stamp.ms(replica), key, value, kind == DELETE, epoch, *conditions, request_id)
                 proposal.payloads.append(payload)
                 proposal.size += size
-        return found
+        return result
 
     def _admit_scan(self, request: Operation, state: ShardState, scans: list[Admitted], refused: list[Reply]) -> None:
         """A scan has no key that the shard could own. So its epoch decides; without one the shard answers, and the
@@ -159,12 +162,15 @@ class Admission:
             scans.append((request, size))
 
     def refusal(
-        self, request: Operation, state: ShardState | None, limits: Limits | None = None, *, splitting: bool = False
+        self, request: Operation, state: ShardState | None, gate: WriteGate | None = None, *, splitting: bool = False
     ) -> Reply:
         """The reply to a request that this replica cannot take. `state` None: the node has no replica of the shard.
         `splitting`: a key that the shard does not own may belong to one of its children. Otherwise a sender that knows
         the shard's epoch has named the wrong shard, and gets INVALID_ARGUMENT."""
-        refusal = check_request(request, limits or self._shards.limits)
+        if gate is None:
+            refusal = check_request(request, self._shards.limits)
+        else:
+            refusal = check_request(request, gate.limits, gate.read_only)
         if refusal is not None:
             return replies.refused(request, refusal)
         if state is None or not state.admits(request.epoch, request.key) or splitting:

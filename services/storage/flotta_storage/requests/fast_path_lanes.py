@@ -2,8 +2,8 @@
 Python. The Raft host answers puts whose result is certain. The other writes are *undecided*: Python answers them once
 it has applied them. The host also does the read barriers of most plain gets, whose rows Python then reads
 (`reads/fast_path_gets.py`). Python opens a lane when such a request comes to it on the shard's leader. The lane closes
-after a second at the latest, unless Python renews it because it is in use. It also takes the steps of two-phase
-commits, unless the shard is held or a waiting request has claimed keys.
+after a second at the latest, unless Python renews it because it is in use. The shard's write gate decides
+whether it opens, and what it takes (`core/write_gate.py`).
 
 Invariant: the host answers no put whose request id the shard may have seen. The host knows the newest ids in its log.
 Python gives it the time up to which there may be others, from merges or from the time when the table was a mirror.
@@ -11,10 +11,8 @@ Python gives it the time up to which there may be others, from merges or from th
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Final
 
-from flotta_cluster.features import Feature
 from flotta_consensus.api import StateCorrupt
 from flotta_native import FastPathLanes
 from flotta_replica.dedup import EXPIRY, EXPIRY_END, recorded_ms
@@ -22,6 +20,7 @@ from flotta_replica.machine import Machine
 
 from flotta_storage.cluster.stamps import FrameStamps
 from flotta_storage.core.dedup import SKEW_MS
+from flotta_storage.core.write_gate import LaneRule, WriteGate
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests.shard_access import ShardAccess
 
@@ -56,27 +55,33 @@ class FastPathControl:
         self.in_work = lanes.in_work
         self._opened: dict[str, int] = {}  # by shard, since the last renewal: the applied index at that time
         self._renewal_ms = 0
+        self._open: dict[Replica, LaneRule] = {}  # includes lanes that have expired
+        shards.replicas.gate_watchers.append(self._gate_changed)
 
     def close(self) -> None:
         """Close all lanes. The next requests may open them again."""
         self._opened.clear()
+        self._open.clear()
         self._lanes.close_lanes()
 
     def take_renewals(self) -> list[str]:
         """Once in `RENEWAL_MS`: the shards that have applied entries since their lanes were opened."""
-        now_ms, replicas = self._shards.groups.now_ms(), self._shards.replicas
+        now_ms = self._shards.groups.now_ms()
+        replicas = self._shards.replicas
         if now_ms < self._renewal_ms:
             return []
-        opened, self._opened, self._renewal_ms = self._opened, {}, now_ms + RENEWAL_MS
+        opened = self._opened
+        self._opened = {}
+        self._renewal_ms = now_ms + RENEWAL_MS
         return [
             shard_id
             for shard_id, index in opened.items()
             if (replica := replicas.of_shard(shard_id)) is not None and replica.machine.applied_index() > index
         ]
 
-    def open_for_writes(self, replica: Replica, epoch: int, stamps: FrameStamps, value_bytes_max: int) -> None:
-        """Call this when a write was admitted in the replica's present state, which has this epoch."""
-        if self._shards.parking.has_reservations(replica) or replica.holds.pause is not None:
+    def open_for_writes(self, replica: Replica, epoch: int, gate: WriteGate, stamps: FrameStamps) -> None:
+        """Call this when a write was admitted in the replica's present state, which has this epoch and gate."""
+        if gate.lane is None:
             return
         machine = replica.machine
         try:
@@ -84,11 +89,9 @@ class FastPathControl:
         except StateCorrupt:
             return  # writes keep coming to Python
         self._opened[replica.shard_id] = machine.applied_index()
-        stamp_ms, promoted_ms = stamps.ms(replica), replica.promoted_ms()
-        level = replica.level(self._shards.levels)
-        takes_parts = level >= Feature.WAITING_PARTS.level and self._takes_any_part(replica)
-        if takes_parts:
-            replica.holds.close_lane = partial(self._lanes.close_to_parts, replica.shard_id)
+        self._open[replica] = gate.lane
+        stamp_ms = stamps.ms(replica)
+        promoted_ms = replica.promoted_ms()
         self._lanes.open_lane(
             replica.shard_id,
             replica.group,
@@ -99,24 +102,31 @@ class FastPathControl:
             group_ms=machine.group_time_ms(),
             ids_until_ms=max(ids_until_ms, promoted_ms),
             promoted_ms=promoted_ms,
-            takes_txns=level >= Feature.TRANSACTIONS.level,
-            takes_parts=takes_parts,
-            index_checks_writes=bool(replica.indexes().checking),
+            takes_txns=gate.lane.takes_txns,
+            takes_parts=gate.lane.takes_parts,
+            index_checks_writes=gate.lane.index_checks_writes,
             time_ms=stamps.now_ms,
             stamp_ms=stamp_ms,
-            value_bytes_max=value_bytes_max,
+            value_bytes_max=gate.limits.value_bytes_max,
         )
 
-    def _takes_any_part(self, replica: Replica) -> bool:
-        """Whether `PartRequests` would log every valid part. Without a group time, a finish must have no stamp."""
-        is_in_use = replica.ledger().last_revision > 0 and replica.machine.group_time_ms() > 0
-        if self._shards.groups.now_ms() < replica.holds.no_lane_until_ms:
-            return False
-        return is_in_use and not self._shards.is_held(replica) and not self._shards.parking.has_claims(replica)
-
-    def close_to_writes(self, replica: Replica) -> None:
-        self._opened.pop(replica.shard_id, None)
-        self._lanes.close_lane(replica.shard_id)
+    def _gate_changed(self, replica: Replica | None) -> None:
+        """Narrow an open lane to what its gate allows now. Only a write or a renewal widens it again."""
+        if replica is None:
+            self.close()
+            return
+        opened = self._open.get(replica)
+        if opened is None:
+            return
+        state = replica.state()
+        allowed = None if state is None else self._shards.gate(replica, state).lane
+        if allowed is None or allowed._replace(takes_parts=opened.takes_parts) != opened:
+            del self._open[replica]
+            self._opened.pop(replica.shard_id, None)
+            self._lanes.close_lane(replica.shard_id)
+        elif opened.takes_parts and not allowed.takes_parts:
+            self._open[replica] = allowed
+            self._lanes.close_to_parts(replica.shard_id)
 
     def open_for_gets(self, replica: Replica) -> None:
         self._lanes.open_gets(replica.shard_id, replica.group)

@@ -1,4 +1,4 @@
-"""Hints of the shard map for requests: which node to ask instead, and the limits of their table."""
+"""Hints of the shard map for requests: which node to ask instead, and the rule of their table."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from flotta_consensus.api import Members, node_of
 from flotta_runtime.process.disk_account import DiskAccount
 
 from flotta_storage.cluster.map_model import MapModel
-from flotta_storage.core.limits import Limits, TableRule
+from flotta_storage.core.limits import TableRule
 
 
 class Hints:
@@ -29,10 +29,6 @@ class Hints:
     def nodes(self) -> Iterable[int]:
         """The numbers of all nodes on the map."""
         return self._model.view.numbers
-
-    def limits_of(self, table: str, of_node: Limits) -> Limits:
-        rule = self._model.rules.get(table)
-        return of_node if rule is None else rule.within(of_node)
 
     def lack_of_space(self, job: str, shard_id: str) -> str:
         """Why a copy into this shard must wait; empty if all its replicas have disk space."""

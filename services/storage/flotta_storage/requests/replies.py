@@ -73,6 +73,8 @@ def done(request: Operation, value: bytes = b"", **fields: Any) -> Reply:
 
 
 def refused(request: Operation, refusal: Refusal) -> Reply:
+    if refusal.no_space:
+        return no_room(request, refusal.message)
     code = Status.PAYLOAD_TOO_LARGE if refusal.too_large else Status.INVALID_ARGUMENT
     if refusal.unmet:
         code = Status.PRECONDITION_FAILED

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from functools import partial
-from itertools import groupby
 from typing import Final, Protocol
 
 from flotta_cluster.requests.request_kinds import KEYS, KINDS, MERGED_SCANS
@@ -63,8 +62,8 @@ _ABOUT_KEYS: Final = frozenset(number for number, kind in KINDS.items() if kind.
 class RequestPart(Protocol):
     """A part of the node that checks and serves its kinds of requests itself."""
 
-    def take(self, requests: Sequence[Operation], answer: Answer, no_puts: str) -> None:
-        """Answer each request once, now or later. `no_puts`: why no row may be added; empty: rows may be added."""
+    def take(self, requests: Sequence[Operation], answer: Answer) -> None:
+        """Answer each request once, now or later."""
         ...
 
 
@@ -123,11 +122,11 @@ class RequestHandler:
         if merged := by_part.pop(MERGED_SCANS, None):
             scanner.merged.take(merged, answer, read_indexes, self._lanes.open_for_gets if self._lanes else None)
         for part, for_part in by_part.items():
-            self._pass_to(self.parts[part], for_part, answer)
+            self.parts[part].take(for_part, answer)
 
         refused: list[Reply] = []
         stamps = FrameStamps(shards.stamps)
-        lanes = self._lanes if link and not self.no_puts else None  # a lane takes puts, whatever write has opened it
+        lanes = self._lanes if link else None
         if lanes is not None and by_part:
             self._open_for_txns(lanes, [*by_part.get("transactions", ()), *by_part.get("parts", ())], stamps)
         for shard_id, for_shard in by_shard.items():
@@ -136,36 +135,28 @@ class RequestHandler:
             if replica is None or state is None:
                 refused += [self._admission.refusal(request, None) for request in for_shard]
                 continue
-            role, read_index = shards.groups.role(replica.group), read_indexes.get(replica.group, 0)
-            limits = shards.hints.limits_of(state.table, shards.limits)
             stamps.next_shard()
-            reads, scans, proposals, not_taken = self._admission.sort(for_shard, replica, state, role, stamps, limits)
-            refused += not_taken
-            replica.reads += len(reads) + len(scans)
+            admitted = self._admission.sort(for_shard, replica, state, stamps)
+            refused += admitted.refused
             if link:  # before the reads, which may have entries applied: a plan is about the state that was checked
-                for proposal in proposals.values():
+                for proposal in admitted.proposals.values():
                     proposal.plan = plan_of(link, replica, state.table, proposal.requests, stamps.now_ms)
-            if lanes is not None and proposals and not self._admission.no_puts_for(shard_id):
-                lanes.open_for_writes(replica, state.epoch, stamps, limits.value_bytes_max)
-            needs_barrier = (reads or scans) and not read_index
-            if self._lanes is not None and link and needs_barrier and role is not None and role.is_leader:
-                self._lanes.open_for_gets(replica)
-            if reads:
-                turn_reads.add(replica, reads, answer, read_index)
-            if scans:
-                scanner.add(replica, scans, answer, read_index)
-            for timeout_ms, proposal in proposals.items():
+            if lanes is not None and admitted.proposals and admitted.gate is not None:
+                lanes.open_for_writes(replica, state.epoch, admitted.gate, stamps)
+            if admitted.reads or admitted.scans:
+                replica.reads += len(admitted.reads) + len(admitted.scans)
+                read_index = read_indexes.get(replica.group, 0)
+                if lanes is not None and not read_index and shards.groups.is_leader(replica.group):
+                    lanes.open_for_gets(replica)
+                if admitted.reads:
+                    turn_reads.add(replica, admitted.reads, answer, read_index)
+                if admitted.scans:
+                    scanner.add(replica, admitted.scans, answer, read_index)
+            for timeout_ms, proposal in admitted.proposals.items():
                 done = partial(self._answer_writes, proposal, answer, replica, stamps.now_ms)
                 shards.groups.propose_many_with(replica.group, proposal.payloads, done, timeout_ms, proposal.plan)
         if refused:
             answer(refused, 0)
-
-    def _pass_to(self, part: RequestPart, requests: Sequence[Operation], answer: Answer) -> None:
-        if not self._shards.hints.has_full_nodes:
-            part.take(requests, answer, self.no_puts)
-            return
-        for no_puts, run in groupby(requests, lambda request: self._admission.no_puts_for(request.shard_id)):
-            part.take(list(run), answer, no_puts)
 
     def _open_for_txns(self, lanes: FastPathControl, requests: Sequence[Operation], stamps: FrameStamps) -> None:
         """Open the lanes of shards that admit a simple transaction, or a part of one across shards, now."""
@@ -183,11 +174,10 @@ class RequestHandler:
     def _open_if_admitted(
         self, lanes: FastPathControl, request: Operation, stamps: FrameStamps, *, has_key: bool
     ) -> None:
-        if not isinstance(found := self._shards.admit(request, has_key=has_key), Reply):
-            replica, state, limits = found
-            if limits.value_bytes_max >= 0 and not self._admission.no_puts_for(request.shard_id):
-                stamps.next_shard()
-                lanes.open_for_writes(replica, state.epoch, stamps, limits.value_bytes_max)
+        shard = self._shards.admit(request, has_key=has_key)
+        if not isinstance(shard, Reply):
+            stamps.next_shard()
+            lanes.open_for_writes(shard.replica, shard.state.epoch, shard.gate, stamps)
 
     def undecided_applied(
         self, group: int, operations: bytes, results: Mapping[int, WriteResult | TxnOutcome | Verdict | None]
@@ -253,25 +243,18 @@ class RequestHandler:
     @property
     def no_puts(self) -> str:
         """Why the node takes no puts, though it takes deletes; empty: it takes both."""
-        return self._admission.no_puts
+        return self._shards.disk_shortage
 
     @no_puts.setter
     def no_puts(self, reason: str) -> None:
         if reason != self.no_puts:
-            self._admission.no_puts = reason
-            self.close_lanes()
+            self._shards.disk_shortage = reason
+            self._shards.replicas.gate_changed()
 
     def open_lanes(self, lanes: FastPathLanes) -> None:
         """From now on, a write or a plain get opens the lane of its shard (`fast_path_lanes.py`). While the lane is
         open, few others come here."""
         self._lanes = FastPathControl(lanes, self._shards)
-        self._reservations.close_lane = self._pauses.close_lane = self._lanes.close_to_writes
-
-    def close_lanes(self) -> None:
-        """Close all open lanes, since the host's copy of their state may be stale. The next request for a shard comes
-        here, and may open its lane again."""
-        if self._lanes is not None:
-            self._lanes.close()
 
     def attach(self, reads: TurnReads, scans: ShardScanner, parts: Mapping[str, RequestPart]) -> None:
         """Serve requests from now on. `parts`: by the names in `request_kinds.py`."""
@@ -279,7 +262,7 @@ class RequestHandler:
 
     def detach(self) -> None:
         """Take nothing more. Writes and reads that are under way still get their answers; scans end."""
-        self.close_lanes()
+        self._shards.replicas.gate_changed()
         self._shards.parking.close()
         if self._serving is not None:
             self._serving[1].close()

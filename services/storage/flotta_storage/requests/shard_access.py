@@ -1,16 +1,15 @@
-"""The checks before a shard takes a transaction, a call, a lock request, the deletion of a range, a step of a mirror or
-a new view, and before it reports its revision to a watch. Requests that meet a lock wait here."""
+"""The way of requests to their shards. It collects the facts for each shard's write gate (`core/write_gate.py`), and
+admits all requests that need a leader, except puts and deletes (`admission.py`). Locked requests wait here."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
 from flotta_cluster.features import Feature
-from flotta_cluster.requests.request_checks import RequestLimits as RequestLimits
+from flotta_cluster.hashing import has_tags
 from flotta_cluster.requests.request_kinds import KINDS
-from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, StateCorrupt
 from flotta_consensus.groups import Groups
 from flotta_proto.flotta.cross_shard_pb2 import Decide
@@ -20,8 +19,10 @@ from flotta_storage.cluster.stamps import Stamps
 from flotta_storage.core.key_locks import Footprint
 from flotta_storage.core.limits import Limits
 from flotta_storage.core.shard_state import ShardState
+from flotta_storage.core.write_gate import GateFacts, WriteGate, decide_gate
 from flotta_storage.cross_shard.parking import Parking
 from flotta_storage.cross_shard.part_commands import stored_part
+from flotta_storage.cross_shard.waiters import Blocked
 from flotta_storage.replicas.replica_table import Levels, Replica, ReplicaTable
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES, Budget
@@ -30,6 +31,14 @@ from flotta_storage.requests.deadlines import Deadlines
 from flotta_storage.requests.hints import Hints
 
 READ_LAG_ENTRIES_MAX = 10_000  # a follower that lacks more is catching up, not merely busy
+
+
+class OpenShard(NamedTuple):
+    """A shard that is led here, at the time of a request's admission."""
+
+    replica: Replica
+    state: ShardState
+    gate: WriteGate
 
 
 @dataclass(slots=True, eq=False)
@@ -44,6 +53,7 @@ class ShardAccess:
     limits: Limits
     deadlines: Deadlines
     levels: Levels
+    disk_shortage: str = ""  # why this node takes no puts, though it takes deletes
     groups: Groups = field(init=False)
     parking: Parking = field(init=False)
     resubmit: Callable[[Sequence[Operation], Answer], None] = field(init=False)  # set by `RequestHandler`
@@ -52,10 +62,36 @@ class ShardAccess:
     def __post_init__(self) -> None:
         self.parking = Parking(self.replicas, lambda: self.groups.now_ms())
 
-    def admit(
-        self, request: Operation, *, has_key: bool = True, any_epoch: bool = False
-    ) -> Reply | tuple[Replica, ShardState, Limits]:
-        """The shard, if it is led here, with the limits of its table; otherwise the reply that refuses the request.
+    def gate(self, replica: Replica, state: ShardState) -> WriteGate:
+        """Which writes the shard takes now. `state`: its record."""
+        holds = replica.holds
+        indexes = replica.indexes()
+        now_ms = self.groups.now_ms()
+        facts = GateFacts(
+            role=self.groups.role(replica.group),
+            rule=self.hints.rules.get(state.table),
+            node_limits=self.limits,
+            disk_shortage=self._disk_shortage_of(replica),
+            level=replica.level(self.levels),
+            has_tags=has_tags(state.table),
+            has_unique_index=bool(indexes.unique),
+            index_checks_writes=bool(indexes.checking),
+            is_paused=holds.pause is not None,
+            is_draining=holds.is_held(now_ms) or self.hints.is_sealing(replica.group),
+            has_reservations=self.parking.has_reservations(replica),
+            has_claims=self.parking.has_claims(replica),
+            has_locked_retries=now_ms < holds.no_lane_until_ms,
+            has_logged_parts=replica.ledger().last_revision > 0 and replica.machine.group_time_ms() > 0,
+        )
+        return decide_gate(facts)
+
+    def _disk_shortage_of(self, replica: Replica) -> str:
+        if self.disk_shortage or not self.hints.has_full_nodes:
+            return self.disk_shortage
+        return self.hints.full_quorum(replica.shard_id, replica.machine.members())
+
+    def admit(self, request: Operation, *, has_key: bool = True, any_epoch: bool = False) -> Reply | OpenShard:
+        """The shard, if it is led here, with its write gate; otherwise the reply that refuses the request.
 
         A shard takes no request while one of its replicas may run a release that does not know the entries which
         the request writes. `has_key` False: whether the request belongs here does not depend on its key. `any_epoch`:
@@ -70,22 +106,21 @@ class ShardAccess:
             is_here = any_epoch or (not state.sealed and request.epoch in (0, state.epoch))
         if not is_here:
             return replies.moved(request, self.hints)
-        role = self.groups.role(replica.group)
-        if role is None or not role.is_leader:
-            return replies.not_leader(request, self.hints, role)
-        limits = self.hints.limits_of(state.table, self.limits)
+        gate = self.gate(replica, state)
+        if gate.role is None or not gate.is_leader:
+            return replies.not_leader(request, self.hints, gate.role)
         kind = KINDS[request.kind]
-        if kind.is_write and limits.value_bytes_max >= 0:
-            refused = replies.refused_by_mirror(request, request.request_id, replica, role.term)
+        if kind.is_write and gate.read_only is None:
+            refused = replies.refused_by_mirror(request, request.request_id, replica, gate.role.term)
             if refused is not None:
                 return refused
         feature = kind.feature
-        if feature is not None and (level := replica.level(self.levels)) < feature.level:
-            if feature.level >= Feature.CROSS_SHARD.level and level >= 0:
-                return replies.needs_upgrade(request, feature.label)
-            text = f"a node of the shard runs a release that does not know {feature.label}, or has not reported one yet"
-            return replies.unavailable(request, text)
-        return replica, state, limits
+        if feature is None or gate.knows(feature):
+            return OpenShard(replica, state, gate)
+        if feature.level >= Feature.CROSS_SHARD.level and gate.level >= 0:
+            return replies.needs_upgrade(request, feature.label)
+        text = f"a node of the shard runs a release that does not know {feature.label}, or has not reported one yet"
+        return replies.unavailable(request, text)
 
     def refuse_if_behind(self, request: Operation, replica: Replica) -> Reply | None:
         """For a read that any replica may serve, but that needs a barrier here. Gateways send all such reads to their
@@ -99,15 +134,11 @@ class ShardAccess:
                 return replies.unavailable(request, f"this replica of {replica.shard_id} is {lag:,} entries behind")
         return None
 
-    def is_held(self, replica: Replica) -> bool:
-        """Whether the shard takes no new attempts of transactions across shards."""
-        holds = replica.holds
-        return holds.pause is not None or holds.is_held(self.groups.now_ms()) or self.hints.is_sealing(replica.group)
-
     def note_locked(self, replica: Replica, request: Operation) -> None:
         """Call this when a well-formed request that may be a decide is answered with `locked`."""
         if request.kind == DECIDE:
             replica.holds.note_locked_decide(Decide.FromString(request.value).attempt.id, self.groups.now_ms())
+            self.replicas.gate_changed(replica)
 
     def wait_until_ms(self, request: Operation) -> int:
         """How long a request waits for locks, so that its sender still learns why it failed."""
@@ -120,9 +151,9 @@ class ShardAccess:
         self.parking.release(replica, request.ticket)
         end_ms = self.groups.now_ms() + self.deadlines.of(request)
 
-        def done(vote: int) -> None:
-            if vote:
-                answer([self.locked(request, replica, vote)], size)
+        def done(blocked: Blocked | None) -> None:
+            if blocked is not None:
+                answer([self.locked(request, replica, blocked)], size)
                 return
             self.budget.answered(1, size)
             request.deadline_ms = max(1, end_ms - self.groups.now_ms())
@@ -130,10 +161,11 @@ class ShardAccess:
 
         self.parking.until_unlocked(replica, wanted, self.wait_until_ms(request), done, after_vote)
 
-    def locked(self, request: Operation, replica: Replica, vote: int) -> Reply:
-        """The reply to a request that has waited in vain for the part with this vote."""
+    def locked(self, request: Operation, replica: Replica, blocked: Blocked) -> Reply:
+        """The reply to a request that has waited in vain."""
         if self.replicas.of_group(replica.group) is not replica:
             return replies.moved(request, self.hints)
+        vote = blocked.vote
         try:
             part = stored_part(replica.machine.view(), vote) if replica.ledger().part_at(vote) else None
         except StateCorrupt:
@@ -162,7 +194,7 @@ class LeaderRequest:
     answer: Answer
     replica: Replica
     state: ShardState  # at admission
-    limits: Limits
+    gate: WriteGate  # likewise
     size: int = 0  # bytes taken from the budget
 
     def reply(self, reply: Reply) -> None:
@@ -198,19 +230,13 @@ class UnbatchedRequests:
     """The `RequestPart` for requests that have no key, and are too rare to be worth batching."""
 
     shards: ShardAccess
-    serve: Callable[[LeaderRequest, str], None]  # also gets `no_puts`
+    serve: Callable[[LeaderRequest], None]
     check: Callable[[Operation], Reply | None] = lambda operation: None  # may refuse a request before its admission
 
-    def take(self, requests: Sequence[Operation], answer: Answer, no_puts: str) -> None:
+    def take(self, requests: Sequence[Operation], answer: Answer) -> None:
         for operation in requests:
             admitted = self.check(operation) or self.shards.admit(operation, has_key=False)
             if isinstance(admitted, Reply):
                 answer([admitted], 0)
             else:
-                self.serve(LeaderRequest(self.shards, operation, answer, *admitted), no_puts)
-
-
-def request_limits(limits: Limits) -> RequestLimits:
-    """Limits for the checks that clients and services share. These checks know no negative limit, which stands for a
-    read-only table in `limits`."""
-    return RequestLimits(limits.value_bytes_max if limits.value_bytes_max >= 0 else VALUE_BYTES_MAX)
+                self.serve(LeaderRequest(self.shards, operation, answer, *admitted))

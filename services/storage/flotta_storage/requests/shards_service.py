@@ -218,7 +218,7 @@ class ShardsService(ShardsServicer):
         says under a token stays true."""
         host, replica = self._open_backend().host, self._replicas.of_group(request.group_id)
         if request.drain and replica is not None:
-            replica.holds.begin(RESHAPING, host.now_ms())
+            self._replicas.hold(replica, RESHAPING, host.now_ms())
         try:
             return page_response(replica, request, self._stamp_ms)
         except StateCorrupt:

@@ -25,6 +25,7 @@ from flotta_replica.api import FrozenView
 from flotta_storage.core.key_locks import Footprint, first_unreadable
 from flotta_storage.core.keys import NAMED_END
 from flotta_storage.core.limits import Refusal
+from flotta_storage.cross_shard.waiters import Blocked
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.indexes.catalog import read_catalog
 from flotta_storage.indexes.index_cursor import IndexCursor, entry_bounds, readable_index
@@ -241,9 +242,9 @@ class ShardScanner:
     def _wait(self, scan: _Scan, wanted: Footprint) -> None:
         """Start again when the keys are unlocked."""
 
-        def done(vote: int) -> None:
-            if vote:
-                self._answer(scan, self._shards.locked(scan.request, scan.replica, vote))
+        def done(blocked: Blocked | None) -> None:
+            if blocked is not None:
+                self._answer(scan, self._shards.locked(scan.request, scan.replica, blocked))
             else:
                 scan.has_waited = True
                 self._queue(scan)

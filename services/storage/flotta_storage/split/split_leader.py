@@ -143,7 +143,7 @@ class SplitLeader:
         role = self._groups.role(replica.group)
         if state is None or members.outgoing or role is None or replica.machine.applied_term() != role.term:
             return
-        replica.holds.begin(RESHAPING, self._clock.monotonic_ms())
+        self._replicas.hold(replica, RESHAPING, self._clock.monotonic_ms())
         if replica.ledger().parts:
             return  # they drain until the next round
         count = self._wanted_count(replica)

@@ -13,6 +13,7 @@ from typing import Final
 
 from flotta_cluster.errors import InvalidArgument, PayloadTooLarge
 from flotta_cluster.requests.queue_checks import only_consumes
+from flotta_cluster.requests.request_checks import RequestLimits
 from flotta_cluster.requests.txn_checks import check_label, check_txn
 from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, StateCorrupt
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
@@ -22,13 +23,13 @@ from google.protobuf.message import DecodeError
 
 from flotta_storage.core import keys
 from flotta_storage.core.key_locks import Footprint, footprint_of
-from flotta_storage.core.limits import Refusal, check_conditions, check_writable
+from flotta_storage.core.limits import Refusal, check_conditions
 from flotta_storage.cross_shard.parking import blocking_vote
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import Admitted
 from flotta_storage.requests.connection import Answer
-from flotta_storage.requests.shard_access import ShardAccess, request_limits
+from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.txns.read_txns import Overdue, read_txn
 from flotta_storage.txns.txn_command import TxnKind, owns_all, txn_payload
 from flotta_storage.txns.txn_replies import SPREAD, txn_reply
@@ -47,7 +48,7 @@ class Transactions:
     def __init__(self, shards: ShardAccess) -> None:
         self._shards = shards
 
-    def take(self, requests: Sequence[Operation], answer: Answer, no_puts: str) -> None:
+    def take(self, requests: Sequence[Operation], answer: Answer) -> None:
         """Propose or read the valid transactions, those of a shard with about the same deadline together, and answer
         all others."""
         shards = self._shards
@@ -56,7 +57,7 @@ class Transactions:
         reads: _ByShard = {}
         for request in requests:
             size = len(request.key) + len(request.value) + ANSWER_BYTES
-            found = self._checked(request, no_puts)
+            found = self._checked(request)
             if not isinstance(found, Reply) and not shards.budget.take(size):
                 found = replies.rate_limited(request)
             if isinstance(found, Reply):
@@ -143,20 +144,20 @@ class Transactions:
         found = read_txn(view, state, Txn.FromString(request.value), revision, group_ms, wall_ms)
         return txn_reply(request, found, shards.hints, now_ms, group_ms)
 
-    def _checked(self, request: Operation, no_puts: str) -> Reply | tuple[Replica, bool]:
+    def _checked(self, request: Operation) -> Reply | tuple[Replica, bool]:
         """The replica that may do the transaction, and whether it needs an entry in the log; otherwise the reply that
         refuses it. Fields that this release does not know are removed from the request, so that none gets into the
         log."""
         found = self._shards.admit(request)
         if isinstance(found, Reply):
             return found
-        replica, state, limits = found
+        replica, state, gate = found
         try:
             txn = Txn.FromString(request.value)
             txn.DiscardUnknownFields()
             if txn.answer:
                 raise InvalidArgument("txn.answer is only for functions")
-            effects = check_txn(txn, request_limits(limits))
+            effects = check_txn(txn, RequestLimits(gate.limits.value_bytes_max))
             check_label(request.kind, effects)
         except DecodeError:
             return replies.refused(request, Refusal("txn", "txn is malformed"))
@@ -165,14 +166,14 @@ class Transactions:
         except InvalidArgument as error:
             return replies.refused(request, Refusal("txn", error.message))
         refusal = check_conditions(0, 0, False, request.request_id)
-        refusal = refusal or (check_writable(limits) if effects.writes else None)
+        refusal = refusal or (gate.read_only if effects.writes else None)
         # The log decides about a transaction with a request id: it may have been done while the shard had all its keys.
         if refusal is None and not request.request_id and not owns_all(state, txn):
             refusal = Refusal("txn", SPREAD)
         if refusal is not None:
             return replies.refused(request, refusal)
-        if no_puts and effects.makes_rows and not (only_consumes(txn.success) and only_consumes(txn.failure)):
-            return replies.no_room(request, no_puts)
+        if gate.no_space and effects.makes_rows and not (only_consumes(txn.success) and only_consumes(txn.failure)):
+            return replies.refused(request, gate.no_space)
         request.value = txn.SerializeToString()
         return replica, effects.writes or bool(request.request_id)
 

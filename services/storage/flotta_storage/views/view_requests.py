@@ -35,6 +35,7 @@ from flotta_proto.flotta.storage_pb2 import CLOSE_VIEW, CONFIRM_VIEW, OPEN_VIEW,
 from flotta_storage.cluster.stamps import NO_STAMP, upkeep_stamp_ms
 from flotta_storage.core.limits import Refusal
 from flotta_storage.core.shard_state import ShardState
+from flotta_storage.cross_shard.waiters import Blocked
 from flotta_storage.deletion.expire_command import expire_payload
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
@@ -74,7 +75,7 @@ class Views:
     def __len__(self) -> int:
         return len(self._open)
 
-    def take(self, requests: Sequence[Operation], answer: Answer, no_puts: str) -> None:
+    def take(self, requests: Sequence[Operation], answer: Answer) -> None:
         for request in requests:
             if request.kind == OPEN_VIEW:
                 self._open_view(request, answer)
@@ -111,7 +112,7 @@ class Views:
         found = self._shards.admit(request, has_key=False)
         if isinstance(found, Reply):
             answer([found], 0)
-        elif request.pause_ms and (found[2].mirrored or found[2].restoring):
+        elif request.pause_ms and found.gate.rule.is_copying:
             text = "a mirror, or a table that is being restored, has no strict snapshots"
             answer([replies.refused(request, Refusal("table", text, unmet=True))], 0)
         elif len(self._open) + self._opening >= VIEWS_MAX or not self._shards.budget.take(OVERHEAD_BYTES):
@@ -119,13 +120,13 @@ class Views:
         else:
             self._opening += 1
             request.view = secrets.randbits(63) | 1
-            request.cut &= request.cut_spans_tables or found[1].shard_count > 1  # a single view is always whole
+            request.cut &= request.cut_spans_tables or found.state.shard_count > 1  # a single view is always whole
             if request.pause_ms:
                 request.pause_ms = min(request.pause_ms, WRITE_PAUSE_MS_MAX)
-                self._shards.pause_writes(found[0], request.view, request.pause_ms)
+                self._shards.pause_writes(found.replica, request.view, request.pause_ms)
             if request.cut:
-                found[0].holds.begin(request.view, self._groups.now_ms())
-            self._move_time(request, found[0], answer)
+                self._shards.replicas.hold(found.replica, request.view, self._groups.now_ms())
+            self._move_time(request, found.replica, answer)
 
     def _move_time(self, request: Operation, replica: Replica, answer: Answer) -> None:
         stamp_ms = upkeep_stamp_ms(self._shards.stamps.of, replica)
@@ -157,12 +158,13 @@ class Views:
         answer([reply], OVERHEAD_BYTES)
 
     def _freeze_strict(self, request: Operation, replica: Replica, answer: Answer) -> None:
-        self._freeze(request, replica, answer, 0 if self._shards.replicas.of_group(replica.group) is replica else -1)
+        is_here = self._shards.replicas.of_group(replica.group) is replica
+        self._freeze(request, replica, answer, None if is_here else Blocked())
 
-    def _freeze(self, request: Operation, replica: Replica, answer: Answer, vote: int) -> None:
+    def _freeze(self, request: Operation, replica: Replica, answer: Answer, blocked: Blocked | None) -> None:
         state = replica.state()
-        if vote:
-            self._refuse(request, replica, answer, self._shards.locked(request, replica, vote))
+        if blocked is not None:
+            self._refuse(request, replica, answer, self._shards.locked(request, replica, blocked))
             return
         if self._closed or state is None or state.sealed or (request.epoch and request.epoch != state.epoch):
             self._refuse(request, replica, answer, replies.moved(request, self._shards.hints))

@@ -9,7 +9,7 @@ Invariant: overlapping views share one pause, and their limits count from its st
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from flotta_proto.flotta.storage_pb2 import CLEAR, DELETE, PUT, TXN, Operation
@@ -28,14 +28,13 @@ class WritePauses:
     def __init__(self, shards: ShardAccess) -> None:
         self._shards = shards
         self._delayed: dict[Replica, list[tuple[Operation, Answer, int, int]]] = {}  # with size and deadline
-        self.close_lane: Callable[[Replica], None] = lambda _: None
 
     def begin(self, replica: Replica, view: int, limit_ms: int) -> None:
         now_ms = self._shards.groups.now_ms()
         if replica.holds.pause is None:
             replica.holds.pause = WritePause(now_ms, lambda view: self._end_after(0, replica, view))
             self._delayed[replica] = []
-            self.close_lane(replica)
+            self._shards.replicas.gate_changed(replica)
         replica.holds.pause.views.add(view)
         self._end_after(max(0, replica.holds.pause.began_ms + limit_ms - now_ms), replica, view)
 

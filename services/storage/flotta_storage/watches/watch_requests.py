@@ -41,6 +41,7 @@ from flotta_replica.new_machine import FIRST_INDEX
 from flotta_storage.core.keys import TERMS_KEY
 from flotta_storage.core.noted_changes import HistorySplits
 from flotta_storage.core.shard_state import ShardState
+from flotta_storage.cross_shard.waiters import Blocked
 from flotta_storage.history.files import ReplicaFiles
 from flotta_storage.reads.turn_reads import Later
 from flotta_storage.replicas.replica_table import Replica
@@ -96,7 +97,7 @@ class ShardWatches:
     def __len__(self) -> int:
         return self._count
 
-    def take(self, requests: Sequence[Operation], answer: Answer, no_puts: str) -> None:
+    def take(self, requests: Sequence[Operation], answer: Answer) -> None:
         self._step_bytes = 0
         for request in requests:
             timeout_ms = self._shards.deadlines.of(request)
@@ -145,19 +146,19 @@ class ShardWatches:
             answer([found], 0)
             return
 
-        def reply(vote: int) -> None:
+        def reply(blocked: Blocked | None) -> None:
             replica, state = self._shard_of(request)
             if replica is None or state is None:
                 answer([replies.moved(request, self._shards.hints)], 0)
-            elif vote:
-                answer([self._shards.locked(request, replica, vote)], 0)
+            elif blocked is not None:
+                answer([self._shards.locked(request, replica, blocked)], 0)
             else:
                 last = ShardChanges(cross_shard_revision=replica.ledger().last_revision).SerializeToString()
                 answer([_done(request, state, replica.applied_revision(), changes=last)], 0)
 
         # The revision covers all acknowledged writes, and a part that is open may belong to one.
-        settle = partial(self._shards.parking.until_settled, found[0], self._shards.wait_until_ms(request), reply)
-        self._after_barrier(found[0], request, answer, settle)
+        settle = partial(self._shards.parking.until_settled, found.replica, self._shards.wait_until_ms(request), reply)
+        self._after_barrier(found.replica, request, answer, settle)
 
     def _begin(self, poll: Poll) -> None:
         request, answer = poll.request, poll.answer

@@ -287,7 +287,6 @@ class StorageProcess(ClusterNode):
         parts = NodeParts(
             *(settings, directory, link, asker, model, replicas, clock, stamps, self.failpoints, turns, self.address),
             lambda _: LEVEL,
-            handler.close_lanes,
             account,
         )
         self.backend = backend = self._open_backend(parts)
@@ -311,7 +310,6 @@ class StorageProcess(ClusterNode):
         backend.host.on_undecided(self._counted(handler.undecided_applied))
         self.gets.attach(backend.host)
         handler.open_lanes(_LanesByHand(self))
-        replicas.on_removal = handler.close_lanes
         handler.attach(reads, scans, request_parts(work, calls, views, locks, watches, takes))
         self.serves = True
         if known:

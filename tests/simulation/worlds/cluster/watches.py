@@ -74,7 +74,7 @@ _refused: dict[Residue, int] = {}  # in this run: the greatest position for whic
 _take = ShardWatches.take
 
 
-def _take_and_record(self: ShardWatches, requests: Sequence[Operation], answer: Answer, no_puts: str) -> None:
+def _take_and_record(self: ShardWatches, requests: Sequence[Operation], answer: Answer) -> None:
     wanted_by_call = {request.call: request.changes for request in requests}
 
     def record(replies: list[Reply], taken: int) -> None:
@@ -87,7 +87,7 @@ def _take_and_record(self: ShardWatches, requests: Sequence[Operation], answer: 
                     _refused[residue] = max(_refused.get(residue, 0), wanted.after)
         answer(replies, taken)
 
-    _take(self, requests, record, no_puts)
+    _take(self, requests, record)
 
 
 @contextmanager

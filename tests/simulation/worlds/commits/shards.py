@@ -121,7 +121,7 @@ class ReshapedShards:
         return outcome.result
 
     async def _drain(self, shard: PlacedShard) -> None:
-        shard.replica.holds.begin(RESHAPING, self._world.monotonic_ms())
+        shard.node.replicas.hold(shard.replica, RESHAPING, self._world.monotonic_ms())
         await asyncio.sleep(self._rng.random() * 0.02)
 
     def _note(self, shard: PlacedShard, what: str) -> None:

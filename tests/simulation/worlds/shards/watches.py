@@ -307,7 +307,7 @@ class Reader:
         epoch = rng.choice([0, self.epoch])
         self._node = node
         request = Operation(kind=CHANGES, shard_id=SHARD, epoch=epoch, deadline_ms=10_000, changes=wanted)
-        node.watches.take([request], lambda replies, _: self._answered(node, replies), "")
+        node.watches.take([request], lambda replies, _: self._answered(node, replies))
         node.end_turn()
 
     def _answered(self, node: Node, replies: Sequence[Reply]) -> None:

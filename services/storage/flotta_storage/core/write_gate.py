@@ -1,0 +1,114 @@
+"""The write gate of a shard: the one decision on which writes it takes now, in Python and in its lane. Pure.
+
+Invariants:
+- A lane takes only what Python would log at once, and with the same bytes. The one exception is the first retry of a
+  decide that has met a lock (`LeaderHolds.note_locked_decide`).
+- An open lane is a copy of the gate. The Raft host drops it by itself at a new term, and at a log entry that may change
+  the shard. Code that tightens any other fact must call `ReplicaTable.gate_changed`.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import Final, NamedTuple
+
+from flotta_cluster.features import Feature
+from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
+from flotta_consensus.api import RoleChange
+
+from flotta_storage.core.limits import Limits, Refusal, TableRule
+
+_NO_RULE: Final = TableRule("")
+_NO_TAGS: Final = Refusal("table", "table must have tags to hold queues")
+_UNIQUE_INDEX: Final = Refusal("table", "a table with a unique index cannot hold queues: drop the index", unmet=True)
+
+
+@dataclass(slots=True, kw_only=True)
+class GateFacts:
+    role: RoleChange | None
+    rule: TableRule | None
+    node_limits: Limits
+    disk_shortage: str  # why this node, or a majority of the voters, has no space; empty if they have
+    level: int  # the release level that all replicas know; below 0: one has not reported any
+    has_tags: bool
+    has_unique_index: bool
+    index_checks_writes: bool  # a unique or strict index may refuse any put
+    is_paused: bool  # for a strict view
+    is_draining: bool  # its open parts, before a split, a seal or a cut
+    has_reservations: bool
+    has_claims: bool  # of waiting requests, to which new parts must yield
+    has_locked_retries: bool  # see `LeaderHolds.note_locked_decide`
+    has_logged_parts: bool  # and a group time: without one, a finish must have no stamp
+
+
+class LaneRule(NamedTuple):
+    """What a lane takes besides puts and deletes."""
+
+    takes_txns: bool
+    takes_parts: bool
+    index_checks_writes: bool
+
+
+class WriteGate(NamedTuple):
+    role: RoleChange | None
+    is_leader: bool
+    level: int
+    rule: TableRule
+    limits: Limits
+    read_only: Refusal | None  # of all writes of clients
+    no_space: Refusal | None  # of writes that add rows
+    no_takes: Refusal | None  # not for lack of space, because consumers free it
+    is_held: bool  # it declines new attempts of transactions across shards
+    lane: LaneRule | None  # None: all writes must come to Python
+
+    def knows(self, feature: Feature) -> bool:
+        return self.level >= feature.level
+
+
+def decide_gate(facts: GateFacts) -> WriteGate:
+    rule = facts.rule or _NO_RULE
+    is_leader = facts.role is not None and facts.role.is_leader
+    is_held = facts.is_paused or facts.is_draining
+    read_only = read_only_refusal(rule) if rule.read_only else None
+    no_space = Refusal("table", facts.disk_shortage, no_space=True) if facts.disk_shortage else None
+    takes_puts = is_leader and read_only is None and no_space is None
+    may_delay_writes = facts.is_paused or facts.has_reservations
+    lane = _lane_rule(facts, is_held=is_held) if takes_puts and not may_delay_writes else None
+    limits = _limits(rule, facts.node_limits)
+    no_takes = _no_takes(facts, rule, read_only)
+    return WriteGate(facts.role, is_leader, facts.level, rule, limits, read_only, no_space, no_takes, is_held, lane)
+
+
+def read_only_refusal(rule: TableRule) -> Refusal:
+    why = "is read-only"
+    if rule.restoring:
+        why = "is being restored: it accepts no writes until it has all rows"
+    elif rule.is_mirror:
+        why = "follows a table of another cluster: write through a gateway that has `mirror_source`"
+    return Refusal("table", f"table {rule.name} {why}", unmet=True, mirrored=rule.is_mirror)
+
+
+def _limits(rule: TableRule, node_limits: Limits) -> Limits:
+    if rule.read_only:  # a smaller value would not help, so the refusal must not ask for one
+        return Limits(VALUE_BYTES_MAX, rule.name)
+    if 0 < rule.value_bytes_max < node_limits.value_bytes_max:
+        return Limits(rule.value_bytes_max, rule.name)
+    return node_limits
+
+
+def _no_takes(facts: GateFacts, rule: TableRule, read_only: Refusal | None) -> Refusal | None:
+    if read_only is not None and read_only.mirrored:
+        return replace(read_only, message=f"table {rule.name} is a mirror: take jobs at its source, or promote it")
+    if not facts.has_tags:
+        return _NO_TAGS
+    if facts.has_unique_index:
+        return _UNIQUE_INDEX
+    return read_only
+
+
+def _lane_rule(facts: GateFacts, *, is_held: bool) -> LaneRule:
+    takes_txns = facts.level >= Feature.TRANSACTIONS.level
+    knows_parts = facts.level >= Feature.WAITING_PARTS.level
+    may_decline_parts = is_held or facts.has_claims or facts.has_locked_retries
+    takes_parts = knows_parts and facts.has_logged_parts and not may_decline_parts
+    return LaneRule(takes_txns, takes_parts, facts.index_checks_writes)
