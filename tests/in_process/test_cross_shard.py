@@ -69,7 +69,7 @@ def test_writes_wait_for_a_locked_unique_value(node):
     assert node.ask(pb.SCAN_INDEX, scan={"index_id": 2, "end": b"s:x", "rows_max": 1}).code == Status.OK
     node.finish(attempt, vote)
     assert {node.reply(call).message for call in calls} == {"duplicate value in unique index 'email'"}
-    assert "does not fit unique index 'email'" in node.ask(pb.CALL, **request_at(node, pb.CALL, key)).message
+    assert "does not fit index 'email'" in node.ask(pb.CALL, **request_at(node, pb.CALL, key)).message
     node.set_indexes()
     assert node.ask(pb.SCAN_INDEX, scan={"index_id": 2, "rows_max": 1}).code == Status.UNAVAILABLE
 
