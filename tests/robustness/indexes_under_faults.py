@@ -55,7 +55,7 @@ INDEXES = {
     "tags": IndexRules((PAID, TAGS, RANK)),
 }
 
-pytestmark = pytest.mark.timeout(SECONDS + 420)
+pytestmark = [pytest.mark.timeout(SECONDS + 420), pytest.mark.filterwarnings("ignore::flotta.IndexWarning")]
 
 
 def to_sql(value):

@@ -8,13 +8,14 @@ throughout, so that the checks know which rows have expired.
 from __future__ import annotations
 
 import asyncio
+import warnings
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
 from typing import Any
 
 from calm_cluster import small
-from flotta import AsyncClient, DuplicateError, InvalidArgumentError
+from flotta import AsyncClient, DuplicateError, IndexWarning, InvalidArgumentError
 from flotta_cluster.errors import ServiceError
 from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
@@ -97,9 +98,11 @@ class IndexWorld:
         cluster.nemesis.wait()
         for node in cluster.world.nodes.values():
             node.wall_offset_ms = node.right_offset_ms = 0
-        with simulated_sdk(cluster, [self._process]):
+        with simulated_sdk(cluster, [self._process]), warnings.catch_warnings(record=True) as caught:
+            warnings.simplefilter("always", IndexWarning)
             cluster.spawn(self._process, self._program())
             cluster.pass_until(lambda: self._waits_for, "still waiting")
+        self._transcript.count("warnings_of_invalid_rows", sum(item.category is IndexWarning for item in caught))
         for check in self._workload.checks:
             check()
         for node in cluster.storages:
