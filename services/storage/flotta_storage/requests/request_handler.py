@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from flotta_cluster.requests.request_kinds import KEYS, KINDS, MERGED_SCANS
 from flotta_consensus.api import AnsweredByHost, Committed, Outcome, Unknown
@@ -37,13 +37,14 @@ from flotta_proto.flotta.storage_pb2 import (
 
 from flotta_storage.cluster.stamps import FrameStamps
 from flotta_storage.core.key_locks import Footprint
+from flotta_storage.core.shard_state import ShardState
 from flotta_storage.core.write_runs import WriteResults
 from flotta_storage.core.writes import WriteKind, WriteResult
 from flotta_storage.cross_shard.reservations import Reservations
 from flotta_storage.reads.turn_reads import TurnReads
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
-from flotta_storage.requests.admission import Admission, Proposal
+from flotta_storage.requests.admission import Admission, AdmissionResult, Proposal
 from flotta_storage.requests.budget import OVERHEAD_BYTES
 from flotta_storage.requests.connection import Answer, FrameObserver
 from flotta_storage.requests.early_answers import check_early_answer, plan_of
@@ -67,6 +68,11 @@ class RequestPart(Protocol):
         ...
 
 
+class _Readers(NamedTuple):
+    gets: TurnReads
+    scans: ShardScanner
+
+
 class RequestHandler:
     """Answers UNAVAILABLE before `attach` and after `detach`."""
 
@@ -75,7 +81,7 @@ class RequestHandler:
         self._observer = observer
         self._tracer = tracer
         self._admission = Admission(shards)
-        self._serving: tuple[TurnReads, ShardScanner] | None = None
+        self._serving: _Readers | None = None
         self._lanes: FastPathControl | None = None
         self.parts: Mapping[str, RequestPart] = {}
         self._reservations = Reservations(shards)
@@ -104,7 +110,7 @@ class RequestHandler:
         if self._serving is None:
             answer([replies.unavailable(request, NOT_SERVING) for request in requests], 0)
             return
-        turn_reads, scanner = self._serving
+        serving = self._serving
         if self._lanes is not None:
             shards.budget.note_elsewhere(*self._lanes.in_work())
 
@@ -120,7 +126,7 @@ class RequestHandler:
         # By group: the entry that a state must have to answer reads of this frame. The highest index counts.
         read_indexes = dict(sorted([(barrier.group_id, barrier.index) for barrier in barriers])) if barriers else {}
         if merged := by_part.pop(MERGED_SCANS, None):
-            scanner.merged.take(merged, answer, read_indexes, self._lanes.open_for_gets if self._lanes else None)
+            serving.scans.merged.take(merged, answer, read_indexes, self._lanes.open_for_gets if self._lanes else None)
         for part, for_part in by_part.items():
             self.parts[part].take(for_part, answer)
 
@@ -138,25 +144,42 @@ class RequestHandler:
             stamps.next_shard()
             admitted = self._admission.sort(for_shard, replica, state, stamps)
             refused += admitted.refused
-            if link:  # before the reads, which may have entries applied: a plan is about the state that was checked
-                for proposal in admitted.proposals.values():
-                    proposal.plan = plan_of(link, replica, state.table, proposal.requests, stamps.now_ms)
-            if lanes is not None and admitted.proposals and admitted.gate is not None:
-                lanes.open_for_writes(replica, state.epoch, admitted.gate, stamps)
+            if link and admitted.proposals:  # before the reads, which may have entries applied
+                self._prepare_fast_path(link, replica, state, admitted, stamps)
             if admitted.reads or admitted.scans:
-                replica.reads += len(admitted.reads) + len(admitted.scans)
                 read_index = read_indexes.get(replica.group, 0)
-                if lanes is not None and not read_index and shards.groups.is_leader(replica.group):
-                    lanes.open_for_gets(replica)
-                if admitted.reads:
-                    turn_reads.add(replica, admitted.reads, answer, read_index)
-                if admitted.scans:
-                    scanner.add(replica, admitted.scans, answer, read_index)
+                self._start_reads(serving, replica, admitted, answer, read_index, lanes)
             for timeout_ms, proposal in admitted.proposals.items():
                 done = partial(self._answer_writes, proposal, answer, replica, stamps.now_ms)
                 shards.groups.propose_many_with(replica.group, proposal.payloads, done, timeout_ms, proposal.plan)
         if refused:
             answer(refused, 0)
+
+    def _prepare_fast_path(
+        self, link: int, replica: Replica, state: ShardState, admitted: AdmissionResult, stamps: FrameStamps
+    ) -> None:
+        """Let the host answer these writes, and take the next ones. The state must be the one that was checked."""
+        for proposal in admitted.proposals.values():
+            proposal.plan = plan_of(link, replica, state.table, proposal.requests, stamps.now_ms)
+        if self._lanes is not None and admitted.gate is not None:
+            self._lanes.open_for_writes(replica, state.epoch, admitted.gate, stamps)
+
+    def _start_reads(
+        self,
+        readers: _Readers,
+        replica: Replica,
+        admitted: AdmissionResult,
+        answer: Answer,
+        read_index: int,
+        lanes: FastPathControl | None,
+    ) -> None:
+        replica.reads += len(admitted.reads) + len(admitted.scans)
+        if lanes is not None and not read_index and self._shards.groups.is_leader(replica.group):
+            lanes.open_for_gets(replica)
+        if admitted.reads:
+            readers.gets.add(replica, admitted.reads, answer, read_index)
+        if admitted.scans:
+            readers.scans.add(replica, admitted.scans, answer, read_index)
 
     def _open_for_txns(self, lanes: FastPathControl, requests: Sequence[Operation], stamps: FrameStamps) -> None:
         """Open the lanes of shards that admit a simple transaction, or a part of one across shards, now."""
@@ -258,12 +281,13 @@ class RequestHandler:
 
     def attach(self, reads: TurnReads, scans: ShardScanner, parts: Mapping[str, RequestPart]) -> None:
         """Serve requests from now on. `parts`: by the names in `request_kinds.py`."""
-        self._serving, self.parts = (reads, scans), {**parts, "reservations": self._reservations}
+        self._serving = _Readers(reads, scans)
+        self.parts = {**parts, "reservations": self._reservations}
 
     def detach(self) -> None:
         """Take nothing more. Writes and reads that are under way still get their answers; scans end."""
         self._shards.replicas.gate_changed()
         self._shards.parking.close()
         if self._serving is not None:
-            self._serving[1].close()
+            self._serving.scans.close()
         self._serving = None
