@@ -148,7 +148,8 @@ def _is_lossless(number: re.Match[str]) -> bool:
     if len(whole) > 1 and whole.startswith("0"):
         return False
     exponent = number["exponent"]
-    if exponent and not number["mark"] and exponent[1].isdigit():
+    is_bare_exponent = bool(exponent) and not number["mark"] and exponent[1].isdigit()
+    if is_bare_exponent and (exponent.startswith("E") or whole == "0"):  # but R writes 1000 as 1e3
         return False
     digits = (whole + (number["fraction"] or "")).strip("0")
     text = _number_text(number)
