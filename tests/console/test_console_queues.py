@@ -57,6 +57,18 @@ def test_commands_add_count_and_delete_jobs(command):
     assert QueueStats(**json.loads(command("stats mail --json"))) == QueueStats("mail")
 
 
+def test_command_and_console_mark_a_partial_count(client, command, signed_in, monkeypatch):
+    queue = client.queue("long", table=TABLE)
+    for size in (5_000, 5_000, 1):
+        queue.put_many([b""] * size)
+    page = signed_in.get("queues", params={"table": TABLE, "name": "long"}).text
+    assert "partly counted" in page and "10,000</a>+" in page and "are lower bounds" in page
+    assert re.search(r"long +10,001 +0 ", command("list"))
+    monkeypatch.setattr(type(queue), "stats", lambda _: QueueStats("long", ready=256, partial=True))
+    assert re.search(r"long \(partly counted\) +256\+ ", command("stats long"))
+    assert json.loads(command("stats long --json"))["partial"] is True
+
+
 def test_commands_show_redrive_and_purge_dead_jobs(client, command):
     job_id = add_dead_job(client, "failing", b"\xff\x1b\t" + b"x" * 500)
     assert command("dead failing") == f"{job_id}\t1/5\t\\xff\\x1b\\t{'x' * 197}…\t<i>bad\\x1b[2J\\nmailbox\n"
