@@ -49,7 +49,7 @@ def test_commands_add_count_and_delete_jobs(command):
     command("put mail eve --delay 1h")
     assert "another job has the key 'k'" in command("put mail ann --dedup k", 3)
     assert re.search(r"mail +2 +1 +0 +0 +0 +\d+ s", command("list"))
-    assert command("peek mail") == f"{urgent}\t0/5\tbob\n{first}\t0/5\tann\n"
+    assert command("peek mail") == f"{urgent}\t0/25\tbob\n{first}\t0/25\tann\n"
     assert json.loads(command("peek mail --state delayed --json"))["body"] == "eve"
     assert command(f"cancel mail {first}") == "cancelled\n"
     assert "--yes" in command("purge mail", 2)
@@ -71,11 +71,11 @@ def test_command_and_console_mark_a_partial_count(client, command, signed_in, mo
 
 def test_commands_show_redrive_and_purge_dead_jobs(client, command):
     job_id = add_dead_job(client, "failing", b"\xff\x1b\t" + b"x" * 500)
-    assert command("dead failing") == f"{job_id}\t1/5\t\\xff\\x1b\\t{'x' * 197}…\t<i>bad\\x1b[2J\\nmailbox\n"
+    assert command("dead failing") == f"{job_id}\t1/25\t\\xff\\x1b\\t{'x' * 197}…\t<i>bad\\x1b[2J\\nmailbox\n"
     add_dead_job(client, "failing")
     assert command(f"redrive failing {job_id}") == "redrove 1 job\n"
     assert command("purge failing --dead --yes") == "deleted 1 job\n"
-    assert command("peek failing").startswith(f"{job_id}\t0/5")
+    assert command("peek failing").startswith(f"{job_id}\t0/25")
 
 
 @pytest.mark.parametrize(
