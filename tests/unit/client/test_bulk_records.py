@@ -195,6 +195,23 @@ def test_zip_archive_in_a_pipe() -> None:
         assert content.read().decode() == PEOPLE_CSV
 
 
+@pytest.mark.parametrize("method", [zipfile.ZIP_DEFLATED, zipfile.ZIP_BZIP2, zipfile.ZIP_LZMA])
+def test_any_corrupt_byte_of_a_zip_archive_is_harmless_or_reported(method: int) -> None:
+    data = io.BytesIO()
+    with zipfile.ZipFile(data, "w", method) as archive:
+        archive.writestr("Zoë.csv", PEOPLE_CSV)
+    reported = 0
+    for position in range(len(b"PK.."), data.tell()):
+        corrupt = bytearray(data.getvalue())
+        corrupt[position] ^= 0x80
+        try:
+            with unpacked(io.BufferedReader(io.BytesIO(corrupt))) as content:
+                assert content.read().decode() == PEOPLE_CSV
+        except BadInput:
+            reported += 1
+    assert reported > len(PEOPLE_CSV)
+
+
 def test_other_columns_show_the_decimal_mark() -> None:
     assert load("id;a;b\n1;1,234;0,5\n")[b"1"] == {"id": 1, "a": 1.234, "b": 0.5}
     with pytest.raises(BadInput, match="column 'a'"):

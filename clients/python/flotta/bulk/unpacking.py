@@ -9,7 +9,7 @@ import tempfile
 import zipfile
 import zlib
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import PurePosixPath
 from typing import IO, Any
 
@@ -21,6 +21,11 @@ _ZIP = (b"PK\x03\x04", b"PK\x05\x06")  # an archive with files, and an empty one
 _WORKBOOK_MEMBERS = {"[Content_Types].xml", "mimetype"}  # Excel and OpenDocument
 _METADATA_FILES = {"Thumbs.db", "desktop.ini"}
 _ENCRYPTED = 0x1  # a bit of `ZipInfo.flag_bits`
+_CORRUPT: tuple[type[Exception], ...] = (EOFError, zlib.error, zipfile.BadZipFile, OSError)  # gzip and bz2 raise OSError
+with suppress(ImportError):  # Python can be built without lzma
+    from lzma import LZMAError
+
+    _CORRUPT += (LZMAError,)
 
 
 class _Decompressed(io.RawIOBase):
@@ -35,7 +40,7 @@ class _Decompressed(io.RawIOBase):
     def readinto(self, buffer: Any) -> int:
         try:
             data = self._stream.read(len(buffer))
-        except (EOFError, zlib.error, gzip.BadGzipFile, zipfile.BadZipFile) as error:
+        except _CORRUPT as error:
             raise BadInput(f"the compressed file is incomplete or corrupt: {error}") from error
         buffer[: len(data)] = data
         return len(data)
@@ -64,7 +69,7 @@ def _open_member(file: IO[bytes], stack: ExitStack) -> IO[bytes]:
     try:
         archive = stack.enter_context(zipfile.ZipFile(file))
         return stack.enter_context(archive.open(_only_member(archive)))
-    except (zipfile.BadZipFile, NotImplementedError) as error:
+    except (zipfile.BadZipFile, RuntimeError, ValueError, OSError) as error:  # also a method, name or offset
         raise BadInput(f"the zip archive cannot be read: {error}; unpack it first") from error
 
 
