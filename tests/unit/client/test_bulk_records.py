@@ -236,6 +236,20 @@ def test_long_cells_and_line_breaks() -> None:
     assert load(f'id,text\n1,"{quoted}"\n2,b\n') == {b"1": {"id": 1, "text": text}, b"2": {"id": 2, "text": "b"}}
 
 
+def test_stray_quotes_do_not_hide_records() -> None:
+    content = 'id\ttitle\tyear\n1\t"Giliap\t1975\n2\tOther\t1980\n3\tRolling 12"\t1990\n'
+    (warning,) = read(content)[1].warnings
+    assert re.fullmatch("line 2: a quoted cell continues to line 4, .* pass --no-quotes", warning)
+    assert [record["title"] for record in load(content, no_quotes=True).values()] == ['"Giliap', "Other", 'Rolling 12"']
+    with pytest.raises(BadInput, match=r"line 2: .*--no-quotes"):
+        load('id\ttitle\n1\t"Giliap" again\n')
+    assert read('id,address,zip\n1,"Main Street 1,\nOslo",2\n')[1].warnings == []
+
+
+def test_comma_in_a_quoted_name_does_not_strip_cells() -> None:
+    assert load('id,"Last, First"\n1,  indented\n') == {b"1": {"id": 1, "Last, First": "  indented"}}
+
+
 def test_short_rows_are_accepted_on_request() -> None:
     assert load("id,a,b\n1,2\n", as_is=True) == {b"1": {"id": 1, "a": 2, "b": None}}
 

@@ -183,6 +183,7 @@ def explain_csv_error(error: csv.Error) -> str:
         return f"a cell has more than {CELL_CHARS_MAX} characters, the limit; is a closing quote missing?"
     if "unexpected end" in reason:
         return "the file ends inside a quoted cell; is it complete?"
+    reason = reason.replace("\t", r"\t")
     return f"{reason}; a quote inside a quoted cell must be doubled"
 
 

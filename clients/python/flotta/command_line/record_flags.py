@@ -35,6 +35,7 @@ DecimalMark = Annotated[
 HeaderLine = Annotated[
     int, Option("--header-line", metavar="NUMBER", min=0, help="The line with the column names; 0 detects it.")
 ]
+NoQuotes = Annotated[bool, Option("--no-quotes", help="Read quotes in CSV as ordinary characters.")]
 
 _DECLARATION = re.compile(rf"(?P<column>.+?)=(?P<type>{'|'.join(TYPE_NAMES)})(?::(?P<format>.+))?", re.DOTALL)
 

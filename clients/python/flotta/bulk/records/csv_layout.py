@@ -5,14 +5,19 @@ from __future__ import annotations
 import csv
 import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from flotta.bulk.fields import BadInput
 from flotta.bulk.records.options import ROW_NUMBER, RecordOptions
 
+if TYPE_CHECKING:
+    from _csv import Reader
+
 SEPARATORS = ",;\t|"
 _SEPARATOR_LINE = re.compile(r'"?sep=(.)"?[,;\t]*\r?\n?')  # Excel's own first line
+_QUOTED = re.compile(r'"[^"]*"')
 _UNINDEXABLE = re.compile(r"\.|^\$")  # in an index's path, a dot descends and `$` starts a built-in field
 
 
@@ -25,6 +30,7 @@ class CsvHeader:
     separator: str
     is_spaced: bool
     """Whether a space follows each separator, which is then not part of the next cell."""
+    no_quotes: bool
 
     @property
     def width(self) -> int:
@@ -32,11 +38,17 @@ class CsvHeader:
         return sum(bool(cell.strip()) for cell in self.cells)
 
 
+def csv_reader(lines: Iterable[str], separator: str, *, is_spaced: bool, no_quotes: bool, strict: bool) -> Reader:
+    if no_quotes:
+        return csv.reader(lines, delimiter=separator, skipinitialspace=is_spaced, quoting=csv.QUOTE_NONE)
+    return csv.reader(lines, delimiter=separator, skipinitialspace=is_spaced, strict=strict)
+
+
 def find_header(sample: Sequence[str], options: RecordOptions) -> CsvHeader:
     """`sample` has the first lines of the file. The header is the line that names the key's columns. Without such a
     line, it is the first one that is as wide as most."""
     separators = options.separator or _declared_separator(sample) or SEPARATORS
-    tables = [_split(sample, separator, options.header_line) for separator in separators]
+    tables = [_split(sample, separator, options) for separator in separators]
     tables = [rows for rows in tables if rows]
     if not tables:
         where = f" in line {options.header_line} or below" if options.header_line else ""
@@ -101,19 +113,21 @@ def _declared_separator(sample: Sequence[str]) -> str:
     return declared[1] if declared else ""
 
 
-def _split(sample: Sequence[str], separator: str, first_line: int) -> list[CsvHeader]:
+def _split(sample: Sequence[str], separator: str, options: RecordOptions) -> list[CsvHeader]:
     """The rows of the sample that have content, each as a possible header."""
-    skipped = max(first_line - 1, 0)
+    skipped = max(options.header_line - 1, 0)
     if not skipped and _declared_separator(sample):
         skipped = 1
-    reader = csv.reader(sample[skipped:], delimiter=separator, skipinitialspace=separator != " ")
+    may_be_spaced = separator != " "
+    reader = csv_reader(sample[skipped:], separator, is_spaced=may_be_spaced, no_quotes=options.no_quotes, strict=False)
     rows = []
     line = skipped + 1
     try:
         for cells in reader:
             last_line = skipped + reader.line_num
-            is_spaced = separator != " " and f"{separator} " in sample[line - 1]
-            row = CsvHeader(line, last_line, cells, separator, is_spaced)
+            unquoted = _QUOTED.sub("_", "".join(sample[line - 1 : last_line]))
+            is_spaced = may_be_spaced and f"{separator} " in unquoted
+            row = CsvHeader(line, last_line, cells, separator, is_spaced, options.no_quotes)
             if row.width:
                 rows.append(row)
             line = last_line + 1

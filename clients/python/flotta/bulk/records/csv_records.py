@@ -17,7 +17,7 @@ from flotta.bulk.formats import CELL_CHARS_MAX, Lines, explain_csv_error
 from flotta.bulk.mangled_cells import is_mangled
 from flotta.bulk.records.cells import MISSING, PLAIN_FLOAT, PLAIN_INT, json_encoder, shape_of
 from flotta.bulk.records.chunks import CHUNK_CHARS, CHUNK_RECORDS, Chunk, ScannedFile
-from flotta.bulk.records.csv_layout import CsvHeader, field_name, field_names, find_header, titles_above
+from flotta.bulk.records.csv_layout import CsvHeader, csv_reader, field_name, field_names, find_header, titles_above
 from flotta.bulk.records.inference import Column, ColumnProfile, infer_columns
 from flotta.bulk.records.options import ROW_NUMBER, TIME_TYPES, RecordOptions
 from flotta.bulk.records.spool import ChunkSpool
@@ -27,6 +27,8 @@ SAMPLE_LINES = 100
 SAMPLE_CHARS = 1 << 20
 NAMES_SHOWN = 30
 _JSON_LINE = re.compile(r'[\[ \t]*\{\s*"|\s*[\[{]+\s*\Z')
+_LINE_BREAK = re.compile(r"[\r\n]+")
+_QUOTES_ADVICE = "if quotes are ordinary characters in this file, pass --no-quotes"
 _TOTAL_LABELS = ("total", "totals", "grand total", "sum")
 
 
@@ -165,8 +167,9 @@ class _RowReader:
     def chunks(self) -> Iterator[tuple[list[int], list[list[str]]]]:
         """Rows, and the line where each starts."""
         header = self._header
-        reader = csv.reader(
-            self._counted_lines(), delimiter=header.separator, skipinitialspace=header.is_spaced, strict=True
+        lines = self._counted_lines()
+        reader = csv_reader(
+            lines, header.separator, is_spaced=header.is_spaced, no_quotes=header.no_quotes, strict=True
         )
         width = len(header.cells)
         places: list[int] = []
@@ -177,14 +180,17 @@ class _RowReader:
                 if self._is_record(cells, line):
                     places.append(line)
                     rows.append(cells if len(cells) == width else self._fitted(cells, line))
-                line = header.last_line + reader.line_num + 1
+                last_line = header.last_line + reader.line_num
+                if last_line > line:
+                    self._warn_about_stray_quotes(cells, line, last_line)
+                line = last_line + 1
                 if len(rows) >= CHUNK_RECORDS or (rows and self._chunk_chars > CHUNK_CHARS):
                     yield places, rows
                     places = []
                     rows = []
                     self._chunk_chars = 0
         except csv.Error as error:
-            raise BadInput(f"line {line}: {explain_csv_error(error)}") from error
+            raise BadInput(f"line {line}: {explain_csv_error(error)} ({_QUOTES_ADVICE})") from error
         if rows:
             yield places, rows
 
@@ -201,6 +207,15 @@ class _RowReader:
             self._warnings.add(line, ("header", "skipped, because it repeats the header"))
             return False
         return True
+
+    def _warn_about_stray_quotes(self, cells: list[str], line: int, last_line: int) -> None:
+        """Two stray quotes in a column make one valid cell of all the records between them."""
+        separator = self._header.separator
+        separators = len(self._header.cells) - 1
+        lines = _LINE_BREAK.split(separator.join(cells))
+        if separators and all(text.count(separator) == separators for text in lines):
+            problem = f"a quoted cell continues to line {last_line}, but each of these lines looks like a record"
+            self._warnings.add(line, ("quotes", f"{problem}; {_QUOTES_ADVICE}"))
 
     def _fitted(self, cells: list[str], line: int) -> list[str]:
         width = len(self._header.cells)

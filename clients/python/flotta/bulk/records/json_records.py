@@ -101,6 +101,8 @@ def scan_json(
 def _reject_csv_options(options: RecordOptions) -> None:
     if options.nulls or options.separator or options.decimal_mark or options.header_line:
         raise BadInput("the file is JSON, but --null, --separator, --decimal and --header-line apply only to CSV")
+    if options.no_quotes:
+        raise BadInput("the file is JSON, but --no-quotes applies only to CSV")
     for name in options.types:
         if name not in options.key_columns:
             raise BadInput(f"--type {name}: JSON records are stored as they are, so it applies only to the key")

@@ -36,6 +36,8 @@ class RecordOptions:
     encoding: str = "utf-8"
     as_is: bool = False
     """Accept short rows, and keys that a spreadsheet seems to have changed."""
+    no_quotes: bool = False
+    """A quote is an ordinary character, as in many files with tabs."""
 
     @property
     def key_columns(self) -> tuple[str, ...]:

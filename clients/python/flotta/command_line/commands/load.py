@@ -31,7 +31,7 @@ from flotta.bulk.unpacking import unpacked
 from flotta.command_line import record_flags
 from flotta.command_line.commands.key_commands import client_of
 from flotta.command_line.commands.keys import Gateway, Json, Table, Timeout
-from flotta.command_line.record_flags import DecimalMark, HeaderLine, Key, Nulls, Separator, Tag, Types
+from flotta.command_line.record_flags import DecimalMark, HeaderLine, Key, NoQuotes, Nulls, Separator, Tag, Types
 from flotta.command_line.support import Exit, duration_ms, explained, fail, find, gateway_hint
 from flotta.errors import FlottaError
 
@@ -50,6 +50,7 @@ def load(
     separator: Separator = "",
     decimal_mark: DecimalMark = "",
     header_line: HeaderLine = 0,
+    no_quotes: NoQuotes = False,
     encoding: Annotated[
         str,
         Option("--encoding", metavar="NAME", help="Encoding of a file without a byte order mark, such as cp1252."),
@@ -102,9 +103,10 @@ def load(
         header_line=header_line,
         encoding=encoding,
         as_is=as_is,
+        no_quotes=no_quotes,
     )
-    if key is None and any((tag, types, nulls, separator, decimal_mark, header_line)):
-        flags = "--tag, --type, --null, --separator, --decimal and --header-line"
+    if key is None and any((tag, types, nulls, separator, decimal_mark, header_line, no_quotes)):
+        flags = "--tag, --type, --null, --separator, --decimal, --header-line and --no-quotes"
         fail(f"{flags} apply only to records", Exit.USAGE, "add --key with the columns that identify a record")
     where = find(gateway=gateway)
     timeout_ms = duration_ms(timeout, "--timeout")
