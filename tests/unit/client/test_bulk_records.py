@@ -114,6 +114,7 @@ def test_skipped_lines_are_reported() -> None:
         (["2026-01-31", "NA"], "date", ['"2026-01-31"', "null"]),
         (["2026-01-31 10:00:00+00:00"], "datetime", ['"2026-01-31 10:00:00+00:00"']),
         (["2026-01-31T10:00", "NaT"], "naive_datetime", ['"2026-01-31T10:00"', "null"]),
+        (["2026-01-31T10:00+02:99"], "str", ['"2026-01-31T10:00+02:99"']),
         (["NA", "DE", "", " x "], "str", ['"NA"', '"DE"', "null", '" x "']),
     ],
 )
@@ -297,6 +298,9 @@ def test_json_may_be_cut_anywhere(read_chars: int, monkeypatch: pytest.MonkeyPat
         ("id\n" + "x" * 1025, "line 2: the key has 1025 bytes; the limit is 1024"),
         ("Ids;a\n1;2\n", "there is no column 'id'; did you mean 'Ids'? the header in line 1 has 'Ids', 'a'"),
         ("name,state\nAnn,WA\nBo,ID\nCy,OR\n", "there is no column 'id'; the header in line 1 has 'name'"),
+        ("# by, for, and of us\nid,a\n1,2\n", "'and of us'; if that is not the header, pass --header-line"),
+        ("id,a\n1.1,x\n1.10,y\n", "if 1.1 and 1.10 are different keys, pass --type COLUMN=str"),
+        ('{"id": {"$oid": "5f1"}}', "name a field in it, as in id.FIELD"),
         ("id,a,id\n1,2,3\n", "line 1: columns 1 and 3 are both called 'id'"),
         ("id,a;id\n1,2;3\n", "line 1: the separator may be ',' or ';'; pass --separator"),
         ("id,a\n1,2\n3\n", "line 3 has 1 cell, but the header in line 1 has 2"),

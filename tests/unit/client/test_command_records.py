@@ -56,6 +56,13 @@ def test_load_prints_the_types_and_creates_the_table(shell: Shell, gateway: Fake
     assert json.loads(again.stdout)["columns"][3] == {"name": "people", "type": "int", "nulls": 1, "note": ""}
 
 
+def test_skipped_lines_are_reported_also_with_as_is(shell: Shell) -> None:
+    Path("names.csv").write_text("name\nAnn\nSmith,John\n Bo\n")
+    stderr = shell.run("load", "names.csv", "--key", "Smith", "--as-is", "--check").stderr
+    (warning,) = stderr.splitlines()
+    assert "line 1: skipped, because the header is line 3" in warning
+
+
 @pytest.mark.parametrize(("words", "code"), [(["--key", "country"], 2), (["--key", "id", "--check"], 0)])
 def test_invalid_or_checked_file_changes_nothing(
     shell: Shell, gateway: FakeGateway, words: list[str], code: int

@@ -21,7 +21,12 @@ _ZIP = (b"PK\x03\x04", b"PK\x05\x06")  # an archive with files, and an empty one
 _WORKBOOK_MEMBERS = {"[Content_Types].xml", "mimetype"}  # Excel and OpenDocument
 _METADATA_FILES = {"Thumbs.db", "desktop.ini"}
 _ENCRYPTED = 0x1  # a bit of `ZipInfo.flag_bits`
-_CORRUPT: tuple[type[Exception], ...] = (EOFError, zlib.error, zipfile.BadZipFile, OSError)  # gzip and bz2 raise OSError
+_CORRUPT: tuple[type[Exception], ...] = (
+    EOFError,
+    zlib.error,
+    zipfile.BadZipFile,
+    OSError,
+)  # gzip and bz2 raise OSError
 with suppress(ImportError):  # Python can be built without lzma
     from lzma import LZMAError
 

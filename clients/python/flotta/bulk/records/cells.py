@@ -42,7 +42,7 @@ _GROUPED = {
 }
 _GROUP_SEPARATOR = {".": re.compile(r"[^\d.+-]"), ",": re.compile(r"[^\d,+-]")}
 _ISO_TIME = re.compile(
-    r"\d{4}-\d\d-\d\d(?P<time>[T ]\d\d:\d\d(?::\d\d(?:\.\d{1,9})?)?(?P<zone>Z|[+-]\d\d(?::?\d\d)?)?)?", re.ASCII
+    r"\d{4}-\d\d-\d\d(?P<time>[T ]\d\d:\d\d(?::\d\d(?:\.\d{1,9})?)?(?P<zone>Z|[+-]\d\d(?::?[0-5]\d)?)?)?", re.ASCII
 )
 _OTHER_DATES = (
     r"\d{1,4}([./-])\d{1,2}\1\d{2,4}",  # 31/01/2026

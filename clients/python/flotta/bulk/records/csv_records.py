@@ -117,7 +117,8 @@ def _position(name: str, header: CsvHeader, names: Sequence[str]) -> int:
     similar = difflib.get_close_matches(wanted.lower(), by_lower_case, n=1, cutoff=0.8)
     guess = f"; did you mean {by_lower_case[similar[0]]!r}?" if similar else ";"
     listed = ", ".join(repr(known[:40]) for known in names[:NAMES_SHOWN]) + (", ..." if names[NAMES_SHOWN:] else "")
-    raise BadInput(f"there is no column {name!r}{guess} the header in line {header.line} has {listed}")
+    advice = "" if similar else "; if that is not the header, pass --header-line"
+    raise BadInput(f"there is no column {name!r}{guess} the header in line {header.line} has {listed}{advice}")
 
 
 def _with_original_name(column: Column, cell: str) -> Column:

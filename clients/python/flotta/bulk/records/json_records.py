@@ -54,7 +54,7 @@ class _KeyField:
 
     def _problem(self, fields: dict[str, Any], value: object) -> str:
         if isinstance(value, dict | list):
-            advice = 'in pandas, save with orient="records"'
+            advice = f'name a field in it, as in {self.name}.FIELD, or in pandas, save with orient="records"'
             return f"{self.name} is an object or a list, which cannot be part of a key; {advice}"
         if self.name in fields:
             return f"{self.name} is null or empty, but it is part of the key"

@@ -46,7 +46,7 @@ def read_records(
         with temporary_space(), closing(ChunkSpool()) as spool, text_source(file, options.encoding) as source:
             scanned = _scan(source, options, spool, lambda number: on_progress(f"{number} records read"))
             warnings = _spool_rows(scanned, options, rows, lambda: on_progress(f"{rows.count} records checked"))
-            _reject_repeated_keys(rows, scanned.unit)
+            _reject_repeated_keys(rows, scanned)
         yield Records(rows, scanned.columns, [*scanned.warnings, *warnings], scanned.unit)
 
 
@@ -72,7 +72,7 @@ def _spool_rows(
         _check_lengths("key", keys, KEY_BYTES_MAX, chunk.places, scanned.unit)
         _check_lengths("record", values, VALUE_BYTES_MAX, chunk.places, scanned.unit)
         for column, cells in zip(scanned.key_columns, chunk.key_cells, strict=True):
-            if column.type.name == "str":
+            if column.type.name == "str" and not options.as_is:
                 _warn_about_keys(cells, chunk.places, warnings)
         rows.extend(chunk.places, keys, values)
         on_progress()
@@ -95,15 +95,15 @@ def _warn_about_keys(cells: Sequence[str], places: Sequence[int], warnings: Warn
                 warnings.add(place, warning)
 
 
-def _reject_repeated_keys(rows: RowSpool, unit: str) -> None:
+def _reject_repeated_keys(rows: RowSpool, scanned: ScannedFile) -> None:
     repeated = rows.find_repeated_key()
     if repeated is None:
         return
-    places = f"{unit}s {repeated.first_place} and {repeated.second_place}"
+    places = f"{scanned.unit}s {repeated.first_place} and {repeated.second_place}"
     others = ""
     if repeated.repeated_keys > 1:
         others = f" ({count(repeated.repeated_keys, 'key')} are repeated)"
-    raise BadInput(
-        f"{places} have the same key {repeated.key.decode()[:200]!r}{others}; add a column to --key, such as '$row', "
-        "the record's number"
-    )
+    advice = "add a column to --key, such as '$row', the record's number"
+    if any(column.type.name == "float" for column in scanned.key_columns):
+        advice += "; if 1.1 and 1.10 are different keys, pass --type COLUMN=str"
+    raise BadInput(f"{places} have the same key {repeated.key.decode()[:200]!r}{others}; {advice}")

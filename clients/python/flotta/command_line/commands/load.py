@@ -63,7 +63,10 @@ def load(
         bool, Option("--check", help="Validate the file without loading it; stops at the first error.")
     ] = False,
     as_is: Annotated[
-        bool, Option("--as-is", help="Accept CSV keys such as 1.5E+12 and short records; print no warnings.")
+        bool,
+        Option(
+            "--as-is", help="Accept CSV keys such as 1.5E+12 and short records; skip warnings about keys and values."
+        ),
     ] = False,
     if_absent: Annotated[bool, Option("--if-absent", help="Skip rows whose keys already exist.")] = False,
     table: Table = DEFAULT_TABLE,
@@ -131,8 +134,7 @@ def load(
             with _before_loading(progress):
                 records = stack.enter_context(read_records(content, options, progress.update))
             rows = records.rows
-            if not as_is:
-                warnings.extend(records.warnings)
+            warnings.extend(records.warnings)
             report["columns"] = [record_flags.column_report(column) for column in records.columns]
             if not json_:
                 for line in record_flags.format_columns(records.columns):
