@@ -224,7 +224,9 @@ def test_row_is_indexed_by_its_decoded_values_or_reported(case):
         return
     reviewed = review(index, values)
     assert not reviewed.conflicts
-    assert not case.is_plain or reviewed == ([], [], [])
+    if case.is_plain:
+        assert not reviewed.warnings
+        assert not any(suspect.if_present or suspect.if_missing for suspect in reviewed.suspects)
     rows = [json.dumps(row).encode() for row in case.foreign_rows]
     try:
         written = values.encode(KEY, case.value)
@@ -248,6 +250,37 @@ def test_row_is_indexed_by_its_decoded_values_or_reported(case):
             assert {part.replace(b"urn:uuid:", b"").replace(b"-", b"") for part in parts} == expected
         else:
             assert parts == decoded_parts(index.fields[0], row)
+
+
+def test_alias_of_a_field_that_is_stored_as_another_type_is_reported():
+    class Device(pydantic.BaseModel):
+        id: Annotated[UUID, pydantic.PlainSerializer(str)] = pydantic.Field(UUID(int=1), validation_alias="other")
+
+    values = Values(Device)
+    suspects = review(define([IndexField("id", str, str(UUID(int=1)))], values), values).suspects
+    assert misplaced_field(suspects, values, f'{{"other": "{UUID(int=2)}"}}'.encode()) == "id"
+    assert misplaced_field(suspects, values, b"{}") == ""
+
+
+@dataclass
+class Priced:
+    price: Decimal
+
+
+@settings(max_examples=100, deadline=None)
+@given(
+    st.from_regex(r"-?[1-9][0-9]{0,17}(\.[0-9]{1,20})?(e-?[0-9]{1,2})?", fullmatch=True),
+    st.sampled_from(["%s", '"%s"']),
+)
+@example("0.10000000000000001", "%s")
+@example("9007199254740993e0", "%s")
+@example("1e-400", "%s")
+def test_decimal_that_the_class_rounds_is_reported(number, template):
+    values = Values(Priced)
+    index = define(["price"], values)
+    data = f'{{"price": {template % number}}}'.encode()
+    is_found = native_parts(index, data) == decoded_parts(index.fields[0], values.decode(KEY, data))
+    assert misplaced_field(review(index, values).suspects, values, data) == ("" if is_found else "price")
 
 
 class Serialized(pydantic.BaseModel):

@@ -35,6 +35,8 @@ class SuspectField(NamedTuple):
     field: pb.IndexField
     if_present: bool
     if_missing: bool
+    if_long_number: bool  # pydantic reads a JSON number with a point through a float, also for a Decimal
+    class_defaults: list[Any]
 
 
 class ClassReview(NamedTuple):
@@ -99,8 +101,11 @@ def review_class(codec: JsonCodec, owner: str, definition: bytes) -> ClassReview
         parts = _default_parts(field, decoded)
         is_certain = len(parts) <= 1 and None not in parts and not decoded.has_alias
         if_missing = not is_certain or (decoded.has_validator and not field.default_part)
-        if if_missing or decoded.has_validator:
-            review.suspects.append(SuspectField(field, decoded.has_validator, if_missing))
+        if_long_number = type_name(field) == decoded.type == "decimal"
+        if if_missing or decoded.has_validator or if_long_number:
+            review.suspects.append(
+                SuspectField(field, decoded.has_validator, if_missing, if_long_number, decoded.defaults)
+            )
         if len(parts) == 1 and any(default is not ABSENT for default in decoded.defaults):
             _review_default(review, index.name, field, parts.pop(), codec, owner)
     return review

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import partial, reduce
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
     from flotta._core.json_codec import JsonCodec
 
 _TIME_PART: Final = encode_part("a time", datetime(2000, 1, 1, tzinfo=UTC))  # all have this length
+_LONG_NUMBER: Final = re.compile(rb"[0-9.]{16}|[0-9][eE]-[0-9]{3}")  # any other number survives a float
 
 
 def write_check(index: IndexDefinition, codec: JsonCodec, is_from_older_sdk: bool = False) -> WriteCheck:
@@ -100,19 +102,27 @@ def _check_size(index: str, size: int) -> None:
 
 def misplaced_field(suspects: Sequence[SuspectField], values: Values, data: bytes) -> str:
     """The path of a field that the class decodes to another value than the index has. Empty if there is none."""
+    relevant = [suspect for suspect in suspects if suspect.if_missing or _may_differ_if_present(suspect, data)]
+    if not relevant:
+        return ""
     try:
         document = parse_row(data)
-        for field, if_present, if_missing in suspects:
-            member = stored_member(document, field.path)
-            is_suspect = if_missing if member is MISSING else if_present
-            if is_suspect and _is_misplaced(field, member, values.decode(b"", data)):
-                return field.path
+        for suspect in relevant:
+            member = stored_member(document, suspect.field.path)
+            may_differ = suspect.if_missing if member is MISSING else _may_differ_if_present(suspect, data)
+            if may_differ and _is_misplaced(suspect, member, values.decode(b"", data)):
+                return suspect.field.path
     except (InvalidArgument, DecodeError):
         return ""  # such a row is reported as invalid, or when it is read
     return ""
 
 
-def _is_misplaced(field: IndexField, member: Any, row: object) -> bool:
+def _may_differ_if_present(suspect: SuspectField, data: bytes) -> bool:
+    return suspect.if_present or (suspect.if_long_number and _LONG_NUMBER.search(data) is not None)
+
+
+def _is_misplaced(suspect: SuspectField, member: Any, row: object) -> bool:
+    field = suspect.field
     indexed = stored_parts(field, member, field.path)
     value = plain_value(reduce(member_of, field.path.split("."), row))
     items: Collection[Any] = [value]
@@ -121,6 +131,8 @@ def _is_misplaced(field: IndexField, member: Any, row: object) -> bool:
     try:
         decoded = {part_for(field, encode_field_part(field.path, plain_value(item)), "the value") for item in items}
     except InvalidArgument:
+        if member is MISSING and value not in map(plain_value, suspect.class_defaults):
+            return True
         return indexed == {NULL} or not _is_stored_as_another_type(field, items)
     return decoded != indexed
 

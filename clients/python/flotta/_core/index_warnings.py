@@ -62,7 +62,8 @@ def invalid_rows_message(index: str, table: str, count: int, is_complete: bool, 
 def misplaced_row_message(index: str, owner: str, path: str, key: bytes) -> str:
     return (
         f"index {index} has another value for {path!r} than {owner} reads in row {key!r:.200}, so queries can miss or "
-        "misplace such rows. Indexes read the stored JSON, and run no validator, alias or default_factory"
+        "misplace such rows. Indexes read the stored JSON with all its digits, and run no validator, alias or "
+        "default_factory"
     )
 
 
