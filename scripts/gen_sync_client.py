@@ -37,12 +37,12 @@ SUBSTITUTIONS = tuple(
 
 def sources() -> list[Path]:
     """The modules that exist in both forms, and are written once."""
-    return sorted(path for path in (PACKAGE / "_async").glob("*.py") if path.name not in BY_HAND)
+    return sorted(path for path in (PACKAGE / "_async").rglob("*.py") if path.name not in BY_HAND)
 
 
 def target(source: Path) -> Path:
     """The path of the blocking form of `source`."""
-    return PACKAGE / "_sync" / source.name
+    return PACKAGE / "_sync" / source.relative_to(PACKAGE / "_async")
 
 
 def generated(source: Path) -> str:
@@ -52,7 +52,9 @@ def generated(source: Path) -> str:
         text = pattern.sub(words, text)
     path = target(source)
     sorted_imports = _ruff(text, "check", "--quiet", "--select", "I", "--fix", "--stdin-filename", str(path), "-")
-    return HEAD.format(name=source.name) + _ruff(sorted_imports, "format", "--stdin-filename", str(path), "-")
+    return HEAD.format(name=source.relative_to(PACKAGE / "_async").as_posix()) + _ruff(
+        sorted_imports, "format", "--stdin-filename", str(path), "-"
+    )
 
 
 def _ruff(text: str, *arguments: str) -> str:
@@ -69,6 +71,7 @@ def main() -> int:
             print(f"{target(source)} is out of date: run python scripts/gen_sync_client.py", file=sys.stderr)
         return 1 if stale else 0
     for source in stale:
+        target(source).parent.mkdir(exist_ok=True)
         target(source).write_text(generated(source), "utf-8")
     return 0
 

@@ -24,7 +24,7 @@ from django.tasks.exceptions import InvalidTask, InvalidTaskBackend, TaskExcepti
 from django.test import override_settings
 from django.utils import timezone
 from flotta import FlottaError, Job, LeaseLostError, PayloadTooLargeError, RateLimitedError
-from flotta._core import queue_spec
+from flotta._core.queues import queue_spec
 from flotta.contrib.django_tasks import TaskBackend, worker
 from flotta.contrib.django_tasks.backend import record_key
 from flotta_cluster.queue_rows import QueueKeys

@@ -4,7 +4,7 @@ import grpc
 import pytest
 from calm_cluster import small_cluster
 from flotta_cluster.health.findings import findings_of_notes
-from flotta_cluster.table_options import OPTIONS
+from flotta_cluster.tables.table_options import OPTIONS
 from flotta_coordinator.api import split_switch
 from flotta_coordinator.core import capacity_advice
 from flotta_proto.flotta import cluster_pb2, kv_pb2, kv_tables_pb2, operator_pb2

@@ -8,7 +8,7 @@ import grpc
 import pytest
 from calm_cluster import small_cluster
 from flotta_cluster.health.findings import findings_of_notes
-from flotta_cluster.table_options import encode_options
+from flotta_cluster.tables.table_options import encode_options
 from flotta_coordinator.member import CoordinatorMember
 from flotta_proto.flotta import cluster_pb2, operator_pb2
 from flotta_proto.flotta import tables_pb2 as pb

@@ -63,32 +63,32 @@ from flotta.urls import split_url
 if TYPE_CHECKING:
     from flotta._async.client import AsyncClient
     from flotta._async.client_locks import AsyncHeldLock
-    from flotta._async.conditional import AsyncConditional
-    from flotta._async.consumers import AsyncConsumer
-    from flotta._async.indexes import AsyncIndex
-    from flotta._async.jobs import AsyncJob
-    from flotta._async.live import AsyncLive
-    from flotta._async.queues import AsyncQueue
+    from flotta._async.commits.conditional import AsyncConditional
+    from flotta._async.indexes.indexes import AsyncIndex
+    from flotta._async.queues.consumers import AsyncConsumer
+    from flotta._async.queues.jobs import AsyncJob
+    from flotta._async.queues.queues import AsyncQueue
     from flotta._async.scans import AsyncScan
     from flotta._async.sessions import AsyncSession
     from flotta._async.snapshots import AsyncSnapshot
     from flotta._async.tables import AsyncTable
-    from flotta._async.transact import AsyncTransaction
-    from flotta._async.watches import AsyncWatch
+    from flotta._async.transactions.transact import AsyncTransaction
+    from flotta._async.watches.live import AsyncLive
+    from flotta._async.watches.watches import AsyncWatch
     from flotta._sync.client import Client
     from flotta._sync.client_locks import HeldLock
-    from flotta._sync.conditional import Conditional
-    from flotta._sync.consumers import Consumer
-    from flotta._sync.indexes import Index
-    from flotta._sync.jobs import Job
-    from flotta._sync.live import Live
-    from flotta._sync.queues import Queue
+    from flotta._sync.commits.conditional import Conditional
+    from flotta._sync.indexes.indexes import Index
+    from flotta._sync.queues.consumers import Consumer
+    from flotta._sync.queues.jobs import Job
+    from flotta._sync.queues.queues import Queue
     from flotta._sync.scans import Scan
     from flotta._sync.sessions import Session
     from flotta._sync.snapshots import Snapshot
     from flotta._sync.tables import Table
-    from flotta._sync.transact import Transaction
-    from flotta._sync.watches import Watch
+    from flotta._sync.transactions.transact import Transaction
+    from flotta._sync.watches.live import Live
+    from flotta._sync.watches.watches import Watch
     from flotta.keys import key, split_key
 
     __version__: str
@@ -171,19 +171,19 @@ __all__ = [
 
 _MODULES = {
     "Client": "client",
-    "Conditional": "conditional",
-    "Consumer": "consumers",
+    "Conditional": "commits.conditional",
+    "Consumer": "queues.consumers",
     "HeldLock": "client_locks",
-    "Index": "indexes",
-    "Job": "jobs",
-    "Live": "live",
-    "Queue": "queues",
+    "Index": "indexes.indexes",
+    "Job": "queues.jobs",
+    "Live": "watches.live",
+    "Queue": "queues.queues",
     "Scan": "scans",
     "Session": "sessions",
     "Snapshot": "snapshots",
     "Table": "tables",
-    "Transaction": "transact",
-    "Watch": "watches",
+    "Transaction": "transactions.transact",
+    "Watch": "watches.watches",
 }
 """The module of each class in `flotta._sync`, and with `Async` before its name in `flotta._async`."""
 

@@ -170,7 +170,7 @@ def _run_server(folder: Path) -> Iterator[str]:
 
 def _delete_all_data(client: Client) -> None:
     from flotta import InvalidArgumentError
-    from flotta_cluster.table_options import OPTIONS  # pytest loads this plugin in every run
+    from flotta_cluster.tables.table_options import OPTIONS  # pytest loads this plugin in every run
 
     for table in client.tables():
         if table.name != "default":

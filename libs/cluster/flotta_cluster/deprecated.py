@@ -11,7 +11,7 @@ from typing import Any, Final
 from flotta_proto.flotta import tables_pb2 as pb
 from google.protobuf.message import Message
 
-from flotta_cluster.table_options import OPTIONS, decode_options, encode_options, options_in, without_defaults
+from flotta_cluster.tables.table_options import OPTIONS, decode_options, encode_options, options_in, without_defaults
 
 LAST_LEVEL: Final = 21  # later options travel only in an OptionSet
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from flotta_cluster.table_names import table_name_fault
+from flotta_cluster.tables.table_names import table_name_fault
 
 LOCK_NAMESPACE: Final = "flotta-locks"
 """The namespace of the SDK's `client.lock`. Gateways create it on first use."""

@@ -24,7 +24,7 @@ from typing import Final
 from flotta_proto.flotta.queues_pb2 import Marker
 from google.protobuf.message import DecodeError
 
-from flotta_cluster.table_names import table_name_fault
+from flotta_cluster.tables.table_names import table_name_fault
 
 QUEUE_PREFIX: Final = b"!q{"  # of all rows of all queues
 DEFAULT_QUEUE_TABLE: Final = "queues"

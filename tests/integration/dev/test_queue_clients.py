@@ -25,7 +25,9 @@ from flotta import (
     PreconditionFailedError,
     UnavailableError,
 )
-from flotta._sync import consumers, cross_shard, job_keeper, job_merges, queue_calls, table_admin
+from flotta._sync import table_admin
+from flotta._sync.commits import cross_shard
+from flotta._sync.queues import consumers, job_keeper, job_merges, queue_calls
 from flotta_cluster.queue_rows import QueueKeys
 from flotta_proto.flotta.queues_pb2 import TakeRequest
 from flotta_proto.flotta.queues_pb2_grpc import QueuesStub

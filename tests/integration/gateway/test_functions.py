@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 import flotta
 import pytest
 from flotta import Call, Client
-from flotta._sync.transactions import _FUNCTIONS
+from flotta._sync.commits.transactions import _FUNCTIONS
 from flotta_cluster.values import value_of
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_runtime.errors import StartupError

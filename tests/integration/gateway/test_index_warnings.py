@@ -12,7 +12,7 @@ import flotta
 import pydantic
 import pytest
 from flotta import IndexField, IndexWarning, InvalidArgumentError
-from flotta._sync import index_audits, index_calls, indexes
+from flotta._sync.indexes import index_audits, index_calls, indexes
 from whole_cluster import running_in_thread
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)

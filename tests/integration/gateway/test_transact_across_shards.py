@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 
 import pytest
 from flotta import Client, InvalidArgumentError, NoTableError, OutcomeUnknownError, UnavailableError
-from flotta._sync.transactions import COMMIT
+from flotta._sync.commits.transactions import COMMIT
 from flotta_cluster.errors import InvalidArgument, Unauthenticated
 from flotta_gateway.app import start as start_gateway
 from flotta_gateway.cross_shard.commit import CrossShardCommits, _Commit

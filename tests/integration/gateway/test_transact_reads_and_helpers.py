@@ -3,7 +3,7 @@
 
 import pytest
 from flotta import AlreadyExistsError, Client, InvalidArgumentError, PayloadTooLargeError, PreconditionFailedError
-from flotta._sync import snapshot_reads
+from flotta._sync.transactions import snapshot_reads
 from flotta_gateway.cross_shard import parts
 from transact_cluster import (
     ONE_SHARD,

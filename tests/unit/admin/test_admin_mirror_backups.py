@@ -9,7 +9,7 @@ import pytest
 from flotta_admin.backups.saving.backup import Backup
 from flotta_backup.format.saved_permissions import options_of
 from flotta_cluster.errors import NotFound
-from flotta_cluster.table_records import chosen_tables, table_or_mirror
+from flotta_cluster.tables.table_records import chosen_tables, table_or_mirror
 from flotta_proto.flotta.access_pb2 import AccessState
 from flotta_proto.flotta.mirror_pb2 import ListMirrorsResponse, MirrorStatus
 from flotta_proto.kvdb import coordinator_pb2 as pb

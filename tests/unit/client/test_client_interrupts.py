@@ -117,7 +117,7 @@ def gateway(loop):
 @pytest.fixture(autouse=True)
 def no_pauses(monkeypatch):
     for side in ("_async", "_sync"):
-        monkeypatch.setattr(f"flotta.{side}.watches.PAUSE_S", 0.0)
+        monkeypatch.setattr(f"flotta.{side}.watches.watches.PAUSE_S", 0.0)
     monkeypatch.setattr("flotta._core.attempts.PAUSE_MS", 1)
 
 
@@ -255,7 +255,7 @@ def test_call_switches_connection_while_a_handler_blocks_the_writer(gateway, mon
 
 
 async def test_watch_leaves_a_silent_gateway_despite_cancelled_waits(gateway, monkeypatch):
-    monkeypatch.setattr("flotta._async.watches.SILENT_S", 0.1)
+    monkeypatch.setattr("flotta._async.watches.watches.SILENT_S", 0.1)
     async with AsyncClient(gateway.address, timeout_ms=TIMEOUT_MS) as client, client.watch() as changes:
         while len(gateway.watches.seen) < 2:
             with pytest.raises(TimeoutError):

@@ -20,7 +20,7 @@ from waiting import until
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     for side in ("_async", "_sync"):
-        monkeypatch.setattr(f"flotta.{side}.watches.PAUSE_S", 0.05)
+        monkeypatch.setattr(f"flotta.{side}.watches.watches.PAUSE_S", 0.05)
 
 
 @pytest.fixture
@@ -83,7 +83,7 @@ async def test_next_times_out_and_the_token_advances(client: AsyncClient, watche
 async def test_short_waits_notice_a_silent_gateway(
     client: AsyncClient, watches: FakeWatches, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("flotta._async.watches.SILENT_S", 0.2)
+    monkeypatch.setattr("flotta._async.watches.watches.SILENT_S", 0.2)
     async with client.watch() as changes:
         async with asyncio.timeout(30):
             while len(watches.seen) < 2:
@@ -166,7 +166,7 @@ async def test_watch_survives_an_outage_of_all_gateways(
 async def test_watch_fails_over_from_a_silent_gateway(
     client: AsyncClient, watches: FakeWatches, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("flotta._async.watches.SILENT_S", 0.1)
+    monkeypatch.setattr("flotta._async.watches.watches.SILENT_S", 0.1)
     async with client.watch() as changes:
         waiting = asyncio.create_task(rows(changes, 1))
         await until(lambda: len(watches.seen) > 2)
@@ -339,7 +339,7 @@ def test_a_closed_client_ends_a_new_watch_at_once(
     served: tuple[LoopThread, FakeGateway, FakeWatches], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, gateway, _ = served
-    monkeypatch.setattr("flotta._sync.watches.PAUSE_S", 60)
+    monkeypatch.setattr("flotta._sync.watches.watches.PAUSE_S", 60)
     client = Client(gateway.address)
     with client.watch() as changes:
         waiting = threading.Thread(target=list, args=(changes,))

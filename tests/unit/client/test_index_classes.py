@@ -11,10 +11,10 @@ from uuid import UUID
 import pydantic
 import pytest
 from flotta import AlreadyExistsError, DecodeError, IndexField, InvalidArgumentError
-from flotta._core.class_fields import review_class
-from flotta._core.index_checks import misplaced_field, write_check
-from flotta._core.index_fields import WantedIndex, public_field
-from flotta._core.stored_fields import parse_row, stored_member, stored_parts
+from flotta._core.indexes.class_fields import review_class
+from flotta._core.indexes.index_checks import misplaced_field, write_check
+from flotta._core.indexes.index_fields import WantedIndex, public_field
+from flotta._core.indexes.stored_fields import parse_row, stored_member, stored_parts
 from flotta._core.values import Values
 from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.indexes.definitions import SECOND_EXTRACTION, part_for

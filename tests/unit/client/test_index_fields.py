@@ -10,7 +10,7 @@ from uuid import UUID
 import pydantic
 import pytest
 from flotta import IndexField, InvalidArgumentError
-from flotta._core.index_fields import WantedIndex, info_of
+from flotta._core.indexes.index_fields import WantedIndex, info_of
 from flotta._core.values import values_of
 from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.indexes.queries import range_of

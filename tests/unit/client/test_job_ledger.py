@@ -2,9 +2,9 @@
 
 import pytest
 from flotta import Entry
-from flotta._core.job_lease import LEASE_MS_MAX, AckBatch, ConsumerLease, JobLedger, extended_lease_ms
-from flotta._core.queue_spec import QueueSpec
-from flotta._core.queue_state import SharedQueueState
+from flotta._core.queues.job_lease import LEASE_MS_MAX, AckBatch, ConsumerLease, JobLedger, extended_lease_ms
+from flotta._core.queues.queue_spec import QueueSpec
+from flotta._core.queues.queue_state import SharedQueueState
 from flotta_cluster.queue_rows import QueueKeys
 from flotta_proto.flotta.queues_pb2 import Marker, TakenJob
 

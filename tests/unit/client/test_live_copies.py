@@ -13,8 +13,8 @@ import pytest
 from fake_gateway import FakeGateway
 from fake_watches import FakeWatches
 from flotta import AsyncClient, Client, primatomic
-from flotta._core.live_rows import LiveRows
-from flotta._sync.live import AS_BYTES
+from flotta._core.watches.live_rows import LiveRows
+from flotta._sync.watches.live import AS_BYTES
 from grpc import StatusCode
 from loop_thread import LoopThread
 from waiting import until
@@ -24,7 +24,7 @@ from waiting import until
 def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in ("live", "watches"):
         for side in ("_async", "_sync"):
-            monkeypatch.setattr(f"flotta.{side}.{module}.PAUSE_S", 0.01)
+            monkeypatch.setattr(f"flotta.{side}.watches.{module}.PAUSE_S", 0.01)
 
 
 @pytest.fixture

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 
 import pytest
 from flotta import Change
-from flotta._core import sorted_keys
-from flotta._core.live_rows import LiveRows
-from flotta._sync.live import AS_BYTES
+from flotta._core.watches import sorted_keys
+from flotta._core.watches.live_rows import LiveRows
+from flotta._sync.watches.live import AS_BYTES
 
 ROWS = 20_000
 

@@ -7,8 +7,8 @@ from typing import Any, cast
 import pytest
 from flotta import errors
 from flotta._async.calls import AsyncCalls
+from flotta._async.commits.transactions import invoke_many
 from flotta._async.connections import AsyncConnections
-from flotta._async.transactions import invoke_many
 from flotta._core.attempts import Attempts
 from flotta._core.request_ids import WriteIds
 from flotta.models import Call

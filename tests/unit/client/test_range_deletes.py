@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any, cast
 
-from flotta._async import transactions
 from flotta._async.calls import AsyncCalls
+from flotta._async.commits import transactions
 from flotta._async.connections import AsyncConnections
-from flotta._async.transact import AsyncTransaction, transact
+from flotta._async.transactions.transact import AsyncTransaction, transact
 from flotta._core.attempts import Attempts
 from flotta_proto.flotta import txn_pb2
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse

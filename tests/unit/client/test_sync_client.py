@@ -47,9 +47,11 @@ def test_the_committed_modules_are_the_generated_ones() -> None:
     for source in sources:
         written = gen_sync_client.target(source).read_text("utf-8")
         assert written == gen_sync_client.generated(source), "run python scripts/gen_sync_client.py"
-    names = {source.name for source in sources} | gen_sync_client.BY_HAND
+    names = {source.relative_to(gen_sync_client.PACKAGE / "_async") for source in sources}
+    names |= {Path(name) for name in gen_sync_client.BY_HAND}
     for side in ("_async", "_sync"):
-        assert {path.name for path in (gen_sync_client.PACKAGE / side).glob("*.py")} == names
+        folder = gen_sync_client.PACKAGE / side
+        assert {path.relative_to(folder) for path in folder.rglob("*.py")} == names
 
 
 def test_both_sides_have_the_same_primitives() -> None:

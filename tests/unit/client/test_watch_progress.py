@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 from flotta import Change, InvalidArgumentError
-from flotta._core.watch_progress import WatchProgress
+from flotta._core.watches.watch_progress import WatchProgress
 from flotta.models import Entry
 from flotta_cluster.hashing import shard_index
 from flotta_proto.flotta import watch_pb2 as pb

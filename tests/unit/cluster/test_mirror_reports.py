@@ -13,7 +13,7 @@ from flotta_cluster.health.mirror_reports import (
     summary,
     with_mirrors,
 )
-from flotta_cluster.table_options import is_read_only
+from flotta_cluster.tables.table_options import is_read_only
 from flotta_proto.flotta.mirror_pb2 import ListMirrorsResponse, MirrorStatus
 from flotta_proto.kvdb import coordinator_pb2 as pb
 

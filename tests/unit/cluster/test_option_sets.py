@@ -9,7 +9,7 @@ from flotta.command_line.commands import tables as commands
 from flotta_admin.models import tables as models
 from flotta_cluster import deprecated
 from flotta_cluster.errors import InvalidArgument, PreconditionFailed
-from flotta_cluster.table_options import OPTIONS, decode_options, encode_options, without_defaults
+from flotta_cluster.tables.table_options import OPTIONS, decode_options, encode_options, without_defaults
 from flotta_consensus.levels import LEVEL
 from flotta_coordinator.core import state
 from flotta_coordinator.core.commands.copy_commands import RestoredTable

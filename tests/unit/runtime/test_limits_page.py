@@ -8,10 +8,10 @@ import runpy
 from pathlib import Path
 from typing import Any
 
-from flotta_cluster import table_names
 from flotta_cluster.indexes.definitions import FIELDS_MAX, INDEXES_MAX
 from flotta_cluster.indexes.values import PARTS_BYTES_MAX
 from flotta_cluster.requests import request_limits, txn_checks
+from flotta_cluster.tables import table_names
 from flotta_coordinator.core import access_transitions, checks
 from flotta_embedded.database import async_database, built_in_commands, command_client, command_txn, values
 from flotta_gateway.dispatch import reply_memory

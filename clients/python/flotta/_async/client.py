@@ -33,7 +33,7 @@ from flotta.urls import URL_VARIABLE, Url, client_url, is_url
 
 if TYPE_CHECKING:
     from flotta._async.client_locks import AsyncClientLocks, AsyncLockBlock
-    from flotta._async.queues import AsyncQueue
+    from flotta._async.queues.queues import AsyncQueue
     from flotta._async.snapshots import AsyncSnapshot
 
 
@@ -230,8 +230,8 @@ class AsyncClient(AsyncTable[bytes]):
         about `backoff_ms` (1 s), which doubles with each attempt up to `backoff_ms_max` (10 minutes). By default a job
         has 25 attempts, which last about two hours. If you set only the backoff, it has 5.
         """
-        from flotta._async.queues import AsyncQueue
-        from flotta._core.queue_spec import QueueSpec
+        from flotta._async.queues.queues import AsyncQueue
+        from flotta._core.queues.queue_spec import QueueSpec
 
         calls = self._calls.of_table(arguments.name("table", table))
         return AsyncQueue(calls, QueueSpec(name, values, attempts_max, backoff_ms, backoff_ms_max))
@@ -239,7 +239,7 @@ class AsyncClient(AsyncTable[bytes]):
     async def list_queues(self, *, table: str = "queues", timeout_ms: Duration | None = None) -> list[QueueStats]:
         """Return the statistics of each queue that has jobs or consumers, by name. A missing table has none.
         `timeout_ms` applies to each page, and a queue that takes longer to count is `partial`."""
-        from flotta._async.queue_stats import read_queue_stats
+        from flotta._async.queues.queue_stats import read_queue_stats
 
         return await read_queue_stats(self._calls.of_table(arguments.name("table", table)), "", timeout_ms)
 

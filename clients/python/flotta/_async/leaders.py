@@ -33,7 +33,7 @@ from flotta._async.map_watch import AsyncMapWatch
 from flotta._async.primitives import Background, Event, Lock, run_all
 from flotta._core.attempts import Attempts
 from flotta._core.messages import Request, Response
-from flotta._core.queue_state import SharedQueueState
+from flotta._core.queues.queue_state import SharedQueueState
 from flotta._core.routing import (
     Item,
     Outcome,

@@ -37,7 +37,7 @@ from flotta.transport.calls import Metadata
 from flotta.transport.methods import Method, service
 
 if TYPE_CHECKING:
-    from flotta._async.live import AsyncLive
+    from flotta._async.watches.live import AsyncLive
 
 _KEYS = service(pb, "KeyValueService", "namespaces")
 _REGIONS = service(memory_pb2, "MemoryService", "regions of memory")
@@ -117,7 +117,7 @@ class AsyncClient(AsyncLocks):
         Reads are served from local memory and usually lag other clients' writes by a few milliseconds. The call waits
         until all keys are loaded, and raises Unavailable if that takes longer than `timeout_ms` (default: 30 seconds).
         """
-        from flotta._async import live  # most programs have none
+        from flotta._async.watches import live  # most programs have none
 
         given = checked(namespace=namespace, prefix=prefix)
         table = table_of_namespace(given["namespace"])

@@ -22,7 +22,7 @@ from flotta.models import Codec, Data, Duration, Entry, V
 from flotta.transport.methods import service
 
 if TYPE_CHECKING:
-    from flotta._async.indexes import AsyncIndex
+    from flotta._async.indexes.indexes import AsyncIndex
 
 _SNAPSHOTS = service(pb, "Snapshots", "snapshots")
 _OPEN_TABLES = service(pb, "Snapshots", "snapshots of several tables")["OpenTables"]
@@ -143,7 +143,7 @@ class AsyncSnapshot(Generic[V]):
 
     def index(self, name: str) -> AsyncIndex[V]:
         """Return an index whose queries read the snapshot. It must have been ready when you entered the snapshot."""
-        from flotta._async.indexes import AsyncIndex
+        from flotta._async.indexes.indexes import AsyncIndex
 
         return AsyncIndex(self._calls, name, self._snapshots[self._calls.table or DEFAULT_TABLE])
 

@@ -14,12 +14,12 @@ from flotta.errors import DecodeError, NoIndexError
 from flotta.models import Call, Consistency, Data, Duration, IndexField, IndexInfo, V
 
 if TYPE_CHECKING:
-    from flotta._async.conditional import AsyncConditional
-    from flotta._async.indexes import AsyncIndex
-    from flotta._async.live import AsyncLive
+    from flotta._async.commits.conditional import AsyncConditional
+    from flotta._async.indexes.indexes import AsyncIndex
     from flotta._async.snapshots import AsyncSnapshot
-    from flotta._async.transact import AsyncTransaction
-    from flotta._async.watches import AsyncWatch
+    from flotta._async.transactions.transact import AsyncTransaction
+    from flotta._async.watches.live import AsyncLive
+    from flotta._async.watches.watches import AsyncWatch
 
 R = TypeVar("R")
 
@@ -85,7 +85,7 @@ class AsyncTable(AsyncKeyCalls[V]):
 
     def index(self, name: str) -> AsyncIndex[V]:
         """Return a secondary index of the table, without checking that it exists."""
-        from flotta._async.indexes import AsyncIndex  # most programs have none
+        from flotta._async.indexes.indexes import AsyncIndex  # most programs have none
 
         return AsyncIndex(self._calls, name)
 
@@ -126,7 +126,7 @@ class AsyncTable(AsyncKeyCalls[V]):
 
     async def indexes(self, *, timeout_ms: Duration | None = None) -> list[IndexInfo]:
         """List the table's secondary indexes, ordered by name."""
-        from flotta._async.indexes import list_indexes
+        from flotta._async.indexes.indexes import list_indexes
 
         return await list_indexes(self._calls, timeout_ms)
 
@@ -173,8 +173,8 @@ class AsyncTable(AsyncKeyCalls[V]):
         The watch and its tokens continue when shards split. Raises CompactedError, on entry or during
         iteration, if the cluster no longer has all the changes or shards have merged.
         """
-        from flotta._async.watches import AsyncWatch  # most programs have none
-        from flotta._core.watch_progress import WatchProgress
+        from flotta._async.watches.watches import AsyncWatch  # most programs have none
+        from flotta._core.watches.watch_progress import WatchProgress
 
         begins, token = data("prefix", prefix), after if after is None else data("after", after)
         progress = WatchProgress(self._calls.table, begins, after=token, present=flag("present", present))
@@ -188,7 +188,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         Reads are served from local memory and usually lag other clients' writes by a few milliseconds. Create one copy
         and reuse it: it stays open until you close it or the client.
         """
-        from flotta._async import live
+        from flotta._async.watches import live
 
         return await live.AsyncLive[bytes, V](self._calls, data("prefix", prefix), live.AS_BYTES)._start(timeout_ms)
 
@@ -213,7 +213,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         `request_id` is your own idempotency key. For ten minutes after a call with it has committed, further calls on
         this table with the same id write nothing, and return the first result, which must be a Python literal.
         """
-        from flotta._async import transact  # most programs have none
+        from flotta._async.transactions import transact  # most programs have none
 
         if request_id and self._calls.connections.salts_request_ids():
             request_id = salt_request_id(request_id)
@@ -236,7 +236,7 @@ class AsyncTable(AsyncKeyCalls[V]):
 
         Stored JSON fields that the table's type does not know are kept, also in nested objects.
         """
-        from flotta._async import transact
+        from flotta._async.transactions import transact
 
         updated: V | None = await transact.update(self._calls, key, function, default, ttl_ms, timeout_ms)
         return updated
@@ -244,7 +244,7 @@ class AsyncTable(AsyncKeyCalls[V]):
     def conditional(self) -> AsyncConditional[V]:
         """Build a conditional commit, which needs no prior read:
         `table.conditional().if_exists("n").increment("n").commit()`."""
-        from flotta._async.conditional import AsyncConditional
+        from flotta._async.commits.conditional import AsyncConditional
 
         return AsyncConditional(self._calls)
 
@@ -256,7 +256,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         dicts of these. `key` selects the shard to run on, and is optional for a single-shard table. If the function
         raises an exception, nothing is written and this call raises PreconditionFailedError.
         """
-        from flotta._async import transactions
+        from flotta._async.commits import transactions
 
         return await transactions.invoke(self._calls, Call(function, *arguments, key=key), timeout_ms)
 
@@ -267,7 +267,7 @@ class AsyncTable(AsyncKeyCalls[V]):
 
         By default a gateway accepts 1000 calls and 16.5 MiB per request.
         """
-        from flotta._async import transactions
+        from flotta._async.commits import transactions
 
         return await transactions.invoke_many(self._calls, calls, timeout_ms)
 
@@ -288,7 +288,7 @@ class AsyncTable(AsyncKeyCalls[V]):
 
         `atomic=False` always writes each shard separately. It locks nothing, so calls with common keys do not queue.
         """
-        from flotta._async import bulk_puts
+        from flotta._async.commits import bulk_puts
 
         await bulk_puts.put_many(self._calls, entries, ttl_ms, if_absent, atomic, timeout_ms)
 
@@ -300,13 +300,13 @@ class AsyncTable(AsyncKeyCalls[V]):
         The value is stored as text, such as `b"42"`. Raises PreconditionFailedError if it is not an integer. If this
         call creates the key, it expires after `ttl_ms`; 0 means never.
         """
-        from flotta._async import transactions
+        from flotta._async.commits import transactions
 
         return await transactions.increment(self._calls, key, by, ttl_ms, timeout_ms)
 
     async def touch(self, key: Data, *, ttl_ms: Duration, timeout_ms: Duration | None = None) -> bool:
         """Set `key` to expire `ttl_ms` from now; 0 means never. Returns False if the key does not exist."""
-        from flotta._async import transactions
+        from flotta._async.commits import transactions
 
         return await transactions.touch(self._calls, key, ttl_ms, timeout_ms)
 
@@ -360,7 +360,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         merge, or for a large part of a table with indexes, this also takes several steps. After an error, some keys may
         have been deleted: retry the call.
         """
-        from flotta._async import transactions
+        from flotta._async.commits import transactions
 
         if not count:
             await transactions.clear_range(self._calls, prefix, start, end, timeout_ms)

@@ -34,7 +34,7 @@ from flotta.urls import URL_VARIABLE, Url, client_url, is_url
 
 if TYPE_CHECKING:
     from flotta._sync.client_locks import ClientLocks, LockBlock
-    from flotta._sync.queues import Queue
+    from flotta._sync.queues.queues import Queue
     from flotta._sync.snapshots import Snapshot
 
 
@@ -231,8 +231,8 @@ class Client(Table[bytes]):
         about `backoff_ms` (1 s), which doubles with each attempt up to `backoff_ms_max` (10 minutes). By default a job
         has 25 attempts, which last about two hours. If you set only the backoff, it has 5.
         """
-        from flotta._core.queue_spec import QueueSpec
-        from flotta._sync.queues import Queue
+        from flotta._core.queues.queue_spec import QueueSpec
+        from flotta._sync.queues.queues import Queue
 
         calls = self._calls.of_table(arguments.name("table", table))
         return Queue(calls, QueueSpec(name, values, attempts_max, backoff_ms, backoff_ms_max))
@@ -240,7 +240,7 @@ class Client(Table[bytes]):
     def list_queues(self, *, table: str = "queues", timeout_ms: Duration | None = None) -> list[QueueStats]:
         """Return the statistics of each queue that has jobs or consumers, by name. A missing table has none.
         `timeout_ms` applies to each page, and a queue that takes longer to count is `partial`."""
-        from flotta._sync.queue_stats import read_queue_stats
+        from flotta._sync.queues.queue_stats import read_queue_stats
 
         return read_queue_stats(self._calls.of_table(arguments.name("table", table)), "", timeout_ms)
 

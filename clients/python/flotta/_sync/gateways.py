@@ -24,7 +24,7 @@ from google.protobuf.message import Message
 from flotta._core.arguments import Token, auth_metadata
 from flotta._core.attempts import Attempts
 from flotta._core.messages import Request, Response, response_of
-from flotta._core.queue_state import SharedQueueState
+from flotta._core.queues.queue_state import SharedQueueState
 from flotta._core.retries import check_request_age, is_safe_to_retry, may_be_cut_off
 from flotta._core.rpc_failures import LOST, UNANSWERED, is_overload, is_refusal, raise_transport, unreachable_error
 from flotta._core.token_file import TokenFile

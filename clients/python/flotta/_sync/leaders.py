@@ -31,7 +31,7 @@ from flotta_runtime.tls.process_tls import Tls
 
 from flotta._core.attempts import Attempts
 from flotta._core.messages import Request, Response
-from flotta._core.queue_state import SharedQueueState
+from flotta._core.queues.queue_state import SharedQueueState
 from flotta._core.routing import (
     Item,
     Outcome,

@@ -38,7 +38,7 @@ from flotta.transport.calls import Metadata
 from flotta.transport.methods import Method, service
 
 if TYPE_CHECKING:
-    from flotta._sync.live import Live
+    from flotta._sync.watches.live import Live
 
 _KEYS = service(pb, "KeyValueService", "namespaces")
 _REGIONS = service(memory_pb2, "MemoryService", "regions of memory")
@@ -118,7 +118,7 @@ class Client(Locks):
         Reads are served from local memory and usually lag other clients' writes by a few milliseconds. The call waits
         until all keys are loaded, and raises Unavailable if that takes longer than `timeout_ms` (default: 30 seconds).
         """
-        from flotta._sync import live  # most programs have none
+        from flotta._sync.watches import live  # most programs have none
 
         given = checked(namespace=namespace, prefix=prefix)
         table = table_of_namespace(given["namespace"])

@@ -23,7 +23,7 @@ from flotta.models import Codec, Data, Duration, Entry, V
 from flotta.transport.methods import service
 
 if TYPE_CHECKING:
-    from flotta._sync.indexes import Index
+    from flotta._sync.indexes.indexes import Index
 
 _SNAPSHOTS = service(pb, "Snapshots", "snapshots")
 _OPEN_TABLES = service(pb, "Snapshots", "snapshots of several tables")["OpenTables"]
@@ -144,7 +144,7 @@ class Snapshot(Generic[V]):
 
     def index(self, name: str) -> Index[V]:
         """Return an index whose queries read the snapshot. It must have been ready when you entered the snapshot."""
-        from flotta._sync.indexes import Index
+        from flotta._sync.indexes.indexes import Index
 
         return Index(self._calls, name, self._snapshots[self._calls.table or DEFAULT_TABLE])
 

@@ -15,7 +15,7 @@ from typing import Any
 
 from flotta_cluster import deprecated
 from flotta_cluster.hashing import has_tags
-from flotta_cluster.table_options import (
+from flotta_cluster.tables.table_options import (
     OPTIONS,
     OptionValues,
     configured_options,

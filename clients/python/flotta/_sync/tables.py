@@ -15,12 +15,12 @@ from flotta.errors import DecodeError, NoIndexError
 from flotta.models import Call, Consistency, Data, Duration, IndexField, IndexInfo, V
 
 if TYPE_CHECKING:
-    from flotta._sync.conditional import Conditional
-    from flotta._sync.indexes import Index
-    from flotta._sync.live import Live
+    from flotta._sync.commits.conditional import Conditional
+    from flotta._sync.indexes.indexes import Index
     from flotta._sync.snapshots import Snapshot
-    from flotta._sync.transact import Transaction
-    from flotta._sync.watches import Watch
+    from flotta._sync.transactions.transact import Transaction
+    from flotta._sync.watches.live import Live
+    from flotta._sync.watches.watches import Watch
 
 R = TypeVar("R")
 
@@ -86,7 +86,7 @@ class Table(KeyCalls[V]):
 
     def index(self, name: str) -> Index[V]:
         """Return a secondary index of the table, without checking that it exists."""
-        from flotta._sync.indexes import Index  # most programs have none
+        from flotta._sync.indexes.indexes import Index  # most programs have none
 
         return Index(self._calls, name)
 
@@ -127,7 +127,7 @@ class Table(KeyCalls[V]):
 
     def indexes(self, *, timeout_ms: Duration | None = None) -> list[IndexInfo]:
         """List the table's secondary indexes, ordered by name."""
-        from flotta._sync.indexes import list_indexes
+        from flotta._sync.indexes.indexes import list_indexes
 
         return list_indexes(self._calls, timeout_ms)
 
@@ -174,8 +174,8 @@ class Table(KeyCalls[V]):
         The watch and its tokens continue when shards split. Raises CompactedError, on entry or during
         iteration, if the cluster no longer has all the changes or shards have merged.
         """
-        from flotta._core.watch_progress import WatchProgress
-        from flotta._sync.watches import Watch  # most programs have none
+        from flotta._core.watches.watch_progress import WatchProgress
+        from flotta._sync.watches.watches import Watch  # most programs have none
 
         begins, token = data("prefix", prefix), after if after is None else data("after", after)
         progress = WatchProgress(self._calls.table, begins, after=token, present=flag("present", present))
@@ -189,7 +189,7 @@ class Table(KeyCalls[V]):
         Reads are served from local memory and usually lag other clients' writes by a few milliseconds. Create one copy
         and reuse it: it stays open until you close it or the client.
         """
-        from flotta._sync import live
+        from flotta._sync.watches import live
 
         return live.Live[bytes, V](self._calls, data("prefix", prefix), live.AS_BYTES)._start(timeout_ms)
 
@@ -214,7 +214,7 @@ class Table(KeyCalls[V]):
         `request_id` is your own idempotency key. For ten minutes after a call with it has committed, further calls on
         this table with the same id write nothing, and return the first result, which must be a Python literal.
         """
-        from flotta._sync import transact  # most programs have none
+        from flotta._sync.transactions import transact  # most programs have none
 
         if request_id and self._calls.connections.salts_request_ids():
             request_id = salt_request_id(request_id)
@@ -237,7 +237,7 @@ class Table(KeyCalls[V]):
 
         Stored JSON fields that the table's type does not know are kept, also in nested objects.
         """
-        from flotta._sync import transact
+        from flotta._sync.transactions import transact
 
         updated: V | None = transact.update(self._calls, key, function, default, ttl_ms, timeout_ms)
         return updated
@@ -245,7 +245,7 @@ class Table(KeyCalls[V]):
     def conditional(self) -> Conditional[V]:
         """Build a conditional commit, which needs no prior read:
         `table.conditional().if_exists("n").increment("n").commit()`."""
-        from flotta._sync.conditional import Conditional
+        from flotta._sync.commits.conditional import Conditional
 
         return Conditional(self._calls)
 
@@ -257,7 +257,7 @@ class Table(KeyCalls[V]):
         dicts of these. `key` selects the shard to run on, and is optional for a single-shard table. If the function
         raises an exception, nothing is written and this call raises PreconditionFailedError.
         """
-        from flotta._sync import transactions
+        from flotta._sync.commits import transactions
 
         return transactions.invoke(self._calls, Call(function, *arguments, key=key), timeout_ms)
 
@@ -268,7 +268,7 @@ class Table(KeyCalls[V]):
 
         By default a gateway accepts 1000 calls and 16.5 MiB per request.
         """
-        from flotta._sync import transactions
+        from flotta._sync.commits import transactions
 
         return transactions.invoke_many(self._calls, calls, timeout_ms)
 
@@ -289,7 +289,7 @@ class Table(KeyCalls[V]):
 
         `atomic=False` always writes each shard separately. It locks nothing, so calls with common keys do not queue.
         """
-        from flotta._sync import bulk_puts
+        from flotta._sync.commits import bulk_puts
 
         bulk_puts.put_many(self._calls, entries, ttl_ms, if_absent, atomic, timeout_ms)
 
@@ -299,13 +299,13 @@ class Table(KeyCalls[V]):
         The value is stored as text, such as `b"42"`. Raises PreconditionFailedError if it is not an integer. If this
         call creates the key, it expires after `ttl_ms`; 0 means never.
         """
-        from flotta._sync import transactions
+        from flotta._sync.commits import transactions
 
         return transactions.increment(self._calls, key, by, ttl_ms, timeout_ms)
 
     def touch(self, key: Data, *, ttl_ms: Duration, timeout_ms: Duration | None = None) -> bool:
         """Set `key` to expire `ttl_ms` from now; 0 means never. Returns False if the key does not exist."""
-        from flotta._sync import transactions
+        from flotta._sync.commits import transactions
 
         return transactions.touch(self._calls, key, ttl_ms, timeout_ms)
 
@@ -359,7 +359,7 @@ class Table(KeyCalls[V]):
         merge, or for a large part of a table with indexes, this also takes several steps. After an error, some keys may
         have been deleted: retry the call.
         """
-        from flotta._sync import transactions
+        from flotta._sync.commits import transactions
 
         if not count:
             transactions.clear_range(self._calls, prefix, start, end, timeout_ms)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from flotta_cluster.errors import Unavailable
-from flotta_cluster.table_records import shards_of
+from flotta_cluster.tables.table_records import shards_of
 from flotta_proto.flotta.access_pb2 import AccessState
 from flotta_proto.flotta.storage_pb2 import DumpEnd, DumpHead
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState, ShardRecord, TableRecord

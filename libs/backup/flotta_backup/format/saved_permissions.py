@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from flotta_cluster.indexes.definitions import definitions_to_back_up
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
-from flotta_cluster.table_options import (
+from flotta_cluster.tables.table_options import (
     OPTIONS,
     is_read_only,
 )

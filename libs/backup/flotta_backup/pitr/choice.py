@@ -14,7 +14,7 @@ from typing import Final
 
 from flotta_cluster.errors import AlreadyExists, InvalidArgument, NotFound, PreconditionFailed, Unavailable
 from flotta_cluster.hashing import shard_name
-from flotta_cluster.table_records import tables_of
+from flotta_cluster.tables.table_records import tables_of
 from flotta_cluster.text_format import name_some
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
 

@@ -37,7 +37,7 @@ from flotta_cluster.errors import (
     Unavailable,
 )
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.table_records import chosen_tables
+from flotta_cluster.tables.table_records import chosen_tables
 from flotta_cluster.text_format import name_some
 from flotta_proto.flotta import operator_pb2 as pb
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState

@@ -23,7 +23,7 @@ from flotta_cluster.errors import (
     Unavailable,
 )
 from flotta_cluster.grpc_errors import from_rpc_error
-from flotta_cluster.table_records import is_dropping
+from flotta_cluster.tables.table_records import is_dropping
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.storage_pb2_grpc import BackupsStub, ShardsStub
 from flotta_proto.kvdb import coordinator_pb2

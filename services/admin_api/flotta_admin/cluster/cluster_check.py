@@ -14,7 +14,7 @@ from typing import Final
 
 from flotta_cluster.errors import PreconditionFailed
 from flotta_cluster.hashing import table_of
-from flotta_cluster.table_records import tables_of
+from flotta_cluster.tables.table_records import tables_of
 from flotta_proto.flotta import storage_pb2
 from flotta_proto.kvdb import coordinator_pb2
 

@@ -10,8 +10,8 @@ from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, table_of
 from flotta_cluster.health import findings as cluster_findings
 from flotta_cluster.health.findings import NO_SHARDS
 from flotta_cluster.health.map_survey import quorum_of
-from flotta_cluster.table_options import configured_options
-from flotta_cluster.table_records import shards_of, tables_of
+from flotta_cluster.tables.table_options import configured_options
+from flotta_cluster.tables.table_records import shards_of, tables_of
 from flotta_proto.flotta import operator_pb2, tables_pb2
 from flotta_proto.kvdb import coordinator_pb2
 

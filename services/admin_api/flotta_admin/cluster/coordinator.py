@@ -29,7 +29,7 @@ from flotta_cluster.grpc_errors import from_rpc_error
 from flotta_cluster.health.findings import ClusterFinding, findings_of_notes, judge
 from flotta_cluster.health.mirror_reports import reports_of_list, with_mirrors
 from flotta_cluster.shard_map import RECORDS_METADATA
-from flotta_cluster.table_options import (
+from flotta_cluster.tables.table_options import (
     OptionValues,
     encode_options,
 )

@@ -12,7 +12,7 @@ from flotta_cluster.hashing import table_of
 from flotta_cluster.health.map_survey import survey
 from flotta_cluster.health.mirror_reports import MirrorReport, mirrors_on_map
 from flotta_cluster.health.table_health import TableHealth, health_of_tables
-from flotta_cluster.table_records import tables_of
+from flotta_cluster.tables.table_records import tables_of
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 

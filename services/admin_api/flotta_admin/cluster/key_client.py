@@ -19,7 +19,7 @@ import grpc.aio
 from flotta_cluster import errors
 from flotta_cluster.errors import ServiceError, Timeout, Unavailable, VersionMismatch
 from flotta_cluster.grpc_errors import from_rpc_error
-from flotta_cluster.table_names import table_name_fault
+from flotta_cluster.tables.table_names import table_name_fault
 from flotta_proto.flotta import indexes_pb2, kv_pb2, kv_tables_pb2, tables_pb2, txn_pb2
 from flotta_proto.flotta.indexes_pb2_grpc import IndexesStub, IndexQueriesStub
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 
 from flotta_cluster.hashing import DEFAULT_TABLE, table_of
 from flotta_cluster.health.map_survey import replicas_wanted
-from flotta_cluster.table_records import shards_of, tables_of
+from flotta_cluster.tables.table_records import shards_of, tables_of
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 PARTS_MAX = 4096  # the most shards there can be

@@ -8,7 +8,7 @@ from __future__ import annotations
 import shlex
 from typing import Final, NamedTuple
 
-from flotta_cluster.table_records import shards_of
+from flotta_cluster.tables.table_records import shards_of
 from flotta_cluster.text_format import count
 from flotta_proto.flotta import operator_pb2
 from flotta_proto.kvdb import coordinator_pb2 as pb

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from flotta_cluster.permissions import ANONYMOUS
-from flotta_cluster.table_records import tables_of
+from flotta_cluster.tables.table_records import tables_of
 from flotta_proto.flotta import access_pb2 as pb
 from flotta_runtime.security.credentials import digest_of
 

@@ -6,8 +6,8 @@ from typing import Any
 
 from flotta_cluster.errors import PreconditionFailed
 from flotta_cluster.health.mirror_reports import behind, reports_of_list, silence_of
-from flotta_cluster.table_options import is_read_only
-from flotta_cluster.table_records import table_or_mirror
+from flotta_cluster.tables.table_options import is_read_only
+from flotta_cluster.tables.table_records import table_or_mirror
 from flotta_proto.flotta import mirror_pb2 as pb
 from flotta_proto.kvdb.coordinator_pb2 import TableRecord
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from flotta_cluster.hashing import table_of
-from flotta_cluster.table_records import tables_of
+from flotta_cluster.tables.table_records import tables_of
 from flotta_cluster.text_format import PLANNER, name_some
 from flotta_proto.flotta import operator_pb2
 from flotta_proto.flotta.roster_pb2 import RosterSurvey

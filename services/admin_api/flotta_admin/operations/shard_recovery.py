@@ -11,7 +11,7 @@ from contextlib import suppress
 
 from flotta_cluster.errors import NotFound, PreconditionFailed
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.table_records import shards_of, tables_of
+from flotta_cluster.tables.table_records import shards_of, tables_of
 from flotta_proto.flotta import operator_pb2, storage_pb2
 from flotta_proto.kvdb import coordinator_pb2
 

@@ -6,12 +6,12 @@ import uuid
 
 from flotta_cluster.errors import NotFound, PreconditionFailed
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.table_options import (
+from flotta_cluster.tables.table_options import (
     encode_options,
     options_in,
     without_defaults,
 )
-from flotta_cluster.table_records import tables_of
+from flotta_cluster.tables.table_records import tables_of
 from flotta_proto.flotta import operator_pb2, tables_pb2
 
 from flotta_admin.cluster import convert

@@ -14,7 +14,7 @@ from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed,
 from flotta_cluster.features import Feature
 from flotta_cluster.health.mirror_reports import SILENCE
 from flotta_cluster.permissions import Right
-from flotta_cluster.table_options import (
+from flotta_cluster.tables.table_options import (
     moving_options,
 )
 from flotta_proto.flotta import mirror_pb2 as pb

@@ -18,7 +18,7 @@ from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed,
 from flotta_cluster.features import Feature
 from flotta_cluster.hashing import shard_name
 from flotta_cluster.permissions import ALL_TABLES
-from flotta_cluster.table_options import (
+from flotta_cluster.tables.table_options import (
     OPTIONS,
     OptionValues,
     decode_options,

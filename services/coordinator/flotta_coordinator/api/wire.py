@@ -18,7 +18,7 @@ from flotta_cluster.indexes.definitions import (
     check_definition,
     is_extended,
 )
-from flotta_cluster.table_options import (
+from flotta_cluster.tables.table_options import (
     decode_options,
 )
 from flotta_proto.flotta import cluster_pb2, operator_pb2

@@ -7,8 +7,8 @@ import ipaddress
 import re
 
 from flotta_cluster.machines import MACHINE_CHARS_MAX
-from flotta_cluster.table_names import table_name_fault
-from flotta_cluster.table_options import (
+from flotta_cluster.tables.table_names import table_name_fault
+from flotta_cluster.tables.table_options import (
     OPTIONS,
     OptionValues,
 )

@@ -21,7 +21,7 @@ from flotta_cluster.requests.txn_checks import (
     check_part,
 )
 from flotta_cluster.shard_map import Route, ShardMap, TableRoutes
-from flotta_cluster.table_names import table_name_fault
+from flotta_cluster.tables.table_names import table_name_fault
 from flotta_native import key_hashes
 from flotta_proto.flotta.txn_pb2 import Compare, CrossShardRequest, Txn
 

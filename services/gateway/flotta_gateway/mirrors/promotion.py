@@ -18,7 +18,7 @@ from typing import Any, Final, TypeVar
 from flotta_cluster import deprecated
 from flotta_cluster.errors import KvCode, PreconditionFailed, ServiceError
 from flotta_cluster.indexes.definitions import definitions_of
-from flotta_cluster.table_options import (
+from flotta_cluster.tables.table_options import (
     encode_options,
     moving_options,
     options_in,

@@ -12,7 +12,7 @@ import typer
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.health.overview import shard_row
 from flotta_cluster.size_display import reclaimable_cell, size_cells, size_json
-from flotta_cluster.table_options import options_in_words
+from flotta_cluster.tables.table_options import options_in_words
 from flotta_proto.flotta import tables_pb2 as pb
 from typer import Argument, Option
 

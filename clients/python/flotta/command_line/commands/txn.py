@@ -14,7 +14,7 @@ from typer import Argument
 from flotta._core.arguments import table as table_name
 from flotta._core.plain_text import shown, single_line
 from flotta._core.request_ids import WriteIds
-from flotta._sync.transactions import commit
+from flotta._sync.commits.transactions import commit
 from flotta.bulk.fields import BadInput
 from flotta.bulk.text_lines import encoding_of
 from flotta.command_line.commands.keys import Gateway, Json, Table, Timeout

@@ -23,7 +23,7 @@ from flotta_cluster.hashing import DEFAULT_TABLE
 from typer import Argument, Option
 
 from flotta._core.plain_text import single_line
-from flotta._sync.watches import Watch
+from flotta._sync.watches.watches import Watch
 from flotta.changes import Change
 from flotta.command_line.commands.key_commands import client_of
 from flotta.command_line.commands.keys import Gateway, Json, Table, Timeout

@@ -7,7 +7,7 @@ from typing import Annotated
 from fastapi import APIRouter, Query
 from flotta_cluster.errors import NotFound
 from flotta_cluster.size_display import size_json
-from flotta_cluster.table_records import shards_of, tables_by_name
+from flotta_cluster.tables.table_records import shards_of, tables_by_name
 from flotta_proto.flotta.sizes_pb2 import NodeSize
 
 from flotta_admin.api.routes import BAD_REQUEST, COORDINATOR, UNKNOWN

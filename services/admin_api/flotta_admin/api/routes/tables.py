@@ -7,10 +7,10 @@ from typing import Annotated, Final
 
 from fastapi import APIRouter, Query
 from flotta_cluster.errors import NotFound
-from flotta_cluster.table_options import (
+from flotta_cluster.tables.table_options import (
     options_in,
 )
-from flotta_cluster.table_records import tables_by_name
+from flotta_cluster.tables.table_records import tables_by_name
 
 from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR, UNKNOWN, Responses, TablePath, error_response
 from flotta_admin.cluster import convert

@@ -9,7 +9,7 @@ from typing import Final
 from flotta_backup.format.names import ShardKey
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.shard_map import ShardMap
-from flotta_cluster.table_records import chosen_tables
+from flotta_cluster.tables.table_records import chosen_tables
 from flotta_proto.flotta.archive_pb2 import Behind, ShardBlock
 from flotta_proto.flotta.storage_pb2 import Reply
 from flotta_proto.kvdb.coordinator_pb2 import DEAD, ClusterState, PartitioningConfig, ShardDetail, TableRecord

@@ -19,7 +19,7 @@ from flotta_backup.format.names import FullBackupName
 from flotta_backup.stores.store import NewFile, Store, reason
 from flotta_cluster.errors import ServiceError, Unavailable
 from flotta_cluster.hashing import table_of
-from flotta_cluster.table_records import chosen_tables, is_dropping, shards_of, tables_of
+from flotta_cluster.tables.table_records import chosen_tables, is_dropping, shards_of, tables_of
 from flotta_proto.flotta.storage_pb2 import ChangesWanted, DumpHead
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState, ShardRecord, TableRecord
 

@@ -9,7 +9,7 @@ from itertools import count
 from typing import Final
 
 from flotta_cluster.errors import Unavailable
-from flotta_cluster.table_records import chosen_tables
+from flotta_cluster.tables.table_records import chosen_tables
 from flotta_cluster.text_format import name_some
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
 from flotta_runtime.clock import Clock

@@ -9,7 +9,7 @@ from pathlib import Path
 from flotta_backup.pitr.coverage import Coverage
 from flotta_backup.pitr.reading import ForeignArchive
 from flotta_cluster.errors import Unavailable
-from flotta_cluster.table_records import chosen_tables
+from flotta_cluster.tables.table_records import chosen_tables
 
 from flotta_admin.backups.archiver.archiver import Archiver
 from flotta_admin.backups.inventory import backup_json

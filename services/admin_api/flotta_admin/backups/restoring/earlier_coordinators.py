@@ -11,8 +11,8 @@ from flotta_cluster.errors import AlreadyExists, PreconditionFailed
 from flotta_cluster.features import Feature
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.indexes.definitions import needs_second_extraction
-from flotta_cluster.table_options import OPTIONS
-from flotta_cluster.table_records import tables_of
+from flotta_cluster.tables.table_options import OPTIONS
+from flotta_cluster.tables.table_records import tables_of
 from flotta_cluster.text_format import name_some
 from flotta_proto.flotta import operator_pb2 as pb
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState

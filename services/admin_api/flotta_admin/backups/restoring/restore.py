@@ -25,7 +25,7 @@ from flotta_backup.restore_plan import Target
 from flotta_backup.stores.store import reason
 from flotta_cluster.errors import PreconditionFailed, ServiceError, Timeout, Unavailable
 from flotta_cluster.hashing import DEFAULT_TABLE, hashed_parts, table_of
-from flotta_cluster.table_records import shards_of, tables_of
+from flotta_cluster.tables.table_records import shards_of, tables_of
 from flotta_cluster.text_format import name_some
 from flotta_native import key_hashes
 from flotta_proto.kvdb.coordinator_pb2 import ALIVE, ShardDetail, ShardRecord

@@ -17,7 +17,7 @@ from flotta_backup.restore_plan import Target
 from flotta_cluster.errors import PreconditionFailed
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER
-from flotta_cluster.table_records import tables_of
+from flotta_cluster.tables.table_records import tables_of
 from flotta_cluster.text_format import count, name_some
 from flotta_proto.flotta import access_pb2 as pb
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState

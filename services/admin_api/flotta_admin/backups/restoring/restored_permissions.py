@@ -9,7 +9,7 @@ from flotta_backup.format.manifest import Manifest
 from flotta_backup.format.saved_permissions import grant_of_anonymous, grants_by_scope
 from flotta_backup.restore_plan import Target
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, Right
-from flotta_cluster.table_records import tables_of
+from flotta_cluster.tables.table_records import tables_of
 from flotta_cluster.text_format import name_some
 from flotta_proto.flotta.access_pb2 import AccessState
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState

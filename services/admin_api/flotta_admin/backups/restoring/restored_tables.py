@@ -21,10 +21,10 @@ from flotta_cluster import deprecated
 from flotta_cluster.errors import PreconditionFailed, ServiceError, Timeout, Unavailable
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.health.findings import drop_lost_advice
-from flotta_cluster.table_options import (
+from flotta_cluster.tables.table_options import (
     encode_options,
 )
-from flotta_cluster.table_records import shards_of
+from flotta_cluster.tables.table_records import shards_of
 from flotta_proto.flotta import operator_pb2 as pb
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
 

@@ -21,7 +21,7 @@ from flotta_backup.format.names import ShardKey
 from flotta_backup.stores.store import reason
 from flotta_cluster.errors import PreconditionFailed, ServiceError, Unavailable
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.table_records import chosen_tables, shards_of, tables_of
+from flotta_cluster.tables.table_records import chosen_tables, shards_of, tables_of
 from flotta_cluster.text_format import duration, name_some
 from flotta_proto.flotta.storage_pb2 import DumpHead
 from flotta_proto.kvdb import coordinator_pb2

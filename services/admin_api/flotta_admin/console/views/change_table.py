@@ -11,7 +11,7 @@ from fastapi import APIRouter
 from flotta_cluster.errors import PreconditionFailed, ServiceError
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
-from flotta_cluster.table_options import (
+from flotta_cluster.tables.table_options import (
     is_read_only,
     options_in,
 )

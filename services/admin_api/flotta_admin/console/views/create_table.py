@@ -7,7 +7,7 @@ from typing import Final
 
 from fastapi import APIRouter
 from flotta_cluster.errors import ServiceError, Timeout, Unfinished
-from flotta_cluster.table_names import table_name_fault
+from flotta_cluster.tables.table_names import table_name_fault
 from starlette.responses import Response
 
 from flotta_admin.console.forms import field_and_reason, whole_number

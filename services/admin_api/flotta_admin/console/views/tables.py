@@ -12,7 +12,7 @@ from flotta_cluster.errors import NotFound, ServiceError, Unavailable
 from flotta_cluster.health.mirror_reports import MirrorReport, behind, mirrors_on_map, reports_of_list, state_of
 from flotta_cluster.health.table_health import HEALTHY, ILL, WORST_FIRST, ShardJudge, TableHealth, nodes_of
 from flotta_cluster.size_display import size_cells
-from flotta_cluster.table_options import options_in_words
+from flotta_cluster.tables.table_options import options_in_words
 from flotta_proto.flotta.operator_pb2 import ListJobsRequest
 from flotta_proto.flotta.sizes_pb2 import ReadSizesResponse
 from flotta_proto.kvdb import coordinator_pb2 as pb

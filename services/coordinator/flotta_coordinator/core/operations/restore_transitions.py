@@ -17,7 +17,7 @@ from typing import Final
 
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
-from flotta_cluster.table_options import (
+from flotta_cluster.tables.table_options import (
     options_in,
 )
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from flotta_cluster.table_options import (
+from flotta_cluster.tables.table_options import (
     options_in,
 )
 

@@ -19,7 +19,7 @@ from uuid import uuid4
 from flotta_cluster.errors import InvalidArgument, KvCode, NoTable, ServiceError
 from flotta_cluster.permissions import ALL_TABLES, Right
 from flotta_cluster.retry import pause_ms
-from flotta_cluster.table_names import table_name_fault
+from flotta_cluster.tables.table_names import table_name_fault
 from flotta_proto.flotta import tables_pb2 as flotta
 from flotta_proto.flotta.storage_pb2 import PUT, SCAN, Operation, ScanPart, ScanRange
 from flotta_proto.flotta.tables_pb2_grpc import StagedTablesStub, TablesStub

@@ -9,7 +9,7 @@ from uuid import uuid4
 
 from flotta_cluster.errors import AlreadyExists, InvalidArgument, NotFound
 from flotta_cluster.permissions import ALL_TABLES, Right
-from flotta_cluster.table_names import table_name_fault
+from flotta_cluster.tables.table_names import table_name_fault
 from flotta_proto.flotta import tables_pb2 as flotta
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.regatta import regatta_pb2 as pb

@@ -1,0 +1,1 @@
+"""Atomic requests, on which transactions and queues build: commits, conditions and reservations."""

@@ -1,0 +1,155 @@
+"""A builder for conditional commits: conditions and steps that one shard evaluates atomically, in one round trip."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Generic, Literal, Self
+
+from flotta_cluster.ranges import bounds_of
+from flotta_proto.flotta import txn_pb2 as pb
+
+from flotta._async.calls import AsyncCalls
+from flotta._async.commits import transactions, value_conditions
+from flotta._core import arguments
+from flotta._core.messages import entry_in, scan_request, sizes
+from flotta.errors import DecodeError, InvalidArgumentError, PayloadTooLargeError
+from flotta.models import Data, Duration, Outcome, V
+
+Relation = Literal["==", "!=", ">", "<"]
+_RELATIONS = {"==": pb.Compare.EQUAL, "!=": pb.Compare.NOT_EQUAL, ">": pb.Compare.GREATER, "<": pb.Compare.LESS}
+_Reader = Callable[[pb.StepResult], Any]
+
+
+class AsyncConditional(Generic[V]):
+    """A builder for a conditional commit, returned by `Table.conditional`. Each method adds a condition or a step and
+    returns the builder. Each step adds one item to the outcome's `results`. All keys must be in the same shard."""
+
+    def __init__(self, calls: AsyncCalls) -> None:
+        self._calls = calls
+        self._txn = pb.Txn()
+        self._readers: dict[bool, list[_Reader]] = {True: [], False: []}  # by whether the conditions hold
+        self._branch = True
+
+    def if_exists(self, key: Data) -> Self:
+        """The key must exist."""
+        return self._require(key=arguments.one_key(key))
+
+    def if_absent(self, key: Data) -> Self:
+        """The key must not exist."""
+        return self._require("!=", key=arguments.one_key(key))
+
+    def if_empty(self, prefix: Data = b"", *, start: Data = b"", end: Data = b"") -> Self:
+        """No key that starts with `prefix` may exist in [start, end)."""
+        return self._require("!=", **_range(prefix, start, end))
+
+    def if_version(self, key: Data, version: int, relation: Relation = "==") -> Self:
+        """The key's version must compare to `version` as `relation` specifies. A missing key has version 0."""
+        given = arguments.size("version", version)
+        return self._require(relation, key=arguments.one_key(key), target=pb.Compare.VERSION, version=given)
+
+    def if_value(self, key: Data, value: V | Data, relation: Relation = "==") -> Self:
+        """The key must exist, and its value must compare to `value` as `relation` specifies. Numbers and JSON support
+        only `==` and `!=`. JSON is compared after decoding, which takes further round trips unless the stored bytes are
+        those of `value`. All other values are compared bytewise."""
+        if relation in ("<", ">") and (values := self._calls.values) is not None and not values.is_ordered:
+            raise InvalidArgumentError(
+                f"relation {relation} compares bytes, by which values of {values.name} do not sort"
+            )
+        data = self._calls.encode(key, value)
+        return self._require(relation, key=arguments.one_key(key), target=pb.Compare.VALUE, value=data)
+
+    def otherwise(self) -> Self:
+        """Start the else branch: if any condition fails, the steps after this call run instead of those before it."""
+        self._branch = False
+        return self
+
+    def get(self, key: Data) -> Self:
+        """Result: the entry, or None. Each step sees the writes of earlier steps."""
+        return self._add(self._first, get=pb.GetStep(key=arguments.one_key(key)))
+
+    def scan(
+        self, prefix: Data = b"", *, start: Data = b"", end: Data = b"", limit: int = 0, reverse: bool = False
+    ) -> Self:
+        """Result: a list of entries. If they exceed 1 MiB, the result is a PayloadTooLargeError."""
+        limit = min(sizes(limit, 0)[0], arguments.UINT32_MAX)
+
+        def read(result: pb.StepResult) -> Any:
+            if result.more and not 0 < limit <= len(result.rows):
+                return PayloadTooLargeError("the entries of a scan in a conditional commit exceed 1 MiB")
+            return [entry_in(row, self._calls.values) for row in result.rows]
+
+        return self._add(read, get=pb.GetStep(**_range(prefix, start, end), limit=limit, reverse=bool(reverse)))
+
+    def count(self, prefix: Data = b"", *, start: Data = b"", end: Data = b"") -> Self:
+        """Result: the number of keys in the range."""
+        return self._add(lambda result: result.count, get=pb.GetStep(**_range(prefix, start, end), count_only=True))
+
+    def put(self, key: Data, value: V | Data, *, ttl_ms: Duration = 0, previous: bool = False) -> Self:
+        """Result: None; with `previous`, the entry that was replaced, or None."""
+        data, ttl = self._calls.encode(key, value), arguments.ttl_ms(ttl_ms)
+        step = pb.PutStep(key=arguments.one_key(key), value=data, ttl_ms=ttl, previous=bool(previous))
+        return self._add(self._first, put=step)
+
+    def delete(self, key: Data, *, previous: bool = False) -> Self:
+        """Result: whether the key existed; with `previous`, its entry, or None."""
+        step = pb.DeleteStep(key=arguments.one_key(key), previous=bool(previous))
+        return self._add(self._first if previous else lambda result: bool(result.count), delete=step)
+
+    def delete_range(self, prefix: Data = b"", *, start: Data = b"", end: Data = b"") -> Self:
+        """Result: the number of deleted keys."""
+        return self._add(lambda result: result.count, delete=pb.DeleteStep(**_range(prefix, start, end)))
+
+    def increment(self, key: Data, by: int = 1) -> Self:
+        """Result: the sum. A missing key counts as 0. The key keeps its TTL."""
+        step = pb.AddStep(key=arguments.one_key(key), number=arguments.number("by", by))
+        return self._add(lambda result: result.number, add=step)
+
+    def touch(self, key: Data, *, ttl_ms: Duration) -> Self:
+        """Set the key's TTL; 0 removes it. Result: whether the key exists."""
+        step = pb.TouchStep(key=arguments.one_key(key), ttl_ms=arguments.ttl_ms(ttl_ms))
+        return self._add(lambda result: bool(result.count), touch=step)
+
+    async def commit(self, *, timeout_ms: Duration | None = None) -> Outcome:
+        """Check the conditions and run one branch, atomically and exactly once. If any step writes, the results are
+        limited to 1 MiB. A result that cannot be decoded is returned as a DecodeError rather than raised, because the
+        commit has already been applied."""
+        values, attempts = self._calls.values, self._calls.attempts(timeout_ms)
+        if values and values.json and any(compare.target == pb.Compare.VALUE for compare in self._txn.compares):
+            response = await value_conditions.commit(self._calls, values, self._txn, attempts)
+        else:
+            response = await transactions.commit(self._calls, self._txn, attempts)
+        pairs = zip(self._readers[response.succeeded], response.results, strict=True)
+        return Outcome(response.succeeded, [_result(*pair) for pair in pairs], response.version)
+
+    def __repr__(self) -> str:
+        counts = f"{len(self._txn.compares)} conditions, {len(self._txn.success) + len(self._txn.failure)} steps"
+        return f"<{type(self).__name__} of {self._calls.table!r}: {counts}>"
+
+    def _require(self, relation: Relation = "==", **fields: Any) -> Self:
+        if relation not in _RELATIONS:
+            raise InvalidArgumentError(f"relation is {relation!r:.20}; it must be one of {', '.join(_RELATIONS)}")
+        if self._readers[True] or not self._branch:
+            raise InvalidArgumentError("conditions are checked before all steps, so they must come first")
+        self._txn.compares.add(relation=_RELATIONS[relation], **fields)
+        return self
+
+    def _add(self, read: _Reader, **step: Any) -> Self:
+        (self._txn.success if self._branch else self._txn.failure).add(**step)
+        self._readers[self._branch].append(read)
+        return self
+
+    def _first(self, result: pb.StepResult) -> Any:
+        return entry_in(result.rows[0], self._calls.values) if result.rows else None
+
+
+def _result(read: _Reader, result: pb.StepResult) -> Any:
+    try:
+        return read(result)
+    except DecodeError as error:
+        return error
+
+
+def _range(prefix: Data, start: Data, end: Data) -> dict[str, Any]:
+    request = scan_request(prefix, start, end)
+    low, high = bounds_of(request.prefix, request.start, request.end)
+    return {"key": low, "range_end": max(low, high) if high else high}

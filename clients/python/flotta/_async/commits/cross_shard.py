@@ -1,0 +1,151 @@
+"""Sends the commit of a `transact` call: to one shard if its keys allow that, and otherwise across shards.
+
+Invariant: a commit gets a new request id only after a refusal that proves that nothing was written. A one-shard commit
+in doubt continues across shards with the same id and first key. Both methods record the id under that key, with
+different fingerprints, so the shard refuses whichever comes second.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+
+from flotta_cluster import older_peers
+from flotta_cluster.hashing import DEFAULT_TABLE, table_of
+from flotta_proto.flotta import txn_pb2 as pb
+from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, GetRequest, Status
+
+from flotta._async.calls import AsyncCalls
+from flotta._async.commits.transactions import COMMIT, until_known
+from flotta._core.attempts import Attempts
+from flotta._core.messages import raise_unless_ok
+from flotta._core.retries import nothing_written
+from flotta._core.transactions.txn_routing import (
+    begins_with_written_key,
+    is_refused_as_spread,
+    participant_txn,
+    spans_shards,
+    step_key,
+)
+from flotta.errors import (
+    DuplicateError,
+    FlottaError,
+    InvalidArgumentError,
+    OutcomeUnknownError,
+    PreconditionFailedError,
+)
+from flotta.transport.methods import service
+from flotta.transport.status import Code, RpcError
+
+_COMMIT_ACROSS = service(pb, "CrossShard", "transactions across shards")["Commit"]
+_COMMIT_KEYED = service(pb, "CrossShard", "transactions with a request_id")["CommitKeyed"]
+_NO_OPTIONS = pb.CrossShardRequest()
+LAYOUTS_MAX = 1_000
+
+
+class _TurnedOffError(InvalidArgumentError):
+    """The gateway has transactions across shards turned off."""
+
+
+async def answer_to(
+    calls: AsyncCalls, txns: Mapping[str, pb.Txn], attempts: Attempts, options: pb.CrossShardRequest = _NO_OPTIONS
+) -> pb.CommitResponse | pb.CrossShardResponse:
+    """Commit a transaction, given by table. A refusal may be returned or raised. Get steps run only if the transaction
+    is in one shard. `options`: further fields of the request."""
+    if options.idempotency_key:  # it belongs to the first table
+        return await _across_shards(calls, {calls.table or DEFAULT_TABLE: pb.Txn(), **txns}, attempts, options)
+    if len(txns) > 1:
+        return await _across_shards(calls, txns, attempts, options)
+    ((table, txn),) = txns.items()
+    layouts = calls.cluster.layouts
+    if (layout := layouts.get(table)) is not None and spans_shards(txn, *layout):
+        try:
+            return await _across_shards(calls, txns, attempts, options)
+        except DuplicateError:
+            raise
+        except (InvalidArgumentError, PreconditionFailedError):
+            layouts.pop(table, None)  # the keys may be in one shard by now, where fewer limits apply
+    request = pb.CommitRequest(table=table, ticket=options.ticket)
+    request.txn.CopyFrom(txn)
+    is_spread = partial(is_refused_as_spread, txn)
+    response: pb.CommitResponse = await until_known(
+        calls, COMMIT, request, attempts, writes=bool(txn.success), proves_nothing=is_spread
+    )
+    if not is_spread(response):
+        return response
+    if attempts.in_doubt:  # a delayed attempt could still be applied, if the shards merge
+        return await _across_shards(calls, txns, attempts, options, request.ctx.request_id)
+    try:
+        return await _across_shards(calls, txns, attempts, options)
+    except InvalidArgumentError as refusal:
+        cause = refusal.__cause__
+        is_unimplemented = isinstance(cause, RpcError) and cause.code is Code.UNIMPLEMENTED
+        if not is_unimplemented and not isinstance(refusal, _TurnedOffError):
+            raise
+        error = InvalidArgumentError(response.status.message, shard_id=response.status.shard_id)
+        error.add_note(str(refusal))
+        raise error from None
+
+
+async def _across_shards(
+    calls: AsyncCalls,
+    txns: Mapping[str, pb.Txn],
+    attempts: Attempts,
+    options: pb.CrossShardRequest,
+    id_in_doubt: str = "",
+) -> pb.CrossShardResponse:
+    """Commit across shards, and return the response. Raises an error unless its status is OK."""
+    request, retry_fields = pb.CrossShardRequest(), b""
+    request.MergeFrom(options)
+    request.ctx.request_id, tables = id_in_doubt, request.tables
+    for name, txn in txns.items():
+        tables.add(name=name, txn=participant_txn(txn, reorder=not id_in_doubt))
+    writes = bool(options.answer) or any(table.txn.success for table in tables)
+    if writes and len(tables) > 1:
+        if not options.idempotency_key:
+            tables.sort(key=lambda table: (not begins_with_written_key(table.txn), not table.txn.success))
+        home_key = options.idempotency_key.encode() or step_key(tables[0].txn.success[0])
+        home_id = await _table_id(calls, tables[0], home_key, attempts)
+        retry_fields = pb.CrossShardRequest(retry_table_id=home_id).SerializeToString()
+    try:
+        response: pb.CrossShardResponse = await until_known(
+            calls,
+            _COMMIT_KEYED if options.idempotency_key else _COMMIT_ACROSS,
+            request,
+            attempts,
+            writes=writes,
+            proves_nothing=_is_not_ok,
+            retry_fields=retry_fields,
+        )
+        if older_peers.is_cross_shard_off(response):
+            raise _TurnedOffError(response.status.message)
+        raise_unless_ok(response.status)
+    except FlottaError as error:
+        if attempts.in_doubt and not isinstance(error, OutcomeUnknownError):
+            raise OutcomeUnknownError(f"an earlier attempt may have been carried out; {error}") from error
+        raise
+    layouts = calls.cluster.layouts
+    if len(layouts) >= LAYOUTS_MAX:
+        layouts.clear()
+    for table, placed in zip(tables, response.tables, strict=True):
+        layouts[table.name] = placed.table_id, placed.shard_count
+    return response
+
+
+async def _table_id(calls: AsyncCalls, table: pb.CrossShardRequest.Table, key: bytes, attempts: Attempts) -> str:
+    """The id of a table that is written to. An outdated one is safe: a retry then ends with an unknown outcome."""
+    if table.name == DEFAULT_TABLE:
+        return DEFAULT_TABLE
+    if (layout := calls.cluster.layouts.get(table.name)) is not None:
+        return layout[0]
+    request = GetRequest(key=key, head_only=True)
+    request.options.consistency = EVENTUAL  # waits for no lock
+    with nothing_written():
+        response = await calls.retry_on_overload(partial(calls.cluster.call, table.name, request, attempts), attempts)
+        if response.status.code != Status.NOT_FOUND:
+            raise_unless_ok(response.status)
+    return table_of(response.status.shard_id)
+
+
+def _is_not_ok(response: pb.CrossShardResponse) -> bool:
+    return response.status.code != Status.OK

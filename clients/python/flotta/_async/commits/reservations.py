@@ -1,0 +1,116 @@
+"""Reservations: a transaction that writes and keeps losing conflicts queues for its keys before it reads them again.
+
+They only ensure progress, since every commit still validates its reads. Where the cluster refuses them (an older
+release, a mirror), the transaction retries with backoff.
+"""
+
+from __future__ import annotations
+
+import copy
+import os
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+
+from flotta_cluster.requests.txn_checks import HOLD_MS_MAX, HOLD_MS_MIN, point_keys
+from flotta_proto.flotta import txn_pb2 as pb
+
+from flotta._async.calls import AsyncCalls
+from flotta._core.attempts import Attempts
+from flotta._core.messages import raise_unless_ok
+from flotta._core.retries import nothing_written
+from flotta._core.transactions.txn_accesses import Place
+from flotta.errors import FlottaError, UnavailableError
+from flotta.transport.methods import service
+
+_RESERVE = service(pb, "CrossShard", "reservations")["Reserve"]
+RELEASE_MS = 100
+HOT_KEYS_MAX = 1_000
+
+
+class AsyncReservation:
+    """The reservation of one `transact` call. `release` must be called. `code` identifies the call's function.
+
+    The client remembers *hot keys*: those for which a function had to queue. Its next call reserves such a key before
+    the first read, which saves a run that would lose. The key is forgotten once it has no queue.
+    """
+
+    def __init__(self, calls: AsyncCalls, attempts: Attempts, code: object) -> None:
+        self._cluster, self._attempts, self._code = calls.cluster, attempts, code
+        self._held: pb.CrossShardRequest | None = None
+        self._hold_ms = 0  # of the last request
+        self._is_refused = False
+        self._hot: Place | None = None
+        self.has_queued = False  # in the last reservation or commit
+
+    @property
+    def ticket(self) -> int:
+        return 0 if self._held is None else self._held.ticket
+
+    async def take(
+        self, txns: Mapping[str, pb.Txn], scanned: Sequence[pb.CrossShardRequest.Rows], run_s: float
+    ) -> None:
+        """Reserve what a lost run has used, for twice as long as it took, or as the last reservation lasted."""
+        request = pb.CrossShardRequest(scanned=scanned)
+        for name, txn in txns.items():
+            request.tables.add(name=name, txn=_writing([step.put.key or step.delete.key for step in txn.success]))
+            request.tables[-1].txn.compares.extend(txn.compares)
+        await self._reserve(request, max(HOLD_MS_MIN + int(2_000 * run_s), 2 * self._hold_ms))
+
+    async def take_if_hot(self, table: str, keys: Sequence[bytes]) -> None:
+        known = self._cluster.hot_keys
+        hot = {key: hold_ms for key in keys if (hold_ms := known.get((self._code, table, key)))}
+        if hot and not self._hold_ms:  # a second reservation could deadlock
+            request = pb.CrossShardRequest(tables=[pb.CrossShardRequest.Table(name=table, txn=_writing(list(hot)))])
+            self._hot = table, min(hot)
+            await self._reserve(request, max(hot.values()))
+            if not self.has_queued:
+                for key in hot:
+                    known.pop((self._code, table, key), None)
+
+    def remember(self, contended: Sequence[Place]) -> None:
+        known = self._cluster.hot_keys
+        if len(known) >= HOT_KEYS_MAX:
+            known.clear()
+        known.update(((self._code, *place), self._hold_ms) for place in contended[:HOT_KEYS_MAX] if self._hold_ms)
+
+    async def _reserve(self, request: pb.CrossShardRequest, hold_ms: int) -> None:
+        if self._is_refused:
+            return
+        request.ticket, request.hold_ms = int.from_bytes(os.urandom(8)) | 1, min(hold_ms, HOLD_MS_MAX)
+        self._held, self._hold_ms, self.has_queued = request, request.hold_ms, False
+        try:
+            with nothing_written():
+                response = await self._cluster.exchange(_RESERVE, request, copy.copy(self._attempts))
+                raise_unless_ok(response.status)
+            self.has_queued = response.queued
+        except FlottaError as error:
+            self._held, self._is_refused = None, True
+            if isinstance(error, UnavailableError):
+                raise
+
+    def with_hot_key_first(self, txns: dict[str, pb.Txn]) -> dict[str, pb.Txn]:
+        """The shard of the first key decides. It takes no lock, so the next turn need not wait for a finish."""
+        if self._hot is None or self._hot[0] not in txns:
+            return txns
+        table, key = self._hot
+        txns[table].compares.sort(key=lambda compare: compare.key != key)
+        return {table: txns[table], **txns}
+
+    def note_commit(self, txns: Mapping[str, pb.Txn], response: pb.CommitResponse | pb.CrossShardResponse) -> None:
+        """A commit ends the reservation in the shards that it reaches."""
+        self.has_queued = isinstance(response, pb.CrossShardResponse) and response.queued
+        if self._held is not None and not self._held.scanned:
+            reserved = ((table.name, {*point_keys(table.txn)}) for table in self._held.tables)
+            if all(name in txns and keys <= {*point_keys(txns[name])} for name, keys in reserved):
+                self._held = None
+
+    async def release(self) -> None:
+        if (request := self._held) is not None:
+            self._held, request.hold_ms = None, 0
+            with suppress(FlottaError):  # it expires by itself, and the outcome of the call must not be hidden
+                await self._cluster.exchange(_RESERVE, request, Attempts(RELEASE_MS))
+
+
+def _writing(keys: Sequence[bytes]) -> pb.Txn:
+    """Steps that name written keys, without their values."""
+    return pb.Txn(success=[pb.Step(delete=pb.DeleteStep(key=key)) for key in keys])

@@ -1,0 +1,89 @@
+"""Conditional commits that compare JSON values. Shards compare bytes, but one value has many encodings: a set has no
+order, and an old row lacks new fields. So the client compares the values, and the shard checks that the bytes are
+still the ones that the client has compared. If they keep changing, it reserves the keys first.
+
+Invariant: a branch runs at most once, and atomically with checks that prove it to be the right one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import nullcontext
+from itertools import count
+
+from flotta_proto.flotta import txn_pb2 as pb
+
+from flotta._async.calls import AsyncCalls
+from flotta._async.commits import transactions
+from flotta._async.commits.reservations import AsyncReservation
+from flotta._core.attempts import Attempts
+from flotta._core.retries import nothing_written
+from flotta._core.values import Values
+from flotta.errors import UnavailableError
+
+_ATTEMPTS_AT_ONCE = 3
+
+
+async def commit(calls: AsyncCalls, values: Values, txn: pb.Txn, attempts: Attempts) -> pb.CommitResponse:
+    reservation = AsyncReservation(calls, attempts, None)
+    try:
+        return await _commit(calls, values, txn, attempts, reservation)
+    finally:
+        await reservation.release()
+
+
+async def _commit(
+    calls: AsyncCalls, values: Values, txn: pb.Txn, attempts: Attempts, reservation: AsyncReservation
+) -> pb.CommitResponse:
+    conditions = [compare for compare in txn.compares if compare.target == pb.Compare.VALUE]
+    others = [compare for compare in txn.compares if compare.target != pb.Compare.VALUE]
+    rows: dict[bytes, bytes | None] = {compare.key: compare.value for compare in conditions}  # a guess, until read
+    failure_only_reads = all(step.HasField("get") for step in txn.failure)
+    failure_results: Sequence[pb.StepResult] = ()  # read together with `rows`
+
+    async def send(compares: Sequence[pb.Compare], **steps: Sequence[pb.Step]) -> pb.CommitResponse:
+        request = pb.Txn(compares=compares, success=steps.get("success"), failure=steps.get("failure"))
+        with nullcontext() if any(steps.values()) else nothing_written():
+            return await transactions.commit(calls, request, attempts, reservation.ticket)
+
+    for attempt in count():
+        unchanged = [_has_bytes(key, data) for key, data in rows.items()]
+        if all(_holds(values, compare, rows[compare.key]) for compare in conditions):
+            if (response := await send([*unchanged, *others], success=txn.success)).succeeded:
+                return response
+            if others and not (response := await send(others, failure=txn.failure)).succeeded:
+                return response
+        elif attempt and len(failure_results) == len(txn.failure):
+            return pb.CommitResponse(succeeded=False, results=failure_results)
+        elif attempt and (response := await send(unchanged, success=txn.failure)).succeeded:
+            response.succeeded = False
+            return response
+        await reservation.release()
+        if attempts.is_over() or (attempt >= _ATTEMPTS_AT_ONCE and not await calls.cluster.rest(attempts)):
+            break
+        if attempt > 1:
+            keys = pb.Txn(success=[pb.Step(delete=pb.DeleteStep(key=key)) for key in rows])
+            await reservation.take({calls.table: keys}, (), 0)
+        gets = [pb.Step(get=pb.GetStep(key=key)) for key in rows]
+        if attempt and failure_only_reads:  # only under contention, because both then share one size limit
+            gets += txn.failure
+        # A read with a condition goes to a mirror's source, as the commit does.
+        read = pb.Txn(compares=[pb.Compare(key=conditions[0].key)], success=gets, failure=gets)
+        with nothing_written():
+            results = (await transactions.commit(calls, read, attempts)).results
+        failure_results = results[len(rows) :]
+        rows = {key: result.rows[0].value if result.rows else None for key, result in zip(rows, results, strict=False)}
+    raise UnavailableError("nothing was done: other clients kept changing the keys of if_value until the timeout")
+
+
+def _has_bytes(key: bytes, data: bytes | None) -> pb.Compare:
+    if data is None:
+        return pb.Compare(key=key, relation=pb.Compare.NOT_EQUAL)
+    return pb.Compare(key=key, target=pb.Compare.VALUE, value=data)
+
+
+def _holds(values: Values, compare: pb.Compare, data: bytes | None) -> bool:
+    if data is None:
+        return False
+    is_equal = data == compare.value or values.matches(values.decode(compare.key, compare.value), data)
+    return is_equal == (compare.relation == pb.Compare.EQUAL)

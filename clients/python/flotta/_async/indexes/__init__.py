@@ -1,0 +1,1 @@
+"""Secondary indexes: queries, management and audits."""

@@ -1,0 +1,186 @@
+"""Reports what a query may have missed: invalid rows, and rows that the table's class reads differently.
+
+A page carries the definition and a hint of invalid rows, so most queries need no further request. The lookups here are
+rate-limited and have a short deadline, and their failure never fails a query.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from flotta_cluster.indexes.definitions import TAG
+from flotta_proto.flotta import indexes_pb2 as pb
+from flotta_proto.flotta.kv_pb2 import ScanResponse
+from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
+from flotta_proto.kvdb.gateway_pb2 import KeyValue
+
+from flotta._async.calls import AsyncCalls
+from flotta._async.indexes.index_calls import get_status, send_query
+from flotta._core.attempts import Attempts
+from flotta._core.indexes.index_checks import misplaced_field
+from flotta._core.indexes.index_warnings import Finding, indexes_of, invalid_rows_message, misplaced_row_message, warn
+from flotta._core.messages import raise_unless_ok
+from flotta._core.values import Values
+from flotta.errors import FlottaError, IndexWarning, InvalidArgumentError
+
+if TYPE_CHECKING:
+    from flotta._core.indexes.class_fields import SuspectField
+
+INTERVAL_S: Final = 60  # between two lookups
+NO_ROWS_INTERVAL_S: Final = 1  # after one that found no rows, since the next may be written at any time
+LOOKUP_S: Final = 2
+FOREIGN_LOOKUP_S: Final = 0.2  # if the lookup needs shards or coordinators that the query does not
+SAMPLE_ROWS: Final = 100
+SAMPLE_BYTES: Final = 256 << 10
+
+Lookup = Callable[[Attempts], Awaitable[Finding]]
+
+
+class AsyncIndexAudit:
+    """Audits one page of a query, or an index that `create_index` is about to return."""
+
+    def __init__(self, calls: AsyncCalls, query: pb.QueryRequest, left_s: float) -> None:
+        self._calls = calls
+        self._query = query
+        self._deadline_s = time.monotonic() + left_s
+        self._known = indexes_of(calls.connections)
+        self._is_forced = False
+
+    async def check_page(self, page: ScanResponse) -> None:
+        """Warns, or raises InvalidArgumentError if the class and the index disagree about a default."""
+        definition = page.index_definition
+        has_invalid_rows = page.has_invalid_rows
+        if not definition:  # from an older gateway
+            listed = await self._cached("status", b"", self._look_up_status)
+            definition = listed.definition
+            has_invalid_rows = listed.invalid_rows > 0
+        if not definition:
+            return
+        entries = () if self._query.scan.keys_only else page.entries
+        await self._check_class(definition, entries)
+        if has_invalid_rows:
+            self._warn(await self._cached("invalid", definition, partial(self._look_up_invalid_rows, True)))
+
+    async def check_index(self, status: pb.IndexStatus) -> None:
+        """Like `check_page`, but always with fresh lookups, because the status is a few seconds old."""
+        self._is_forced = True
+        definition = status.index.SerializeToString()
+        await self._check_class(definition, ())
+        lookup = partial(self._look_up_invalid_rows, status.invalid_rows > 0)
+        self._warn(await self._cached("invalid", definition, lookup))
+
+    async def _check_class(self, definition: bytes, entries: Sequence[KeyValue]) -> None:
+        values = self._calls.values
+        if values is None or values.json is None:
+            return
+        from flotta._core.indexes.class_fields import review_class  # imports pydantic
+
+        review = review_class(values.json, values.name, definition)
+        for conflict in review.conflicts:
+            choice = (self._calls.table, self._query.index, values.name, conflict.path, conflict.index_part)
+            if choice not in self._known.chosen_defaults:
+                raise InvalidArgumentError(conflict.message)
+        for message in review.warnings:
+            self._warn(Finding(message=message))
+        if not review.suspects:
+            return
+        finding = self._find_misplaced_row(review.suspects, values, entries)
+        if not finding.message:
+            lookup = partial(self._look_up_sample, review.suspects, values)
+            finding = await self._cached(values.json, definition, lookup)
+        self._warn(finding)
+
+    async def _cached(self, subject: object, definition: bytes, lookup: Lookup) -> Finding:
+        """The latest finding. One query at a time refreshes it, and the others do not wait."""
+        is_snapshot = self._query.HasField("snapshot")
+        slot = (subject, self._calls.table, self._query.index, definition, is_snapshot)
+        finding = self._known.finding(*slot)
+        now_s = time.monotonic()
+        if now_s < finding.due_s and not self._is_forced:
+            return finding
+        timeout_s = min(self._lookup_s(definition), (self._deadline_s - now_s) / 2)
+        finding.due_s = now_s + timeout_s
+        finding = await lookup(Attempts(max(timeout_s * 1000, 1)))
+        if not self._is_forced:
+            self._known.findings[slot] = finding
+        else:
+            self._known.findings.pop(slot, None)
+        return finding
+
+    def _lookup_s(self, definition: bytes) -> float:
+        if not definition:
+            return FOREIGN_LOOKUP_S
+        fixed = IndexDefinition.FromString(definition).fields[: len(self._query.values)]
+        return FOREIGN_LOOKUP_S if any(field.path == TAG for field in fixed) else LOOKUP_S
+
+    async def _look_up_status(self, attempts: Attempts) -> Finding:
+        try:
+            status = await get_status(self._calls, self._query.index, attempts)
+        except FlottaError:
+            return Finding(_after(INTERVAL_S))
+        definition = status.index.SerializeToString()
+        return Finding(_after(INTERVAL_S), invalid_rows=status.invalid_rows, definition=definition)
+
+    async def _look_up_invalid_rows(self, is_expected: bool, attempts: Attempts) -> Finding:
+        """Reads one key, and one page of the count."""
+        key = b""
+        count = 0
+        is_complete = False
+        try:
+            first = await self._read(attempts, invalid=True, keys_only=True, limit=1)
+            if not first.entries and not first.next_page_token:
+                return Finding(_after(NO_ROWS_INTERVAL_S))
+            if first.entries:
+                key = first.entries[0].key
+                count = 1
+                counted = await self._read(attempts, invalid=True, count_only=True)
+                count = max(counted.count, 1)
+                is_complete = not counted.next_page_token
+        except FlottaError:
+            if not is_expected and not key:
+                return Finding(_after(NO_ROWS_INTERVAL_S))
+        message = invalid_rows_message(self._query.index, self._calls.table, count, is_complete, key)
+        return Finding(_after(INTERVAL_S), message, key, count)
+
+    async def _look_up_sample(self, suspects: Sequence[SuspectField], values: Values, attempts: Attempts) -> Finding:
+        """A query does not return the rows that it misses, so this reads the first of the index. Nulls are there."""
+        try:
+            page = await self._read(attempts, invalid=False, limit=SAMPLE_ROWS, limit_bytes=SAMPLE_BYTES)
+        except FlottaError:
+            return Finding(_after(INTERVAL_S))
+        finding = self._find_misplaced_row(suspects, values, page.entries)
+        finding.due_s = _after(INTERVAL_S if page.entries else NO_ROWS_INTERVAL_S)
+        return finding
+
+    def _find_misplaced_row(
+        self, suspects: Sequence[SuspectField], values: Values, entries: Sequence[KeyValue]
+    ) -> Finding:
+        for entry in entries:
+            if path := misplaced_field(suspects, values, entry.value):
+                message = misplaced_row_message(self._query.index, values.name, path, entry.key)
+                return Finding(message=message, key=entry.key)
+        return Finding()
+
+    async def _read(self, attempts: Attempts, *, invalid: bool, **options: int) -> ScanResponse:
+        """Reads with the consistency and the snapshot of the query."""
+        query = pb.QueryRequest(table=self._query.table, index=self._query.index, invalid=invalid)
+        if self._query.HasField("snapshot"):
+            query.snapshot.CopyFrom(self._query.snapshot)
+        query.scan.options.CopyFrom(self._query.scan.options)
+        for name, value in options.items():
+            setattr(query.scan, name, value)
+        page = await send_query(self._calls, query, attempts)
+        raise_unless_ok(page.status)
+        return page
+
+    def _warn(self, finding: Finding) -> None:
+        if finding.message:
+            index = self._query.index
+            warn(IndexWarning(finding.message, index=index, key=finding.key, invalid_rows=finding.invalid_rows))
+
+
+def _after(seconds: float) -> float:
+    return time.monotonic() + seconds

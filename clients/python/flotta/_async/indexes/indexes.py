@@ -1,0 +1,268 @@
+"""Secondary indexes: queries, and creating, listing and dropping them."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+from typing import Any, Final, Generic
+
+from flotta_cluster.indexes.queries import set_prefix
+from flotta_cluster.indexes.values import NULL
+from flotta_proto.flotta import indexes_pb2 as pb
+from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
+from flotta_proto.flotta.txn_pb2 import Snapshot
+from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition
+from flotta_proto.kvdb.gateway_pb2 import Status
+
+from flotta._async.calls import AsyncCalls
+from flotta._async.indexes.index_audits import AsyncIndexAudit
+from flotta._async.indexes.index_calls import get_status, list_statuses, send_create, send_drop, send_query
+from flotta._async.primitives import Event
+from flotta._async.scans import AsyncPager, AsyncScan
+from flotta._core import arguments
+from flotta._core.attempts import Attempts
+from flotta._core.indexes.index_checks import write_check
+from flotta._core.indexes.index_fields import WantedIndex, client_errors, index_name, info_of, part_of
+from flotta._core.indexes.index_warnings import indexes_of
+from flotta._core.messages import page_token, scan_request, sizes
+from flotta.errors import AlreadyExistsError, DecodeError, DuplicateError, InvalidArgumentError, UnavailableError
+from flotta.models import Consistency, Duration, Entry, IndexField, IndexInfo, V
+
+POLL_S_MIN: Final = 0.02
+POLL_S_MAX: Final = 0.5
+STALL_S: Final = 300
+
+
+class _IndexPager(AsyncPager):
+    def __init__(self, calls: AsyncCalls, timeout_ms: Duration | None, query: pb.QueryRequest) -> None:
+        super().__init__(calls, timeout_ms)
+        self._query = query
+
+    async def ask(self, request: ScanRequest) -> ScanResponse:
+        deadline_s = self._calls.attempts(self._timeout_ms).deadline_s
+        page = await super().ask(request)
+        if page.status.code == Status.OK and not self._query.invalid:
+            audit = AsyncIndexAudit(self._calls, self._with_scan(request), deadline_s - time.monotonic())
+            await audit.check_page(page)
+        return page
+
+    async def _send(self, request: ScanRequest, attempts: Attempts) -> Any:
+        return await send_query(self._calls, self._with_scan(request), attempts)
+
+    def _with_scan(self, request: ScanRequest) -> pb.QueryRequest:
+        query = pb.QueryRequest(scan=request)
+        query.MergeFrom(self._query)
+        return query
+
+
+class AsyncIndex(Generic[V]):
+    """A secondary index, returned by a table's `index` and `create_index`. Queries raise NoIndexError if it does not
+    exist, PreconditionFailedError until it is ready, and InvalidArgumentError if the table's class has another default
+    for a field. They give an IndexWarning if they may miss rows."""
+
+    def __init__(self, calls: AsyncCalls, name: str, snapshot: Snapshot | None = None) -> None:
+        self._calls = calls
+        self._snapshot = snapshot
+        self.name = index_name(name)
+
+    def scan(
+        self,
+        *values: object,
+        start: object = None,
+        end: object = None,
+        prefix: str | None = None,
+        reverse: bool = False,
+        limit: int = 0,
+        keys_only: bool = False,
+        consistency: Consistency = Consistency.STRONG,
+        max_staleness_ms: Duration = 0,
+        page_size: int = 0,
+        token: bytes | str = b"",
+        on_decode_error: Callable[[DecodeError], object] | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> AsyncScan[V]:
+        """Scan the entries whose leading fields equal `values`, ordered by the fields and then by key.
+
+        None matches null, which sorts first. With `start` or `end`, the next field must lie in [start, end), and cannot
+        be null. With `prefix`, it must be a string that begins so. The value for `$tag` is the text between the braces,
+        or a key with that tag, such as `flotta.key(tag="ann")`. The other arguments are as in the table's `scan`.
+
+        The value for a list field is one item. A query that does not fix it returns a row once for each matching item.
+
+        A row whose fields change between two pages may appear twice or never, unless you read a snapshot.
+        """
+        request = scan_request(b"", b"", b"", consistency=consistency, max_staleness_ms=max_staleness_ms)
+        request.reverse, request.keys_only, request.page_token = bool(reverse), bool(keys_only), page_token(token)
+        pager = _IndexPager(self._calls, timeout_ms, self._query(values, start, end, prefix))
+        return AsyncScan(pager, request, *sizes(limit, page_size), on_decode_error)
+
+    async def count(
+        self,
+        *values: object,
+        start: object = None,
+        end: object = None,
+        prefix: str | None = None,
+        consistency: Consistency = Consistency.STRONG,
+        max_staleness_ms: Duration = 0,
+        timeout_ms: Duration | None = None,
+    ) -> int:
+        """The number of entries that `scan` would return."""
+        request = scan_request(b"", b"", b"", consistency=consistency, max_staleness_ms=max_staleness_ms)
+        request.count_only = True
+        return await _IndexPager(self._calls, timeout_ms, self._query(values, start, end, prefix)).count(request)
+
+    async def get(
+        self,
+        *values: object,
+        consistency: Consistency = Consistency.STRONG,
+        max_staleness_ms: Duration = 0,
+        timeout_ms: Duration | None = None,
+    ) -> Entry[V] | None:
+        """Return the entry with these values in all fields, or None. Raises DuplicateError if there are several.
+
+        Null identifies no row, so this raises InvalidArgumentError instead of returning a row for the value None.
+        """
+        request = scan_request(b"", b"", b"", consistency=consistency, max_staleness_ms=max_staleness_ms)
+        query = self._query(values)
+        query.all_fields = True
+        scan: AsyncScan[V] = AsyncScan(_IndexPager(self._calls, timeout_ms, query), request, 2, 0)
+        entries = [entry async for entry in scan]
+        if entries and NULL in query.values:
+            raise InvalidArgumentError(f"get cannot look up None in index {self.name}; use scan for rows with a null")
+        if len(entries) > 1 and entries[0].key != entries[1].key:
+            keys = f"{entries[0].key!r} and {entries[1].key!r}"
+            raise DuplicateError(f"the rows {keys} both match in index {self.name}; use scan", index=self.name)
+        return entries[0] if entries else None
+
+    def invalid(
+        self,
+        *,
+        limit: int = 0,
+        keys_only: bool = False,
+        page_size: int = 0,
+        token: bytes | str = b"",
+        timeout_ms: Duration | None = None,
+    ) -> AsyncScan[bytes]:
+        """Scan the rows that queries can miss, with their values as bytes: those that are not JSON objects, or whose
+        fields have the wrong type or take more than 512 bytes."""
+        request, query = scan_request(b"", b"", b""), self._query(())
+        request.keys_only, request.page_token, query.invalid = bool(keys_only), page_token(token), True
+        pager = _IndexPager(self._calls.of_table(self._calls.table), timeout_ms, query)
+        return AsyncScan(pager, request, *sizes(limit, page_size))
+
+    async def info(self, *, timeout_ms: Duration | None = None) -> IndexInfo:
+        """Return the definition and the state of the index."""
+        return info_of(await get_status(self._calls, self.name, self._calls.attempts(timeout_ms)))
+
+    async def wait(
+        self, *, on_progress: Callable[[IndexInfo], object] | None = None, timeout_ms: Duration | None = None
+    ) -> IndexInfo:
+        """Wait until the index is ready, and pass its state to `on_progress` at least twice a second.
+
+        Raises DuplicateError if the build has found duplicates, and InvalidArgumentError if that of a strict index has
+        found invalid rows. Raises UnavailableError after `timeout_ms`, or by default after five minutes without
+        progress; the build continues.
+        """
+        if on_progress is not None:
+            arguments.callback("on_progress", on_progress, "that takes an IndexInfo")
+        return info_of(await self._wait(on_progress, timeout_ms))
+
+    async def _wait(
+        self, on_progress: Callable[[IndexInfo], object] | None, timeout_ms: Duration | None
+    ) -> pb.IndexStatus:
+        deadline_s = self._calls.attempts(timeout_ms).deadline_s
+        pause_s = POLL_S_MIN
+        previous = None
+        while True:
+            left_ms = None if timeout_ms is None else max(deadline_s - time.monotonic(), POLL_S_MAX) * 1000
+            status = await get_status(self._calls, self.name, self._calls.attempts(left_ms))
+            info = info_of(status)
+            if on_progress is not None:
+                on_progress(info)
+            if info.state == "failed":
+                message = f"{info.error}; repair them, then create the index again"
+                if status.error_kind == pb.IndexStatus.INVALID_ROWS:
+                    raise InvalidArgumentError(message)
+                raise DuplicateError(message, index=self.name)
+            if info.state == "ready":
+                return status
+            if timeout_ms is None and (info.rows, info.shards_ready) != previous:
+                deadline_s = time.monotonic() + STALL_S
+                previous = (info.rows, info.shards_ready)
+            if (left_s := deadline_s - time.monotonic()) <= 0:
+                progress = info.waits_for or f"{info.shards_ready} of {info.shards} shards are ready"
+                raise UnavailableError(f"index {self.name} is still being built: {progress}")
+            await Event().wait(min(pause_s, left_s))
+            pause_s = min(1.5 * pause_s, POLL_S_MAX)
+
+    def _query(
+        self, values: Sequence[object], start: object = None, end: object = None, prefix: str | None = None
+    ) -> pb.QueryRequest:
+        query = pb.QueryRequest(
+            table=self._calls.table,
+            index=self.name,
+            values=[part_of(f"values[{at}]", value) for at, value in enumerate(values)],
+            start=b"" if start is None else part_of("start", start),
+            end=b"" if end is None else part_of("end", end),
+            snapshot=self._snapshot,
+        )
+        if prefix is not None:
+            if start is not None or end is not None:
+                raise InvalidArgumentError("prefix cannot be combined with start or end")
+            with client_errors():
+                set_prefix(query, arguments.text("prefix", prefix))
+        return query
+
+    async def _create(
+        self, fields: Sequence[str | IndexField], unique: bool, strict: bool, exist_ok: bool, attempts: Attempts
+    ) -> None:
+        """The index is looked up first, because creating it needs another permission."""
+        calls = self._calls
+        wanted = WantedIndex(self.name, fields, unique, strict, calls.values)
+        known = (await list_statuses(calls, attempts)).get(self.name)
+        is_new = known is None or bool(known.index.error)
+        if known is None or is_new:
+            is_new = await self._start_build(wanted, attempts)
+            known = await get_status(calls, self.name, attempts)
+        wanted.check_matches(known.index)
+        if not is_new and not exist_ok:
+            raise AlreadyExistsError(f"index {self.name} of {calls.table} already exists")
+        self._remember(wanted, known.index)
+
+    async def _start_build(self, wanted: WantedIndex, attempts: Attempts) -> bool:
+        """False if another client has just taken the name, perhaps with a definition that matches too."""
+        try:
+            await send_create(self._calls, wanted.definition(), attempts)
+        except AlreadyExistsError:
+            return False
+        return True
+
+    def _remember(self, wanted: WantedIndex, index: IndexDefinition) -> None:
+        values = self._calls.values
+        if values is None or values.json is None:
+            return
+        check = write_check(index, values.json, is_from_older_sdk=not wanted.would_create(index))
+        values.index_checks = values.index_checks | {self.name: check}
+        chosen_defaults = indexes_of(self._calls.connections).chosen_defaults
+        for field in index.fields:
+            if field.path in wanted.paths_with_default:
+                chosen_defaults.add((self._calls.table, self.name, values.name, field.path, field.default_part))
+
+    async def _finish_creation(
+        self, on_progress: Callable[[IndexInfo], object] | None, timeout_ms: Duration | None
+    ) -> None:
+        attempts = self._calls.attempts(timeout_ms)
+        status = await self._wait(on_progress, timeout_ms)
+        left_s = self._calls.timeout_ms / 1000 if timeout_ms is None else attempts.deadline_s - time.monotonic()
+        await AsyncIndexAudit(self._calls, self._query(()), left_s).check_index(status)
+
+    async def _drop(self, attempts: Attempts) -> None:
+        if (values := self._calls.values) is not None:
+            values.index_checks = {name: check for name, check in values.index_checks.items() if name != self.name}
+        status = await get_status(self._calls, self.name, attempts)
+        await send_drop(self._calls, status.index, attempts)
+
+
+async def list_indexes(calls: AsyncCalls, timeout_ms: Duration | None) -> list[IndexInfo]:
+    statuses = await list_statuses(calls, calls.attempts(timeout_ms))
+    return [info_of(status) for status in statuses.values()]

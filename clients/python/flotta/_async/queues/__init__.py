@@ -1,0 +1,1 @@
+"""Queues: handles, consumers and their jobs."""

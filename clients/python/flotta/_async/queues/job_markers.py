@@ -1,0 +1,177 @@
+"""Finds the markers of a queue's jobs by state.
+
+Only a take moves the marker of a job that is due or *abandoned*, which means that its consumer's lease has ended. Such
+a job has the state that the next take would give it, wherever its marker is. Storage nodes count in the same way.
+
+Invariant: ranges are read in the direction in which takes move markers, so a job that moves meanwhile is not missed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import NamedTuple
+
+from flotta_cluster.queue_rows import QueueKeys, job_id_of
+from flotta_cluster.queue_txns import marker_in
+from flotta_cluster.ranges import after_prefix
+from flotta_proto.flotta.txn_pb2 import GetStep, Step, Txn
+
+from flotta._async.calls import AsyncCalls
+from flotta._async.commits.transactions import commit
+from flotta._async.queues.queue_calls import JOBS_PER_COMMIT, read_rows
+from flotta._async.queues.queue_stats import read_queue_time_ms
+from flotta._async.scans import AsyncPager, AsyncScan
+from flotta._core.attempts import Attempts
+from flotta._core.messages import entry_in, scan_request
+from flotta.models import Duration, Entry, JobState
+
+
+class JobMarker(NamedTuple):
+    row: Entry
+    state: JobState
+
+
+def due_ms_of(keys: QueueKeys, waiting: Entry) -> int:
+    return keys.due_ms_of(waiting.key) or waiting.update_time_ms + marker_in(waiting).delay_ms
+
+
+class AsyncJobMarkers:
+    """For one call of a queue's method. `timeout_ms` applies to each page."""
+
+    def __init__(self, calls: AsyncCalls, name: str, timeout_ms: Duration | None) -> None:
+        self._calls = calls
+        self._name = name
+        self._keys = QueueKeys(name)
+        self._timeout_ms = timeout_ms
+        self._now_ms: int | None = None  # the shard's time, which is read once
+
+    async def find(self, job_id: str, attempts: Attempts) -> Entry | None:
+        """A job's marker, or None if there is no such job."""
+        while (row := await self._find_unheld(job_id, attempts)) is None:
+            if not await read_rows(self._calls, [self._keys.body(job_id)], attempts):
+                return None
+            async for rows in self._pages(self._keys.held()):
+                for held in rows:
+                    if job_id_of(held.key) == job_id:
+                        return held
+        return row
+
+    async def state_of(self, row: Entry) -> JobState:
+        if row.key.startswith(self._keys.waiting()) and due_ms_of(self._keys, row) > await self._time_ms():
+            return "delayed"
+        return await self.state_when_due(row)
+
+    async def state_when_due(self, row: Entry) -> JobState:
+        if row.key.startswith(self._keys.held()):
+            return (await self._held_states([row]))[0].state
+        return "dead" if row.key.startswith(self._keys.dead()) else "ready"
+
+    async def first(self, state: JobState, limit: int) -> list[Entry]:
+        """Ready and dead jobs come by id, which is the order of takes."""
+        by_id: dict[str, Entry] = {}
+        if state != "delayed":
+            async for rows in self.held(state):
+                by_id = _first_by_id(by_id, rows, limit)
+        if state in ("ready", "delayed"):
+            async for rows in self._waiting(state, limit):
+                if state == "ready":
+                    by_id = _first_by_id(by_id, rows, limit)
+                else:
+                    by_id.update((job_id_of(row.key), row) for row in rows)
+        if state in ("ready", "dead"):
+            prefix = self._keys.ready() if state == "ready" else self._keys.dead()
+            async for rows in self._pages(prefix, limit=limit):
+                by_id = _first_by_id(by_id, rows, limit)
+        return list(by_id.values())[:limit]
+
+    async def held(self, state: JobState) -> AsyncIterator[list[Entry]]:
+        """The held markers whose jobs have this state."""
+        async for rows in self._pages(self._keys.held()):
+            yield [marker.row for marker in await self._held_states(rows) if marker.state == state]
+
+    async def queued(self) -> AsyncIterator[list[Entry]]:
+        """The markers of all ready and delayed jobs."""
+        keys = self._keys
+        async for rows in self.held("ready"):
+            yield rows
+        first_sorted = keys.waiting(due_ms=1)
+        for start, end in ((keys.waiting(), first_sorted), (first_sorted, after_prefix(keys.waiting()))):
+            async for rows in self._pages(start, end):
+                yield rows
+        async for rows in self._pages(keys.ready()):
+            yield rows
+
+    async def dead(self) -> AsyncIterator[list[Entry]]:
+        """The markers of all dead jobs."""
+        async for rows in self.held("dead"):
+            yield rows
+        async for rows in self._pages(self._keys.dead()):
+            yield rows
+
+    async def _waiting(self, state: JobState, limit: int) -> AsyncIterator[list[Entry]]:
+        """The waiting markers that may be among the first `limit` of this state."""
+        keys = self._keys
+        first_sorted = keys.waiting(due_ms=1)
+        count = 0
+        async for rows in self._pages(keys.waiting(), first_sorted):
+            matching = [row for row in rows if await self.state_of(row) == state]
+            yield matching
+            count += len(matching)
+            if count >= limit:
+                break
+        first_delayed = keys.waiting(due_ms=await self._time_ms() + 1)
+        if state == "ready":
+            pages = self._pages(first_sorted, first_delayed)
+        else:
+            pages = self._pages(first_delayed, after_prefix(keys.waiting()), limit)
+        async for rows in pages:
+            yield rows
+
+    async def _held_states(self, rows: list[Entry]) -> list[JobMarker]:
+        """A lease that has ended never becomes live again."""
+        lease_keys = [self._keys.lease(self._keys.consumer_of(row.key)) for row in rows]
+        leases = await read_rows(self._calls, dict.fromkeys(lease_keys), self._calls.attempts(self._timeout_ms))
+        markers = []
+        for row, lease_key in zip(rows, lease_keys, strict=True):
+            marker = marker_in(row)
+            if lease_key in leases:
+                markers.append(JobMarker(row, "running"))
+            elif marker.attempts < marker.attempts_max:
+                markers.append(JobMarker(row, "ready"))
+            else:
+                markers.append(JobMarker(row, "dead"))
+        return markers
+
+    async def _find_unheld(self, job_id: str, attempts: Attempts) -> Entry | None:
+        """All places are read at one moment, because the job may be moving."""
+        keys = self._keys
+        places = keys.ready(job_id), keys.waiting(job_id), keys.dead(job_id), keys.pointer(job_id)
+        txn = Txn(success=[Step(get=GetStep(key=key)) for key in places])
+        while True:
+            *markers, pointer = (await commit(self._calls, txn, attempts)).results
+            for result in markers:
+                if result.rows:
+                    return entry_in(result.rows[0], None)
+            if not pointer.rows:
+                return None
+            sorted_key = pointer.rows[0].value
+            if rows := await read_rows(self._calls, [sorted_key], attempts):
+                return rows[sorted_key]
+
+    async def _time_ms(self) -> int:
+        if self._now_ms is None:
+            self._now_ms = await read_queue_time_ms(self._calls, self._name, self._timeout_ms)
+        return self._now_ms
+
+    async def _pages(self, start: bytes, end: bytes = b"", limit: int = 0) -> AsyncIterator[list[Entry]]:
+        """Without `end`, the keys that begin with `start`."""
+        request = scan_request(b"", start, end or after_prefix(start))
+        scan: AsyncScan[bytes] = AsyncScan(AsyncPager(self._calls, self._timeout_ms), request, limit, JOBS_PER_COMMIT)
+        async for page in scan.pages():
+            if page.entries:
+                yield list(page.entries)
+
+
+def _first_by_id(by_id: dict[str, Entry], rows: list[Entry], limit: int) -> dict[str, Entry]:
+    merged = by_id | {job_id: row for row in rows if (job_id := job_id_of(row.key))}
+    return {job_id: merged[job_id] for job_id in sorted(merged)[:limit]}

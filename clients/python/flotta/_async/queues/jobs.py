@@ -1,0 +1,133 @@
+"""A job that a consumer has taken."""
+
+from __future__ import annotations
+
+import logging
+import traceback
+import weakref
+from collections.abc import Callable
+from functools import partial
+from typing import Generic, Self
+
+from flotta_cluster.queue_rows import DELAY_MS_MAX, priority_of
+from flotta_cluster.queue_txns import FINISHED, NextMarker
+
+from flotta._async.open_calls import OpenCalls, tracked
+from flotta._async.queues.job_keeper import AsyncJobKeeper
+from flotta._core import arguments
+from flotta._core.lock_lease import now_s
+from flotta._core.queues.job_lease import AckBatch, JobHold
+from flotta.errors import LeaseLostError
+from flotta.models import Duration, V
+
+_LOG = logging.getLogger("flotta")
+
+
+class AsyncJob(Generic[V]):
+    """One delivery of a job, with its `id`, `value` and `priority`. `attempt` counts from 1 to `attempts_max`. `token`
+    is a fencing token: it is greater than that of every earlier delivery. `is_recovered` is True if the job's last
+    consumer lost its lease, perhaps because this job crashed it.
+
+    `async with job` acknowledges the job when the block ends. If the block raises an Exception, that is logged and
+    suppressed, and the job is retried with backoff. After an interrupt or a cancellation, which propagates, the job is
+    retried at once. A lost lease or an outage at the end of the block is only logged.
+
+    You can also settle the job with one of its methods; only the first call counts. They raise LeaseLostError if the
+    job is no longer held. A job that is garbage-collected before it is settled is retried.
+    """
+
+    value: V
+    _batch: AckBatch | None = None
+
+    def __init__(self, keeper: AsyncJobKeeper, hold: JobHold) -> None:
+        self._keeper = keeper
+        self._hold = hold
+        self._open_calls: OpenCalls = {}
+        self.id = hold.id
+        self.token = hold.version
+        self.priority = priority_of(hold.id)
+        self.attempt = hold.marker.attempts
+        self.attempts_max = hold.marker.attempts_max
+        self.is_recovered = hold.marker.recovered
+        hold.job = weakref.ref(self)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.id} of queue {self._keeper.queue.name!r}, attempt {self.attempt}>"
+
+    @property
+    def is_held(self) -> bool:
+        """Whether this consumer still holds the job. Becomes False before another consumer can take it."""
+        return self._hold.decision is None and self._hold.lease.is_valid(now_s()) and not self._keeper.is_inherited
+
+    async def ack(self) -> None:
+        """Delete the job, because it is done."""
+        await self._settle(lambda _: FINISHED)
+
+    @tracked
+    async def retry(self, *, delay_ms: Duration | None = None, error: str = "") -> None:
+        """Run the job again after `delay_ms`; None uses the queue's backoff. After its last attempt, it is dead."""
+        await self._settle(self._keeper.retry_with(error, delay_ms))
+
+    @tracked
+    async def release(self) -> None:
+        """Make the job ready again, without counting this attempt."""
+        await self._settle(self._keeper.released)
+
+    @tracked
+    async def snooze(self, delay_ms: Duration) -> None:
+        """Run the job again after `delay_ms`, without counting this attempt."""
+        delay = arguments.delay_ms("delay_ms", delay_ms, DELAY_MS_MAX)
+        await self._settle(partial(self._keeper.snoozed, delay))
+
+    @tracked
+    async def bury(self, *, error: str = "") -> None:
+        """Make the job dead, without further attempts."""
+        await self._settle(partial(self._keeper.buried, str(error)))
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, _kind: object, error: BaseException | None, _trace: object) -> bool:
+        if self._keeper.is_inherited:
+            return False
+        if isinstance(error, Exception):
+            _LOG.error("%r failed", self, exc_info=error)
+            await self._retry_or_log(_describe(error), None)
+            return True
+        if error is not None:
+            await self._retry_or_log(_describe(error), 0)
+        elif self._hold.is_in_doubt:  # an acknowledgement could overtake the transaction, and so discard its writes
+            await self._retry_or_log("its transaction did not commit", None)
+        elif self._hold.decision is None and (names := list(self._open_calls.values())):
+            reason = f"its call of {names[0]}() was not awaited"
+            _LOG.error("%r failed: %s", self, reason)
+            await self._retry_or_log(reason, None)
+        else:
+            await self._ack_or_log()
+        return False
+
+    async def _retry_or_log(self, reason: str, delay_ms: int | None) -> None:
+        await self._keeper.settle_or_log([self._hold], partial(self._keeper.retried, reason, delay_ms))
+
+    async def _ack_or_log(self) -> None:
+        keeper = self._keeper
+        with keeper.lock:
+            holds = [self._hold] if self._batch is None else self._batch.add(self._hold, now_s())
+        await keeper.settle_or_log(holds, lambda _: FINISHED)
+        if lost := ", ".join(hold.id for hold in holds if hold.is_lost):
+            _LOG.warning("jobs of queue %r finished too late, and may run again: %s", keeper.queue.name, lost)
+
+    async def _settle(self, decision: Callable[[JobHold], NextMarker]) -> None:
+        await self._keeper.settle([self._hold], decision)
+        if self._hold.is_lost or self._keeper.is_inherited:
+            raise self._lost_error()
+
+    def _lost_error(self) -> LeaseLostError:
+        name = f"job {self.id} of queue {self._keeper.queue.name!r}"
+        if self._keeper.is_inherited:
+            return LeaseLostError(f"{name} belongs to the parent process")
+        return LeaseLostError(f"{name} is no longer held: it is already settled, or another consumer may run it")
+
+
+def _describe(error: BaseException) -> str:
+    return "".join(traceback.format_exception_only(error)).strip()

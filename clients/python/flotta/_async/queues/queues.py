@@ -1,0 +1,233 @@
+"""A queue's handle: adding, inspecting and removing jobs. `flotta_cluster.queue_rows` describes the rows."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Any, Generic
+
+from flotta_cluster import queue_rows as layout
+from flotta_cluster.queue_txns import cancel_txn, marker_in, redrive_txn
+from flotta_cluster.requests.txn_checks import STEPS_MAX
+from flotta_proto.flotta.txn_pb2 import Txn
+
+from flotta._async.calls import AsyncCalls
+from flotta._async.queues.consumers import AsyncConsumer
+from flotta._async.queues.job_markers import AsyncJobMarkers, due_ms_of
+from flotta._async.queues.queue_calls import commit_new_rows, commit_unchanged, in_commits, read_rows
+from flotta._async.queues.queue_stats import read_queue_stats
+from flotta._core import arguments
+from flotta._core.attempts import Attempts
+from flotta._core.messages import PAGE_ROWS_MAX
+from flotta._core.queues.queue_spec import QueueSpec
+from flotta._core.request_ids import WriteIds
+from flotta.errors import DecodeError, InvalidArgumentError, NoTableError
+from flotta.models import Data, Duration, Entry, JobInfo, JobState, QueueStats, V
+
+PUT_JOBS_MAX = STEPS_MAX // 2
+_STATES: tuple[JobState, ...] = ("ready", "delayed", "running", "dead")
+_TxnBuilder = Callable[[list[Entry]], Awaitable[Txn]]
+
+
+class AsyncQueue(Generic[V]):
+    """A durable queue, returned by `AsyncClient.queue`. `name` is its name, and `table` the name of its table."""
+
+    def __init__(self, calls: AsyncCalls, spec: QueueSpec) -> None:
+        self.name, self.table = spec.name, calls.table
+        self._calls, self._spec = calls, spec
+        self._keys = spec.keys
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.name!r} in table {self.table!r}>"
+
+    async def put(
+        self,
+        value: V | Data,
+        *,
+        delay_ms: Duration = 0,
+        priority: int = 0,
+        dedup: Data = "",
+        dedup_ms: Duration = 0,
+        timeout_ms: Duration | None = None,
+    ) -> str | None:
+        """Add a job and return its id. It becomes ready after `delay_ms`. Jobs with a higher `priority`, from -100 to
+        100, are taken first.
+
+        If an earlier job has the same `dedup` key, nothing is added and None is returned. A job keeps its key until it
+        is first taken, or for `dedup_ms` if that is set.
+        """
+        (job_id,), txn = self._enqueue_txn([value], delay_ms, priority, dedup, dedup_ms)
+        return job_id if await self._add(txn, timeout_ms) else None
+
+    async def put_many(
+        self,
+        values: Iterable[V | Data],
+        *,
+        delay_ms: Duration = 0,
+        priority: int = 0,
+        timeout_ms: Duration | None = None,
+    ) -> list[str]:
+        """Add up to 5,000 jobs and 16 MiB atomically, in order. Returns their ids."""
+        if isinstance(values, Data | Mapping) or not isinstance(values, Iterable):
+            raise InvalidArgumentError(f"values is of type {type(values).__name__}; it must be a list")
+        if len(listed := list(values)) > PUT_JOBS_MAX:
+            raise InvalidArgumentError(f"values has {len(listed)} items; the limit is {PUT_JOBS_MAX}")
+        job_ids, txn = self._enqueue_txn(listed, delay_ms, priority, "", 0)
+        if job_ids:
+            await self._add(txn, timeout_ms)
+        return job_ids
+
+    def consume(
+        self,
+        *,
+        lease_ms: Duration = 30_000,
+        prefetch: int = 1,
+        run_ms_max: Duration = 0,
+        idle_ms: Duration | None = None,
+    ) -> AsyncConsumer[V]:
+        """Return a consumer. Use it as `async for job in queue.consume()`.
+
+        Its lease is renewed in the background. If renewals stop for `lease_ms`, other consumers get its jobs. A job
+        that runs longer than `run_ms_max` is retried, although its code is not interrupted; 0 means no limit.
+
+        The loop takes up to `prefetch` jobs per request, and `with job` acknowledges quick ones together. It ends after
+        `idle_ms` without a job: 0 ends it when none is ready, and None never does.
+        """
+        return AsyncConsumer(self._calls, self._spec, lease_ms, prefetch, run_ms_max, idle_ms)
+
+    async def stats(self, *, timeout_ms: Duration | None = None) -> QueueStats:
+        """Count the jobs and consumers as of one moment. The cost grows with their number. Shortly before the timeout,
+        it returns lower bounds and sets `partial`."""
+        return next(iter(await read_queue_stats(self._calls, self.name, timeout_ms)), QueueStats(self.name))
+
+    async def get(self, job_id: str, *, timeout_ms: Duration | None = None) -> JobInfo[V] | None:
+        """Return a job's state, or None if it is finished, cancelled or unknown."""
+        attempts = self._calls.attempts(timeout_ms)
+        markers = self._markers(timeout_ms)
+        with suppress(NoTableError):
+            if (row := await markers.find(_checked(job_id), attempts)) is not None:
+                jobs = await self._describe([row], await markers.state_of(row), attempts)
+                return next(iter(jobs), None)
+        return None
+
+    async def peek(
+        self, limit: int = 10, *, state: JobState = "ready", timeout_ms: Duration | None = None
+    ) -> list[JobInfo[V]]:
+        """List the first jobs that are `ready`, `delayed`, `running` or `dead`, without taking them. Ready jobs come in
+        the order in which consumers get them. `timeout_ms` applies to each step of 500 jobs."""
+        if state not in _STATES:
+            raise InvalidArgumentError(f"state is {state!r:.80}; it must be one of {', '.join(_STATES)}")
+        limit = arguments.within("limit", limit, 1, PAGE_ROWS_MAX)
+        with suppress(NoTableError):
+            rows = await self._markers(timeout_ms).first(state, limit)
+            return await self._describe(rows, state, self._calls.attempts(timeout_ms))
+        return []
+
+    async def dead(self, limit: int = 100, *, timeout_ms: Duration | None = None) -> list[JobInfo[V]]:
+        """List dead jobs. They stay until you redrive, cancel or purge them."""
+        return await self.peek(limit, state="dead", timeout_ms=timeout_ms)
+
+    async def redrive(self, job_id: str | None = None, *, timeout_ms: Duration | None = None) -> int:
+        """Make one dead job ready again, or all of them, with their attempts reset. Returns how many. `timeout_ms`
+        applies to each step of 500 jobs."""
+
+        async def build(rows: list[Entry]) -> Txn:
+            return redrive_txn(self._keys, rows)
+
+        if job_id is not None:
+            return int(await self._change_one(_checked(job_id), ("dead",), build, timeout_ms))
+        return await self._change_all(self._markers(timeout_ms).dead(), build, timeout_ms)
+
+    async def cancel(self, job_id: str, *, timeout_ms: Duration | None = None) -> bool:
+        """Delete a ready, delayed or dead job, and free its `dedup` key. Returns False for any other job."""
+        build = partial(self._cancel_txn, timeout_ms)
+        return await self._change_one(_checked(job_id), ("ready", "dead"), build, timeout_ms)
+
+    async def purge(self, *, dead: bool = False, timeout_ms: Duration | None = None) -> int:
+        """Cancel all ready and delayed jobs or, with `dead`, all dead ones. Returns how many. `timeout_ms` applies to
+        each step of 500 jobs."""
+        markers = self._markers(timeout_ms)
+        pages = markers.dead() if arguments.flag("dead", dead) else markers.queued()
+        return await self._change_all(pages, partial(self._cancel_txn, timeout_ms), timeout_ms)
+
+    def _markers(self, timeout_ms: Duration | None) -> AsyncJobMarkers:
+        return AsyncJobMarkers(self._calls, self.name, timeout_ms)
+
+    def _enqueue_txn(self, values: list[Any], *options: Any) -> tuple[list[str], Txn]:
+        shared, now_ms = self._calls.cluster.job_queues, (self._calls.ids or WriteIds()).now_ms()
+        return self._spec.enqueue_txn(partial(shared.next_position, now_ms), values, *options)
+
+    async def _add(self, txn: Txn, timeout_ms: Duration | None) -> bool:
+        attempts = self._calls.attempts(timeout_ms)
+        return await commit_new_rows(self._calls, txn, attempts)
+
+    async def _describe(self, rows: list[Entry], state: JobState, attempts: Attempts) -> list[JobInfo[V]]:
+        by_id = {job_id: row for row in rows if (job_id := layout.job_id_of(row.key))}
+        bodies = await read_rows(self._calls, map(self._keys.body, by_id), attempts)
+        jobs: list[JobInfo[V]] = []
+        for job_id, row in by_id.items():
+            body = bodies.get(self._keys.body(job_id))
+            value = None
+            if body is not None:
+                with suppress(DecodeError):
+                    value = self._spec.decode(job_id, body.value)
+            elif state != "dead":
+                continue  # it has finished meanwhile
+            marker = marker_in(row)
+            if state != "running" and row.key.startswith(self._keys.held()):
+                marker.error = layout.LEASE_ENDED
+            jobs.append(
+                JobInfo(
+                    id=job_id,
+                    state=state,
+                    value=value,
+                    body=b"" if body is None else body.value,
+                    priority=layout.priority_of(job_id),
+                    attempts=marker.attempts,
+                    attempts_max=marker.attempts_max,
+                    enqueued_ms=(row if body is None else body).create_time_ms,
+                    due_ms=due_ms_of(self._keys, row) if state == "delayed" else 0,
+                    error=marker.error,
+                )
+            )
+        return jobs
+
+    async def _cancel_txn(self, timeout_ms: Duration | None, rows: list[Entry]) -> Txn:
+        dedup_keys = [self._keys.dedup(dedup) for row in rows if (dedup := marker_in(row).dedup)]
+        dedup_rows = await read_rows(self._calls, dedup_keys, self._calls.attempts(timeout_ms))
+        return cancel_txn(self._keys, rows, dedup_rows.values())
+
+    async def _change_one(
+        self, job_id: str, states: tuple[JobState, ...], build: _TxnBuilder, timeout_ms: Duration | None
+    ) -> bool:
+        """Commit the transaction for a job's marker, if the job has one of these states. Delays are ignored."""
+        attempts = self._calls.attempts(timeout_ms)
+        markers = self._markers(timeout_ms)
+        with suppress(NoTableError):
+            while (row := await markers.find(job_id, attempts)) is not None:
+                if await markers.state_when_due(row) not in states:
+                    break
+                if await commit_unchanged(self._calls, [row], build, attempts):
+                    return True
+        return False
+
+    async def _change_all(
+        self, pages: AsyncIterator[list[Entry]], build: _TxnBuilder, timeout_ms: Duration | None
+    ) -> int:
+        count = 0
+
+        async def change(rows: list[Entry]) -> None:
+            nonlocal count
+            count += len(await commit_unchanged(self._calls, rows, build, self._calls.attempts(timeout_ms)))
+
+        with suppress(NoTableError):
+            async for rows in pages:
+                await in_commits(rows, change)
+        return count
+
+
+def _checked(job_id: object) -> str:
+    if not isinstance(job_id, str) or not layout.JOB_ID.fullmatch(job_id):
+        raise InvalidArgumentError(f"job_id is {job_id!r:.80}; it must be {layout.JOB_ID_CHARS} hexadecimal digits")
+    return job_id

@@ -1,0 +1,1 @@
+"""`transact` and `update`: running a caller's function until its commit succeeds."""

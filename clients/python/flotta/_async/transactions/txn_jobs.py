@@ -1,0 +1,160 @@
+"""The jobs that one run of a `transact` function enqueues and acknowledges.
+
+Their writes join the transaction at once, each with its condition, so an acknowledgement needs no read.
+
+A deduplication key is normally read, and compared at the commit. Transactions that share one would then lose to each
+other and to every take. So after a conflict, the client leaves that key out for a while, and merges its jobs after
+their commits (`job_merges.py`). A key with a TTL is always compared: takes leave it alone, and it must survive a crash.
+"""
+
+from __future__ import annotations
+
+import copy
+import logging
+import time
+from functools import partial
+from typing import Any
+
+from flotta_cluster.queue_txns import FINISHED, UnmergedJob, duplicate_txn, move_txn, postpone_dedup
+from flotta_proto.flotta.txn_pb2 import Txn
+
+from flotta._async.calls import AsyncCalls
+from flotta._async.queues.job_merges import merge_jobs
+from flotta._async.queues.jobs import AsyncJob
+from flotta._async.queues.queue_calls import ensure_table, read_rows, unchanged, with_table
+from flotta._async.queues.queues import AsyncQueue
+from flotta._core.attempts import Attempts
+from flotta._core.transactions.txn_accesses import Place, RunAccesses
+from flotta.errors import FlottaError, InternalError, InvalidArgumentError, OutcomeUnknownError
+
+_LOG = logging.getLogger("flotta")
+
+
+class AsyncTxnJobs:
+    """`enqueue`, `drop` and `ack` need the transaction's lock."""
+
+    def __init__(self, calls: AsyncCalls) -> None:
+        self._calls = calls
+        self._contended = calls.cluster.job_queues.contended
+        self._tables: dict[str, bool] = {}  # of new jobs: whether this run has checked that the table exists
+        self._deduplicated: dict[str, dict[bytes, Txn]] = {}  # by table and deduplication row
+        self._versions: dict[Place, int] = {}  # of those rows, as they were read; 0: absent
+        self._unmerged: dict[Place, UnmergedJob] = {}
+        self._to_merge: list[tuple[Place, list[UnmergedJob]]] = []  # also jobs of other transactions
+        self._joined: list[Place] = []
+        self._acknowledged: list[AsyncJob[Any]] = []
+
+    def enqueue(self, run: RunAccesses, queue: object, value: object, *options: Any) -> str:
+        if not isinstance(queue, AsyncQueue) or queue._calls.connections is not self._calls.connections:
+            raise InvalidArgumentError("queue must be a result of this client's queue()")
+        (job_id,), txn = queue._enqueue_txn([value], *options)
+        self._tables.setdefault(queue.table, False)
+        if txn.compares:
+            dedup_row = txn.compares[0].key
+            if dedup_row in self._deduplicated.get(queue.table, ()) or (queue.table, dedup_row) in self._unmerged:
+                return job_id
+            if self._contended.is_contended((queue.table, dedup_row), time.monotonic()) and not _has_ttl(txn):
+                txn, job = postpone_dedup(queue._keys, txn)
+                self._unmerged[queue.table, dedup_row] = job
+            else:
+                self._deduplicated.setdefault(queue.table, {})[dedup_row] = txn
+        run.add(queue.table, txn)
+        return job_id
+
+    def ack(self, run: RunAccesses, job: object) -> None:
+        if not isinstance(job, AsyncJob) or job._keeper.calls.connections is not self._calls.connections:
+            raise InvalidArgumentError("job must be one that a consumer of this client has taken")
+        hold, queue = job._hold, job._keeper.queue
+        if hold.decision is not None or job._keeper.is_inherited:
+            raise job._lost_error()
+        run.add(job._keeper.calls.table, move_txn(queue.keys, [(hold.key, hold.version, FINISHED)]))
+        self._acknowledged.append(job)
+
+    async def prepare(self, attempts: Attempts) -> list[tuple[str, Txn]]:
+        """Create missing tables, and return the duplicates that the transaction has to `drop`."""
+        for name in list(self._tables):
+            if not self._calls.cluster.job_queues.was_just_checked(name, time.monotonic()):
+                await ensure_table(self._calls.of_table(name), attempts)
+                self._tables[name] = True
+        duplicates = []
+        for name, txns in list(self._deduplicated.items()):
+            calls = self._calls.of_table(name)
+            unread = [row for row in txns if (name, row) not in self._versions]
+            stored = await with_table(calls, attempts, partial(read_rows, calls, unread, attempts))
+            for row in unread:
+                self._versions[name, row] = stored[row].version if row in stored else 0
+            duplicates += [(name, txns[row]) for row in stored]
+        return duplicates
+
+    def drop(self, run: RunAccesses, name: str, enqueue: Txn) -> None:
+        """The key must still be there at the commit, so that a job that is taken later sees the writes."""
+        run.remove(name, enqueue)
+        run.add(name, duplicate_txn(enqueue))
+
+    def forget_tables(self) -> bool:
+        """After a NoTableError: whether it may be about a queue's table, which another run would create."""
+        self._calls.cluster.job_queues.checked_tables.difference_update(self._tables)
+        return not all(self._tables.values())
+
+    def begin_commit(self, txns: dict[str, Txn]) -> dict[str, Txn]:
+        """Returns the tables in the best order. The first decides and takes no locks, so it should have the key for
+        which transactions may race. `note_outcome` must follow."""
+        for place in self._unmerged:
+            self._contended.join(place)
+            self._joined.append(place)
+        compared = [name for name, txn in txns.items() if txn.compares]
+        if len(compared) == 1 and compared[0] in self._deduplicated:
+            return {compared[0]: txns[compared[0]], **txns}
+        return txns
+
+    def note_outcome(self, committed: object) -> None:
+        for place in self._joined:
+            if jobs := self._contended.leave(place, self._unmerged[place] if committed is True else None):
+                self._to_merge.append((place, jobs))
+        for job in self._acknowledged:
+            with job._keeper.lock:
+                if committed is True:
+                    job._keeper.ledger.remove(job._hold, is_lost=False)
+                elif isinstance(committed, OutcomeUnknownError | InternalError):
+                    job._hold.is_in_doubt = True
+
+    async def merge_duplicates(self, attempts: Attempts) -> None:
+        """After a commit, whose outcome a failure here must not hide."""
+        while self._to_merge:
+            place, jobs = self._to_merge.pop()
+            try:
+                had_duplicates = await merge_jobs(self._calls.of_table(place[0]), jobs, copy.copy(attempts))
+            except FlottaError as error:
+                _LOG.warning("%d committed jobs may run although they are duplicates: %s", len(jobs), error)
+                continue
+            if had_duplicates:
+                self._contended.note_contention(place, time.monotonic())
+
+    async def note_conflict(self, run: RunAccesses, attempts: Attempts) -> None:
+        """Remember the deduplication keys that may have caused it, and remove all from `run`, so that the transaction
+        does not queue for them."""
+        await self.merge_duplicates(attempts)
+        for name, txns in self._deduplicated.items():
+            stored = await read_rows(self._calls.of_table(name), txns, attempts)
+            for dedup_row, txn in txns.items():
+                run.remove(name, txn)
+                is_unchanged = dedup_row in stored and stored[dedup_row].version == self._versions.get(
+                    (name, dedup_row)
+                )
+                if not is_unchanged:
+                    self._contended.note_contention((name, dedup_row), time.monotonic())
+
+    async def check_held(self, attempts: Attempts) -> None:
+        """After a conflict: raise LeaseLostError if another run cannot succeed either."""
+        for keeper in dict.fromkeys(job._keeper for job in self._acknowledged):
+            jobs = [job for job in self._acknowledged if job._keeper is keeper]
+            held = set(await unchanged(keeper.calls, [job._hold for job in jobs], attempts))
+            if lost := [job for job in jobs if job._hold not in held]:
+                with keeper.lock:
+                    for job in lost:
+                        keeper.ledger.remove(job._hold, is_lost=True)
+                raise lost[0]._lost_error()
+
+
+def _has_ttl(enqueue: Txn) -> bool:
+    return any(step.put.ttl_ms for step in enqueue.success)

@@ -1,0 +1,1 @@
+"""Watches, and the live copies that they keep up to date."""

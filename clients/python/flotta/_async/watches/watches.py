@@ -1,0 +1,248 @@
+"""Watches: the changes of a table's keys, as they happen.
+
+Invariant: after a lost connection the watch resumes at the next gateway that answers, and each change is delivered
+once, in order within its shard, and a shard's changes before a split come before those of its children. The existing
+rows are sent again if the connection drops partway through them. A loop that waits looks for a gateway for as long as
+the watch is open; only the first connection has a timeout. If the cluster no longer knows all changes, or shards have
+merged, the loop raises CompactedError. An interrupt at any line, such as Ctrl-C or a cancellation, ends only that
+call: the next one continues with the same change.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import os
+import time
+from typing import Any, Generic, Self, cast
+
+from flotta_proto.flotta import watch_pb2
+
+from flotta._async.calls import AsyncCalls
+from flotta._async.channels import AsyncStream
+from flotta._async.gateways import AsyncGateways
+from flotta._async.primitives import Event
+from flotta._core import arguments
+from flotta._core.attempts import Attempts
+from flotta._core.rpc_failures import transient_watch_error
+from flotta._core.values import decode_change
+from flotta._core.watches.watch_progress import WatchProgress
+from flotta.changes import Change
+from flotta.errors import DecodeError, FlottaError, InvalidArgumentError, RateLimitedError, UnavailableError
+from flotta.models import Duration, V
+from flotta.transport.methods import service
+from flotta.transport.status import RpcError
+
+SILENT_S = 30.0  # a gateway sends a message at least every 10 seconds
+PAUSE_S = 1.0  # between two searches for a gateway, and after a connection that lasted for less
+
+_WATCH = service(watch_pb2, "Watches", "watches")["Watch"]
+_LOG = logging.getLogger("flotta")
+
+
+class AsyncWatch(Generic[V]):
+    """A watch, returned by `AsyncTable.watch`. It starts when you enter it. Iterate over it to receive changes."""
+
+    def __init__(self, calls: AsyncCalls, progress: WatchProgress, timeout_ms: Duration | None = None) -> None:
+        self._calls = calls
+        self._progress = progress
+        self._timeout_ms = timeout_ms
+        self._gateways: AsyncGateways | None = None
+        self._address = ""
+        self._messages: AsyncStream | None = None
+        self._opened_s = 0.0
+        self._has_heard = False  # whether the gateway has sent a message on this connection
+        self._heard_s = time.monotonic()  # when the last message came
+        self._next_search_s = 0.0  # no gateway is looked for before this time
+        self._is_searching = False  # and the log says so
+        self._closed = Event()
+        self._is_awaited = False  # whether a caller is waiting for the next change
+        self._process = os.getpid()
+
+    async def __aenter__(self) -> Self:
+        if self._gateways is not None:
+            raise InvalidArgumentError("a watch can be entered only once: call `watch` again")
+        attempts = self._calls.attempts(self._timeout_ms)
+        self._gateways, self._process = cast("AsyncGateways", self._calls.cluster), os.getpid()
+        try:
+            await self._begin(attempts, attempts)
+            return self
+        except BaseException:
+            self._stop()
+            raise
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Change[V]:
+        given = self._given()
+        try:
+            if (change := await self._next(math.inf)) is not None:
+                return change
+        except DecodeError:
+            raise  # it has the change
+        except BaseException:
+            self._progress.given, self._is_awaited = given, False
+            raise
+        raise StopAsyncIteration
+
+    async def next(self, timeout_ms: Duration | None = None) -> Change[V] | None:
+        """Return the next change, or None if none arrives within `timeout_ms`. Without `timeout_ms`, waits
+        indefinitely. `token` may advance even if None is returned.
+
+        The call can overrun `timeout_ms` by a second while no gateway is reachable, or by up to the call timeout if a
+        gateway is reachable but unresponsive. Raises UnavailableError once the watch or its client is closed.
+        """
+        wait_s = math.inf if timeout_ms is None else arguments.timeout_ms(timeout_ms) / 1000
+        given = self._given()
+        try:
+            if (change := await self._next(time.monotonic() + wait_s)) is not None or not self._is_over():
+                return change
+        except DecodeError:
+            raise  # it has the change
+        except BaseException:
+            self._progress.given, self._is_awaited = given, False
+            raise
+        raise UnavailableError("this watch is closed")
+
+    def _given(self) -> int:
+        """The count to return to if an exception keeps the next change from the program. Only the outermost frame can
+        know that, so each public method does it."""
+        if self._is_awaited:  # both would receive the same changes
+            raise InvalidArgumentError("another loop is already waiting on this watch: use one watch per loop")
+        return self._progress.given
+
+    async def _next(self, until_s: float) -> Change[Any] | None:
+        self._is_awaited, change = True, None
+        while not self._is_over() and (change := self._progress.next()) is None and time.monotonic() < until_s:
+            await self._receive(until_s)
+        self._is_awaited = False
+        if change is None:
+            return None
+        try:
+            return decode_change(change, self._calls.values)
+        except DecodeError as error:
+            error.change = change
+            raise
+
+    def __repr__(self) -> str:
+        state = f"at {self._address}" if self._address else "not entered"
+        if self._is_over():
+            state = "closed"
+        return f"<{type(self).__name__} of {self._progress.table!r}, {state}>"
+
+    @property
+    def has_all_rows(self) -> bool:
+        """Whether the watch has delivered all rows that existed when it started. Always True without `present`."""
+        return self._progress.is_whole
+
+    @property
+    def token(self) -> bytes:
+        """The resume token: the position just after the last delivered change. Save it once you have processed that
+        change, and pass it as `after=token` to resume there, even from another process.
+
+        The token also advances while nothing changes. With `present`, it is empty until all existing rows have been
+        delivered.
+        """
+        return self._progress.token
+
+    async def close(self) -> None:
+        """Close the watch. A loop that is iterating over it exits before the next change."""
+        self._stop()
+
+    def _stop(self) -> None:
+        self._closed.set()
+        if self._process == os.getpid():  # the connection belongs to the process that made it
+            self._drop()
+
+    def _drop(self) -> None:
+        messages, self._messages = self._messages, None
+        if messages is not None:
+            messages.cancel()
+
+    def _is_over(self) -> bool:
+        return self._closed.is_set() or (self._gateways is not None and self._gateways.are_closed)
+
+    def _silent_s(self) -> float:
+        """Also counts while the program is busy: then the gateway's messages are waiting when it reads again."""
+        return time.monotonic() - max(self._opened_s, self._heard_s)
+
+    async def _receive(self, until_s: float) -> None:
+        """Take the next message, at another gateway if need be. Returns without one if the watch or its client is
+        closed, or if none comes until then."""
+        if self._gateways is None:
+            raise InvalidArgumentError("a watch begins when it is entered: `async with table.watch() as changes`")
+        if self._process != os.getpid():
+            raise UnavailableError("this watch belongs to the process from which this one was forked: make another one")
+        while not self._is_over():
+            if self._messages is not None:
+                if await self._read(max(0.0, min(SILENT_S - self._silent_s(), until_s - time.monotonic()))) is None:
+                    return
+                if time.monotonic() - self._opened_s < PAUSE_S:
+                    self._next_search_s = time.monotonic() + PAUSE_S
+                continue
+            now_s = time.monotonic()
+            if now_s < self._next_search_s:
+                if now_s >= until_s:
+                    return
+                await self._closed.wait(min(self._next_search_s, until_s) - now_s)
+                continue
+            try:
+                left_ms = max(until_s - now_s, PAUSE_S) * 1000
+                await self._begin(self._calls.attempts(None), Attempts(min(self._calls.timeout_ms, left_ms)))
+                self._is_searching = False
+                return
+            except (UnavailableError, RateLimitedError) as error:
+                if not self._is_searching and not self._is_over():
+                    _LOG.warning("a watch of table %s is waiting for a gateway: %s", self._progress.table, error)
+                self._is_searching = True
+                self._next_search_s = time.monotonic() + PAUSE_S
+
+    async def _begin(self, attempts: Attempts, search: Attempts) -> None:
+        """Open a stream from the current position, and read its first message. `search` is the time to reach one, and
+        `attempts` the time in which it must answer."""
+        gateways = cast("AsyncGateways", self._gateways)
+        request = self._progress.request()
+        trouble: FlottaError | None = None
+        while True:
+            address, messages = await gateways.open_stream(_WATCH, request, search)
+            self._opened_s, self._has_heard = time.monotonic(), False
+            self._address, self._messages = address, messages
+            found = await self._read(gateways.share_s(attempts))
+            if found is None:
+                return
+            trouble = trouble or found  # the last attempt is short, so the first reason is more informative
+            if self._is_over() or not await gateways.rest(search):
+                raise trouble
+
+    async def _read(self, timeout_s: float) -> FlottaError | None:
+        """Read the next message, if one arrives in time. Returns the reason if the watch must move to another
+        gateway."""
+        messages, address = self._messages, self._address
+        if messages is None or self._is_over():
+            self._drop()
+            return UnavailableError("the watch is closed")
+        try:
+            message = await messages.peek(timeout_s)
+        except RpcError as error:
+            self._drop()
+            if self._is_over():
+                return UnavailableError("the watch is closed")
+            trouble = transient_watch_error(error, address, has_answered=self._has_heard)
+            if (self._has_heard or not error.was_sent) and not error.is_failover:
+                return trouble  # perhaps only a proxy's doing, so this gateway gets another try
+        else:
+            if message is not None:
+                self._has_heard, self._heard_s = True, time.monotonic()
+                self._progress.take(_WATCH.parse(message), message)
+                messages.advance()
+                return None
+            if self._has_heard and self._silent_s() < SILENT_S:
+                return None
+            trouble = UnavailableError(f"the gateway at {address} sent nothing for {self._silent_s():.1f} s")
+        self._drop()
+        cast("AsyncGateways", self._gateways).switch_from(address)
+        return trouble

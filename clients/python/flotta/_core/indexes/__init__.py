@@ -1,0 +1,1 @@
+"""Secondary indexes: their fields, and checks of rows against them."""

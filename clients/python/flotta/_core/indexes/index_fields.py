@@ -1,0 +1,177 @@
+"""Converts between the caller's indexes and their messages."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from enum import Enum
+from typing import Final, Literal
+
+from flotta_cluster.errors import InvalidArgument
+from flotta_cluster.indexes.definitions import (
+    BUILT_IN_FIELDS,
+    check_definition,
+    check_index_name,
+    is_strict,
+    part_for,
+    satisfies,
+    type_name,
+)
+from flotta_cluster.indexes.values import NULL, TYPE_NAMES, decode_field_part, encode_field_part
+from flotta_proto.flotta.indexes_pb2 import IndexStatus
+from flotta_proto.kvdb import coordinator_pb2 as pb
+
+from flotta._core import arguments
+from flotta._core.values import Values
+from flotta.errors import AlreadyExistsError, InvalidArgumentError
+from flotta.models import IndexField, IndexInfo
+
+_PYDANTIC_TYPES: Final = {"awaredatetime": "datetime", "naivedatetime": "naive_datetime"}
+
+
+@contextmanager
+def client_errors() -> Iterator[None]:
+    try:
+        yield
+    except InvalidArgument as error:
+        raise InvalidArgumentError(error.message) from None
+
+
+def index_name(name: str) -> str:
+    with client_errors():
+        check_index_name(arguments.text("name", name))
+    return name
+
+
+def part_of(name: str, value: object) -> bytes:
+    with client_errors():
+        return encode_field_part(name, value.value if isinstance(value, Enum) else value)
+
+
+class WantedIndex:
+    """The arguments of `create_index`. Raises InvalidArgumentError if they can neither create nor match an index."""
+
+    def __init__(
+        self, name: str, fields: Sequence[str | IndexField], unique: bool, strict: bool, values: Values | None
+    ) -> None:
+        if isinstance(fields, str | bytes) or not isinstance(fields, Sequence):
+            kind = type(fields).__name__
+            raise InvalidArgumentError(f'fields is of type {kind}; it must be a list, such as ["email"]')
+        self._name = name
+        self._unique = arguments.flag("unique", unique)
+        self._strict = arguments.flag("strict", strict)
+        self._values = values
+        self._fields = [_checked_field(field) for field in fields]
+        self.paths_with_default = {field.path for field in self._fields if field.default is not None}
+        self._earlier = self._earlier_definition()
+        if self._earlier is None:
+            self.definition()
+
+    def definition(self) -> pb.IndexDefinition:
+        """That of a new index."""
+        values = self._values
+        if values is None or values.json is None:
+            return self._define(lambda field: field)
+        from flotta._core.indexes.class_fields import complete_field  # imports pydantic
+
+        codec = values.json
+        return self._define(lambda field: complete_field(field, codec, values.name))
+
+    def check_matches(self, existing: pb.IndexDefinition) -> None:
+        if self._earlier is not None and satisfies(existing, self._earlier):
+            return
+        if not satisfies(existing, self.definition()):
+            fields = [public_field(field) for field in existing.fields]
+            other = f"{fields}, unique={existing.unique}, strict={is_strict(existing)}"
+            raise AlreadyExistsError(
+                f"index {self._name} has another definition: {other}; drop it, or use another name"
+            )
+
+    def would_create(self, existing: pb.IndexDefinition) -> bool:
+        """False for an index that matches only by the rules of release 0.6."""
+        try:
+            return satisfies(existing, self.definition())
+        except InvalidArgumentError:
+            return False
+
+    def _earlier_definition(self) -> pb.IndexDefinition | None:
+        """The one that release 0.6 takes from the table's class, if it accepts the arguments."""
+        values = self._values
+        if values is None or values.json is None:
+            return None
+        from flotta._core.indexes.class_fields import complete_field_from_schema  # imports pydantic
+
+        codec = values.json
+        with suppress(InvalidArgumentError):
+            return self._define(lambda field: complete_field_from_schema(field, codec, values.name))
+        return None
+
+    def _define(self, complete: Callable[[IndexField], IndexField]) -> pb.IndexDefinition:
+        index = pb.IndexDefinition(name=self._name, unique=self._unique, strict=self._strict)
+        with client_errors():
+            for field in self._fields:
+                is_built_in = field.path.startswith("$")
+                index.fields.append(_field_message(field if is_built_in else complete(field)))
+            check_definition(index)
+        return index
+
+
+def _checked_field(given: str | IndexField) -> IndexField:
+    """The field with its type as a name, which is empty if the table's class must supply it."""
+    field = given if isinstance(given, IndexField) else IndexField(given)
+    path = arguments.text("field", field.path)
+    arguments.flag("ignore_case", field.ignore_case)
+    arguments.flag("is_list", field.is_list)
+    kind = str(getattr(field.type, "__name__", field.type)).lower()
+    if path.startswith("$") and not kind:
+        kind = BUILT_IN_FIELDS.get(path, "str")
+    return replace(field, type=_PYDANTIC_TYPES.get(kind, kind))
+
+
+def _field_message(field: IndexField) -> pb.IndexField:
+    path = field.path
+    kind = str(field.type)
+    if kind not in TYPE_NAMES:
+        advice = f"if it is stored as one, pass IndexField({path!r:.80}, type), with is_list=True for a list of them"
+        raise InvalidArgumentError(f"field {path!r:.80} needs one of the types {', '.join(TYPE_NAMES)}: {advice}")
+    message = pb.IndexField(path=path, type=pb.IndexField.Type.Value(kind.upper()), is_list=field.is_list)
+    if field.ignore_case:
+        if kind != "str":
+            raise InvalidArgumentError(f"ignore_case needs a string, but field {path!r:.80} is of type {kind}")
+        message.type = pb.IndexField.STR_IGNORE_CASE
+    if field.default is not None:
+        part = part_of(f"the default for field {path!r}", field.default)
+        message.default_part = part_for(message, part, "the default")
+    return message
+
+
+def public_field(field: pb.IndexField) -> IndexField:
+    default = decode_field_part(field.path, field.default_part or NULL)
+    ignore_case = field.type == pb.IndexField.STR_IGNORE_CASE
+    return IndexField(field.path, type_name(field), default, ignore_case, field.is_list)
+
+
+def info_of(status: IndexStatus) -> IndexInfo:
+    index = status.index
+    return IndexInfo(
+        name=index.name,
+        fields=tuple(map(public_field, index.fields)),
+        unique=index.unique,
+        state=_state_of(status),
+        shards=status.shards,
+        shards_ready=status.shards_ready,
+        rows=status.rows,
+        error=status.error,
+        invalid_rows=status.invalid_rows,
+        waits_for=status.waits_for,
+        strict=is_strict(index),
+    )
+
+
+def _state_of(status: IndexStatus) -> Literal["building", "ready", "failed"]:
+    if status.index.error:
+        return "failed"
+    if status.index.ready and status.shards_ready == status.shards:
+        return "ready"
+    return "building"

@@ -1,0 +1,1 @@
+"""Queues: their arguments, leases and shared state."""

@@ -1,0 +1,38 @@
+"""The state that all queue handles of a client share within one process or event loop."""
+
+from __future__ import annotations
+
+import threading
+from typing import Any
+
+from flotta._core.queues.contended_dedup import ContendedDedup
+from flotta._core.request_ids import APART_MS
+
+_JOBS_PER_MS = 1 << 16
+_RECENT_S = 0.02  # too short for a table to be dropped, created again and given a leader
+
+
+class SharedQueueState:
+    def __init__(self) -> None:
+        self.checked_tables: set[str] = set()  # they existed, with tags
+        self._checked_s: dict[str, float] = {}
+        self.consumers: dict[object, Any] = {}  # by heartbeat; the client closes them
+        self.contended = ContendedDedup()
+        self._position = 0
+        self._lock = threading.RLock()
+
+    def note_checked(self, table: str, began_s: float) -> None:
+        self.checked_tables.add(table)
+        self._checked_s[table] = began_s
+
+    def was_just_checked(self, table: str, now_s: float) -> bool:
+        """For a write that cannot be undone if it turns out that the table has been replaced by one without tags."""
+        return table in self.checked_tables and now_s - self._checked_s[table] < _RECENT_S
+
+    def next_position(self, now_ms: int) -> tuple[int, int]:
+        """The time and counter of a job id. They increase, unless the clock was far ahead and has been corrected."""
+        with self._lock:
+            if not now_ms <= self._position // _JOBS_PER_MS <= now_ms + APART_MS:
+                self._position = now_ms * _JOBS_PER_MS
+            self._position += 1
+            return divmod(self._position, _JOBS_PER_MS)

@@ -1,0 +1,1 @@
+"""Transactions: what they have read and written, and where they commit."""

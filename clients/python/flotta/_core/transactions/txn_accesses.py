@@ -1,0 +1,101 @@
+"""What one run of a `transact` function has read and written. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from flotta_proto.flotta import txn_pb2 as pb
+
+from flotta._core.transactions.txn_fields import describe
+from flotta._core.transactions.txn_routing import step_key
+from flotta.models import Entry
+
+Place = tuple[str, bytes]
+"""Table and key."""
+_VERSION = pb.Compare.VERSION
+
+
+@dataclass(slots=True)
+class TableAccesses:
+    """The reads and writes of one run of the function in one table."""
+
+    read: dict[bytes, Entry | None] = field(default_factory=dict)
+    ranges: list[pb.Compare] = field(default_factory=list)
+    written: dict[bytes, pb.Step] = field(default_factory=dict)
+    absent: dict[bytes, bool] = field(default_factory=dict)  # keys put with `if_absent`; False: after its own put
+    guards: dict[bytes, pb.Compare] = field(default_factory=dict)  # conditions of writes to queues
+
+    def txn(self, *, write: bool) -> pb.Txn:
+        txn = pb.Txn()
+        steps, compares = txn.success, txn.compares
+        if write:
+            for step in self.written.values():
+                steps.add().CopyFrom(step)
+        for key, entry in self.read.items():
+            compare = compares.add()
+            compare.key, compare.target, compare.version = key, _VERSION, entry.version if entry is not None else 0
+        if write:
+            for key in self.absent:
+                if self.read.get(key, True) is not None:  # another task has put it during the commit
+                    compares.add(key=key, target=_VERSION)
+        if write and self.guards:
+            compares.extend(self.guards.values())
+        compares.extend(self.ranges)
+        return txn
+
+
+class RunAccesses:
+    """The same for all tables."""
+
+    def __init__(self) -> None:
+        self.tables: dict[str, TableAccesses] = {}
+
+    def add(self, name: str, txn: pb.Txn) -> None:
+        """Include the writes and conditions of `txn`, in the table called `name`."""
+        table = self.tables.setdefault(name, TableAccesses())
+        table.guards.update((compare.key, compare) for compare in txn.compares)
+        table.written.update((step_key(step), step) for step in txn.success)
+
+    def remove(self, name: str, txn: pb.Txn) -> None:
+        """Undo `add`."""
+        for key in map(step_key, txn.success):
+            self.tables[name].written.pop(key, None)
+            self.tables[name].guards.pop(key, None)
+
+    def only_reads(self) -> bool:
+        return not any(table.written for table in self.tables.values())
+
+    def written_in(self, place: Place | None) -> dict[bytes, pb.Step]:
+        """The writes to the table of `place`."""
+        return self.tables[place[0]].written if place is not None and place[0] in self.tables else {}
+
+    def contended(self, before: RunAccesses, *, only_written: bool = True) -> list[Place]:
+        """Keys that this run has read, and that probably caused its conflict. With several reads, that shows only by
+        comparison with those of the run `before`."""
+        is_one_read = sum(len(table.read) for table in self.tables.values()) == 1
+        places = []
+        for name, table in self.tables.items():
+            earlier = before.tables[name].read if name in before.tables else {}
+            for key, entry in table.read.items():
+                if (key in table.written or not only_written) and (is_one_read or earlier.get(key, entry) != entry):
+                    places.append((name, key))
+        return places
+
+    def describe_conflicts(self, before: RunAccesses, conflicts: int) -> str:
+        places = [describe(*place) for place in self.contended(before, only_written=False)]
+        places = places or [f"table {name}" for name, table in self.tables.items() if table.read or table.ranges]
+        return f"others changed what was read, {conflicts} times in a row ({'; '.join(places[:3] or self.tables)})"
+
+
+def step_count(txns: dict[str, pb.Txn]) -> int:
+    return sum(len(txn.compares) + len(txn.success) for txn in txns.values())
+
+
+def put_step(key: bytes, value: bytes, ttl_ms: int) -> pb.Step:
+    put = (step := pb.Step()).put
+    put.key, put.value, put.ttl_ms = key, value, ttl_ms
+    return step
+
+
+def written_entry(step: pb.Step) -> Entry | None:
+    return Entry(step.put.key, step.put.value, 0, 0, 0, 0) if step.HasField("put") else None

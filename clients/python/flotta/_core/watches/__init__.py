@@ -1,0 +1,1 @@
+"""Watches and live copies: their progress and their rows."""

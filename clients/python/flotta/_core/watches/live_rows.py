@@ -1,0 +1,164 @@
+"""The rows of a live copy, for any number of readers and the one task that keeps them up to date.
+
+Readers see the last known rows, even during an outage, until the cluster rejects the copy or it is closed.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
+from dataclasses import dataclass
+from itertools import chain
+from typing import Any, Generic, TypeVar, overload
+
+from flotta._core.arguments import data
+from flotta._core.values import Values
+from flotta._core.watches.sorted_keys import SortedKeys
+from flotta.changes import Change
+from flotta.errors import FlottaError
+from flotta.models import Data, V
+
+Key = TypeVar("Key", bound=str | bytes)
+Default = TypeVar("Default")
+
+
+@dataclass(frozen=True, slots=True)
+class RowForm(Generic[Key]):
+    """How programs see the keys of a copy, and its errors. Keys from `end` on are left out; empty: none."""
+
+    key: Callable[[bytes], Key]
+    error: Callable[[FlottaError], Exception]
+    end: bytes = b""
+
+
+class LiveRows(Mapping[Key, V]):
+    """Each read sees one state, with whole transactions. Keys may be given as str or bytes."""
+
+    def __init__(self, form: RowForm[Key], values: Values | None = None) -> None:
+        self._form = form
+        self._values = values  # each read decodes, so that a reader cannot change what others see
+        self._rows: dict[bytes, bytes] = {}
+        self._index: SortedKeys | None = None  # the keys of `_rows`, from the first range deletion on; not for readers
+        self._writing = threading.RLock()  # a signal handler may read while its own thread has the lock
+        self._failure: FlottaError | None = None  # what reads raise
+        self._is_torn = False  # a change is half applied; only a forked child can see that
+        self._process = os.getpid()  # keeps the rows up to date
+
+    def __getitem__(self, key: Data) -> V:
+        value = self.get(key)
+        if value is None:
+            raise KeyError(key)
+        return value
+
+    @overload
+    def get(self, key: Data, /) -> V | None: ...
+
+    @overload
+    def get(self, key: Data, default: V, /) -> V: ...
+
+    @overload
+    def get(self, key: Data, default: Default, /) -> V | Default: ...
+
+    def get(self, key: Data, default: Default | None = None, /) -> V | Default | None:
+        """Return a key's value, or `default` if the key does not exist."""
+        name, rows = data("key", key), self._current()
+        with self._writing:  # a change first deletes ranges, and then writes some of their keys again
+            value: Any = rows.get(name)
+        if value is None:
+            return default
+        decoded: V = value if self._values is None else self._values.decode(name, value)
+        return decoded
+
+    def __contains__(self, key: object) -> bool:
+        rows = self._current()
+        with self._writing:
+            return isinstance(key, Data) and data("key", key) in rows
+
+    def __len__(self) -> int:
+        rows = self._current()
+        with self._writing:  # a transaction that is half applied would count
+            return len(rows)
+
+    def __iter__(self) -> Iterator[Key]:
+        return iter(self._stored())
+
+    def keys(self) -> KeysView[Key]:
+        """A snapshot of the current keys."""
+        return self._stored().keys()
+
+    def values(self) -> ValuesView[V]:
+        """A snapshot of the current values."""
+        return self.copy().values()
+
+    def items(self) -> ItemsView[Key, V]:
+        """A snapshot of the current keys and values."""
+        return self.copy().items()
+
+    def copy(self) -> dict[Key, V]:
+        """Copy the current rows into a dict, which later changes do not affect."""
+        rows: dict[Key, Any] = self._stored()
+        if (values := self._values) is None:
+            return rows
+        return {key: values.decode(data("key", key), value) for key, value in rows.items()}
+
+    def _stored(self) -> dict[Key, bytes]:
+        rows = self._current()
+        with self._writing:
+            found = rows.copy()
+        shown = self._form.key
+        return {shown(key): value for key, value in found.items()}
+
+    def __repr__(self) -> str:
+        if self._failure is not None:
+            return f"<{type(self).__name__}: {self._failure}>"
+        return f"{type(self).__name__}({self._stored()!r})"
+
+    def _restart(self) -> None:
+        """Called in a forked process, until `_process` names it. Subclasses keep the rows up to date there."""
+
+    def _current(self) -> dict[bytes, bytes]:
+        if self._process != os.getpid():
+            self._restart()
+        rows, failure = self._rows, self._failure  # in this order, since `_end` changes them in the other
+        if failure is not None:
+            raise self._form.error(failure).with_traceback(None)
+        return rows
+
+    def _apply(self, change: Change, rows: dict[bytes, bytes] | None = None) -> None:
+        """Make a change to `rows`, or to those that readers see."""
+        if end := self._form.end:
+            change.rows[:] = [row for row in change.rows if row[0] < end]
+        if rows is not None:
+            change.update(rows)
+            return
+        rows, index = self._rows, self._index
+        cleared: list[tuple[bytes, None]] = []
+        if change.cleared:  # readers need not wait for the search, since only this task changes the rows
+            index = self._index = index or SortedKeys(rows)
+            cleared = [(key, None) for bounds in change.cleared for key in index.between(*bounds) if change._owns(key)]
+        with self._writing:
+            self._is_torn = True
+            for key, value in chain(cleared, change.rows):
+                if value is not None:
+                    if index and key not in rows:
+                        index.add(key)
+                    rows[key] = value
+                elif rows.pop(key, None) is not None and index:
+                    index.remove(key)
+            self._is_torn = False
+
+    def _replace(self, rows: dict[bytes, bytes]) -> None:
+        """Show these rows from now on."""
+        self._rows, self._index, self._is_torn = rows, None, False
+        self._failure = None
+
+    def _refuse(self, failure: FlottaError) -> None:
+        """Reads raise `failure` until there are new rows. The old ones stay, since a reader may have taken them before
+        it looks at `_failure`."""
+        self._failure = failure
+
+    def _end(self, failure: FlottaError) -> None:
+        """Reads raise `failure` from now on."""
+        self._failure = failure
+        self._rows, self._index = {}, None

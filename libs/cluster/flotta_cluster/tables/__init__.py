@@ -1,0 +1,1 @@
+"""Tables: their names, options and records."""
