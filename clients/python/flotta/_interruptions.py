@@ -88,7 +88,8 @@ def _is_injected(error: BaseException) -> bool:
     """Whether another thread raised it with PyThreadState_SetAsyncExc. That takes a class, so the exception has no
     arguments, and no `raise` statement is at its origin. Native code raises its errors so, too. Therefore built-in
     classes are left out, and those with a constructor of their own, such as pydantic's ValidationError."""
-    origin, kind = error.__traceback__, type(error)
+    origin = error.__traceback__
+    kind = type(error)
     constructor = next(base for base in kind.__mro__ if "__new__" in vars(base))
     if error.args or origin is None or kind.__module__ == "builtins" or constructor.__module__ != "builtins":
         return False

@@ -62,9 +62,11 @@ def _check_places(words: list[str]) -> None:
     first, second = [*words[:2], "", ""][:2]
     flag = first.partition("=")[0]
     if flag in _ADDRESSES:
-        problem, hint = f"{flag} goes after the command", f"write flotta COMMAND {flag} ADDRESS"
+        problem = f"{flag} goes after the command"
+        hint = f"write flotta COMMAND {flag} ADDRESS"
     elif first == "scan" and second and not second.startswith("-"):
-        problem, hint = "scan takes its range as options", "use --prefix TEXT to scan the keys with a prefix"
+        problem = "scan takes its range as options"
+        hint = "use --prefix TEXT to scan the keys with a prefix"
     else:
         return
     from flotta.command_line.support import Exit, fail

@@ -55,7 +55,8 @@ def look(directory: Path) -> Found:
     path = directory / ENDPOINT_FILE
     try:
         with path.open(encoding="utf-8") as file:
-            text, is_free = file.read(), _can_lock(file, "LOCK_SH")
+            text = file.read()
+            is_free = _can_lock(file, "LOCK_SH")
     except (FileNotFoundError, NotADirectoryError):
         return Found({}, "no cluster has started there" if directory.is_dir() else "there is no such folder")
     except OSError as error:

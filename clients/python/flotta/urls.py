@@ -47,7 +47,8 @@ def is_url(address: object) -> bool:
 def split_url(url: str) -> tuple[str, str]:
     """Split a URL into the part to pass to `Client` and the table name in its path, which is empty if there is no
     path."""
-    table, parts = parse_url(url).table, _parts(url)
+    table = parse_url(url).table
+    parts = _parts(url)
     return parts["origin"] + parts["query"], table
 
 

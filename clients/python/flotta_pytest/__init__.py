@@ -145,7 +145,8 @@ def _run_server(folder: Path) -> Iterator[str]:
         pytest.fail("Flotta's fixtures need --flotta-url on Windows: run a server in WSL or a container", pytrace=False)
     if find_spec("flotta_native") is None or find_spec("fastapi") is None:
         pytest.fail("Flotta's fixtures need a server: install the extra `server`, or pass --flotta-url", pytrace=False)
-    data, log_path = folder / "data", folder / "log"
+    data = folder / "data"
+    log_path = folder / "log"
     ports = ("--gateway-port", "0", "--admin-port", "0", "--regatta-port", "0")
     # A developer's settings may name a real archive or mirror source, so only the functions are passed on.
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("FLOTTA_", "KVDB_"))}

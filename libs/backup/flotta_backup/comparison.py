@@ -37,7 +37,8 @@ def differences(name: str, saved: dict[bytes, SavedRow], restored: dict[bytes, S
     wrong = sorted(key for key in expected.keys() | restored.keys() if expected.get(key) != restored.get(key))
     if not wrong:
         return []
-    before, after = expected.get(wrong[0]), restored.get(wrong[0])
+    before = expected.get(wrong[0])
+    after = restored.get(wrong[0])
     if before is None or after is None:
         what = "is missing" if after is None else "was not in the backup"
     else:

@@ -55,19 +55,25 @@ def make_sample(directory: Path, into: Path, now_ms: int) -> Sample:
     """`into`: the small backup, which must not exist yet. NotFound if there is no large one, Unavailable if
     it cannot be read now, another ServiceError if it cannot be restored; an OSError if there is no room."""
     chosen = choose_backup(directory, RestoreSpec(), None, ClusterState(), {}, now_ms)
-    source, cut, lacking, corrupt = chosen.path, set[str](), "", list[str]()
+    source = chosen.path
+    cut = set[str]()
+    lacking = ""
+    corrupt = list[str]()
     if chosen.reader is not None and chosen.wanted is not None:
         source = into.with_name(f"{into.name}-newest")
         making = BackupAsOf(chosen.reader, files.begin(source), chosen.wanted, ROWS_MAX)
         for _ in making.steps():
             pass
         files.complete(source, making.document)
-        cut, lacking = making.cut, making.lacking
+        cut = making.cut
+        lacking = making.lacking
         corrupt = [f"{name}: {why}" for name, why in making.corrupt_files.items()]
     manifest = files.read_manifest(source)
     targets(manifest, RestoreSpec())  # it may have options that this release does not know
     rows_max = min(ROWS_MAX, max(1, ROWS_OF_ALL // len(manifest.tables)))
-    growing, tables, sampled = files.begin(into), [], []
+    growing = files.begin(into)
+    tables = []
+    sampled = []
     of_armada = armada.files_of(source)
     if of_armada is not None:
         saved_ms = armada_manifest.finished_ms((source / MANIFEST_FILE).read_bytes(), now_ms)
@@ -115,7 +121,8 @@ class _FirstRows:
 
 
 def _save(growing: Path, table: SavedTable, rows: Iterable[SavedRow], group_time_ms: int) -> SavedTable:
-    shard_id, count = shard_name(table.table_id, 0), 0
+    shard_id = shard_name(table.table_id, 0)
+    count = 0
     with closing(files.RowFile(growing / file_of(shard_id))) as file:
         for row in rows:
             file.write(encode_row(row))

@@ -54,7 +54,8 @@ class StoredArchive:
                 yield FileFound(name, 0, None, first.sizes[name], why)
         for folder, full in first.full_backups.items():
             for shard in full.shards:
-                rows, wrong = 0, ""
+                rows = 0
+                wrong = ""
                 try:
                     for keys, _ in reading.full_rows(self._store, folder, shard):
                         rows += len(keys)
@@ -63,7 +64,8 @@ class StoredArchive:
                     if folder not in self._reader.survey().full_backups:
                         break  # the backup was too old
                 yield FileFound(f"{folder}/{shard.file}", rows, shard.rows, shard.file_bytes, wrong)
-        end_ms, read = max((file.name.upto_ms for file in first.changes), default=0), set[ChangesName]()
+        end_ms = max((file.name.upto_ms for file in first.changes), default=0)
+        read = set[ChangesName]()
         while left := [one for one in self._coverage.changes if one.name not in read and one.name.from_ms <= end_ms]:
             for file in left:
                 read.add(file.name)

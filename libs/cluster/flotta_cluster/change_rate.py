@@ -26,5 +26,6 @@ class ChangeRate:
         passed_ms = now_ms - self._since_ms
         if passed_ms >= LOOK_MS:
             self._is_fast = self._changes > FAST_PER_MS * passed_ms
-            self._since_ms, self._changes = now_ms, 0
+            self._since_ms = now_ms
+            self._changes = 0
         return self._is_fast

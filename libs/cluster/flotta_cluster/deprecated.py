@@ -41,7 +41,8 @@ def alter_call(request: pb.AlterTableRequest) -> tuple[str, Message]:
     values = decode_options(request.options)
     if any(OPTIONS[name].level > LAST_LEVEL for name in values):
         return "Alter", request
-    grow, zone = values.pop("grow", None), values.pop("leader_zone", None)
+    grow = values.pop("grow", None)
+    zone = values.pop("leader_zone", None)
     base = pb.SetTableOptionsRequest(name=request.name, moved_to=request.moved_to, **values)
     if zone is not None:
         return "SetLeaderZone", pb.SetLeaderZoneRequest(options=base, grow=grow, leader_zone=zone)

@@ -44,7 +44,8 @@ def held_key(name: str, token: int, *, read_write: bool = False) -> bytes:
 
 def parse_held_key(key: bytes) -> tuple[str, bool, int]:
     """The parts of a `held_key`: the lock's name, whether it is a read-write lock, and the token."""
-    name, token = key[3:-_TOKEN_BYTES], key[-_TOKEN_BYTES:]
+    name = key[3:-_TOKEN_BYTES]
+    token = key[-_TOKEN_BYTES:]
     return name.decode(), bool(key[2]), int.from_bytes(token, "big")
 
 

@@ -97,7 +97,8 @@ def released(keys: QueueKeys, job_id: str, held: Marker) -> NextMarker:
     """Ready again, with the attempt refunded."""
     marker = Marker()
     marker.CopyFrom(held)
-    marker.attempts, marker.delay_ms = max(0, held.attempts - 1), 0
+    marker.attempts = max(0, held.attempts - 1)
+    marker.delay_ms = 0
     return _queued(keys, job_id, marker)
 
 
@@ -163,10 +164,14 @@ def _queued(keys: QueueKeys, job_id: str, marker: Marker) -> NextMarker:
 
 def _put(txn: Txn, key: bytes, value: bytes, ttl_ms: int = 0) -> None:
     put = txn.success.add().put
-    put.key, put.value, put.ttl_ms = key, value, ttl_ms
+    put.key = key
+    put.value = value
+    put.ttl_ms = ttl_ms
 
 
 def _delete_unchanged(txn: Txn, key: bytes, version: int) -> None:
     compare = txn.compares.add()
-    compare.key, compare.target, compare.version = key, Compare.VERSION, version
+    compare.key = key
+    compare.target = Compare.VERSION
+    compare.version = version
     txn.success.add().delete.key = key

@@ -106,7 +106,8 @@ class TableRoutes:
         return self.routes[hashed % len(self.routes)] if self.routes else None
 
     def routes_by(self, hashes: Sequence[int]) -> list[Route | None]:
-        count, routes = len(self.routes), self.routes
+        count = len(self.routes)
+        routes = self.routes
         return [routes[hashed % count] for hashed in hashes] if count else [None] * len(hashes)
 
 
@@ -135,7 +136,8 @@ class ShardMap(TableRoutes):
     def route_at(self, table: TableRoutes, index: int) -> Route | None:
         """The route of the shard with this index in a table, even before keys are routed to it: then it is a new object
         each time. A shard that was merged leads to its target."""
-        routes, shard_id = table.routes, shard_name(table.table_id, index)
+        routes = table.routes
+        shard_id = shard_name(table.table_id, index)
         route = routes[index] if index < len(routes) else None
         if route is not None and route.shard_id == shard_id:
             return route
@@ -173,7 +175,9 @@ class ShardMap(TableRoutes):
             return self
         if not covers(delta, self.version):
             return None
-        nodes, shards, tables = self.nodes, dict(self.shards), self.tables
+        nodes = self.nodes
+        shards = dict(self.shards)
+        tables = self.tables
         if delta.nodes or delta.removed_nodes:
             gone = frozenset(delta.removed_nodes)
             nodes = {node_id: node for node_id, node in nodes.items() if node_id not in gone}
@@ -270,13 +274,16 @@ class ShardMap(TableRoutes):
     ) -> tuple[Route | None, ...]:
         known = {route.shard_id: route for route in before.routes if route is not None} if before is not None else {}
         made: dict[int, Route | None] = {}
-        counts, source = _counts(table_id, num_shards, shards), _source_of(options)
+        counts = _counts(table_id, num_shards, shards)
+        source = _source_of(options)
         homes = [residue % counts[residue % num_shards] for residue in range(math.lcm(*counts) if counts else 0)]
         for index in homes:
             if index in made:
                 continue
-            shard_id, count = shard_name(table_id, index), counts[index % num_shards]
-            record, old = shards.get(shard_id), known.get(shard_id)
+            shard_id = shard_name(table_id, index)
+            count = counts[index % num_shards]
+            record = shards.get(shard_id)
+            old = known.get(shard_id)
             if record is None:
                 made[index] = None
             elif (

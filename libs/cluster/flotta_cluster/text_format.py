@@ -48,7 +48,8 @@ def sentence(text: str) -> str:
 
 def describe_reshard(before: int, after: int) -> str:
     """What happens to the shards, as a sentence without its end."""
-    multiple, shards = math.lcm(before, after), count(before, "shard")
+    multiple = math.lcm(before, after)
+    shards = count(before, "shard")
     if multiple == after:
         return f"{shards} {'splits' if before == 1 else 'split'} into {after}"
     if multiple == before:

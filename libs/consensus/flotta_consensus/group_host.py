@@ -71,7 +71,8 @@ class GroupHost(Groups):
         Requests that are made during a turn of `turns` go to the host together, at the end of that turn.
         MissingMachine, LogCorruption, SnapshotCorrupt and OSError stop the start.
         """
-        chosen, points = options or HostOptions(), failpoints or NoFailpoints()
+        chosen = options or HostOptions()
+        points = failpoints or NoFailpoints()
         opened = open_replicas(data_dir, node_num, machines, transport.send, chosen, points)
         return cls(opened, transport, chosen, points, turns or Turns())
 

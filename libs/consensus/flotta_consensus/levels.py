@@ -40,7 +40,8 @@ class PeerLevels:
 
     def least(self, node_nums: Iterable[int]) -> int:
         """The lowest level of these nodes. NOT_HEARD if one of them has never reported any."""
-        peers, mine = self._directory.peers, self._directory.identity.node_num
+        peers = self._directory.peers
+        mine = self._directory.identity.node_num
         levels = (LEVEL if node_num == mine else peers.level_of(node_num) for node_num in node_nums)
         return min((NOT_HEARD if level is None else level for level in levels), default=LEVEL)
 

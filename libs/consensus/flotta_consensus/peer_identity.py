@@ -107,7 +107,9 @@ def own_message(
 ) -> raft_pb2.Identity:
     """The identity of this process, and what it has recorded of `asker`. `known_start` replaces the asker's recorded
     start."""
-    mine, start, peers = directory.identity, directory.start.now, directory.peers
+    mine = directory.identity
+    start = directory.start.now
+    peers = directory.peers
     if asker is None:
         return to_message(mine, start=start)
     known_start = known_start or peers.start_of(asker.node_num)
@@ -214,7 +216,9 @@ class PeerGuard:
     async def answer_to(self, asker: PeerAnswer) -> raft_pb2.Identity:
         """The answer to a process that asks with its own identity. The start of a recorded peer that already serves is
         recorded, unless it is refused. Whether it may send is decided when it connects."""
-        mine, peers, who = self._directory.identity, self._directory.peers, asker.identity
+        mine = self._directory.identity
+        peers = self._directory.peers
+        who = asker.identity
         taken = None
         if mine.cluster_id and who.cluster_id == mine.cluster_id and who.node_num in peers.numbers():
             with suppress(IdentityError):  # the answer names the recorded start instead, which is the objection

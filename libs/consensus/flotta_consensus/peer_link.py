@@ -140,8 +140,10 @@ class PeerLink(LinkOwner):
         if address is None:
             return f"the address of node number {self.node_num} is not known"
         loop = asyncio.get_running_loop()
-        greeting, ended = loop.create_future(), loop.create_future()
-        self._greeting, self._ended = greeting, ended
+        greeting = loop.create_future()
+        ended = loop.create_future()
+        self._greeting = greeting
+        self._ended = ended
         hello = hello_of(
             stream_metadata(self._directory.identity, self.node_num, self._token, self._directory.start.now)
         )

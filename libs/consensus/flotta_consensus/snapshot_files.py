@@ -91,7 +91,8 @@ class SnapshotFiles:
         """Claim space for each chunk. A snapshot's size is unknown until it is read, so a refused one is read to its
         end. Retries then claim all of it before they write."""
         known_bytes, until_s = self._refused.get(group, (0, 0.0))
-        is_known, written = time.monotonic() < until_s, 0
+        is_known = time.monotonic() < until_s
+        written = 0
         for chunk in chunks:
             total = max(written + len(chunk), known_bytes if is_known else 0)
             if not self._account.claim(job, total - written, *measure(self._account, self.built_dir, total)):
@@ -114,7 +115,8 @@ class SnapshotFiles:
         path = self.incoming_dir / incoming_name(manifest.group, manifest.index, manifest.sha256)
         digest = hashlib.sha256()
         size = 0
-        job, rows_bytes = f"installing a snapshot of group {manifest.group}", 0
+        job = f"installing a snapshot of group {manifest.group}"
+        rows_bytes = 0
         try:
             for chunk in _slices(path):
                 # The log relies on this snapshot, so it cannot wait. The receiver has checked that its rows fit.

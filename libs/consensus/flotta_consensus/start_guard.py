@@ -93,7 +93,8 @@ class StartGuard:
         process uses it. Without `remember` the start is checked, but not recorded."""
         if shown is None:
             return
-        peers, number = self._directory.peers, peer.node_num
+        peers = self._directory.peers
+        number = peer.node_num
         if judge(peers.start_of(number), shown) is Judgement.KNOWN:
             return
         async with self._turns[number]:
@@ -155,7 +156,8 @@ class StartGuard:
                 await asyncio.sleep(AGAIN_MS / 1000)
                 if sentence := await self._former():
                     break
-        asked, give_up = list(node_nums), loop.time() + LINGER_MS / 1000
+        asked = list(node_nums)
+        give_up = loop.time() + LINGER_MS / 1000
         while problem := self._objection(await self._ask(asked, is_starting=True)):
             if problem.is_final or loop.time() >= give_up:
                 raise self.superseded(problem.text)
@@ -224,7 +226,8 @@ class StartGuard:
     async def _former(self) -> str:
         """The objection if another process answers at the former address with this data directory. If it is this
         process itself that answers there, there is none."""
-        start, mine = self._directory.start, self._directory.identity
+        start = self._directory.start
+        mine = self._directory.identity
         if not start.former_address:
             return ""
         answer = await self._identify(start.former_address, raft_pb2.Identity(), ANSWER_MS)
@@ -234,7 +237,8 @@ class StartGuard:
 
     async def _ask(self, node_nums: list[int], *, is_starting: bool = False) -> list[PeerAnswer]:
         """The answers of those peers that know this data directory."""
-        slots, mine = asyncio.Semaphore(AT_ONCE), self._directory.identity
+        slots = asyncio.Semaphore(AT_ONCE)
+        mine = self._directory.identity
 
         async def ask(node_num: int) -> PeerAnswer | None:
             address = self._addresses(node_num)
@@ -256,7 +260,8 @@ class StartGuard:
 
     def _objection(self, answers: list[PeerAnswer]) -> Objection | None:
         """An objection of one of these peers, if there is any. A final one goes first."""
-        mine, now = self._directory.identity, self._directory.start.now
+        mine = self._directory.identity
+        now = self._directory.start.now
         found = None
         for answer in answers:
             known = answer.known_start

@@ -30,7 +30,8 @@ def check_name(name: str) -> None:
 
 def generations(engine: Engine, name: str) -> list[int]:
     """All generations of a machine in ascending order, complete or not."""
-    spaces, own = engine.spaces(), name + SEPARATOR
+    spaces = engine.spaces()
+    own = name + SEPARATOR
     following = (spaces[index] for index in range(bisect_left(spaces, own), len(spaces)))
     of_this = takewhile(lambda space: space.startswith(own), following)
     return sorted(int(number) for space in of_this if (number := space[len(own) :]).isdecimal())

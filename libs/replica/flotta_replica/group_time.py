@@ -29,6 +29,7 @@ class GroupTime:
         time_ms = max(group_ms, self._time_ms + elapsed_ms - self._elapsed_ms if self._time_ms else 0)
         if abs(time_ms - now_ms) <= AHEAD_MS:
             time_ms = now_ms
-        self._time_ms, self._elapsed_ms = time_ms, elapsed_ms
+        self._time_ms = time_ms
+        self._elapsed_ms = elapsed_ms
         self.is_ahead = time_ms > now_ms
         return max(time_ms, now_ms)

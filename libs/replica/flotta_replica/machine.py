@@ -140,9 +140,11 @@ class Machine:
     ) -> Machine:
         """Open a machine whose own rows cannot be read. It is at index 0, and only a `restore` can fill it. Until then
         its files stay as they are."""
-        generation, header = generations(engine, space)[-1], Header(0, 0, 0, 0, Members())
+        generation = generations(engine, space)[-1]
+        header = Header(0, 0, 0, 0, Members())
         machine = cls(engine, space, registry, generation, header, failpoints or NoFailpoints(), is_lost=True)
-        machine._dead, machine._is_corrupt = "its own rows cannot be read", True
+        machine._dead = "its own rows cannot be read"
+        machine._is_corrupt = True
         return machine
 
     @classmethod
@@ -262,7 +264,8 @@ class Machine:
         """Apply all entries with the first bulk handler that can take them. None: no handler can, and nothing has
         changed."""
         header = self._header
-        first, end = header.index + 1, header.index + 1 + len(entries)
+        first = header.index + 1
+        end = header.index + 1 + len(entries)
         if isinstance(entries, EntryRun):
             payloads = entries.payloads if entries.first == first else []
         elif [entry.index for entry in entries] == list(range(first, end)):
@@ -324,7 +327,8 @@ class Machine:
 
     def _prepare(self, execution: Execution) -> PreparedWrite:
         """Add the machine's own rows, and prepare the engine's write."""
-        overlay, header = execution.overlay, execution.header
+        overlay = execution.overlay
+        header = execution.header
         if overlay.wrote(keys.META_STATE) or overlay.wrote(keys.META_MEMBERS):
             raise MachineError("a command wrote the machine's own rows")
         state = encode_state(header.index, header.term, header.group_time_ms, header.revision_base)
@@ -363,7 +367,8 @@ class Machine:
                 watcher()
 
     def flush(self) -> Callable[[], int]:
-        index, durable = self._header.index, self._durable
+        index = self._header.index
+        durable = self._durable
         generation = self._generation
         space = self._space
 
@@ -420,7 +425,8 @@ class Machine:
         self._sink = None
         self._prepared = None
         if self._is_corrupt:
-            self._dead, self._is_corrupt = None, False
+            self._dead = None
+            self._is_corrupt = False
         self._generation = generation
         self._space = space_of(self.name, generation)
         self._gaps = Gaps()
@@ -438,7 +444,8 @@ class Machine:
 
     def destroy(self) -> None:
         """Drop all rows. May be repeated, also after a crash in the middle: `open` what is left, and destroy that."""
-        self._dead, self._is_corrupt = "it was destroyed", False
+        self._dead = "it was destroyed"
+        self._is_corrupt = False
         self.follower = None
         self._prepared = None
         if self._sink is not None:

@@ -57,7 +57,9 @@ class Layer:
 
     def peek_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """Like `peek`, with one read for all keys."""
-        base, writes, known = self._base, self._writes, self._read
+        base = self._base
+        writes = self._writes
+        known = self._read
         missing = [key for key in keys if key not in writes and key not in known]
         read = base.peek_many(missing) if isinstance(base, Layer) else base.multi_get(missing)
         if len(missing) == len(keys):
@@ -67,7 +69,8 @@ class Layer:
 
     def multi_get(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """One read for all keys. A later `get` of any of them costs a dict lookup."""
-        writes, known = self._writes, self._read
+        writes = self._writes
+        known = self._read
         missing = [key for key in dict.fromkeys(keys) if key not in writes and key not in known]
         if missing:
             known.update(zip(missing, self._base.multi_get(missing), strict=True))

@@ -105,11 +105,14 @@ class Unpacker:
             raise ValueError(f"it is cut off after {self._records} rows")
 
     def _unpack(self) -> None:
-        packed, at, chunks = self._packed, 0, 0
+        packed = self._packed
+        at = 0
+        chunks = 0
         if not self._begun and len(packed) >= len(IDENTIFIER) and not packed.startswith(IDENTIFIER):
             raise ValueError("it is not a backup of Armada: its first bytes are wrong")
         while len(packed) - at >= 4:
-            kind, size = packed[at], int.from_bytes(packed[at + 1 : at + 4], "little")
+            kind = packed[at]
+            size = int.from_bytes(packed[at + 1 : at + 4], "little")
             if kind < 2 and size > _CHUNK_PACKED_MAX:
                 raise ValueError(f"it is corrupt after {self._records} rows: a chunk claims {size} bytes")
             if at + 4 + size > len(packed):
@@ -127,7 +130,9 @@ class Unpacker:
         self._begun = True
 
     def _rows(self) -> list[ArmadaRow]:
-        raw, at, rows = self._raw, 0, []
+        raw = self._raw
+        at = 0
+        rows = []
         while len(raw) - at >= _LENGTH.size:
             (size,) = _LENGTH.unpack_from(raw, at)
             if size > RECORD_BYTES_MAX:
@@ -157,7 +162,8 @@ class Unpacker:
             raise ValueError(f"{where}: a record is a {Command.CommandType.Name(command.type)}, not a PUT")
         if not command.HasField("kv"):
             raise ValueError(f"{where}: a record has no row")
-        key, value = command.kv.key, command.kv.value
+        key = command.kv.key
+        value = command.kv.value
         if not key and not value:
             return None
         if not 0 < len(key) <= KEY_BYTES_MAX:

@@ -39,7 +39,8 @@ async def unless_silent(call: Awaitable[T], channel: grpc.aio.Channel, is_suspec
             if is_suspect() and (problem := await _check(channel, SILENT_S)):
                 return problem
 
-    answer, silence = asyncio.ensure_future(call), asyncio.create_task(detect())
+    answer = asyncio.ensure_future(call)
+    silence = asyncio.create_task(detect())
     try:
         await asyncio.wait((answer, silence), return_when=asyncio.FIRST_COMPLETED)
         if not answer.done():

@@ -255,7 +255,8 @@ class Links:
         elif kind == flotta_native.LINK_DOWN:
             self._pending.discard(link)
             self._awake.pop(link, None)
-            address, lost = self._addresses.pop(link, ""), self._connected.pop(link, "")
+            address = self._addresses.pop(link, "")
+            lost = self._connected.pop(link, "")
             if link in self._refusals:  # the peer has answered
                 self._failures.pop(address, None)
             elif address or lost:

@@ -47,7 +47,9 @@ class LoopCounter(Collector):
     """A counter for one event loop; `name` ends in _total."""
 
     def __init__(self, name: str, documentation: str, labels: Sequence[str] = ()) -> None:
-        self._name, self._documentation, self._labels = name, documentation, labels
+        self._name = name
+        self._documentation = documentation
+        self._labels = labels
         self._counts: dict[tuple[str, ...], LoopCount] = {}
 
     def labels(self, *values: str) -> LoopCount:
@@ -68,7 +70,10 @@ class ReadCounter(Collector):
     """A counter whose value `read` returns when scraped; `name` ends in _total."""
 
     def __init__(self, name: str, documentation: str, read: Callable[[], float], formerly: str = "") -> None:
-        self._name, self._documentation, self._read, self._formerly = name, documentation, read, formerly
+        self._name = name
+        self._documentation = documentation
+        self._read = read
+        self._formerly = formerly
 
     def collect(self) -> Iterator[Metric]:
         value = self._read()
@@ -95,7 +100,9 @@ class LoopHistogram(Collector):
     """A distribution for one event loop."""
 
     def __init__(self, name: str, documentation: str, bounds: Sequence[float]) -> None:
-        self._name, self._documentation, self._bounds = name, documentation, bounds
+        self._name = name
+        self._documentation = documentation
+        self._bounds = bounds
         self._counts = [0] * (len(bounds) + 1)
         self._sum = 0.0
 

@@ -52,7 +52,8 @@ class RowReader:
         rest = self._rest
         rest += piece
         found: list[SavedRow] = []
-        at, end = 0, len(rest)
+        at = 0
+        end = len(rest)
         while end - at >= HEAD_BYTES:
             head = _HEAD.unpack_from(rest, at)
             _check(head)
@@ -76,7 +77,9 @@ def split_rows(encoded: bytes) -> tuple[list[bytes], list[bytes], int]:
     """The keys of the rows, the encoded rows, and the end of the last complete row. ValueError for invalid bytes."""
     keys: list[bytes] = []
     rows: list[bytes] = []
-    at, end, sizes_at = 0, len(encoded), _SIZES.unpack_from
+    at = 0
+    end = len(encoded)
+    sizes_at = _SIZES.unpack_from
     while end - at >= HEAD_BYTES:
         key_bytes, value_bytes = sizes_at(encoded, at)
         if not 0 < key_bytes <= KEY_BYTES_MAX or value_bytes > VALUE_BYTES_MAX:

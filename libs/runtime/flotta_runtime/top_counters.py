@@ -91,7 +91,9 @@ class TopCounter(Collector):
     """The metric; `name` ends in _total."""
 
     def __init__(self, name: str, documentation: str, labels: Sequence[str], clock: Clock = SYSTEM_CLOCK) -> None:
-        self._name, self._documentation, self._labels = name, documentation, labels
+        self._name = name
+        self._documentation = documentation
+        self._labels = labels
         self._busiest = TopCounts(clock)
         self.add = self._busiest.add
 

@@ -147,7 +147,8 @@ class ClusterNode(SimNode):
         return "a process"
 
     def crash(self, *, power: bool, why: str) -> None:
-        ends, self.powered = list(self.ends), not power
+        ends = list(self.ends)
+        self.powered = not power
         if self.loop is not None:
             self.loop.kill()
             self.cluster.dead_loops.append(self.loop)

@@ -93,7 +93,9 @@ class Network:
         Returns False if the packet will certainly not arrive, which only a simulation can know. `lost` is called if
         that turns out later, so that a simulated reliable connection can send it again.
         """
-        profile, rng, link = self.profile, self._rng, (source, target)
+        profile = self.profile
+        rng = self._rng
+        link = (source, target)
         if link in self._cut:
             self._transcript.count("packets_cut")
             return False
@@ -220,7 +222,9 @@ class Network:
     def _tick(self) -> None:
         if self.stopped:
             return
-        profile, rng, now_us = self.profile, self._rng, self._scheduler.now_us
+        profile = self.profile
+        rng = self._rng
+        now_us = self._scheduler.now_us
         if profile.partition_mode is not PartitionMode.NONE and now_us >= self._stable_until_us:
             if self._cut:
                 if rng.random() < profile.heal:
@@ -237,7 +241,8 @@ class Network:
             self._transcript.note("network", f"clogged {source}->{target} for {(until_us - now_us) // 1000} ms")
 
     def _draw_side(self) -> list[int]:
-        rng, members = self._rng, self._members
+        rng = self._rng
+        members = self._members
         if self.profile.partition_mode is PartitionMode.ISOLATE_ONE:
             return [rng.choice(members)]
         if self.profile.partition_mode is PartitionMode.UNIFORM_SIZE:

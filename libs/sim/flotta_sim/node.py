@@ -315,7 +315,9 @@ class SimNode(ABC):
 
     def turn_once(self) -> bool:
         """Do everything that is due. False if there was nothing."""
-        driver, host, now_ms = self.driver, self.host, self.now_ms
+        driver = self.driver
+        host = self.host
+        now_ms = self.now_ms
         driver.submit(now_ms)
         rounds = self._drive(host)
         effects = driver.turn(now_ms)

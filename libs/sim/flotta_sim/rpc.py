@@ -54,7 +54,10 @@ def too_large(data: bytes) -> tuple[Any, ...]:
 
 class _Unary:
     def __init__(self, channel: SimChannel, path: str, serialize: Any, parse: Any) -> None:
-        self._channel, self._path, self._serialize, self._parse = channel, path, serialize, parse
+        self._channel = channel
+        self._path = path
+        self._serialize = serialize
+        self._parse = parse
 
     async def __call__(self, request: Any, timeout: float | None = None, metadata: Iterable[Any] = ()) -> Any:
         channel = self._channel
@@ -73,7 +76,8 @@ class _Unary:
             if not answer.done():
                 answer.set_exception(broken_error(reason, channel.address))
 
-        end.on_message, end.on_end = take, ended
+        end.on_message = take
+        end.on_end = ended
         try:
             async with asyncio.timeout(timeout):
                 return self._parse(await answer)
@@ -87,7 +91,8 @@ class _ReplyStream:
     """A call that is answered by a stream."""
 
     def __init__(self, end: End, parse: Any, address: str) -> None:
-        self._end, self._parse = end, parse
+        self._end = end
+        self._parse = parse
         self._messages: asyncio.Queue[Any] = asyncio.Queue()
         end.on_message = self._messages.put_nowait
         end.on_end = lambda reason: self._messages.put_nowait(("broken", broken_error(reason, address)))
@@ -219,7 +224,9 @@ class SimContext:
         return self._code
 
     async def abort(self, code: grpc.StatusCode, details: str = "", trailing_metadata: Metadata = ()) -> None:
-        self._code, self.details, self.trailing = code, details, tuple(trailing_metadata)
+        self._code = code
+        self.details = details
+        self.trailing = tuple(trailing_metadata)
         raise grpc.aio.AbortError
 
 

@@ -39,7 +39,8 @@ class SnapshotShipping:
 
     def opened(self, groups: set[int]) -> None:
         """At a start: delete all files that no unfinished install needs."""
-        host, files = self._process.host, self._process.files
+        host = self._process.host
+        files = self._process.files
         needed: set[str] = set()
         for group in sorted(groups):
             pending = host.pending_install(group)
@@ -51,7 +52,8 @@ class SnapshotShipping:
                 files.delete(name)
 
     def carry_out(self, effects: Effects) -> None:
-        later, work_ms = self._process.later, self._process.world.raft.snapshot_work_ms
+        later = self._process.later
+        work_ms = self._process.world.raft.snapshot_work_ms
         for build in effects.builds:
             later(work_ms + 1, work_ms + 40, partial(self._build, build))
         for offer in effects.sends:

@@ -58,7 +58,8 @@ class End:
     def send(self, message: Any) -> None:
         """Messages are dropped before the other process has accepted the connection, and after it has ended."""
         if self.open and self.peer is not None:
-            peer, number = self.peer, self._sent
+            peer = self.peer
+            number = self._sent
             self._sent += 1
             self._wires.carry(self, peer, lambda: peer.arrived(number, lambda: peer.on_message(message)))
 
@@ -68,7 +69,8 @@ class End:
         if self.open:
             self._leave()
             if self.peer is not None:
-                peer, number = self.peer, self._sent
+                peer = self.peer
+                number = self._sent
                 self._wires.carry(self, peer, lambda: peer.arrived(number, lambda: peer.broken("closed")), closed=True)
 
     def arrived(self, number: int, action: Callable[[], None]) -> None:
@@ -147,7 +149,8 @@ class Wires:
                 return
             if end.peer is None and end.open:
                 accepted = End(self, other, owner.number)
-                accepted.peer, end.peer = end, accepted
+                accepted.peer = end
+                end.peer = accepted
                 other.loop.call_soon(other.accept, accepted, greeting)
 
         self._attempt(end, owner.number, other.number, arrive, self.world.scheduler.now_us, closed=False)

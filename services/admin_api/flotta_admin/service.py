@@ -124,7 +124,8 @@ class AdminService:
         self._console = ConsoleOnDemand(context, callers, seals, self._codes)
         app.mount(console_paths.PATH, self._console)
         guard = Guard(app, callers, settings.networks(), self.metrics, SYSTEM_CLOCK, rates)
-        answered, failed = Rate(), Rate()
+        answered = Rate()
+        failed = Rate()
         self.context.figures.watch(
             lambda now_ms: {"answered": answered.at(now_ms, guard.answered), "failed": failed.at(now_ms, guard.failed)}
         )

@@ -223,7 +223,8 @@ class CoordinatorApp:
     # --- inside -----------------------------------------------------------------------------------------------------
 
     def _services(self) -> list[GrpcService]:
-        member, settings = self.member, self.settings
+        member = self.member
+        settings = self.settings
         servicers = (
             service.CoordinatorService(member),
             cluster_service.ClusterService(member, self._address_probe, self._starts),
@@ -258,7 +259,8 @@ class CoordinatorApp:
         await self._serve(host)
 
     async def _serve(self, host: GroupHost) -> None:
-        tasks, directory = self.node.tasks, self.node.directory
+        tasks = self.node.tasks
+        directory = self.node.directory
         FindingsMetrics(self.metrics, self._facts)
         ClusterMetrics(self.metrics, lambda: self._map() if self.is_leader else None)
         SizeMetrics(self.metrics, self.member)
@@ -298,7 +300,9 @@ class CoordinatorApp:
     def _facts(self) -> Facts:
         """What `FindingsMetrics` judges: the map, and the notes that `flotta status` shows, too. Only the leader knows
         problems of nodes, and why operations wait."""
-        state, session, now_ms = self.store.state(), self._leadership.session, self._clock.monotonic_ms()
+        state = self.store.state()
+        session = self._leadership.session
+        now_ms = self._clock.monotonic_ms()
         standing_now = split_switch.notes(self.member, state)
         notes = [finding_of_notice(one.kind, one.subject, one.text) for one in standing_now]
         notes += [finding_of_notice(one.kind, self.settings.node_id, one.text) for one in self.member.notices()]

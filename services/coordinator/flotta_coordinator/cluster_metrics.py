@@ -31,7 +31,9 @@ class ClusterMetrics(Collector):
         if state is not self._counted:
             counts = None if state is None else await asyncio.to_thread(count_cluster, state)
             mirrors = [] if state is None else await asyncio.to_thread(_mirror_names, state)
-            self._counted, self._counts, self._mirrors = state, counts, mirrors
+            self._counted = state
+            self._counts = counts
+            self._mirrors = mirrors
 
     def collect(self) -> Iterator[Metric]:
         counts = self._counts

@@ -34,7 +34,8 @@ class FindingsMetrics(Collector):
         async with self._judging:
             facts = self._facts()
             if facts[0] is not self._judged[0] or facts[1] != self._judged[1]:
-                self._found, self._judged = await asyncio.to_thread(judge, *facts), facts
+                self._found = await asyncio.to_thread(judge, *facts)
+                self._judged = facts
         self._scrapes += 1
 
     def collect(self) -> Iterator[Metric]:

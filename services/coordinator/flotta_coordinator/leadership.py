@@ -190,7 +190,8 @@ class Leadership:
     ) -> bool:
         """Take a heartbeat. Returns whether the node reports another address than in the last one. Raises as `require`
         does, and as `Pipeline.submit` does if the node's record has to change."""
-        session, now_ms = self.require(), self._clock.monotonic_ms()
+        session = self.require()
+        now_ms = self._clock.monotonic_ms()
         session.failure_detector.heard(node_id, now_ms, notices)
         moved = session.addresses.heard(node_id, place, now_ms)
         await self.found(node_id, planned=planned)
@@ -219,7 +220,8 @@ class Leadership:
     @property
     def outdated(self) -> str:
         """Why this coordinator must not serve as the leader; empty if it may."""
-        (node_id, newest), version = self._newer_map, self._store.state().map_version
+        (node_id, newest) = self._newer_map
+        version = self._store.state().map_version
         if newest <= version:
             return ""
         return (
@@ -237,7 +239,8 @@ class Leadership:
         return self._session
 
     def _prepare(self, state: ClusterState, command: ClusterCommand) -> ClusterCommand | CommandRejection:
-        session, level = self._session, self._level()
+        session = self._session
+        level = self._level()
         command = with_coded_decisions(with_known_author(command, level), level)
         command = with_own_address(state, command, session.addresses if session else None)
         if session is None:

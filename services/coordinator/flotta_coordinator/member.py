@@ -68,7 +68,8 @@ def at_leader(*, reads: bool = False, check: Callable[[Any], None] | None = None
             member: CoordinatorMember = self._member
             _, service = described(self)
             reply: type[Any] = GetMessageClass(service.methods_by_name[method.__name__].output_type)
-            path, local = f"/{service.full_name}/{method.__name__}", partial(method, self, request, context)
+            path = f"/{service.full_name}/{method.__name__}"
+            local = partial(method, self, request, context)
             return await member.at_leader(path, request, reply, context, local, reads=reads)
 
         return call

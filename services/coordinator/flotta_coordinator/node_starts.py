@@ -72,7 +72,8 @@ class NodeStarts:
         return reason
 
     async def _objection(self, request: NodeHelloRequest | NodeHeartbeatRequest) -> str:
-        shown, node = _shown(request), self._store.state().nodes.get(request.node_id)
+        shown = _shown(request)
+        node = self._store.state().nodes.get(request.node_id)
         if shown is None or node is None or node.store_id != request.store_id:
             return ""
         judgement = judge(self._known(request.node_id), shown)
@@ -103,7 +104,8 @@ class NodeStarts:
         shown = _shown(heartbeat)
         if shown is None:
             return ""
-        node_id, known = heartbeat.node_id, self._known(heartbeat.node_id)
+        node_id = heartbeat.node_id
+        known = self._known(heartbeat.node_id)
         judgement = judge(known, shown)
         if judgement is Judgement.OUTDATED:
             return older_copy(WITNESS, node_id)
@@ -127,7 +129,8 @@ class NodeStarts:
                     self._log.info("node starts could not be logged yet", reason=error.message)
 
     def _newer(self, session: LeaderSession) -> tuple[NodeStart, ...]:
-        logged, nodes = self._store.state().starts, self._store.state().nodes
+        logged = self._store.state().starts
+        nodes = self._store.state().nodes
         return tuple(
             start
             for node_id, start in sorted(session.starts.items())

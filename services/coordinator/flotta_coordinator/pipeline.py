@@ -142,7 +142,8 @@ class Pipeline:
                 call.done.set_result(result)
 
     async def _log(self, commands: list[ClusterCommand], now_ms: int) -> list[Result]:
-        entry, term = payload(commands, now_ms), self._role.term
+        entry = payload(commands, now_ms)
+        term = self._role.term
         outcome = await self._group.propose(entry, self._commit_timeout_ms)
         if isinstance(outcome, Unknown):
             self._uncertain_term = term

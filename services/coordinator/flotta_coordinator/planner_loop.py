@@ -97,7 +97,8 @@ class PlannerLoop:
 
     def advise(self, state: ClusterState) -> list[ClusterFinding]:
         """Raises as `Leadership.require` does."""
-        sizes, now_ms = self._leadership.require().sizes, self._clock.monotonic_ms()
+        sizes = self._leadership.require().sizes
+        now_ms = self._clock.monotonic_ms()
         return [*limit_warnings(state), *merge_advice(state, sizes, self._policy.shard_bytes, now_ms)]
 
     def waits_for(self, state: ClusterState) -> dict[int, str]:
@@ -131,7 +132,8 @@ class PlannerLoop:
 
     async def _run_planner(self, session: LeaderSession) -> bool:
         """Returns whether something was proposed or is in flight."""
-        state, began_ms = self._store.state(), self._clock.monotonic_ms()
+        state = self._store.state()
+        began_ms = self._clock.monotonic_ms()
         view = self._view(session, state)
         decided = plan(view, self._policy)
         self.looks += 1

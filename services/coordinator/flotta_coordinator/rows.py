@@ -71,7 +71,9 @@ def read_head(view: View) -> ClusterHead:
 
 
 def load(view: View) -> ClusterState:
-    head, recoveries, former = read_head(view), view.get(_RECOVERIES), view.get(_FORMER)
+    head = read_head(view)
+    recoveries = view.get(_RECOVERIES)
+    former = view.get(_FORMER)
 
     def rows_of(prefix: bytes, kind: type[T]) -> tuple[T, ...]:
         return tuple(decode(kind, row) for _, row in view.scan(prefix, keys.prefix_end(prefix)))

@@ -45,12 +45,15 @@ _GAUGES: Final = (
 def shard_size(reports: SizeReports, shard: Shard, now_ms: int) -> pb.Size:
     size = pb.Size()
     if count := reports.shard(shard, now_ms):
-        size.rows, size.age_ms, size.partial = count.rows, count.age_ms, count.partial
+        size.rows = count.rows
+        size.age_ms = count.age_ms
+        size.partial = count.partial
         size.bytes = size.largest_shard_bytes = count.bytes
     loads = {one.node_id: reports.replica(shard, one.node_id, now_ms, latest=True) for one in shard.members}
     if leader := loads.get(shard.leader):
         known = [load for load in loads.values() if load]
-        size.reads_per_second, size.writes_per_second = sum(load.reads for load in known), leader.writes
+        size.reads_per_second = sum(load.reads for load in known)
+        size.writes_per_second = leader.writes
         if all(load.disk_bytes for load in known):
             size.disk_bytes = sum(load.disk_bytes for load in known)
         if all(load.reclaimable_bytes is not None for load in known):
@@ -61,7 +64,8 @@ def shard_size(reports: SizeReports, shard: Shard, now_ms: int) -> pb.Size:
 def table_size(shards: Sequence[pb.Size]) -> pb.Size:
     size = pb.Size()
     if counted := [shard for shard in shards if shard.HasField("rows")]:
-        size.rows, size.bytes = sum(shard.rows for shard in counted), sum(shard.bytes for shard in counted)
+        size.rows = sum(shard.rows for shard in counted)
+        size.bytes = sum(shard.bytes for shard in counted)
         size.largest_shard_bytes = max(shard.bytes for shard in counted)
         size.age_ms = max(shard.age_ms for shard in counted)
         size.partial = len(counted) < len(shards) or any(shard.partial for shard in counted)
@@ -109,7 +113,9 @@ class SizeMetrics(Collector):
         metrics.registry.register(self)
 
     async def _read(self) -> None:
-        session, state, sizes = self._member.leadership.session, self._member.store.state(), pb.ReadSizesResponse()
+        session = self._member.leadership.session
+        state = self._member.store.state()
+        sizes = pb.ReadSizesResponse()
         if session is not None:
             sizes = await read_sizes(state, session.sizes, self._member.clock.monotonic_ms, pb.ReadSizesRequest())
         records = (state.tables[table_id] for table_id in sizes.tables)

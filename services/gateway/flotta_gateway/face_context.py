@@ -55,7 +55,8 @@ class FaceContext:
 
     def deadline_ms(self, context: Any) -> float:
         """The deadline of a request, from its gRPC context. The time that it has spent in the native router counts."""
-        left_s, age_ms = context.time_remaining(), getattr(context, "router_ms", 0.0)
+        left_s = context.time_remaining()
+        age_ms = getattr(context, "router_ms", 0.0)
         allowed_ms = None if left_s is None else left_s * 1000 + age_ms
         return self.deadline_limits.deadline_ms(self.clock.monotonic_ms() - age_ms, allowed_ms)
 

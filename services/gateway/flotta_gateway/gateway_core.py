@@ -74,7 +74,8 @@ class GatewayCore:
         dial_source: Dial | None = None,
         infer_zone: InferZone = lambda nodes: "",
     ) -> None:
-        self._supervisor, self._clock = supervisor, clock
+        self._supervisor = supervisor
+        self._clock = clock
         self._zone = OwnZone(settings.zone, infer_zone)
         self.credentials = credentials or Credentials(clock)
         self._follow = partial(follow_credentials, self.credentials, settings.coordinators, dial)
@@ -90,7 +91,8 @@ class GatewayCore:
         self.credentials.on_change.append(self.fast_path.permissions_changed)
 
         def make_link(address: str) -> StorageLink[GatewayCall]:
-            options, greeting = _link_options(settings), hello(self.maps.current.cluster_id)
+            options = _link_options(settings)
+            greeting = hello(self.maps.current.cluster_id)
             return StorageLink(address, self.dispatcher, options, links, greeting, jitter, self.fast_path.router)
 
         self.links = LinkPool(supervisor, make_link)

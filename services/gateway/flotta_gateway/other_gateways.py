@@ -52,13 +52,15 @@ class OtherGateways:
     ) -> None:
         """Announce this gateway again and again, until cancelled. `notices` gives its present problems. No request
         waits for this, so a repeated failure is logged once, and the next announcement follows as usual."""
-        self._own, refused = own, ""
+        self._own = own
+        refused = ""
         while True:
             next_ms = self._clock.monotonic_ms() + PERIOD_MS
             del own.notices[:]
             own.notices.extend(notices())
             if mirrors is not None:
-                own.mirror_source, own.source_lost = mirrors.source_name, mirrors.source_lost
+                own.mirror_source = mirrors.source_name
+                own.source_lost = mirrors.source_lost
                 del own.mirrors[:]
                 own.mirrors.extend(mirrors.statuses())
             try:

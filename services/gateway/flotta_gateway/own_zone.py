@@ -28,7 +28,8 @@ class OwnZone:
             local = [node for node in alive if zone and node.zone == zone]
             if zone != self._zone:
                 get_logger("gateway").info("zone for reads", zone=zone, nodes=len(local))
-            self._zone, self._nodes = zone, nodes
+            self._zone = zone
+            self._nodes = nodes
             self._addresses = frozenset(node.address for node in local or alive)
         return self._addresses
 

@@ -171,7 +171,8 @@ class Scanner:
 
     async def shards(self, name: str, deadline_ms: float) -> int:
         """The number of shards of a table, as soon as that is known."""
-        began_ms, pauses = self.clock.monotonic_ms(), 0
+        began_ms = self.clock.monotonic_ms()
+        pauses = 0
         while True:
             table = self.maps.current.table(name)
             if table is not None and table.initialised:

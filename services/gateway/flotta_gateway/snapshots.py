@@ -125,7 +125,8 @@ class TableSnapshots:
         """While a table splits, the map's number of shards leaves out the children, so they are found by the keys that
         their parents no longer have."""
         try:
-            wanted, asked = list(range(await self._scanner.shards(table, deadline_ms))), set[int]()
+            wanted = list(range(await self._scanner.shards(table, deadline_ms)))
+            asked = set[int]()
         except ServiceError as error:  # the caller has to close the views of its other tables
             return _TableViews(Snapshot(), [], [failure_of_error(error)])
         snapshot, views, failures = opened = _TableViews(Snapshot(), [], [])
@@ -151,7 +152,8 @@ class TableSnapshots:
 
     def _whole_snapshots(self, opened: Sequence[_TableViews]) -> list[Snapshot]:
         """If a view is missing, close the others and raise the reason."""
-        snapshots, failures = [table.snapshot for table in opened], [f for table in opened for f in table.failures]
+        snapshots = [table.snapshot for table in opened]
+        failures = [f for table in opened for f in table.failures]
         if not failures and all(map(_is_whole, snapshots)):
             return snapshots
         self._discard(snapshots)
@@ -256,7 +258,8 @@ class SnapshotShards:
             if route is None:
                 text = f"{part.node_id[:64]!r}, which kept a part of the snapshot, has left the cluster"
                 raise Unavailable(text) if self.is_own else PreconditionFailed(text)
-            request.kind, request.view = pb.SCAN_INDEX_VIEW if request.scan.index_id else pb.SCAN_VIEW, part.view
+            request.kind = pb.SCAN_INDEX_VIEW if request.scan.index_id else pb.SCAN_VIEW
+            request.view = part.view
             make.append(partial(_ViewCall, route, request, deadline_ms))
         try:
             return [pb.ScanPart.FromString(answer) for answer in await answers_to(self.dispatcher, make)]

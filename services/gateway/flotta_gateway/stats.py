@@ -36,7 +36,8 @@ class GatewayStats:
         self._telemetry = telemetry
         self._calls = calls
         self._rates = {name: Rate() for name in ("gets", "puts", "others", "failed", "refused")}
-        self._gets, self._puts = Durations(LATENCY_BUCKETS_S), Durations(LATENCY_BUCKETS_S)
+        self._gets = Durations(LATENCY_BUCKETS_S)
+        self._puts = Durations(LATENCY_BUCKETS_S)
 
     def measure(self, now_ms: int) -> Mapping[str, float]:
         """Rates per second, and times in milliseconds."""
@@ -50,5 +51,6 @@ class GatewayStats:
         samples = {name: rate.at(now_ms, totals[name]) for name, rate in self._rates.items()}
         for name, durations, methods in (("get", self._gets, GETS), ("put", self._puts, PUTS)):
             median_s, p99_s = durations.of(self._calls.buckets_of(methods))
-            samples[f"{name}_median_ms"], samples[f"{name}_p99_ms"] = median_s * 1000, p99_s * 1000
+            samples[f"{name}_median_ms"] = median_s * 1000
+            samples[f"{name}_p99_ms"] = p99_s * 1000
         return samples

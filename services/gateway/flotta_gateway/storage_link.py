@@ -189,12 +189,14 @@ class StorageLink(Generic[OwnerT]):
 
     async def run(self) -> None:
         """Connect again whenever the connection has ended, until cancelled."""
-        options, loop = self._options, asyncio.get_running_loop()
+        options = self._options
+        loop = asyncio.get_running_loop()
         retries = 0
         try:
             while True:
                 self._got_reply = False
-                self._ended, began_s = loop.create_future(), loop.time()
+                self._ended = loop.create_future()
+                began_s = loop.time()
                 self._connection = self._links.connect(
                     self.address, PURPOSE, self._hello, self, options.connect_timeout_ms
                 )
@@ -217,7 +219,8 @@ class StorageLink(Generic[OwnerT]):
     # Called by the connection
 
     def up(self, greeting: bytes) -> None:
-        self._state, self.is_silent = _LinkState.UP, False
+        self._state = _LinkState.UP
+        self.is_silent = False
         self._log.info("storage node connected")
         if self._connection is not None:
             self._routed = self._connection
@@ -229,7 +232,9 @@ class StorageLink(Generic[OwnerT]):
             self.up(b"")
         elif self._state is _LinkState.UP and is_silent and self._routed is not None:
             self._log.warning("storage node is silent")
-            self._state, self.is_silent, self._why_down = _LinkState.SILENT, True, "it does not answer pings"
+            self._state = _LinkState.SILENT
+            self.is_silent = True
+            self._why_down = "it does not answer pings"
             self._router.suspect_link(self._routed)
             self._fail([attempt for attempt in self._waiting.values() if attempt.is_safe_to_retry])
 

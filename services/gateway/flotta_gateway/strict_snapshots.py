@@ -54,7 +54,8 @@ class StrictSnapshots(TableSnapshots):
         await asyncio.sleep((self._round_ms - now_ms) / 1000)
 
     async def _open_paused(self, tables: Sequence[str], pause_ms: int) -> list[Snapshot]:
-        began_ms, request = self._clock.monotonic_ms(), pb.Operation(kind=pb.OPEN_VIEW, pause_ms=pause_ms)
+        began_ms = self._clock.monotonic_ms()
+        request = pb.Operation(kind=pb.OPEN_VIEW, pause_ms=pause_ms)
         opened = await asyncio.gather(*(self._open_views(name, request, began_ms + pause_ms * 0.6) for name in tables))
         snapshots = [table.snapshot for table in opened]
         refusals = [failure for table in opened for failure in table.failures if failure.code in _REFUSALS]
@@ -84,7 +85,8 @@ class StrictShards:
     """A `ScanSource` that asks only the views which can have the rows. With `keys`, it skips all other rows."""
 
     def __init__(self, views: SnapshotShards, keys: Sequence[bytes]) -> None:
-        self._views, self.residues = views, views.residues
+        self._views = views
+        self.residues = views.residues
         self._table_id = table_of(max(part.shard_id for part in views.parts.values()))  # a gap has no id
         self._keys: dict[Residue, list[bytes]] = {}
         for count in {count for _, count in views.parts}:

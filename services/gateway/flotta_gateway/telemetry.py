@@ -51,8 +51,12 @@ class Telemetry:
         """Add the metrics that are read when Prometheus scrapes. `calls` counts the methods of the gRPC server, and
         `tenant_rates` the requests by tenant and principal."""
         router = self._router = core.fast_path.router
-        self._calls, self._callers = calls, tenant_rates
-        dispatcher, scanner, maps, pool = core.dispatcher, core.scanner, core.maps, core.links
+        self._calls = calls
+        self._callers = tenant_rates
+        dispatcher = core.dispatcher
+        scanner = core.scanner
+        maps = core.maps
+        pool = core.links
         watches = core.watches
         gauges: dict[tuple[str, str], Callable[[], int]] = {
             ("flotta_gateway_requests_open", "Requests not yet answered."): lambda: (

@@ -186,7 +186,8 @@ class StorageNode:
             self._http = http
             exposure.log_exposure("storage", self._server.listen, self._tls, http="" if http_tls else http.listen)
             self._supervisor.spawn("grpc health", follow_readiness(self._server, DATA_SERVICES, self._readiness))
-            starts, known = self._transport.starts, self.directory.identity.node_num != 0
+            starts = self._transport.starts
+            known = self.directory.identity.node_num != 0
             if not known:
                 await starts.listen_at(self.address)
                 await self._join()

@@ -83,7 +83,8 @@ class Backend:
         coming: IncomingSnapshots | None = None,
     ) -> None:
         """`meet` connects to other nodes, by number. `coming`: snapshots that are being received."""
-        settings, identity = parts.settings, parts.directory.identity
+        settings = parts.settings
+        identity = parts.directory.identity
         self._parts = parts
         self.engine = engine  # the owner closes it after every task has ended
         self._records = records
@@ -115,7 +116,8 @@ class Backend:
         self._upkeep = SharedFiles(engine, parts.clock) if isinstance(engine, RocksEngine) else None
         self.disk = disk  # None: no disk is watched
         self.disk_account = parts.disk_account
-        self.disk_account.name_of, self.disk_account.publish = self._name_of, lambda: self.heartbeats.soon()
+        self.disk_account.name_of = self._name_of
+        self.disk_account.publish = lambda: self.heartbeats.soon()
         self.notices.add(DISK_SPACE_NEEDED, self.disk_account.notice)
         if disk is not None:
             add_notices(self.notices, disk)
@@ -145,7 +147,8 @@ class Backend:
         host.on_event(self._event)
 
     def _add_replica_notices(self) -> None:
-        parts, host = self._parts, self.host
+        parts = self._parts
+        host = self.host
         self.notices.add("replicas-without-leader", self.health.without_leader)
         self.notices.add(CATCHING_UP, lambda: self.health.notice)
         self.notices.add(
@@ -218,7 +221,8 @@ class Backend:
         """Connect to all nodes that have replicas of the same shards. Nodes exchange their release levels when
         they first connect, and a new leader has to know the level of every member at once, even if one is away by
         then."""
-        view, mine = self._parts.model.view, self._parts.directory.identity.node_num
+        view = self._parts.model.view
+        mine = self._parts.directory.identity.node_num
         shards = (view.shards.get(group) for group in self._parts.model.changed)
         members = (frozenset(map(node_of, shard.members)) for shard in shards if shard is not None)
         self._meet(frozenset().union(*(nodes for nodes in members if mine in nodes)))

@@ -132,7 +132,8 @@ class RequestPath:
 
     def open(self, backend: Backend, supervisor: Supervisor) -> None:
         """Serve requests from now on. The backend runs already."""
-        shards, loop = self._shards, asyncio.get_running_loop()
+        shards = self._shards
+        loop = asyncio.get_running_loop()
         host = shards.groups = self._backups.host = backend.host
         self._shards_service.backend = backend
         reads = TurnReads(shards, self._turns.soon)

@@ -173,7 +173,8 @@ class AsyncChannels:
             if isinstance(result, RpcError):
                 pool.failure = result
                 return
-            connection, pool.failure = AsyncConnection(result, kind), None
+            connection = AsyncConnection(result, kind)
+            pool.failure = None
             pool.connections.append(connection)
             for ended in [other for other in pool.connections.copy() if other.core.ended]:
                 pool.connections.remove(ended)
@@ -225,7 +226,8 @@ class AsyncStream:
 
     async def peek(self, timeout_s: float) -> bytes | None:
         """The next message, which stays the next one until `advance`; None if none comes in time."""
-        call, core = self._call, self._connection.core
+        call = self._call
+        core = self._connection.core
         if not self._is_ready():
             if call.stream is not None and core.http2.owes_window(call.stream):
                 self.flush()

@@ -124,7 +124,8 @@ class AsyncClient(AsyncTable[bytes]):
 
         made = cls(_NoGateway("localhost"))
         coordinators, found = _addresses(coordinator, more, "coordinators", COORDINATOR_PORT)
-        token, files = secret("internal_token", internal_token), tls_of(found if tls is None else tls)
+        token = secret("internal_token", internal_token)
+        files = tls_of(found if tls is None else tls)
         connections = AsyncConnections(
             partial(AsyncLeaders, coordinators, token, files), coordinators, coordinator is _COORDINATOR
         )

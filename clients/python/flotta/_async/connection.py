@@ -87,7 +87,8 @@ class AsyncConnection(BaseConnection):
             self._is_flushing = True
 
     def work(self, read: bool = False) -> None:
-        core, wire = self.core, self._wire
+        core = self.core
+        wire = self._wire
         try:
             self._is_flushing = False
             if not core.ended and not self._loop.is_closed():
@@ -118,17 +119,21 @@ class AsyncConnection(BaseConnection):
             self._loop.remove_writer(self._wire.socket.fileno())
 
     def _set_timer(self, when_s: float) -> None:
-        now_s, earlier = time.monotonic(), self._timer
+        now_s = time.monotonic()
+        earlier = self._timer
         when_s = min(when_s, now_s + TICK_S)
-        self._timer, self._timer_s = self._loop.call_later(max(0.001, when_s - now_s), self._on_timer), when_s
+        self._timer = self._loop.call_later(max(0.001, when_s - now_s), self._on_timer)
+        self._timer_s = when_s
         if earlier is not None:
             earlier.cancel()
 
     def _on_timer(self) -> None:
         """Wake the calls whose time is over."""
-        self._timer, self._timer_s = None, math.inf
+        self._timer = None
+        self._timer_s = math.inf
         self.work(read=True)
-        now_s, next_s = time.monotonic(), math.inf
+        now_s = time.monotonic()
+        next_s = math.inf
         for call, deadline_s in self._deadlines.items():
             if deadline_s <= now_s:
                 _wake(call)

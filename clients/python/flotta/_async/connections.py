@@ -71,7 +71,8 @@ class AsyncConnections:
 
     def _redirect(self, url: str) -> AsyncConnections:
         if url not in self._redirects:
-            server, addresses = client_url(url), isolation.addresses_in(url).split(",")
+            server = client_url(url)
+            addresses = isolation.addresses_in(url).split(",")
             make = partial(AsyncGateways, addresses, tls_of(server.tls), token_of(server.token))
             self._redirects.setdefault(url, AsyncConnections(make, addresses))
         self._redirects[url]._closed = self._closed

@@ -124,14 +124,16 @@ class AsyncLockHeartbeat:
 
     def _pause_s(self) -> float:
         """The time until a heartbeat is due, or an `on_lost` if the cluster stays silent."""
-        leases, now = self.held(), now_s()
+        leases = self.held()
+        now = now_s()
         heartbeats = [lease.heartbeat_due_s - now for lease in leases]
         losses = [lease.left_s for lease in leases if lease.on_lost]
         return max(0.0, min([HEARTBEAT_EVERY_S, *heartbeats, *losses]))
 
     async def _send_due(self) -> None:
         """Start the requests that are due. Leases that are due soon share them."""
-        keep_alive, now = self._keep_alive(), now_s()
+        keep_alive = self._keep_alive()
+        now = now_s()
         if keep_alive is None:
             for lease in self.held():
                 self.remove(lease)

@@ -203,7 +203,8 @@ class AsyncLocks(ABC):
         self, namespace: str, key: str, timeout_ms: Duration | None, *, read_write: bool, write: bool
     ) -> int:
         given = checked(namespace=namespace, key=key, timeout_ms=timeout_ms)
-        wait_ms, session = given.pop("timeout_ms"), self._here().session
+        wait_ms = given.pop("timeout_ms")
+        session = self._here().session
         held = Lease(**given, session=session, read_write=read_write, renew=False)
         try:
             return held.token if await self._take(held, wait_ms, write=write) else 0
@@ -230,10 +231,13 @@ class AsyncLocks(ABC):
 
     async def _acquire(self, held: Lease, timeout_ms: int | None, *, write: bool) -> bool:
         until_s = None if timeout_ms is None else now_s() + timeout_ms / 1000
-        method, kind = "AcquireLock", cast("Any", pb.AcquireLockRequest)
+        method = "AcquireLock"
+        kind = cast("Any", pb.AcquireLockRequest)
         fields: dict[str, Any] = {"metadata": held.metadata, "ttl_ms": held.ttl_ms}
         if held.read_write:
-            method, kind, fields["write"] = "AcquireRWLock", pb.AcquireRWLockRequest, write
+            method = "AcquireRWLock"
+            kind = pb.AcquireRWLockRequest
+            fields["write"] = write
         most_ms = FIRST_WAIT_MS
         while True:
             left_ms = most_ms if until_s is None else max(0, int((until_s - now_s()) * 1000))
@@ -256,7 +260,8 @@ class AsyncLocks(ABC):
         return LockInfo(tuple(found.held_by), found.holders, found.waiting, found.token, found.ttl_ms)
 
     async def _release_once(self, method: str, namespace: str, key: str, *, read_write: bool) -> None:
-        here, lock = self._here(), checked(namespace=namespace, key=key)
+        here = self._here()
+        lock = checked(namespace=namespace, key=key)
         for held in here.held():
             if held.is_of(here.session, **lock, read_write=read_write):
                 await self._release(held)
@@ -349,7 +354,8 @@ class AsyncLockContext:
     _blocks: dict[object, Block] = field(default_factory=dict, init=False, repr=False)  # that are about to be entered
 
     async def __aenter__(self) -> AsyncHeldLock:
-        locks, block = self.locks, self._blocks.pop(current_caller(), None)
+        locks = self.locks
+        block = self._blocks.pop(current_caller(), None)
         await locks.create_lock(self.namespace, self.key)
         lease = Lease(self.namespace, self.key, new_session(), read_write=False, renew=True)
         lease.ttl_ms = self.ttl_ms
@@ -387,7 +393,8 @@ class AsyncLockContext:
 
     def _leave(self) -> Lease | None:
         """The acquisition of the block that ends: the caller's newest, or the oldest if the caller has entered none."""
-        entered, caller = self._entered.copy(), current_caller()
+        entered = self._entered.copy()
+        caller = current_caller()
         lease = next((lease for lease in reversed(entered) if entered[lease] is caller), next(iter(entered), None))
         if lease is not None:
             self._entered.pop(lease, None)

@@ -36,7 +36,8 @@ class AsyncSnapshotPager(AsyncPager):
         self, calls: AsyncCalls, timeout_ms: Duration | None, template: pb.ScanRequest, strict: Attempts | None = None
     ) -> None:
         super().__init__(calls, timeout_ms, strict)
-        self._template, self._method = template, _SNAPSHOTS["Scan" if strict is None else "Read"]
+        self._template = template
+        self._method = _SNAPSHOTS["Scan" if strict is None else "Read"]
 
     async def _send(self, request: ScanRequest, attempts: Attempts) -> Any:
         scan = pb.ScanRequest(scan=request)

@@ -86,7 +86,8 @@ async def ensure(
     **options: object,
 ) -> TableInfo:
     """The table, created if it is missing. It is looked up first, because creating needs another permission."""
-    attempts, request = calls.attempts(timeout_ms), pb.ListTablesRequest(name=arguments.table(name))
+    attempts = calls.attempts(timeout_ms)
+    request = pb.ListTablesRequest(name=arguments.table(name))
     try:
         table = await _found(calls, request, attempts)
     except NoTableError:

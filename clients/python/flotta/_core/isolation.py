@@ -12,7 +12,8 @@ from flotta._core.addresses import GATEWAY_PORT, parse
 from flotta._core.request_ids import TIMED
 from flotta.urls import parse_url
 
-URL_VARIABLE, SALT_VARIABLE = "_FLOTTA_TEST_URL", "_FLOTTA_TEST_SALT"
+URL_VARIABLE = "_FLOTTA_TEST_URL"
+SALT_VARIABLE = "_FLOTTA_TEST_SALT"
 url = os.environ.get(URL_VARIABLE, "")
 """The server for all clients that have no explicit address; empty outside a test."""
 salt = os.environ.get(SALT_VARIABLE, "")

@@ -162,7 +162,8 @@ def answer_to(operation: Operation, response: Response) -> Response:
             status = pb.Status(code=pb.Status.VERSION_MISMATCH, message=message, shard_id=status.shard_id)
         return pb.DeleteResponse(status=status)
     if status.code == pb.Status.ALREADY_EXISTS and isinstance(operation, Put) and not operation.if_absent:
-        status.code, status.message = pb.Status.VERSION_MISMATCH, "if_version is 0, but the key exists"
+        status.code = pb.Status.VERSION_MISMATCH
+        status.message = "if_version is 0, but the key exists"
     return response
 
 
@@ -178,10 +179,15 @@ def entry_in(
     kv: pb.KeyValue, values: Values | None, guarantee: Guarantee = Guarantee.UNKNOWN, shard: str = "", at: int = 0
 ) -> Entry[Any]:
     entry: Any = _EntryDraft()
-    entry.key, entry.value = kv.key, kv.value if values is None else values.decode(kv.key, kv.value)
-    entry.version, entry.expire_time_ms = kv.version, kv.expire_time_ms
-    entry.create_time_ms, entry.update_time_ms = kv.create_time_ms, kv.update_time_ms
-    entry.guarantee, entry.shard_id, entry.revision = guarantee, shard, at
+    entry.key = kv.key
+    entry.value = kv.value if values is None else values.decode(kv.key, kv.value)
+    entry.version = kv.version
+    entry.expire_time_ms = kv.expire_time_ms
+    entry.create_time_ms = kv.create_time_ms
+    entry.update_time_ms = kv.update_time_ms
+    entry.guarantee = guarantee
+    entry.shard_id = shard
+    entry.revision = at
     entry.__class__ = Entry
     finished: Entry[Any] = entry
     return finished
@@ -229,7 +235,8 @@ def scan_request(
     consistency: Consistency = Consistency.STRONG,
     max_staleness_ms: Duration = 0,
 ) -> ScanRequest:
-    low, high = arguments.data("start", start), arguments.data("end", end)
+    low = arguments.data("start", start)
+    high = arguments.data("end", end)
     if high and low > high:
         raise errors.InvalidArgumentError("start comes after end; a range has its smaller key first, in reverse too")
     request = ScanRequest(prefix=arguments.data("prefix", prefix), start=low, end=high, reverse=bool(reverse))
@@ -264,7 +271,8 @@ class _EntryDraft(Generic[V]):
 
 def _rows_of(response: ScanResponse) -> Iterator[tuple[Any, ...]]:
     """The `_ROW_FIELDS` of each entry. Reading a field of a message is slow, so long pages are read by column."""
-    entries, count = response.entries, len(response.entries)
+    entries = response.entries
+    count = len(response.entries)
     if count < _COLUMN_ROWS_MIN:
         return map(_row_fields, entries)
     columns = []
@@ -301,7 +309,9 @@ def page_of(
         entry.create_time_ms = create_time_ms
         entry.update_time_ms = update_time_ms
         entry.expire_time_ms = expire_time_ms
-        entry.guarantee, entry.shard_id, entry.revision = guarantee, "", 0
+        entry.guarantee = guarantee
+        entry.shard_id = ""
+        entry.revision = 0
         entry.__class__ = Entry
         entries.append(entry)
     revisions = {shard.shard_id: shard.revision for shard in response.shards}

@@ -44,13 +44,15 @@ class WriteIds:
 
     def new(self) -> str:
         if self._known is None:
-            now_ms, kind = self._clock.wall_ms(), "s"
+            now_ms = self._clock.wall_ms()
+            kind = "s"
         else:
             ahead_ms, kind = self._known
             now_ms = self._clock.elapsed_ms() + ahead_ms
         # `urandom` releases the GIL, which costs a thread switch, so one read serves several ids. It counts only in
         # this process and for 16 ms, so neither a fork nor a restored snapshot of a machine repeats an id.
-        (read_for, parts), now = self._random, (os.getpid(), now_ms >> 4)
+        (read_for, parts) = self._random
+        now = (os.getpid(), now_ms >> 4)
         while read_for != now or not (part := next(parts, "")):
             read_for, parts = self._random = now, iter(os.urandom(12 * 32).hex(" ", 12).split())
         return f"flotta:{now_ms}:{kind}{part}"
@@ -58,7 +60,8 @@ class WriteIds:
     def heard(self, response: WriteResponse) -> None:
         """Learn the cluster's time from a response. After a shard has refused an id for its time, the time of that
         shard counts, until the cluster's time is near it."""
-        time_ms, known = response.time_ms, self._known
+        time_ms = response.time_ms
+        known = self._known
         if not time_ms:
             return  # an older cluster
         ahead_ms = time_ms - self._clock.elapsed_ms()

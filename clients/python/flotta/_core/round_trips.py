@@ -41,7 +41,8 @@ def first_change(before: Any, after: Any, name: str = "the value") -> str:
         if getattr(before, "__pydantic_extra__", None) is not None:
             names = (*names, "model_extra")
         for field in names:
-            old, new = getattr(before, field, _MISSING), getattr(after, field, _MISSING)
+            old = getattr(before, field, _MISSING)
+            new = getattr(after, field, _MISSING)
             if old is new or (type(old) in _SCALARS and type(old) is type(new) and old == new):
                 continue
             if change := first_change(old, new, field):
@@ -109,7 +110,8 @@ def _is_same_scalar(before: Any, after: Any) -> bool:
         return bool(before != before and after != after)  # NaN
     if isinstance(before, time) and (before.tzinfo is None) != (after.tzinfo is None):
         return False
-    old, new = _standard_base(before), _standard_base(after)
+    old = _standard_base(before)
+    new = _standard_base(after)
     if old is object or new is object:
         return old is new
     return old.__eq__(before, after) is True or new.__eq__(after, before) is True

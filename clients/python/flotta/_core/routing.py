@@ -86,13 +86,15 @@ class Item:
             shard_count = cast("pb.ReadOptions", self.request.options).session_shard_count
             if shard_count not in (0, route.shard_count):
                 node_request = self.node_request
-                node_request.consistency, node_request.read_mode = pb.STRONG, pb.READ_MODE_UNSPECIFIED
+                node_request.consistency = pb.STRONG
+                node_request.read_mode = pb.READ_MODE_UNSPECIFIED
                 node_request.session_revision = 0
 
     def addressed(self, route: Route, choice: float) -> str:
         """The address to send to. `choice`, a random number in [0, 1), selects the replica for an EVENTUAL read, and
         for all requests while no leader is known."""
-        replicas, tried = route.replicas, self.history.tried
+        replicas = route.replicas
+        tried = self.history.tried
         if self.hint and (tried or self.route is None or route is self.route):
             return self.hint
         self.hint = ""
@@ -115,7 +117,8 @@ def item_of(request: Request) -> Item:
 def settle(item: Item, address: str, outcome: Outcome, route: Route) -> bool:
     """Record the outcome of an attempt at `address`. Unless that answers the item, it is sent again, to its `hint` if
     it has one. True: only after a pause."""
-    item.hint, item.route = "", route
+    item.hint = ""
+    item.route = route
     if isinstance(outcome, Reply) and outcome.code == Status.OK:
         item.response = _done(item, outcome, route)
         return False
@@ -155,7 +158,8 @@ def _done(item: Item, reply: Reply, route: Route) -> Response:
 
 def next_frame(unsent: dict[int, Operation]) -> bytes | None:
     """Take the first requests. One may also be on its way to another node, so numbers are set only in the frame."""
-    frame, total = OperationFrame(), 0
+    frame = OperationFrame()
+    total = 0
     for number, request in unsent.copy().items():
         total += request.ByteSize()
         if frame.operations and total > FRAME_BYTES_MAX:
@@ -190,7 +194,8 @@ def drop_answered(chain: deque[Item]) -> None:
         follows = KvCode.RATE_LIMITED if soon else KvCode.UNAVAILABLE
         message = "not sent: an earlier request about this key failed, or its outcome is unknown"
         if code == Status.NO_TABLE:
-            follows, message = KvCode.NO_TABLE, response.status.message
+            follows = KvCode.NO_TABLE
+            message = response.status.message
         failure = Failure(Fate.NOT_SENT, follows, message, retry_after_ms=response.status.retry_after_ms)
         for item in chain:
             item.answer(failure)

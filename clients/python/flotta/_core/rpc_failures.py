@@ -88,7 +88,8 @@ def raise_transport(
     may have been carried out. `changes`: the call may change more than keys. Gateways of earlier releases may refuse
     such a call after the change.
     """
-    code, details = error.code, error.details
+    code = error.code
+    details = error.details
     if in_doubt and code in _PROVE_NOTHING:
         raise errors.OutcomeUnknownError(
             f"an earlier attempt may have been carried out; the gateway at {address} refused the retry: {details}"
@@ -124,7 +125,8 @@ def transient_watch_error(error: RpcError, address: str, *, has_answered: bool) 
     `has_answered`: the gateway had accepted the watch. Then another attempt is worth it also if the token was refused,
     which may have expired since, or if a proxy between them has cut the connection.
     """
-    code, details = error.code, error.details
+    code = error.code
+    details = error.details
     if code is Code.OUT_OF_RANGE:
         raise errors.CompactedError(details) from error
     if is_overload(error):

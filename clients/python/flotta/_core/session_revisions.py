@@ -49,7 +49,9 @@ class SessionRevisions:
     def is_ahead(self, request: Request, response: Response) -> bool:
         """Take note of a response. True: the shard has not reached the session's revision, and the request, STRONG now,
         is to be sent again."""
-        code, count, revision = response.status.code, response.shard_count, response.revision
+        code = response.status.code
+        count = response.shard_count
+        revision = response.revision
         if code in (Status.TIMEOUT, Status.INTERNAL) and not isinstance(request, pb.GetRequest):
             self.forget(request.key)
         if code in _DATA_DEPENDENT:
@@ -80,14 +82,16 @@ class SessionRevisions:
             if revision:
                 options = request.options
                 options.read_mode = pb.READ_YOUR_WRITES
-                options.session_revision, options.session_shard_count = revision, self._shards
+                options.session_revision = revision
+                options.session_shard_count = self._shards
             else:
                 make_strong(request)
 
     def _record(self, table_id: str, shards: int, index: int, revision: int) -> None:
         with self._lock:
             if (table_id, shards) != (self._table_id, self._shards):
-                self._table_id, self._shards = table_id, shards
+                self._table_id = table_id
+                self._shards = shards
                 self._revisions.clear()
             self._revisions[index] = max(revision, self._revisions.get(index, 0))
 

@@ -49,11 +49,13 @@ class TokenFile:
     def _check(self) -> None:
         self._checked_s = time.monotonic()
         try:
-            token, self._trouble = self._read(self._path), ""
+            token = self._read(self._path)
+            self._trouble = ""
         except InvalidArgumentError as error:
             if str(error) != self._trouble:
                 _LOG.error("the replaced token cannot be used; keeping the old one: %s", error)
             self._trouble = str(error)
             return
         if token != self._token:
-            self._token, self._changed_s = token, self._checked_s
+            self._token = token
+            self._changed_s = self._checked_s

@@ -72,7 +72,8 @@ class UnknownFields:
         return data
 
     def _record(self, stored: Any, known: Any, value: Any) -> _ValueNode:
-        node, is_ambiguous = _ValueNode(value, known, {}, {}), False
+        node = _ValueNode(value, known, {}, {})
+        is_ambiguous = False
         if value is not None:
             self._by_id[id(value)] = node
         children = _children(known, value)
@@ -87,7 +88,8 @@ class UnknownFields:
             stored = dict(enumerate(stored))
         else:
             # Sets and validators reorder items, so find them by the fields that decoding has left unchanged.
-            old, new = list(map(_leaves, stored)), list(map(_leaves, known))
+            old = list(map(_leaves, stored))
+            new = list(map(_leaves, known))
             changed = {path for path, _ in _count(new) - _count(old)}
             paths = set(new[0]).intersection(*new, *old) - changed
             old_keys, new_keys = ([tuple(map(item.get, paths)) for item in items] for items in (old, new))

@@ -35,17 +35,22 @@ class Values:
         self.index_checks: dict[str, WriteCheck] = {}  # by index; replaced, since threads iterate it
         self.is_ordered = kind is str  # whether its bytes sort as its values do
         if kind is str:
-            self._encode, self._decode = str.encode, bytes.decode
+            self._encode = str.encode
+            self._decode = bytes.decode
         elif kind is int:  # digits, as `increment` writes them
-            self._encode, self._decode = lambda value: b"%d" % operator.index(value), int
+            self._encode = lambda value: b"%d" % operator.index(value)
+            self._decode = int
         elif isinstance(kind, str | bytes | list | dict | set):
             raise InvalidArgumentError("values must be a type such as list[Order], or an object with encode and decode")
         elif not isinstance(kind, type) and hasattr(kind, "encode") and hasattr(kind, "decode"):
-            self._encode, self._decode, self.name = kind.encode, kind.decode, type(kind).__name__
+            self._encode = kind.encode
+            self._decode = kind.decode
+            self.name = type(kind).__name__
             self.is_ordered = True  # its author knows
         else:
             self.json = _json_of(_Type(kind))
-            self._encode, self._decode = self.json.encode, self.json.decode
+            self._encode = self.json.encode
+            self._decode = self.json.decode
 
     def __reduce__(self) -> tuple[type[Values], tuple[Any]]:
         return Values, (self.kind,)
@@ -58,7 +63,8 @@ class Values:
 
     def update(self, key: bytes, stored: bytes, function: Callable[[Any], Any]) -> tuple[Any, bytes]:
         """Apply `function` to a stored value. Returns the result, and its bytes with the unknown fields of `stored`."""
-        value, encode = self.decode(key, stored), self._encode
+        value = self.decode(key, stored)
+        encode = self._encode
         if self.json is not None:
             encode = self._convert(key, value, partial(self.json.encoder_after, stored, matches=self.matches))
         value = function(value)
@@ -127,7 +133,8 @@ class _Type:
     """A key of the cache. `A | B` equals `B | A`, but reads differently, and `Annotated` may have no hash."""
 
     def __init__(self, kind: Any) -> None:
-        self.kind, self._name = kind, repr(kind)
+        self.kind = kind
+        self._name = repr(kind)
 
     def __hash__(self) -> int:
         return hash(self._name)

@@ -110,7 +110,8 @@ class Calls:
 
         def settle(position: int, response: Response) -> tuple[Entry[Any] | int | FlottaError | None, bool]:
             operation = given[position]
-            own_id, answer = "" if isinstance(operation, Get) else operation.request_id, answer_to(operation, response)
+            own_id = "" if isinstance(operation, Get) else operation.request_id
+            answer = answer_to(operation, response)
             result: Entry[Any] | int | FlottaError | None
             try:
                 if isinstance(answer, pb.GetResponse):

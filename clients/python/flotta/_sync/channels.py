@@ -174,7 +174,8 @@ class Channels:
             if isinstance(result, RpcError):
                 pool.failure = result
                 return
-            connection, pool.failure = Connection(result, kind), None
+            connection = Connection(result, kind)
+            pool.failure = None
             pool.connections.append(connection)
             for ended in [other for other in pool.connections.copy() if other.core.ended]:
                 pool.connections.remove(ended)
@@ -224,7 +225,8 @@ class Stream:
 
     def peek(self, timeout_s: float) -> bytes | None:
         """The next message, which stays the next one until `advance`; None if none comes in time."""
-        call, core = self._call, self._connection.core
+        call = self._call
+        core = self._connection.core
         if not self._is_ready():
             if call.stream is not None and core.http2.owes_window(call.stream):
                 self.flush()

@@ -72,7 +72,8 @@ class Connections:
 
     def _redirect(self, url: str) -> Connections:
         if url not in self._redirects:
-            server, addresses = client_url(url), isolation.addresses_in(url).split(",")
+            server = client_url(url)
+            addresses = isolation.addresses_in(url).split(",")
             make = partial(Gateways, addresses, tls_of(server.tls), token_of(server.token))
             self._redirects.setdefault(url, Connections(make, addresses))
         self._redirects[url]._closed = self._closed

@@ -67,7 +67,8 @@ class Gateways:
         self._token = token
         self._authorization = None if callable(token) else auth_metadata(token)
         self._channels = Channels(tls)
-        self.rest, self.close = self._channels.rest, self._channels.close
+        self.rest = self._channels.rest
+        self.close = self._channels.close
         self._address = addresses[0]
         self._successors = dict(pairwise([*dict.fromkeys(addresses), addresses[0]]))
         self._failover_s = -math.inf
@@ -99,7 +100,8 @@ class Gateways:
     def call_many(self, table: str, requests: Sequence[Request], attempts: Attempts) -> list[Response]:
         """The response to each request of a batch, in order."""
         batch = kv_pb2.BatchRequest() if table == DEFAULT_TABLE else kv_tables_pb2.BatchRequest(table=table)
-        methods, add = _DEFAULT_TABLE if table == DEFAULT_TABLE else _NAMED_TABLE, batch.items.add
+        methods = _DEFAULT_TABLE if table == DEFAULT_TABLE else _NAMED_TABLE
+        add = batch.items.add
         for request in requests:
             getattr(add(), _FORMS[type(request)][1]).CopyFrom(request)
         results = (self.exchange(methods["Batch"], batch, attempts, requests, table=table)).results[:]

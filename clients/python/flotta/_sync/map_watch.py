@@ -116,7 +116,8 @@ class MapWatch:
                 asked.add(address := queue[0])
                 hint = self._ask(address)
                 if hint is None:
-                    self._preferred, self._fetched_s = address, time.monotonic()
+                    self._preferred = address
+                    self._fetched_s = time.monotonic()
                     return True
                 if hint:
                     queue.insert(0, hint)
@@ -124,7 +125,8 @@ class MapWatch:
 
     def _decide(self) -> bool:
         """Whether it is certain which cluster's map to follow."""
-        asked_s, failures = time.monotonic(), list[tuple[str, str]]()
+        asked_s = time.monotonic()
+        failures = list[tuple[str, str]]()
         self._named.clear()
         answers = run_all([partial(self._cluster_of, address, failures) for address in self._coordinators])
         self.certificate, self.trouble = failures[0] if failures else ("", "")
@@ -163,9 +165,12 @@ class MapWatch:
 
     def _note_failure(self, address: str, error: RpcError | OtherClusterMapError, trouble: str) -> str:
         """Returns the address of the leader, if the coordinator named one. One of another cluster is logged once."""
-        self.trouble, reason, hint = trouble, str(error), ""
+        self.trouble = trouble
+        reason = str(error)
+        hint = ""
         if isinstance(error, RpcError):
-            self.certificate, hint = error.certificate, error.trailers.get("x-leader-hint", "")
+            self.certificate = error.certificate
+            hint = error.trailers.get("x-leader-hint", "")
             reason = error.details if error.trailers.get("x-flotta-error") == OtherCluster.name else ""
         if reason and address not in self._logged:
             self._logged.add(address)
@@ -190,7 +195,8 @@ class MapWatch:
 
     def _follow(self) -> None:
         """Keep a watch open until `stop`, at one coordinator after the other."""
-        address, successors = self._coordinators[0], dict(pairwise(dict.fromkeys(self._coordinators)))
+        address = self._coordinators[0]
+        successors = dict(pairwise(dict.fromkeys(self._coordinators)))
         attempts = Attempts(RETRY_FOR_MS)
         process = os.getpid()  # a forked child inherits greenlets
         while not self._stopping.is_set() and process == os.getpid():

@@ -37,7 +37,8 @@ class SnapshotPager(Pager):
         self, calls: Calls, timeout_ms: Duration | None, template: pb.ScanRequest, strict: Attempts | None = None
     ) -> None:
         super().__init__(calls, timeout_ms, strict)
-        self._template, self._method = template, _SNAPSHOTS["Scan" if strict is None else "Read"]
+        self._template = template
+        self._method = _SNAPSHOTS["Scan" if strict is None else "Read"]
 
     def _send(self, request: ScanRequest, attempts: Attempts) -> Any:
         scan = pb.ScanRequest(scan=request)

@@ -87,7 +87,8 @@ def ensure(
     **options: object,
 ) -> TableInfo:
     """The table, created if it is missing. It is looked up first, because creating needs another permission."""
-    attempts, request = calls.attempts(timeout_ms), pb.ListTablesRequest(name=arguments.table(name))
+    attempts = calls.attempts(timeout_ms)
+    request = pb.ListTablesRequest(name=arguments.table(name))
     try:
         table = _found(calls, request, attempts)
     except NoTableError:

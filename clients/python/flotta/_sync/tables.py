@@ -66,7 +66,8 @@ class Table(KeyCalls[V]):
         request = scan_request(
             prefix, start, end, reverse=reverse, consistency=consistency, max_staleness_ms=max_staleness_ms
         )
-        request.keys_only, request.page_token = bool(keys_only), page_token(token)
+        request.keys_only = bool(keys_only)
+        request.page_token = page_token(token)
         return Scan(Pager(self._calls, timeout_ms), request, limit, page_size, on_decode_error)
 
     def count(
@@ -117,7 +118,8 @@ class Table(KeyCalls[V]):
         `wait`, the call ends with `Index.wait`, which gets `on_progress` and `timeout_ms`, and gives an
         IndexWarning if the index has invalid rows.
         """
-        index, attempts = self.index(name), self._calls.attempts(timeout_ms)
+        index = self.index(name)
+        attempts = self._calls.attempts(timeout_ms)
         if on_progress is not None:
             callback("on_progress", on_progress, "that takes an IndexInfo")
         index._create(fields, unique, strict, flag("exist_ok", exist_ok), attempts)
@@ -177,7 +179,8 @@ class Table(KeyCalls[V]):
         from flotta._core.watches.watch_progress import WatchProgress
         from flotta._sync.watches.watches import Watch  # most programs have none
 
-        begins, token = data("prefix", prefix), after if after is None else data("after", after)
+        begins = data("prefix", prefix)
+        token = after if after is None else data("after", after)
         progress = WatchProgress(self._calls.table, begins, after=token, present=flag("present", present))
         return Watch(self._calls, progress, timeout_ms)
 

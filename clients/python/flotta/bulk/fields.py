@@ -23,7 +23,8 @@ class UnknownColumns(BadInput):
 def bytes_of(fields: Mapping[str, object], name: str, where: str) -> bytes:
     """The bytes of a field. BadInput if neither form is given. If both are, they must agree or one must be empty,
     because programs that work on tables fill in every field."""
-    text, encoded = fields.get(name), fields.get(f"{name}_base64")
+    text = fields.get(name)
+    encoded = fields.get(f"{name}_base64")
     if text is not None and encoded == "":
         encoded = None
     elif text == "" and encoded is not None:

@@ -199,7 +199,8 @@ def json_line(entry: Entry) -> str:
 
 def csv_line(entry: Entry) -> str:
     """A row below `CSV_HEADER`."""
-    texts, encoded = [], []
+    texts = []
+    encoded = []
     for data, is_key in ((entry.key, True), (entry.value, False)):
         text = _text_of(data)
         plain = text is not None and not _CONTROL.search(text) and not (is_key and is_mangled(text))

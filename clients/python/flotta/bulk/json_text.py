@@ -28,7 +28,8 @@ def parsed(text: str) -> Any:
 
 def syntax_hint(error: json.JSONDecodeError) -> str:
     """The likely cause of a syntax error, to append to its message. Empty if it is not a common mistake."""
-    before, rest = error.doc[: error.pos].rstrip(), error.doc[error.pos :]
+    before = error.doc[: error.pos].rstrip()
+    rest = error.doc[error.pos :]
     if not before and not rest:
         return "; the input is empty"
     if rest.startswith("```"):

@@ -37,7 +37,8 @@ from flotta.models import Entry, Get, Put
 
 T = TypeVar("T")
 ATTEMPT_MS = 10_000
-PAUSE_S, PAUSE_S_MAX = 0.1, 2.0
+PAUSE_S = 0.1
+PAUSE_S_MAX = 2.0
 _PASSING = (errors.UnavailableError, errors.RateLimitedError, errors.OutcomeUnknownError)
 """Errors that may pass. Request ids make it safe to try again."""
 
@@ -166,7 +167,8 @@ class Loading:
     def _resume(self, earlier: LoadCheckpoint, given: Iterator[Row], passed: RowDigest) -> LoadCheckpoint:
         """Skip the rows that are done. Returns the checkpoint to continue from."""
         if not set(earlier.gateways) & set(self._gateways):
-            before, now = ",".join(earlier.gateways), ",".join(self._gateways)
+            before = ",".join(earlier.gateways)
+            now = ",".join(self._gateways)
             raise UnusableJournal(
                 f"this load was started through {before}; pass --gateway {now},{before} if that is the same cluster, "
                 f"or remove {self._journal.path} to load from the beginning"
@@ -271,7 +273,9 @@ class Loading:
                 return answer
 
     def _progressed(self) -> None:
-        self._stuck_since_s, self._retries, self.waits_for = None, 0, ""
+        self._stuck_since_s = None
+        self._retries = 0
+        self.waits_for = ""
 
     def _back_off(self, why: errors.FlottaError) -> None:
         """Pause before another attempt. Raises `why` if there has been no progress for too long."""

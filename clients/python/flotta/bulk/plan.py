@@ -89,13 +89,17 @@ def batches(rows: Iterable[Row], first_rows: int = 0) -> Iterator[list[Row]]:
     """The rows in batches. `first_rows` is the size of the first batch if it was sent before. Rows before a bad line
     are returned before BadInput is raised."""
     made: list[Row] = []
-    size, most = 0, first_rows or ROWS_MAX
+    size = 0
+    most = first_rows or ROWS_MAX
     try:
         for row in rows:
             adds = len(row.key) + len(row.value)
             if made and (len(made) >= most or (size + adds > BYTES_MAX and not first_rows)):
                 yield made
-                made, size, most, first_rows = [], 0, ROWS_MAX, 0
+                made = []
+                size = 0
+                most = ROWS_MAX
+                first_rows = 0
             made.append(row)
             size += adds
     except BadInput:

@@ -8,7 +8,8 @@ from typing import TextIO
 
 from flotta._core.plain_text import printable
 
-TERMINAL_EVERY_S, LOG_EVERY_S = 0.5, 30.0
+TERMINAL_EVERY_S = 0.5
+LOG_EVERY_S = 30.0
 
 
 class ProgressLine:

@@ -11,7 +11,8 @@ from flotta.bulk.mangled_cells import is_float_key, is_mangled
 
 TTL_MS_LOW: Final = 1_000
 """A shorter TTL ends before most loads do. It also covers up to three decimals after an unquoted comma."""
-TIMESTAMP_MS_LOW, TIMESTAMP_MS_HIGH = 10**11, 10**14
+TIMESTAMP_MS_LOW = 10**11
+TIMESTAMP_MS_HIGH = 10**14
 """The years 1973 and 5138. Any current time in seconds is below this range, and in microseconds above it."""
 TTL_MS_HIGH: Final = 10**12
 """Over 31 years: this is a timestamp."""

@@ -58,7 +58,8 @@ def row_of(fields: Mapping[str, object], line: int) -> Row:
 
 def checked_row(fields: Mapping[str, object], line: int, *, is_csv: bool) -> Row:
     """Like `row_of`, with warnings. Rejects a CSV key that a spreadsheet has probably mangled."""
-    key, value = _text(fields, "key"), _text(fields, "value")
+    key = _text(fields, "key")
+    value = _text(fields, "value")
     if is_csv and is_mangled(key):
         raise BadInput(
             f"line {line}: key is {key!r}, which looks like a key that a spreadsheet has changed; format the column as "

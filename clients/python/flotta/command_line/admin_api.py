@@ -107,7 +107,8 @@ class AdminApi:
         try:
             connection.request(method, target, body, headers)
             answer = connection.getresponse()
-            status, content = answer.status, answer.read(ANSWER_BYTES_MAX)
+            status = answer.status
+            content = answer.read(ANSWER_BYTES_MAX)
             number = answer.getheader("X-Operation-Id", "")
             self.begun = int(number) if number.isdecimal() else None
         except (OSError, http.client.HTTPException) as error:
@@ -145,7 +146,8 @@ class AdminApi:
         return certificate_problem(self._tls, address, CLOSED if isinstance(error, ConnectionError) else str(error))
 
     def _connection(self) -> http.client.HTTPConnection:
-        host, port = self._url.hostname or "", self._url.port
+        host = self._url.hostname or ""
+        port = self._url.port
         return _HttpConnection(host, port, self._timeout_s, self._context, self._server_name or host)
 
 

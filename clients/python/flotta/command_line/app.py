@@ -160,9 +160,11 @@ def build(only: str = "") -> typer.Typer:
         return app
     for entry in sorted(entry_points(group=COMMAND_GROUP), key=lambda one: one.name):
         try:
-            command, parsing = entry.load(), None
+            command = entry.load()
+            parsing = None
         except ImportError as error:
-            command, parsing = _unusable(entry, error), {"ignore_unknown_options": True, "allow_extra_args": True}
+            command = _unusable(entry, error)
+            parsing = {"ignore_unknown_options": True, "allow_extra_args": True}
         app.command(entry.name, cls=CommandWithHelp, context_settings=parsing, rich_help_panel=ENTRY_POINT_SECTION)(
             command
         )

@@ -85,7 +85,8 @@ def find(flags: Flags, environ: Mapping[str, str] = os.environ, needs: Sequence[
         local = look(directory)
     except LocalClusterError as error:
         raise EndpointError(str(error)) from error
-    path, is_named = directory / ENDPOINT_FILE, bool(environ.get(DATA_VARIABLE))
+    path = directory / ENDPOINT_FILE
+    is_named = bool(environ.get(DATA_VARIABLE))
     written = {} if local.missing else local.addresses  # a stopped cluster's ports may belong to another cluster now
 
     url = urls.Url() if flags.gateway else _url_in(environ)

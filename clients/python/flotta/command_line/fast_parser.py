@@ -50,7 +50,9 @@ def options(command: Callable[..., None]) -> dict[str, Parameter]:
 
 def arguments(command: Callable[..., None], words: Sequence[str]) -> dict[str, Any] | None:
     """The arguments for the command. None: this parser cannot handle them."""
-    known, found, values = options(command), dict[str, Any](), list[str]()
+    known = options(command)
+    found = dict[str, Any]()
+    values = list[str]()
     left = list(words)
     while left:
         word = left.pop(0)

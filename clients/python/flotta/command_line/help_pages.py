@@ -23,7 +23,8 @@ from typer.core import TyperCommand, TyperGroup
 
 from flotta.command_line.support import Exit
 
-WIDTH_MIN, WIDTH_MAX = 40, 100
+WIDTH_MIN = 40
+WIDTH_MAX = 100
 MEANING_WIDTH_MIN = 40
 """If less than this is left next to the names in a list, each description goes below its name."""
 
@@ -73,7 +74,8 @@ def default_of(option: Any) -> str:
 
 def page(ctx: Any, *, brief: bool = False) -> str:
     """The help of the context's command. `brief`: only the list of subcommands, and where to read more."""
-    command, path = ctx.command, ctx.command_path
+    command = ctx.command
+    path = ctx.command_path
     width = max(WIDTH_MIN, min(shutil.get_terminal_size().columns, WIDTH_MAX)) - 1
     about = description(command)
     head = [*_wrap(about.summary, width), *_wrap(f"Usage: {usage(path, command)}", width, hanging="    ")]

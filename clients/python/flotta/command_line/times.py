@@ -24,7 +24,8 @@ def iso_time(text: str, flag: str, now: datetime) -> str:
         parsed = parse_time(text)
         if parsed.tzinfo is not None:
             return _iso(parsed)
-        first, second = parsed.astimezone(), parsed.replace(fold=1).astimezone()
+        first = parsed.astimezone()
+        second = parsed.replace(fold=1).astimezone()
     except (ValueError, OverflowError, OSError):
         hint = "for example: '2026-12-24 09:30', '2026-12-24T08:30:00Z' or '10m ago'"
         fail(f"{flag} {text!r} is not a time", Exit.USAGE, hint)

@@ -85,9 +85,11 @@ def _compare(fields: Fields, where: str) -> pb.Compare:
         compare.relation = pb.Compare.EQUAL if _flag(fields, "exists", where) else pb.Compare.NOT_EQUAL
         return compare
     if conditions == ["version"]:
-        compare.target, compare.version = pb.Compare.VERSION, _number(fields, "version", where)
+        compare.target = pb.Compare.VERSION
+        compare.version = _number(fields, "version", where)
     else:
-        compare.target, compare.value = pb.Compare.VALUE, bytes_of(fields, "value", where)
+        compare.target = pb.Compare.VALUE
+        compare.value = bytes_of(fields, "value", where)
     relation = fields.get("relation", "equal")
     if not isinstance(relation, str) or relation not in _RELATIONS:
         raise BadInput(f"{where}: relation is {str(relation)[:40]!r}; it must be one of {', '.join(_RELATIONS)}")

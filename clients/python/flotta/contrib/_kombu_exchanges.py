@@ -34,7 +34,8 @@ MESSAGE_TTL_MS = 10_000
 UNREAD_MAX = 10_000
 KEY_CHARS_MAX = 100  # of a routing key in a row's key; the message has all of it
 EVENTS_PER_COMMIT = 256  # a position is one byte
-EVENT_INTERVAL_S, FLUSH_TIMEOUT_S = 0.02, 5.0
+EVENT_INTERVAL_S = 0.02
+FLUSH_TIMEOUT_S = 5.0
 
 
 def _matches(pattern: str, routing_key: str) -> bool:
@@ -45,9 +46,12 @@ class StoredExchange:
     """Publishers need not know its type, because each binding is a pattern."""
 
     def __init__(self, table: SharedTable, name: str) -> None:
-        self.name, self._table = name, table
+        self.name = name
+        self._table = table
         tag = f"{{{hashlib.sha256(fit_key(name)).hexdigest()[:32]}}}"
-        self._bindings, self._subscribed, self._messages = tag + "bindings", tag + "subscribed", tag + "m/"
+        self._bindings = tag + "bindings"
+        self._subscribed = tag + "subscribed"
+        self._messages = tag + "m/"
 
     def set_binding(self, pattern: str, queue: str, *, is_bound: bool) -> None:
         def change(t: flotta.Transaction[bytes]) -> None:
@@ -70,10 +74,12 @@ class StoredExchange:
     def route(self, routing_key: str, message: str | None) -> tuple[set[str], bool]:
         """Sends `message`, if given, to the subscribers. Returns the matching queues, and whether it was sent."""
         if message is None:
-            row, was_sent = self._table.run(lambda table: table.get(self._bindings)), False
+            row = self._table.run(lambda table: table.get(self._bindings))
+            was_sent = False
         else:
             outcome = self.publish([(routing_key, message)])
-            row, was_sent = outcome.results[-1], outcome.succeeded
+            row = outcome.results[-1]
+            was_sent = outcome.succeeded
         bindings = json.loads(row.value) if row else []
         return {queue for pattern, queue in bindings if _matches(pattern, routing_key)}, was_sent
 
@@ -91,7 +97,8 @@ class EventBatcher:
     def __init__(self, exchange: StoredExchange) -> None:
         self.process = os.getpid()
         self._unsent: deque[tuple[str, str]] = deque(maxlen=UNREAD_MAX)
-        self._waiter, self._is_closed = new_waiter(), False
+        self._waiter = new_waiter()
+        self._is_closed = False
         self._thread = threading.Thread(target=self._send, args=(exchange,), name="flotta-events", daemon=True)
         self._thread.start()
         atexit.register(self.close)

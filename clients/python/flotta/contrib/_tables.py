@@ -42,7 +42,8 @@ class SharedTable:
     def sibling(self, name: str) -> SharedTable:
         """Another table that uses the same client."""
         other = copy.copy(self)
-        other.name, other.table = name, self.client.table(name)
+        other.name = name
+        other.table = self.client.table(name)
         return other
 
     def run(self, call: Callable[[flotta.Table[bytes]], R]) -> R:

@@ -80,7 +80,8 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
                     raise
                 logger.warning("the result backend is unavailable, retrying: %s", error)
             retries += 1
-            base_ms, max_ms = self.base_sleep_between_retries_ms, self.max_sleep_between_retries_ms
+            base_ms = self.base_sleep_between_retries_ms
+            max_ms = self.max_sleep_between_retries_ms
             time.sleep(get_exponential_backoff_interval(base_ms, retries, max_ms, full_jitter=True) / 1000)
 
     def get(self, key: bytes) -> bytes | None:
@@ -96,7 +97,8 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
 
     def _set_with_state(self, key: bytes, value: str | bytes, state: str) -> None:
         """A success is final. Celery checks that in an earlier read, which races with a second delivery of the task."""
-        name, ttl_ms = fit_key(key), _ttl_ms(self.expires)
+        name = fit_key(key)
+        ttl_ms = _ttl_ms(self.expires)
 
         def store(t: flotta.Transaction[bytes]) -> None:
             row = t.get(name)
@@ -145,7 +147,8 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
 
         It watches one pending task at a time, since a watch of all would deliver every result in the table.
         """
-        deadline, watched = time.monotonic() + (math.inf if timeout is None else timeout), None
+        deadline = time.monotonic() + (math.inf if timeout is None else timeout)
+        watched = None
         with ExitStack() as stack:
             while True:
                 yield
@@ -218,7 +221,8 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
 
     def _claim(self, chord: str) -> bool:
         """Whether this caller sends the body. A retry recognises its own claim by the token."""
-        key, token = chord + "claim", os.urandom(16)
+        key = chord + "claim"
+        token = os.urandom(16)
         claim = self._table.table.conditional().if_exists(chord + "size").if_absent(key)
         claim.put(key, token, ttl_ms=CLAIM_TTL_MS).get(key).otherwise().get(key)
         holder = self._retry(lambda _: claim.commit()).results[-1]

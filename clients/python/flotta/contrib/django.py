@@ -58,13 +58,15 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
         if (ttl_ms := self._ttl_ms(timeout)) is None:
             self.delete(key, version)
         else:
-            name, data = self._key(key, version), _encode(value)
+            name = self._key(key, version)
+            data = _encode(value)
             self._run(lambda table: table.put(name, data, ttl_ms=ttl_ms))
 
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         if (ttl_ms := self._ttl_ms(timeout)) is None:
             return not self.has_key(key, version)
-        name, data = self._key(key, version), _encode(value)
+        name = self._key(key, version)
+        data = _encode(value)
         try:
             return self._run(lambda table: table.put(name, data, ttl_ms=ttl_ms, if_absent=True)) is not None
         except AlreadyExistsError:
@@ -214,7 +216,8 @@ def _chunks(rows: list[tuple[bytes, bytes]]) -> Iterator[list[tuple[bytes, bytes
     for end, (key, value) in enumerate(rows):
         if end - start == KEYS_PER_WRITE or (size and size + len(key) + len(value) > BYTES_PER_WRITE):
             yield rows[start:end]
-            start, size = end, 0
+            start = end
+            size = 0
         size += len(key) + len(value)
     yield rows[start:]
 

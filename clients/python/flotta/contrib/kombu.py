@@ -73,7 +73,8 @@ class AutoDeleteQueue:
 class BrokerChannel(virtual.Channel):  # type: ignore[misc]
     """Uses kombu's message format and exchange declarations, but not its polling or its restoring by copy."""
 
-    min_priority, max_priority = -PRIORITY_MAX, PRIORITY_MAX
+    min_priority = -PRIORITY_MAX
+    max_priority = PRIORITY_MAX
 
     def __init__(self, connection: Transport, **options: Any) -> None:
         super().__init__(connection, **options)
@@ -153,8 +154,10 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
 
     def basic_publish(self, message: Any, exchange: str, routing_key: str, **_: Any) -> None:
         # kombu passes the same properties again when it retries.
-        headers, properties = message["headers"], dict(message["properties"])
-        message["properties"], transaction = properties, properties.pop("transaction", None)
+        headers = message["headers"]
+        properties = dict(message["properties"])
+        message["properties"] = properties
+        transaction = properties.pop("transaction", None)
         if transaction is not None and not isinstance(transaction, flotta.Transaction):
             raise flotta.InvalidArgumentError("transaction must be the argument of a Client.transact function")
         self._inplace_augment_message(message, exchange, routing_key)
@@ -176,7 +179,8 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
             queues, was_sent = stored.route(routing_key, body if transaction is None else None)
         if not queues and not was_sent and "task" in headers:
             raise flotta.InvalidArgumentError(f"no queue is bound to exchange {exchange!r} for key {routing_key!r}")
-        delay_ms, priority = _delay_ms(headers.get("eta")), self._get_message_priority(message)
+        delay_ms = _delay_ms(headers.get("eta"))
+        priority = self._get_message_priority(message)
         for name in queues:
             queue = self._transport.queue(name, attempts_max)
             if transaction is None:
@@ -315,7 +319,8 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         if (token := parse_url(client.hostname).token) is not None:  # `inspect stats` shows all but the password
             client.hostname, client.password = re.sub(r"://[^?]*@", "://", client.hostname, count=1), token
         self.options = OPTIONS | client.transport_options
-        self._waiter, self._turn = new_waiter(), 0
+        self._waiter = new_waiter()
+        self._turn = 0
         self._loop_wakeup: LoopWakeup | None = None
         self._events: EventBatcher | None = None
         # These steps run only with the brokers that they list. Mingle passes revocations on to new workers.
@@ -366,7 +371,8 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         return any(channel.deliver_one() for channel in self.channels[self._turn :] + self.channels[: self._turn])
 
     def drain_events(self, connection: Any, timeout: float | None = None) -> None:
-        deadline, has_waited = time.monotonic() + (math.inf if timeout is None else timeout), False
+        deadline = time.monotonic() + (math.inf if timeout is None else timeout)
+        has_waited = False
         while not self._deliver_one():
             if (left_s := deadline - time.monotonic()) <= 0:
                 raise TimeoutError
@@ -396,7 +402,9 @@ class LoopWakeup:
     """Once set, makes kombu's event loop call `work` in each turn until that returns False (the self-pipe trick)."""
 
     def __init__(self, loop: Any, work: Callable[[], bool]) -> None:
-        self._loop, self._work, self._process = loop, work, os.getpid()
+        self._loop = loop
+        self._work = work
+        self._process = os.getpid()
         self._reader, self._writer = socket.socketpair()
         self._is_set = False
         loop.add_reader(self._reader, self._run)

@@ -114,7 +114,8 @@ class Saver(BaseCheckpointSaver[int]):
         def copy(table: Table[bytes]) -> None:
             # No checkpoint appears before its writes.
             for kind, ttl_ms in (("w", self._writes_ttl_ms), ("c", self._ttl_ms)):
-                source, target = _key(kind, source_thread_id), _key(kind, target_thread_id)
+                source = _key(kind, source_thread_id)
+                target = _key(kind, target_thread_id)
                 for row in table.scan(source):
                     head, data = _split(row.value)
                     head["place"][0] = str(target_thread_id)
@@ -183,7 +184,9 @@ class Saver(BaseCheckpointSaver[int]):
         self, config: Config, writes: Writes, task: str, path: str
     ) -> tuple[dict[bytes, bytes], Sequence[bytes]]:
         """The rows, and the keys that keep a value they already have: all but errors, interrupts and the like."""
-        rows, first_wins, place = {}, [], _place(config)
+        rows = {}
+        first_wins = []
+        place = _place(config)
         for position, (channel, value) in enumerate(writes):
             index = WRITES_IDX_MAP.get(channel, position)
             key = _key("w", *place, task, index)
@@ -226,12 +229,16 @@ class _Query:
     across namespaces scans just the keys, sorts them, and then reads as many values as it needs."""
 
     def __init__(self, config: Config | None, filter: Filter, before: Config | None, limit: int | None) -> None:
-        self._id, self._before = _id(config), _id(before)
+        self._id = _id(config)
+        self._before = _id(before)
         self._page_size = min(limit, PAGE_SIZE) if limit and not filter else PAGE_SIZE
-        self._prefix, self._end, self._is_ordered = b"c/", b"", False
+        self._prefix = b"c/"
+        self._end = b""
+        self._is_ordered = False
         if config and (given := config.get("configurable", {})).get("thread_id") is not None:
             thread, namespace, _ = _place(config)
-            self._prefix, self._is_ordered = _key("c", thread), given.get("checkpoint_ns") is not None
+            self._prefix = _key("c", thread)
+            self._is_ordered = given.get("checkpoint_ns") is not None
             if self._is_ordered:
                 self._prefix = _key("c", thread, namespace, self._id) if self._id else _key("c", thread, namespace)
                 self._end = _key("c", thread, namespace, self._before) if self._before else b""
@@ -253,7 +260,8 @@ class _Query:
                     yield row
 
     def _pages(self, rows: Iterable[Entry[bytes]]) -> Iterator[list[bytes]]:
-        wanted, before = _part(self._id), _part(self._before)
+        wanted = _part(self._id)
+        before = _part(self._before)
         ordered = sorted(((row.key.split(b"/")[-2], row.key) for row in rows), reverse=True)
         keys = [key for part, key in ordered if wanted in (b"", part) and not b"" < before <= part]
         return (keys[start : start + self._page_size] for start in range(0, len(keys), self._page_size))

@@ -85,7 +85,8 @@ class Storage(
         super().__init__(uri, wrap_exceptions)
         warn_of_unknown_options("the storage options", options, "wrap_exceptions")
         table = shared_table(uri, timeout_ms=TIMEOUT_MS)
-        self._run, self._long_ms = table.run, max(table.timeout_ms, LONG_TIMEOUT_MS)
+        self._run = table.run
+        self._long_ms = max(table.timeout_ms, LONG_TIMEOUT_MS)
 
     def incr(self, key: str, expiry: int, amount: int = 1) -> int:
         return self._run(lambda table: table.increment(_counter_key(key), amount, ttl_ms=expiry * 1000))
@@ -154,7 +155,8 @@ class AsyncStorage(aio.Storage, aio.MovingWindowSupport, aio.SlidingWindowCounte
         super().__init__(uri, wrap_exceptions)
         warn_of_unknown_options("the storage options", options, "wrap_exceptions")
         table = shared_table(uri.removeprefix("async+"), timeout_ms=TIMEOUT_MS)
-        self._run, self._long_ms = table.arun, max(table.timeout_ms, LONG_TIMEOUT_MS)
+        self._run = table.arun
+        self._long_ms = max(table.timeout_ms, LONG_TIMEOUT_MS)
 
     async def incr(self, key: str, expiry: int, amount: int = 1) -> int:
         return await self._run(lambda table: table.increment(_counter_key(key), amount, ttl_ms=expiry * 1000))

@@ -70,7 +70,8 @@ class Rpc:
     def again(self) -> Rpc:
         """The next attempt."""
         call = Rpc(self.kind, self.path, self.message, self.deadline_s, self.authorization, self.metadata, self.lane)
-        call.may_fail_over, call.failover_delay_s = self.may_fail_over, self.failover_delay_s
+        call.may_fail_over = self.may_fail_over
+        call.failover_delay_s = self.failover_delay_s
         return call
 
 
@@ -94,7 +95,8 @@ class CallQueue:
 
     def remove(self, call: Rpc) -> None:
         """If it was `first`, its lane goes to the back."""
-        lanes, name = self._lanes, call.lane
+        lanes = self._lanes
+        name = call.lane
         if call is self.first:
             self.first = None
             if name in lanes:

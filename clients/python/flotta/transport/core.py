@@ -130,7 +130,8 @@ class Core:
         self._check_liveness(now_s)
 
     def _check_liveness(self, now_s: float) -> None:
-        liveness, http2 = self._liveness, self.http2
+        liveness = self._liveness
+        http2 = self.http2
         if liveness.tick(now_s):
             http2.ping()
         if liveness.silent_s >= DEAD_S:
@@ -174,7 +175,8 @@ class Core:
         if self._pipeline.cancelled:  # first, because they make room
             self._pipeline.write_cancelled()
         if self._liveness.is_checking and self._check is None and http2.room > 0:  # before calls take all streams
-            self._check, self._liveness.checked_s = http2.open(CHECK, ()), now_s
+            self._check = http2.open(CHECK, ())
+            self._liveness.checked_s = now_s
             http2.write(self._check, b"")
             http2.close(self._check)
         while (call := self._queue.first) is not None and not self.is_retired:
@@ -208,11 +210,13 @@ class Core:
         except (ProtocolError, DecodeError) as error:
             self.end(f"the server violated the protocol: {error}")
         if changed or self.http2.has_uploaded:
-            liveness.unchecked_s, self.http2.has_uploaded = 0.0, False
+            liveness.unchecked_s = 0.0
+            self.http2.has_uploaded = False
         if len(self.finished) > finished_before:
             if self._asked == 1:
                 self._take_probe(self.finished[-1], now_s)
-            self._answered_s, self._asked_then = now_s, self._asked
+            self._answered_s = now_s
+            self._asked_then = self._asked
             self._owed_s = 0.0 if self.is_idle or self._kind is Kind.STREAM else now_s
         if self._check is not None and (status := self._check.status) is not None:
             self._check = None
@@ -222,7 +226,8 @@ class Core:
                 self._fail_over_slow_calls(now_s)
         if self.http2.is_leaving or self._pipeline.is_leaving:
             # A GOAWAY is no reason to fail over: proxies send it routinely.
-            self.is_leaving, self.is_retired = self._pipeline.is_leaving, True
+            self.is_leaving = self._pipeline.is_leaving
+            self.is_retired = True
 
     def _take_probe(self, probe: Rpc, now_s: float) -> None:
         self._liveness.round_trip_s = now_s - probe.submitted_s

@@ -92,7 +92,8 @@ class _Dial:
         return [(family, place) for family, _, _, _, place in places]
 
     def _attempt(self, family: int, place: Any, ended: Event) -> None:
-        is_connected, unused = False, ExitStack()
+        is_connected = False
+        unused = ExitStack()
         try:
             sock = unused.enter_context(socket.socket(family, socket.SOCK_STREAM))
             sock.settimeout(CONNECT_S)
@@ -116,7 +117,8 @@ class _Dial:
 
     def _greet(self, sock: socket.socket) -> Wire:
         """Everything after TCP."""
-        authority, layer = self._target.authority, None
+        authority = self._target.authority
+        layer = None
         if self._proxy is not None:
             _tunnel(sock, self._proxy, authority)
         if self._tls is not None:

@@ -43,8 +43,10 @@ _PREFIX = Struct(">BI")
 _HEADER_AND_PREFIX = Struct(">IBIBI")
 _UPLOAD_PING_BYTES = 64 << 10
 _UPLOAD_PING, _UPLOAD_PONG = (b"\0\0\x08\x06%c\0\0\0\0uploaded" % flags for flags in (0, 1))
-_DATA, _WINDOW_UPDATE = 0, 8
-_END_STREAM, _PADDED = 1, 8
+_DATA = 0
+_WINDOW_UPDATE = 8
+_END_STREAM = 1
+_PADDED = 8
 _OF_PROXIES = {
     "400": Code.INTERNAL,
     "401": Code.UNAUTHENTICATED,
@@ -146,7 +148,8 @@ class Http2:
         """Forget the stream, and reset it unless both sides have finished it."""
         if self.streams.pop(stream.number, None) is None:
             return
-        stream.status, stream.unsent = status, memoryview(b"")
+        stream.status = status
+        stream.unsent = memoryview(b"")
         self._writing.pop(stream, None)
         known = self._h2.streams.get(stream.number)
         if known is not None and not known.closed:
@@ -160,7 +163,8 @@ class Http2:
     def acknowledge(self, stream: Stream) -> None:
         if self.owes_window(stream):
             self._frames.append(_window_update(stream.number, stream.unacknowledged))
-            stream.unacknowledged, self.has_bytes = 0, True
+            stream.unacknowledged = 0
+            self.has_bytes = True
 
     def ping(self) -> None:
         self._h2.ping(b"flotta??")
@@ -204,7 +208,9 @@ class Http2:
             if len(self._inbox) < self._awaited_bytes:
                 return
             data, self._inbox = memoryview(self._inbox), bytearray()
-        begin, end, total = 0, 0, len(data)
+        begin = 0
+        end = 0
+        total = len(data)
         while (body := begin + _HEADER_BYTES) <= total:
             size_and_type, flags, number = _HEADER.unpack_from(data, begin)
             if (size := size_and_type >> 8) > _FRAME_BYTES_MAX:
@@ -225,7 +231,8 @@ class Http2:
             self._awaited_bytes = end - begin
         if self._unacknowledged > _CONNECTION_WINDOW_BYTES // 2:
             self._frames.append(_window_update(0, self._unacknowledged))
-            self._unacknowledged, self.has_bytes = 0, True
+            self._unacknowledged = 0
+            self.has_bytes = True
 
     def _take_control(self, frame: bytes, number: int, stream: Stream | None, changed: list[Stream]) -> None:
         if frame[3] == _WINDOW_UPDATE:
@@ -261,7 +268,8 @@ class Http2:
             self.end(stream, lost("the server ended the stream without a status"))
 
     def _split_messages(self, stream: Stream) -> None:
-        partial, begin = stream.partial, 0
+        partial = stream.partial
+        begin = 0
         while (body := begin + _PREFIX_BYTES) <= len(partial):
             is_compressed, size = _PREFIX.unpack_from(partial, begin)
             if is_compressed:

@@ -37,7 +37,8 @@ class ServerLiveness:
         self._ticked_s = self.checked_s = now_s
 
     def probe_rarely(self) -> None:
-        self._ping_after_s, self._check_every_s = RARE_PING_S, math.inf
+        self._ping_after_s = RARE_PING_S
+        self._check_every_s = math.inf
 
     def reset(self, now_s: float) -> None:
         """The connection is idle, so the server owes nothing."""

@@ -82,14 +82,19 @@ class CallPipeline:
         leg = self._current
         if leg is None or leg.stream.unsent or self.cancelled or len(self.open) >= leg.calls_max:
             return False
-        frame, size, room = RequestFrame(), 0, leg.calls_max - len(self.open)
+        frame = RequestFrame()
+        size = 0
+        room = leg.calls_max - len(self.open)
         add = frame.requests.add
         while (call := queue.first) and room and size < _FRAME_BYTES and call.authorization == self._authorization:
             queue.remove(call)
             call.stream = leg.stream
             if not call.is_abandoned:  # checked after `stream` is set: see `Core.abandon`
-                added, left_ms = add(), (call.deadline_s - now_s) * 1000
-                added.number, added.method, added.message = call.number, call.path, call.message
+                added = add()
+                left_ms = (call.deadline_s - now_s) * 1000
+                added.number = call.number
+                added.method = call.path
+                added.message = call.message
                 added.timeout_ms = math.floor(left_ms) if left_ms > 1.0 else 1
                 for name, value in call.metadata:
                     added.metadata.add(name=name, value=value.encode())
@@ -178,7 +183,9 @@ class CallPipeline:
         self._replace(None)
         if self._next is not None:
             self._http2.end(self._next.stream, _NOT_NEEDED)
-        self._next, self._authorization, self._not_before_s = None, None, until_s
+        self._next = None
+        self._authorization = None
+        self._not_before_s = until_s
 
     def _join(self, call: Rpc, reply: Reply) -> bool:
         """Add a part of a reply. True: the call has its outcome."""

@@ -44,7 +44,8 @@ def target_of(address: str) -> DialTarget:
         address = rest.lstrip("/")
     host, colon, port = address.rpartition(":")
     if not colon or address.endswith("]") or (":" in host and not host.startswith("[")):
-        host, port = address, str(_DEFAULT_PORT)
+        host = address
+        port = str(_DEFAULT_PORT)
     is_host = host.strip("[]") and host.isprintable() and " " not in host
     if not (is_host and port.isascii() and port.isdecimal() and 0 < int(port) < 65_536):
         raise ValueError('write "host:port"')

@@ -21,7 +21,8 @@ class TlsLayer:
     """Does the handshake on a blocking socket. Errors are OSErrors."""
 
     def __init__(self, sock: socket.socket, context: ssl.SSLContext, name: str) -> None:
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         name = name.removesuffix(".")  # neither SNI (RFC 6066, section 3) nor a certificate has the final dot
         with _no_fork:
             self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=name)

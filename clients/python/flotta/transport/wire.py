@@ -61,7 +61,9 @@ class Wire:
 
     def exchange(self, *, read: bool) -> tuple[Rpc, ...]:
         """Read if asked to, do the jobs, and write. Returns the calls that have news."""
-        core, now_s, jobs = self.core, time.monotonic(), self.jobs
+        core = self.core
+        now_s = time.monotonic()
+        jobs = self.jobs
         if now_s - self.ticked_s > _TICK_S:
             self.ticked_s = now_s
             self._read(now_s, 0)

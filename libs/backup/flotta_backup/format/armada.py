@@ -50,7 +50,8 @@ class Packing:
         return armada_manifest.encode(self._files, self._saved.begun_ms, self._saved.ended_ms)
 
     def _table(self, table: SavedTable, file_name: str) -> Iterator[None]:
-        packer, hashed = Packer(table.name), hashlib.md5(usedforsecurity=False)
+        packer = Packer(table.name)
+        hashed = hashlib.md5(usedforsecurity=False)
         piece_bytes = min(READ_BYTES, HELD_BYTES_MAX // len(table.shards))
         parts = [chain.from_iterable(files.read_rows(self._growing, shard, piece_bytes)) for shard in table.shards]
         step = 0
@@ -92,7 +93,9 @@ def files_of(directory: Path) -> list[SavedFile] | None:
 def read_rows(directory: Path, saved: SavedFile) -> Iterator[list[tuple[bytes, bytes]]]:
     """The rows of a table, some at a time. Trust them only after the end: BackupCorrupt if the file is corrupt or has
     rows that Flotta cannot store."""
-    hashed, unpacker, last = hashlib.md5(usedforsecurity=False), Unpacker(), b""
+    hashed = hashlib.md5(usedforsecurity=False)
+    unpacker = Unpacker()
+    last = b""
     try:
         with (directory / saved.file_name).open("rb") as file:
             while piece := file.read(READ_BYTES):
@@ -121,12 +124,14 @@ def saved_rows(directory: Path, saved: SavedFile, saved_ms: int) -> Iterator[lis
 def unpack(directory: Path, growing: Path, names: Collection[str] | None, now_ms: int) -> Iterator[None]:
     """Make a Flotta backup of these tables in `growing`; `names` None: of all. The rows get the backup's time, so that
     a second run makes the same rows."""
-    saved, tables = files_of(directory) or [], []
+    saved = files_of(directory) or []
+    tables = []
     saved_ms = armada_manifest.finished_ms((directory / manifest.MANIFEST_FILE).read_bytes(), now_ms)
     for number, one in enumerate(saved, start=1):
         if names is not None and one.name not in names:
             continue
-        count, rows_file = 0, files.RowFile(growing / manifest.file_of(f"t{number}-0"))
+        count = 0
+        rows_file = files.RowFile(growing / manifest.file_of(f"t{number}-0"))
         try:
             for rows in saved_rows(directory, one, saved_ms):
                 rows_file.write(b"".join(map(encode_row, rows)))

@@ -97,7 +97,8 @@ def manifest_of(saved: Sequence[SavedFile], tables: list[SavedTable], saved_ms: 
 
 def table_of(saved: SavedFile, number: int, facts: dict[str, Any]) -> SavedTable:
     """The table as a backup of Flotta describes it, with one shard."""
-    table_id, options = f"t{number}", {"rights": saved.rights} if saved.rights else {}
+    table_id = f"t{number}"
+    options = {"rights": saved.rights} if saved.rights else {}
     shard = ShardFile(shard_id=f"{table_id}-0", shard_index=0, shard_count=1, epoch=1, applied_index=0, **facts)
     return SavedTable(
         name=saved.name, table_id=table_id, num_shards=1, replication_factor=3, options=options, shards=[shard]

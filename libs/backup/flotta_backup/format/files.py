@@ -180,7 +180,8 @@ def read_rows(directory: Path, shard: ShardFile, piece_bytes: int = READ_BYTES) 
             hashed = hashlib.sha256(first := file.read(len(FIRST_LINE)))
             if first != FIRST_LINE:
                 raise ValueError("it does not begin like a file of rows")
-            reader, count = RowReader(), 0
+            reader = RowReader()
+            count = 0
             while piece := file.read(piece_bytes):
                 hashed.update(piece)
                 rows = reader.feed(piece)

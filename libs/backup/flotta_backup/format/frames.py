@@ -33,14 +33,16 @@ def block_of(frame: bytes) -> Block:
 def frames_in(pieces: Iterable[bytes]) -> Iterator[bytes]:
     """The frames of a file that arrives in pieces of any size. A ValueError says what is wrong with the file, after
     the frames before the corruption."""
-    rest, has_begun = bytearray(), False
+    rest = bytearray()
+    has_begun = False
     for piece in pieces:
         rest += piece
         at = 0
         if not has_begun and len(rest) >= len(FIRST_LINE):
             if not rest.startswith(FIRST_LINE):
                 raise ValueError("it does not begin like a file of an archive")
-            has_begun, at = True, len(FIRST_LINE)
+            has_begun = True
+            at = len(FIRST_LINE)
         while has_begun and len(rest) - at >= HEAD_BYTES:
             size, checksum = _HEAD.unpack_from(rest, at)
             if size > BLOCK_BYTES_MAX:

@@ -210,11 +210,13 @@ def decode(document: bytes) -> Manifest:
         raise ValueError(f"{MANIFEST_FILE} is not the manifest of a Flotta backup")
     if found["flotta_backup"] not in FORMATS:
         raise ValueError(f"its format is {found['flotta_backup']!r:.20}, but this release reads 1 to {FORMATS[-1]}")
-    content, has_rights = found.get("content"), found.get("has_rights", False)
+    content = found.get("content")
+    has_rights = found.get("has_rights", False)
     if found.keys() - {"flotta_backup", "sha256", "content", "has_rights"} or type(has_rights) not in (bool, dict):
         raise ValueError(f"{MANIFEST_FILE} has parts that this release does not know")
     beside = has_rights if isinstance(has_rights, dict) else {}
-    credentials, transactions = beside.get("credentials"), beside.get("transactions")
+    credentials = beside.get("credentials")
+    transactions = beside.get("transactions")
     if (
         found.get("sha256") != _checksum(content)
         or (isinstance(has_rights, dict) and beside.get("sha256") != _checksum(credentials))

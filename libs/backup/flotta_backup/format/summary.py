@@ -91,7 +91,8 @@ class Summarizer:
         spans = summary.spans if with_changes else map(copy, summary.spans)
         for span in spans:
             if not with_changes:
-                span.after, span.first_ms = span.upto, 0
+                span.after = span.upto
+                span.first_ms = 0
             self.add_span(span)
         for catalog in summary.catalogs:
             append_catalog(self.catalogs, catalog)
@@ -136,7 +137,8 @@ class BlockScanner(Summarizer):
         elif kind == "round":
             if not self._has_summary:
                 self._add_round(block.round)
-            self._round_ms, self._has_summary = block.round.time_ms, False
+            self._round_ms = block.round.time_ms
+            self._has_summary = False
 
     def _add_round(self, record: Round) -> None:
         """A joined file omits repeated catalogs, so each round confirms the catalog before it."""

@@ -77,7 +77,8 @@ class BackupAsOf:
         while not self.document:
             coverage = self._reader.survey()
             plan = make_plan(coverage, self._wanted)
-            self.corrupt_files, self.lacking = coverage.corrupt_files, "".join(f"; {remark}" for remark in plan.remarks)
+            self.corrupt_files = coverage.corrupt_files
+            self.lacking = "".join(f"; {remark}" for remark in plan.remarks)
             yield
             try:
                 yield from self._write(plan)
@@ -108,7 +109,9 @@ class BackupAsOf:
 
     def _read_whole(self, plan: Plan) -> Generator[None, None, dict[ShardKey, _GrowingShard]]:
         """Read the changes up to the wanted time, or the nearest earlier one with whole transactions."""
-        wanted, until_ms, back_ms = self._wanted, self._wanted.until_ms, 0
+        wanted = self._wanted
+        until_ms = self._wanted.until_ms
+        back_ms = 0
         while True:
             shards, halves = yield from self._read(plan, until_ms)
             if not halves:
@@ -147,7 +150,8 @@ class BackupAsOf:
             for table in plan.tables
             for start in table.starts
         }
-        self.shards, self.written = len(shards), 0
+        self.shards = len(shards)
+        self.written = 0
         try:
             yield from self._sort(list(shards.values()))
             is_raised = any(bounds.upto[one.key] > one.taken for shard in shards.values() for one in shard.cursors)
@@ -296,7 +300,8 @@ class _Cursor:
         """How many more bytes are held; None if the block does not continue the shard."""
         if not self._is_next(block):
             return None
-        before, changes = self._newest.held_bytes, ShardChanges.FromString(block.changes).changes
+        before = self._newest.held_bytes
+        changes = ShardChanges.FromString(block.changes).changes
         if self._last is not None:
             for change in changes:
                 wanted = [row for row in change.rows if row.key <= self._last]
@@ -355,7 +360,8 @@ class _GrowingShard:
     def _write_parts(
         self, store: Store, growing: Path, parts: list[ShardKey], made: list[ShardFile]
     ) -> Generator[None, None, None]:
-        saved, size = self._start.shard, 0
+        saved = self._start.shard
+        size = 0
         table_id, first, count = parts[0]
         old = reading.full_rows(store, self._start.folder, saved)
         if self._last is not None:

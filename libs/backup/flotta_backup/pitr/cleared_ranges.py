@@ -59,4 +59,5 @@ class ClearedRanges:
                 made[-1] = (made[-1][0], end, revision)
             else:
                 made.append((start, end, revision))
-        self._ranges, self._is_joined = made, True
+        self._ranges = made
+        self._is_joined = True

@@ -105,13 +105,11 @@ class Coverage:
         corrupt_files: Mapping[str, str],
         summaries: Iterable[bytes] = (),
     ) -> None:
-        self.cluster_id, self.sizes, self.full_backups, self.changes, self.corrupt_files = (
-            cluster_id,
-            sizes,
-            full_backups,
-            changes,
-            corrupt_files,
-        )
+        self.cluster_id = cluster_id
+        self.sizes = sizes
+        self.full_backups = full_backups
+        self.changes = changes
+        self.corrupt_files = corrupt_files
         self.timeline = Timeline((listing for file in changes for listing in file.listings), full_backups.values())
         self._chains: dict[ShardKey, list[Span]] = {}
         self._claims: dict[tuple[str, int], list[Period]] = {}
@@ -179,7 +177,8 @@ class Coverage:
         return [own, *(segment for part in key.parts(count) for segment in self._segments(part, checked, complete_ms))]
 
     def _has_later(self, key: ShardKey, revision: int) -> bool:
-        chains, saved = self._chains.get(key, ()), self._saved.get(key, ())
+        chains = self._chains.get(key, ())
+        saved = self._saved.get(key, ())
         return any(chain.upto > revision for chain in chains) or any(one.revision > revision for _, one in saved)
 
     def last_span(self, key: ShardKey) -> Span | None:
@@ -265,7 +264,8 @@ class Coverage:
         for file in self.changes:
             if file.corruption and file.name.upto_ms > from_ms and file.name.from_ms < until_ms:
                 return f"{file.name} is corrupt: {file.corruption}"
-        periods, keys = self.periods(table_id), self._keys.get(table_id, ())
+        periods = self.periods(table_id)
+        keys = self._keys.get(table_id, ())
         if not periods or from_ms < periods[0][0]:
             return "the archive has no earlier full backup of it"
         for shard in reversed(self._behind.get(table_id, ())):

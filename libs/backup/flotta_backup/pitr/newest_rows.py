@@ -61,9 +61,13 @@ class NewestRows:
 
     def add(self, shard: ShardKey, changes: Iterable[Change], after: int, until_ms: int) -> int:
         """Take the changes above a revision and before a moment. Returns the time of the last one; 0: there is none."""
-        held, pack, time_ms, size = self._held, _HEAD.pack, 0, 0
+        held = self._held
+        pack = _HEAD.pack
+        time_ms = 0
+        size = 0
         for change in changes:
-            revision, changed_ms = change.revision, change.time_ms
+            revision = change.revision
+            changed_ms = change.time_ms
             if revision <= after:
                 continue
             if changed_ms >= until_ms:
@@ -73,7 +77,8 @@ class NewestRows:
                 ranges = self._cleared.setdefault(shard.shard_count, {}).setdefault(shard.shard_index, ClearedRanges())
                 ranges.add(cleared.start, cleared.end, revision)
             for row in change.rows:
-                key, value = row.key, row.value
+                key = row.key
+                value = row.value
                 size += CHANGE_BYTES + len(key) + len(value)
                 if row.deleted:
                     held[key] = _REVISION.pack(revision)
@@ -168,9 +173,12 @@ class _Side:
         while self._at >= len(self.keys):
             chunk = next(self._chunks, None)
             if chunk is None:
-                self.keys, self._encoded, self._at = [], [], 0
+                self.keys = []
+                self._encoded = []
+                self._at = 0
                 return False
-            (self.keys, self._encoded), self._at = chunk, 0
+            (self.keys, self._encoded) = chunk
+            self._at = 0
         return True
 
     def take(self, last: bytes) -> Iterable[tuple[bytes, bytes]]:

@@ -133,7 +133,8 @@ def _settle(coverage: Coverage, wanted: Wanted, plan: Plan) -> list[Precondition
 
 def unsettled_tables(coverage: Coverage, until_ms: int) -> set[str]:
     """The ids of the tables whose dumps make `_settle` refuse a restore of all tables to this time."""
-    listed, moment = tables_at(coverage, until_ms)[0], RestorePoint(until_ms)
+    listed = tables_at(coverage, until_ms)[0]
+    moment = RestorePoint(until_ms)
     tables = [PlannedTable(table, _proven_starts(coverage, table.table_id, until_ms)) for table in listed]
     choices = list(_older_choices(coverage, Wanted(moment, moment), tables))
     folders = [{need.folder for need in needs if not need.is_archived} for _, needs in choices]
@@ -190,13 +191,15 @@ def starts_of(
     coverage: Coverage, table: ListedTable, wanted: Wanted
 ) -> tuple[list[ChainStart], PreconditionFailed | None]:
     """The best starts of a table, and the error that says why they are not enough."""
-    table_id, until_ms = table.table_id, wanted.until_ms
+    table_id = table.table_id
+    until_ms = wanted.until_ms
     if proven := _proven_starts(coverage, table_id, until_ms):
         return proven, None
     starts = coverage.newest(table_id, until_ms)
     if wanted.moment is None and starts and not coverage.has_lost(table_id):
         return starts, None
-    named, periods = wanted.named, coverage.periods(table_id)
+    named = wanted.named
+    periods = coverage.periods(table_id)
     from_ms = max((high for _, high in periods if high < until_ms), default=0)
     from_ms = min(from_ms, coverage.timeline.last_ms)
     next_ms = min((low + 1 for low, _ in periods if low >= until_ms), default=NEVER)
@@ -266,7 +269,8 @@ def _protected(coverage: Coverage, table: ListedTable, state: TablesAt, wanted: 
 
 
 def _remarks(coverage: Coverage, wanted: Wanted, plan: Plan, state: TablesAt) -> list[str]:
-    remarks, until_ms = [], wanted.until_ms
+    remarks = []
+    until_ms = wanted.until_ms
     names = {table.listed.table_id: table.listed.name for table in plan.tables}
     unproven = set() if state.is_dated else set(names)
     for table in plan.tables:

@@ -43,7 +43,8 @@ OnCorruption = Callable[[str, str, str], None]
 class FileCorrupt(BackupCorrupt):
     def __init__(self, place: str, name: str, why: str) -> None:
         super().__init__(f"the archive in {place} is corrupt: {name}: {why}")
-        self.file, self.why = name, why
+        self.file = name
+        self.why = why
 
 
 class ForeignArchive(PreconditionFailed):
@@ -179,7 +180,8 @@ def _check_owners(place: str, owners: Mapping[str, str], cluster_id: str) -> Non
 
 def summary_of(store: Store, name: ChangesName, size: int | None) -> tuple[Summary, str]:
     """A file's summary, and its corruption, if any. The stored summary is trusted if it agrees with `size`."""
-    scanner, corruption = BlockScanner(name.from_ms), ""
+    scanner = BlockScanner(name.from_ms)
+    corruption = ""
     try:
         for number, frame in enumerate(frames.frames_in(store.read(str(name)))):
             block = frames.block_of(frame)
@@ -217,7 +219,11 @@ def full_rows(store: Store, folder: str, shard: ShardFile) -> Iterator[tuple[lis
     """Keys and encoded rows of a shard in a full backup, some at a time. Trust them only after the end, since
     FileCorrupt may come as late as that."""
     name = f"{folder}/{file_of(shard.shard_id)}"
-    hashed, rest, count, begun, last = hashlib.sha256(), b"", 0, False, b""
+    hashed = hashlib.sha256()
+    rest = b""
+    count = 0
+    begun = False
+    last = b""
     try:
         for piece in store.read(name):
             hashed.update(piece)

@@ -33,7 +33,8 @@ def all_gaps(coverage: Coverage) -> list[Gap]:
     inside = sorted(time_ms for time_ms in edges if any(low < time_ms < high for low, high in periods))
     work = len(inside) * sum(len(full.shards) for full in coverage.full_backups.values())
     times = set(inside[:: 1 + work // WORK_MAX]).union(*periods)
-    gaps, since = list(coverage.gaps), dict[str, int]()
+    gaps = list(coverage.gaps)
+    since = dict[str, int]()
     for low, high in pairwise(sorted(times)):
         refused = unsettled_tables(coverage, high)
         gaps += [Gap(table_id, since[table_id], low + 1, UNSETTLED) for table_id in since.keys() - refused]

@@ -103,7 +103,9 @@ class S3Store:
         return sorted(StoredFile(name, size) for name, size in sizes.items())
 
     def read(self, name: str) -> Iterator[bytes]:
-        offset, size, step = 0, 1, min(FIRST_RANGE_BYTES, RANGE_BYTES)
+        offset = 0
+        size = 1
+        step = min(FIRST_RANGE_BYTES, RANGE_BYTES)
         while offset < size:
             with self._translate_errors(name):
                 try:
@@ -112,7 +114,8 @@ class S3Store:
                     if _NOTHING_THERE in str(error):
                         return
                     raise
-                piece, size = bytes(found.bytes()), found.meta["size"]
+                piece = bytes(found.bytes())
+                size = found.meta["size"]
             yield piece
             offset, step = offset + len(piece), RANGE_BYTES
 
@@ -153,7 +156,8 @@ class S3Store:
         if found := _NO_KEY.search(text):
             return found[1]
         if found := _ERROR.search(text):
-            code, message = found[1], unescape(found[2] or "").strip().rstrip(".")
+            code = found[1]
+            message = unescape(found[2] or "").strip().rstrip(".")
             if code == "NoSuchBucket":
                 return f"there is no bucket {self._place.bucket} at {self._whom}"
             return f"{self._whom} refuses: {message} ({code})" if message else f"{self._whom} refuses: {code}"

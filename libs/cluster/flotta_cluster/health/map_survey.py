@@ -91,7 +91,8 @@ class _Problems(NamedTuple):
 def survey(state: pb.ClusterState) -> MapSurvey:
     """Looks closely only at shards of kinds that may have a problem, because the map may have many shards."""
     statuses = {name: node.status for name, node in state.nodes.items()}
-    factors, default_factor = _factors(state), state.partitioning.replication_factor
+    factors = _factors(state)
+    default_factor = state.partitioning.replication_factor
     factor_max = max((default_factor, *factors.values()))
     records = list(state.shards.values())
     kinds = list(
@@ -103,7 +104,9 @@ def survey(state: pb.ClusterState) -> MapSurvey:
             strict=True,
         )
     )
-    held, led, states = Counter[str](), Counter[str](), Counter[str]()
+    held = Counter[str]()
+    led = Counter[str]()
+    states = Counter[str]()
     quorums: dict[tuple[str, ...], Quorum] = {}
     doubtful: dict[_Kind, Quorum] = {}
     is_empty = True

@@ -128,7 +128,8 @@ def mirror_findings(reports: Iterable[MirrorReport]) -> list[ClusterFinding]:
 
 
 def _subject(names: Sequence[str], *, is_mirror: bool) -> str:
-    some, is_one = name_some(names), len(names) == 1
+    some = name_some(names)
+    is_one = len(names) == 1
     if is_mirror:
         return f"mirror {some} is stalled" if is_one else f"mirrors {some} are stalled"
     return f"{some} {'is' if is_one else 'are'} not mirrored"

@@ -118,7 +118,8 @@ async def _health(call: Call, service: str, timeout_s: float) -> Health:
         answer = await call(CHECK, ASK, timeout_s)
     if answer.code != "OK":
         return Health(_state_after(answer), details=answer.details)
-    trailers, is_ready = answer.trailers, answer.message == SERVING
+    trailers = answer.trailers
+    is_ready = answer.message == SERVING
     return Health(
         "serving" if is_ready else UNREADY,
         "" if is_ready else trailers.get(NOT_READY) or "see its log",

@@ -82,10 +82,13 @@ def health_of_tables(state: pb.ClusterState) -> dict[str, TableHealth]:
     ranks = {name: rank for rank, name in enumerate(WORST_FIRST)}
     found: dict[str, tuple[int, int, int]] = {}
     for shard_id, shard in state.shards.items():
-        table_id, rank, replicas = table_of(shard_id), ranks[judge.state_of(shard)], len(shard.replicas)
+        table_id = table_of(shard_id)
+        rank = ranks[judge.state_of(shard)]
+        replicas = len(shard.replicas)
         worst, shards, least = found.get(table_id, (rank, 0, replicas))
         if rank < worst:
-            worst, shards = rank, 0
+            worst = rank
+            shards = 0
         found[table_id] = worst, shards + (rank == worst), min(least, replicas)
     return {name: TableHealth(WORST_FIRST[rank], shards, replicas) for name, (rank, shards, replicas) in found.items()}
 

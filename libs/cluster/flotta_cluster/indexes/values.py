@@ -25,7 +25,8 @@ NULL: Final = b"-:#"
 NULL_TEXT: Final = r"\N"  # on the command line and in the console
 PARTS_BYTES_MAX: Final = 512  # of all indexed fields of a row
 DIGITS_MAX: Final = 26  # one letter gives the length
-_SIGN_BIT, _ALL_BITS = 1 << 63, (1 << 64) - 1
+_SIGN_BIT = 1 << 63
+_ALL_BITS = (1 << 64) - 1
 # Each escape character lies within the range that it escapes, which keeps the order.
 _ESCAPES = {code: f"%{code:02X}" for code in range(0x26)} | {code: f"~{code:02X}" for code in range(0x7B, 0x80)}
 

@@ -42,7 +42,8 @@ def _get(request: GetRequest, _: RequestLimits) -> Operation:
 
 
 def _put(request: PutRequest, limits: RequestLimits) -> Operation:
-    key, value = request.key, request.value
+    key = request.key
+    value = request.value
     if (
         0 < len(key) <= KEY_BYTES_MAX
         and len(value) <= limits.value_bytes_max
@@ -51,7 +52,8 @@ def _put(request: PutRequest, limits: RequestLimits) -> Operation:
     ):
         return Operation(kind=PUT, key=key, value=value)
     request_checks.check_put(request, limits)
-    ctx, options = request.ctx, request.options
+    ctx = request.ctx
+    options = request.options
     node_request = Operation(
         kind=PUT,
         key=key,

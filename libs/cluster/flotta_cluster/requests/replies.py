@@ -22,7 +22,8 @@ def failure_message(response: type[KeyResponse], failure: Failure) -> KeyRespons
     returned it, because sessions follow revisions of refused requests, too."""
     said = response(status=status_of(failure), revision=failure.revision, shard_count=failure.shard_count)
     if failure.untimely and not isinstance(said, gateway.GetResponse):
-        said.untimely, said.time_ms = True, failure.time_ms
+        said.untimely = True
+        said.time_ms = failure.time_ms
     return said
 
 

@@ -105,7 +105,9 @@ def _check_write(ctx: RequestContext, options: WriteOptions) -> None:
 
 def check_context(ctx: RequestContext) -> None:
     """Raises InvalidArgument for texts that are too long."""
-    request_id, tenant, principal = ctx.request_id, ctx.tenant_id, ctx.principal
+    request_id = ctx.request_id
+    tenant = ctx.tenant_id
+    principal = ctx.principal
     # A character has at most four bytes, so short strings are within the limits without being encoded.
     if len(request_id) + len(tenant) + len(principal) <= _SHORT:
         return

@@ -47,11 +47,13 @@ class PeerClocks:
 
     def set_machines(self, machines: Mapping[int, Hashable], own_num: int) -> None:
         """`machines`: by node number, those that run several nodes."""
-        self._machines, self._own_machine = machines, machines.get(own_num)
+        self._machines = machines
+        self._own_machine = machines.get(own_num)
 
     def heard(self, node_num: int, peer_wall_ms: int, monotonic_ms: int) -> None:
         """Take the clock that came with a frame of this peer."""
-        offset_ms, period = peer_wall_ms - monotonic_ms, monotonic_ms // self._period_ms
+        offset_ms = peer_wall_ms - monotonic_ms
+        period = monotonic_ms // self._period_ms
         known = self._estimates.get(node_num)
         if known is None or period > known.period + 1:
             self._estimates[node_num] = _Estimate(period, offset_ms)

@@ -364,7 +364,8 @@ class Driver(GroupSnapshots):
         grown = group.bytes_unchecked * 4 > policy.bytes_max or group.entries_unchecked * 4 > policy.entries_max
         if (grown or group.check_due) and not group.checking and not group.flushing:
             group.bytes_unchecked = group.entries_unchecked = 0
-            group.check_due, group.checking = False, True
+            group.check_due = False
+            group.checking = True
             self._effects.checks.append(group.number)
 
     def checked(self, groups: Sequence[int], statuses: Sequence[GroupStatus], free_bytes: int | None = None) -> None:

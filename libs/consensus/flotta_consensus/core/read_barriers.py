@@ -141,7 +141,9 @@ class GroupReads:
         barriers = list(self._waiting)
         for request in (*self._requests.values(), *(request for _, request in self._answered)):
             barriers.extend(request.barriers)
-        self._waiting, self._requests, self._answered = [], {}, []
+        self._waiting = []
+        self._requests = {}
+        self._answered = []
         return _answer(barriers, outcome)
 
     def _complete(self, request: _Request, applied: int) -> int:

@@ -95,7 +95,8 @@ class Replicas:
             raise ValueError(f"group {group} is not in the log")
         opened = self._touch(self._new_group(group, machine, GroupPhase.OPEN))
         if is_lost:
-            opened.phase, opened.is_corrupt = GroupPhase.CORRUPT, True
+            opened.phase = GroupPhase.CORRUPT
+            opened.is_corrupt = True
         pending = self._host.pending_install(group)
         if pending is not None and pending[0] > machine.applied_index():
             opened.begin_install(*pending)
@@ -198,7 +199,8 @@ class Replicas:
 
     def _give_up_state(self, group: Group) -> None:
         """Proposals are answered as unknown: they may commit, but nothing here will apply them."""
-        group.phase, group.is_corrupt = GroupPhase.CORRUPT, True
+        group.phase = GroupPhase.CORRUPT
+        group.is_corrupt = True
         self._waiters.fail_group(group.number, Unknown("the state is corrupt"))
         self._barriers.fail_group(group.number, refuse_corrupt(group))
 

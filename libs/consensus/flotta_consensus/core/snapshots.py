@@ -95,9 +95,11 @@ class GroupSnapshots(Replicas):
             sink.commit(install.index, install.term, install.members)
             if installing.machine.applied_index() != install.index:
                 raise GroupError(f"group {group}: restored to {installing.machine.applied_index()}")
-            installing.phase, installing.is_corrupt = GroupPhase.OPEN, False
+            installing.phase = GroupPhase.OPEN
+            installing.is_corrupt = False
             self._host.snapshot_installed(group, install.index)
-        installing.install, installing.install_handed_out = None, False
+        installing.install = None
+        installing.install_handed_out = False
         deferred, installing.deferred = installing.deferred, []
         if installing.phase is GroupPhase.OPEN:
             self._apply(installing, deferred)

@@ -321,7 +321,8 @@ class AsyncDatabase(AsyncDatabaseCalls):
 
     async def transfer_leadership(self, to: str) -> None:
         """Ask another node to take over as leader, without waiting for it to do so. Must be called on the leader."""
-        core, row = self._open(), self._members.rows().get(to)
+        core = self._open()
+        row = self._members.rows().get(to)
         core.client.home.check()
         if row is None:
             raise ValueError(f"there is no member {to!r}; there are {', '.join(sorted(self._members.rows()))}")
@@ -334,7 +335,8 @@ class AsyncDatabase(AsyncDatabaseCalls):
         await to_thread(self._open().machine.compact())
 
     def _open(self) -> DatabaseCore:
-        core, node = self._core, self._node
+        core = self._core
+        node = self._node
         if forks.generation() != self._generation:
             raise DatabaseClosed(FORKED)
         if self._closed or core is None or node is None:

@@ -167,7 +167,8 @@ def announce(txn: CommandTxn, name: str, address: str) -> None:
 def keep_history(txn: CommandTxn, for_ms: int) -> int:
     """Record all changes of at least the next `for_ms`. Without this command there is no history. `upkeep` deletes what
     exceeds the limits. Returns the revision after which the history is complete."""
-    rows, now_ms = txn.own(), txn.now_ms
+    rows = txn.own()
+    now_ms = txn.now_ms
     kept = HistoryExtent.decode(rows.get(HISTORY_EXTENT))
     since = kept.since
     if kept.until_ms <= now_ms:
@@ -195,7 +196,8 @@ def upkeep(txn: CommandTxn, name: bytes, old_ms: int | None = None) -> bytes:
 
 
 def _trim_history(txn: CommandTxn) -> None:
-    rows, now_ms = txn.own(), txn.now_ms
+    rows = txn.own()
+    now_ms = txn.now_ms
     kept = HistoryExtent.decode(rows.get(HISTORY_EXTENT))
     if kept.until_ms <= now_ms:
         rows.clear(HISTORY, HISTORY_END)
@@ -213,7 +215,8 @@ def _first_kept(txn: CommandTxn, since: int) -> int:
     if last is None:
         return since
     _, written_bytes, _ = decode_history_row(last)
-    low, high = since + 1, txn.revision - 1
+    low = since + 1
+    high = txn.revision - 1
     while low < high:
         middle = (low + high) // 2
         row = rows.get(history_key(middle))

@@ -49,7 +49,8 @@ def checked_commands(calls: Sequence[Sequence[Any]]) -> list[Command]:
 
 def next_batch(commands: Sequence[Command], start: int) -> Sequence[Command]:
     """The next commands that may be sent together."""
-    part, size = commands[start : start + BATCH_COMMANDS_MAX], 0
+    part = commands[start : start + BATCH_COMMANDS_MAX]
+    size = 0
     for count, one in enumerate(part):
         values = (one,) if isinstance(one, bytes) else one
         for value in values:
@@ -76,7 +77,8 @@ def unpacked_outcome(outcome: PackedOutcome) -> Any:
     """The result of a command, or the error that it would raise alone."""
     if outcome is None:
         return None
-    kind, value = outcome[:1], outcome[1:]
+    kind = outcome[:1]
+    value = outcome[1:]
     if kind == _DONE:
         return unpack(value)
     return CommandError(*unpack(value)) if kind == _REFUSED else CommandUnavailable(value.decode())

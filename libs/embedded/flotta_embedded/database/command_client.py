@@ -89,7 +89,8 @@ class CommandClient:
             number = request_id_of(request_id)
             fingerprint = fingerprint_of(number, name, given if isinstance(given, bytes) else pack(given))
             return await self._ask(name, arguments, given, number, until_ms, fingerprint, is_new=False)
-        number, answer = new_request_id(self._queue.recent_time_ms, self._origin, next(self._numbers)), None
+        number = new_request_id(self._queue.recent_time_ms, self._origin, next(self._numbers))
+        answer = None
         if self._role.is_leader and isinstance(function := self._commands.find(name, arguments), RegisteredCommand):
             # The usual case is handled here, because another coroutine would take a tenth of a small command's time.
             call = QueuedCommand(function, given, number, True, NO_FINGERPRINT, until_ms, self._no_future)
@@ -97,7 +98,8 @@ class CommandClient:
             if caller is self._last_caller():
                 self._in_a_row += 1
             elif caller is not None:
-                self._last_caller, self._in_a_row = weakref.ref(caller), 0
+                self._last_caller = weakref.ref(caller)
+                self._in_a_row = 0
             if self._in_a_row < LONE_CALLS_MIN:
                 call.future = asyncio.Future(loop=self._loop)
                 self._queue.add(call)
@@ -166,7 +168,8 @@ class CommandClient:
         self.home.check()
         if len(calls) > MANY_MAX:
             raise ValueError(f"command_many got {len(calls)} commands; the limit is {MANY_MAX} at once")
-        commands, answers = checked_commands(calls), list[Any]()
+        commands = checked_commands(calls)
+        answers = list[Any]()
         until_ms = self._now_ms() + timeout_ms
         while len(answers) < len(commands):
             part = next_batch(commands, len(answers))

@@ -139,7 +139,8 @@ class CommandQueue:
         """Run a command at once, for a task that sends one command after the other to a node without other voters.
         Waiting for the disk here, for a moment, is faster than three passes of the event loop. None: the answer comes
         later, through the call's new future."""
-        state, results = None, list[CommandResult]()
+        state = None
+        results = list[CommandResult]()
         is_free = self.is_idle and not self._waiting and self._handed is None and not self._is_closed
         if is_free and self._is_alone and self._clock.monotonic_ms() >= self._slow_until_ms:
             reads = StateReads(self._machine)
@@ -260,7 +261,8 @@ class CommandQueue:
         earlier = None
         if before is not None and before.state.has_written and not before.settled.done():
             earlier = before.state  # a round without writes is never logged, so no round can refer to it
-        reads, results = StateReads(self._machine), list[CommandResult]()
+        reads = StateReads(self._machine)
+        results = list[CommandResult]()
         state = self._next_state(reads, earlier)
         if self._runner.run_at_once(state, calls, results):
             reads.close()
@@ -289,7 +291,8 @@ class CommandQueue:
         self, state: RoundState, calls: Sequence[QueuedCommand], results: Sequence[CommandResult]
     ) -> _LoggedRound | None:
         """Propose the round. Commands that have not run yet go back to the queue."""
-        done, left = calls[: len(results)], calls[len(results) :]
+        done = calls[: len(results)]
+        left = calls[len(results) :]
         self._waiting.extendleft(reversed(left))
         if not done:
             return None
@@ -351,7 +354,8 @@ class CommandQueue:
 
     async def _expire_calls(self) -> None:
         """Answer commands whose time is up, also while another one hangs."""
-        known, since_ms = (0, 0), 0
+        known = (0, 0)
+        since_ms = 0
         while True:
             await asyncio.sleep(LOOK_EVERY_S)
             now_ms = self._groups.now_ms()
@@ -366,7 +370,8 @@ class CommandQueue:
                     call.answer(CommandAnswer(Wire.UNKNOWN, text="it timed out before it was confirmed"))
             running = self._running
             if running is None or (self._begun, len(running.results)) != known:
-                known, since_ms = (self._begun, len(running.results) if running is not None else 0), now_ms
+                known = (self._begun, len(running.results) if running is not None else 0)
+                since_ms = now_ms
             elif now_ms - since_ms > self._limit_ms + HANGS_MS and len(running.results) < len(running.calls):
                 self._abandon(running)
 

@@ -47,7 +47,8 @@ class TxnTable:
         if type(value) is not bytes or type(key) is not bytes or not 0 < len(key) <= KEY_BYTES_MAX:
             checked_value(value)
             checked_key(key)
-        txn, row_key = self._txn, self._prefix + key
+        txn = self._txn
+        row_key = self._prefix + key
         puts = txn._puts
         layer = txn._live() if puts is None else None
         txn._written = written = txn._written + len(row_key) + len(value)
@@ -102,7 +103,9 @@ class CommandTxn(TxnTable):
     __slots__ = ("_below", "_layer", "_puts", "_request_id", "_rows", "_too_much", "_written", "now_ms", "revision")
 
     def __init__(self, below: Layer | None, now_ms: int, request_id: bytes, revision: int) -> None:
-        self._txn, self._prefix, self._end = self, DATA, _DATA_END
+        self._txn = self
+        self._prefix = DATA
+        self._end = _DATA_END
         self._below = below
         self._layer: Layer | None = None  # made when the command first reads or deletes
         self._puts: dict[bytes, bytes | None] | None = {}  # the writes before that
@@ -131,7 +134,9 @@ class CommandTxn(TxnTable):
     def end(self, *, is_done: bool) -> tuple[int, str]:
         """End the transaction, and keep its writes if the command `is_done`. Returns the bytes written, and which limit
         was exceeded, if any."""
-        below, layer, puts = self._below, self._layer, self._puts
+        below = self._below
+        layer = self._layer
+        puts = self._puts
         self._below = self._layer = self._puts = None
         self._txn = _ENDED  # ends the cycle, so that the object is freed without the garbage collector
         if is_done and not self._too_much and below is not None:

@@ -142,7 +142,8 @@ class DatabaseCore:
     def _is_due(self, old_ms: int) -> bool:
         """Whether there are outcomes or history that may be old. `old_ms` is for outcomes alone. Group time decides how
         old history is, so history may end early when the clocks are set ahead."""
-        view, now_ms = self.machine.view(), self.queue.now_ms()
+        view = self.machine.view()
+        now_ms = self.queue.now_ms()
         if any(view.scan(*outcomes_before(old_ms - LATE_MS), limit=1)):
             return True
         if any(view.scan(OUTCOMES + NAMED, OUTCOMES_END, limit=1)):

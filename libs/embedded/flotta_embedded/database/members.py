@@ -54,7 +54,8 @@ class MemberList:
         if self._machine is not None:
             row = self._machine.kept_row(MEMBERS)
             if row is not None and row is not self._row:
-                before, self._row = self._members, row
+                before = self._members
+                self._row = row
                 self._members, _ = decode_members(row)
                 self._removed |= {before[name].number: before[name] for name in before.keys() - self._members.keys()}
                 # Earlier numbers stay, because some peers may still use them.

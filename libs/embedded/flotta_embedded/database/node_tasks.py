@@ -69,7 +69,8 @@ class NodeTasks:
     async def recover_from_survivor(self, core: DatabaseCore, group: int) -> None:
         """Unsafe recovery: continue without the other members, which are permanently lost. Resumes an interrupted
         recovery."""
-        identity, voters = self._node.directory.identity, core.machine.members().voters
+        identity = self._node.directory.identity
+        voters = core.machine.members().voters
         if {node_of(voter) for voter in voters} != {identity.node_num}:
             status = await core.groups.status(group)
             if status is None:

@@ -35,7 +35,8 @@ class DatabaseService(database_pb2_grpc.DatabaseServicer):
         self._cluster_id = ""
 
     def attach(self, core: DatabaseCore, cluster_id: str) -> None:
-        self._core, self._cluster_id = core, cluster_id
+        self._core = core
+        self._cluster_id = cluster_id
 
     async def Run(self, request: pb.RunRequest, context: Any) -> pb.RunReply:
         """Run the commands, if this node leads. The outcomes are in the same order."""
@@ -47,7 +48,8 @@ class DatabaseService(database_pb2_grpc.DatabaseServicer):
         calls = [_call(core, command, until_ms) for command in request.commands]
         core.queue.add_many([call for call in calls if isinstance(call, QueuedCommand)])
         answers = [await call.future if isinstance(call, QueuedCommand) else call for call in calls]
-        reply, size = pb.RunReply(), 0
+        reply = pb.RunReply()
+        size = 0
         for one in answers:
             size += len(one.value)
             if size > ANSWERED_BYTES:  # the message would be too large; the caller asks again for the rest

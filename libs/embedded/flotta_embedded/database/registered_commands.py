@@ -38,7 +38,8 @@ class RegisteredCommands:
 
     def _read(self) -> None:
         changes = self._given.changes  # read first: another thread may register a command meanwhile
-        own, given = dict(self._own.functions()), dict(self._given.functions())
+        own = dict(self._own.functions())
+        given = dict(self._given.functions())
         given = {name: run for name, run in given.items() if _short(name) not in self._own_names}
         found = {name: self._function(name, run) for name, run in (given | own).items()}
         self.names: Sequence[str] = sorted(found)

@@ -63,7 +63,8 @@ class RoundApplier:
 
     def apply(self, overlay: Overlay, commands: Sequence[Command]) -> list[Any]:
         """The revision of each round; 0 for those that did nothing."""
-        head, revisions = DatabaseHead.decode(overlay.get(HEAD)), []
+        head = DatabaseHead.decode(overlay.get(HEAD))
+        revisions = []
         for command in commands:
             done = Round.FromString(command.args)
             if done.after != head.name:

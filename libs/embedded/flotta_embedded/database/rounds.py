@@ -129,7 +129,8 @@ class RoundState:
 
     def entry(self) -> bytes:
         layer = self.layer
-        head, row = round_head(self.now_ms), layer.get(HISTORY_EXTENT)
+        head = round_head(self.now_ms)
+        row = layer.get(HISTORY_EXTENT)
         kept = row is not None and HistoryExtent.decode(row).until_ms > self.now_ms
         if not layer.cleared:  # the usual case
             return pack_round(head, self.after, self.name, layer.written(), kept)
@@ -240,7 +241,9 @@ class Runner:
         known: Sequence[bytes | None] = ()
         if not call.is_new:  # the program may have repeated single commands of the batch by their own request ids
             known = state.layer.multi_get([outcome_key(one) for one in ids])
-        outcomes, size, now_ms = list[PackedOutcome](), 0, self._clock.monotonic_ms
+        outcomes = list[PackedOutcome]()
+        size = 0
+        now_ms = self._clock.monotonic_ms
         for place, (one, request_id) in enumerate(zip(commands, ids, strict=True)):
             row = known[place] if known else None
             outcome = (

@@ -116,7 +116,8 @@ class DatabaseNode(ClusterNode):
         super()._open()
 
     async def main(self, loop: SimLoop) -> None:
-        members, applier = MemberList(self._founders), RoundApplier()
+        members = MemberList(self._founders)
+        applier = RoundApplier()
         machine = self._open_machine(applier)
         members.attach(machine)
         delay_ms = self.world.raft.apply_delay_ms
@@ -128,7 +129,8 @@ class DatabaseNode(ClusterNode):
             driver.open_group(GROUP, observed)
             observed.report()
         self.shipping.opened(known)
-        role, service = Role(members), DatabaseService(members)
+        role = Role(members)
+        service = DatabaseService(members)
         core = DatabaseCore(
             self.name,
             GROUP,
@@ -160,7 +162,8 @@ class DatabaseNode(ClusterNode):
         await supervisor.wait()
 
     def _open_machine(self, applier: RoundApplier) -> Machine:
-        engine, registry = self.durable.engine, applier.registry()
+        engine = self.durable.engine
+        registry = applier.registry()
         if current(engine, SPACE) is not None:
             return Machine.open(engine, SPACE, registry, failpoints=self.failpoints)
         members = Members(voters=self._founders.replicas)

@@ -40,12 +40,15 @@ def scan_up(
     if gaps is None:
         return _take_all_up(rows, low, high, rows_max)
     block: list[Row] = []
-    size, long_ns, ask = 0, LONG_STEP_NS, True
+    size = 0
+    long_ns = LONG_STEP_NS
+    ask = True
     edge: bytes | None = None  # the last row before the next gap
     sought: bytes | None  # where the last step began; None: at the last row
     sought = _past_up(has_row, low, high, gaps)
     clock = perf_counter_ns
-    cpu_ns, began_ns = thread_time_ns(), clock()
+    cpu_ns = thread_time_ns()
+    began_ns = clock()
     rows.seek(sought)
     while True:
         now_ns = clock()
@@ -54,7 +57,8 @@ def scan_up(
             if not _learn_up(rows, behind, sought or behind, high, (now_ns - began_ns, cpu_ns), gaps):
                 long_ns = 2 * (now_ns - began_ns)
             now_ns = clock()
-        began_ns, sought = now_ns, None
+        began_ns = now_ns
+        sought = None
         if not rows.valid():
             rows.status()
             return block, False
@@ -67,7 +71,8 @@ def scan_up(
         if len(block) == rows_max or size > BLOCK_BYTES:
             return block, True
         if ask:
-            gap, ask = gaps.above(key + _NEXT_KEY), False
+            gap = gaps.above(key + _NEXT_KEY)
+            ask = False
             if gap is not None and (high is None or gap[0] <= high):
                 seek_below(rows, gap[0])  # finds at least the current row
                 edge = _key_of(rows)
@@ -77,7 +82,8 @@ def scan_up(
                     _key_of(rows)
                 began_ns = clock()
         if key == edge:
-            sought, ask = _past_up(has_row, key + _NEXT_KEY, high, gaps), True
+            sought = _past_up(has_row, key + _NEXT_KEY, high, gaps)
+            ask = True
             began_ns = clock()
             rows.seek(sought)
         else:  # most rows need none of the above
@@ -143,11 +149,18 @@ def scan_down(
 ) -> tuple[list[Row], bool]:
     """The last rows with low <= key < high in descending order, and whether there may be more."""
     block: list[Row] = []
-    size, long_ns, ask = 0, LONG_STEP_NS, True
+    size = 0
+    long_ns = LONG_STEP_NS
+    ask = True
     edge: bytes | None = None  # the first row above the next gap
     sought = high if gaps is None or high is None else _past_down(has_row, low, high, gaps)
-    valid, key_of, value_of, step, clock = rows.valid, rows.key, rows.value, rows.prev, perf_counter_ns
-    cpu_ns, began_ns = thread_time_ns(), clock()
+    valid = rows.valid
+    key_of = rows.key
+    value_of = rows.value
+    step = rows.prev
+    clock = perf_counter_ns
+    cpu_ns = thread_time_ns()
+    began_ns = clock()
     seek_below(rows, sought)
     while True:
         now_ns = clock()
@@ -158,7 +171,8 @@ def scan_down(
             ):
                 long_ns = 2 * (now_ns - began_ns)
             now_ns = clock()
-        began_ns, sought = now_ns, None
+        began_ns = now_ns
+        sought = None
         if not valid():
             rows.status()
             return block, False
@@ -171,7 +185,8 @@ def scan_down(
         if len(block) == rows_max or size > BLOCK_BYTES:
             return block, True
         if ask and gaps is not None:
-            gap, ask = gaps.below(key), False
+            gap = gaps.below(key)
+            ask = False
             if gap is not None and gap[1] >= low:
                 rows.seek(gap[1])  # finds at least the current row
                 edge = _key_of(rows)
@@ -181,7 +196,8 @@ def scan_down(
                     _key_of(rows)
                 began_ns = clock()
         if key == edge and gaps is not None:
-            sought, ask = _past_down(has_row, low, key, gaps), True
+            sought = _past_down(has_row, low, key, gaps)
+            ask = True
             began_ns = clock()
             seek_below(rows, sought)
         else:

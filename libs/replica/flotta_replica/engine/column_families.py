@@ -55,7 +55,8 @@ class ColumnFamilies:
         self.db().write(batch, self._unlogged)
 
     def close(self) -> None:
-        db, self._db = self.db(), None
+        db = self.db()
+        self._db = None
         for family in (*self._open.values(), *self._dropped):
             family.rows = family.column = None
         self._open.clear()

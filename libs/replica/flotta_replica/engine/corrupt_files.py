@@ -61,7 +61,8 @@ class CorruptFiles:
         found = list(_FAMILY.finditer(end))
         if not found:
             return None
-        begin, size = found[-1].end(), found[-1].group(1)[0]
+        begin = found[-1].end()
+        size = found[-1].group(1)[0]
         return end[begin : begin + size].decode("utf-8", "replace")
 
     def _keep(self, names: frozenset[str]) -> None:

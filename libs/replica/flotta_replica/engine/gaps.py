@@ -54,11 +54,13 @@ class KeyReadahead:
         are not enough to decide."""
         if low != self.low:
             return None
-        keys, gone = self._keys, self._gone
+        keys = self._keys
+        gone = self._gone
         while gone and self._at < len(keys) and keys[self._at] in gone:
             gone.remove(keys[self._at])
             self._at += 1
-        at, end = self._at, bisect_left(keys, high, self._at)
+        at = self._at
+        end = bisect_left(keys, high, self._at)
         if gone:
             found = list(islice((key for key in islice(keys, at, end) if key not in gone), limit))
         else:
@@ -75,19 +77,22 @@ class KeyReadahead:
     def holds(self, puts: Iterable[tuple[bytes, bytes]]) -> bool:
         """Whether the invariant certainly still holds after these puts. A new key below `until` breaks it. Such keys
         are rare, because nearly all are added at the end of the index."""
-        low, until = self.low, self.until
+        low = self.low
+        until = self.until
         return not [key for key, _ in puts if low <= key < until]
 
     def take(self, deletes: Sequence[bytes]) -> Sequence[bytes]:
         """Record deletes. Returns those that `Gaps.wrote` must still look at."""
-        keys, at = self._keys, self._at
+        keys = self._keys
+        at = self._at
         # Usually the last deletes are exactly the next keys here, in the same order.
         if at < len(keys) and keys[at] in deletes:
             start = deletes.index(keys[at])
             end = at + len(deletes) - start
             if keys[at:end] == deletes[start:]:
                 self._at, deletes = end, deletes[:start]
-        low, until = self.low, self.until
+        low = self.low
+        until = self.until
         self._gone.update([key for key in deletes if low <= key < until])
         return deletes
 
@@ -121,7 +126,8 @@ class Gaps:
     def learn(self, low: bytes, high: bytes, took_ns: int = 0) -> None:
         if low >= high:
             return
-        first, last = bisect_left(self._highs, low), bisect_right(self._lows, high)
+        first = bisect_left(self._highs, low)
+        last = bisect_right(self._lows, high)
         if first < last:  # join the gaps that touch the new one
             low, high = min(low, self._lows[first]), max(high, self._highs[last - 1])
             took_ns = max(took_ns, sum(self._worths[first:last]))
@@ -176,7 +182,8 @@ class Gaps:
                 self.readahead = None
         if not self._lows:
             return
-        lows, highs = self._lows, self._highs
+        lows = self._lows
+        highs = self._highs
         # Hardly any key touches a gap, so the others are filtered out as fast as Python can.
         for key in [key for key, _ in puts if (at := bisect_right(lows, key)) and key < highs[at - 1]]:
             at = bisect_right(lows, key) - 1
@@ -192,7 +199,8 @@ class Gaps:
         """A new row lies in a gap. The gap splits into the parts before and behind it; at the limit, only the
         part before stays. A gap with rank 0 keeps only the part behind: rows that arrive in key order would otherwise
         leave a gap between any two."""
-        high, behind = self._highs[at], key + b"\x00"
+        high = self._highs[at]
+        behind = key + b"\x00"
         if not self._ranks[at] or self._lows[at] == key:
             if behind < high:
                 self._lows[at] = behind
@@ -241,7 +249,8 @@ class GapView:
         self.multi_get = view.multi_get
 
     def scan(self, low: bytes, high: bytes | None, *, reverse: bool = False, limit: int | None = None) -> Iterator[Row]:
-        gaps, writes = self._gaps, self._gaps.writes
+        gaps = self._gaps
+        writes = self._gaps.writes
         return self._view.scan(
             low, high, reverse=reverse, limit=limit, gaps=lambda: gaps if gaps.writes == writes else None
         )
@@ -261,7 +270,8 @@ class GapView:
 
     def due(self, low: bytes, high: bytes, end: bytes, limit: int) -> list[bytes]:
         """The range before the first key of the index is a gap like any other."""
-        gaps, readahead = self._gaps, self._gaps.readahead
+        gaps = self._gaps
+        readahead = self._gaps.readahead
         begin = gaps.after(low)
         if begin >= high:
             return []
@@ -288,10 +298,14 @@ class FrozenGaps(Gaps):
 
     def __init__(self, live: Gaps, now: View) -> None:
         super().__init__()
-        self._lows, self._highs = list(live._lows), list(live._highs)
-        self._ranks, self._worths = list(live._ranks), list(live._worths)
-        self._floor, self.writes = live._floor, live.writes
-        self._live, self._now = live, now
+        self._lows = list(live._lows)
+        self._highs = list(live._highs)
+        self._ranks = list(live._ranks)
+        self._worths = list(live._worths)
+        self._floor = live._floor
+        self.writes = live.writes
+        self._live = live
+        self._now = now
 
     def is_live(self) -> bool:
         return self._live.writes == self.writes

@@ -111,7 +111,8 @@ class Schedule:
 
 def step_ranges(files: Iterable[tuple[bytes, int]]) -> list[tuple[bytes | None, bytes | None]]:
     """Divide all keys into ranges of about `STEP_BYTES`, given the first key and the size of each file."""
-    cuts, step_bytes = list[bytes](), 0
+    cuts = list[bytes]()
+    step_bytes = 0
     for first_key, size in sorted(files):
         if step_bytes >= STEP_BYTES:
             cuts.append(first_key)

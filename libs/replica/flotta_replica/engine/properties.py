@@ -38,7 +38,9 @@ def memtable_bytes(family: Family) -> int:
 
 def contents_of(family: Family) -> Contents:
     """Memtables are read before files, so that a concurrent flush cannot hide tombstones."""
-    rows, entries, tombstones = family.live(), 0, 0
+    rows = family.live()
+    entries = 0
+    tombstones = 0
     for memtables in ("active-mem-table", "imm-mem-tables"):
         entries += int_property(rows, f"rocksdb.num-entries-{memtables}")
         tombstones += int_property(rows, f"rocksdb.num-deletes-{memtables}")

@@ -308,7 +308,8 @@ class RocksEngine:
             return live_table_bytes(family)
 
     def _job_input_bytes(self, family: Family) -> int:
-        base_level, tuning = int_property(family.live(), "rocksdb.base-level"), self._tuning
+        base_level = int_property(family.live(), "rocksdb.base-level")
+        tuning = self._tuning
         return job_input_bytes(sst_files(family), base_level, tuning.compaction_bytes, tuning.target_file_bytes)
 
     @contextmanager

@@ -159,7 +159,10 @@ class RocksFrozenView:
         add = found.append
         with self._lock, self._errors.reading("reading a frozen view"):
             rows = self._live()
-            seek, valid, key_of, value_of = rows.seek, rows.valid, rows.key, rows.value
+            seek = rows.seek
+            valid = rows.valid
+            key_of = rows.key
+            value_of = rows.value
             for key in keys:
                 seek(key)
                 if valid():

@@ -35,9 +35,13 @@ def stream_rows(
 ) -> Iterator[Row]:
     """Implements `LiveEngineView.stream`. Holding the `location` of a small space keeps its rows there."""
     prefix = b"" if location is None else location.prefix
-    start, end, key_at, options = prefix + low, prefix + high, len(prefix), ReadOptions()
+    start = prefix + low
+    end = prefix + high
+    key_at = len(prefix)
+    options = ReadOptions()
     options.set_iterate_upper_bound(end)
-    rows, previous = family.iter(options), None
+    rows = family.iter(options)
+    previous = None
     try:
         began_ns = perf_counter_ns()
         if reverse:
@@ -45,7 +49,8 @@ def stream_rows(
         else:
             rows.seek(start)
         while True:
-            took_ns, key = perf_counter_ns() - began_ns, rows.key()
+            took_ns = perf_counter_ns() - began_ns
+            key = rows.key()
             if key is None:
                 rows.status()
             if took_ns >= SLOW_STEP_NS:

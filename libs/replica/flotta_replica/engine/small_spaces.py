@@ -117,7 +117,8 @@ class SmallSpaces:
     def drop(self, space: SmallSpace) -> None:
         """Durable at return. Rows in a shared family remain until the caller deletes the range that `left` returns for
         them, or until `drop_left_out`."""
-        location, key = space.location, _SPACE + space.name.encode()
+        location = space.location
+        key = _SPACE + space.name.encode()
         if location.is_shared:
             self._change([(_LEFT + self._row(location), b"")], [key])
             self._left[location.number] = weakref.ref(location)
@@ -165,7 +166,8 @@ class SmallSpaces:
         self._change(moved, [_LEFT + self._row(location)] if location.is_shared else ())
         self._left[old.number] = weakref.ref(old)
         with space.lock:
-            space.location, space.family = location, location.family
+            space.location = location
+            space.family = location.family
             space.move = None  # last: a thread that still sees the move flushes both locations
 
     def left(self) -> list[DroppedRange]:

@@ -170,7 +170,8 @@ class SmallView:
         return now.scan(low, high, reverse=reverse, limit=limit, gaps=gaps)
 
     def stream(self, low: bytes, high: bytes, on_slow: SlowStep, *, reverse: bool) -> Iterator[Row]:
-        location, errors = self._space.location, self._space.errors
+        location = self._space.location
+        errors = self._space.errors
         return stream_rows(location.family.live(), errors, location, low, high, on_slow, reverse=reverse)
 
     def first_keys(self, low: bytes, high: bytes, limit: int) -> list[bytes]:

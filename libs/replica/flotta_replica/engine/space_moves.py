@@ -74,7 +74,8 @@ def exclusive_bytes(files: Iterable[Mapping[str, Any]]) -> Counter[bytes]:
     machines begin with letters, and no space number is that high."""
     found: Counter[bytes] = Counter()
     for file in files:
-        first, last = file["start_key"], file["end_key"]
+        first = file["start_key"]
+        last = file["end_key"]
         if first and last and first[:PREFIX_BYTES] == last[:PREFIX_BYTES]:
             found[first[:PREFIX_BYTES]] += file["size"]
     return found

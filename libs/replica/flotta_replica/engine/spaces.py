@@ -72,7 +72,8 @@ class Space:
         return 0 if self._is_flushed(self.family) else self.written_bytes - self.flushed_bytes
 
     def flush(self) -> None:
-        family, written = self.family, self.written_bytes
+        family = self.family
+        written = self.written_bytes
         with family.flushing:
             if not self._is_flushed(family):
                 family.flush()

@@ -29,7 +29,8 @@ class Forwarder:
     returns the current leader's address, a call does not wait for a former leader that is silent."""
 
     def __init__(self, dial: Dial, one: str, leader: Callable[[], str | None] | None = None) -> None:
-        self._one, self._leader = one, leader
+        self._one = one
+        self._leader = leader
         self._channels = Channels(dial)
 
     async def call(self, address: str, method: str, request: Message, reply: type[R], timeout_ms: int) -> R:

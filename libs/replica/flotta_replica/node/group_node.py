@@ -203,7 +203,9 @@ class GroupNode:
     def _open_machine(
         self, engine: RocksEngine, registry: Registry, voters: Sequence[int], rows: Iterable[Row]
     ) -> Machine:
-        space, failpoints, directory = self._options.space, self._failpoints, self.directory
+        space = self._options.space
+        failpoints = self._failpoints
+        directory = self.directory
         if current(engine, space) is not None:
             return Machine.open(engine, space, registry, failpoints=failpoints)
         if directory.formed:
@@ -218,7 +220,8 @@ class GroupNode:
 
     def open_log(self) -> GroupHost:
         """Open the Raft host, which does not run yet."""
-        options, directory = self._options, self.directory
+        options = self._options
+        directory = self.directory
         try:
             self.host = GroupHost.open(
                 directory.path,
@@ -243,7 +246,8 @@ class GroupNode:
 
     async def run(self, host: GroupHost) -> None:
         """Take part in the group. Returns once the group is on disk. The host then reports who leads."""
-        group, number = self._options.group, self.directory.identity.node_num
+        group = self._options.group
+        number = self.directory.identity.node_num
         self.group.attach(host)
         host.on_role(lambda _: self._wake_leave())
         host.on_event(self._on_event)
@@ -311,7 +315,8 @@ class GroupNode:
         others = [one for one, seen in status.recent_active.items() if seen and one != status.replica]
         if not others:
             return
-        matched, term = status.matched, self.role.term
+        matched = status.matched
+        term = self.role.term
         host.transfer_leader(self._options.group, max(others, key=lambda number: matched.get(number, 0)))
         give_up_ms = self._clock.monotonic_ms() + HAND_OVER_MS
         while self.role.leads(term) and self._clock.monotonic_ms() < give_up_ms:

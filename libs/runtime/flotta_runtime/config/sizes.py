@@ -16,7 +16,8 @@ def parse_size(value: object) -> object:
     if not isinstance(value, str) or not value.strip()[-1:].isalpha():
         return value
     text = value.strip()
-    number, unit = text[:-3].rstrip(), text[-3:]
+    number = text[:-3].rstrip()
+    unit = text[-3:]
     if unit not in _UNITS or not (number.isascii() and number.isdecimal() and len(number) <= _DIGITS_MAX):
         raise ValueError(
             f"{shown(text)} is not a size; write a number of bytes, or a whole number with KiB, MiB, GiB or TiB"

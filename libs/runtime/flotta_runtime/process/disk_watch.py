@@ -31,7 +31,8 @@ _QUICK_SLOTS: Final = sum(bound_us <= SLOW_MS * 1_000 for bound_us in flotta_nat
 def disk_space_of(folder: Path, reserve_max_bytes: int) -> DiskSpace:
     """The current free space; blocking."""
     found = os.statvfs(folder)
-    free, total = found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize
+    free = found.f_bavail * found.f_frsize
+    total = found.f_blocks * found.f_frsize
     return DiskSpace(free, total, reserve_max_bytes, root_bytes=found.f_bfree * found.f_frsize - free)
 
 

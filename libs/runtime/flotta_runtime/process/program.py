@@ -10,7 +10,8 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
 EXIT_USAGE = 2
-RESOLVER_VARIABLE, RESOLVER = "GRPC_DNS_RESOLVER", "native"
+RESOLVER_VARIABLE = "GRPC_DNS_RESOLVER"
+RESOLVER = "native"
 """grpc reads this variable when it is imported. Its own resolver uses only the first line of /etc/hosts for a name, the
 system's resolver all of them. A value that an operator has set stays."""
 NATIVE = "flotta-native"
@@ -40,7 +41,8 @@ def wrong_native() -> str:
     from importlib.metadata import PackageNotFoundError, requires, version
 
     try:
-        wanted, there = wanted_native(requires("flotta") or ()), version(NATIVE)
+        wanted = wanted_native(requires("flotta") or ())
+        there = version(NATIVE)
     except PackageNotFoundError:
         return ""
     if not wanted or wanted == there:

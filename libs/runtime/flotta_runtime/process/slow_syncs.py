@@ -38,7 +38,8 @@ class SlowSyncs:
     def look(self, syncs: int, slow: int, under_way_ms: int, now_ms: int) -> None:
         """`syncs`: all since the log was opened. `slow`: those that took longer than SLOW_MS. `under_way_ms`: the age
         of the current one."""
-        looks, hangs = self._looks, under_way_ms > SLOW_MS
+        looks = self._looks
+        hangs = under_way_ms > SLOW_MS
         found = _Look(now_ms, syncs + hangs, slow + hangs)
         if found.slow > looks[-1].slow:
             self._last_slow = found

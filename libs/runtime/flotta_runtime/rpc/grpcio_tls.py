@@ -25,7 +25,8 @@ def open_channel(tls: Tls | None, address: str, options: Sequence[tuple[str, Any
 
 def server_credentials(tls: Tls) -> grpc.ServerCredentials:
     """Each new connection uses the current certificates."""
-    given, lock = tls.content, threading.Lock()
+    given = tls.content
+    lock = threading.Lock()
 
     def replaced() -> Any:
         """grpc calls this for each new connection, in its own threads. It must return None while nothing changed: a new

@@ -17,7 +17,10 @@ from google.protobuf.message import DecodeError
 
 _VARINT_BYTES_MAX = 10
 _DEPTH_MAX = 100  # protobuf's own limit of nesting
-_VARINT, _FIXED64, _BYTES, _FIXED32 = 0, 1, 2, 5
+_VARINT = 0
+_FIXED64 = 1
+_BYTES = 2
+_FIXED32 = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +70,8 @@ def _walk(descriptor: Descriptor, data: bytes, path: str, depth: int) -> None:
     place = 0
     while place < len(data):
         tag, place = _varint(data, place, path)
-        number, wire_type = tag >> 3, tag & 7
+        number = tag >> 3
+        wire_type = tag & 7
         field = descriptor.fields_by_number.get(number)
         name = f"{path}{field.name}" if field is not None else f"{path}{number}"
         if number == 0 or number >= 1 << 29:

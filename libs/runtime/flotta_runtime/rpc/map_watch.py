@@ -111,7 +111,8 @@ class MapWatch:
             if self.current.version > version:
                 retries = 0
             if hint and not redirected:
-                address, redirected = hint, True
+                address = hint
+                redirected = True
                 continue
             address, redirected = hint or self._link.after(address), False
             await asyncio.sleep(backoff(retries, RETRY_MS, self._poll_ms, self._jitter()) / 1000)

@@ -91,7 +91,8 @@ class CallContext:
 
     async def abort(self, code: grpc.StatusCode, details: str = "", trailing_metadata: Pairs = ()) -> NoReturn:
         """End the call with this status; always raises."""
-        self._code, self._details = code, details
+        self._code = code
+        self._details = details
         if trailing_metadata:
             self._trailers = trailing_metadata
         raise grpc.aio.AbortError(details)

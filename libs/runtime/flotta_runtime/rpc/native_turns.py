@@ -95,7 +95,8 @@ class TurnServices:
     def take(self, calls: Sequence[Unary]) -> list[Unary]:
         """Give each service its calls. Methods for the cluster's own processes refuse calls without the internal token.
         Returns the calls that belong to no turn service."""
-        routes, opened = self._routes, self._open
+        routes = self._routes
+        opened = self._open
         methods = len(routes)
         groups: list[list[TurnCall]] = [[] for _ in self._services]
         others: list[Unary] = []
@@ -157,7 +158,8 @@ class TurnServices:
         self._answers.server.park(call)
 
     def fail(self, call: int, error: ServiceError) -> None:
-        code, trailers = CODE_NUMBERS[error.grpc_code], grpc_errors.trailers(error)
+        code = CODE_NUMBERS[error.grpc_code]
+        trailers = grpc_errors.trailers(error)
         self._answers.put((call, code, error.message, None, trailers or None))
 
     def sent(self, answers: Sequence[CallAnswer]) -> None:
@@ -177,6 +179,8 @@ class TurnServices:
                 continue
             if last is not None:
                 last.counts.end_many(calls, now - last.began, code)
-            last, code, calls = taken, named, 1
+            last = taken
+            code = named
+            calls = 1
         if last is not None:
             last.counts.end_many(calls, now - last.began, code)

@@ -98,7 +98,8 @@ def _v1_pool() -> Any:
     """The messages and the service of v1alpha, under the names of v1."""
     text = FileDescriptorProto()
     reflection_pb2.DESCRIPTOR.CopyToProto(text)
-    text.name, text.package = V1_FILE, V1
+    text.name = V1_FILE
+    text.package = V1
     text.ClearField("options")
     fields = [field for message in text.message_type for field in message.field if field.type_name]
     for field in fields:

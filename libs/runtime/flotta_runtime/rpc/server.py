@@ -159,7 +159,8 @@ class Channel:
     def grpc(self) -> grpc.aio.Channel:
         if self._tls is not None and self._tls.generation != self._generation:
             self._generation = self._tls.generation
-            self._grpc, self._spare = open_channel(self._tls, self.address, self._options), None
+            self._grpc = open_channel(self._tls, self.address, self._options)
+            self._spare = None
         if self._has_name and self._grpc.get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
             self._try_spare()
         else:

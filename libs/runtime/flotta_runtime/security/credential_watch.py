@@ -29,10 +29,16 @@ OLD_RELEASE_S: Final = 5.0  # pause after a coordinator whose release has no cre
 
 async def follow_credentials(credentials: Credentials, coordinators: Sequence[str], dial: Dial) -> None:
     channels = Channels(dial)
-    log, last_logged, turn, retries, address = get_logger("credentials"), "", 0, 0, coordinators[0]
+    log = get_logger("credentials")
+    last_logged = ""
+    turn = 0
+    retries = 0
+    address = coordinators[0]
     try:
         while True:
-            hint, heard, is_old = "", False, False
+            hint = ""
+            heard = False
+            is_old = False
             try:
                 async for news in _news(channels[address]):
                     heard = True

@@ -156,7 +156,8 @@ class Credentials:
 
     def forget(self) -> None:
         """Check every token again, because the credentials or the keys of signed tokens have changed."""
-        self._known, self._refused = {}, {}
+        self._known = {}
+        self._refused = {}
         for notify in self.on_change:
             notify()
 
@@ -305,7 +306,8 @@ def digest_of(token: str) -> str:
 
 def _holder(one: pb.Credential, anonymous: KnownCredential | None = None) -> KnownCredential:
     scopes = {pb.ALL_TABLES: ALL_TABLES, pb.CLUSTER: CLUSTER}
-    permissions, limits = {}, {}
+    permissions = {}
+    limits = {}
     for grant in one.grants:
         scope = scopes.get(grant.scope, grant.table)
         permissions[scope] = int(grant.right)

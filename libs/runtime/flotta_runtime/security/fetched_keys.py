@@ -108,7 +108,8 @@ class FetchedKeys:
         else:
             self._in_vain = frozenset(shown if found.usable else ())
             if text != self._text:
-                self._text, self.keys = text, found.usable
+                self._text = text
+                self.keys = found.usable
                 for reason in found.left_out:
                     self._log.warning("a fetched key is ignored", reason=reason)
                 self._on_keys()

@@ -117,7 +117,8 @@ class SignedTokens:
 
     def _keys(self, header: dict[str, Any]) -> list[jwt.PyJWK]:
         """The keys that may have signed a token with this header."""
-        known, name = [*self._of_file, *(self._fetched.keys if self._fetched is not None else ())], header.get("kid")
+        known = [*self._of_file, *(self._fetched.keys if self._fetched is not None else ())]
+        name = header.get("kid")
         return [
             key
             for key in known

@@ -15,8 +15,10 @@ class Rate:
 
     def at(self, now_ms: int, total: float) -> float:
         """The mean rate since the last call; NaN at the first one. A counter that was reset counts as unchanged."""
-        grown, before_ms = total - self._total, self._read_ms
-        self._total, self._read_ms = total, now_ms
+        grown = total - self._total
+        before_ms = self._read_ms
+        self._total = total
+        self._read_ms = now_ms
         return nan if before_ms is None or now_ms <= before_ms else max(0.0, grown) * 1000 / (now_ms - before_ms)
 
 

@@ -16,7 +16,8 @@ from datetime import UTC, datetime
 
 _PEM = re.compile(r"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
 _RUSTLS = re.compile(r"verification time \d+ \(UNIX\), but certificate is (not valid \w+) (\d+) \([^)]*\)")
-_VERSION, _UTC_TIME = 0xA0, 0x17
+_VERSION = 0xA0
+_UTC_TIME = 0x17
 _NAMES = (bytes.fromhex("0603550403"), bytes.fromhex("060355040a"))  # common name, organisation
 _NAME_CHARS_MAX = 100
 

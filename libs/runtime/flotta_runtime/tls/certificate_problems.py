@@ -47,7 +47,8 @@ def date_problem(one: Certificate, now_s: float) -> str:
 
 
 def _of_the_other(tls: Tls | None, address: str, details: str) -> str:
-    now_s, shown = time.time(), peer_certificate(address)
+    now_s = time.time()
+    shown = peer_certificate(address)
     if shown is not None and (reason := date_problem(shown, now_s)):
         return f"the certificate of {address} {reason}"
     authorities = [] if tls is None else certificates_in(tls.content.ca)
@@ -59,7 +60,8 @@ def _of_the_other(tls: Tls | None, address: str, details: str) -> str:
 
 
 def _of_ours(tls: Tls) -> str:
-    now_s, chain = time.time(), certificates_in(tls.content.cert)
+    now_s = time.time()
+    chain = certificates_in(tls.content.cert)
     for one in chain:
         if reason := date_problem(one, now_s):
             return f"our own certificate, tls_cert_file {tls.files.cert_file}, {reason}"

@@ -59,11 +59,14 @@ class CertificateWarnings(NamedTuple):
 
 
 def warnings(certificates: Iterable[UsedCertificate], now_s: float) -> CertificateWarnings:
-    problems, remarks = [], []
+    problems = []
+    remarks = []
     for settings, one, is_own in certificates:
-        files, ends = " and ".join(settings), date_text(one.ends_s)
+        files = " and ".join(settings)
+        ends = date_text(one.ends_s)
         if is_own:
-            what, advice = f"its certificate ({files})", "replace the file; no restart is needed"
+            what = f"its certificate ({files})"
+            advice = "replace the file; no restart is needed"
         else:
             what = f"the CA certificate {one.name!r} ({files})"
             advice = "replace it and what it has signed, or take it out of the file if nothing needs it"

@@ -19,7 +19,8 @@ from flotta_runtime.tls.process_tls import Tls, TlsContent
 
 _BASIC_CONSTRAINTS, _SUBJECT_ALT_NAME, _EXTENDED_KEY_USAGE = 0x13, 0x11, 0x25  # 2.5.29.x
 _PURPOSE = bytes.fromhex("06082b060105050703")  # 1.3.6.1.5.5.7.3.x
-_FOR_SERVERS, _FOR_CLIENTS = _PURPOSE + b"\x01", _PURPOSE + b"\x02"
+_FOR_SERVERS = _PURPOSE + b"\x01"
+_FOR_CLIENTS = _PURPOSE + b"\x02"
 _BOOLEAN = 0x01  # the flag `critical`, which may precede the value
 _CA_TRUE = b"\x01\x01\xff"
 

@@ -128,7 +128,8 @@ class Tls:
             if doubt:
                 raise TlsError(doubt)
             return False
-        self._seen, self._doubt = found, ""
+        self._seen = found
+        self._doubt = ""
         taken: list[Callable[[TlsContent], object]] = []
         try:
             loaded = load(self.files)

@@ -44,7 +44,8 @@ if sys.platform == "win32":
 
     def windows_roots() -> bytes:
         """The root CAs that Windows trusts for servers, as PEM. Never empty, which would turn TLS off."""
-        parser, roots = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), []
+        parser = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        roots = []
         for certificate, encoding, purposes in ssl.enum_certificates("ROOT"):
             if encoding == "x509_asn" and (purposes is True or ssl.Purpose.SERVER_AUTH.oid in (purposes or ())):
                 with suppress(ssl.SSLError):  # one that OpenSSL cannot parse must not disable the others

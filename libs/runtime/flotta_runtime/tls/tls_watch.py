@@ -23,11 +23,13 @@ async def follow_files(
     soon when that changes, and once a day. Runs until cancelled. `prefix` starts the names of the settings."""
     log = get_logger("tls")
     times = CertificateTimes(tls, prefix=prefix, now_s=now_s)
-    logged, logged_s = CertificateWarnings(), 0.0
+    logged = CertificateWarnings()
+    logged_s = 0.0
     while True:
         found = times.warnings()
         if found != logged or now_s() - logged_s >= REMIND_S:
-            logged, logged_s = found, now_s()
+            logged = found
+            logged_s = now_s()
             if found.problem:
                 log.warning("certificate", reason=found.problem)
             if found.remark:

@@ -82,7 +82,8 @@ class OptionalTlsAcceptor:
 
 
 async def _readable(sock: socket.socket) -> None:
-    loop, ready = asyncio.get_running_loop(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    ready = asyncio.Event()
     loop.add_reader(sock.fileno(), ready.set)
     try:
         await ready.wait()

@@ -52,7 +52,8 @@ class PlainParser:
 
     def _head(self) -> bytes:
         """The head of the current request, without the offer."""
-        method, version = self._parser.get_method(), self._parser.get_http_version().encode()
+        method = self._parser.get_method()
+        version = self._parser.get_http_version().encode()
         lines = [b"%s %s HTTP/%s" % (method, self._receiver.url, version)]
         for name, value in self._receiver.headers:
             if name == b"connection":

@@ -191,7 +191,8 @@ class Copier:
             choose_backup, path, spec, until, state, begun, now_ms, store, on_corruption=self.on_corruption
         )
         chosen = await _once_listed(choose)
-        path, manifest = chosen.path, chosen.manifest
+        path = chosen.path
+        manifest = chosen.manifest
         request = pb.BeginCopyRequest(restore=True, directory=str(path), beside=True)
         if unfinished is None and (spec.credentials or spec.credentials_only):
             raise PreconditionFailed("credentials: some coordinators run an older release; upgrade them first")
@@ -249,8 +250,10 @@ class Copier:
 
     async def abandon(self, directory: str) -> pb.OrderResponse:
         """Drop the tables that a running or interrupted restore has made. `default` is emptied instead."""
-        path, found = self.path(directory), await self._coordinators.unfinished()
-        named, unfinished = self._named(path), found.tables if found is not None else []
+        path = self.path(directory)
+        found = await self._coordinators.unfinished()
+        named = self._named(path)
+        unfinished = found.tables if found is not None else []
         made = await asyncio.to_thread(
             made_backups, path, {path.with_name(Path(one.directory).name) for one in unfinished}
         )
@@ -309,10 +312,8 @@ class Copier:
         return reply
 
     async def _carry_out(self, number: int, copy: Copy, earlier: set[asyncio.Task[None]]) -> None:
-        operation, client = (
-            RunningOperation(self._coordinators, number),
-            ShardClient(self._coordinators, self._dial),
-        )
+        operation = RunningOperation(self._coordinators, number)
+        client = ShardClient(self._coordinators, self._dial)
         whole = False
 
         async def run() -> str:

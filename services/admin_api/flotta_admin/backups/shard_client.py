@@ -160,7 +160,8 @@ class ShardClient:
         self, shard_id: str, once: Callable[[str], Awaitable[T]], idle_timer: _IdleTimer, *, replicas: bool
     ) -> T:
         """Call until there is an answer. `replicas`: any replica can answer, the leader is tried first."""
-        attempts, hint = 0, ""
+        attempts = 0
+        hint = ""
         while True:
             try:
                 address = hint or await self._address(shard_id, attempts if replicas else 0)
@@ -197,7 +198,9 @@ async def _translated(work: Awaitable[T]) -> T:
 async def _read(
     call: Any, piece: Callable[[bytes], Awaitable[None]], on_head: Callable[[pb.DumpHead], None]
 ) -> tuple[pb.DumpHead, pb.DumpEnd]:
-    head, end, taken = pb.DumpHead(), None, 0
+    head = pb.DumpHead()
+    end = None
+    taken = 0
     while True:
         try:
             async with asyncio.timeout(CHUNK_TIMEOUT_S):  # `wait_for` of Python 3.11 can swallow a cancellation

@@ -106,22 +106,25 @@ def _judged(shard_id: str, table: str, found: dict[str, storage_pb2.ReplicaDiges
     compared = {(one.applied_index, one.indexes_sha256) for one in digests if one.indexes_sha256}
     wrong = [(node, one.wrong_index) for node, one in found.items() if not isinstance(one, str) and one.wrong_index]
     silent = [one for one in replicas if one.wrong]
-    state, text = "AGREE", "all replicas hold the same rows"
+    state = "AGREE"
+    text = "all replicas hold the same rows"
     if any(len(contents) > 1 for contents in by_index.values()):
         index = next(index for index, contents in by_index.items() if len(contents) > 1)
-        state, text = "DIFFER", f"replicas that have applied the log up to {index} hold different rows"
+        state = "DIFFER"
+        text = f"replicas that have applied the log up to {index} hold different rows"
     elif wrong:
-        state, text = "DIFFER", f"the {wrong[0][1]} of the replica on {wrong[0][0]} does not match its rows"
+        state = "DIFFER"
+        text = f"the {wrong[0][1]} of the replica on {wrong[0][0]} does not match its rows"
     elif len(compared) > len(dict(compared)):
-        state, text = "DIFFER", "replicas at the same log position hold different request ids or index entries"
+        state = "DIFFER"
+        text = "replicas at the same log position hold different request ids or index entries"
     elif silent or not digests:
         reasons = ", ".join(f"{one.node_id}: {one.wrong}" for one in silent) or "it has no replica"
-        state, text = "SILENT", f"not every replica responded ({reasons})"
+        state = "SILENT"
+        text = f"not every replica responded ({reasons})"
     elif len(by_index) > 1:
-        state, text = (
-            "BUSY",
-            "concurrent writes kept its replicas at different log positions; check again under a lighter write load",
-        )
+        state = "BUSY"
+        text = "concurrent writes kept its replicas at different log positions; check again under a lighter write load"
     return CheckedShard(shard_id=shard_id, table=table, state=state, text=text, replicas=replicas)
 
 

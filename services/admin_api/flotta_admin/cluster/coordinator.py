@@ -394,7 +394,8 @@ class CoordinatorClient:
             try:
                 return await call(connection, timeout_s)
             except grpc.aio.AioRpcError as failure:
-                error, who = from_rpc_error(failure), f"coordinator {connection.address}"
+                error = from_rpc_error(failure)
+                who = f"coordinator {connection.address}"
                 if isinstance(error, Unavailable | Timeout):
                     raise type(error)(f"{who}: {error.message}") from failure
                 if isinstance(error, Unauthenticated | PermissionDenied):

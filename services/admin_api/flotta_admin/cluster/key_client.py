@@ -163,7 +163,8 @@ class KeyClient:
         more_s = request.ByteSize() / BYTES_PER_S
         deadline_s = loop.time() + REQUEST_S + more_s
         shown = ((HEADER, f"Bearer {token}"),) if token else ()
-        reason, in_doubt = "", False
+        reason = ""
+        in_doubt = False
         for address in await self._gateways(is_write=is_write):
             left_s = min(ATTEMPT_S + more_s, deadline_s - loop.time())
             if left_s <= 0:

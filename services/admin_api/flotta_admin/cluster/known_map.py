@@ -103,7 +103,8 @@ class MapCache:
         return self._refreshing
 
     async def _refresh(self) -> None:
-        began_ms, pause_ms = self._clock.monotonic_ms(), float(PAUSE_MS)
+        began_ms = self._clock.monotonic_ms()
+        pause_ms = float(PAUSE_MS)
         before = self._known
         try:
             newer = await self._newer(before.state)

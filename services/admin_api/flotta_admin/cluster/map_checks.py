@@ -78,7 +78,8 @@ def troubles(state: pb.ClusterState) -> Iterator[str]:
             yield (f"{table.name} is only partly restored and rejects writes; run the same restore again to finish it")
     kept = {table.table_id for table in tables_of(state)}
     for shard_id, shard in sorted(state.shards.items()):
-        wanted, found = replicas_wanted(state, shard), len(shard.detail.members)
+        wanted = replicas_wanted(state, shard)
+        found = len(shard.detail.members)
         if table_of(shard_id) not in kept:
             continue  # its table is being dropped
         if shard.detail.HasField("heir"):

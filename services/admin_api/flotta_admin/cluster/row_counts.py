@@ -62,7 +62,8 @@ async def _count(orders: NodeCommands, address: str, shard_ids: Sequence[str], c
                     waiting -= 1
                     if reply.code != Status.OK:
                         continue
-                    part, shard_id = ScanPart.FromString(reply.value), shard_ids[reply.call - 1]
+                    part = ScanPart.FromString(reply.value)
+                    shard_id = shard_ids[reply.call - 1]
                     counter.rows += part.count
                     if part.rest:
                         waiting += 1

@@ -181,8 +181,12 @@ async def _call(channel: grpc.aio.Channel, method: str, request: bytes, timeout_
     rpc: Any = channel.unary_unary(method)
     call = rpc(request, timeout=timeout_s)
     try:
-        code, details, message = "OK", "", await call
+        code = "OK"
+        details = ""
+        message = await call
     except grpc.aio.AioRpcError as error:
-        code, details, message = error.code().name, error.details() or "", b""
+        code = error.code().name
+        details = error.details() or ""
+        message = b""
     trailers = {name: value for name, value in await call.trailing_metadata() or () if isinstance(value, str)}
     return questions.RpcAnswer(code, details, message, trailers)

@@ -36,7 +36,8 @@ class Cancelling(NamedTuple):
 
 def cancelling(state: pb.ClusterState, operation: operator_pb2.Job) -> Cancelling:
     """`state`: the map with all tables."""
-    kind, subject = operation.kind, operation.subject
+    kind = operation.kind
+    subject = operation.subject
     if operation.status != "RUNNING":
         return Cancelling(refusal=f"The operation has already finished with status {operation.status}.")
     if kind == "recover":

@@ -17,7 +17,9 @@ SHARD_STATES = {
     "CREATING": "being created",
     QUORUM_LOST_STATE: "without a quorum",
 }
-GOOD, WARN, BAD = "good", "warn", "bad"
+GOOD = "good"
+WARN = "warn"
+BAD = "bad"
 
 
 class StateCount(NamedTuple):

@@ -105,8 +105,10 @@ def with_line_ends_of(typed: str, old: str) -> str:
     edited. New lines get the one that is most frequent there."""
     lines = _LINE_END.sub("\n", typed).split("\n")
     parts = _LINE_END.split(old)
-    old_lines, old_ends = parts[::2], parts[1::2]
-    count, old_count = len(lines) - 1, len(old_ends)
+    old_lines = parts[::2]
+    old_ends = parts[1::2]
+    count = len(lines) - 1
+    old_count = len(old_ends)
     head = _same(lines, old_lines, min(count, old_count))
     tail = _same(lines[::-1], old_lines[::-1], min(count, old_count) - head)
     middle = old_ends[head : old_count - tail]

@@ -116,7 +116,8 @@ def forecast_drain(
     holds = Counter(name for names in placed.values() for name in names)
     leads = Counter(shard.leader for shard in state.shards.values())
     for shard_id in sorted((one for one, names in placed.items() if node_id in names), key=natural_key):
-        shard, staying = state.shards[shard_id], [name for name in placed[shard_id] if name != node_id]
+        shard = state.shards[shard_id]
+        staying = [name for name in placed[shard_id] if name != node_id]
         is_led = shard.leader == node_id
         found.held += 1
         found.led += is_led
@@ -158,7 +159,8 @@ def _can_change(state: pb.ClusterState, shard: pb.ShardRecord) -> bool:
 
 def _collisions(state: pb.ClusterState, staying: Collection[str], name: str) -> tuple[int, int]:
     """How many of the nodes that stay share the zone of this node, and how many its machine."""
-    zone, machine = state.nodes[name].zone, state.nodes[name].detail.machine
+    zone = state.nodes[name].zone
+    machine = state.nodes[name].detail.machine
     in_zone = [state.nodes[other] for other in staying if other in state.nodes and state.nodes[other].zone == zone]
     return len(in_zone), sum(other.detail.machine == machine for other in in_zone) if machine else 0
 

@@ -106,7 +106,8 @@ def held_shards(view: CountedMap, node_id: str) -> list[HeldShard]:
     found = []
     for shard_id in view.held.get(node_id, ()):
         shard = view.state.shards[shard_id]
-        state, table = judge.state_of(shard), view.tables_by_id.get(table_of(shard_id))
+        state = judge.state_of(shard)
+        table = view.tables_by_id.get(table_of(shard_id))
         leader = "" if state == QUORUM_LOST else shard.leader
         found.append(HeldShard(shard_id, "" if table is None else table.name, state, leader))
     return sorted(found, key=lambda one: (WORST_FIRST.index(one.state), natural_key(one.shard_id)))

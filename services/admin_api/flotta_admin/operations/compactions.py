@@ -72,7 +72,8 @@ class Compactions:
         request; others may have, and repeating it does no harm. PreconditionFailed if no operation can begin; then the
         nodes drop what they have not begun."""
         state = await self._coordinators.state(all_tables=True)
-        asked, shards = _nodes(state, shard_ids, node_ids), tuple(sorted(shard_ids))
+        asked = _nodes(state, shard_ids, node_ids)
+        shards = tuple(sorted(shard_ids))
         targets = {node_id: _Target(state.nodes[node_id].address, shards) for node_id in asked}
         answers, failed = await self._ask(targets, storage_pb2.CompactRequest.ORDER)
         if failed:
@@ -174,7 +175,8 @@ class Compactions:
     ) -> tuple[dict[str, storage_pb2.CompactResponse], list[str]]:
         """The answers by node, and a reason for each node without an answer."""
         asked = await asyncio.gather(*(self._orders.compact(*target, what) for target in targets.values()))
-        answers, silent = {}, []
+        answers = {}
+        silent = []
         for node_id, answer in zip(targets, asked, strict=True):
             if isinstance(answer, str):
                 silent.append(f"{node_id}: {answer}")

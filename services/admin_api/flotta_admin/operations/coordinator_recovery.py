@@ -60,10 +60,14 @@ class RecoveryCommands:
         happened."""
         surveys, peers, states = await self._survey_all()
         seen = await self._seen_map_version(surveys)
-        node_id, message, refused, map_version = "", "", "", 0
+        node_id = ""
+        message = ""
+        refused = ""
+        map_version = 0
         try:
             best = choose_coordinator(surveys, states, gone)
-            name, address = best.identity.node_id, peers[best.identity.node_id]
+            name = best.identity.node_id
+            address = peers[best.identity.node_id]
             request = pb.SeizeRosterRequest(
                 replica=best.replica,
                 last_term=best.last_term,
@@ -83,7 +87,9 @@ class RecoveryCommands:
                     )
                 request.dry_run = False
                 reply = await self._send_command(address, "Seize", request)
-            node_id, message, map_version = name, reply.message, reply.map_version
+            node_id = name
+            message = reply.message
+            map_version = reply.map_version
             if seen > best.map_version:
                 lacking = seen - best.map_version
                 message += f"; it lacks up to {lacking} map changes that storage nodes have seen"
@@ -111,7 +117,8 @@ class RecoveryCommands:
         for a refusal without a dry run, and always if no coordinator answers."""
         surveys, peers, states = await self._survey_all()
         leader = known_leader(surveys.values())
-        message, refused = "", ""
+        message = ""
+        refused = ""
         try:
             if not leader:
                 raise PreconditionFailed(NO_LEADER)
@@ -158,7 +165,8 @@ class RecoveryCommands:
 
         async def one(address: str) -> pb.RosterSurvey | str:
             async with self._connection(address) as channel:
-                stub, request = roster_pb2_grpc.RosterStub(channel.grpc), pb.RosterSurveyRequest()
+                stub = roster_pb2_grpc.RosterStub(channel.grpc)
+                request = pb.RosterSurveyRequest()
                 try:
                     return await stub.Survey(request, timeout=ASK_TIMEOUT_S, metadata=channel.metadata)
                 except grpc.aio.AioRpcError as error:

@@ -45,7 +45,8 @@ class AdminKeys:
                 self._log.info("admin keys changed", accepted=len(self.accepted))
 
     def refresh(self) -> None:
-        keys, errors = dict(self._keys), {}
+        keys = dict(self._keys)
+        errors = {}
         for setting, read in self._readers.items():
             try:
                 keys[setting] = read()
@@ -54,5 +55,6 @@ class AdminKeys:
         if (keys, errors) == self._last_read:
             for setting, reason in errors.items() - self._errors.items():
                 self._log.error(f"{setting} cannot be used; its previous key stays valid", reason=reason)
-            self._keys, self._errors = keys, errors
+            self._keys = keys
+            self._errors = errors
         self._last_read = (keys, errors)

@@ -20,7 +20,8 @@ async def promote(coordinators: CoordinatorClient, name: str, *, unsafe: bool) -
     state = await coordinators.state(all_tables=True)
     table = table_or_mirror(state, name)
     if not table.options.HasField("mirror"):
-        message, read_only = f"{name} is already an ordinary table", is_read_only(table.options)
+        message = f"{name} is already an ordinary table"
+        read_only = is_read_only(table.options)
         return MirrorChanged(name=name, message=message, map_version=state.map_version, read_only=read_only)
     reports = reports_of_list(await coordinators.mirrors(), state) if unsafe else []
     done = await _change(coordinators, name, table, "Promote", pb.PromoteMirrorRequest(name=name, unsafe=unsafe))
@@ -36,7 +37,8 @@ async def rejoin(coordinators: CoordinatorClient, name: str, cluster_id: str) ->
     state = await coordinators.state(all_tables=True)
     table = table_or_mirror(state, name)
     if cluster_id and table.options.mirror.cluster_id == cluster_id:
-        message, read_only = f"{name} is already a mirror of cluster {cluster_id}", table.options.mirror.read_only
+        message = f"{name} is already a mirror of cluster {cluster_id}"
+        read_only = table.options.mirror.read_only
         return MirrorChanged(name=name, message=message, map_version=state.map_version, read_only=read_only)
     status = next((one for one in (await coordinators.mirrors()).mirrors if one.name == name), pb.MirrorStatus())
     request = status.rejoin

@@ -60,7 +60,8 @@ class RunningOperation:
 
     async def end(self, outcome: str, *, failed: bool) -> None:
         """Report how it ended. OperationEnded if it had ended before, Unavailable if no report reaches a leader."""
-        said, left = outcome[:OUTCOME_CHARS_MAX], self.steps - self.done
+        said = outcome[:OUTCOME_CHARS_MAX]
+        left = self.steps - self.done
         request = pb.EndCopyRequest(number=self.number, failed=failed, outcome=said, steps=self.steps, left=left)
         for _ in range(END_TRIES):
             try:

@@ -58,7 +58,8 @@ async def recover(coordinators: CoordinatorClient, orders: NodeCommands, shard_i
     choice = choose_replica(shard_id, survivors, dead)
     if isinstance(choice, str):
         raise PreconditionFailed(f"shard_id: {choice}", shard_id=shard_id)
-    best, survey = choice.best, choice.best.survey
+    best = choice.best
+    survey = choice.best.survey
     request = operator_pb2.RecoverShardRequest(
         shard_id=shard_id,
         epoch=shard.epoch,

@@ -61,10 +61,12 @@ class SignInCodes:
     async def redeem(self, code: str) -> str | None:
         """The code's token, empty for the admin key. None if the code is invalid, expired or used. Raises a
         ServiceError if the coordinators have to be asked, and do not answer."""
-        code_id, sealed = code[:_ID_CHARS], code[_ID_CHARS + SIGNATURE_CHARS :]
+        code_id = code[:_ID_CHARS]
+        sealed = code[_ID_CHARS + SIGNATURE_CHARS :]
         if not hmac.compare_digest(code.encode(), self._signed(code_id, sealed).encode()):
             return None
-        now_s, expires_s = self._now_s(), int(code_id[1 : 1 + _TIME_CHARS], 16)
+        now_s = self._now_s()
+        expires_s = int(code_id[1 : 1 + _TIME_CHARS], 16)
         if not now_s <= expires_s <= now_s + 2 * CODE_S:  # the clocks of two services may differ a little
             return None
         if code_id.startswith(_LOCAL):

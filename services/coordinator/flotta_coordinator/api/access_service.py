@@ -70,11 +70,14 @@ class AccessService(access_pb2_grpc.AccessServicer):
         if state.access_log:
             last = state.access_log[-1]
             age_ms = max(0, self._member.pipeline.now_ms() - last.time_ms)  # group time may be ahead of the clock
-            date.access_version, date.access_changed_ms = last.number, max(0, clock.wall_ms() - age_ms)
+            date.access_version = last.number
+            date.access_changed_ms = max(0, clock.wall_ms() - age_ms)
         return pb.AccessNews(state=self._message(state), date=date)
 
     async def _news(self, context: Context) -> AsyncIterator[pb.AccessNews]:
-        store, waker, sent = self._member.store, asyncio.Event(), None
+        store = self._member.store
+        waker = asyncio.Event()
+        sent = None
         clock = asyncio.get_running_loop().time
         beat_s = clock()
         store.subscribe(waker)
@@ -112,7 +115,9 @@ class AccessService(access_pb2_grpc.AccessServicer):
 
     def _message(self, state: ClusterState) -> pb.AccessState:
         """Encodes only credentials that have changed, or whose tokens count down. Concatenated messages merge."""
-        now_ms, cached, parts = self._member.pipeline.now_ms(), self._encoded, []
+        now_ms = self._member.pipeline.now_ms()
+        cached = self._encoded
+        parts = []
         self._encoded = {}
         for name, credential in state.credentials.items():
             entry = cached.get(name)
@@ -142,7 +147,8 @@ class AccessService(access_pb2_grpc.AccessServicer):
 
     @at_leader()
     async def Grant(self, request: pb.GrantRequest, context: Context) -> pb.ChangeReply:
-        asked, scope = request.grant, _scope(request.grant, await self._member.fresh(context))
+        asked = request.grant
+        scope = _scope(request.grant, await self._member.fresh(context))
         limits = (asked.rate, asked.bytes, asked.keys)
         command = access_commands.SetGrant(request.name, scope, asked.right, *limits, request.by)
         return await self._submit(request.name, command, context)

@@ -181,7 +181,8 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
         )
 
     def _take_links(self, node: LinkEnd, request: pb.NodeHeartbeatRequest) -> None:
-        links, now_ms = self._member.leadership.require().links, self._member.clock.monotonic_ms()
+        links = self._member.leadership.require().links
+        now_ms = self._member.clock.monotonic_ms()
         names = {address: name for name, address in self._member.coordinators.members}
         reached = request.reached_coordinators[:COORDINATORS_MAX]
         links.saw_running(

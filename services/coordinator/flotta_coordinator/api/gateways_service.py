@@ -20,7 +20,8 @@ NOTICES_MAX = 10
 class GatewaysService(MemberService, gateways_pb2_grpc.GatewaysServicer):
     @at_leader(check=lambda request: _check_gateway(request.gateway))
     async def Announce(self, request: pb.AnnounceRequest, context: Context) -> pb.GatewayList:
-        gateway, session = request.gateway, self._member.leadership.require()
+        gateway = request.gateway
+        session = self._member.leadership.require()
         self._take(session.gateways, gateway.gateway_id, gateway, leaving=request.leaving)
         source = LinkEnd(f"gateway {gateway.address}", gateway.address)
         session.links.report(source, request.unreachable, self._member.clock.monotonic_ms())
@@ -62,8 +63,10 @@ class GatewaysService(MemberService, gateways_pb2_grpc.GatewaysServicer):
             known.hear(process_id, info, self._member.clock.monotonic_ms())
 
     def _there(self) -> pb.GatewayList:
-        session, now_ms = self._member.leadership.require(), self._member.clock.monotonic_ms()
-        gateways, admins = session.gateways.there(now_ms), session.admins.there(now_ms)
+        session = self._member.leadership.require()
+        now_ms = self._member.clock.monotonic_ms()
+        gateways = session.gateways.there(now_ms)
+        admins = session.admins.there(now_ms)
         # A process that was started again has another id and the same address.
         heard = {one.address for one in gateways} | {one.address for one in admins}
         silent = [(one.address, silent_ms) for one, silent_ms in session.gateways.silent(now_ms)]

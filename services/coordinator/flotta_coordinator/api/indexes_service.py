@@ -38,7 +38,8 @@ class IndexesService(MemberService, indexes_pb2_grpc.IndexesServicer):
 
     @at_leader(check=lambda request: check_index_name(request.name))
     async def Drop(self, request: pb.DropIndexRequest, context: Context) -> pb.ChangeIndexResponse:
-        member, table = self._member, await self._table(request.table, request.table_id, context)
+        member = self._member
+        table = await self._table(request.table, request.table_id, context)
         index = table.index_named(request.name)
         index_id = request.index_id or (index.id if index is not None else 0)
         done = reply_of(await member.pipeline.submit(DropIndex(table.table_id, index_id)))
@@ -53,7 +54,8 @@ class IndexesService(MemberService, indexes_pb2_grpc.IndexesServicer):
     @at_leader(reads=True)
     async def List(self, request: pb.ListIndexesRequest, context: Context) -> pb.ListIndexesResponse:
         table = await self._table(request.table, "", context)
-        reports, state = self._member.leadership.require().indexes, self._member.store.state()
+        reports = self._member.leadership.require().indexes
+        state = self._member.store.state()
         response = pb.ListIndexesResponse(table_id=table.table_id)
         for index in table.indexes:
             definition = wire.index_definition(index)

@@ -91,7 +91,8 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         return _answer(await self._submit(command))
 
     async def _create(self, request: pb.CreateMirrorRequest, context: Context) -> pb.CreateMirrorResponse:
-        member, source = self._member, request.source
+        member = self._member
+        source = request.source
         await member.ready_session()
         anonymous = source.anonymous if source.HasField("anonymous") else None
         if anonymous == Right.ADMIN and member.level() < Feature.MIRROR_PERMISSIONS.level:
@@ -118,7 +119,8 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
 
     @at_leader()
     async def Rejoin(self, request: pb.RejoinMirrorRequest, context: Context) -> pb.MirrorResponse:
-        member, source = self._member, request.source
+        member = self._member
+        source = request.source
         await member.ready_session()
         state = await member.fresh(context)
         table = state.tables.get(request.table_id)
@@ -145,7 +147,8 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
         """Stop the writes and end the locks of a table, as a planned move does, unless the rejoin would be refused. A
         late write could otherwise land among the source's rows. Returns the command that holds while they stay
         stopped."""
-        member, now_ms = self._member, self._member.pipeline.now_ms()
+        member = self._member
+        now_ms = self._member.pipeline.now_ms()
         stop = SetTableOptions(table.table_id, True, None, command.cluster_id, dated=True)
 
         def command_in(state: ClusterState) -> mirror_commands.RejoinMirror:
@@ -304,13 +307,15 @@ class MirrorsService(TableCreatingService, mirror_pb2_grpc.MirrorsServicer):
                 raise PreconditionFailed(f"{text}: {report.problem}")
 
     def _reported(self, state: ClusterState) -> pb.ListMirrorsResponse:
-        session, now_ms = self._member.leadership.require(), self._member.clock.monotonic_ms()
+        session = self._member.leadership.require()
+        now_ms = self._member.clock.monotonic_ms()
         is_new_leader = now_ms - session.began_ms < REPORTED_MS
         new = state.tables if is_new_leader else self._new_mirrors(now_ms)
         return reported_mirrors(state, session.gateways.newest_first(now_ms), new)
 
     def _remember_new(self, table_id: str) -> None:
-        session, now_ms = self._member.leadership.require(), self._member.clock.monotonic_ms()
+        session = self._member.leadership.require()
+        now_ms = self._member.clock.monotonic_ms()
         session.new_mirrors = {**self._new_mirrors(now_ms), table_id: now_ms}
 
     def _new_mirrors(self, now_ms: int) -> dict[str, int]:

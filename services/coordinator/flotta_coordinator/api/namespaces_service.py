@@ -33,7 +33,8 @@ class NamespacesService(TableCreatingService, tables_pb2_grpc.NamespacesServicer
         return await self._create(LOCK_NAMESPACE, "", context, shared=True)
 
     async def _create(self, namespace: str, owner: str, context: Context, *, shared: bool) -> pb.CreateTableResponse:
-        member, name = self._member, table_of_namespace(namespace)
+        member = self._member
+        name = table_of_namespace(namespace)
         await member.ready_session()
         replicas = replicas_to_log(member, self._replicas)
         command = table_commands.CreateNamespace(namespace, owner, replicas, shared=shared)

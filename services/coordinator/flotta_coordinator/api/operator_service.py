@@ -89,7 +89,8 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
     async def SetShardCount(self, request: pb.SetShardCountRequest, context: Context) -> pb.OrderResponse:
         prepare = self._member.level() >= Feature.PREPARED_SPLITS.level
         command = table_commands.SetShardCount(request.table, request.num_shards, prepare)
-        state, session = self._member.store.state(), self._member.leadership.session
+        state = self._member.store.state()
+        session = self._member.leadership.session
         if session is not None and (table := state.table_named(request.table)):
             shards = state.shards_of(table.table_id)
             sizes = file_bytes(shards, session.sizes, self._member.clock.monotonic_ms())
@@ -141,7 +142,8 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
         self, kind: type[ClusterCommand], request: pb.RecoverShardRequest | pb.DropLostTableRequest, context: Context
     ) -> pb.OrderResponse:
         """Submit a command that needs to know which nodes are lost."""
-        member, after_ms = self._member, self._recover_after_ms
+        member = self._member
+        after_ms = self._recover_after_ms
         state = member.store.state()
         unsure = member.planner_loop.changed_lately(state, after_ms)
         lost = [node.node_id for node in state.nodes.values() if node.status is NodeStatus.DEAD]
@@ -227,7 +229,8 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
     @at_leader()
     async def ListUnfinished(self, request: pb.ListUnfinishedRequest, context: Context) -> pb.ListUnfinishedResponse:
         await self._member.ready_session()
-        state, level = await self._member.fresh(context), self._member.level()
+        state = await self._member.fresh(context)
+        level = self._member.level()
         available = level >= Feature.RESTORES.level
         return pb.ListUnfinishedResponse(
             tables=wire.unfinished(state), available=available, keeps_grow=True, keeps_leader_zone=True, level=level
@@ -251,7 +254,8 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
                 check_index_level(self._member, table.indexes)
         receivers = filter(may_take_replicas, self._member.store.state().nodes.values())
         check_nodes(self._member, receivers, Feature.CREDENTIALS)  # some tables may be closed
-        command, sizes = wire.restore_tables(request), {table.name: table.file_bytes for table in request.tables}
+        command = wire.restore_tables(request)
+        sizes = {table.name: table.file_bytes for table in request.tables}
         check_space(self._member, command, "the restore", lambda state: table_needs(state, sizes))
         return await self._submit_with_nodes(command, context)
 

@@ -34,7 +34,8 @@ class RecoveryService(roster_pb2_grpc.RosterServicer):
 
     @at_leader()
     async def Replace(self, request: pb.ReplaceCoordinatorRequest, context: Context) -> pb.ReplaceCoordinatorResponse:
-        name, place = request.node_id, self._place_of(request.node_id)
+        name = request.node_id
+        place = self._place_of(request.node_id)
         await self._member.ready_session()
         message = await replace_coordinator(self._member, self._recovery, name, place, dry_run=request.dry_run)
         return pb.ReplaceCoordinatorResponse(message=message)
@@ -78,7 +79,8 @@ async def replace_coordinator(
 async def _coordinators_seen(
     member: CoordinatorMember, recovery: QuorumRecovery, number: int, name: str
 ) -> CoordinatorsSeen:
-    coordinators, recoveries = member.coordinators, member.store.state().recoveries
+    coordinators = member.coordinators
+    recoveries = member.store.state().recoveries
     mine = coordinators.node_id
     asked = await recovery.ask_others()
     status = await recovery.status()

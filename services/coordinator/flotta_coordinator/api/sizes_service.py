@@ -33,7 +33,8 @@ class SizesService(sizes_pb2_grpc.SizesServicer):
 
     @at_leader(check=_check_report)
     async def Report(self, request: pb.SizeReport, context: Context) -> pb.SizeReportResponse:
-        sizes, state = (await self._member.ready_session()).sizes, self._member.store.state()
+        sizes = (await self._member.ready_session()).sizes
+        state = self._member.store.state()
         node = state.nodes.get(request.node_id)
         if node is None or node.store_id != request.store_id:
             return pb.SizeReportResponse(accepted=False)

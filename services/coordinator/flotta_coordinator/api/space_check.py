@@ -18,7 +18,8 @@ def check_space(
     member: CoordinatorMember, command: ClusterCommand, job: str, needs: Callable[[ClusterState], Iterable[ShardNeed]]
 ) -> None:
     """`needs` gets the state after a dry run, which has placed the new shards. A retry changes nothing, and passes."""
-    state, session = member.store.state(), member.leadership.session
+    state = member.store.state()
+    session = member.leadership.session
     prepared = member.pipeline.prepare(state, command)
     if session is None or isinstance(prepared, CommandRejection):
         return

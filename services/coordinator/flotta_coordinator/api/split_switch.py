@@ -38,7 +38,8 @@ async def take_readiness(member: CoordinatorMember, node_id: str, reports: Itera
 
 def preparations(member: CoordinatorMember, state: ClusterState) -> dict[int, Preparation]:
     """The splits that are being prepared, by the numbers of their operations. Only the leader knows."""
-    session, found = member.leadership.session, {}
+    session = member.leadership.session
+    found = {}
     for operation in state.operations.values():
         if session is None or not operation.is_preparing:
             continue

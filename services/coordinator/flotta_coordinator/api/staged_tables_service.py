@@ -44,7 +44,8 @@ class StagedTablesService(TableCreatingService, tables_pb2_grpc.StagedTablesServ
 
     @at_leader()
     async def Replace(self, request: pb.StagedTableRequest, context: Context) -> pb.StagedTableResponse:
-        member, command = self._member, table_commands.ReplaceTable(request.table_id)
+        member = self._member
+        command = table_commands.ReplaceTable(request.table_id)
         await member.ready_session()
         if not is_done(member, command):
             check_coordinators(self._member, Feature.STAGED_TABLES)
@@ -61,7 +62,8 @@ class StagedTablesService(TableCreatingService, tables_pb2_grpc.StagedTablesServ
 
     @at_leader()
     async def Unstage(self, request: pb.StagedTableRequest, context: Context) -> pb.StagedTableResponse:
-        member, command = self._member, table_commands.UnstageTable(request.table_id)
+        member = self._member
+        command = table_commands.UnstageTable(request.table_id)
         await member.ready_session()
         if not is_done(member, command):
             check_coordinators(member, Feature.STAGED_TABLES)

@@ -80,7 +80,10 @@ class TablesService(TableCreatingService, tables_pb2_grpc.TablesServicer):
         return await self._create(request, context)
 
     async def _create(self, request: pb.CreateWithOptionsRequest, context: Context) -> pb.CreateTableResponse:
-        member, table, name, tags = self._member, request.table, request.table.name, request.tags
+        member = self._member
+        table = request.table
+        name = request.table.name
+        tags = request.tags
         options = without_defaults(decode_options(request.options))
         for option in options:
             if not OPTIONS[option].at_creation:
@@ -129,7 +132,8 @@ class TablesService(TableCreatingService, tables_pb2_grpc.TablesServicer):
         return await self._alter(request, context)
 
     async def _alter(self, request: pb.AlterTableRequest, context: Context) -> pb.SetTableOptionsResponse:
-        member, options = self._member, decode_options(request.options)
+        member = self._member
+        options = decode_options(request.options)
         await member.ready_session()
         state = await member.fresh(context)
         table = state.table_named(request.name)

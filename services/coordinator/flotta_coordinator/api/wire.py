@@ -167,7 +167,9 @@ def table_config(table: Table) -> pb.PartitioningConfig:
 
 def table_options(table: Table) -> pb.TableOptions | None:
     """None if all options have their defaults."""
-    options, restoring, mirrored = table.options, table.restoring is not None, table.mirror is not None
+    options = table.options
+    restoring = table.restoring is not None
+    mirrored = table.mirror is not None
     if options == TableOptions() and not restoring and not mirrored and table.takeover is None and not table.indexes:
         return None
     read_only = options.read_only or restoring or mirrored

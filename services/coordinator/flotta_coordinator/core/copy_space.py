@@ -37,7 +37,8 @@ def file_bytes(shards: Sequence[Shard], sizes: SizeReports, now_ms: int) -> list
 
 def merge_needs(shards: Sequence[Shard], sizes: Sequence[float], num_shards: int) -> Iterator[ShardNeed]:
     """`shards` are ordered by index. If they split first, each child begins on the nodes of its parent."""
-    before, multiple = len(shards), lcm(len(shards), num_shards)
+    before = len(shards)
+    multiple = lcm(len(shards), num_shards)
     for source in range(num_shards, multiple):
         yield shards[source % num_shards % before], sizes[source % before] * before / multiple
 

@@ -65,7 +65,9 @@ def rejoin_mirror(draft: Draft, command: RejoinMirror) -> Applied:
 
 
 def _check_may_lose_rows(state: ClusterState, table: Table, command: RejoinMirror) -> None:
-    name, mirror, options = table.name, table.mirror, table.options
+    name = table.name
+    mirror = table.mirror
+    options = table.options
     check_stays(state, table)
     if table.restoring is not None or (table.stands_for and mirror is None):
         raise checks.unmet("table_id", f"{name} is being restored")

@@ -65,7 +65,8 @@ def mirror_of(state: ClusterState, cluster_id: str, source_id: str) -> Table | N
 
 def create_mirror(draft: Draft, command: CreateMirror) -> Applied:
     """Create a hidden table, or `default`, or mark `default` or a namespace that exists. A repeat changes nothing."""
-    name, state = command.name, draft.base
+    name = command.name
+    state = draft.base
     check_new(state, command, name)
     checks.check_table_size(command.num_shards, command.replication_factor)
     mirror = MirrorRecord(command.cluster_id, command.source_id, anonymous=command.anonymous)
@@ -160,7 +161,8 @@ def copy_mirror(draft: Draft, command: CopyMirror) -> Applied:
         source_table=mirror.table_id,
         source_cluster=mirror.cluster_id,
     )
-    message, number = f"all rows of {table.name} will be copied again", 0
+    message = f"all rows of {table.name} will be copied again"
+    number = 0
     if command.num_shards:
         change, number = change_shard_count(draft, table, command.num_shards, "shard-count/source-differs")
         message += f"; {change}" if number else ""

@@ -147,7 +147,8 @@ def without_move(shard: Shard) -> Shard:
     """The shard without its move. Cancelling an operator's placement also ends its protection from balancing, because
     no operator chose the nodes that remain. The same holds for a move of all voters that is half done: the new ones
     arrive before the last old one leaves."""
-    members, targets = {*shard.members}, {*shard.targets}
+    members = {*shard.members}
+    targets = {*shard.targets}
     half_way = bool(targets) and (members.isdisjoint(targets) or targets < members)
     pinned = shard.replicas_pinned and shard.purpose is not Purpose.OPERATOR and not half_way
     return replace(shard, targets=(), purpose=Purpose.NONE, replicas_pinned=pinned)

@@ -68,7 +68,9 @@ class _Mean:
         return self.mean + share * (self.value - self.mean)
 
     def set(self, value: float, now_ms: int) -> None:
-        self.mean, self.value, self.set_ms = self.at(now_ms), value, now_ms
+        self.mean = self.at(now_ms)
+        self.value = value
+        self.set_ms = now_ms
 
 
 @dataclass(slots=True)
@@ -146,8 +148,10 @@ class SizeReports:
     def node(self, node_id: str, now_ms: int) -> NodeLoad | None:
         if (node := self._fresh(node_id, now_ms)) is None:
             return None
-        usage, busy = node.usage, node.busy
-        observed_ms, age_ms = now_ms - busy.began_ms, now_ms - busy.set_ms
+        usage = node.usage
+        busy = node.busy
+        observed_ms = now_ms - busy.began_ms
+        age_ms = now_ms - busy.set_ms
         return NodeLoad(usage.disk_bytes, usage.disk_free_bytes, busy.at(now_ms), observed_ms, age_ms, usage.disk_id)
 
     def replica(self, shard: Shard, node_id: str, now_ms: int, *, latest: bool = False) -> ReplicaLoad | None:
@@ -178,7 +182,8 @@ class SizeReports:
         return node if node and now_ms - node.busy.set_ms < STALE_MS else None
 
     def _take_replica(self, node: _NodeReports, report: ReplicaReport, now_ms: int) -> None:
-        group, replica = report.group_id, node.replicas.get(report.group_id)
+        group = report.group_id
+        replica = node.replicas.get(report.group_id)
         if replica is None or replica.shard_count != report.shard_count:
             replica = _Replica(report.shard_count, _Mean(0.0, now_ms, now_ms), _Mean(0.0, now_ms, now_ms))
             node.replicas[group] = replica
@@ -187,7 +192,8 @@ class SizeReports:
         replica.disk_bytes = report.disk_bytes
         replica.reclaimable_bytes = report.reclaimable_bytes if report.HasField("reclaimable_bytes") else None
         self._unconfirm(group, node)
-        count, known = report.count, self._counts.get(group)
+        count = report.count
+        known = self._counts.get(group)
         if report.HasField("count") and _replaces(count, report.shard_count, known, now_ms):
             size = ShardSize(count.rows, count.bytes, tuple(count.largest_parts), count.partial, count.age_ms)
             peak = max(count.bytes, known.peak_bytes if known and known.shard_count == report.shard_count else 0)

@@ -66,7 +66,8 @@ class QuorumRecovery:
 
     async def survey(self, asker: pb.CoordinatorIdentity) -> pb.RosterSurvey:
         """The state of this coordinator, with or without a quorum. `asker` may be empty."""
-        member, identity = self._member, self._self()
+        member = self._member
+        identity = self._self()
         peers = [pb.RosterSurvey.Peer(node_id=name, address=address) for name, address in member.coordinators.members]
         answer = pb.RosterSurvey(identity=identity, peers=peers)
         status = await self.status()
@@ -75,9 +76,12 @@ class QuorumRecovery:
         state = member.store.state()
         answer.given_up = is_given_up(state.recoveries, identity.cluster_id, asker)
         answer.admits = self._admits(state.recoveries, asker)
-        answer.replica, answer.term = status.replica, status.term
-        answer.last_term, answer.last_index = status.last_term, status.last_index
-        answer.applied_index, answer.map_version = member.group.applied_index(), state.map_version
+        answer.replica = status.replica
+        answer.term = status.term
+        answer.last_term = status.last_term
+        answer.last_index = status.last_index
+        answer.applied_index = member.group.applied_index()
+        answer.map_version = state.map_version
         answer.outdated = bool(member.leadership.outdated)
         answer.leader_id = "" if answer.outdated else member.role.leader_id
         voters = self._host.machine(GROUP).members().voters
@@ -116,7 +120,8 @@ class QuorumRecovery:
         The request names coordinators that are `gone` (silent, and permanently lost according to the operator), and
         others that are `given_up`: they answer, but hold no more than this one."""
         async with self._recovering:
-            host, identity = self._host, self._identity()
+            host = self._host
+            identity = self._identity()
             mine = await self.survey(pb.CoordinatorIdentity())
             if host is None or not mine.replica:
                 raise Unavailable(f"{identity.node_id} is not part of a cluster yet")
@@ -172,7 +177,8 @@ class QuorumRecovery:
         return is_given_up(self._member.store.state().recoveries, said.cluster_id, said)
 
     def _self(self) -> pb.CoordinatorIdentity:
-        identity, recoveries = self._identity(), self._member.store.state().recoveries
+        identity = self._identity()
+        recoveries = self._member.store.state().recoveries
         return pb.CoordinatorIdentity(
             cluster_id=identity.cluster_id,
             node_id=identity.node_id,

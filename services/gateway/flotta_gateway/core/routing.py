@@ -35,7 +35,9 @@ def any_replica_may_serve(request: Operation) -> bool:
 
 def make_strong(request: Operation) -> None:
     """Make any read a STRONG one. Its answer keeps every weaker promise as well."""
-    request.consistency, request.read_mode, request.session_revision = STRONG, READ_MODE_UNSPECIFIED, 0
+    request.consistency = STRONG
+    request.read_mode = READ_MODE_UNSPECIFIED
+    request.session_revision = 0
 
 
 def nearest_replicas(route: Route, local: Collection[str]) -> tuple[str, ...]:

@@ -62,7 +62,9 @@ class PagePlan:
         """The range to request from each of `shards`. Together their rows most likely fill the page."""
         scan = ScanRange(start=self.start, end=self.end, reverse=self.reverse, keys_only=self.keys_only)
         if self.count_only:
-            scan.count_only, scan.rows_max, scan.bytes_max = True, COUNT_ROWS, 1
+            scan.count_only = True
+            scan.rows_max = COUNT_ROWS
+            scan.bytes_max = 1
             return scan
         share = self.rows / shards
         # A shard has about its share of the hashed keys, and hardly ever three standard deviations more.

@@ -57,7 +57,8 @@ class PartCall(NodeCall):
     ) -> None:
         super().__init__(request, deadline_ms, partial(self._answered, done))
         self._dispatcher = dispatcher
-        self.table, self.part = part.table, part
+        self.table = part.table
+        self.part = part
         self.right = Right.WRITE if part.txn.success else Right.READ
         self.ends_at_lock = request.kind != READ_TXN
         self.node_request = request

@@ -139,7 +139,8 @@ def divide(request: CrossShardRequest, current: ShardMap) -> list[ShardPart]:
         return parts[route.shard_id].txn
 
     for table in request.tables:
-        name, routes = table.name, current.table(table.name)
+        name = table.name
+        routes = current.table(table.name)
         if routes is None:
             raise NoRoute(f"table {name} is not in the shard map")
         for compare in table.txn.compares:

@@ -129,9 +129,11 @@ class Dispatcher:
             no_shards = self._maps.answered and not current.initialised
             routes = current.routes_by(key_hashes(keys))
         else:
-            no_shards, known = False, current.table(table)
+            no_shards = False
+            known = current.table(table)
             for call in calls:
-                call.table, call.began_ms = table, now_ms
+                call.table = table
+                call.began_ms = now_ms
             routes = [None] * len(calls)
             if known is not None:
                 routes = known.routes_by(key_hashes(hashed_parts(known.table_id, keys)))
@@ -167,7 +169,8 @@ class Dispatcher:
                 resend = self._after_failure(call, node_request, failure, now_ms)
                 if resend is None:
                     return
-                route, to = call.route_in(self._maps.current), resend.to
+                route = call.route_in(self._maps.current)
+                to = resend.to
             if route is not None and self.permissions.are_enforced:
                 try:
                     failure = self._check_permissions(call, node_request, route.shard_id)
@@ -233,7 +236,8 @@ class Dispatcher:
             self.refuse(call, decision.failure)
             return None
         self._observer.resent(int(failure.code))
-        call.history, call.last = decision.history, failure
+        call.history = decision.history
+        call.last = failure
         if decision.refresh:
             self._maps.refresh_soon()
         if not decision.delay_ms:
@@ -258,7 +262,8 @@ class Dispatcher:
     ) -> None:
         """Put an attempt into `outgoing`. `to` is the address of its node if the last failure has named it."""
         kind = KINDS[call.kind]
-        retryable, expires_ms = not kind.is_write or bool(node_request.request_id), call.deadline_ms
+        retryable = not kind.is_write or bool(node_request.request_id)
+        expires_ms = call.deadline_ms
         if retryable and not call.is_patient:
             transfer_ms = (call.size >> 16) * 64  # an early retry of a large value would only congest a slow link
             expires_ms = min(expires_ms, now_ms + self._attempt_ms + call.extra_ms + transfer_ms)
@@ -273,7 +278,8 @@ class Dispatcher:
         attempt = Attempt(self._number, head + node_request.SerializeToString(), call, retryable)
         if call.attempt is not None:
             self._open.give_up_attempt(call)
-        call.attempt, call.link = attempt, link
+        call.attempt = attempt
+        call.link = link
         self._open.deadlines.set(call, expires_ms)
         outgoing.setdefault(link, []).append(attempt)
 

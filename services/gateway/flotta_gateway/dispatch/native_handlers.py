@@ -71,8 +71,11 @@ class NativeHandlers:
         raise NotImplementedError
 
     def take(self, calls: Sequence[TurnCall], replier: Replier) -> None:
-        gateway, opened, methods = self._gateway, self._open, self.methods
-        now_ms, enforced = gateway.clock.monotonic_ms(), gateway.permissions.are_enforced
+        gateway = self._gateway
+        opened = self._open
+        methods = self.methods
+        now_ms = gateway.clock.monotonic_ms()
+        enforced = gateway.permissions.are_enforced
         begun: list[GatewayCall] = []
         from_router: list[RouterCall] = []
         for number, method, message, metadata, remaining_ms, _, tried in calls:

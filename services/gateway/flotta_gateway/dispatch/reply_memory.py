@@ -45,7 +45,9 @@ class ReplyMemory:
         now_ms = self._clock.monotonic_ms()
         if now_ms - self._sampled_ms >= SAMPLE_MS:
             uncounted = self._sent if now_ms - self._sent_ms < SAMPLE_MS else 0
-            self._sampled, self._sampled_ms, self._sent = self.port_bytes() + uncounted, now_ms, 0
+            self._sampled = self.port_bytes() + uncounted
+            self._sampled_ms = now_ms
+            self._sent = 0
         limit = SMALL_LIMIT_BYTES if size <= SMALL_BYTES else LARGE_LIMIT_BYTES
         return limit - self._held - self._sampled - self._sent
 

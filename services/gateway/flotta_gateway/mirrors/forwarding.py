@@ -120,7 +120,8 @@ class SourceLink:
 
     def forget(self, attempt: Attempt[GatewayCall]) -> bool:
         """Stop waiting for an attempt. Returns whether the source may have done the write, or may still do it."""
-        may_be_done, task = self.has_sent(attempt), self._open.get(attempt.number)
+        may_be_done = self.has_sent(attempt)
+        task = self._open.get(attempt.number)
         self._end(attempt)
         if task is not None:
             task.cancel()
@@ -131,7 +132,8 @@ class SourceLink:
         attempt.payload = b""
         # The source answers a little earlier than the attempt ends, and so its reason is known.
         until_ms = self._clock.monotonic_ms() + request.deadline_ms - early_ms(request.deadline_ms)
-        mirror_id, index = table_of(route.shard_id), _index_of(route.shard_id)
+        mirror_id = table_of(route.shard_id)
+        index = _index_of(route.shard_id)
         key = request.key if request.kind in (PUT, DELETE) else None  # other writes may need all rows
         is_write = KINDS[request.kind].is_write
         try:
@@ -159,7 +161,8 @@ class SourceLink:
     async def _shown(self, attempt: Attempt[GatewayCall], route: Route, reply: Reply, key: bytes | None) -> Reply:
         """The reply for the client, once the shard here shows what the source has done or why it has refused."""
         # The source may have split meanwhile: its revision is that of the shard that has answered.
-        mirror_id, index = table_of(route.shard_id), _index_of(reply.shard_id or route.shard_id)
+        mirror_id = table_of(route.shard_id)
+        index = _index_of(reply.shard_id or route.shard_id)
         found = _of_this_cluster(reply, shard_name(mirror_id, index))
         if not reply.revision or reply.code in _UNDECIDED:
             return found
@@ -179,7 +182,9 @@ class SourceLink:
         """The reply to a read, once the shard here shows the rows that decided it: a client whose conditions failed
         reads them next."""
         assert self._still_follows is not None
-        call, mirror_id, index = attempt.owner, table_of(route.shard_id), _index_of(reply.shard_id or route.shard_id)
+        call = attempt.owner
+        mirror_id = table_of(route.shard_id)
+        index = _index_of(reply.shard_id or route.shard_id)
         answer = _of_this_cluster(reply, shard_name(mirror_id, index))
         if reply.code == Status.TIMEOUT:
             answer.code = Status.UNAVAILABLE  # a read leaves no doubt
@@ -208,7 +213,10 @@ def _of_this_cluster(reply: Reply, shard_id: str) -> Reply:
     """A reply of the source as one of the shard here, without the source's revision and addresses."""
     found = Reply()
     found.CopyFrom(reply)
-    found.shard_id, found.revision, found.leader_hint, found.new_node_hint = shard_id, 0, "", ""
+    found.shard_id = shard_id
+    found.revision = 0
+    found.leader_hint = ""
+    found.new_node_hint = ""
     if found.code in (Status.NOT_LEADER, Status.SHARD_MOVED):
         found.code = Status.UNAVAILABLE
     if found.code not in _OF_REQUEST:

@@ -110,7 +110,8 @@ class MirrorCommands:
     ) -> tuple[dict[str, RejoinMirrorRequest], dict[str, str]]:
         """For the tables that exist here, by name: the requests that would let them rejoin, and why others cannot.
         Armada's rows have no versions, so those of a table that took its rows would repeat."""
-        possible, obstacles = {}, {}
+        possible = {}
+        obstacles = {}
         if cluster_id != ARMADA:
             for source in sources:
                 table = current.table(source.name)
@@ -209,7 +210,8 @@ class MirrorCommands:
         """The source was dropped. The mirror is dropped as well: some time later, or at once while it is hidden. If the
         source has replaced it by then (`replacement_of`), the new table is copied. An operator who orders a new copy
         need not wait."""
-        mirror, now_ms = table.mirror, self._parts.clock.monotonic_ms()
+        mirror = table.mirror
+        now_ms = self._parts.clock.monotonic_ms()
         since_ms, copy = self._dropped.setdefault(_source_of(mirror), (now_ms, mirror.of.copy))
         if mirror.is_changing:
             return False
@@ -241,8 +243,10 @@ class MirrorCommands:
     ) -> bool:
         mirror = table.mirror
         request = CopyMirrorRequest(table_id=mirror.table.table_id, copy=mirror.of.copy, **renewal._asdict())
-        request.whole, request.by_operator = table.is_whole, by_operator
-        request.follows_split, request.known_shards = follows_split, mirror.num_shards
+        request.whole = table.is_whole
+        request.by_operator = by_operator
+        request.follows_split = follows_split
+        request.known_shards = mirror.num_shards
         return await self._run_command(MirrorsStub, "Copy", request)
 
     async def _check_unused(self, source: SourceTable, current: ShardMap) -> None:

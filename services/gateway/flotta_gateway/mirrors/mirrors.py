@@ -158,7 +158,9 @@ class Mirrors:
 
     def statuses(self) -> list[MirrorStatus]:
         """The mirrors that this gateway copies, and the tables that it cannot mirror."""
-        source, silent_ms, rejoins = self.source_name, self._poller.silent_ms, self._commands.rejoins
+        source = self.source_name
+        silent_ms = self._poller.silent_ms
+        rejoins = self._commands.rejoins
         found = [table.status(source, silent_ms) for table in self._tables.values() if table.is_followed]
         for name, problem in self._commands.refused.items():
             found.append(
@@ -225,11 +227,13 @@ class Mirrors:
         """Returns whether the coordinators have changed something."""
         self._sync_with_map()
         self._has_news = False
-        ids, until_ms = self._source_ids(), self._clock.monotonic_ms() + DESCRIBE_MS
+        ids = self._source_ids()
+        until_ms = self._clock.monotonic_ms() + DESCRIBE_MS
         there = await self._poller.tables(ids, self._maps.current.cluster_id, until_ms)
         self._described = there or self._described
         rivals = gateways_of_source(self._gateways(), self.source_name)
-        own, self._rivals = rivals[0].gateway_id, able(rivals)
+        own = rivals[0].gateway_id
+        self._rivals = able(rivals)
         tended = []
         async with asyncio.TaskGroup() as group:
             for number, mirror in enumerate(self._mirrors.values(), start=1):
@@ -265,11 +269,14 @@ class Mirrors:
 
     async def _reconcile(self, table: TableMirror, there: SourceTables | None) -> bool:
         """Follow a mirror, and submit the command that it needs. Returns whether there was one."""
-        mirror, table.awaits_split = table.mirror, False
+        mirror = table.mirror
+        table.awaits_split = False
         is_of_source = there is None or there.cluster_id == mirror.of.cluster_id
         if mirror.of.promotion != MirrorOf.NONE:  # its last problem is reported until it ends or has another one
             return await self._promote(table, there if is_of_source else None)
-        table.problem, table.is_source_gone, table.rejoin = "", False, None
+        table.problem = ""
+        table.is_source_gone = False
+        table.rejoin = None
         if there is not None and not is_of_source:
             self._note_other_cluster(table, there)
             return False
@@ -308,14 +315,16 @@ class Mirrors:
     async def _promote(self, table: TableMirror, there: SourceTables | None) -> bool:
         """Continue a promotion. A planned one first needs a copy of all rows if the source has split, for example.
         Returns whether that was ordered."""
-        mirror, table.is_followed = table.mirror, True
+        mirror = table.mirror
+        table.is_followed = True
         table_id = mirror.table.table_id
         kind, running = self._promotions.get(table_id, (MirrorOf.NONE, None))
         if running is not None and kind != mirror.of.promotion and not table.is_committed:
             running.cancel()  # an operator has given the source up meanwhile
             running = None
         if running is None:
-            table.problem, table.is_source_gone = "", False
+            table.problem = ""
+            table.is_source_gone = False
         if mirror.is_changing or (running is not None and not running.done()):
             return False
         if mirror.of.promotion == MirrorOf.PLANNED and await self._run_command(self._commands.renew, table, there):
@@ -358,7 +367,8 @@ class Mirrors:
         current = self._maps.current
         if current is self._seen:
             return
-        self._seen, known = current, self._mirrors
+        self._seen = current
+        known = self._mirrors
         self._mirrors = mirrors_of(current)
         if self._mirrors == known:
             return

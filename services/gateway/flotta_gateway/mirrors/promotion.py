@@ -96,7 +96,8 @@ class MirrorPromotion:
         return any(one.progress.ended_ms for one in landed)
 
     async def _catch_up(self, there: SourceTables | None) -> None:
-        table, of = self._table, self._table.mirror.of
+        table = self._table
+        of = self._table.mirror.of
         if there is None:
             raise PreconditionFailed("the source does not answer, so it cannot be made read-only")
         source = there.by_id.get(of.table_id)

@@ -38,7 +38,8 @@ class Holds:
         self._permissions = permissions
         self._memory = memory
         self._clock = clock
-        self._small, self._large = Queue(), Queue()
+        self._small = Queue()
+        self._large = Queue()
         self._by_budget: dict[KeyBudget, Queue] = {}
         self._no_keys = KeyBudget(0)
         self._timer: asyncio.TimerHandle | None = None
@@ -66,7 +67,8 @@ class Holds:
         earlier = watcher.holds.pop(source, None)
         if budget is None:
             return len(totals)
-        now_ms, paid = self._clock.monotonic_ms(), earlier.paid if earlier is not None else 0
+        now_ms = self._clock.monotonic_ms()
+        paid = earlier.paid if earlier is not None else 0
         allowance = paid + (0 if self._by_budget.get(budget) else max(budget.available(now_ms), 0))
         count = min(bisect_left(totals, allowance) + 1, len(totals)) if allowance else 0
         taken = totals[count - 1] if count else 0

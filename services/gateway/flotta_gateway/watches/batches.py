@@ -74,8 +74,11 @@ class ChangeBatch:
             return None
         if not prefix:
             return BatchPart(self._size, len(self.changes), first_change)
-        keys, bound, ranges = self.keys, after_prefix(prefix), len(self.ranges)
-        start, end = bisect_left(keys, prefix), bisect_left(keys, bound) if bound else len(keys)
+        keys = self.keys
+        bound = after_prefix(prefix)
+        ranges = len(self.ranges)
+        start = bisect_left(keys, prefix)
+        end = bisect_left(keys, bound) if bound else len(keys)
         if start == end and not ranges:
             return None
         size = self._offsets[end] - self._offsets[start] + self._range_bytes + 2 * len(prefix) * ranges

@@ -61,7 +61,8 @@ class Delivery:
                 break
             if watcher.presented not in budgets:
                 budgets[watcher.presented] = self._holds.budget_of(watcher)
-            budget, count = budgets[watcher.presented], len(changes)
+            budget = budgets[watcher.presented]
+            count = len(changes)
             if budget is not None or watcher.holds:
                 totals = totals or list(accumulate(len(change.rows) or 1 for change in changes))
                 count = self._holds.take_keys(watcher, feed, budget, totals)
@@ -95,7 +96,8 @@ class Delivery:
 
     def send(self, watchers: Collection[Watcher], messages: Sequence[bytes]) -> None:
         """Send messages that were admitted, or that have no rows."""
-        size, now_ms = sum(map(len, messages)), self._clock.monotonic_ms()
+        size = sum(map(len, messages))
+        now_ms = self._clock.monotonic_ms()
         streams: dict[StreamContext, Watcher] = {}
         for watcher in watchers:
             watcher.sent_ms = now_ms

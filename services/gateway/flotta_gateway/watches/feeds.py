@@ -215,7 +215,8 @@ class Feed(Generic[W]):
             request.too_old = positions.too_old(found.compacted)
             self._ask_another(request, address, request.too_old)
             return
-        request.failures, request.too_old = 0, None
+        request.failures = 0
+        request.too_old = None
         request.tried.clear()
         if not request.leader_is_older:
             request.address = ""
@@ -286,7 +287,8 @@ class Feed(Generic[W]):
 
     def _is_down(self) -> bool:
         """Whether a fresh map shows that the shard has lost its quorum."""
-        current, route = self._maps.current, self._route()
+        current = self._maps.current
+        route = self._route()
         if route is None or self._clock.monotonic_ms() - self._maps.asked_ms >= SILENT_MS_MAX:
             return False
         dead = {node.address for node in current.nodes.values() if node.status == DEAD}
@@ -303,10 +305,8 @@ class Feed(Generic[W]):
             self._send_after(request, EVERY_MS)
             return
         if request.too_old and (cut_off := self._dispatcher.partition.unreached(replicas)):
-            request.too_old, why = (
-                None,
-                Unavailable(f"this gateway cannot reach {cut_off[0]}, which may have the changes"),
-            )
+            request.too_old = None
+            why = Unavailable(f"this gateway cannot reach {cut_off[0]}, which may have the changes")
         for watcher in self._finish(request.reading):
             watcher.end(request.too_old or why)
 

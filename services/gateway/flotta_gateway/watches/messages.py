@@ -31,12 +31,14 @@ def change_messages(residue: Residue, changes: Sequence[Change], upto: int) -> l
     if len(whole) <= MESSAGE_BYTES or (len(changes) == 1 and len(changes[0].rows) == 1):
         return [whole]
     messages = []
-    response, size = WatchResponse(), 0
+    response = WatchResponse()
+    size = 0
     for piece in _pieces(changes):
         piece_bytes = piece.ByteSize()
         if size and size + piece_bytes > MESSAGE_BYTES:
             messages.append(response.SerializeToString())
-            response, size = WatchResponse(), 0
+            response = WatchResponse()
+            size = 0
         response.changes.append(piece)
         size += piece_bytes
     response.position.CopyFrom(position)
@@ -50,14 +52,16 @@ def _pieces(changes: Iterable[Change]) -> Iterator[Change]:
         if change.ByteSize() <= MESSAGE_BYTES:
             yield change
             continue
-        piece, size = without_rows(change), 0
+        piece = without_rows(change)
+        size = 0
         piece.cleared.extend(change.cleared)
         for row in change.rows:
             row_bytes = row.ByteSize()
             if size and size + row_bytes > MESSAGE_BYTES:
                 piece.more = True
                 yield piece
-                piece, size = without_rows(change), 0
+                piece = without_rows(change)
+                size = 0
             piece.rows.append(row)
             size += row_bytes
         yield piece

@@ -58,7 +58,8 @@ class PrefixIndex(Generic[W]):
         return groups
 
     def _candidates(self, batch: ChangeBatch) -> Iterable[bytes]:
-        watchers, lengths = self._watchers, self._lengths
+        watchers = self._watchers
+        lengths = self._lengths
         if len(watchers) <= 1 or batch.ranges or len(watchers) <= len(batch.keys) * len(lengths):
             return watchers
         return {prefix: None for key in batch.keys for length in lengths if (prefix := key[:length]) in watchers}

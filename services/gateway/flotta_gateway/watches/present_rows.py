@@ -59,7 +59,8 @@ class PresentRows:
         and rows. A page that was refused, or has failed, is read again by the next call."""
         if self._plan is None:
             return b""
-        plan, until_ms = replace(self._plan, rows=rows_max), self._scanner.clock.monotonic_ms() + PAGE_MS
+        plan = replace(self._plan, rows=rows_max)
+        until_ms = self._scanner.clock.monotonic_ms() + PAGE_MS
         async with self._scanner.page(
             plan, Operation(), UNNAMED_CALLER, until_ms, self._table.name, self._source, counts_keys=False
         ) as page:

@@ -65,7 +65,8 @@ class RevisionLookup:
 
     async def _read(self, table: PinnedTable) -> Revisions:
         scanner = self._scanner
-        deadline_ms, pauses = self._scanner.clock.monotonic_ms() + WAIT_MS, 0
+        deadline_ms = self._scanner.clock.monotonic_ms() + WAIT_MS
+        pauses = 0
         while True:
             routes = table.routes_in(scanner.maps.current)
             if routes is None:

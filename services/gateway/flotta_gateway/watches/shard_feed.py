@@ -161,7 +161,8 @@ class ShardFeed(Generic[W]):
             self._front = reading
             return reading
         if front.is_passed_by(reading.after):
-            self._behind[front.after], self._front = front, reading
+            self._behind[front.after] = front
+            self._front = reading
             return reading
         other = front if reading.after >= front.changed else self._behind.get(reading.after)
         if other is None:

@@ -104,7 +104,8 @@ class Watches:
         routes = self.scanner.maps.current.table(name)
         if routes is None:
             raise Unavailable(f"table {name!r} is being dropped")
-        table, presented = PinnedTable(name, routes.table_id), PRESENTED.get()
+        table = PinnedTable(name, routes.table_id)
+        presented = PRESENTED.get()
         self._permissions.admit_reader(presented, table.table_id, name, self.clock.monotonic_ms())
         watcher = Watcher(
             table, request.prefix, presented, writer, self.memory, self._forget, follows_splits=request.follows_splits
@@ -131,7 +132,8 @@ class Watches:
     async def _send_page(self, watcher: Watcher, present: PresentRows) -> None:
         """Read the next page, and send it unless the watcher gets a hold. A rate-limited read is retried for as long as
         the nodes keep an unread snapshot."""
-        budget, until_ms = self.holds.budget_of(watcher), self.clock.monotonic_ms() + SNAPSHOT_IDLE_MS
+        budget = self.holds.budget_of(watcher)
+        until_ms = self.clock.monotonic_ms() + SNAPSHOT_IDLE_MS
         rows_max = PAGE_ROWS if budget is None else min(PAGE_ROWS, budget.per_second or 1)
         while True:
             try:
@@ -160,7 +162,8 @@ class Watches:
     def _follow(self, watcher: Watcher, revisions: Mapping[Residue, int], newest: Mapping[int, int]) -> None:
         """Deliver all changes after these positions, from the next step of the event loop on. The caller sends the
         positions before that."""
-        table, deliver = watcher.table, self.delivery.deliver
+        table = watcher.table
+        deliver = self.delivery.deliver
         feeds = {}
         for residue, revision in revisions.items():
             feed = self._feeds.get((table, residue))
@@ -173,7 +176,8 @@ class Watches:
 
     def _split(self, feed: Feed[Watcher], split: ShardSplit, watchers: Sequence[Watcher]) -> None:
         """Move watchers that were sent all changes before a split to the shards that have its keys now."""
-        revisions, following = positions.after_split(feed.residue, split), []
+        revisions = positions.after_split(feed.residue, split)
+        following = []
         for watcher in watchers:
             if watcher.follows_splits:
                 watcher.drop(feed)
@@ -214,7 +218,8 @@ class Watches:
             self._unseen = list(self._open)
         size = len(self._open) // LOOKS + 1
         part, self._unseen = self._unseen[:size], self._unseen[size:]
-        now_ms, current = self.clock.monotonic_ms(), self.scanner.maps.current
+        now_ms = self.clock.monotonic_ms()
+        current = self.scanner.maps.current
         errors: dict[tuple[PinnedTable, Presented], ServiceError | None] = {}
         silent: dict[tuple[tuple[Residue, int], ...], list[Watcher]] = {}
         for watcher in part:

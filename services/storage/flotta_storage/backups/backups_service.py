@@ -67,7 +67,8 @@ class BackupsService(BackupsServicer):
                 raise Unavailable(
                     f"this replica cannot reach a quorum of {request.shard_id}", shard_id=request.shard_id
                 )
-            revision, until_ms = replica.applied_revision(), host.now_ms() + BARRIER_TIMEOUT_MS
+            revision = replica.applied_revision()
+            until_ms = host.now_ms() + BARRIER_TIMEOUT_MS
             while replica.ledger().oldest_until(revision):
                 await asyncio.sleep(LOCK_PAUSE_S)
                 if host.now_ms() >= until_ms or self._replicas.of_group(replica.group) is not replica:

@@ -51,7 +51,8 @@ async def dump(replica: Replica) -> AsyncIterator[pb.DumpPart]:
 
 
 def _head(replica: Replica) -> pb.DumpHead:
-    state, machine = replica.state(), replica.machine
+    state = replica.state()
+    machine = replica.machine
     if state is None:
         raise Unavailable(f"the replica of {replica.shard_id} here is still empty", shard_id=replica.shard_id)
     return pb.DumpHead(

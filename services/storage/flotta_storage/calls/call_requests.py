@@ -64,10 +64,13 @@ class Calls:
 
     def take(self, requests: Sequence[Operation], answer: Answer) -> None:
         admitted: dict[tuple[str, int], int] = {}  # (shard, epoch) -> number of the table's shards
-        now_ms, deadlines, budget = self._shards.groups.now_ms(), self._shards.deadlines, self._shards.budget
+        now_ms = self._shards.groups.now_ms()
+        deadlines = self._shards.deadlines
+        budget = self._shards.budget
         refused: list[Reply] = []
         for request in requests:
-            shard_id, epoch = request.shard_id, request.epoch
+            shard_id = request.shard_id
+            epoch = request.epoch
             shard_count = admitted.get((shard_id, epoch))
             if shard_count is None:
                 found = self._admitted(request)
@@ -182,7 +185,8 @@ class Calls:
         whether the shard takes it."""
         found: list[WaitingCall] = []
         for place, one in enumerate(many):
-            key, request_id = one.key, one.ctx.request_id if one.HasField("ctx") else ""
+            key = one.key
+            request_id = one.ctx.request_id if one.HasField("ctx") else ""
             prepared = (check_key(key) if key else None) or self._prepared(request_id, one.call)
             if isinstance(prepared, Refusal):
                 answers.answer(place, replies.refused(answers.request, prepared))
@@ -198,7 +202,8 @@ class Calls:
 
     async def _serve(self, shard_id: str) -> None:
         """Run rounds until no call of the shard waits. One round runs while the one before it is logged."""
-        waiting, most = self._waiting[shard_id], ROUND_CALLS
+        waiting = self._waiting[shard_id]
+        most = ROUND_CALLS
         logged: ProposedRound | None = None
         while waiting or logged is not None:
             begun: ProposedRound | None = None

@@ -156,7 +156,8 @@ class Rounds:
     def _propose(
         self, logged: ProposedRound, done: Sequence[tuple[WaitingCall, FunctionOutcome]], stamp_ms: int
     ) -> None:
-        replica, entry = logged.replica, logged.joint.entry()
+        replica = logged.replica
+        entry = logged.joint.entry()
         entry.done.extend(
             done_of(call.key, call.request_id, call.value(), found.stored_answer())
             for call, found in done
@@ -186,7 +187,8 @@ class Rounds:
 
     def _open_calls(self, calls: Sequence[WaitingCall]) -> list[WaitingCall]:
         """The calls that are still open. Those whose deadline has passed are answered now."""
-        now_ms, left = self._shards.groups.now_ms(), []
+        now_ms = self._shards.groups.now_ms()
+        left = []
         for call in calls:
             if call.is_answered:
                 continue
@@ -222,7 +224,8 @@ class Rounds:
             logged.is_done = True
             for call, found in zip(logged.calls, logged.ran, strict=True):
                 if found.refusal:
-                    request, revision = call.as_request(), result.revision
+                    request = call.as_request()
+                    revision = result.revision
                     call.answer(replies.decided(request, found.refusal, spreads=found.spreads, revision=revision))
                 else:
                     call.done(found.result, result.revision, logged.now_ms)
@@ -231,7 +234,8 @@ class Rounds:
             self._answer_moved(logged.calls)
             return []
         if result.kind is RoundKind.LOCKED:
-            logged.waits_for, logged.after_vote = footprint_of_round(logged.joint.entry()), result.vote
+            logged.waits_for = footprint_of_round(logged.joint.entry())
+            logged.after_vote = result.vote
         group_ms = logged.replica.machine.group_time_ms()
         for place, earlier in result.earlier:
             call = (logged.calls if result.kind is RoundKind.REFUSED else logged.guarded)[place]

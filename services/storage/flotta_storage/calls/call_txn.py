@@ -258,7 +258,8 @@ class CallTxn:
         return not all(state.own([*self._keys, *self._written, *(low for low, _ in self._ranges)]))
 
     def _fault(self, written: int) -> str:
-        touched, longest = len(self._keys) + len(self._written), self._round.value_bytes_max
+        touched = len(self._keys) + len(self._written)
+        longest = self._round.value_bytes_max
         if touched <= STEPS_MAX and written <= min(longest, MESSAGE_BYTES_MAX) and not self._too_much:
             return ""  # nearly always
         if self._too_much:

@@ -95,7 +95,8 @@ def apply_calls(overlay: Overlay, commands: Sequence[Command]) -> list[Any]:
 
 
 def _apply(overlay: Overlay, command: Command, state: ShardState, calls: CallRound) -> RoundOutcome:
-    revision, now_ms = command.revision, command.now_ms
+    revision = command.revision
+    now_ms = command.now_ms
     if calls.epoch != state.epoch or state.sealed:
         return RoundOutcome(RoundKind.SHARD_MOVED, revision)
     table = state.table.encode()

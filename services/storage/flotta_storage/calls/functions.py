@@ -71,7 +71,8 @@ class Functions:
 
     def prepared(self, call: Invocation) -> PreparedCall | Refusal:
         """The valid call, or what is wrong with it."""
-        function, arguments = self._functions.get(call.function), call.arguments
+        function = self._functions.get(call.function)
+        arguments = call.arguments
         if function is None:
             known = ", ".join(self._names[:8])
             return Refusal("function", f"there is no function {call.function[:64]!r}; there are {known}")
@@ -117,7 +118,8 @@ class Functions:
 
     def _result(self, runs: WatchedThread, txn: CallTxn, call: PreparedCall) -> bytes | str:
         """The serialised result, or why there is none."""
-        name, began_s = call.function.name, time.monotonic()
+        name = call.function.name
+        began_s = time.monotonic()
         try:
             try:
                 runs.begin()

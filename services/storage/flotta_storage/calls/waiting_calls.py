@@ -163,7 +163,8 @@ class BatchReply:
         if len(self._elsewhere) == self._count:  # nothing was done, so the whole request is refused
             reply = self._elsewhere[-1]
         else:
-            results, unfinished = self._results.message(), self._is_unfinished
+            results = self._results.message()
+            unfinished = self._is_unfinished
             reply = replies.done(self.request, results, revision=self.revision, unfinished=unfinished)
         self._out.put(self._to, reply, self._size)
 

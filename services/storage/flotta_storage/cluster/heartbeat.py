@@ -43,7 +43,8 @@ def report_of(
     role = roles.role(replica.group)
     if role is None or not role.is_leader:
         return None
-    state, members = replica.state(), replica.machine.members()
+    state = replica.state()
+    members = replica.machine.members()
     if state is None or members.outgoing:
         return None
     return pb.ShardReport(
@@ -133,13 +134,17 @@ class Heartbeats:
         indexes: Callable[[], Sequence[pb.IndexReport]] = tuple,
     ) -> None:
         self._parts = parts
-        self._replicas, self._model, self._clock = parts.replicas, parts.model, parts.clock
+        self._replicas = parts.replicas
+        self._model = parts.model
+        self._clock = parts.clock
         self._roles = groups
         self._duties = duties
-        self._notices, self._advice = notices, advice
+        self._notices = notices
+        self._advice = advice
         self._on_version = on_version
         self._map_version = map_version
-        self._splits, self._indexes = splits, indexes
+        self._splits = splits
+        self._indexes = indexes
         self._heartbeat_ms = parts.settings.heartbeat_ms
         self._book = ReportSchedule(parts.settings.report_ms)
         self._seen: dict[int, tuple[_FactInputs, Facts]] = {}  # by group, as it was at the last beat
@@ -170,7 +175,8 @@ class Heartbeats:
     def map_changed(self) -> None:
         """Send a heartbeat at once if the map has changed what is to be reported of a shard led here, or the rules of a
         table: an operator waits until the table's nodes know these."""
-        now_ms, changed = self._clock.monotonic_ms(), self._facts_of(self._model.changed)
+        now_ms = self._clock.monotonic_ms()
+        changed = self._facts_of(self._model.changed)
         fresh = changed if self._model.is_reshaping else self._book.due_of(changed, now_ms)
         rules, self._rules = self._rules, self._model.rules
         self._fresh.update(fresh)
@@ -192,7 +198,9 @@ class Heartbeats:
         return self._book.due(self._facts_of_led(), now_ms)
 
     async def _beat(self) -> None:
-        due, start, identity = self._due(), self._parts.directory.start.now, self._parts.directory.identity
+        due = self._due()
+        start = self._parts.directory.start.now
+        identity = self._parts.directory.identity
         replicas = (replica for group in due if (replica := self._replicas.of_group(group)) is not None)
         reports = (
             report_of(replica, self._roles, self._model.shard(replica.shard_id), self._duties) for replica in replicas
@@ -276,8 +284,10 @@ class Heartbeats:
 
     def _facts(self, replica: Replica) -> Facts:
         """The facts of a shard, which cost less than its report."""
-        machine, group = replica.machine, replica.group
-        members, shard = machine.members(), self._model.shard(replica.shard_id)
+        machine = replica.machine
+        group = replica.group
+        members = machine.members()
+        shard = self._model.shard(replica.shard_id)
         moving = _is_moving(shard, members) if shard is not None and shard.targets else False
         followed = (
             self._duties.progress(group),

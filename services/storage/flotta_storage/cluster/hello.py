@@ -73,7 +73,8 @@ async def say_hello(
 
 
 def hello_of(directory: DataDirectory, zone: str) -> pb.NodeHelloRequest:
-    identity, start = directory.identity, directory.start.now
+    identity = directory.identity
+    start = directory.start.now
     return pb.NodeHelloRequest(
         node_id=identity.node_id,
         address=start.address,

@@ -114,7 +114,8 @@ class MapModel:
     def _take_changes(self, following: ShardMap, delta: pb.ShardMapDelta) -> None:
         """Only changed shards are converted, because there may be thousands of others."""
         changed = [shard_view(shard) for shard in delta.shards]
-        shards, by_group = dict(self._shards), dict(self.view.shards)
+        shards = dict(self._shards)
+        by_group = dict(self.view.shards)
         for name in delta.removed_shards:
             gone = shards.pop(name, None)
             if gone is not None:
@@ -144,15 +145,18 @@ class MapModel:
                 children.setdefault(shard.parent, []).append(shard)
             if shard.into:
                 sources.setdefault(shard.into, []).append(shard)
-        self._children, self._sources = children, sources
+        self._children = children
+        self._sources = sources
         self.preparing = {shard.group: shard for shard in self._shards.values() if shard.splits_to}
 
     def _take_rules(self, following: ShardMap, rules: dict[str, TableRule]) -> None:
         if rules != self.rules and following.version >= self.rules_version:  # those from before a restart may be newer
-            self.rules, self.rules_version = rules, following.version
+            self.rules = rules
+            self.rules_version = following.version
 
     def _set_map(self, following: ShardMap, shards: Mapping[int, MappedShard], changed: frozenset[int]) -> None:
-        self.map, self.changed = following, changed
+        self.map = following
+        self.changed = changed
         self._known.set()
         # The address of a node that was only registered must not get the internal token.
         nodes = {node_id: record for node_id, record in following.nodes.items() if record.detail.node_num}
@@ -195,7 +199,8 @@ def _replicas(refs: Iterable[pb.ReplicaRef]) -> Mapping[int, str]:
 
 
 def shard_view(record: pb.ShardRecord) -> MappedShard:
-    detail, heir = record.detail, record.detail.heir
+    detail = record.detail
+    heir = record.detail.heir
     survivor = RecoverySurvivor(heir.node_id, heir.replica_id, heir.from_replica, heir.term_min, heir.epoch_min)
     return MappedShard(
         shard_id=record.shard_id,

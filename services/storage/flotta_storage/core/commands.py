@@ -108,14 +108,16 @@ def _change_once(
 
 def _change_row(overlay: Overlay, command: Command, write: Write, row_key: bytes) -> WriteResult:
     key, value, delete, _, ttl_ms, if_version, if_not_exists, _, _ = write
-    revision, now_ms = command.revision, command.now_ms
+    revision = command.revision
+    now_ms = command.now_ms
     raw = overlay.get(row_key)
     version, create_ms, indexed_ms = 0, now_ms, 0  # version 0: there is no row, or an expired one
     if raw is not None:
         stored = header_of(raw)
         indexed_ms = stored.expire_ms
         if not 0 < indexed_ms <= now_ms:
-            version, create_ms = stored.version, stored.create_ms
+            version = stored.version
+            create_ms = stored.create_ms
     if delete and not version:
         return WriteResult(WriteKind.NOT_FOUND, revision)
     if if_not_exists and version:

@@ -56,7 +56,10 @@ class Footprint(NamedTuple):
 
 def footprint_of(txn: Txn) -> Footprint:
     """The footprint of both branches, since the compares cannot be decided while their keys are locked."""
-    reads, writes, scans, clears = set[bytes](), set[bytes](), list[Range](), list[Range]()
+    reads = set[bytes]()
+    writes = set[bytes]()
+    scans = list[Range]()
+    clears = list[Range]()
     for compare in txn.compares:
         if compare.HasField("range_end"):
             scans.append((compare.key, compare.range_end))

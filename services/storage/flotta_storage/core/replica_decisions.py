@@ -245,7 +245,8 @@ def _for_shard(shard: MappedShard, local: LocalState) -> list[Action]:
 
 
 def _for_kept(shard: MappedShard, kept: LocalReplica, local: LocalState) -> list[Action]:
-    survivor, given_up = shard.survivor, shard.given_up(kept.replica)
+    survivor = shard.survivor
+    given_up = shard.given_up(kept.replica)
     if (
         survivor is not None
         and survivor.node_id == local.node_id

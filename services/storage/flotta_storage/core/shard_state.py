@@ -66,7 +66,8 @@ class ShardState:
         """Whether the shard owns each of the keys."""
         if self.sealed:
             return [False] * len(keys)
-        index, count = self.shard_index, self.shard_count
+        index = self.shard_index
+        count = self.shard_count
         return [key_hash % count == index for key_hash in key_hashes(hashed_parts(self.table, keys))]
 
     def admits(self, epoch: int, key: bytes) -> bool:
@@ -116,7 +117,8 @@ def decode_state(row: bytes) -> ShardState:
     id_at = table_at + table_bytes
     table = row[table_at:id_at].decode()
     shard_id = row[id_at:].decode()
-    has_ledger, has_timed_ids = found in (FORMAT_LEDGER, FORMAT_TIMED_IDS_LEDGER), found >= FORMAT_TIMED_IDS
+    has_ledger = found in (FORMAT_LEDGER, FORMAT_TIMED_IDS_LEDGER)
+    has_timed_ids = found >= FORMAT_TIMED_IDS
     return ShardState(
         shard_id, table, epoch, shard_index, shard_count, conf_index, stage, has_ledger, has_timed_ids, has_indexes
     )

@@ -48,7 +48,9 @@ fence_payload: Final = command_encoder(FENCE, VERSION)
 
 def decide(overlay: Overlay, command: Command, version: int) -> Verdict | TxnOutcome:
     """`kv.decide`. A `TxnOutcome` says why the request is refused."""
-    asked, state, ledger = Decide.FromString(command.args), read_state(overlay), read_ledger(overlay)
+    asked = Decide.FromString(command.args)
+    state = read_state(overlay)
+    ledger = read_ledger(overlay)
     # First, because a split may have changed the epoch and taken the request id away since the attempt committed.
     if (known := overlay.get(keys.DECISION_PREFIX + asked.attempt.id)) is not None:
         return _committed(Decision.FromString(known), ledger)
@@ -129,8 +131,11 @@ def _verdict_of(outcome: TxnOutcome, ledger: Ledger) -> Verdict | TxnOutcome:
 
 def fence(overlay: Overlay, command: Command) -> list[Decision]:
     """`kv.fence@1`. Returns the decisions of the attempts that have one."""
-    asked, state, before = Fence.FromString(command.args), read_state(overlay), read_ledger(overlay)
-    ledger, decisions = before, []
+    asked = Fence.FromString(command.args)
+    state = read_state(overlay)
+    before = read_ledger(overlay)
+    ledger = before
+    decisions = []
     for attempt in asked.attempts:
         row = overlay.get(keys.DECISION_PREFIX + attempt.id)
         if row is None:

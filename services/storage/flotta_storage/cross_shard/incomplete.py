@@ -25,7 +25,8 @@ class IncompleteTransactions:
     """Callers report before they delete a part or a decision. So a crash loses no report, but a retry repeats one."""
 
     def __init__(self, model: MapModel, now_ms: Callable[[], int]) -> None:
-        self._model, self._now_ms = model, now_ms
+        self._model = model
+        self._now_ms = now_ms
         self._log = get_logger("storage.transactions")
         self._newest = self._table_id = self._keys = ""
         self._until_ms = 0
@@ -36,7 +37,8 @@ class IncompleteTransactions:
             table_id = table_of(part.vote.shard_id)
             what = f"its writes to {self._model.table_name(table_id)} were discarded"
             self._report(part.attempt, lost, what, keys=[repr(key)[2:-1] for key in part.keys])
-            self._table_id, self._keys = table_id, f" ({name_some([repr(key[:64])[1:] for key in part.keys])})"
+            self._table_id = table_id
+            self._keys = f" ({name_some([repr(key[:64])[1:] for key in part.keys])})"
 
     def report_decision(self, decision: pb.Decision) -> None:
         """The decision is forgotten. It has no keys, but the versions of the rows that it wrote."""

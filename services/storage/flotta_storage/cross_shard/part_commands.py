@@ -46,14 +46,17 @@ Changes = list[tuple[bytes, bytes | None]]
 
 def prepare(overlay: Overlay, command: Command, version: int) -> Verdict | TxnOutcome:
     """`kv.prepare`. A `TxnOutcome` says why the part cannot be done on these rows."""
-    asked, state, ledger = Prepare.FromString(command.args), read_state(overlay), read_ledger(overlay)
+    asked = Prepare.FromString(command.args)
+    state = read_state(overlay)
+    ledger = read_ledger(overlay)
     if (known := ledger.part_of(asked.attempt.id)) is not None:
         return Verdict(kind=Verdict.PREPARED, vote=stored_part(overlay, known.vote).vote)
     if state is None or state.sealed or state.epoch != asked.epoch or not owns_part(state, asked.txn, version):
         return Verdict(kind=Verdict.STALE)
     if len(ledger.parts) >= PARTS_MAX or sum(part.size for part in ledger.parts) >= PARTS_BYTES_MAX:
         return Verdict(kind=Verdict.STALE, is_held=True)
-    wanted, rows = footprint_of(asked.txn), rows_below(overlay, state, version)
+    wanted = footprint_of(asked.txn)
+    rows = rows_below(overlay, state, version)
     if version > 1 and blocker(overlay, ledger, wanted, command.now_ms):
         return Verdict(kind=Verdict.STALE, is_locked=True)
     changes = changes_of(rows, command, asked.txn)
@@ -82,7 +85,9 @@ def prepare(overlay: Overlay, command: Command, version: int) -> Verdict | TxnOu
 
 def finish(overlay: Overlay, command: Command) -> None:
     """`kv.finish@1`."""
-    asked, state, ledger = Finish.FromString(command.args), read_state(overlay), read_ledger(overlay)
+    asked = Finish.FromString(command.args)
+    state = read_state(overlay)
+    ledger = read_ledger(overlay)
     opened = ledger.part_of(asked.attempt_id)
     if state is None or opened is None:
         return
@@ -134,7 +139,8 @@ def store(
     """Write the rows of a committed part. `guards`: the rows of request ids that the same entry records."""
     before = headers_of(overlay, [row_key for row_key, _ in changes])
     for row_key, row in changes:
-        key, replaced = row_key[len(keys.DATA_PREFIX) :], before[row_key]
+        key = row_key[len(keys.DATA_PREFIX) :]
+        replaced = before[row_key]
         if replaced is not None and replaced.expire_ms:
             overlay.delete(keys.expiry_key(replaced.expire_ms, key))
         if row is None:

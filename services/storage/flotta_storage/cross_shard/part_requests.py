@@ -63,7 +63,8 @@ class PartRequests:
 
     def take(self, requests: Sequence[Operation], answer: Answer) -> None:
         """Propose the entries of each shard together, in the order in which they came."""
-        shards, at_once = self._shards, list[Reply]()
+        shards = self._shards
+        at_once = list[Reply]()
         by_shard: dict[Replica, list[_Entry]] = {}
         for request in requests:
             found = shards.admit(request, has_key=False, any_epoch=True)
@@ -130,14 +131,17 @@ class PartRequests:
         """Postpone the recovery of a part, whose prepare may not be applied yet."""
         if len(request.value) != ATTEMPT_ID_BYTES:
             return replies.refused(request, Refusal("value", f"an attempt id has {ATTEMPT_ID_BYTES} bytes"))
-        renewed, extra_ms = replica.renewed_ms, min(request.ttl_ms, self._shards.deadlines.longest_ms)
+        renewed = replica.renewed_ms
+        extra_ms = min(request.ttl_ms, self._shards.deadlines.longest_ms)
         renewed[request.value] = self._shards.groups.now_ms() + extra_ms
         if len(renewed) > PARTS_MAX:
             del renewed[next(iter(renewed))]
         return replies.done(request, b"")
 
     def _done(self, replica: Replica, entries: Sequence[_Entry], answer: Answer, outcomes: list[Outcome]) -> None:
-        hints, now_ms, found = self._shards.hints, self._shards.stamps.now_ms(), []
+        hints = self._shards.hints
+        now_ms = self._shards.stamps.now_ms()
+        found = []
         for (request, _, declined), outcome in zip(entries, outcomes, strict=True):
             if not isinstance(outcome, Committed):
                 found.append(replies.without_result(request, outcome, hints))

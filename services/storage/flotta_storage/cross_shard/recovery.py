@@ -57,7 +57,9 @@ class PartRecovery:
 
     def __init__(self, parts: NodeParts, groups: Groups) -> None:
         self._groups = groups
-        self._replicas, self._model, self._nodes = parts.replicas, parts.model, parts.asker.nodes
+        self._replicas = parts.replicas
+        self._model = parts.model
+        self._nodes = parts.asker.nodes
         self._stamp_ms = parts.stamps.of
         self._watched: dict[Replica, _Watched] = {}
         self._has_work = asyncio.Event()
@@ -80,7 +82,8 @@ class PartRecovery:
         """Parts do not age while this node stalls, because their finishes and renewals may be waiting to be read."""
         now_ms = self._groups.now_ms()
         for replica, watched in list(self._watched.items()):
-            ledger, role = replica.ledger(), self._groups.role(replica.group)
+            ledger = replica.ledger()
+            role = self._groups.role(replica.group)
             before, watched.seen_ms = watched.seen_ms, {}
             for part in ledger.parts:
                 seen_ms = before[part.vote] + stalled_ms if part.vote in before else now_ms
@@ -99,7 +102,8 @@ class PartRecovery:
             self._has_work.clear()
 
     def _lead(self, replica: Replica, watched: _Watched, now_ms: int, tasks: asyncio.TaskGroup) -> None:
-        view, known = replica.machine.view(), watched.attempts
+        view = replica.machine.view()
+        known = watched.attempts
         old = [vote for vote, seen_ms in watched.seen_ms.items() if now_ms - seen_ms >= ASK_AFTER_MS]
         watched.attempts = {vote: known.get(vote) or _attempt_of(stored_part(view, vote)) for vote in old}
         for vote, attempt in watched.attempts.items():
@@ -114,10 +118,12 @@ class PartRecovery:
         is_awaited = replica.holds.is_held(now_ms) or (shard is not None and shard.sealing)
         is_due = is_awaited or watched.cursor or now_ms - watched.forgotten_ms >= FORGET_EVERY_MS
         if replica.ledger().decisions and is_due and not watched.is_forgetting:
-            low, high = keys.DECISION_PREFIX + watched.cursor, prefix_end(keys.DECISION_PREFIX)
+            low = keys.DECISION_PREFIX + watched.cursor
+            high = prefix_end(keys.DECISION_PREFIX)
             decisions = [pb.Decision.FromString(row) for _, row in view.scan(low, high, limit=FORGET_MAX)]
             watched.cursor = decisions[-1].attempt.id + b"\0" if len(decisions) == FORGET_MAX else b""
-            watched.is_forgetting, watched.forgotten_ms = True, now_ms
+            watched.is_forgetting = True
+            watched.forgotten_ms = now_ms
             tasks.create_task(self._forget(replica, watched, decisions))
 
     async def _finish(
@@ -220,7 +226,8 @@ class PartRecovery:
 
     def notice(self) -> str:
         """Names the keys of led shards that have been locked for long, and the shards that they wait for."""
-        now_ms, blocked = self._groups.now_ms(), []
+        now_ms = self._groups.now_ms()
+        blocked = []
         for replica, watched in self._watched.items():
             role = self._groups.role(replica.group)
             vote, seen_ms = next(iter(watched.seen_ms.items()), (0, now_ms))
@@ -242,7 +249,8 @@ class PartRecovery:
             return []  # another notice reports that
         if part is None:
             return []
-        home, rule = self._model.view.shards.get(part.attempt.home_group), self._model.rules
+        home = self._model.view.shards.get(part.attempt.home_group)
+        rule = self._model.rules
         table_id = table_of(replica.shard_id)
         # Notices are shown to callers without a permission on the table.
         is_closed = table_id in rule and rule[table_id].closed

@@ -32,7 +32,8 @@ QUEUED: Final = b"queued"
 
 class Reservations:
     def __init__(self, shards: ShardAccess) -> None:
-        self._shards, self._parking = shards, shards.parking
+        self._shards = shards
+        self._parking = shards.parking
 
     def divert(self, requests: Sequence[Operation], answer: Answer) -> Sequence[Operation]:
         """Take the writes that wait for a reservation, or end their own. Returns the other requests."""
@@ -41,7 +42,8 @@ class Reservations:
         return [request for request in requests if request.kind == RESERVE or not self._diverts(request, answer)]
 
     def _diverts(self, request: Operation, answer: Answer) -> bool:
-        shards, parking = self._shards, self._parking
+        shards = self._shards
+        parking = self._parking
         replica = shards.replicas.of_shard(request.shard_id)
         if replica is None or not parking.has_reservations(replica):
             return False
@@ -51,7 +53,8 @@ class Reservations:
             if request.kind != PREPARE and replica.holds.pause is None:  # otherwise, its rows are not in the log yet
                 parking.hand_over(replica, request.ticket)
             return True
-        wanted, size = _footprint(request), _size(request)
+        wanted = _footprint(request)
+        size = _size(request)
         if wanted is None or parking.is_full(replica) or not parking.is_reserved(replica, wanted):
             return False
         if is_admitted := shards.budget.take(size):
@@ -66,7 +69,8 @@ class Reservations:
 
     def take(self, requests: Sequence[Operation], answer: Answer) -> None:
         for request in requests:
-            admitted, wanted = self._shards.admit(request, has_key=False, any_epoch=True), _footprint(request)
+            admitted = self._shards.admit(request, has_key=False, any_epoch=True)
+            wanted = _footprint(request)
             if isinstance(admitted, Reply):
                 answer([admitted], 0)
             elif wanted is None or not request.ticket or request.hold_ms > HOLD_MS_MAX:
@@ -82,7 +86,9 @@ class Reservations:
     def _reserve(self, replica: Replica, request: Operation, wanted: Footprint, answer: Answer) -> None:
         """Writes that were proposed before the grant would beat the holder, so an empty entry flushes them. That is
         not needed if the keys come straight from another reservation."""
-        shards, parking, ticket = self._shards, self._parking, request.ticket
+        shards = self._shards
+        parking = self._parking
+        ticket = request.ticket
         left_ms = shards.deadlines.of(request)
         until_ms = shards.groups.now_ms() + max(left_ms // 2, left_ms - RESERVE_MARGIN_MS)
         queued = QUEUED if parking.is_claimed(replica, wanted, ticket) else b""

@@ -23,7 +23,8 @@ def apply_parts(
     name: str, in_python: Callable[[Overlay, Command], Any], overlay: Overlay, commands: Sequence[Command]
 ) -> list[Any]:
     """Apply a run of the command `name`. `in_python` gets the entries that the native code declines."""
-    native, results = _native_for(overlay.get(keys.SHARD_KEY)), []
+    native = _native_for(overlay.get(keys.SHARD_KEY))
+    results = []
     for command in commands:
         applied = None
         if native is not None and (ledger := overlay.get(keys.LEDGER_KEY)):

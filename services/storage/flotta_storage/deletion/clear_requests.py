@@ -32,12 +32,14 @@ def serve_clear(request: LeaderRequest) -> None:
     if (refusal := request.gate.read_only) is not None:
         request.reply(replies.refused(request.operation, refusal))
     elif request.take_budget():
-        stamp_ms, scan = request.shards.stamps.of(request.replica), request.operation.scan
+        stamp_ms = request.shards.stamps.of(request.replica)
+        scan = request.operation.scan
         request.propose([clear_payload(stamp_ms, request.state.epoch, scan.start, scan.end)], partial(_reply, request))
 
 
 def _reply(request: LeaderRequest, result: ClearOutcome) -> None:
-    operation, state = request.operation, request.state
+    operation = request.operation
+    state = request.state
     if result.kind is ClearKind.SHARD_MOVED:
         request.reply(replies.moved(operation, request.shards.hints))
     elif result.kind is ClearKind.LOCKED:

@@ -48,7 +48,8 @@ class SweepSchedule:
         """The size of the sweep that is due; 0: none is."""
         if now_ms < self._rests.get(replica.group, now_ms):
             return 0
-        state, known = (replica.replica, replica.machine.applied_index()), self._known.get(replica.group)
+        state = (replica.replica, replica.machine.applied_index())
+        known = self._known.get(replica.group)
         if known is None or known[:2] != state:
             known = self._known[replica.group] = _Lookup(*state, *next_expiries_ms(replica.machine.view()))
         late_ms = -1 if known.id_ms is None else stamp_ms - known.id_ms

@@ -41,7 +41,8 @@ class AutoCompactor:
 
     async def once(self) -> None:
         """Compact the families that are due, those with the most to free first."""
-        deletes, now_ms = self._engine.deletes(), self._now_ms()
+        deletes = self._engine.deletes()
+        now_ms = self._now_ms()
         self._schedules = {family: self._schedules.get(family) or Schedule(now_ms, now_ms) for family in deletes}
         due = []
         for family, schedule in self._schedules.items():

@@ -69,8 +69,10 @@ class ReplicaRepairs:
         self._engine = engine
         self._host = host
         self._duties = duties
-        self._replicas, self._model = parts.replicas, parts.model
-        self._nodes, self._folder = parts.asker.nodes, parts.directory.path
+        self._replicas = parts.replicas
+        self._model = parts.model
+        self._nodes = parts.asker.nodes
+        self._folder = parts.directory.path
         self._cases: dict[int, _CorruptReplica] = {}  # by group
         self._known = _read_corruption(self._folder)
         self._log = get_logger("storage.damage")

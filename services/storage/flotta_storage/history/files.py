@@ -176,7 +176,9 @@ class ReplicaFiles:
         return segment
 
     def _append(self, kind: int, last: int, fields: Sequence[bytes], shard_count: int = 0) -> None:
-        node, after, segment = self._node, self._last, self._active
+        node = self._node
+        after = self._last
+        segment = self._active
         if last == after:
             return
         if self in node.paused or not node.bytes_max:

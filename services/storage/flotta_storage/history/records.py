@@ -57,7 +57,8 @@ class CorruptHistory(Exception):
 def slices(run: WriteRunRecord, bytes_max: int) -> Iterator[WriteRunRecord]:
     """A run as shorter ones, of at most `bytes_max` on average."""
     _, size, first, now_ms, payloads, created_ms, refused = run
-    step, width = max(len(payloads) * bytes_max // size, 1), len(created_ms) // len(payloads)
+    step = max(len(payloads) * bytes_max // size, 1)
+    width = len(created_ms) // len(payloads)
     for start in range(0, len(payloads), step):
         part = payloads[start : start + step]
         end = start + len(part)
@@ -88,7 +89,8 @@ def split_fields(split: HistorySplits) -> Sequence[bytes]:
 
 def encode(seed: int, kind: int, after: int, last: int, fields: Sequence[bytes]) -> tuple[bytes, bytes]:
     """A record, in two parts so that its fields are copied only once."""
-    count, data = len(fields), b"".join(fields)
+    count = len(fields)
+    data = b"".join(fields)
     head = struct.pack(f"<IBQQI{count}I", 4 * count + len(data), kind, after, last, count, *map(len, fields))
     return _CHECKSUM.pack(crc32(data, crc32(head, seed))) + head, data
 
@@ -107,7 +109,8 @@ def decode(seed: int, header: bytes, body: bytes) -> Sequence[Record] | HistoryS
 
 
 def _decode_notes(fields: Sequence[bytes]) -> list[NoteRecord]:
-    notes, rest = [], iter(fields)
+    notes = []
+    rest = iter(fields)
     for head in rest:
         revision, time_ms, row_count, has_range = _NOTE.unpack_from(head)
         cleared = (next(rest), next(rest)) if has_range else None

@@ -56,11 +56,13 @@ class HistoryUpkeep:
         account: DiskAccount,
         clock: Clock = SYSTEM_CLOCK,
     ) -> None:
-        self._reserve_bytes, self._account = settings.disk_reserve_bytes, account
+        self._reserve_bytes = settings.disk_reserve_bytes
+        self._account = account
         self._clock = clock
         self._log = get_logger("storage.history", node=settings.node_id)
         self._throttle = Throttle(clock)
-        self._problem, self._problem_ms = "", 0
+        self._problem = ""
+        self._problem_ms = 0
         # `FileReads` starts one read at a time.
         self._reads: asyncio.Queue[tuple[Callable[[], ReadResult], Callable[[ReadResult], None]]] = asyncio.Queue(1)
         self._directory = HistoryDirectory(settings.data_dir / HISTORY_DIR)

@@ -64,7 +64,9 @@ def build_payload(stamp_ms: int, index_id: int, rows_max: int = STEP_ROWS) -> by
 
 def define_indexes(overlay: Overlay, command: Command) -> bool:
     """`kv.index`. Returns whether it took effect."""
-    wanted, current, state = decode_catalog(command.args), read_catalog(overlay), read_state(overlay)
+    wanted = decode_catalog(command.args)
+    current = read_catalog(overlay)
+    state = read_state(overlay)
     if state is None or wanted.map_version <= current.map_version or holds_shard(overlay.get(keys.SPLIT_KEY)):
         return False
     for spec in current.specs:
@@ -81,7 +83,8 @@ def define_indexes(overlay: Overlay, command: Command) -> bool:
 def build_index(overlay: Overlay, command: Command) -> bool:
     """`kv.build_index@1`. Returns whether it made progress."""
     index_id, rows_max = _BUILD_ARGS.unpack(command.args)
-    catalog, state = read_catalog(overlay), read_state(overlay)
+    catalog = read_catalog(overlay)
+    state = read_state(overlay)
     index = after = catalog.by_id.get(index_id)
     if state is None or index is None:
         return False

@@ -51,7 +51,9 @@ class IndexBuilder:
     """`run()` is its one task. `on_change` is called when an index has come, gone or changed its phase."""
 
     def __init__(self, parts: NodeParts, groups: Groups, on_change: Callable[[], None]) -> None:
-        self._parts, self._groups, self._on_change = parts, groups, on_change
+        self._parts = parts
+        self._groups = groups
+        self._on_change = on_change
         self._now_ms = parts.clock.monotonic_ms
         self._wake = asyncio.Event()
         self._options: dict[Replica, TableOptions] = {}  # of the led shards that have or need indexes
@@ -87,7 +89,8 @@ class IndexBuilder:
             await asyncio.sleep(DEBOUNCE_MS / 1000)
             self._wake.clear()
             self._review()
-            until_ms, due = self._now_ms() + REVIEW_MS, list(self._options)
+            until_ms = self._now_ms() + REVIEW_MS
+            due = list(self._options)
             for replica in due:
                 self._count_invalid(replica)
                 await asyncio.sleep(0)
@@ -104,7 +107,8 @@ class IndexBuilder:
 
     def _review(self) -> None:
         model = self._parts.model
-        self._options, self._map_version = {}, model.version
+        self._options = {}
+        self._map_version = model.version
         for replica in filter(self._leads, self._parts.replicas):
             state = replica.state()
             if state is not None and not state.sealed and replica.group in model.view.shards:
@@ -124,9 +128,12 @@ class IndexBuilder:
             return None
         if not payload:
             return None if payload is None else False
-        before, began_ms, requests = replica.indexes().indexes, self._now_ms(), self._requests(replica)
+        before = replica.indexes().indexes
+        began_ms = self._now_ms()
+        requests = self._requests(replica)
         outcome = await self._groups.propose(replica.group, payload, STEP_TIMEOUT_MS)
-        after, took_ms = replica.indexes().indexes, self._now_ms() - began_ms
+        after = replica.indexes().indexes
+        took_ms = self._now_ms() - began_ms
         if not isinstance(outcome, Committed) or not outcome.result:
             return False
         if [(index.spec, index.phase) for index in before] != [(index.spec, index.phase) for index in after]:
@@ -149,7 +156,9 @@ class IndexBuilder:
 
     def _next_payload(self, replica: Replica) -> bytes | None:
         """Empty if the shard has to wait; None if it has nothing to do."""
-        parts, catalog, options = self._parts, replica.indexes(), self._options[replica]
+        parts = self._parts
+        catalog = replica.indexes()
+        options = self._options[replica]
         try:
             specs = _specs(replica, options)
         except ValueError as error:
@@ -166,7 +175,8 @@ class IndexBuilder:
             return b"" if replica.is_held_by_split() else define_payload(self._map_version, specs)
         for index in catalog.indexes:
             if index.phase is IndexPhase.FILLING:
-                job, nodes = f"the index build of {replica.shard_id}", parts.model.nodes_of(replica.shard_id)
+                job = f"the index build of {replica.shard_id}"
+                nodes = parts.model.nodes_of(replica.shard_id)
                 self._obstacles[replica] = parts.disk_account.obstacle(job, nodes)
                 return b"" if self._obstacles[replica] else build_payload(NO_STAMP, index.spec.id, STEP_ROWS)
         if options.restoring or options.HasField("mirror"):

@@ -71,7 +71,8 @@ class IndexCursor(Cursor):
         checks_locks: bool = False,
     ) -> None:
         super().__init__(view, state, scan, group_time_ms, wall_ms)
-        self._spec, self._checks_locks = spec, checks_locks
+        self._spec = spec
+        self._checks_locks = checks_locks
         self._low, self._high = entry_bounds(spec.id, scan.start, scan.end)
         self._skips_queues = has_queue_entries(spec, state.table)
         self._positions: list[bytes] = []  # of the rows of the present step
@@ -82,7 +83,8 @@ class IndexCursor(Cursor):
         """Keys whose open parts may change this chunk, once it has ended."""
         if not self._checks_locks:
             return []
-        (low, high), prefix = entry_bounds(self._spec.id, *self.covered()), keys.PENDING_ENTRY_PREFIX
+        (low, high) = entry_bounds(self._spec.id, *self.covered())
+        prefix = keys.PENDING_ENTRY_PREFIX
         pending = [key[len(prefix) :] for key, _ in self._view.scan(prefix + low, prefix + high, limit=STEP_ROWS)]
         return [self._spec.key_of(entry) for entry in self._locked + pending if low <= entry < high]
 

@@ -59,7 +59,8 @@ def _apply_run(declared: LogCommand, overlay: Overlay, commands: Sequence[Comman
     layer = Layer(overlay)
     last = commands[-1]
     results = declared.handler(layer, commands)
-    rows, parts = _written(layer.written(), keys.DATA_PREFIX), _written(layer.written(), keys.PART_PREFIX)
+    rows = _written(layer.written(), keys.DATA_PREFIX)
+    parts = _written(layer.written(), keys.PART_PREFIX)
     if catalog.checking and name in REFUSALS:
         proposed = dict(_rows_of_part(parts[0][1]) if parts else rows)
         if obstacle := find_obstacle(overlay, catalog.checking, proposed, last.now_ms):
@@ -82,11 +83,13 @@ def _apply_run(declared: LogCommand, overlay: Overlay, commands: Sequence[Comman
 def _apply_bulk(
     handler: BulkHandler, view: LiveView, kept: Writes, payloads: Sequence[bytes], revision: int, now_ms: int
 ) -> BulkResult | None:
-    made, row = handler(view, kept, payloads, revision, now_ms), kept[keys.INDEXES_KEY]
+    made = handler(view, kept, payloads, revision, now_ms)
+    row = kept[keys.INDEXES_KEY]
     if row is None or made is None or not (catalog := decode_catalog(row)).indexes:
         return made
     writes = dict.fromkeys(made.deletes) | dict(made.puts)
-    rows, results = _written(writes, keys.DATA_PREFIX), made.results
+    rows = _written(writes, keys.DATA_PREFIX)
+    results = made.results
     if catalog.checking:
         has_distinct_keys = isinstance(results, WriteResults) and len(rows) == len(results) - len(results.others)
         if not has_distinct_keys or decode_ledger(kept[keys.LEDGER_KEY]).parts:
@@ -105,7 +108,8 @@ def _entry_writes(
     catalog: IndexCatalog, read: ReadRows, rows: Rows, parts: Rows, *, is_cleared: bool = False
 ) -> Writes:
     """The entries that change with these rows and parts. `read` returns the previous ones."""
-    old, new = list[bytes](), catalog.entries(rows)
+    old = list[bytes]()
+    new = catalog.entries(rows)
     for start in range(0, len(rows), READ_AT_ONCE):
         row_keys = [row_key for row_key, _ in rows[start : start + READ_AT_ONCE]]
         old += catalog.entries(list(zip(row_keys, read(row_keys), strict=True)))

@@ -37,7 +37,9 @@ class WriteObstacle(NamedTuple):
 def find_obstacle(
     overlay: Overlay, specs: Sequence[IndexSpec], proposed: Mapping[bytes, bytes | None], now_ms: int
 ) -> WriteObstacle | None:
-    view, rows, has_parts = UncachedView(overlay), list(proposed.items()), bool(read_ledger(overlay).parts)
+    view = UncachedView(overlay)
+    rows = list(proposed.items())
+    has_parts = bool(read_ledger(overlay).parts)
     for spec in specs:
         if _refuses_queue_row(spec, rows):
             return _violation(StepFailure.QUEUE_ROW, spec)

@@ -180,8 +180,10 @@ class LockKeeper:
         return self._shards.groups.now_ms(), self._shards.stamps.of(self._replica)
 
     def _do(self, request: LockRequest, gateway: LockGateway, now_ms: int, time_ms: int) -> LockAnswer:
-        table, name = self._table, Name(request.lock, request.read_write)
-        what, claim_id = request.WhichOneof("what"), request.claim
+        table = self._table
+        name = Name(request.lock, request.read_write)
+        what = request.WhichOneof("what")
+        claim_id = request.claim
         if what == "create":
             return LockAnswer(ttl_ms=table.create(name, request.create.ttl_ms).ttl_ms)
         if what == "renew":
@@ -240,7 +242,9 @@ class LockKeeper:
     # --- what gateways hear
 
     def _listen(self, caller: OpenLockRequest, request: LockRequest, gateway: LockGateway, turn: _Turn) -> None:
-        listen, table, (now_ms, time_ms) = request.listen, self._table, self._times()
+        listen = request.listen
+        table = self._table
+        (now_ms, time_ms) = self._times()
         lost: list[str] = []
         if listen.keeper == self._name:
             gateway.has_heard(listen.heard)
@@ -325,7 +329,8 @@ class LockKeeper:
         return f"{self._name}/{self._entries}".encode()
 
     def _propose(self, txns: Sequence[Txn], done: Callable[[list[Outcome]], None]) -> None:
-        replica, state = self._replica, self._replica.state()
+        replica = self._replica
+        state = self._replica.state()
         epoch = state.epoch if state is not None else 0
         stamp_ms = self._shards.stamps.of(replica)
         payloads = [
@@ -391,7 +396,8 @@ class LockKeeper:
         """Plan the next check for the time when something is due."""
         if self.is_over:
             return
-        now_ms, table = self._shards.groups.now_ms(), self._table
+        now_ms = self._shards.groups.now_ms()
+        table = self._table
         due = [next_ms] if (next_ms := table.next_ms()) is not None else []
         due += [until_ms for until_ms, _ in self._listening.values()]
         if table.claims:

@@ -125,7 +125,8 @@ class LockTable:
     def load(self, held: Iterable[tuple[bytes, bytes]], now_ms: int) -> None:
         for key, value in held:
             plain, read_write, token = namespace_rows.parse_held_key(key)
-            one, lock = StoredClaim.FromString(value), self.find(Name(plain, read_write))
+            one = StoredClaim.FromString(value)
+            lock = self.find(Name(plain, read_write))
             if lock is None:
                 raise ValueError(f"there is a token of the lock {plain!r}, and no lock")
             self._add_holder(Claim(one.claim, one.session, lock, one.reads, one.ttl_ms, token=token), now_ms)
@@ -151,7 +152,8 @@ class LockTable:
         permanent."""
         lock = self.find_or_open(name)
         if lock.transient:
-            lock.transient, lock.ttl_ms = False, ttl_ms
+            lock.transient = False
+            lock.ttl_ms = ttl_ms
             self._store(lock)
         return lock
 
@@ -311,7 +313,8 @@ class LockTable:
     # --- how locks change hands
 
     def _queue(self, claim: Claim, place: int) -> None:
-        lock, claim.place = claim.lock, place
+        lock = claim.lock
+        claim.place = place
         self._place = max(self._place, place)
         heappush(lock.queue, (place, claim.claim_id))
         lock.waiting[claim.claim_id] = lock.sessions[claim.session] = self.claims[claim.claim_id] = claim

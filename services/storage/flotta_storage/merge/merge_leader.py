@@ -62,10 +62,13 @@ class MergeLeader:
 
     def __init__(self, parts: NodeParts, groups: Groups, page: AskPage, on_change: Callable[[], None]) -> None:
         self._groups = groups
-        self._model, self._clock, self._levels = parts.model, parts.clock, parts.levels
+        self._model = parts.model
+        self._clock = parts.clock
+        self._levels = parts.levels
         self._stamp_ms = parts.stamps.of
         self._upkeep_stamp_ms = partial(upkeep_stamp_ms, parts.stamps.of)
-        self._page, self._account = page, parts.disk_account
+        self._page = page
+        self._account = parts.disk_account
         self._on_change = on_change
         self._caught_up: dict[int, int] = {}  # by group: the merge that lacks only the newest changes
         self._draining: set[int] = set()  # targets whose sources were nearly copied at the last look
@@ -84,7 +87,8 @@ class MergeLeader:
 
     async def work(self, replica: Replica) -> None:
         step = self._step(replica)
-        state, open_merge = replica.state(), replica.open_merge()
+        state = replica.state()
+        open_merge = replica.open_merge()
         if step is MergeStep.START_HISTORY:
             await self._propose(replica, start_history_payload(self._upkeep_stamp_ms(replica)), "history begun")
             step = self._step(replica)  # a shard of a dropped table is sealed at once
@@ -108,14 +112,17 @@ class MergeLeader:
             await self._merge(replica, open_merge)
 
     def _step(self, replica: Replica) -> MergeStep:
-        shard, sources = self._model.shard(replica.shard_id), self._model.sources(replica.shard_id)
-        open_merge, has_history = replica.open_merge(), replica.has_history()
+        shard = self._model.shard(replica.shard_id)
+        sources = self._model.sources(replica.shard_id)
+        open_merge = replica.open_merge()
+        has_history = replica.has_history()
         if shard is None or not (shard.into or shard.sealing or sources or open_merge is not None or has_history):
             return MergeStep.WAIT  # nearly always, and many times a second, so before the record is decoded
         state = replica.state()
         if state is None or shard.group != replica.group:
             return MergeStep.WAIT
-        splitting, level = replica.open_split() is not None, replica.level(self._levels)
+        splitting = replica.open_split() is not None
+        level = replica.level(self._levels)
         return next_step(state, shard, sources, open_merge, has_history=has_history, splitting=splitting, level=level)
 
     async def _propose(self, replica: Replica, payload: bytes, said: str = "") -> Any:

@@ -130,7 +130,8 @@ def page_of(view: View, phase: CopyPhase, cursor: bytes, token: int = 0) -> Sour
     header = read_header(view)
     if raw is None or history is None or header is None:
         return None
-    state, now = decode_state(raw), token_of(history)
+    state = decode_state(raw)
+    now = token_of(history)
     if state.stage not in (Stage.SOURCE, Stage.SEALED):
         return None
     page = SourcePage(now, header.revision_base + header.index, header.group_time_ms, phase, cursor)
@@ -162,7 +163,8 @@ def _rows(view: View, page: SourcePage) -> SourcePage:
 def _changes(view: View, page: SourcePage, *, sealed: bool) -> SourcePage:
     rows: dict[bytes, bytes | None] = {}
     size = changes = 0
-    cursor, more = page.cursor, False
+    cursor = page.cursor
+    more = False
     low = keys.CHANGE_PREFIX + (page.cursor + b"\x00" if page.cursor else b"")
     for row_key, change in view.scan(low, keys.CHANGE_END, limit=SLICE_ROWS):
         fresh = [key for key in decode_value(change) if key and key not in rows]

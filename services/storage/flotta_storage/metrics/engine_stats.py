@@ -69,6 +69,7 @@ class EngineStats:
 
     def problem(self) -> str:
         """The notice for operators; empty while all is well."""
-        first, last = self._window[0], self._window[-1]
+        first = self._window[0]
+        last = self._window[-1]
         found = tombstone_notice(last.returned - first.returned, last.passed - first.passed)
         return found and f"{found}; a compaction of this node removes them (POST /admin/ops/compact with target_nodes)"

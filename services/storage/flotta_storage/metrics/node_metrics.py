@@ -92,7 +92,9 @@ class NodeMetrics:
         self, backend: Backend, replicas: ReplicaTable, name_of_table: Callable[[str], str], *, armada: bool
     ) -> None:
         """`armada`: also show the metrics that Armada and Regatta have, under their names."""
-        health, duties, compactor = backend.health, backend.duties, backend.compactor
+        health = backend.health
+        duties = backend.duties
+        compactor = backend.compactor
         collectors: list[Collector] = [TableMetrics(replicas, health, name_of_table)]
         if armada:
             sizes = backend.stats.bytes_of_spaces if backend.stats is not None else dict[str, int]
@@ -145,7 +147,8 @@ class NodeMetrics:
             self._watch_engine(backend.stats)
 
     def _watch_engine(self, stats: EngineStats) -> None:
-        gauge, counter = self._metrics.gauge, self._metrics.read_counter
+        gauge = self._metrics.gauge
+        counter = self._metrics.read_counter
         returned = "Rows that RocksDB's iterators returned."
         counter("flotta_storage_rows_returned_total", returned, lambda: stats.scan_counts.returned)
         passed = "Tombstones and overwritten rows that RocksDB's iterators skipped."

@@ -22,12 +22,15 @@ class NodeStats:
         self._telemetry = telemetry
         self._replicas = replicas
         self._stamps = stamps
-        self._requests, self._failed, self._applied = Rate(), Rate(), Rate()
+        self._requests = Rate()
+        self._failed = Rate()
+        self._applied = Rate()
         self._applied_before: dict[int, int] = {}  # entries, by replica
         self._entries = 0
 
     def measure(self, now_ms: int) -> Mapping[str, float]:
-        answers, ahead_ms = self._telemetry.answers(), self._stamps.ahead_ms()
+        answers = self._telemetry.answers()
+        ahead_ms = self._stamps.ahead_ms()
         return {
             "requests": self._requests.at(now_ms, sum(answers.values())),
             "failed": self._failed.at(now_ms, sum(answers[code] for code in FAILED)),

@@ -41,9 +41,11 @@ class CountPass:
     def __init__(self, replica: Replica, state: ShardState, now_ms: int, disk_bytes: int = 0) -> None:
         self.replica = replica
         self.state = state
-        self.began_ms, self.disk_bytes = now_ms, disk_bytes
+        self.began_ms = now_ms
+        self.disk_bytes = disk_bytes
         machine = replica.machine
-        self._written, self._range_changes = machine.rows_written, machine.range_changes
+        self._written = machine.rows_written
+        self._range_changes = machine.range_changes
         self.rows = 0
         self._bytes = [0] * _CLASSES  # by the remainder of hash // shard_count
         self._next_key: bytes | None = DATA_PREFIX
@@ -74,7 +76,9 @@ class CountPass:
     def step(self) -> None:
         """Count the next rows. StateCorrupt if they cannot be read."""
         assert self._next_key is not None
-        keys, sizes, total = list[bytes](), list[int](), 0
+        keys = list[bytes]()
+        sizes = list[int]()
+        total = 0
         for key, row in self.replica.machine.view().scan(self._next_key, DATA_END, limit=STEP_ROWS):
             keys.append(key[len(DATA_PREFIX) :])
             sizes.append(len(key) + len(row))
@@ -83,7 +87,9 @@ class CountPass:
                 break
         has_more = len(keys) == STEP_ROWS or total >= STEP_BYTES
         self._next_key = DATA_PREFIX + keys[-1] + b"\x00" if has_more else None
-        index, modulus, overhead = self.state.shard_index, self.state.shard_count, len(DATA_PREFIX) + HEADER_BYTES
+        index = self.state.shard_index
+        modulus = self.state.shard_count
+        overhead = len(DATA_PREFIX) + HEADER_BYTES
         for key_hash, size in zip(key_hashes(hashed_parts(self.state.table, keys)), sizes, strict=True):
             if key_hash % modulus == index:  # during a split or merge the replica has foreign keys
                 self.rows += 1
@@ -109,20 +115,23 @@ class RowCounter:
         self, replicas: ReplicaTable, leads: Callable[[int], bool], may_grow: Callable[[str], bool], clock: Clock
     ) -> None:
         self._replicas = replicas
-        self._leads, self._may_grow = leads, may_grow
+        self._leads = leads
+        self._may_grow = may_grow
         self.disk_bytes = Counter[int | None]()  # of the replicas' files, by group; the owner keeps it current
         self._is_urgent = False
         self._clock = clock
         self._finished: dict[int, CountPass] = {}  # by group
         self._running: dict[int, CountPass] = {}
-        self._new, self._long = deque[CountPass](), deque[CountPass]()
+        self._new = deque[CountPass]()
+        self._long = deque[CountPass]()
         self._prefers_new = False
         self._has_work = asyncio.Event()
 
     def best(self, group: int) -> CountPass | None:
         """The last finished count of a shard that is led here, or the running one once that has found more. Under
         steady inserts a count may never finish, and must still show the growth."""
-        finished, running = self._finished.get(group), self._running.get(group)
+        finished = self._finished.get(group)
+        running = self._running.get(group)
         if running is not None and running.size > (finished.size if finished else 0):
             finished = running
         return finished if finished and self._leads(group) and self._applies(finished) else None

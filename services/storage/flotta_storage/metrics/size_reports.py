@@ -53,7 +53,8 @@ class UsageMeter:
     def __call__(self) -> pb.NodeUsage:
         last_ms, last_s = self._last
         now_ms, now_s = self._last = self._clock.monotonic_ms(), time.thread_time()
-        space, busy = self._disk.room, (now_s - last_s) * 1000 / max(1, now_ms - last_ms)
+        space = self._disk.room
+        busy = (now_s - last_s) * 1000 / max(1, now_ms - last_ms)
         usable_bytes = space.total_bytes - space.root_bytes
         return pb.NodeUsage(
             disk_bytes=usable_bytes, disk_free_bytes=space.free_bytes, busy=min(1.0, busy), disk_id=self._disk.disk_id
@@ -94,7 +95,8 @@ class SizeReporter:
             await self.report()
 
     async def report(self) -> None:
-        values, usage = self._measure(), self.usage()
+        values = self._measure()
+        usage = self.usage()
         if self._stats is not None:
             engine_bytes = self._stats.bytes["table_bytes"] + self._stats.bytes["memtable_bytes"]
             usage.unattributed_bytes = max(0, engine_bytes - sum(replica.disk_bytes for replica in values.values()))
@@ -105,9 +107,11 @@ class SizeReporter:
             self._log.debug("sizes were not reported", reason=error.message)
 
     def _measure(self) -> dict[int, _Values]:
-        now_ms, before = self._parts.clock.monotonic_ms(), self._totals
+        now_ms = self._parts.clock.monotonic_ms()
+        before = self._totals
         seconds = max(1, now_ms - self._measured_ms) / 1000
-        self._measured_ms, self._totals = now_ms, {}
+        self._measured_ms = now_ms
+        self._totals = {}
         values = {}
         for replica in self._parts.replicas:
             reads, writes = self._totals[replica] = replica.reads, replica.machine.entries_applied()
@@ -116,13 +120,16 @@ class SizeReporter:
                 rates = (reads - reads_before) / seconds, (writes - writes_before) / seconds
                 rows = self.counter.best(replica.group)
                 progress = (rows.rows, rows.is_finished, rows.is_exact) if rows else None
-                disk_bytes, reclaimable = self.counter.disk_bytes[replica.group], self._reclaimable.get(replica.group)
+                disk_bytes = self.counter.disk_bytes[replica.group]
+                reclaimable = self._reclaimable.get(replica.group)
                 values[replica.group] = _Values(state.shard_count, *rates, disk_bytes, rows, progress, reclaimable)
         return values
 
     async def _send(self, values: dict[int, _Values], usage: pb.NodeUsage) -> bool:
-        identity, now_ms = self._parts.directory.identity, self._parts.clock.monotonic_ms()
-        known, base = self._accepted, self._base
+        identity = self._parts.directory.identity
+        now_ms = self._parts.clock.monotonic_ms()
+        known = self._accepted
+        base = self._base
         self._accepted, self._base = {}, 0  # unless this report is accepted
         self._number += 1
         report = pb.SizeReport(
@@ -136,7 +143,8 @@ class SizeReporter:
         )
         answer: pb.SizeReportResponse = await self._parts.link.call(SizesStub, lambda stub: stub.Report, report)
         if answer.accepted:
-            self._accepted, self._base = values, report.number
+            self._accepted = values
+            self._base = report.number
         return answer.accepted
 
 

@@ -76,8 +76,10 @@ class TableMetrics(ReplicaMetrics):
 
     def _count_replicas(self) -> tuple[Counter[str], Counter[str]]:
         """The numbers of replicas here, and of shards led here, by the names of their tables."""
-        replicas, led = Counter[str](), Counter[str]()
-        leading, seen = self._health.leading, self._seen
+        replicas = Counter[str]()
+        led = Counter[str]()
+        leading = self._health.leading
+        seen = self._seen
         self._seen = {}
         for replica in self._replicas:
             name = self._name_of(table_of(replica.shard_id))  # two tables share a name while one replaces the other

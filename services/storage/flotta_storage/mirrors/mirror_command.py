@@ -139,7 +139,8 @@ def must_wait(state: ShardState, split: bytes | None, progress: bytes | None) ->
 
 
 def _apply(overlay: Overlay, command: Command) -> StepKind:
-    (epoch,), step = _EPOCH.unpack_from(command.args), Step.FromString(command.args[_EPOCH.size :])
+    (epoch,) = _EPOCH.unpack_from(command.args)
+    step = Step.FromString(command.args[_EPOCH.size :])
     state = read_state(overlay)
     if state is None or state.sealed or state.epoch != epoch:
         return StepKind.SHARD_MOVED
@@ -180,7 +181,8 @@ def _write(overlay: Overlay, command: Command, step: Step, unpruned: ShardState 
     cleared: tuple[bytes, bytes] | None = None
     low, high = keys.data_bounds(step.cleared.start, step.cleared.end) if step.HasField("cleared") else (b"", b"")
     if low < high:
-        rows_max, bytes_max = max(FEW_ROWS, 2 * len(rows)), max(FEW_BYTES, 2 * len(command.args))
+        rows_max = max(FEW_ROWS, 2 * len(rows))
+        bytes_max = max(FEW_BYTES, 2 * len(command.args))
         found = read_small_range(overlay, low, high, rows_max, bytes_max)
         if found is None:
             delete_range(overlay, low, high)
@@ -219,5 +221,6 @@ def _earlier(
 def _stored(row: Row, now_ms: int) -> bytes | None:
     if row.deleted:
         return None
-    create_ms, update_ms = min(row.create_time_ms, now_ms), min(row.update_time_ms, now_ms)
+    create_ms = min(row.create_time_ms, now_ms)
+    update_ms = min(row.update_time_ms, now_ms)
     return encode_row(row.version, create_ms, update_ms, row.expire_time_ms, row.value)

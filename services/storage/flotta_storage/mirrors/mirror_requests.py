@@ -49,7 +49,8 @@ FOREIGN: Final = "rows: one of them does not belong to {}: the source has a diff
 
 
 def serve_mirror_step(request: LeaderRequest) -> None:
-    operation, replica = request.operation, request.replica
+    operation = request.operation
+    replica = request.replica
     if not operation.value:
         request.after_barrier(lambda _: request.reply(_progress(operation, replica)))
     elif isinstance(step := _parse_step(request.shards, operation, replica, request.gate), Reply):
@@ -125,15 +126,18 @@ def _propose_step(request: LeaderRequest, step: Step) -> None:
 def _is_late(request: LeaderRequest, step: Step) -> bool:
     """Whether the shard has certainly left the place where the step begins. The gateway knows that place from a
     leader that had applied it, so this one has applied it as soon as it has applied an entry of its own term."""
-    replica, role = request.replica, request.shards.groups.role(request.replica.group)
-    progress, state = replica.mirror_progress(), replica.state()
+    replica = request.replica
+    role = request.shards.groups.role(request.replica.group)
+    progress = replica.mirror_progress()
+    state = replica.state()
     if progress is None or state is None or role is None or replica.machine.applied_term() < role.term:
         return False
     return not takes(progress, step, state.shard_count)
 
 
 def _reply(request: LeaderRequest, step: Step, result: StepOutcome) -> None:
-    operation, shard_id = request.operation, request.operation.shard_id
+    operation = request.operation
+    shard_id = request.operation.shard_id
     if result.kind is StepKind.SHARD_MOVED:
         request.reply(replies.moved(operation, request.shards.hints))
     elif result.kind is StepKind.CHANGING:

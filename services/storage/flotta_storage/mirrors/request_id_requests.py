@@ -31,8 +31,10 @@ def serve_id_transfer(request: LeaderRequest) -> None:
 
 
 def _export(request: LeaderRequest, state: ShardState) -> Reply:
-    machine, now_ms = request.replica.machine, request.shards.stamps.of(request.replica)
-    applied, group_ms = machine.applied_index(), machine.group_time_ms()
+    machine = request.replica.machine
+    now_ms = request.shards.stamps.of(request.replica)
+    applied = machine.applied_index()
+    group_ms = machine.group_time_ms()
     try:
         page = export_page(machine.view(), state, request.operation.value, applied, group_ms, now_ms)
     except StateCorrupt:

@@ -55,7 +55,8 @@ def export_page(view: View, state: ShardState, cursor: bytes, applied: int, grou
     if len(cursor) >= _CURSORS.size and cursor[0] == _BOTH:
         _, since_ms, overtaken_ms, overtaken_index, key_bytes = _CURSORS.unpack_from(cursor)
         both = cursor[_CURSORS.size :]
-        timed, cursor = _TimedCursor(since_ms, both[:key_bytes], overtaken_ms, overtaken_index), both[key_bytes:]
+        timed = _TimedCursor(since_ms, both[:key_bytes], overtaken_ms, overtaken_index)
+        cursor = both[key_bytes:]
     _add_indexed(page, view, cursor, group_ms)
     if state.has_timed_ids:
         since_ms, key, overtaken_ms, overtaken_index = _add_timed(page, view, timed, applied, group_ms)
@@ -101,7 +102,8 @@ def _add_indexed(page: RequestIds, view: View, cursor: bytes, group_ms: int) -> 
         if (row := view.get(row_key)) is not None:
             size += _add(page, row_key, row)
     if position < len(index):
-        page.next, page.more = index[position][len(dedup.EXPIRY) :], True
+        page.next = index[position][len(dedup.EXPIRY) :]
+        page.more = True
 
 
 def _add(page: RequestIds, row_key: bytes, row: bytes) -> int:
@@ -143,7 +145,8 @@ def import_payload(stamp_ms: int, epoch: int, page: bytes) -> bytes:
 
 def import_ids(overlay: Overlay, command: Command) -> StepKind:
     """Apply `kv.import_ids@1`. ELSEWHERE: the shard is no mirror's, or has other keys than the source's."""
-    (epoch,), page = _EPOCH.unpack_from(command.args), RequestIds.FromString(command.args[_EPOCH.size :])
+    (epoch,) = _EPOCH.unpack_from(command.args)
+    page = RequestIds.FromString(command.args[_EPOCH.size :])
     state = read_state(overlay)
     if state is None or state.sealed or state.epoch != epoch:
         return StepKind.SHARD_MOVED

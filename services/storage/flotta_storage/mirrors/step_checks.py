@@ -31,7 +31,9 @@ def check_step(step: Step) -> Refusal | None:
 
 
 def _check_split(step: Step) -> Refusal | None:
-    at, split, count = step.after, step.split, step.num_shards
+    at = step.after
+    split = step.split
+    count = step.num_shards
     if step.before != at or not at.whole or at.ended_ms or step.rows or step.HasField("cleared") or step.reopens:
         return Refusal("split", "a step with split must be of a complete copy, and must change nothing else")
     if not 0 < count < split.shard_count or split.shard_count % count:

@@ -45,7 +45,8 @@ def term_payload(first_revision: int, leader_started_ms: int) -> bytes:
 def record_term(overlay: Overlay, command: Command) -> None:
     """Apply `kv.term@1`. A term that an earlier entry covers is not recorded again."""
     first_revision, leader_started_ms = _ARGS.unpack(command.args)
-    state, row = read_state(overlay), overlay.get(keys.TERMS_KEY) or b""
+    state = read_state(overlay)
+    row = overlay.get(keys.TERMS_KEY) or b""
     if state is None or overlay.get(keys.SPLIT_KEY) is not None or (row and first_revision <= logged_revision(row)):
         return
     record = _RECORD.pack(first_revision, leader_started_ms, state.shard_index, state.shard_count, command.revision)

@@ -23,7 +23,8 @@ def due_term_payload(
     replica: Replica, groups: Groups, stamps: Stamps, levels: Levels, *, starts_log: bool = False
 ) -> bytes | None:
     """The entry that the leader must propose to record its term; None if there is none to propose now."""
-    row, starts = replica.machine.kept_row(TERMS_KEY), replica.machine.term_starts
+    row = replica.machine.kept_row(TERMS_KEY)
+    starts = replica.machine.term_starts
     if row is None:
         first_revision = starts[-1] if starts_log and starts else 0
     else:
@@ -46,7 +47,8 @@ def _unrecorded_start(replica: Replica, row: bytes) -> int:
 
 def serve_term_log(request: LeaderRequest) -> None:
     """An answer covers the current term. It is empty while the shard cannot start its log, as during an upgrade."""
-    shards, replica = request.shards, request.replica
+    shards = request.shards
+    replica = request.replica
 
     def record_term(state: ShardState) -> None:
         payload = due_term_payload(replica, shards.groups, shards.stamps, shards.levels, starts_log=True)

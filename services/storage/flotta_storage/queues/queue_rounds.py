@@ -125,7 +125,8 @@ class QueueRounds:
 
     def run(self, table: str) -> float:
         """Run a round. Returns the milliseconds until the next one is due, unless rows change."""
-        shards, now_ms = self._shards, self._shards.groups.now_ms()
+        shards = self._shards
+        now_ms = self._shards.groups.now_ms()
         while self._arrived:  # a take stays listed while its rows are read, which may fail
             self._park(self._arrived[0], table)
             del self._arrived[0]
@@ -152,7 +153,8 @@ class QueueRounds:
         return self._alarms.backlog is not None or self._behind_since_ms is not None
 
     def _park(self, take: ParkedTake, table: str) -> None:
-        request, view = take.request, self.replica.machine.view()
+        request = take.request
+        view = self.replica.machine.view()
         if request.request_id:
             (record,) = records_of(view, [row_key(table.encode(), request.key, request.request_id.encode())])
             if record is not None and (recorded := decode_record(record))[1] == TAKE_FINGERPRINT:
@@ -168,12 +170,14 @@ class QueueRounds:
         elif not take.jobs_max:
             self._reply(take, replies.done(request))
         else:
-            self.parked[take.consumer], self._has_news = take, True
+            self.parked[take.consumer] = take
+            self._has_news = True
             self._expires_ms = min(self._expires_ms, take.until_ms)
 
     def _plan(self, stamp_ms: int) -> bool:
         """Propose an entry, if there is anything to move."""
-        shards, replica = self._shards, self.replica
+        shards = self._shards
+        replica = self.replica
         plan = TakePlan(replica.machine.view(), replica.ledger(), self.keys, self._alarms, stamp_ms)
         if not plan.is_behind:
             self._behind_since_ms = None
@@ -218,12 +222,14 @@ class QueueRounds:
         self._has_claim = False
 
     def _decided(self, granted: Sequence[ParkedTake], outcomes: list[Outcome]) -> None:
-        shards, (outcome,) = self._shards, outcomes
+        shards = self._shards
+        (outcome,) = outcomes
         self.is_proposing = False
         if isinstance(outcome, Committed) and shards.replicas.of_group(self.replica.group) is not self.replica:
             outcome = Unknown("the replica was removed")
         if isinstance(outcome, Committed):
-            now_ms, unserved = shards.stamps.now_ms(), []
+            now_ms = shards.stamps.now_ms()
+            unserved = []
             for take, result in zip(granted, outcome.result, strict=True):
                 if result is None:
                     unserved.append(take)
@@ -239,7 +245,8 @@ class QueueRounds:
         self._wake(self)
 
     def _reply_to(self, take: ParkedTake, outcome: TxnOutcome, now_ms: int) -> Reply:
-        machine, hints = self.replica.machine, self._shards.hints
+        machine = self.replica.machine
+        hints = self._shards.hints
         reply = txn_reply(take.request, outcome, hints, now_ms, machine.group_time_ms())
         if outcome.kind is TxnKind.DONE:
             try:
@@ -251,7 +258,8 @@ class QueueRounds:
 
     def _awaits_enqueue(self, stamp_ms: int) -> bool:
         """A transaction across shards is acknowledged before all its rows are written."""
-        view, ready = self.replica.machine.view(), self.keys.ready()
+        view = self.replica.machine.view()
+        ready = self.keys.ready()
         locked = first_unreadable(view, self.replica.ledger(), ready, after_prefix(ready), stamp_ms, reverse=False)
         return locked is not None or self.is_blocked
 

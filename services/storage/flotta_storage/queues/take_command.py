@@ -45,7 +45,8 @@ def move_footprint(move: MarkerMove) -> Footprint:
 
 def apply_take(overlay: Overlay, command: Command) -> list[TxnOutcome | None]:
     """An outcome for each grant. DONE has the ids of its jobs, and their token as its revision. None: it won none."""
-    entry, state = TakeEntry.FromString(command.args), read_state(overlay)
+    entry = TakeEntry.FromString(command.args)
+    state = read_state(overlay)
     grants = [(grant.lease, grant.request_id, grant.moves) for grant in entry.grants]
     if state is None or not state.owns(entry.prefix):
         return [TxnOutcome(TxnKind.SHARD_MOVED, command.revision) for _ in grants]
@@ -54,7 +55,8 @@ def apply_take(overlay: Overlay, command: Command) -> list[TxnOutcome | None]:
         rows.move(move)
     guards = [request_id and row_key(state.table.encode(), lease, request_id) for lease, request_id, _ in grants]
     ids = ShardIds(overlay, state, list(filter(None, guards)), command.now_ms)
-    outcomes, recorded = list[TxnOutcome | None](), list[bytes]()
+    outcomes = list[TxnOutcome | None]()
+    recorded = list[bytes]()
     for (lease, request_id, moves), guard in zip(grants, guards, strict=True):
         outcome = earlier_outcome(ids, guard, TAKE_FINGERPRINT, request_id, command) if guard else None
         if outcome is None and (job_ids := rows.grant(lease, moves)):
@@ -72,7 +74,8 @@ class _MovedRows:
 
     def __init__(self, overlay: Overlay, command: Command) -> None:
         self._overlay = overlay
-        self._revision, self._now_ms = command.revision, command.now_ms
+        self._revision = command.revision
+        self._now_ms = command.now_ms
         self._ledger = read_ledger(overlay)
         self._written: dict[bytes, bytes | None] = {}
         self._stored: set[bytes] = set()  # keys that are known to have had a row
@@ -83,7 +86,8 @@ class _MovedRows:
         return b"".join([move.job_id for move in moves if self.move(move)])
 
     def move(self, move: MarkerMove) -> bool:
-        source, now_ms = self._live(move.source), self._now_ms
+        source = self._live(move.source)
+        now_ms = self._now_ms
         if source is None or header_of(source).version != (move.version or self._revision):
             return False
         if move.ended_lease and self._live(move.ended_lease) is not None:

@@ -74,7 +74,8 @@ def live_row(view: View, key: bytes, now_ms: int) -> bytes | None:
 
 def held_jobs(view: View, keys: QueueKeys, consumer: str, job_ids: bytes, token: int) -> TakeResponse:
     """Those of the granted jobs that the consumer still holds under this token."""
-    response, size = TakeResponse(), 0
+    response = TakeResponse()
+    size = 0
     for start in range(0, len(job_ids), JOB_ID_CHARS):
         job_id = job_ids[start : start + JOB_ID_CHARS].decode("latin-1")
         held, body = view.multi_get([data_key(keys.held(consumer, job_id)), data_key(keys.body(job_id))])
@@ -83,7 +84,8 @@ def held_jobs(view: View, keys: QueueKeys, consumer: str, job_ids: bytes, token:
         size += len(held) + len(body)
         if size > BODY_BYTES_MAX + 2 * TAKE_BYTES:  # bodies were replaced by larger ones
             break
-        marker, time_ms = decode_marker(value_of(held)), header_of(body).create_ms
+        marker = decode_marker(value_of(held))
+        time_ms = header_of(body).create_ms
         response.jobs.add(id=job_id, token=token, marker=marker, body=value_of(body), enqueue_time_ms=time_ms)
     return response
 
@@ -129,7 +131,8 @@ class TakePlan:
             self.entry.grants.add(lease=lease, request_id=request_id)  # only group time can end a lease
             return True
         self._watch_lease(lease_row)
-        moves, size = list[MarkerMove](), 0
+        moves = list[MarkerMove]()
+        size = 0
         while self._next is not None and len(moves) < jobs_max and size < TAKE_BYTES:
             job_id, row, marker, body_bytes = self._next
             if marker.recovered and moves:
@@ -156,8 +159,10 @@ class TakePlan:
 
     def _recover_held(self) -> None:
         """Take jobs back from consumers without a lease. Reads only one marker of each other consumer."""
-        keys, self._alarms.held_ms = self._keys, math.inf
-        start, end = keys.held(), after_prefix(keys.held())
+        keys = self._keys
+        self._alarms.held_ms = math.inf
+        start = keys.held()
+        end = after_prefix(keys.held())
         while start and len(self.entry.upkeep) < UPKEEP_MOVES_MAX:
             rows, start = self._scan(start, end), b""
             for row in rows:
@@ -168,7 +173,8 @@ class TakePlan:
                     break
                 job_id = job_id_of(row.key) if consumer else ""
                 if (marker := self._decode(row, job_id)) is not None:
-                    marker.recovered, marker.error = True, LEASE_ENDED
+                    marker.recovered = True
+                    marker.error = LEASE_ENDED
                     target = keys.ready(job_id) if marker.attempts < marker.attempts_max else keys.dead(job_id)
                     self._move(job_id, row, target, marker, keys.lease(consumer))
         if self.entry.upkeep:
@@ -246,7 +252,9 @@ class TakePlan:
 
     def _scan(self, start: bytes, end: bytes) -> Iterator[_MarkerRow]:
         """The live rows of a range, until the caller has moved, skipped or read enough for one entry."""
-        moves_max, skipped_max, size = len(self.entry.upkeep) + UPKEEP_MOVES_MAX, self._skipped + SKIPPED_MAX, 0
+        moves_max = len(self.entry.upkeep) + UPKEEP_MOVES_MAX
+        skipped_max = self._skipped + SKIPPED_MAX
+        size = 0
         self._is_scan_cut = False
         for row_key, row in self._view.scan(*data_bounds(start, end)):
             if (header := header_of(row)).expired(self._now_ms):
@@ -272,14 +280,16 @@ class TakePlan:
         move = self._new_move(job_id, row, target, marker, frees_dedup=target == keys.dead(job_id))
         move.ended_lease = ended_lease
         if row.key.startswith(keys.waiting()):
-            move.pointer, move.waits = keys.pointer(job_id), target.startswith(keys.waiting())
+            move.pointer = keys.pointer(job_id)
+            move.waits = target.startswith(keys.waiting())
         if not (self._ledger.parts and self._skips(move_footprint(move))):
             self.entry.upkeep.append(move)
             if target == keys.ready(job_id):
                 self._released.append(_MarkerRow(target, row.header._replace(version=0), move.marker))
 
     def _new_move(self, job_id: str, row: _MarkerRow, to: bytes, marker: Marker, *, frees_dedup: bool) -> MarkerMove:
-        value, version = marker.SerializeToString(), row.header.version
+        value = marker.SerializeToString()
+        version = row.header.version
         move = MarkerMove(job_id=job_id.encode(), source=row.key, version=version, target=to, marker=value)
         if frees_dedup and marker.dedup:
             move.dedup = self._keys.dedup(marker.dedup)

@@ -117,7 +117,8 @@ class Takes:
         if request.key != QueueKeys(take.queue).lease(take.consumer):
             return Refusal("key", "key must be the consumer's lease row")
         request.value = b""
-        now_ms, timeout_ms = self._shards.groups.now_ms(), self._shards.deadlines.of(request)
+        now_ms = self._shards.groups.now_ms()
+        timeout_ms = self._shards.deadlines.of(request)
         wait_ms_max = timeout_ms - min(EARLY_MS, timeout_ms // 4)
         until_ms = now_ms + min(take.wait_ms, wait_ms_max)
         if until_ms > now_ms + 2 * TICK_MS:  # long waits end together, because each end is a pass over all takes
@@ -148,13 +149,15 @@ class Takes:
         if replica not in self._by_replica:
             self._by_replica[replica] = _ShardQueues(replica.applied_revision(), replica.state())
             self._shards.replicas.histories.listeners[replica.group] = partial(self._shard_changed, replica)
-        queues, prefix = self._by_replica[replica].queues, QueueKeys(name).prefix
+        queues = self._by_replica[replica].queues
+        prefix = QueueKeys(name).prefix
         if prefix not in queues:
             queues[prefix] = QueueRounds(self._shards, replica, name, self._reply, self._wake)
         return queues[prefix]
 
     def _forget(self, queue: QueueRounds) -> None:
-        replica, queue.timer_ms = queue.replica, -math.inf
+        replica = queue.replica
+        queue.timer_ms = -math.inf
         del self._by_replica[replica].queues[queue.keys.prefix]
         if not self._by_replica[replica].queues:
             del self._by_replica[replica]
@@ -207,9 +210,12 @@ class Takes:
         self._outbox.send()
 
     def _read_changes(self, replica: Replica) -> None:
-        shard, history = self._by_replica[replica], self._shards.replicas.histories.of(replica.group)
-        revision, state = shard.revision, shard.state
-        shard.revision, shard.state = replica.applied_revision(), replica.state()
+        shard = self._by_replica[replica]
+        history = self._shards.replicas.histories.of(replica.group)
+        revision = shard.revision
+        state = shard.state
+        shard.revision = replica.applied_revision()
+        shard.state = replica.state()
         is_known = history is not None and history.since <= revision and state == shard.state
         if history is None or not is_known or not all(map(shard.report, history.after(revision))):
             for queue in shard.queues.values():
@@ -218,10 +224,12 @@ class Takes:
             self._shards.groups.want_next(replica.group)
 
     def _run(self, queue: QueueRounds) -> None:
-        shards, replica = self._shards, queue.replica
+        shards = self._shards
+        replica = queue.replica
         # The table's options, the shard's keys and its members' releases may all have changed during the wait.
         probe = Operation(kind=TAKE, shard_id=replica.shard_id, key=queue.keys.prefix)
-        admitted, after_ms = self._admit(probe), math.inf
+        admitted = self._admit(probe)
+        after_ms = math.inf
         if admitted is not replica:
             queue.refuse(admitted if isinstance(admitted, Reply) else replies.moved(probe, shards.hints))
         elif not queue.is_proposing and (state := replica.state()) is not None:

@@ -46,7 +46,10 @@ class FastPathGets:
         run = GetRun.of(frame) if host is not None else None
         if host is None or run is None:
             return frame
-        barriers, left, answered, absent = run.barriers, list[int](), 0, 0
+        barriers = run.barriers
+        left = list[int]()
+        answered = 0
+        absent = 0
         for place, (shard_id, epoch, keys) in enumerate(run.parts()):
             replica = self._replicas.of_shard(shard_id)
             index = barriers.get(replica.group, 0) if replica is not None else 0
@@ -70,7 +73,9 @@ class FastPathGets:
 
     def take_scans(self, frame: OperationFrame, connection: Connection) -> bool:
         """Answer scans of a frame with barriers, and remove them from it. False: no request is left."""
-        host, requests, answered = self._host, frame.operations, 0
+        host = self._host
+        requests = frame.operations
+        answered = 0
         if host is None:
             return True
         for place, request in enumerate(requests[:FRAME_SCANS_MAX]):
@@ -98,7 +103,8 @@ class FastPathGets:
         self, run: GetRun, place: int, replica: Replica, epoch: int, keys: Sequence[bytes]
     ) -> tuple[list[bytes], int] | None:
         """The frames of the replies, and the number of absent keys; None: the request handler has to decide."""
-        machine, state = replica.machine, replica.state()
+        machine = replica.machine
+        state = replica.state()
         if state is None or state.sealed or state.epoch != epoch or self._budget.full:
             return None
         if replica.holds.committing and any(replica.holds.committers_of(key[len(DATA_PREFIX) :]) for key in keys):
@@ -111,7 +117,8 @@ class FastPathGets:
             rows = machine.view().multi_get(keys)
         except StateCorrupt:
             return None
-        revision, group_ms = replica.applied_revision(), machine.group_time_ms()
+        revision = replica.applied_revision()
+        group_ms = machine.group_time_ms()
         made = run.replies(place, rows, revision, group_ms)
         # Most rows never expire, so the time is looked up only if one may.
         made = made or run.replies(place, rows, revision, group_ms, self._stamp_ms(replica))

@@ -114,7 +114,8 @@ class _KeySet:
     """A summary of index keys that does not depend on their order. With `owner`, only those of its keys count."""
 
     def __init__(self, kind: RowKind, owner: ShardState | None) -> None:
-        self._kind, self._owner = kind, owner
+        self._kind = kind
+        self._owner = owner
         self.size = self.checksum = 0
 
     def add(self, row_keys: list[bytes]) -> None:

@@ -60,10 +60,13 @@ class LeaderDuties:
 
     def __init__(self, parts: NodeParts, host: Groups, on_change: Callable[[], None], page: AskPage) -> None:
         self._host = host
-        self._replicas, self._model, self._stamps = parts.replicas, parts.model, parts.stamps
+        self._replicas = parts.replicas
+        self._model = parts.model
+        self._stamps = parts.stamps
         self._clock = parts.clock
         self._levels = parts.levels
-        self._duties_ms, self._catch_up_entries = parts.settings.duties_ms, parts.settings.catch_up_entries
+        self._duties_ms = parts.settings.duties_ms
+        self._catch_up_entries = parts.settings.catch_up_entries
         self._on_change = on_change
         self._transferred_ms: dict[int, int] = {}
         self._logged_reasons: dict[int, str] = {}
@@ -87,7 +90,8 @@ class LeaderDuties:
 
     def _run_round(self, number: int, tasks: asyncio.TaskGroup) -> None:
         """One round. It keeps no replica in a variable afterwards, because one may be removed."""
-        clocks_ms, now_ms = self._stamps.now_ms(), self._clock.monotonic_ms()
+        clocks_ms = self._stamps.now_ms()
+        now_ms = self._clock.monotonic_ms()
         for replica in self._due_replicas(number):
             stamp_ms = self._stamps.of(replica, clocks_ms)  # for followers, too: a new leader continues from it
             if replica.group in self._busy:
@@ -102,7 +106,8 @@ class LeaderDuties:
             if intent is None:
                 self._progress.pop(replica.group, None)
                 self._last_indexes.pop(replica.group, None)
-            splits, merges = self.splitting.is_due(replica), self.merging.is_due(replica)
+            splits = self.splitting.is_due(replica)
+            merges = self.merging.is_due(replica)
             epoch = self._first_epoch(replica)
             term = due_term_payload(replica, self._host, self._stamps, self._levels)
             if term is not None:
@@ -138,7 +143,8 @@ class LeaderDuties:
         if number % LOOK_AT_ALL_ROUNDS == 0 or self._model.is_reshaping:
             self._seen = {one.group: (one.machine.applied_index(), shards.get(one.group)) for one in self._replicas}
             return list(self._replicas)
-        seen, found = self._seen, []
+        seen = self._seen
+        found = []
         for replica in self._replicas:
             group = replica.group
             index, shard = seen.get(group, (-1, None))
@@ -199,7 +205,8 @@ class LeaderDuties:
         shard = self._model.view.shards.get(replica.group)
         if shard is None:
             return None
-        members, nodes = replica.machine.members(), self._model.view.numbers
+        members = replica.machine.members()
+        nodes = self._model.view.numbers
         if node_of(replica.replica) not in nodes:
             # The node was removed before the map knew of this voter, and the coordinators ignore its reports.
             others = [one for one in members.voters if node_of(one) in nodes]

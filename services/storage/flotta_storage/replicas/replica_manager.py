@@ -66,7 +66,8 @@ def open_machines(
     it is empty until a snapshot arrives."""
     machines = {}
     for group, record in records.state.replicas.items():
-        spaces, name = spaces_of(engine, record.table, record.shard_count), space_name(group)
+        spaces = spaces_of(engine, record.table, record.shard_count)
+        name = space_name(group)
         try:
             if current(engine, name) is not None:
                 machines[group] = Machine.open(spaces, name, registry, failpoints=failpoints)
@@ -88,7 +89,9 @@ class ReplicaManager:
         first_leaders: FirstLeaders,
         copies: ChildCopies,
     ) -> None:
-        self._directory, self._model, self._replicas = parts.directory, parts.model, parts.replicas
+        self._directory = parts.directory
+        self._model = parts.model
+        self._replicas = parts.replicas
         self._failpoints = parts.failpoints
         self._ask = parts.asker.ask
         self._engine = engine
@@ -232,9 +235,11 @@ class ReplicaManager:
     async def _survive(self, action: RecoverAlone, map_version: int) -> None:
         """Let a replica continue alone after an unsafe recovery. ValueError of the host means "not yet": the next
         review tries again."""
-        group, survivor = action.group, action.survivor
+        group = action.group
+        survivor = action.survivor
         self._unsettled.add(group)
-        record, replica = self._records.state.replicas[group], self._replicas.kept(group)
+        record = self._records.state.replicas[group]
+        replica = self._replicas.kept(group)
         state = replica.state() if replica is not None else None
         if replica is None or state is None:
             self._complain(

@@ -152,7 +152,8 @@ class Admission:
     def _admit_scan(self, request: Operation, state: ShardState, scans: list[Admitted], refused: list[Reply]) -> None:
         """A scan has no key that the shard could own. So its epoch decides; without one the shard answers, and the
         reply says which keys it owns. A sealed shard owns none, and refuses all scans."""
-        epoch, scan = request.epoch, request.scan
+        epoch = request.epoch
+        scan = request.scan
         size = OVERHEAD_BYTES + (scan.bytes_max or self._shards.limits.value_bytes_max)
         if check_request(request, self._shards.limits) is not None or (epoch and epoch != state.epoch) or state.sealed:
             refused.append(self.refusal(request, state))

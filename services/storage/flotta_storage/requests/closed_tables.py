@@ -44,7 +44,9 @@ class ClosedTables:
     def handle(
         self, requests: Sequence[Operation], answer: Answer, link: int = 0, barriers: Sequence[ReadBarrier] = ()
     ) -> None:
-        rules, refused, others = self._model.rules, list[Reply](), list[Operation]()
+        rules = self._model.rules
+        refused = list[Reply]()
+        others = list[Operation]()
         for request in requests:
             rule = rules.get(table_of(request.shard_id))
             if rule is not None and rule.closed:

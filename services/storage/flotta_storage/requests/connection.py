@@ -122,7 +122,8 @@ class Connection:
 
     def take(self) -> ReplyFrame | None:
         """The next frame, which is then to be `sent` or `put_back`; None if there is none."""
-        replies, size = self._replies, self._reply_bytes
+        replies = self._replies
+        size = self._reply_bytes
         if not replies and not self._say_leaving:
             return None
         end = len(replies)
@@ -159,7 +160,10 @@ class Connection:
     def close(self) -> None:
         """Drop all replies that are not sent: the connection is gone."""
         self._closed = True
-        self._replies, self._reply_bytes, self._frames, self._frame_bytes = [], 0, [], 0
+        self._replies = []
+        self._reply_bytes = 0
+        self._frames = []
+        self._frame_bytes = 0
         self.sent()
 
 

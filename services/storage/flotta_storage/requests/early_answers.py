@@ -45,9 +45,11 @@ def plan_of(link: int, replica: Replica, table: str, writes: Sequence[Operation]
                 calls[place] = 0
     if not any(calls):
         return None
-    applied, revision = machine.applied_index(), replica.applied_revision()
+    applied = machine.applied_index()
+    revision = replica.applied_revision()
     shard_id = replica.shard_id.encode()
-    group_ms, unlocked = machine.group_time_ms(), replica.unlocked_index()
+    group_ms = machine.group_time_ms()
+    unlocked = replica.unlocked_index()
     return AnswerPlan(link, applied, group_ms, revision - applied, now_ms, shard_id, calls, unlocked)
 
 

@@ -40,7 +40,8 @@ class Hints:
 
     def full_quorum(self, shard_id: str, members: Members) -> str:
         """Why the shard must refuse puts; empty if a quorum of its voters has disk space."""
-        shortages, names = self._account.full_nodes, self._model.view.numbers
+        shortages = self._account.full_nodes
+        names = self._model.view.numbers
         for voters in (members.voters, members.outgoing):
             full = sorted(name for voter in voters if (name := names.get(node_of(voter), "")) in shortages)
             if full and 2 * len(full) >= len(voters):
@@ -72,7 +73,8 @@ class Hints:
         """The shard to ask for a key: the child that has it, until all voters of the child have been heard from, or the
         target that the shard was merged into. Otherwise the shard itself."""
         home = self._model.home_of(key, table_of(shard_id))
-        shard, child = self._model.shard(shard_id), self._model.shard(home)
+        shard = self._model.shard(shard_id)
+        child = self._model.shard(home)
         if child is None or not key:
             return shard_id
         return home if child.parent == shard_id or shard is None else shard_id

@@ -226,7 +226,8 @@ def refused_by_mirror(request: Operation, request_id: str, replica: Replica, ter
 def _is_recorded(replica: Replica, key: bytes, request_id: str) -> bool:
     """Whether the shard has the outcome of a write. If the record expires before the write is applied, the id is
     untimely by then (`core/dedup.py`)."""
-    state, raw_id = replica.state(), request_id.encode()
+    state = replica.state()
+    raw_id = request_id.encode()
     if state is None or len(key) > KEY_BYTES_MAX or len(raw_id) > REQUEST_ID_BYTES_MAX:
         return False
     try:
@@ -257,7 +258,9 @@ def written(request: Operation, result: WriteResult, hints: Hints, now_ms: int, 
     if result.kind is WriteKind.VIOLATION:
         return violated(request, result.violation, result.revision)
     code, message = _WRITE_CODES[result.kind]
-    version, revision, duplicate = result.version, result.revision, result.duplicate
+    version = result.version
+    revision = result.revision
+    duplicate = result.duplicate
     return _reply(request, code, message, version=version, revision=revision, duplicate=duplicate, time_ms=time_ms)
 
 

@@ -86,7 +86,8 @@ class RequestHandler:
         self.parts: Mapping[str, RequestPart] = {}
         self._reservations = Reservations(shards)
         self._pauses = WritePauses(shards)
-        shards.resubmit, shards.pause_writes = self._route, self._pauses.begin
+        shards.resubmit = self._route
+        shards.pause_writes = self._pauses.begin
 
     def handle(
         self, requests: Sequence[Operation], answer: Answer, link: int = 0, barriers: Sequence[ReadBarrier] = ()
@@ -206,7 +207,9 @@ class RequestHandler:
         self, group: int, operations: bytes, results: Mapping[int, WriteResult | TxnOutcome | Verdict | None]
     ) -> bytes:
         """Implements `UndecidedApplied`."""
-        hints, replica, now_ms = self._shards.hints, self._shards.replicas.kept(group), self._shards.stamps.now_ms()
+        hints = self._shards.hints
+        replica = self._shards.replicas.kept(group)
+        now_ms = self._shards.stamps.now_ms()
         group_ms = now_ms if replica is None else replica.machine.group_time_ms()
         found = []
         for request, result in zip(OperationFrame.FromString(operations).operations, results.values(), strict=True):
@@ -230,8 +233,12 @@ class RequestHandler:
         self, proposal: Proposal, answer: Answer, replica: Replica, now_ms: int, outcomes: list[Outcome]
     ) -> None:
         """Reply to writes by the outcomes of their entries, but for those that the host has answered."""
-        hints, group_ms = self._shards.hints, replica.machine.group_time_ms()
-        found, answered, answered_size, parked_size = list[Reply](), 0, 0, 0
+        hints = self._shards.hints
+        group_ms = replica.machine.group_time_ms()
+        found = list[Reply]()
+        answered = 0
+        answered_size = 0
+        parked_size = 0
         for request, outcome in zip(proposal.requests, outcomes, strict=True):
             if isinstance(outcome, AnsweredByHost) and proposal.plan is not None:
                 check_early_answer(outcome, proposal.plan)

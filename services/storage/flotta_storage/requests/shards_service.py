@@ -48,7 +48,8 @@ class _FrameStream:
 
     async def read(self) -> None:
         """Read frames until the client half-closes the stream and has every reply."""
-        connection, asked = self.connection, 0
+        connection = self.connection
+        asked = 0
         while (frame := await self._context.read()) is not grpc.aio.EOF:
             asked += len(frame.operations)
             self._handler.handle(frame.operations, connection.answer)
@@ -125,7 +126,8 @@ class ShardsService(ShardsServicer):
         configuration is committed, too: a quorum has durably learned by then that the configuration is committed.
         Before that, a power cut could bring the old configuration back, whose voters the shard would need again.
         """
-        backend, replica = self.backend, self._replicas.of_group(request.group_id)
+        backend = self.backend
+        replica = self._replicas.of_group(request.group_id)
         if backend is None or replica is None:
             return pb.MembershipResponse(known=False)
         host = backend.host
@@ -155,9 +157,11 @@ class ShardsService(ShardsServicer):
 
     async def Survey(self, request: pb.SurveyRequest, context: object) -> pb.SurveyResponse:
         """The state of this node's replica, whether or not it leads the shard."""
-        backend, replica = self._open_backend(), self._replicas.kept_of_shard(request.shard_id)
+        backend = self._open_backend()
+        replica = self._replicas.kept_of_shard(request.shard_id)
         status = await backend.host.status(replica.group) if replica is not None else None
-        map_version, repairs = backend.watch.current.version, backend.repairs
+        map_version = backend.watch.current.version
+        repairs = backend.repairs
         if replica is None or status is None:
             return pb.SurveyResponse(map_version=map_version)
         state = replica.state()
@@ -216,7 +220,8 @@ class ShardsService(ShardsServicer):
     async def Follow(self, request: pb.FollowRequest, context: object) -> pb.FollowResponse:
         """A page of rows for the target of a merge, from this node's replica. It need not be the leader's: what a page
         says under a token stays true."""
-        host, replica = self._open_backend().host, self._replicas.of_group(request.group_id)
+        host = self._open_backend().host
+        replica = self._replicas.of_group(request.group_id)
         if request.drain and replica is not None:
             self._replicas.hold(replica, RESHAPING, host.now_ms())
         try:

@@ -33,8 +33,11 @@ def one_step_reply(request: Operation, replica: Replica, stamp_ms: StampSource) 
             return None
     except (MergeDeclined, StateCorrupt):
         return None
-    part, state = cursor.part, cursor.first
-    part.shard_id, part.shard_index, part.revision = state.shard_id, state.shard_index, replica.applied_revision()
+    part = cursor.part
+    state = cursor.first
+    part.shard_id = state.shard_id
+    part.shard_index = state.shard_index
+    part.revision = replica.applied_revision()
     rows = b"".join((*cursor.blocks, part.SerializeToString()))
     head = replies.done(request, revision=part.revision, guarantee=LINEARIZABLE).SerializeToString()
     head += field_head(Reply.VALUE_FIELD_NUMBER, len(rows))

@@ -55,29 +55,36 @@ class MergedCursor:
         guarantee: ReadGuarantee.ValueType,
         stamp_ms: StampSource,
     ) -> None:
-        self._scan, self._stamp_ms, self._bytes_left = scan, stamp_ms, scan.bytes_max
+        self._scan = scan
+        self._stamp_ms = stamp_ms
+        self._bytes_left = scan.bytes_max
         self._shards: dict[int, tuple[Replica, int]] = {}  # by shard index, with the group time
         self._walls_ms: dict[int, int] = {}
         self._locked: list[bytes] = []
         self.blocks: list[bytes] = []
-        low, high, reverse = DATA_PREFIX + scan.start, end_of(scan), scan.reverse
+        low = DATA_PREFIX + scan.start
+        high = end_of(scan)
+        reverse = scan.reverse
         self._positions: list[bytes] = []  # in the order of an index: of the rows of the present step
         self._applied: dict[Replica, int] = {}
         spec = self._admit_index(replicas, guarantee) if scan.index_id else None
         if spec is not None:
             low, high = entry_bounds(spec.id, scan.start, scan.end)
         streams: list[Iterator[Row]] = []
-        first, held_bytes = replicas[0].state(), 0
+        first = replicas[0].state()
+        held_bytes = 0
         if first is None:
             raise MergeDeclined("a replica is empty")
         for replica, epoch in zip(replicas, epochs, strict=True):
-            machine, state = replica.machine, replica.state()
+            machine = replica.machine
+            state = replica.state()
             # A shard that passes has no foreign keys, so no key needs to be hashed.
             if state is None or state.epoch != epoch or state.stage is not _SERVES or replica.open_split() is not None:
                 raise MergeDeclined("a shard is moving, splitting or merging")
             if state.shard_count != first.shard_count or state.table != first.table:
                 raise MergeDeclined("the shards differ in their table or shard count")
-            view, group_ms = machine.view(), machine.group_time_ms()
+            view = machine.view()
+            group_ms = machine.group_time_ms()
             self._shards[state.shard_index] = replica, group_ms
             if state.has_ledger and guarantee != ANY:
                 locked = first_unreadable(view, replica.ledger(), scan.start, scan.end, group_ms, reverse=reverse)
@@ -87,7 +94,8 @@ class MergedCursor:
                 streams.append(chain((head,), stream))
                 if (held_bytes := held_bytes + len(head[1])) > SCAN_BYTES_MAX:
                     raise MergeDeclined("the rows are too large")
-        self.first, self.part = first, ScanPart(shard_count=first.shard_count, guarantee=guarantee)
+        self.first = first
+        self.part = ScanPart(shard_count=first.shard_count, guarantee=guarantee)
         self._is_ordered = len(replicas) == 1 or not scan.count_only
         if not self._is_ordered:
             self._rows: Iterator[Row] = chain.from_iterable(map(_limit_count, streams))
@@ -99,7 +107,9 @@ class MergedCursor:
 
     def step(self, *, is_last: bool = False) -> bool:
         """Read some rows, and return whether the chunk has ended."""
-        scan, part, size = self._scan, self.part, 0
+        scan = self._scan
+        part = self.part
+        size = 0
         for replica, index in self._applied.items():
             if replica.machine.applied_index() != index:
                 raise MergeDeclined("a shard has changed")
@@ -146,7 +156,8 @@ class MergedCursor:
 
     def _are_live(self, rows: list[Row]) -> list[bool]:
         hashes = key_hashes(hashed_parts(self.first.table, [key[_KEY_AT:] for key, _ in rows]))
-        are_live, is_strong = [], self.part.guarantee == LINEARIZABLE
+        are_live = []
+        is_strong = self.part.guarantee == LINEARIZABLE
         for key_hash, (_, row) in zip(hashes, rows, strict=True):
             replica, group_ms = self._shards[index := key_hash % self.first.shard_count]
             expire_ms = header_of(row).expire_ms

@@ -65,12 +65,15 @@ class MergedScans:
         open_lane: Callable[[Replica], None] | None,
     ) -> None:
         """`read_indexes`: by group, the results of read barriers that began after the requests had arrived."""
-        shards, groups = self._shards, self._shards.groups
+        shards = self._shards
+        groups = self._shards.groups
         for place, request in enumerate(requests):
             if isinstance(replicas := self._admit(request), Reply):
                 answer([replicas], 0)
                 continue
-            now_ms, timeout_ms, demand = groups.now_ms(), shards.deadlines.of(request), demand_of(request)
+            now_ms = groups.now_ms()
+            timeout_ms = shards.deadlines.of(request)
+            demand = demand_of(request)
             scan = _MergedScan(request, replicas, answer, now_ms + timeout_ms // 2)
             if stale := _behind(replicas, read_indexes):
                 groups.catch_up(*[replica.group for replica in stale])
@@ -156,7 +159,8 @@ class MergedScans:
         return False
 
     def _open_cursor(self, scan: _MergedScan) -> MergedCursor:
-        request, stamps = scan.request, FrameStamps(self._shards.stamps)
+        request = scan.request
+        stamps = FrameStamps(self._shards.stamps)
 
         def stamp_ms(replica: Replica) -> int:
             stamps.next_shard()

@@ -71,7 +71,9 @@ class Cursor:
         self.overdue = False
 
     def step(self) -> None:
-        scan, part, state = self._scan, self.part, self._state
+        scan = self._scan
+        part = self.part
+        state = self._state
         rows, through = self._next_rows()
         owned = state.own([row_key[_KEY_AT:] for row_key, _ in rows]) if state.shard_count > 1 or state.sealed else ()
         block, count, size, end, self.overdue = take_rows(
@@ -107,7 +109,8 @@ class Cursor:
 
     def covered(self) -> tuple[bytes, bytes]:
         """The range that an ended piece has read."""
-        scan, rest = self._scan, self.part.rest
+        scan = self._scan
+        rest = self.part.rest
         return (rest or scan.start, scan.end) if scan.reverse else (scan.start, rest or scan.end)
 
     def locked_keys(self) -> list[bytes]:

@@ -185,16 +185,21 @@ class ShardScanner:
 
     def _open_cursor(self, scan: _Scan) -> Cursor | None:
         """A cursor over the present state; None: the scan got its reply, because this state cannot answer it."""
-        replica, request, kept = scan.replica, scan.request, scan.kept
+        replica = scan.replica
+        request = scan.request
+        kept = scan.kept
         if kept is not None and request.kind == SCAN_INDEX_VIEW:
             return self._open_kept_index(scan, kept)
         if kept is not None:
             rows = KeyFilter(kept.frozen, request.keys) if request.keys else kept.frozen
             if kept.strict_ledger is not None:
-                start, end, reverse = request.scan.start, request.scan.end, request.scan.reverse
+                start = request.scan.start
+                end = request.scan.end
+                reverse = request.scan.reverse
                 scan.locked = first_unreadable(rows, kept.strict_ledger, start, end, kept.time_ms, reverse=reverse)
             cursor = scan.cursor = Cursor(rows, kept.state, request.scan, kept.time_ms)
-            cursor.part.revision, cursor.part.guarantee = kept.revision, ANY
+            cursor.part.revision = kept.revision
+            cursor.part.guarantee = ANY
             return cursor
         try:
             view = scan.view = replica.machine.freeze_below(_view_end(scan))
@@ -209,8 +214,12 @@ class ShardScanner:
         if revision < scan.demand.session_revision:
             self._answer(scan, replies.unreached(request, revision))
             return None
-        guarantee, wanted, scan.locked = scan.demand.guarantee, request.scan, None
-        live, ledger, now_ms = replica.machine.view(), replica.ledger(), replica.machine.group_time_ms()
+        guarantee = scan.demand.guarantee
+        wanted = request.scan
+        scan.locked = None
+        live = replica.machine.view()
+        ledger = replica.ledger()
+        now_ms = replica.machine.group_time_ms()
         may_pass = guarantee is ReadConsistency.EVENTUAL or scan.has_waited
         checks_locks = bool(ledger.parts) and (guarantee is ReadConsistency.LINEARIZABLE or not may_pass)
         if request.kind != SCAN_INDEX:
@@ -229,14 +238,16 @@ class ShardScanner:
         return cursor
 
     def _open_kept_index(self, scan: _Scan, kept: ClientView) -> Cursor | None:
-        wanted, has_locks = scan.request.scan, bool(kept.strict_ledger and kept.strict_ledger.parts)
+        wanted = scan.request.scan
+        has_locks = bool(kept.strict_ledger and kept.strict_ledger.parts)
         if (spec := readable_index(read_catalog(kept.frozen), wanted)) is None:
             refusal = Refusal("view", "the index was not built yet when the snapshot was taken", unmet=True)
             self._answer(scan, replies.refused(scan.request, refusal))
             return None
         cursor = scan.cursor = IndexCursor(kept.frozen, kept.state, spec, wanted, kept.time_ms, checks_locks=has_locks)
         cursor.part.has_invalid_rows = bool(count_invalid_rows(kept.frozen, spec, kept.state.table, limit=1))
-        cursor.part.revision, cursor.part.guarantee = kept.revision, ANY
+        cursor.part.revision = kept.revision
+        cursor.part.guarantee = ANY
         return cursor
 
     def _wait(self, scan: _Scan, wanted: Footprint) -> None:

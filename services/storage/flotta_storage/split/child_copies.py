@@ -63,10 +63,15 @@ class ChildCopies:
         confirm: Confirm,
         on_change: Callable[[], None],
     ) -> None:
-        self._model, self._replicas, self._failpoints = parts.model, parts.replicas, parts.failpoints
+        self._model = parts.model
+        self._replicas = parts.replicas
+        self._failpoints = parts.failpoints
         self._now_ms = parts.clock.monotonic_ms
-        self._engine, self._registry, self._account = engine, registry, account
-        self._confirm, self._on_change = confirm, on_change
+        self._engine = engine
+        self._registry = registry
+        self._account = account
+        self._confirm = confirm
+        self._on_change = on_change
         self._copies: dict[int, EarlyCopy] = {}  # by the parent's group, like the next four
         self._ready: set[int] = set()
         self._jobs: dict[int, str] = {}  # keys in the account
@@ -77,15 +82,19 @@ class ChildCopies:
         self._unchecked_bytes = 0  # copied since the disk last had space
         self._checking = asyncio.Lock()
         self._burst_ms = 0
-        self._has_work, self._has_finished = asyncio.Event(), asyncio.Event()
+        self._has_work = asyncio.Event()
+        self._has_finished = asyncio.Event()
         self._log = get_logger("storage.splits")
-        self.step_rows, self.step_pause_s, self.check_bytes = STEP_ROWS, 0.0, CHECK_BYTES
+        self.step_rows = STEP_ROWS
+        self.step_pause_s = 0.0
+        self.check_bytes = CHECK_BYTES
 
     def reports(self) -> list[SplitReadiness]:
         """For the heartbeat: the state of each replica that the map asks to prepare."""
         found = []
         for group, shard in self._model.preparing.items():
-            copy, replica = self._copies.get(group), self._replicas.of_group(group)
+            copy = self._copies.get(group)
+            replica = self._replicas.of_group(group)
             if replica is None:
                 continue
             if copy is not None and copy.is_valid and not copy.pending:
@@ -173,7 +182,8 @@ class ChildCopies:
     def _plan(self, replica: Replica) -> ChildPlan | None:
         """The children that the map asks the replica to prepare; None while it has not applied an earlier split or
         merge."""
-        shard, state = self._model.preparing.get(replica.group), replica.state()
+        shard = self._model.preparing.get(replica.group)
+        state = replica.state()
         if shard is None or state is None or state.shard_count != shard.shard_count:
             return None
         indexes = range(shard.shard_index + shard.shard_count, shard.splits_to, shard.shard_count)
@@ -223,7 +233,8 @@ class ChildCopies:
     async def _free_space(self) -> None:
         """Drop the copies whose splits can wait. That frees space which they would fill again, so each retry needs
         twice as much."""
-        sizes, now_ms = await self._sizes() if self._copies else {}, self._now_ms()
+        sizes = await self._sizes() if self._copies else {}
+        now_ms = self._now_ms()
         self._retry_needs = {group: need for group, need in self._retry_needs.items() if now_ms < need[1]}
         copies = {group: copy for group, copy in self._copies.items() if not self._has_switched(group)}
         for group, copy in copies.items():
@@ -258,16 +269,19 @@ class ChildCopies:
 
     def _has_switched(self, group: int) -> bool:
         """The log may be ahead of this node's map, or behind it. The children stay on the map from the switch on."""
-        first, replica = min(self._copies[group].plan.groups.values()), self._replicas.of_group(group)
+        first = min(self._copies[group].plan.groups.values())
+        replica = self._replicas.of_group(group)
         open_split = None if replica is None else replica.open_split()
         return first in self._model.view.shards or (open_split is not None and open_split.child_of(first) is not None)
 
     def _is_wanted(self, group: int) -> bool:
-        copy, replica = self._copies[group], self._replicas.of_group(group)
+        copy = self._copies[group]
+        replica = self._replicas.of_group(group)
         if replica is None or not copy.is_valid:
             return False
         if self._has_switched(group):
-            state, open_split = replica.state(), replica.open_split()
+            state = replica.state()
+            open_split = replica.open_split()
             has_split = state is not None and state.shard_count >= copy.plan.shard_count
             return not has_split or (open_split is not None and not open_split.cursor)
         return copy.plan == self._plan(replica)
@@ -298,7 +312,8 @@ class ChildCopies:
             await wait_for_event(self._has_work, CHECK_S if self._copies else None)
 
     async def _copy_slice(self, group: int, copy: EarlyCopy) -> None:
-        began_ms, own_ms = self._now_ms(), 0
+        began_ms = self._now_ms()
+        own_ms = 0
         while own_ms < SLICE_MS and self._may_step(copy):
             step_ms = self._now_ms()
             try:
@@ -314,7 +329,8 @@ class ChildCopies:
         if not copy.pending:
             self._corrupt.discard(group)
             self._has_finished.set()
-        others_ms, replica = self._now_ms() - began_ms - own_ms, self._replicas.of_group(group)
+        others_ms = self._now_ms() - began_ms - own_ms
+        replica = self._replicas.of_group(group)
         is_mirror = replica is not None and replica.mirror_progress() is not None and not replica.promoted_ms()
         rest_ms = REST_FACTOR * own_ms - others_ms
         if others_ms and rest_ms > 0 and not is_mirror:  # a mirror stalls until it has split

@@ -46,7 +46,8 @@ def complete_children(
     if open_split is None or open_split.cursor or not all(open_split.child_of(one.group) for one in records):
         return None
     # A child inherits what its parent knew at the split as a mirror or as a source, whenever the child is made.
-    progress, terms = copy.parent.kept_row(MIRROR_KEY), copy.parent.kept_row(TERMS_KEY)
+    progress = copy.parent.kept_row(MIRROR_KEY)
+    terms = copy.parent.kept_row(TERMS_KEY)
     inherited = [] if progress is None else [(MIRROR_KEY, row_for_children(progress, open_split.revision))]
     inherited += [] if terms is None else [(TERMS_KEY, terms)]
     indexes = copy.parent.kept_row(INDEXES_KEY)
@@ -63,7 +64,8 @@ def complete_children(
 def _open(
     children: Sequence[NewMachine], records: Sequence[LocalReplica], open_split: OpenSplit, registry: Registry
 ) -> list[Machine]:
-    time_ms, revision = open_split.group_time_ms, open_split.revision
+    time_ms = open_split.group_time_ms
+    revision = open_split.revision
     headers = [Header(FIRST_INDEX, FIRST_TERM, time_ms, revision, Members(voters=one.voters)) for one in records]
     finish(list(zip(children, headers, strict=True)))
     return [

@@ -77,7 +77,8 @@ def _may_come(parent: ParentReplica | None, group: int, shard_count: int) -> boo
 
 
 def _wanted(parent: ParentReplica, local: LocalState) -> Iterable[LocalReplica]:
-    state, open_split = parent.state, parent.open_split
+    state = parent.state
+    open_split = parent.open_split
     if state is None or open_split is None or open_split.cursor:
         return
     for child in open_split.children:

@@ -56,7 +56,8 @@ class Ranges:
 
     def add(self, low: bytes, high: bytes) -> None:
         if low < high:
-            first, last = bisect_left(self._bounds, low), bisect_right(self._bounds, high)
+            first = bisect_left(self._bounds, low)
+            last = bisect_right(self._bounds, high)
             self._bounds[first:last] = [low] * (first % 2 == 0) + [high] * (last % 2 == 0)
 
     def first(self) -> tuple[bytes, bytes]:
@@ -71,7 +72,9 @@ class EarlyCopy:
     """Follows `parent` from now on. `children`: their empty spaces, by `shard_index`."""
 
     def __init__(self, parent: Machine, plan: ChildPlan, children: Mapping[int, NewMachine]) -> None:
-        self.parent, self.plan, self.children = parent, plan, children
+        self.parent = parent
+        self.plan = plan
+        self.children = children
         self.pending = Ranges()
         for kind in row_kinds():
             self.pending.add(kind.low, kind.high)
@@ -113,7 +116,8 @@ class EarlyCopy:
             return
         pending = self.pending
         for kind in row_kinds():
-            low, high = kind.low, kind.high
+            low = kind.low
+            high = kind.high
             for start, end in cleared:
                 pending.add(max(start, low), min(end, high))
                 self._has_stale_rows = True
@@ -155,7 +159,8 @@ class EarlyCopy:
 
     def _indexes(self, kind: RowKind, rows: Sequence[Row]) -> list[int]:
         """The `shard_index` that each row has after the split."""
-        key_of, count = kind.key_of, self.plan.shard_count
+        key_of = kind.key_of
+        count = self.plan.shard_count
         hashes = key_hashes(hashed_parts(self.plan.table, [key_of(key) for key, _ in rows]))
         return [hashed % count for hashed in hashes]
 

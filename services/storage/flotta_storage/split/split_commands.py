@@ -120,12 +120,14 @@ def prune_rows(overlay: Overlay, command: Command, *, release: bool = False) -> 
     raw_open_split, raw_state = overlay.multi_get([keys.SPLIT_KEY, keys.SHARD_KEY])
     if raw_open_split is None or raw_state is None:
         return PruneResult(0, True)
-    open_split, state = decode_open_split(raw_open_split), decode_state(raw_state)
+    open_split = decode_open_split(raw_open_split)
+    state = decode_state(raw_state)
     if state.sealed:  # it owns no keys, but a backup may still read its rows
         return PruneResult(0, True)
     if release:
         open_split = replace(open_split, released=True)
-    left, deleted = rows_max, 0
+    left = rows_max
+    deleted = 0
     for kind in row_kinds():
         low = max(open_split.cursor, kind.low)
         if low >= kind.high:

@@ -57,8 +57,11 @@ class SplitLeader:
         on_change: Callable[[], None],
     ) -> None:
         self._groups = groups
-        self._replicas, self._model, self._clock = parts.replicas, parts.model, parts.clock
-        self._stamp_ms, self._levels = parts.stamps.of, parts.levels
+        self._replicas = parts.replicas
+        self._model = parts.model
+        self._clock = parts.clock
+        self._stamp_ms = parts.stamps.of
+        self._levels = parts.levels
         self._leader_view = leader_view
         self._on_change = on_change
         self.has_space: Callable[[Replica], bool] = lambda replica: True  # for its children; the owner sets it
@@ -130,16 +133,19 @@ class SplitLeader:
             has_leaders = open_split is None or all(map(self._is_led, open_split.children))
             if self._wanted_count(other) or not has_leaders:
                 return False
-        self._turn, self._turn_since_ms = replica.group, now_ms
+        self._turn = replica.group
+        self._turn_since_ms = now_ms
         return True
 
     def _is_led(self, child: Child) -> bool:
         """Whether the child has a leader, as far as its replica here or the map knows."""
-        role, shard = self._groups.role(child.group), self._model.shard(child.shard_id)
+        role = self._groups.role(child.group)
+        shard = self._model.shard(child.shard_id)
         return (role is not None and role.leader != 0) or (shard is not None and not shard.awaited)
 
     async def _split(self, replica: Replica) -> None:
-        members, state = replica.machine.members(), replica.state()
+        members = replica.machine.members()
+        state = replica.state()
         role = self._groups.role(replica.group)
         if state is None or members.outgoing or role is None or replica.machine.applied_term() != role.term:
             return
@@ -192,14 +198,16 @@ class SplitLeader:
         return all(shard is None or not (shard.awaited or shard.parent) for shard in found.values())
 
     async def _prune(self, replica: Replica, open_split: OpenSplit) -> None:
-        level, round_ms = replica.level(self._levels, self._model.view.numbers), self._clock.monotonic_ms()
+        level = replica.level(self._levels, self._model.view.numbers)
+        round_ms = self._clock.monotonic_ms()
         payload = prune_payload(NO_STAMP, PRUNE_ROWS_MAX, release=level >= Feature.RELEASING_PRUNES.level)
         if self._pruning_since_ms.get(replica.group, (0, 0))[0] != open_split.revision:
             self._pruning_since_ms[replica.group] = open_split.revision, round_ms
         is_late = round_ms - self._pruning_since_ms[replica.group][1] >= PRUNE_LATE_MS
         rest_ms_max = PRUNE_LATE_REST_MS_MAX if is_late else PRUNE_REST_MS_MAX
         for _ in range(PRUNE_ENTRIES_MAX):
-            began_ms, requests = self._clock.monotonic_ms(), self._requests(replica)
+            began_ms = self._clock.monotonic_ms()
+            requests = self._requests(replica)
             is_dropped = self._is_sealing(replica) and replica.level(self._levels) >= Feature.DIRECT_SEALS.level
             if is_dropped or began_ms - round_ms >= PRUNE_ROUND_MS:
                 return

@@ -103,7 +103,8 @@ def decode_txn(args: bytes) -> LoggedTxn:
     request_end = key_end + request_bytes
     mark_end = request_end + (FINGERPRINT_BYTES if request_bytes else 0)
     txn = args[mark_end:]
-    key, request_id = args[_HEADER.size : key_end], args[key_end:request_end]
+    key = args[_HEADER.size : key_end]
+    request_id = args[key_end:request_end]
     return LoggedTxn(epoch, key, request_id, args[request_end:mark_end], Txn.FromString(txn), txn, flags & _AGAIN != 0)
 
 

@@ -44,18 +44,23 @@ def txn_reply(request: Operation, outcome: TxnOutcome, hints: Hints, now_ms: int
         time_ms=now_ms if request.request_id else 0,
     )
     if outcome.kind is TxnKind.DONE:
-        reply.code, reply.value = Status.OK, outcome.encoded
+        reply.code = Status.OK
+        reply.value = outcome.encoded
     elif outcome.kind is TxnKind.REFUSED:
-        reply.code, reply.message = Status.PRECONDITION_FAILED, _refusal_text(outcome.encoded)
+        reply.code = Status.PRECONDITION_FAILED
+        reply.message = _refusal_text(outcome.encoded)
     elif outcome.kind is TxnKind.SPREAD:
-        reply.code, reply.message = Status.INVALID_ARGUMENT, SPREAD
+        reply.code = Status.INVALID_ARGUMENT
+        reply.message = SPREAD
     else:
-        reply.code, reply.message = Status.INVALID_ARGUMENT, "request_id was already used with a different payload"
+        reply.code = Status.INVALID_ARGUMENT
+        reply.message = "request_id was already used with a different payload"
     return reply
 
 
 def _refusal_text(encoded: bytes) -> str:
-    why, key = StepFailure(encoded[0]), encoded[1:65]
+    why = StepFailure(encoded[0])
+    key = encoded[1:65]
     return {
         StepFailure.NO_NUMBER: f"the value of key {key!r} is not a whole number of at most 19 digits",
         StepFailure.TOO_GREAT: f"the value of key {key!r} would be out of range: a number has 63 bits and a sign",

@@ -106,7 +106,9 @@ class Transactions:
         except KeyError:  # the replica was removed meanwhile
             answer([replies.moved(request, shards.hints) for request, _ in admitted], sum(size for _, size in admitted))
             return
-        reply_batch, taken, batch_bytes = list[Reply](), 0, 0
+        reply_batch = list[Reply]()
+        taken = 0
+        batch_bytes = 0
         locked: list[tuple[Operation, int, Footprint]] = []
         overdue: list[Admitted] = []
         with closing(view):
@@ -128,7 +130,9 @@ class Transactions:
                 taken, batch_bytes = taken + size, batch_bytes + len(reply.value)
                 if batch_bytes >= REPLY_BATCH_BYTES:
                     answer(reply_batch, taken)
-                    reply_batch, taken, batch_bytes = [], 0, 0
+                    reply_batch = []
+                    taken = 0
+                    batch_bytes = 0
         if reply_batch:
             answer(reply_batch, taken)
         for request, size, wanted in locked:
@@ -137,10 +141,13 @@ class Transactions:
             self._propose(replica, overdue, answer, timeout_ms, now_ms)
 
     def _read_one(self, replica: Replica, view: FrozenView, request: Operation, now_ms: int) -> Reply:
-        shards, state, group_ms = self._shards, replica.state(), replica.machine.group_time_ms()
+        shards = self._shards
+        state = replica.state()
+        group_ms = replica.machine.group_time_ms()
         if state is None or not state.admits(request.epoch, request.key):
             return replies.moved(request, shards.hints)
-        wall_ms, revision = shards.stamps.of(replica, now_ms), replica.applied_revision()
+        wall_ms = shards.stamps.of(replica, now_ms)
+        revision = replica.applied_revision()
         found = read_txn(view, state, Txn.FromString(request.value), revision, group_ms, wall_ms)
         return txn_reply(request, found, shards.hints, now_ms, group_ms)
 
@@ -180,8 +187,10 @@ class Transactions:
     def _done(
         self, proposed: Sequence[Admitted], answer: Answer, replica: Replica, now_ms: int, outcomes: list[Outcome]
     ) -> None:
-        shards, group_ms = self._shards, replica.machine.group_time_ms()
-        found, taken = list[Reply](), 0
+        shards = self._shards
+        group_ms = replica.machine.group_time_ms()
+        found = list[Reply]()
+        taken = 0
         for (request, size), outcome in zip(proposed, outcomes, strict=True):
             if not isinstance(outcome, Committed):
                 found.append(replies.without_result(request, outcome, shards.hints))

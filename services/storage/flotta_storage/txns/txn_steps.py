@@ -136,7 +136,8 @@ class TxnRows:
 
     def write(self, key: bytes, value: bytes, expire_ms: int) -> None:
         """Replace the row, and its entry in the expiry index."""
-        layer, command = self._layer, self._command
+        layer = self._layer
+        command = self._command
         create_ms = command.now_ms
         raw = self._stored(key)
         if raw is not None:
@@ -183,7 +184,8 @@ _RELATIONS: Final[dict[int, Callable[[Any, Any], bool]]] = {
 def holds(rows: TxnRows, compare: Compare) -> bool:
     """Whether a compare holds, as `txn.proto` defines it: for a key without a row, no VALUE holds, NOT_EQUAL
     included."""
-    relation, target = _RELATIONS[compare.relation], compare.target
+    relation = _RELATIONS[compare.relation]
+    target = compare.target
     found: list[tuple[bytes, RowHeader, bytes]] | Iterator[tuple[bytes, RowHeader, bytes]]
     is_range = compare.HasField("range_end")
     if is_range:

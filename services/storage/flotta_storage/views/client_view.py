@@ -50,7 +50,8 @@ class KeyFilter:
     """A view whose scans find only the rows and locks of some keys, with one lookup for each."""
 
     def __init__(self, view: FrozenView, keys: Iterable[bytes]) -> None:
-        self.get, self.multi_get = view.get, view.multi_get
+        self.get = view.get
+        self.multi_get = view.multi_get
         self._keys = sorted({prefix + key for key in keys for prefix in (DATA_PREFIX, LOCK_PREFIX)})
 
     def scan(

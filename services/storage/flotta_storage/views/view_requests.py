@@ -93,7 +93,8 @@ class Views:
             self._close_view(number)
 
     def _read(self, request: Operation, answer: Answer) -> None:
-        view, refusal = self._open.get(request.view), check_scan(request.scan)
+        view = self._open.get(request.view)
+        refusal = check_scan(request.scan)
         size = OVERHEAD_BYTES + (request.scan.bytes_max or VALUE_BYTES_MAX)
         if len(request.keys) > SNAPSHOT_KEYS_MAX:
             refusal = Refusal("keys", f"keys has {len(request.keys)} entries; the limit is {SNAPSHOT_KEYS_MAX}")
@@ -170,7 +171,8 @@ class Views:
             self._refuse(request, replica, answer, replies.moved(request, self._shards.hints))
             return
         self._opening -= 1
-        now_ms, machine = self._groups.now_ms(), replica.machine
+        now_ms = self._groups.now_ms()
+        machine = replica.machine
         revision = replica.applied_revision()
         view = ClientView(machine.freeze(), replica, state, machine.group_time_ms(), revision, now_ms, now_ms)
         if request.pause_ms:

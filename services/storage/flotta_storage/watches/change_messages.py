@@ -25,7 +25,8 @@ def changes_after(records: Sequence[Record], after: int, state: ShardState, want
     these are all. Only `strong` requests get decisions, which name tables that a watcher may not be allowed to see."""
     shard = (state.shard_index, state.shard_count)
     found: list[bytes] = []
-    left, last = min(wanted.bytes_max, BYTES_MAX), 0
+    left = min(wanted.bytes_max, BYTES_MAX)
+    last = 0
     for record in records:
         if not isinstance(record, NoteRecord):
             _, _, first, now_ms, payloads, created_ms, refused = record

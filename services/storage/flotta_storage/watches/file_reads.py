@@ -95,7 +95,8 @@ class FileReads:
         if poll in self.queue and isinstance(part, OSError):
             self.fail(poll, f"the history files of {poll.request.shard_id} cannot be read: {part.strerror}")
         elif poll in self.queue and isinstance(part, SegmentPart):
-            wanted, former = poll.request.changes, replace(state, shard_count=part.shard_count)
+            wanted = poll.request.changes
+            former = replace(state, shard_count=part.shard_count)
             changes, last = changes_after(part.records, poll.seen, former, wanted)
             if changes or part.split or part.shard_count != wanted.shard_count:
                 poll.page = FilePage(changes, last or part.upto, part.shard_count, None if last else part.split)

@@ -79,7 +79,10 @@ class History:
                 self._splits += (note,)
             elif isinstance(note, HistoryEnds):
                 final = copy(self)
-                self._records, self.size, self.since, self.files = [], 0, note.revision, None
+                self._records = []
+                self.size = 0
+                self.since = note.revision
+                self.files = None
                 self._share.keep_sealed(self._group, final, note.revision)
             elif isinstance(note, NotedChange):
                 size = NOTE_BYTES + sum(ROW_BYTES + len(key) + len(row or b"") for key, row in note.rows)
@@ -91,9 +94,11 @@ class History:
     def applied_in_bulk(self, revision: int, now_ms: int, payloads: Sequence[bytes], results: Sequence[Any]) -> None:
         if type(results) is not WriteResults:
             raise TypeError(f"the history knows no {type(results).__name__}")
-        count, share = len(payloads), self._share
+        count = len(payloads)
+        share = self._share
         size = RUN_BYTES + WRITE_BYTES * count + sum(map(len, payloads))
-        last, refused = revision + count - 1, tuple(results.others) if results.others else ()
+        last = revision + count - 1
+        refused = tuple(results.others) if results.others else ()
         run = (last, size, revision, now_ms, tuple(payloads), results.created_ms, refused)
         self._records.append(run)
         if self.files is not None:

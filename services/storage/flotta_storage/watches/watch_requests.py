@@ -80,7 +80,8 @@ class ShardWatches:
         self._later = later
         self._timer = timer
         self._waiting: dict[int, list[Poll]] = {}  # by group
-        self._histories.awaited, self._histories.on_change = self._waiting, self._on_change
+        self._histories.awaited = self._waiting
+        self._histories.on_change = self._on_change
         self._sealed: dict[str, _Sealed] = {}  # by shard id
         self._histories.on_sealed = self._keep_sealed
         self._file_reads = FileReads(self._files_for, self._resume)
@@ -161,7 +162,8 @@ class ShardWatches:
         self._after_barrier(found.replica, request, answer, settle)
 
     def _begin(self, poll: Poll) -> None:
-        request, answer = poll.request, poll.answer
+        request = poll.request
+        answer = poll.answer
         replica, state = self._shard_of(request)
         if replica is None or state is None:
             answer([self._without_shard(poll)], 0)
@@ -174,7 +176,8 @@ class ShardWatches:
                 self._advises_until_ms = self._groups.now_ms() + ADVICE_MS
             if request.changes.at_once:  # a write that was answered may not be applied yet
                 self._groups.catch_up(replica.group)
-            role, applied = self._groups.role(replica.group), replica.applied_revision()
+            role = self._groups.role(replica.group)
+            applied = replica.applied_revision()
             is_current = role is not None and role.is_leader
             has_answer = request.changes.after < applied or (request.changes.after == applied and is_current)
             if has_answer and not request.changes.strong:
@@ -201,7 +204,8 @@ class ShardWatches:
             else:
                 answer([replies.without_result(request, outcome, self._shards.hints)], 0)
 
-        timeout_ms, role = self._shards.deadlines.of(request), self._groups.role(replica.group)
+        timeout_ms = self._shards.deadlines.of(request)
+        role = self._groups.role(replica.group)
         if role is None or not role.is_leader:  # it may hear a leader that does not hear it
             timeout_ms = min(timeout_ms, FOLLOWER_BARRIER_MS)
         self._groups.read_barrier_with(replica.group, done, timeout_ms)
@@ -255,10 +259,14 @@ class ShardWatches:
 
     def _changes(self, poll: Poll, history: History, state: ShardState, upto: int) -> Reply | None:
         """The changes after the revision `poll.seen`, or why they are not available; None: there are none."""
-        request, seen, page = poll.request, poll.seen, poll.page
-        wanted, after = request.changes, request.changes.after
+        request = poll.request
+        seen = poll.seen
+        page = poll.page
+        wanted = request.changes
+        after = request.changes.after
         if page is not None:
-            split, count = page.split, page.shard_count
+            split = page.split
+            count = page.shard_count
         else:
             split = history.split_after(seen) if seen >= history.since else None
             count = state.shard_count if split is None else split.former_count
@@ -281,7 +289,8 @@ class ShardWatches:
         if upto > seen and (self._step_bytes >= STEP_BYTES_MAX or self._shards.budget.full):
             return replies.rate_limited(request)
         if page is not None:
-            changes, last = page.changes, 0 if split else min(page.upto, upto)
+            changes = page.changes
+            last = 0 if split else min(page.upto, upto)
         else:
             changes, last = changes_after(history.after(seen), seen, state, wanted)
         self._step_bytes += len(changes)
@@ -307,7 +316,8 @@ class ShardWatches:
         if replica is not None and state is not None:
             history = self._histories.of(replica.group)
         elif poll.request.changes.strong and (sealed := self._sealed.get(poll.request.shard_id)):
-            history, state = sealed.history, sealed.state
+            history = sealed.history
+            state = sealed.state
         if history is None or history.files is None or state is None or poll.page is not None:
             return None
         return (history.files, state) if history.files.since <= poll.seen < history.since else None
@@ -429,7 +439,8 @@ def _done(
     request: Operation, state: ShardState, upto: int, *, changes: bytes = b"", compacted: str = "", newest: int = 0
 ) -> Reply:
     """`changes`: a serialised `ShardChanges`, which protobuf joins with the rest of the answer."""
-    index, count = state.shard_index, state.shard_count
+    index = state.shard_index
+    count = state.shard_count
     rest = ShardChanges(upto=upto, shard_index=index, shard_count=count, compacted=compacted)
     if request.changes.strong or newest > upto:
         rest.newest = newest or upto

@@ -86,7 +86,8 @@ class AsyncConditional(Generic[V]):
 
     def put(self, key: Data, value: V | Data, *, ttl_ms: Duration = 0, previous: bool = False) -> Self:
         """Result: None; with `previous`, the entry that was replaced, or None."""
-        data, ttl = self._calls.encode(key, value), arguments.ttl_ms(ttl_ms)
+        data = self._calls.encode(key, value)
+        ttl = arguments.ttl_ms(ttl_ms)
         step = pb.PutStep(key=arguments.one_key(key), value=data, ttl_ms=ttl, previous=bool(previous))
         return self._add(self._first, put=step)
 
@@ -113,7 +114,8 @@ class AsyncConditional(Generic[V]):
         """Check the conditions and run one branch, atomically and exactly once. If any step writes, the results are
         limited to 1 MiB. A result that cannot be decoded is returned as a DecodeError rather than raised, because the
         commit has already been applied."""
-        values, attempts = self._calls.values, self._calls.attempts(timeout_ms)
+        values = self._calls.values
+        attempts = self._calls.attempts(timeout_ms)
         if values and values.json and any(compare.target == pb.Compare.VALUE for compare in self._txn.compares):
             response = await value_conditions.commit(self._calls, values, self._txn, attempts)
         else:

@@ -89,7 +89,8 @@ async def until_known(
 
 
 async def increment(calls: AsyncCalls, key: Data, by: int, ttl_ms: Duration, timeout_ms: Duration | None) -> int:
-    name, ttl = arguments.one_key(key), arguments.ttl_ms(ttl_ms)
+    name = arguments.one_key(key)
+    ttl = arguments.ttl_ms(ttl_ms)
     add = pb.Step(add=pb.AddStep(key=name, number=arguments.number("by", by)))
     txn = pb.Txn(success=[add])
     if ttl:  # an AddStep keeps its row's TTL, so a new row must get one first
@@ -202,7 +203,9 @@ async def invoke_many(calls: AsyncCalls, given: Iterable[Call], timeout_ms: Dura
     request id, the call is sent again for the result. Otherwise the caller gets an OutcomeUnknownError for it.
     """
     requests = [_call_request(call) for call in arguments.invocations(given)]
-    attempts, cluster, ids = calls.attempts(timeout_ms), calls.cluster, calls.ids
+    attempts = calls.attempts(timeout_ms)
+    cluster = calls.cluster
+    ids = calls.ids
     if ids is not None:
         for request in requests:
             request.ctx.request_id = ids.new()

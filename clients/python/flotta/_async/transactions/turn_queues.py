@@ -28,7 +28,8 @@ class TurnQueue:
 
     def remove(self, caller: Event, entry: Entry | None) -> None:
         if list(self.callers)[:1] == [caller]:
-            self.entry, self.moved_s = entry, time.monotonic()
+            self.entry = entry
+            self.moved_s = time.monotonic()
         self.callers.pop(caller, None)
         for following in list(self.callers)[:1]:
             following.set()
@@ -48,10 +49,12 @@ class AsyncTurn:
         existing = self._queues.get(place)
         if self.place is not None or (only_if_queued and (existing is None or self.code not in existing.writers)):
             return
-        queue, caller = self._queues.setdefault(place, self.queue), current_caller()
+        queue = self._queues.setdefault(place, self.queue)
+        caller = current_caller()
         if caller in list(queue.callers.values()):  # a transaction inside another, or in a signal handler
             return
-        self.place, self.queue = place, queue
+        self.place = place
+        self.queue = queue
         if not queue.callers:
             queue.moved_s = time.monotonic()
         queue.writers.add(self.code)

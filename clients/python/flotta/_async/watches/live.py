@@ -92,7 +92,9 @@ class AsyncLive(LiveRows[Key, V]):
         if process in self._stops or process != self._process:
             self._end(UnavailableError(_WAS_CLOSED))
             self._stops.setdefault(process, lambda: None)()
-            self._is_over, self._process, self._following = True, process, None
+            self._is_over = True
+            self._process = process
+            self._following = None
         elif self._following is not None:
             await self._following.stop()
 
@@ -109,7 +111,8 @@ class AsyncLive(LiveRows[Key, V]):
         Raises UnavailableError after `timeout_ms`, which defaults to the client's timeout. Versions are per shard, so
         `key` is required if the table has several shards. Also pass it if a transaction across shards made the write.
         If the copy has seen no recent change of `key`, this reads the key from the cluster."""
-        attempts, wanted = self._calls.attempts(timeout_ms), arguments.size("version", version)
+        attempts = self._calls.attempts(timeout_ms)
+        wanted = arguments.size("version", version)
         while True:
             self._current()
             moved = Event()
@@ -193,7 +196,10 @@ class AsyncLive(LiveRows[Key, V]):
         stop = from_any_thread(self._interrupt)
         if self._stops.setdefault(os.getpid(), stop) is not stop:
             return
-        self._writing, self._closed, self._watch, self._waiters = threading.RLock(), Event(), None, []
+        self._writing = threading.RLock()
+        self._closed = Event()
+        self._watch = None
+        self._waiters = []
         if self._is_torn:
             self._refuse(UnavailableError("this copy was forked during a change, and no gateway has answered since"))
         self._calls.connections.on_close.append(stop)
@@ -256,7 +262,8 @@ class AsyncLive(LiveRows[Key, V]):
                 return
             self._recent.clear()
             self._replace(fresh)
-            self._followed, (self._table_id, self._applied) = self._watch, progress.position()
+            self._followed = self._watch
+            (self._table_id, self._applied) = progress.position()
             rows: list[tuple[bytes, bytes | None]] = list(fresh.items()) if self._callbacks else []
             everything = [(self._prefix, after_prefix(self._prefix) or None)]
             self._announce(

@@ -63,7 +63,8 @@ class AsyncWatch(Generic[V]):
         if self._gateways is not None:
             raise InvalidArgumentError("a watch can be entered only once: call `watch` again")
         attempts = self._calls.attempts(self._timeout_ms)
-        self._gateways, self._process = cast("AsyncGateways", self._calls.cluster), os.getpid()
+        self._gateways = cast("AsyncGateways", self._calls.cluster)
+        self._process = os.getpid()
         try:
             await self._begin(attempts, attempts)
             return self
@@ -85,7 +86,8 @@ class AsyncWatch(Generic[V]):
         except DecodeError:
             raise  # it has the change
         except BaseException:
-            self._progress.given, self._is_awaited = given, False
+            self._progress.given = given
+            self._is_awaited = False
             raise
         raise StopAsyncIteration
 
@@ -104,7 +106,8 @@ class AsyncWatch(Generic[V]):
         except DecodeError:
             raise  # it has the change
         except BaseException:
-            self._progress.given, self._is_awaited = given, False
+            self._progress.given = given
+            self._is_awaited = False
             raise
         raise UnavailableError("this watch is closed")
 
@@ -116,7 +119,8 @@ class AsyncWatch(Generic[V]):
         return self._progress.given
 
     async def _next(self, until_s: float) -> Change[Any] | None:
-        self._is_awaited, change = True, None
+        self._is_awaited = True
+        change = None
         while not self._is_over() and (change := self._progress.next()) is None and time.monotonic() < until_s:
             await self._receive(until_s)
         self._is_awaited = False
@@ -209,8 +213,10 @@ class AsyncWatch(Generic[V]):
         trouble: FlottaError | None = None
         while True:
             address, messages = await gateways.open_stream(_WATCH, request, search)
-            self._opened_s, self._has_heard = time.monotonic(), False
-            self._address, self._messages = address, messages
+            self._opened_s = time.monotonic()
+            self._has_heard = False
+            self._address = address
+            self._messages = messages
             found = await self._read(gateways.share_s(attempts))
             if found is None:
                 return
@@ -221,7 +227,8 @@ class AsyncWatch(Generic[V]):
     async def _read(self, timeout_s: float) -> FlottaError | None:
         """Read the next message, if one arrives in time. Returns the reason if the watch must move to another
         gateway."""
-        messages, address = self._messages, self._address
+        messages = self._messages
+        address = self._address
         if messages is None or self._is_over():
             self._drop()
             return UnavailableError("the watch is closed")
@@ -236,7 +243,8 @@ class AsyncWatch(Generic[V]):
                 return trouble  # perhaps only a proxy's doing, so this gateway gets another try
         else:
             if message is not None:
-                self._has_heard, self._heard_s = True, time.monotonic()
+                self._has_heard = True
+                self._heard_s = time.monotonic()
                 self._progress.take(_WATCH.parse(message), message)
                 messages.advance()
                 return None

@@ -47,7 +47,9 @@ class DeclaredField(NamedTuple):
 def declared_field(core_schema: Any, owner: str, path: str) -> DeclaredField:
     """Raises InvalidArgumentError if there is no such field."""
     root = _StoredSchema(by_alias=False).generate(core_schema, mode="serialization")
-    schemas, defaults, aliases = [root], list[Any](), list[str]()
+    schemas = [root]
+    defaults = list[Any]()
+    aliases = list[str]()
     for name in path.split("."):
         parents = list(_variants(schemas, root))
         schemas = [member for parent in parents if (member := _member(parent, name)) is not None]

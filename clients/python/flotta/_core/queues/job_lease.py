@@ -77,7 +77,8 @@ class AckBatch:
     next job is slow, the heartbeat sends them."""
 
     def __init__(self, count: int, now_s: float) -> None:
-        self._left, self._since_s = count, now_s
+        self._left = count
+        self._since_s = now_s
         self._waiting: list[JobHold] = []
 
     def add(self, hold: JobHold, now_s: float) -> list[JobHold]:
@@ -128,7 +129,8 @@ class JobLedger:
         for delivery, row in unknown.items():
             if delivery in self.suspects:
                 hold = self.holds[delivery] = JobHold(lease, job_id_of(row.key), *delivery, marker_in(row))
-                hold.decision, hold.is_deferred = released(self._keys, hold.id, hold.marker), True
+                hold.decision = released(self._keys, hold.id, hold.marker)
+                hold.is_deferred = True
                 self._orphans.add(delivery)
         self.suspects = unknown.keys() - self.suspects
 

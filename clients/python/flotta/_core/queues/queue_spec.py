@@ -63,7 +63,8 @@ class QueueSpec:
         dedup_ms: Duration,
     ) -> tuple[list[str], Txn]:
         marker = Marker()
-        marker.attempts_max, marker.dedup = self._attempts_max, arguments.data("dedup", dedup)
+        marker.attempts_max = self._attempts_max
+        marker.dedup = arguments.data("dedup", dedup)
         marker.delay_ms = arguments.delay_ms("delay_ms", delay_ms, layout.DELAY_MS_MAX)
         priority = arguments.within("priority", priority, -layout.PRIORITY_MAX, layout.PRIORITY_MAX)
         if len(marker.dedup) > layout.DEDUP_BYTES_MAX:

@@ -27,13 +27,16 @@ class TableAccesses:
 
     def txn(self, *, write: bool) -> pb.Txn:
         txn = pb.Txn()
-        steps, compares = txn.success, txn.compares
+        steps = txn.success
+        compares = txn.compares
         if write:
             for step in self.written.values():
                 steps.add().CopyFrom(step)
         for key, entry in self.read.items():
             compare = compares.add()
-            compare.key, compare.target, compare.version = key, _VERSION, entry.version if entry is not None else 0
+            compare.key = key
+            compare.target = _VERSION
+            compare.version = entry.version if entry is not None else 0
         if write:
             for key in self.absent:
                 if self.read.get(key, True) is not None:  # another task has put it during the commit
@@ -93,7 +96,9 @@ def step_count(txns: dict[str, pb.Txn]) -> int:
 
 def put_step(key: bytes, value: bytes, ttl_ms: int) -> pb.Step:
     put = (step := pb.Step()).put
-    put.key, put.value, put.ttl_ms = key, value, ttl_ms
+    put.key = key
+    put.value = value
+    put.ttl_ms = ttl_ms
     return step
 
 

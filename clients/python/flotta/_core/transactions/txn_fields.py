@@ -23,7 +23,8 @@ class KeyErrors:
     """Checks a key and gives its bytes. An InvalidArgumentError from the block gets the table and the key."""
 
     def __init__(self, table: str, key: object) -> None:
-        self._table, self._key = table, key
+        self._table = table
+        self._key = key
 
     def __enter__(self) -> bytes:
         try:

@@ -62,7 +62,8 @@ class LiveRows(Mapping[Key, V]):
 
     def get(self, key: Data, default: Default | None = None, /) -> V | Default | None:
         """Return a key's value, or `default` if the key does not exist."""
-        name, rows = data("key", key), self._current()
+        name = data("key", key)
+        rows = self._current()
         with self._writing:  # a change first deletes ranges, and then writes some of their keys again
             value: Any = rows.get(name)
         if value is None:
@@ -132,7 +133,8 @@ class LiveRows(Mapping[Key, V]):
         if rows is not None:
             change.update(rows)
             return
-        rows, index = self._rows, self._index
+        rows = self._rows
+        index = self._index
         cleared: list[tuple[bytes, None]] = []
         if change.cleared:  # readers need not wait for the search, since only this task changes the rows
             index = self._index = index or SortedKeys(rows)
@@ -150,7 +152,9 @@ class LiveRows(Mapping[Key, V]):
 
     def _replace(self, rows: dict[bytes, bytes]) -> None:
         """Show these rows from now on."""
-        self._rows, self._index, self._is_torn = rows, None, False
+        self._rows = rows
+        self._index = None
+        self._is_torn = False
         self._failure = None
 
     def _refuse(self, failure: FlottaError) -> None:
@@ -161,4 +165,5 @@ class LiveRows(Mapping[Key, V]):
     def _end(self, failure: FlottaError) -> None:
         """Reads raise `failure` from now on."""
         self._failure = failure
-        self._rows, self._index = {}, None
+        self._rows = {}
+        self._index = None

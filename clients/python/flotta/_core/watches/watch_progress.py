@@ -72,7 +72,8 @@ class WatchProgress:
     @property
     def token(self) -> bytes:
         """The position up to which all changes were delivered; empty if there is none yet."""
-        batch, known = self._batch, self._written
+        batch = self._batch
+        known = self._written
         count = min(self.given - batch.first, len(batch.changes))
         cluster_id, table_id, revisions = batch.after if count == len(batch.changes) else batch.before
         if not revisions:
@@ -105,12 +106,15 @@ class WatchProgress:
     def take(self, response: pb.WatchResponse, source: object = None) -> None:
         """Take a message of the gateway, once all changes were given out; `next` then gives its changes. A message with
         the same `source` as the last one is ignored."""
-        last, reached = self._batch, response.position
+        last = self._batch
+        reached = response.position
         if source is not None and source is last.source:
             return
-        cluster_id, table_id = reached.cluster_id or last.after.cluster_id, reached.table_id or last.after.table_id
+        cluster_id = reached.cluster_id or last.after.cluster_id
+        table_id = reached.table_id or last.after.table_id
         changes = [_of_rows(cleared=[(self._prefix, after_prefix(self._prefix) or None)])] if last.must_clear else []
-        pieces, tags = last.pieces.copy(), has_tags(table_id)
+        pieces = last.pieces.copy()
+        tags = has_tags(table_id)
         for piece in response.changes:
             if piece.more and piece.revision:  # present rows need not wait for each other
                 pieces[_shard_of(piece)] = [*pieces.get(_shard_of(piece), ()), piece]

@@ -62,7 +62,8 @@ def put_many(
         """The keys by shard, if they are in several: a rejection reports the number of shards."""
         try:
             response = answer_to(calls, txn_of(keys), copy.copy(attempts))
-            count, shard_id = response.shard_count, response.status.shard_id
+            count = response.shard_count
+            shard_id = response.status.shard_id
             if response.status.code == Status.INVALID_ARGUMENT and count > 1 and len(keys) > 1:
                 by_shard: dict[int, list[bytes]] = {}
                 for key in keys:

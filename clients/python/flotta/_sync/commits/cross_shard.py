@@ -96,7 +96,8 @@ def _across_shards(
     id_in_doubt: str = "",
 ) -> pb.CrossShardResponse:
     """Commit across shards, and return the response. Raises an error unless its status is OK."""
-    request, retry_fields = pb.CrossShardRequest(), b""
+    request = pb.CrossShardRequest()
+    retry_fields = b""
     request.MergeFrom(options)
     request.ctx.request_id, tables = id_in_doubt, request.tables
     for name, txn in txns.items():

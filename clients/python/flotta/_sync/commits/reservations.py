@@ -36,7 +36,9 @@ class Reservation:
     """
 
     def __init__(self, calls: Calls, attempts: Attempts, code: object) -> None:
-        self._cluster, self._attempts, self._code = calls.cluster, attempts, code
+        self._cluster = calls.cluster
+        self._attempts = attempts
+        self._code = code
         self._held: pb.CrossShardRequest | None = None
         self._hold_ms = 0  # of the last request
         self._is_refused = False
@@ -75,15 +77,19 @@ class Reservation:
     def _reserve(self, request: pb.CrossShardRequest, hold_ms: int) -> None:
         if self._is_refused:
             return
-        request.ticket, request.hold_ms = int.from_bytes(os.urandom(8)) | 1, min(hold_ms, HOLD_MS_MAX)
-        self._held, self._hold_ms, self.has_queued = request, request.hold_ms, False
+        request.ticket = int.from_bytes(os.urandom(8)) | 1
+        request.hold_ms = min(hold_ms, HOLD_MS_MAX)
+        self._held = request
+        self._hold_ms = request.hold_ms
+        self.has_queued = False
         try:
             with nothing_written():
                 response = self._cluster.exchange(_RESERVE, request, copy.copy(self._attempts))
                 raise_unless_ok(response.status)
             self.has_queued = response.queued
         except FlottaError as error:
-            self._held, self._is_refused = None, True
+            self._held = None
+            self._is_refused = True
             if isinstance(error, UnavailableError):
                 raise
 
@@ -105,7 +111,8 @@ class Reservation:
 
     def release(self) -> None:
         if (request := self._held) is not None:
-            self._held, request.hold_ms = None, 0
+            self._held = None
+            request.hold_ms = 0
             with suppress(FlottaError):  # it expires by itself, and the outcome of the call must not be hidden
                 self._cluster.exchange(_RESERVE, request, Attempts(RELEASE_MS))
 

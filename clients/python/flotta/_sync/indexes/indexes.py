@@ -93,7 +93,9 @@ class Index(Generic[V]):
         A row whose fields change between two pages may appear twice or never, unless you read a snapshot.
         """
         request = scan_request(b"", b"", b"", consistency=consistency, max_staleness_ms=max_staleness_ms)
-        request.reverse, request.keys_only, request.page_token = bool(reverse), bool(keys_only), page_token(token)
+        request.reverse = bool(reverse)
+        request.keys_only = bool(keys_only)
+        request.page_token = page_token(token)
         pager = _IndexPager(self._calls, timeout_ms, self._query(values, start, end, prefix))
         return Scan(pager, request, *sizes(limit, page_size), on_decode_error)
 
@@ -146,8 +148,11 @@ class Index(Generic[V]):
     ) -> Scan[bytes]:
         """Scan the rows that queries can miss, with their values as bytes: those that are not JSON objects, or whose
         fields have the wrong type or take more than 512 bytes."""
-        request, query = scan_request(b"", b"", b""), self._query(())
-        request.keys_only, request.page_token, query.invalid = bool(keys_only), page_token(token), True
+        request = scan_request(b"", b"", b"")
+        query = self._query(())
+        request.keys_only = bool(keys_only)
+        request.page_token = page_token(token)
+        query.invalid = True
         pager = _IndexPager(self._calls.of_table(self._calls.table), timeout_ms, query)
         return Scan(pager, request, *sizes(limit, page_size))
 

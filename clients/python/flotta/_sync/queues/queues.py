@@ -35,8 +35,10 @@ class Queue(Generic[V]):
     """A durable queue, returned by `Client.queue`. `name` is its name, and `table` the name of its table."""
 
     def __init__(self, calls: Calls, spec: QueueSpec) -> None:
-        self.name, self.table = spec.name, calls.table
-        self._calls, self._spec = calls, spec
+        self.name = spec.name
+        self.table = calls.table
+        self._calls = calls
+        self._spec = spec
         self._keys = spec.keys
 
     def __repr__(self) -> str:
@@ -156,7 +158,8 @@ class Queue(Generic[V]):
         return JobMarkers(self._calls, self.name, timeout_ms)
 
     def _enqueue_txn(self, values: list[Any], *options: Any) -> tuple[list[str], Txn]:
-        shared, now_ms = self._calls.cluster.job_queues, (self._calls.ids or WriteIds()).now_ms()
+        shared = self._calls.cluster.job_queues
+        now_ms = (self._calls.ids or WriteIds()).now_ms()
         return self._spec.enqueue_txn(partial(shared.next_position, now_ms), values, *options)
 
     def _add(self, txn: Txn, timeout_ms: Duration | None) -> bool:

@@ -32,7 +32,9 @@ class SnapshotReads:
     """The snapshots of one `transact` call. `close` must be called."""
 
     def __init__(self, calls: Calls, attempts: Attempts) -> None:
-        self._calls, self._attempts, self._began_s = calls, attempts, time.monotonic()
+        self._calls = calls
+        self._attempts = attempts
+        self._began_s = time.monotonic()
         self._tables: set[str] = set()  # of all lost runs
         self._snapshots: dict[str, pb.Snapshot] = {}
         self._opened = 0

@@ -83,7 +83,8 @@ class _RunState(RunAccesses):
     def __init__(self, calls: Calls, request_id: str, snapshot: SnapshotReads, reservation: Reservation) -> None:
         super().__init__()
         self.calls, self.request_id = calls, request_id  # the id belongs to the table of these calls
-        self.snapshot, self.reservation = snapshot, reservation
+        self.snapshot = snapshot
+        self.reservation = reservation
         self.kept_result = NO_RESULT if request_id else b""
         self.scanned: list[pb.CrossShardRequest.Rows] = []
         self.took_s = 0.0  # without the commit
@@ -108,14 +109,18 @@ class Transaction(Generic[V]):
 
     def __init__(self, calls: Calls, attempts: Attempts, turn: Turn, state: _RunState) -> None:
         self._calls = calls.of_table(calls.table)  # reads stay bytes, so that a change to a value changes no later read
-        self._encode, self._values = calls.encode, calls.values
+        self._encode = calls.encode
+        self._values = calls.values
         self._turn = turn
         self._attempts = attempts
-        self._state, self._lock = state, state.lock
+        self._state = state
+        self._lock = state.lock
         self._open_calls = state.open_calls
         self._table = calls.table or DEFAULT_TABLE
         mine = state.tables.setdefault(self._table, TableAccesses())
-        self._read, self._ranges, self._written = mine.read, mine.ranges, mine.written
+        self._read = mine.read
+        self._ranges = mine.ranges
+        self._written = mine.written
 
     @overload
     def table(self, name: Table[T]) -> Transaction[T]: ...
@@ -160,7 +165,8 @@ class Transaction(Generic[V]):
         return self._get_all(names)
 
     def _get_all(self, keys: list[bytes], *, own_writes: bool = True, decode: bool = True) -> list[Entry[Any] | None]:
-        snapshot, cluster = self._state.snapshot, self._calls.cluster
+        snapshot = self._state.snapshot
+        cluster = self._calls.cluster
         if (cluster.queues or cluster.hot_keys) and not snapshot.is_consistent and not self._state.reservation.ticket:
             self._take_turn([key for key in keys if key not in self._read])
         with self._lock:
@@ -183,7 +189,8 @@ class Transaction(Generic[V]):
     def _take_turn(self, keys: list[bytes]) -> None:
         """Wait if transactions queue at one of the keys. If all of them are of this client, take over what the last one
         has committed."""
-        turn, reservation = self._turn, self._state.reservation
+        turn = self._turn
+        reservation = self._state.reservation
         for key in keys:
             turn.take((self._table, key), self._attempts.deadline_s, only_if_queued=True)
         reservation.take_if_hot(self._table, keys)
@@ -260,7 +267,8 @@ class Transaction(Generic[V]):
         left_ms = 0 if entry is None else _ttl_left_ms(self._calls, self, entry)
         with self._lock:
             if (own := self._written.get(name)) is not None:  # perhaps by another task, during the read
-                entry, left_ms = written_entry(own), own.put.ttl_ms
+                entry = written_entry(own)
+                left_ms = own.put.ttl_ms
             number = incremented(self._table, name, b"0" if entry is None else entry.value, by)
             self.table(self._table).put(name, b"%d" % number, ttl_ms=ttl if entry is None else left_ms)
         return number
@@ -484,7 +492,8 @@ class Transaction(Generic[V]):
     def _send(self, txns: dict[str, pb.Txn], kept_result: bytes = b"") -> bool:
         if not txns and not kept_result:
             return True
-        writes, place = any(txn.success for txn in txns.values()), self._turn.place
+        writes = any(txn.success for txn in txns.values())
+        place = self._turn.place
         put: pb.PutStep | None = None  # of the key that is passed on
         if writes and place is not None and step_count(txns) < STEPS_MAX:
             step = self._state.written_in(place).get(place[1])
@@ -507,7 +516,9 @@ class Transaction(Generic[V]):
     ) -> pb.CommitResponse | pb.CrossShardResponse:
         state = self._state
         options = pb.CrossShardRequest(scanned=state.listed_rows()) if state.scanned else pb.CrossShardRequest()
-        options.ticket, options.idempotency_key, options.answer = ticket, state.request_id, kept_result
+        options.ticket = ticket
+        options.idempotency_key = state.request_id
+        options.answer = kept_result
         response = cross_shard.answer_to(state.calls, state.reservation.with_hot_key_first(txns), attempts, options)
         if response.answer:
             earlier = AlreadyCommitted("a transaction with this request_id has already committed")
@@ -531,12 +542,17 @@ def transact(
     if (size := len(arguments.text("request_id", request_id).encode())) > REQUEST_ID_BYTES_MAX:
         raise InvalidArgumentError(f"request_id is {size} bytes long; the limit is {REQUEST_ID_BYTES_MAX}")
     attempts = calls.attempts(timeout_ms)
-    handled, turn = sys.exception(), Turn(calls.cluster.queues, function)
-    snapshot, reservation = SnapshotReads(calls, attempts), Reservation(calls, attempts, turn.code)
-    state, conflicts, losses = _RunState(calls, request_id, snapshot, reservation), 0, ""
+    handled = sys.exception()
+    turn = Turn(calls.cluster.queues, function)
+    snapshot = SnapshotReads(calls, attempts)
+    reservation = Reservation(calls, attempts, turn.code)
+    state = _RunState(calls, request_id, snapshot, reservation)
+    conflicts = 0
+    losses = ""
     try:
         while True:
-            before, cancellations_before = state, cancellations()
+            before = state
+            cancellations_before = cancellations()
             state = _RunState(calls, request_id, snapshot, reservation) if conflicts else state
             transaction: Transaction[Any] = Transaction(calls, attempts, turn, state)
             try:
@@ -625,7 +641,8 @@ def _shard_time_ms(calls: Calls, t: Transaction[Any], key: bytes) -> int:
         table=calls.table, txn=pb.Txn(success=[pb.Step(get=pb.GetStep(key=key, keys_only=True))])
     )
     for _ in range(PROBES_MAX):  # after a slow answer it is not known when the shard looked at its clock
-        request.ctx.request_id, sent_s = os.urandom(12).hex(), time.monotonic()
+        request.ctx.request_id = os.urandom(12).hex()
+        sent_s = time.monotonic()
         with nothing_written():
             response = transactions.until_known(calls, transactions.COMMIT, request, t._new_attempts(), writes=False)
         raise_unless_ok(response.status)

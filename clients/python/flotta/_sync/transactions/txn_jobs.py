@@ -65,7 +65,8 @@ class TxnJobs:
     def ack(self, run: RunAccesses, job: object) -> None:
         if not isinstance(job, Job) or job._keeper.calls.connections is not self._calls.connections:
             raise InvalidArgumentError("job must be one that a consumer of this client has taken")
-        hold, queue = job._hold, job._keeper.queue
+        hold = job._hold
+        queue = job._keeper.queue
         if hold.decision is not None or job._keeper.is_inherited:
             raise job._lost_error()
         run.add(job._keeper.calls.table, move_txn(queue.keys, [(hold.key, hold.version, FINISHED)]))

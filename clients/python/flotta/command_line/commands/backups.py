@@ -171,14 +171,16 @@ def archive(
         service.about = service.not_now = "`flotta archive` shows the times; --directory names another archive"
         query = {"at": iso_time(at, "--at", datetime.now().astimezone()) if at else "", "directory": directory or ""}
         found = service.ask("get", "archive", "tables", **query)
-        problem, show = any(one["problem"] for one in found["tables"]), _show_tables
+        problem = any(one["problem"] for one in found["tables"])
+        show = _show_tables
     else:
         requested_ms = service.ask("post", "archive", "full-backups", body={})["requested_ms"] if full_backup else 0
         found = service.ask("get", "archive")
         while wait and (found["full_backup_ms"] or 0) < requested_ms and not _has_stalled(found):
             time.sleep(POLL_S)
             found = service.ask("get", "archive")
-        problem, show = found["problem"], _show
+        problem = found["problem"]
+        show = _show
     if service.prints_json:
         print(json.dumps(found, indent=2))
     else:
@@ -207,7 +209,8 @@ def _show(found: Any) -> None:
     out = console()
     out.print(f"{found['archive']}, {_size(found['bytes'])}", soft_wrap=True, markup=False)
     if found["from_ms"] and found["from_ms"] + 999 <= (found["until_ms"] or 0):
-        first, last = local_time(found["from_ms"] + 999), local_time(found["until_ms"])
+        first = local_time(found["from_ms"] + 999)
+        last = local_time(found["until_ms"])
         text = f"tables can be restored to any point from {first} to {last}, {found['lag_ms'] / 1000:.0f} s ago"
         out.print(text, soft_wrap=True)
     else:
@@ -226,7 +229,8 @@ def _show(found: Any) -> None:
 
 
 def _size(size_bytes: int) -> str:
-    size, units = float(size_bytes), ["bytes", "KiB", "MiB", "GiB"]
+    size = float(size_bytes)
+    units = ["bytes", "KiB", "MiB", "GiB"]
     while size >= 1024 and len(units) > 1:
         size /= 1024
         del units[0]

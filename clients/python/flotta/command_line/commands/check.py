@@ -68,7 +68,8 @@ def check(
         several = ["table"] if set(names) - {"default"} else []
         shown = table("shard", *several, "state", "replicas", "keys", "applied", "what")
         for shard, of_table in zip(found["shards"], names, strict=True):
-            state, replicas = shard["state"], shard["replicas"]
+            state = shard["state"]
+            replicas = shard["replicas"]
             healthy = [one for one in replicas if not one["wrong"]]
             where = ", ".join(one["node_id"] for one in replicas)
             keys = ", ".join(dict.fromkeys(str(one["keys"]) for one in healthy))

@@ -56,7 +56,8 @@ def put(
     if if_version is not None and if_absent:
         fail("--if-version and --if-absent are mutually exclusive", Exit.USAGE, "use one of them")
     where = find(gateway=gateway)
-    name, data = key_bytes(key), value_bytes(value, file)
+    name = key_bytes(key)
+    data = value_bytes(value, file)
     ttl_ms = duration_ms(ttl, "--ttl") if ttl else 0
 
     async def work() -> int:

@@ -367,7 +367,8 @@ def _followed(service: Service, number: int, progress: Progress, seen: dict[str,
         if reason and reason != seen.get("waits_for"):
             progress.console.print(_waiting(number, reason), soft_wrap=True)
         seen.update(found)
-        text, total = printable(found.get("progress") or found["text"]), found["steps_total"]
+        text = printable(found.get("progress") or found["text"])
+        total = found["steps_total"]
         progress.update(bar, description=text, total=total, completed=found["steps_done"])
     return None
 

@@ -102,7 +102,8 @@ def put(
         flotta queue put mail '{"to": "ann"}' --delay 5m
     """
     with _connect(gateway, timeout) as client:
-        body, delay_ms = value_bytes(value, file), duration_ms(delay, "--delay") if delay else 0
+        body = value_bytes(value, file)
+        delay_ms = duration_ms(delay, "--delay") if delay else 0
         job_id = client.queue(name, table=table).put(body, delay_ms=delay_ms, priority=priority, dedup=dedup)
     if job_id is None:
         fail(f"another job has the key {dedup!r}, so none was added", Exit.CONDITION, JOBS_HINT)

@@ -66,7 +66,9 @@ def scan(
     check_count(count, keys_only, reverse, limit, token)
     where = find(gateway=gateway)
     consistency = Consistency.EVENTUAL if eventual else Consistency.STRONG
-    low, high, begins = os.fsencode(start), os.fsencode(end), os.fsencode(prefix)
+    low = os.fsencode(start)
+    high = os.fsencode(end)
+    begins = os.fsencode(prefix)
     reached = token_bytes(token, "--token")
     with client_of(where, timeout) as client, explained(gateway_hint(where), "the rows were not read; try again"):
         if count:
@@ -100,7 +102,8 @@ def print_rows(rows: Scan[bytes], reached: bytes, keys_only: bool, json_: bool) 
                 since += 1
                 print(_line(entry, keys_only, json_))
             sys.stdout.flush()
-            reached, since = page.token, 0
+            reached = page.token
+            since = 0
     except FlottaError as error:
         if reached:
             print(

@@ -109,7 +109,8 @@ def show(name: Name, gateway: Gateway = None, timeout: Timeout = "5s", json_: Js
     with _calls(gateway, timeout) as calls:
         found = table_admin.described(calls, name, None)
     rows = tuple(shard_row(shard, is_lost=shard.shard_id in found.lost_shards) for shard in found.shards)
-    where, timeout_ms = find(gateway=gateway), duration_ms(timeout, "--timeout")
+    where = find(gateway=gateway)
+    timeout_ms = duration_ms(timeout, "--timeout")
     sizes = read_sizes(where, timeout_ms, table_id=found.table_id, with_shards=True)
     if json_:
         placement = [asdict(row) | {"size": size_json(sizes.shards.get(row.shard_id))} for row in rows]

@@ -128,7 +128,8 @@ class _Signals:
 
     def _handle(self, number: int, _: object) -> None:
         if self._received is None:  # `timeout` and shells send a signal twice, which must not interrupt the cleanup
-            self._received, self.deadline_s = number, time.monotonic() + GRACE_S
+            self._received = number
+            self.deadline_s = time.monotonic() + GRACE_S
             if self._is_interruptible:
                 raise KeyboardInterrupt
 
@@ -147,7 +148,8 @@ class _Stream:
     """Unbuffered output that waits for its reader in poll(2), so that a stalled reader cannot block the exit."""
 
     def __init__(self, stream: TextIO, signals: _Signals) -> None:
-        self._stream, self._signals = stream, signals
+        self._stream = stream
+        self._signals = signals
         self._poll: Any = None
         with contextlib.suppress(AttributeError, OSError):  # a replaced stream has no descriptor
             self._file = getattr(stream.buffer, "raw", stream.buffer)
@@ -167,7 +169,8 @@ class _Stream:
         if self._poll is None:
             print(text, file=self._stream, flush=True)
             return True
-        data, start = self._encoder.encode(f"{text}\n"), 0
+        data = self._encoder.encode(f"{text}\n")
+        start = 0
         while start < len(data):
             if self._poll.poll(POLL_MS):
                 end = data.rfind(b"\n", start, start + ATOMIC_BYTES) + 1 or start + ATOMIC_BYTES
@@ -182,8 +185,10 @@ class _Printer:
 
     def __init__(self, changes: Watch, signals: _Signals) -> None:
         self.token = changes.token
-        self._changes, self._signals = changes, signals
-        self._out, self._err = _Stream(sys.stdout, signals), _Stream(sys.stderr, signals)
+        self._changes = changes
+        self._signals = signals
+        self._out = _Stream(sys.stdout, signals)
+        self._err = _Stream(sys.stderr, signals)
 
     def run(self, count: int | None, json_: bool) -> None:
         with contextlib.ExitStack() as stack:

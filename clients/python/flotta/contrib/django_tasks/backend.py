@@ -65,7 +65,8 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no type 
     def enqueue(self, task: Task, args: Any, kwargs: Any) -> TaskResult:
         self.validate_task(task)
         _import_task(task.module_path)  # the caller gets the error that every worker would get
-        now, run_after = time.time(), task.run_after and task.run_after.timestamp()
+        now = time.time()
+        run_after = task.run_after and task.run_after.timestamp()
         call = {"task": task.module_path, "args": normalize_json(args), "kwargs": normalize_json(kwargs)}
         call |= {"priority": int(task.priority), "run_after": run_after, "enqueued_at": now}
         delay_ms = max(0, math.ceil(((run_after or now) - now) * 1000))

@@ -35,7 +35,8 @@ class TaskWorker:
     """All threads of a process share one."""
 
     def __init__(self, backend: TaskBackend) -> None:
-        self._backend, self._table = backend, backend.shared.table
+        self._backend = backend
+        self._table = backend.shared.table
         self.id = f"{socket.gethostname()}:{os.getpid()}"
         self._retrying = threading.Lock()
 
@@ -103,7 +104,8 @@ class TaskWorker:
 
     def _record_start(self, key: bytes) -> Record:
         def start(t: Transaction[bytes]) -> Record:
-            now, entry = time.time(), t.get(key)
+            now = time.time()
+            entry = t.get(key)
             record: Record = json.loads(entry.value) if entry else {"started_at": now, "worker_ids": []}
             if "status" in record:
                 raise LeaseLostError("another worker has finished the task")

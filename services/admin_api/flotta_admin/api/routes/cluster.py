@@ -49,7 +49,8 @@ def router(context: Context) -> APIRouter:
         found = await context.status.latest()
         if found is None:
             raise Unavailable("the cluster map is still loading; retry in a second")
-        known, survey = found.known, found.known.view.survey
+        known = found.known
+        survey = found.known.view.survey
         from_map = {
             "map_told_ms": known.confirmed_ms,
             "map_silence": known.silence,

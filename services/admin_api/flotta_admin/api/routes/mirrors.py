@@ -20,7 +20,8 @@ def router(context: Context) -> APIRouter:
     @routes.get("/mirrors")
     async def list_mirrors() -> list[models.Mirror]:
         """List by name all mirrors and any unmirrored source tables, with the status that gateways report."""
-        answer, state = await coordinators.mirrors(), await coordinators.state(all_tables=True)
+        answer = await coordinators.mirrors()
+        state = await coordinators.state(all_tables=True)
         return [models.Mirror.model_validate(one) for one in reports_of_list(answer, state)]
 
     @routes.post("/ops/mirrors/promote", responses=REFUSALS)

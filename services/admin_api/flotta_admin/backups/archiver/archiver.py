@@ -120,15 +120,19 @@ class Archiver:
             self._reader.distrust(name, why)
 
     async def _survey(self) -> Coverage:
-        began_ms, chains, changes = self._clock.monotonic_ms(), self.chains, self._changes
-        roots, stored = dict(chains.roots), changes.stored if changes is not None else ()
+        began_ms = self._clock.monotonic_ms()
+        chains = self.chains
+        changes = self._changes
+        roots = dict(chains.roots)
+        stored = changes.stored if changes is not None else ()
         try:
             coverage = await self._with_reader(lambda: _evaluated(self._reader.survey(self._cluster_id)))
         except ForeignArchive:
             self._alarmed.set()
             raise
         taken_ms = self._clock.monotonic_ms() - began_ms
-        self._last, self._fresh_until_ms = coverage, began_ms + RESTS * taken_ms if taken_ms > QUICK_MS else 0
+        self._last = coverage
+        self._fresh_until_ms = began_ms + RESTS * taken_ms if taken_ms > QUICK_MS else 0
         self.report.take(coverage)
         if changes is not None and (names := chains.check(coverage, roots, stored)):
             self._log.error("archive files are missing; starting a new full backup", tables=name_some(names))
@@ -140,14 +144,18 @@ class Archiver:
             return await asyncio.to_thread(work)
 
     async def _archive(self) -> None:
-        store, clock, report, coordinators = self._store, self._clock, self.report, self._coordinators
+        store = self._store
+        clock = self._clock
+        report = self.report
+        coordinators = self._coordinators
         while not (cluster_id := (await coordinators.state()).cluster_id):  # noqa: ASYNC110 - the cluster is forming
             await asyncio.sleep(NO_ID_S)
         self._cluster_id = cluster_id
         clock.compare("coordinators", (await coordinators.dated_credentials()).date.time_ms)
         coverage = await self._with_reader(lambda: self._reader.survey(cluster_id, near_ms=NEVER))
         self._alarmed.clear()
-        run, chains = secrets.token_hex(4), Chains.resumed(coverage)
+        run = secrets.token_hex(4)
+        chains = Chains.resumed(coverage)
         changes = ChangeLog(store, cluster_id, run, secrets.token_hex(4))
         following = Following(chains, self._addresses, self._dial, clock, changes.add, lambda: changes.has_room)
         rounds = ArchiveRounds(coordinators, clock, chains, changes, following, report)
@@ -157,7 +165,8 @@ class Archiver:
                 tasks.create_task(following.run(), name="archive changes")
                 await following.ready.wait()
                 chains.requested_ms = self.chains.requested_ms
-                self.chains, self._changes = chains, changes
+                self.chains = chains
+                self._changes = changes
                 tasks.create_task(rounds.run(), name="archive rounds")
                 tasks.create_task(full_backups.run(), name="archive full backups")
                 tasks.create_task(self._maintain(changes, full_backups), name="archive maintenance")

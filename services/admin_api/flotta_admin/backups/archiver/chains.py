@@ -102,7 +102,8 @@ class Chains:
     def split(self, key: ShardKey, split: ShardSplit) -> None:
         """This chain has every change before the split. Chains that a full backup began for its parts are replaced,
         because they begin later."""
-        parent, revision = self.shards.pop(key), split.revision
+        parent = self.shards.pop(key)
+        revision = split.revision
         parent.upto = revision
         self._splits.append(parent.position(key, split.shard_count))
         self._parents.setdefault(key.table_id, {})[key] = parent.covered_ms
@@ -148,14 +149,16 @@ class Chains:
             if chain.ends_ms and (chain.sealed or chain.ends_ms < now_ms):
                 del self.shards[key]
                 self.followed += 1
-        lost, rootless = self._lost, self.wanted.keys() - self.roots.keys()
+        lost = self._lost
+        rootless = self.wanted.keys() - self.roots.keys()
         self._lost = [shard for shard in lost if shard.table_id in rootless]
         return spans, lost
 
     def check(self, coverage: Coverage, roots: Mapping[str, int], stored: Iterable[Span]) -> list[str]:
         """Compares the files with the roots and positions that were stored before they were listed. A table that has
         lost something needs a new full backup; returns their names."""
-        revisions, names = {key_of(span): span.upto for span in stored}, []
+        revisions = {key_of(span): span.upto for span in stored}
+        names = []
         for table_id, begun_ms in roots.items():
             if self.roots.get(table_id) != begun_ms:
                 continue

@@ -62,22 +62,22 @@ class ChangeLog:
             self._summary.add_span(span)
         self._summary.add_behind(behind)
         self._summary.round_ms = covered_ms
-        self._blocks, self._positions, self._round = (
-            [],
-            positions,
-            Round(time_ms=covered_ms, behind=[*behind, *parents]),
-        )
+        self._blocks = []
+        self._positions = positions
+        self._round = Round(time_ms=covered_ms, behind=[*behind, *parents])
 
     def add_catalog(self, catalog: Catalog) -> None:
         """While the store fails, catalogs wait too. If there are too many, the period of the oldest is unproven."""
-        catalogs, self._catalog = self._summary.catalogs, catalog
+        catalogs = self._summary.catalogs
+        self._catalog = catalog
         append_catalog(catalogs, catalog)
         while len(catalogs) > 1 and _size(catalogs) > CATALOG_BYTES_MAX:
             del catalogs[0]
 
     async def write(self) -> None:
         """Store the ended rounds. If that fails, they stay for the next file."""
-        last, covered_ms = self._catalog, self._round.time_ms
+        last = self._catalog
+        covered_ms = self._round.time_ms
         plain = Catalog(time_ms=last.until_ms, map_version=last.map_version, tables=last.tables)
         body = [frame_of(Block(catalog=plain)), *self._frames, frame_of(Block(round=self._round))]
         summary = self._summary.summary(sum(map(len, body)))
@@ -86,7 +86,8 @@ class ChangeLog:
         await asyncio.to_thread(self._store_file, ChangesName(from_ms, self._named_ms, self._run), summary, body)
         self._frames, self._summary = [], Summarizer(self._cluster_id)
         self._bytes = sum(block.ByteSize() for block in self._blocks)
-        self._upto_ms, self.stored = self._named_ms, self._positions
+        self._upto_ms = self._named_ms
+        self.stored = self._positions
 
     def _store_file(self, name: ChangesName, summary: Summary, body: Iterable[bytes]) -> None:
         with self._store.new(str(name)) as file:
@@ -100,7 +101,10 @@ class ChangeLog:
 
         The summary comes first and states the size, so the parts are read twice. If one is corrupt, nothing is joined:
         returns its name and what is wrong."""
-        parts, summary, joiner, size = list[ChangesName](), Summarizer(self._cluster_id), Joiner(), 0
+        parts = list[ChangesName]()
+        summary = Summarizer(self._cluster_id)
+        joiner = Joiner()
+        size = 0
         for file in coverage.changes:
             file_bytes = coverage.sizes[str(file.name)]
             if file.corruption or not self._is_part(file.name, now_ms) or size + file_bytes > JOINED_BYTES_MAX:

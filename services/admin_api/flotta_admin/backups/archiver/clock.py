@@ -32,7 +32,8 @@ class ArchiveClock:
     def translate_ms(self, time_ms: int, asked_ms: int) -> int | None:
         """The cluster's time at which another clock showed `time_ms` (0: unknown), during a request that began at the
         monotonic time `asked_ms` and has just ended. None if that clock is wrong and the request was slow."""
-        now_ms, taken_ms = self.cluster_ms(), self.monotonic_ms() - asked_ms
+        now_ms = self.cluster_ms()
+        taken_ms = self.monotonic_ms() - asked_ms
         if now_ms is None or not time_ms:
             return now_ms
         nearest_ms = min(max(time_ms, now_ms - taken_ms), now_ms)

@@ -190,10 +190,14 @@ class Follower:
     # --- requests
 
     def _request(self, shard: _Shard, address: str, now_ms: int, wall_ms: int) -> Operation:
-        key, chain = shard.key, shard.chain
+        key = shard.key
+        chain = shard.chain
         self._idle.pop(key, None)
         self._nodes.setdefault(address, _Node())
-        shard.call, shard.address, shard.sent_ms, shard.due_ms = self._next(shard), address, wall_ms, now_ms + EVERY_MS
+        shard.call = self._next(shard)
+        shard.address = address
+        shard.sent_ms = wall_ms
+        shard.due_ms = now_ms + EVERY_MS
         wait_ms = WAIT_MS - shard.call * SPREAD_MS % (WAIT_MS // 2)
         wanted = ChangesWanted(
             after=chain.upto,
@@ -213,7 +217,9 @@ class Follower:
             if node.shard is None:
                 return None
         self._calls.pop(node.call, None)
-        node.call, node.sent_ms, node.probed_ms = self._next(node), wall_ms, now_ms
+        node.call = self._next(node)
+        node.sent_ms = wall_ms
+        node.probed_ms = now_ms
         shard_id = node.shard.key.shard_id
         return Operation(
             call=node.call, kind=CHANGES, shard_id=shard_id, deadline_ms=BEHIND_MS, changes=ChangesWanted()
@@ -227,7 +233,8 @@ class Follower:
     # --- answers
 
     def _probed(self, node: _Node, reply: Reply, now_ms: int) -> None:
-        shard, node.call = node.shard, 0
+        shard = node.shard
+        node.call = 0
         if reply.code == Status.OK:
             node.alive_ms = max(node.alive_ms, node.sent_ms)
             return
@@ -241,7 +248,9 @@ class Follower:
 
     def _answered(self, shard: _Shard, value: bytes, now_ms: int) -> bool:
         """Take the changes. Returns whether there may be more by now."""
-        key, chain, found = shard.key, shard.chain, ShardChanges.FromString(value)
+        key = shard.key
+        chain = shard.chain
+        found = ShardChanges.FromString(value)
         self.node_ms = found.now_ms
         if found.compacted:
             self._lacks_history(shard, found)
@@ -249,7 +258,9 @@ class Follower:
         if shard.others and found.upto <= chain.upto and not found.HasField("split"):  # this replica is behind
             self._failed(shard, "", now_ms, "")
             return False
-        shard.failures, shard.hint, shard.has_answered = 0, "", not shard.others
+        shard.failures = 0
+        shard.hint = ""
+        shard.has_answered = not shard.others
         shard.why = shard.why if shard.others else ""
         # Only leaders of recent releases say whether more changes are waiting.
         is_full = found.upto < found.newest if found.newest else len(value) > ANSWER_BYTES_MAX // 2
@@ -301,7 +312,8 @@ class Follower:
         if not shard.others:
             is_reshaped = (found.shard_index, found.shard_count) != (key.shard_index, key.shard_count)
             shard.why = SPLIT if is_reshaped and found.shard_count else found.compacted
-            shard.others, shard.has_answered = list(self._replicas_of(key.shard_id)) * REPLICA_TRIES, False
+            shard.others = list(self._replicas_of(key.shard_id)) * REPLICA_TRIES
+            shard.has_answered = False
         self._ask_others(shard, [address for address in shard.others if address != shard.address])
         self._rest(shard, 0)
 

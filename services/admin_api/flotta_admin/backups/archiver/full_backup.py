@@ -60,7 +60,8 @@ class FullBackup:
         saved: dict[str, list[ShardFile]] = {}
 
         async def save(table: TableRecord) -> None:
-            table_id, shards = table.table_id, shards_of(state, table.table_id)
+            table_id = table.table_id
+            shards = shards_of(state, table.table_id)
             if [shard.detail.shard_count for shard in shards] != [table.num_shards] * table.num_shards:
                 self.left_out[table_id] = f"shards of {table.name} are splitting or merging"
                 self.resharding.add(table_id)
@@ -106,7 +107,8 @@ class FullBackup:
     async def _await_parts(self, saved: Collection[str]) -> dict[str, bool]:
         """Waits for the open parts of all tables, since a transaction in a dump may have one in any of them. Returns
         `Manifest.transactions`."""
-        transactions, slots = dict[str, bool](), asyncio.Semaphore(TABLES_AT_ONCE)
+        transactions = dict[str, bool]()
+        slots = asyncio.Semaphore(TABLES_AT_ONCE)
 
         async def wait_for(table_id: str, shard_ids: list[str]) -> None:
             try:
@@ -121,7 +123,8 @@ class FullBackup:
                     transactions[table_id] = True
 
         state = await self._coordinators.state(all_tables=True)
-        shard_ids, merged = sorted(state.shards, key=table_of), _merged_tables(state)
+        shard_ids = sorted(state.shards, key=table_of)
+        merged = _merged_tables(state)
         async with asyncio.TaskGroup() as tasks:
             for table_id, some in groupby(shard_ids, table_of):
                 tasks.create_task(wait_for(table_id, list(some)))
@@ -178,7 +181,9 @@ class _RowFile:
     def begin(self) -> None:
         """Begin the file, or begin it again."""
         self.close()
-        self._file, self._hash, self.file_bytes = self._store.new(self._name), hashlib.sha256(), 0
+        self._file = self._store.new(self._name)
+        self._hash = hashlib.sha256()
+        self.file_bytes = 0
         self.write(FIRST_LINE)
 
     def write(self, piece: bytes) -> None:

@@ -69,7 +69,8 @@ def too_old(
     begun_ms = [one.begun_ms for one in full_backups if str(one.name) in kept]
     oldest_ms = min([*begun_ms, *growing.values()], default=horizon_ms) - SLACK_MS
     complete = {str(one.name) for one in full_backups}
-    found, manifests = list[str](), list[str]()
+    found = list[str]()
+    manifests = list[str]()
     for file in files:
         folder, _, inside = file.partition("/")
         name = parse(folder)

@@ -90,7 +90,8 @@ class ArchiveRounds:
         tables = await self._following.tables_at(0)
         asked_ms = self._clock.monotonic_ms()
         news = await self._coordinators.dated_credentials()
-        date, last = news.date, self._catalog
+        date = news.date
+        last = self._catalog
         self._clock.compare("coordinators", date.time_ms)
         # The permissions held at this time, but may have changed while the reply was under way.
         time_ms = self._clock.translate_ms(max(date.time_ms, date.access_changed_ms), asked_ms)
@@ -108,9 +109,11 @@ class ArchiveRounds:
         )
         if self._sources[0] is tables and self._sources[1] == access:  # encoding thousands of tables takes long
             catalog.time_ms = min(last.until_ms, time_ms)
-            catalog.tables, catalog.credentials = last.tables, last.credentials
+            catalog.tables = last.tables
+            catalog.credentials = last.credentials
         else:
             catalog.tables = encode_tables(tables, news.state)
             catalog.credentials = json.dumps(credentials_of(news.state, time_ms))
-        self._catalog, self._sources = catalog, (tables, access)
+        self._catalog = catalog
+        self._sources = (tables, access)
         self._changes.add_catalog(catalog)

@@ -201,7 +201,8 @@ def _facts(document: bytes, now_ms: int) -> SavedBackup:
         made = files.understand(document)
     except ValueError as error:
         return SavedBackup("", 0, 0, corruption=str(error))
-    is_armada, ended_ms = not made.cluster_id, made.ended_ms
+    is_armada = not made.cluster_id
+    ended_ms = made.ended_ms
     if is_armada:
         ended_ms = armada_manifest.finished_ms(document, now_ms)
         ended_ms = 0 if ended_ms == 1 else ended_ms

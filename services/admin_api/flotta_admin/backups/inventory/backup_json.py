@@ -22,7 +22,8 @@ TABLES_SHOWN = 20
 
 def archive(report: ArchiveReport, coverage: Coverage, tables: Mapping[str, str], now_ms: int) -> Archive:
     """`tables`: the names of those that exist, by id."""
-    lives, until_ms = coverage.timeline.lives, coverage.until_ms
+    lives = coverage.timeline.lives
+    until_ms = coverage.until_ms
     names = {table_id: lives[table_id].table.name for table_id in coverage.tables} | dict(tables)
     waiting = [
         name

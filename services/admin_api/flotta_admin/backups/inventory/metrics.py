@@ -58,7 +58,8 @@ class BackupTimes(Collector):
         self.newest_tried_ms = max(good, default=0)
 
     def check_tables(self, state: ClusterState) -> None:
-        archiver, now_ms = self._archiver, self._clock.monotonic_ms()
+        archiver = self._archiver
+        now_ms = self._clock.monotonic_ms()
         archived = {} if archiver is None else dict.fromkeys(archiver.chains.names.values(), archiver.report.until_ms)
         tables = [table.name for table in chosen_tables(state, None)]
         self._points = restore_points(state.cluster_id, tables, self._backups, archived)

@@ -40,13 +40,15 @@ async def backup_overview(
     if folder is None and reach is None:
         return BackupOverview(None, NO_PLACE, [], "")
     found = BackupList([], 0) if folder is None else await folder.found()
-    problem, root = found.problem, None if folder is None else folder.root
+    problem = found.problem
+    root = None if folder is None else folder.root
     tables: tuple[str, ...] | None
     known = await known_map.latest()  # an open page asks every two seconds, and the map can be large
     if known.silence:
         problem = problem or f"Cannot check for new tables without a backup: {known.silence}"
     if known.confirmed_ms:
-        cluster_id, tables = known.state.cluster_id, tuple(table.name for table in chosen_tables(known.state, None))
+        cluster_id = known.state.cluster_id
+        tables = tuple(table.name for table in chosen_tables(known.state, None))
     else:
         newest = next((one for one in found.backups if one.is_good), None)
         cluster_id, tables = (newest.cluster_id, newest.tables) if newest is not None else ("", None)
@@ -65,7 +67,8 @@ async def look_at_archive(archiver: Archiver, now_ms: int, *, may_be_old: bool =
 
 
 async def _reach(archiver: Archiver, now_ms: int) -> tuple[Archive | None, ArchiveWindow]:
-    place, names = archiver.report.place, frozenset(archiver.chains.names.values())
+    place = archiver.report.place
+    names = frozenset(archiver.chains.names.values())
     try:
         archive = await look_at_archive(archiver, now_ms, may_be_old=True)
     except Unavailable as error:

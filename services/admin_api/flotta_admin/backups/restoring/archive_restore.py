@@ -62,7 +62,9 @@ class RestoreAsOf:
 
     async def _make_backup(self, operation: RunningOperation) -> str:
         """Returns the end of a sentence about changes that are missing."""
-        path, reader, wanted = self._chosen.path, self._chosen.reader, self._chosen.wanted
+        path = self._chosen.path
+        reader = self._chosen.reader
+        wanted = self._chosen.wanted
         if reader is None or wanted is None:
             return await asyncio.to_thread((path / files.MADE_FILE).read_text, "utf-8") if self._chosen.is_made else ""
         try:
@@ -96,5 +98,6 @@ class RestoreAsOf:
 def _reporting_progress(making: BackupAsOf, operation: RunningOperation) -> Iterator[None]:
     """The steps of a backup, which is the first half of the operation."""
     for _ in making.steps():
-        operation.steps, operation.done = 2 * making.shards, making.written
+        operation.steps = 2 * making.shards
+        operation.done = making.written
         yield

@@ -134,7 +134,8 @@ class Restore:
         saved = {table.name: table for table in manifest.tables}
         wanted = [replace(one, saved=saved[one.saved.name]) for one in self._wanted]
         count = sum(len(one.saved.shards) for one in wanted)
-        operation.steps, operation.done = 2 * count, 0
+        operation.steps = 2 * count
+        operation.done = 0
         if self._is_fresh:
             operation.done = count
         else:
@@ -163,7 +164,8 @@ class Restore:
             if self._source is None:
                 await earlier_coordinators.finish(self._coordinators, wanted)
             else:
-                state, access = await self._coordinators.state(all_tables=True), await self._coordinators.credentials()
+                state = await self._coordinators.state(all_tables=True)
+                access = await self._coordinators.credentials()
                 said += "" if self._credentials else missing_credentials(manifest, state, access)
                 said += describe_access(manifest, wanted, state, access)
                 await restored_tables.finish(self._coordinators, operation.number, said[:OUTCOME_CHARS_MAX])
@@ -223,7 +225,8 @@ class CredentialsRestore:
     async def run(self, client: ShardClient, operation: RunningOperation) -> str:
         log = (await self.coordinators.credential_log()).decisions
         dropped = {entry.subject for entry in log if entry.kind == "credential-dropped"}
-        state, access = await self.coordinators.state(all_tables=True), await self.coordinators.credentials()
+        state = await self.coordinators.state(all_tables=True)
+        access = await self.coordinators.credentials()
         changes, outcome = restored_credentials.plan(
             self.manifest, self.wanted, state, access, dropped, self.clock.wall_ms()
         )
@@ -252,7 +255,8 @@ def outcome(manifest: Manifest, wanted: Sequence[Target], now_ms: int) -> str:
     time runs on from there."""
     ahead_ms = max(one.saved.group_time_ms for one in wanted) - now_ms
     ahead = f"; its times are {ahead_ms // 1000} s ahead of this machine's clock" if ahead_ms > AHEAD_MS_MAX else ""
-    rows, shards = sum(one.saved.rows for one in wanted), sum(len(one.saved.shards) for one in wanted)
+    rows = sum(one.saved.rows for one in wanted)
+    shards = sum(len(one.saved.shards) for one in wanted)
     others = [one.name for one in wanted if one.name != DEFAULT_TABLE]
     tables = ""
     if others:
@@ -293,7 +297,8 @@ async def _led_shards(coordinators: CoordinatorClient, wanted: Sequence[Target])
     """The shards of each table by index, once each has a leader."""
     now = asyncio.get_running_loop().time
     num_shards = sum(one.num_shards for one in wanted)
-    least, end = num_shards + 1, 0.0
+    least = num_shards + 1
+    end = 0.0
     while True:
         state = await coordinators.state(all_tables=True)
         ids = {table.name: table.table_id for table in tables_of(state)}
@@ -304,7 +309,8 @@ async def _led_shards(coordinators: CoordinatorClient, wanted: Sequence[Target])
         if led == num_shards:
             return shards
         if num_shards - led < least:
-            least, end = num_shards - led, now() + LEADERS_S
+            least = num_shards - led
+            end = now() + LEADERS_S
         elif now() > end:
             raise Unavailable(
                 f"{num_shards - led} shards have had no leader for {LEADERS_S:.0f} s; `flotta why SHARD` shows what a "

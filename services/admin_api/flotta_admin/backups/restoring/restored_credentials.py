@@ -56,7 +56,8 @@ def plan(
     now_ms: int,
 ) -> tuple[list[Change], str]:
     """The requests, and a sentence about their result. `dropped`: credentials that were dropped in this cluster."""
-    saved, ids = manifest.credentials or {}, saved_ids(manifest, wanted, state)
+    saved = manifest.credentials or {}
+    ids = saved_ids(manifest, wanted, state)
     existing = {credential.name: credential for credential in access.credentials}
     tables = [table for table in tables_of(state) if table.name in ids]
     changes: list[Change] = []

@@ -34,7 +34,8 @@ def wanted_tables(
     if spec.tables is None and not spec.names and ours:
         left = [Target(saved[one.saved_name], one.name, 0, 0) for one in ours]
         return [_resumed_target(one, spec, there[one.name], alone=len(left) == 1) for one in left]
-    known, wanted = {one.name: one for one in unfinished}, targets(manifest, spec)
+    known = {one.name: one for one in unfinished}
+    wanted = targets(manifest, spec)
     if spec.tables is None and len(wanted) > 1 and _LOCK_TABLE in there.keys() - known.keys():
         wanted = [one for one in wanted if one.name != _LOCK_TABLE]  # any client.lock creates it, and it holds no data
     found = []

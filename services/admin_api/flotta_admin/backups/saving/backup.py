@@ -71,7 +71,8 @@ class Backup:
     async def run(self, client: ShardClient, operation: RunningOperation) -> str:
         """Save the rows, and return the outcome as a sentence. `commit` then puts the backup in its place."""
         made, without = await self._save_tables(client, operation)
-        self._made, self._document = made, encode(made)
+        self._made = made
+        self._document = encode(made)
         if self._lacks_default:
             without += f"; without {DEFAULT_TABLE}, which Armada's clients cannot see: name it in tables to save it"
         if self._armada:
@@ -100,10 +101,12 @@ class Backup:
             for shard in shards
         }
         by_id = {file.shard_id: file for file in await _save_shards(client, operation, growing, records)}
-        now, access = await self._coordinators.state(all_tables=True), await self._coordinators.credentials()
+        now = await self._coordinators.state(all_tables=True)
+        access = await self._coordinators.credentials()
         there = {table.table_id for table in tables_of(now)}
         names_now = {table.name for table in tables_of(now)}
-        made, dropped = [], []
+        made = []
+        dropped = []
         for table in tables:
             table_id = table.table_id
             saved = [by_id[shard.shard_id] for shard in wanted[table_id] if shard.shard_id in by_id]
@@ -208,8 +211,10 @@ async def _save_shards(
     shards: Mapping[ShardKey, coordinator_pb2.ShardRecord],
 ) -> Collection[ShardFile]:
     """The files of those shards that still exist."""
-    slots, saved = asyncio.Semaphore(SHARDS_AT_ONCE), dict[ShardKey, ShardFile]()
-    lost, has_transactions = dict.fromkeys(shards, ""), False
+    slots = asyncio.Semaphore(SHARDS_AT_ONCE)
+    saved = dict[ShardKey, ShardFile]()
+    lost = dict.fromkeys(shards, "")
+    has_transactions = False
     for _ in range(DUMPS_MAX):
         operation.done = len(shards) - len(lost)
         async with asyncio.TaskGroup() as tasks:

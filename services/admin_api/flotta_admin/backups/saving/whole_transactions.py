@@ -45,7 +45,8 @@ class WholeTransactions:
 
     async def add_changes(self) -> None:
         """If a shard is `lost` afterwards, no file has changed."""
-        first, second = await self._revisions(), await self._revisions()
+        first = await self._revisions()
+        second = await self._revisions()
         if self.lost:
             return
         bounds = Bounds({key: file.revision for key, file in self.saved.items()}, {}, self._growing / "transactions")
@@ -111,7 +112,8 @@ class WholeTransactions:
             await run_to_completion(asyncio.to_thread(rows.write_run))
 
     def _rewrite(self, key: ShardKey, newest: NewestRows, revision: int) -> Iterator[None]:
-        old, count = self.saved[key], 0
+        old = self.saved[key]
+        count = 0
         path = self._growing / f"{old.file}.new"
         with closing(files.RowFile(path)) as file:
             for _, rows in newest.over(full_rows(FolderStore(self._growing.parent), self._growing.name, old)):

@@ -25,7 +25,8 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
 
     @routes.get("/access")
     async def access(visit: MayRead, q: str = "", after: str = "") -> Response:
-        known, log = await orders.known(), (await orders.log()).decisions
+        known = await orders.known()
+        log = (await orders.log()).decisions
         found, following = known.page(q, after, SHOWN_MAX)
         return visit.show(
             "access.html",
@@ -46,7 +47,8 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
 
     @routes.get("/credential")
     async def credential(visit: MayRead, name: str = "", after: str = "") -> Response:
-        known, log = await orders.known(), (await orders.log()).decisions
+        known = await orders.known()
+        log = (await orders.log()).decisions
         found = find(known, name)
         grants = [one for one in found.grants if one.scope != "table"]
         on_tables = (one for one in found.grants if one.scope == "table" and one.table > after)

@@ -138,7 +138,8 @@ def _name_of(archive: Archive | None, root: Path | None) -> str:
 
 def _parse_form(given: dict[str, str]) -> tuple[str, list[str] | None, int | None]:
     """The directory, the tables and how old others may get."""
-    name, tables = given.get("name", "").strip(), given.get("tables", "").splitlines()
+    name = given.get("name", "").strip()
+    tables = given.get("tables", "").splitlines()
     if not name:
         raise InvalidArgument("Give the backup a name, such as daily/2026-12-24.")
     chosen = [one.strip() for one in tables if one.strip()]

@@ -74,7 +74,8 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
 
 
 def _add_number(routes: APIRouter, parts: ConsoleContext, what: _Number) -> None:
-    coordinators, known_map = parts.context.coordinators, parts.context.known_map
+    coordinators = parts.context.coordinators
+    known_map = parts.context.known_map
 
     def form(visit: Visit, table: pb.TableRecord, typed: str, problem: str) -> Response:
         return visit.show_form("table_number.html", problem, table=table, typed=typed, what=what, now=what.now(table))
@@ -100,7 +101,8 @@ def _add_number(routes: APIRouter, parts: ConsoleContext, what: _Number) -> None
     @routes.post(f"/{what.page}")
     async def change(visit: MayAdminister) -> Response:
         given = await form_of(visit.request)
-        name, typed = given.get("name", ""), given.get("number", "")
+        name = given.get("name", "")
+        typed = given.get("number", "")
         table = find_table(await known_map.latest(), name)
         wanted, problem = whole_number(typed, 1, what.most)
         if problem:
@@ -113,7 +115,8 @@ def _add_number(routes: APIRouter, parts: ConsoleContext, what: _Number) -> None
 
 
 def _add_options(routes: APIRouter, parts: ConsoleContext) -> None:
-    coordinators, known_map = parts.context.coordinators, parts.context.known_map
+    coordinators = parts.context.coordinators
+    known_map = parts.context.known_map
 
     def form(visit: Visit, table: pb.TableRecord, given: dict[str, str], problem: str) -> Response:
         return visit.show_form("table_options.html", problem, table=table, given=given, most=VALUE_BYTES_MAX)
@@ -130,7 +133,8 @@ def _add_options(routes: APIRouter, parts: ConsoleContext) -> None:
     @routes.post("/table-options")
     async def change(visit: MayAdminister) -> Response:
         given = await form_of(visit.request)
-        name, read_only = given.get("name", ""), "read_only" in given
+        name = given.get("name", "")
+        read_only = "read_only" in given
         table = find_table(await known_map.latest(), name)
         given = _options_of(table) | given
         largest, problem = whole_number(given.get("largest", "") or "0", 0, VALUE_BYTES_MAX)
@@ -174,7 +178,8 @@ def _options_of(table: pb.TableRecord) -> dict[str, str]:
 
 
 def _add_drop(routes: APIRouter, parts: ConsoleContext) -> None:
-    coordinators, known_map = parts.context.coordinators, parts.context.known_map
+    coordinators = parts.context.coordinators
+    known_map = parts.context.known_map
 
     async def confirm(visit: Visit, name: str, table_id: str = "", problem: str = "") -> Response:
         if name == DEFAULT_TABLE:
@@ -200,7 +205,8 @@ def _add_drop(routes: APIRouter, parts: ConsoleContext) -> None:
     @routes.post("/drop-table")
     async def drop(visit: MayAdminister) -> Response:
         given = await form_of(visit.request)
-        name, table_id = given.get("name", ""), given.get("table_id", "")
+        name = given.get("name", "")
+        table_id = given.get("table_id", "")
         if not same_text(given.get("typed", ""), name):
             return await confirm(visit, name, table_id, "The name does not match. Nothing was dropped.")
         try:

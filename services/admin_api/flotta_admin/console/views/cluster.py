@@ -37,7 +37,9 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
             found = None
         if found is None:
             return visit.show("cluster.html", overview=None)
-        overview, view, known = found.overview, found.known.view, found.known
+        overview = found.overview
+        view = found.known.view
+        known = found.known
         processes = [
             (kind, peer)
             for kind, peers in (

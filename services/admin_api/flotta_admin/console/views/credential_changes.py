@@ -76,7 +76,9 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     @routes.get("/set-right")
     async def ask_grant(visit: MayAdminister) -> Response:
         given = dict(visit.request.query_params)
-        name, order, known = given.get("name", ""), _grant(given), await orders.known()
+        name = given.get("name", "")
+        order = _grant(given)
+        known = await orders.known()
         find(known, name)
         if order.scope == "table" and order.table not in known.tables.values():
             raise InvalidArgument(f"Table {order.table!r:.150} not found. Go back and correct the name.")
@@ -135,7 +137,8 @@ def _page(name: str) -> str:
 
 def _grant(given: dict[str, str]) -> models.GrantRequest:
     numbers = {field: _number(field, given.get(field, "")) for field, _ in permission_effects.LIMITS}
-    scope, table = given.get("scope", "table"), given.get("table", "").strip()
+    scope = given.get("scope", "table")
+    table = given.get("table", "").strip()
     if scope == "table" and not table:
         raise InvalidArgument("Enter a table name, or choose all tables or the cluster.")
     return _parse_form(

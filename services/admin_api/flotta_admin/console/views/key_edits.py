@@ -138,13 +138,15 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
                 return form(request, None, table, key, Typed.of(given), problem=text, status=401)
         try:
             async with request.form(max_files=1, max_fields=20, max_part_size=TYPED_BYTES_MAX) as given:
-                typed, file = Typed.of(given), given.get("file")
+                typed = Typed.of(given)
+                file = given.get("file")
                 upload = await file.read() if isinstance(file, UploadFile) and file.filename else None
         except HTTPException as error:
             raise _too_large(error) from error
         value: bytes | None = None
         try:
-            version, expires_ms = _number(typed.version), _number(typed.expires, YEAR_10000_MS)
+            version = _number(typed.version)
+            expires_ms = _number(typed.expires, YEAR_10000_MS)
             wanted = key or _typed_key(typed)
             row = await client.get(viewer.token, table, wanted) if version and typed.written == TEXT else None
             value = _value_of(typed, upload, row)
@@ -210,7 +212,8 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         return visit.redirect(link("keys", table=table), f"{key_bytes.name_of(key)} was deleted.")
 
     async def confirm(visit: Visit, table: str, key: bytes, problem: str = "") -> Response:
-        name, back = key_bytes.name_of(key), link("key", table=table, key=key)
+        name = key_bytes.name_of(key)
+        back = link("key", table=table, key=key)
         row = await client.get(visit.viewer.token, table, key)
         if row is None:
             return visit.redirect(link("keys", table=table), f"{name} no longer exists.")

@@ -50,11 +50,13 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
             if found.table:
                 prefix = key_bytes.from_hex(found.typed, "Prefix") if written == HEX else typed
                 if not key_bytes.is_printable(prefix):
-                    found.typed, found.written = prefix.hex(), HEX
+                    found.typed = prefix.hex()
+                    found.written = HEX
                 rows, token = await client.page(visit.viewer.token, found.table, prefix, ROWS, parse_page_token(page))
                 found.take(prefix, rows, token)
         except ServiceError as error:
-            found.problem, status = sentence(error), error.http_status
+            found.problem = sentence(error)
+            status = error.http_status
             found.needs_token = needs_token(visit.viewer, error)
         return visit.show("keys.html", status, **vars(found), most=TABLES_SHOWN)
 
@@ -98,7 +100,8 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     async def key_token(visit: SignedIn) -> Response:
         """Take a token beside the admin key; an empty one: ask as `anonymous` again."""
         given = await form_of(visit.request)
-        token, page = given.get("token", "").strip(), given.get("to", "")
+        token = given.get("token", "").strip()
+        page = given.get("to", "")
         found = await parts.sessions.with_token(visit.request, visit.viewer, token)
         if isinstance(found, RefusedCaller):
             content = {"problem": reason_of(found), "to": page}

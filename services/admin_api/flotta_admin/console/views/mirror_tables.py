@@ -59,7 +59,8 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     @routes.post("/promote-mirror")
     async def promote(visit: MayAdminister) -> Response:
         given = await form_of(visit.request)
-        name, unsafe = given.get("name", ""), bool(given.get("unsafe"))
+        name = given.get("name", "")
+        unsafe = bool(given.get("unsafe"))
         if unsafe and not same_text(given.get("typed", ""), name):
             problem = "The name does not match. Nothing was changed."
             return await confirm(visit, name, unsafe=True, problem=problem)

@@ -86,7 +86,8 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     @routes.post("/remove-node")
     async def remove(visit: MayAdminister) -> Response:
         given = await form_of(visit.request)
-        node_id, seen = given.get("id", ""), await read_nodes(context)
+        node_id = given.get("id", "")
+        seen = await read_nodes(context)
         if given.get("typed", "").strip() != node_id:
             return await confirm_removal(visit, seen, node_id, f"Type {node_id} to confirm. Nothing was changed.")
         if not removed_at_once(seen.state, node_id, seen.drains.get(node_id, "")):
@@ -115,7 +116,8 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     @routes.post("/node-status")
     async def set_status(visit: MayAdminister) -> Response:
         given = await form_of(visit.request)
-        node_id, word = given.get("id", ""), given.get("status", "")
+        node_id = given.get("id", "")
+        word = given.get("status", "")
         try:
             await context.coordinators.set_node_status(node_id, word)
         except InvalidArgument:

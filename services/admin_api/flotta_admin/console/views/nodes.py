@@ -103,7 +103,8 @@ async def _operations(context: Context) -> Sequence[operator_pb2.Job]:
 
 
 def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
-    context, coordinators = parts.context, parts.context.coordinators
+    context = parts.context
+    coordinators = parts.context.coordinators
     answers = parts.answers
 
     @routes.get("/nodes")

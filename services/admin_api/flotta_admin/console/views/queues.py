@@ -29,11 +29,14 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     ) -> Response:
         """With a name, the page lists that queue's jobs in one state."""
         content: dict[str, Any] = {"queues": [], "jobs": [], "problem": "", "needs_token": False}
-        status, token, next_token = 200, visit.viewer.token, b""
+        status = 200
+        token = visit.viewer.token
+        next_token = b""
         try:
             page_token = parse_page_token(page)
             listed = await client.queues(token, table, name, b"" if name else page_token, COUNT_MAX)
-            content["queues"], next_token = listed.queues, listed.next_page_token
+            content["queues"] = listed.queues
+            next_token = listed.next_page_token
             if name:
                 keys = QueueKeys(name)
                 prefix = {"ready": keys.ready(), "delayed": keys.waiting(), "running": keys.held(), "dead": keys.dead()}
@@ -50,7 +53,8 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     async def redrive_job(visit: SignedIn, table: str, name: str, job: str) -> Response:
         if not JOB_ID.fullmatch(job):
             raise InvalidArgument("job must be an id of 32 hexadecimal digits")
-        keys, token = QueueKeys(name), visit.viewer.token
+        keys = QueueKeys(name)
+        token = visit.viewer.token
         row = await client.get(token, table, keys.dead(job))
         is_redriven = row is not None and await client.commit(token, table, redrive_txn(keys, [row]))
         notice = f"Job {job} is ready again." if is_redriven else f"Job {job} was already redriven or deleted."
@@ -58,7 +62,8 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
 
 
 def _describe_job(table: str, keys: QueueKeys, state: JobState, row: KeyValue) -> dict[str, Any]:
-    job_id, time_ms = job_id_of(row.key), row.update_time_ms
+    job_id = job_id_of(row.key)
+    time_ms = row.update_time_ms
     marker = marker_in(row)
     return {
         "id": job_id,

@@ -188,7 +188,8 @@ async def _find(parts: ConsoleContext, name: str) -> tuple[SavedBackup, str]:
     """The backup with this name, and where all are. The archive of this service may be in S3."""
     archiver = parts.context.archiver
     if in_s3(name) and archiver is not None and archiver.report.place == name:
-        names, coverage = tuple(archiver.chains.names.values()), await archiver.coverage()
+        names = tuple(archiver.chains.names.values())
+        coverage = await archiver.coverage()
         return SavedBackup(name, coverage.from_ms, coverage.until_ms, names, is_archive=True), name
     backups = parts.context.backups
     if backups is None:

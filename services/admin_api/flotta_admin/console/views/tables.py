@@ -38,7 +38,8 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     @routes.get("/tables")
     async def tables(visit: MayRead, q: str = "", after: str = "", show: str = "") -> Response:
         known = await parts.context.known_map.latest()
-        every, health = known.view.tables, await asyncio.to_thread(lambda: known.view.health)
+        every = known.view.tables
+        health = await asyncio.to_thread(lambda: known.view.health)
         text = q.strip()[:SEARCH_CHARS_MAX]
         found = matching(every, text) if text else every
         ill = [one for one in found if health.get(one.table_id, NEW).is_ill]

@@ -25,8 +25,10 @@ FIELD_BYTES = 64  # besides its path and default
 
 
 def create_index(draft: Draft, command: CreateIndex) -> Applied:
-    table, spec = draft.existing_table(command.table_id), command.spec
-    known, index = table.index_named(spec.name), f"index {spec.name} of {table.name}"
+    table = draft.existing_table(command.table_id)
+    spec = command.spec
+    known = table.index_named(spec.name)
+    index = f"index {spec.name} of {table.name}"
     if known is not None and not known.error:
         if known.spec != spec:
             raise checks.already_exists("name", f"{index} has another definition: drop it, or choose another name")
@@ -80,7 +82,8 @@ def mirror_indexes(draft: Draft, command: MirrorIndexes) -> Applied:
 
 def inherit_indexes(draft: Draft, table: Table, specs: Iterable[TableIndexSpec]) -> Table:
     """The table with exactly these indexes. Those that it has already are not built again."""
-    known, indexes = {index.spec: index for index in table.indexes if not index.error}, []
+    known = {index.spec: index for index in table.indexes if not index.error}
+    indexes = []
     for spec in specs:
         if obstacle := _why_impossible(table, spec):
             raise checks.unmet("indexes", obstacle)

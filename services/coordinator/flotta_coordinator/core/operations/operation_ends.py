@@ -64,7 +64,9 @@ def _outcome(
     state: ClusterState, view: ClusterView, policy: Policy, operation: Operation, levelled: bool
 ) -> tuple[bool, str] | None:
     """Whether the operation succeeded, and a sentence about it; None while it is under way."""
-    kind, subject, target = operation.kind, operation.subject, operation.target
+    kind = operation.kind
+    subject = operation.subject
+    target = operation.target
     if policy.moves_max == 0 and kind not in BY_HAND:
         return False, "automatic moves are disabled: moves_max is 0"
     if kind is OperationKind.REBALANCE:
@@ -89,10 +91,12 @@ def _outcome(
         reached = shard.member_on(target) is not None
         text = f"{subject} has {'a' if reached else 'no'} replica on {target}"
     elif kind is OperationKind.LEADERSHIP:
-        reached, text = shard.leader == target, f"{subject} is led by {shard.leader or 'no node'}"
+        reached = shard.leader == target
+        text = f"{subject} is led by {shard.leader or 'no node'}"
     else:
         members = [member.node_id for member in shard.members]
-        reached, text = sorted(members) == sorted(target.split(",")), f"{subject} is on {', '.join(members)}"
+        reached = sorted(members) == sorted(target.split(","))
+        text = f"{subject} is on {', '.join(members)}"
     if reached:
         return True, text
     recent = (
@@ -139,5 +143,6 @@ def _levelled(state: ClusterState) -> str:
     held = Counter(replica.node_id for shard in state.shards.values() for replica in shard.members)
     if not nodes:
         return "no node can take replicas"
-    least, most = min(held[node_id] for node_id in nodes), max(held[node_id] for node_id in nodes)
+    least = min(held[node_id] for node_id in nodes)
+    most = max(held[node_id] for node_id in nodes)
     return f"{count(len(nodes), 'node')} hold {least} to {most} replicas each"

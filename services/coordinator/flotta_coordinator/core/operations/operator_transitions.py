@@ -165,7 +165,8 @@ def move_replica(draft: Draft, command: MoveReplica) -> Applied:
     checks.check_id("from_node_id", command.from_node_id)
     checks.check_id("to_node_id", command.to_node_id)
     shard = draft.shard(command.shard_id)
-    leaving, coming = command.from_node_id, command.to_node_id
+    leaving = command.from_node_id
+    coming = command.to_node_id
     draft.node(leaving, "from_node_id")
     draft.node(coming, "to_node_id")
     check_not_splitting(draft.base, shard)

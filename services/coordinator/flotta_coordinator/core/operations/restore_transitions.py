@@ -62,7 +62,8 @@ _SHARD_COUNT: Final = (OperationKind.SHARD_COUNT,)
 def hold_default(draft: Draft, command: HoldDefault) -> Applied:
     """Let `default` take no writes, so that this restore can replace its shards. If the restore ends before that,
     `default` takes writes again."""
-    operation, table = running_restore(draft, command.number), draft.base.default_table
+    operation = running_restore(draft, command.number)
+    table = draft.base.default_table
     if table is None:
         return draft.finish("there are no shards yet", operation=operation.number)
     if table.restoring is not None and table.restoring.number == operation.number:
@@ -176,7 +177,8 @@ def _make(draft: Draft, one: RestoredTable, restoring: Restoring, command: Resto
         tags=one.tags,
         restoring=restoring,
     )
-    above, epoch = max(command.revision_base, draft.base.former.version_of(one.name)), 1
+    above = max(command.revision_base, draft.base.former.version_of(one.name))
+    epoch = 1
     if table.table_id in draft.base.tables:  # others may have read rows of an abandoned restore
         replaced = (shard for shard in draft.base.shards.values() if shard.table == table.table_id)
         above = max(above, *(shard.revision_base for shard in replaced))

@@ -95,7 +95,8 @@ def describe(state: ClusterState, shard: Shard, nodes: Mapping[str, NodeReadines
 def _copies(state: ClusterState, shard: Shard, nodes: Mapping[str, NodeReadiness]) -> dict[str, ReplicaCopy]:
     found = {}
     for member in shard.members:
-        node, said = state.nodes.get(member.node_id), nodes.get(member.node_id)
+        node = state.nodes.get(member.node_id)
+        said = nodes.get(member.node_id)
         if node is None or node.status is NodeStatus.DEAD:
             found[member.node_id] = ReplicaCopy(CopyState.AWAY)
         elif node.status is not NodeStatus.ALIVE:

@@ -183,7 +183,8 @@ def record_split(draft: Draft, before: Shard, after: Shard) -> None:
 def settle(draft: Draft) -> None:
     """Raise the number of a table's shards once all of them have split and have leaders."""
     for name, shard_ids in sorted(draft.shards_by_table().items()):
-        table, shards = draft.table(name), draft.remaining_shards(shard_ids)
+        table = draft.table(name)
+        shards = draft.remaining_shards(shard_ids)
         wanted = max((shard.shard_count for shard in shards if shard.shard_id in draft.shards), default=0)
         if wanted <= table.num_shards or any(shard.into for shard in shards):
             continue

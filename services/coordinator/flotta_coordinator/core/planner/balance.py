@@ -104,7 +104,8 @@ def exchanged(shard: ShardView, leaving: str, coming: str) -> tuple[str, ...]:
 
 def relieve_disks(draft: PlanDraft) -> None:
     """Move the largest replica that fits elsewhere from each disk that is too full."""
-    loads, percent = draft.view.loads, draft.policy.disk_percent_max + RELIEF_PERCENT
+    loads = draft.view.loads
+    percent = draft.policy.disk_percent_max + RELIEF_PERCENT
     for leaving in draft.holders(_may_lose):
         disk = draft.disks.get(leaving)
         if disk is None or not (disk.exceeds(percent) and draft.may_move() and draft.free(leaving)):
@@ -129,7 +130,8 @@ def level_replicas(draft: PlanDraft) -> None:
         shard, leaving, coming = step
         if not draft.free(leaving) or not draft.free(coming):
             return  # any other pair would move more than is needed
-        more, less = draft.held[leaving], draft.held[coming]
+        more = draft.held[leaving]
+        less = draft.held[coming]
         reason = f"{leaving} holds {count(more, 'replica')} and {coming} {less}"
         if draft.view.loads.weighted:
             reason = f"by size and writes, the replicas on {leaving} weigh {more} and those on {coming} {less}"
@@ -169,7 +171,8 @@ def _next_step(draft: PlanDraft) -> tuple[ShardView, str, str] | None:
             coming = _taker(draft, shard, leaving, _keeping_leader_zone(draft, shard, leaving, takers))
             if coming and _levels(weight, more, draft.held[coming]):
                 # The gain is half the drop in the sum of squares. It is greatest for half the difference.
-                gain, is_follower = weight * (more - draft.held[coming] - weight), leaving != shard.led_by
+                gain = weight * (more - draft.held[coming] - weight)
+                is_follower = leaving != shard.led_by
                 if best is None or (gain, is_follower) > best[0]:
                     best = (gain, is_follower), shard, coming
                 if is_follower and draft.held[coming] == least and 2 * weight <= more - least:

@@ -149,7 +149,8 @@ def _next(view: ClusterView, policy: Policy, shard: ShardView) -> Iterator[str]:
         yield "nothing while the planner leaves it alone"
         return
     unlimited = replace(policy, moves_max=_NO_LIMIT, moves_per_node_max=_NO_LIMIT, hand_overs_max=_NO_LIMIT)
-    due, wanted = _about(plan(view, policy), shard), _about(plan(view, unlimited), shard)
+    due = _about(plan(view, policy), shard)
+    wanted = _about(plan(view, unlimited), shard)
     said = False
     for command in wanted:
         said = True
@@ -176,7 +177,8 @@ def _next(view: ClusterView, policy: Policy, shard: ShardView) -> Iterator[str]:
 
 
 def _held_back(view: ClusterView, policy: Policy, shard: ShardView) -> Iterator[str]:
-    loads, draft = view.loads, PlanDraft(view, policy)
+    loads = view.loads
+    draft = PlanDraft(view, policy)
     if loads.measuring:
         for command in _about(plan(replace(view, loads=replace(loads, measuring=False)), policy), shard):
             yield f"unless the new coordinator leader measures a different load: {command.reason}"

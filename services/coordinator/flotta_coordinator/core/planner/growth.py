@@ -51,7 +51,8 @@ def grow(draft: PlanDraft) -> list[Standing]:
     """Start the split that is due, after all moves of this run. Returns the notes about growth.
 
     A new coordinator leader observes each table from scratch. Meanwhile the earlier notes stay."""
-    notes, observed = [], set()
+    notes = []
+    observed = set()
     for verdict in verdicts(draft):
         if verdict.command is not None:
             draft.commands.append(verdict.command)
@@ -91,7 +92,9 @@ def _advice(policy: Policy, table: StrainedTable) -> GrowthVerdict | None:
 
 def _of_growing(draft: PlanDraft, table: StrainedTable, first: str) -> GrowthVerdict:
     """`first`: the table that this run splits already."""
-    policy, name, nodes = draft.policy, table.name, len(draft.takers)
+    policy = draft.policy
+    name = table.name
+    nodes = len(draft.takers)
     due = [shard for shard in table.shards if shard.for_ms >= policy.grow_after_ms]
     if not due:
         oldest = max(table.shards, key=lambda shard: shard.for_ms)
@@ -157,7 +160,8 @@ def choose_factor(shards: Sequence[StrainedShard], factor_max: int | None) -> in
 
 def _without_space(draft: PlanDraft, shards: Sequence[ShardView], factor: int) -> list[str]:
     """Nodes whose disks cannot hold the children of all their replicas, which exist before the parents shrink."""
-    loads, percent = draft.view.loads, draft.policy.disk_percent_max + RELIEF_PERCENT
+    loads = draft.view.loads
+    percent = draft.policy.disk_percent_max + RELIEF_PERCENT
     needed: Counter[str] = Counter()
     for shard in shards:
         for node_id in shard.members:

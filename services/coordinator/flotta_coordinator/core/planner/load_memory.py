@@ -106,7 +106,10 @@ class LoadMemory:
             if not size.partial or size.bytes > policy.shard_bytes:
                 shares = (part / max(1, size.bytes) for part in size.largest_parts)
                 sample.parts = dict(zip(SPLIT_FACTORS, shares, strict=False))
-        sample.requests, replicas, reads, file_bytes = {}, [], 0.0, 0
+        sample.requests = {}
+        replicas = []
+        reads = 0.0
+        file_bytes = 0
         for member in shard.members:
             if (replica := sizes.replica(shard, member.node_id, now_ms)) is not None:
                 sample.requests[member.node_id] = replica.reads + replica.writes
@@ -173,7 +176,8 @@ class LoadMemory:
         for shard in (shard for shard in state.shards.values() if shard.targets or shard.splits_to):
             members = {replica.node_id for replica in shard.members}
             targets = {replica.node_id for replica in shard.targets} or members
-            size, until_ms = self._loads.get(shard.shard_id, LIGHT), now_ms + policy.settle_ms
+            size = self._loads.get(shard.shard_id, LIGHT)
+            until_ms = now_ms + policy.settle_ms
             for node_id in members ^ targets:
                 size_bytes = size.move_bytes if node_id in targets else size.disk_bytes
                 self._transfers[node_id, shard.group_id, node_id in targets] = size_bytes, until_ms

@@ -102,7 +102,8 @@ def _flapping(draft: PlanDraft) -> Iterator[Standing]:
 
 def _restores(draft: PlanDraft) -> Iterator[Standing]:
     for one in draft.view.unfinished:
-        tables, lack = name_some(one.tables), "lacks" if len(one.tables) == 1 else "lack"
+        tables = name_some(one.tables)
+        lack = "lacks" if len(one.tables) == 1 else "lack"
         if one.operation:
             text = f"{tables} {lack} rows and cannot be written to until operation {one.operation} has restored them"
             yield Standing(RESTORE_RUNNING, one.directory, f"{text} from {one.directory}")

@@ -123,7 +123,8 @@ class PlanDraft:
     def has_space(self, node_id: str, shard: ShardView, leaving: str = "") -> bool:
         """Does a replica of the shard keep the node's disk within `disk_percent_max`? A tiny one may also move between
         disks that are equally full, as when the nodes share one."""
-        disk, load = self.disks.get(node_id), self.view.loads.of(shard.shard_id)
+        disk = self.disks.get(node_id)
+        load = self.view.loads.of(shard.shard_id)
         if disk is None or disk.fits(load.move_bytes, self.policy.disk_percent_max):
             return True
         source = self.disks.get(leaving)

@@ -138,7 +138,8 @@ class PlanMemory:
         calm, self._calm = self._calm, {}
         shards = []
         for shard in sorted(state.shards.values(), key=lambda shard: shard.group_id):
-            shard_id, table = shard.shard_id, state.tables[shard.table]
+            shard_id = shard.shard_id
+            table = state.tables[shard.table]
             quiet = not (shard_id in avoided or shard_id in splitting or shard_id in self._progress)
             known = calm.get(shard_id)
             if quiet and known is not None and known[0] is shard and known[1] is table:
@@ -252,7 +253,8 @@ class PlanMemory:
         coming = {target.replica_id for target in shard.targets} - {member.replica_id for member in shard.members}
         lags = [lag for replica, lag in progress.lags.items() if replica in coming] if progress is not None else []
         if progress is not None and lags:
-            lag, phase = sum(lags), (len(lags), progress.copying)
+            lag = sum(lags)
+            phase = (len(lags), progress.copying)
             if shard.leader != course.leader:
                 course.leader, course.copied = shard.leader, {}  # a new leader starts its own snapshot
             farther = {one: steps for one, steps in progress.copied.items() if steps > course.copied.get(one, 0)}

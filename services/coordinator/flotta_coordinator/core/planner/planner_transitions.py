@@ -105,7 +105,8 @@ def _at_rest(draft: Draft, shard_id: str, epoch: int) -> Shard:
 
 
 def _check_purpose(draft: Draft, command: MoveShard, shard: Shard, coming: list[Node], leaving: list[Node]) -> None:
-    purpose, size = command.purpose, len(command.nodes)
+    purpose = command.purpose
+    size = len(command.nodes)
     wanted = draft.base.tables[shard.table].replication_factor
     holds = {
         Purpose.DEAD: all(node.status is NodeStatus.DEAD for node in leaving) and len(coming) == len(leaving),

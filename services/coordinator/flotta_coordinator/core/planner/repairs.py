@@ -62,7 +62,8 @@ def place_replicas(draft: PlanDraft, shard: ShardView, need: Need) -> bool:
     if too_few or busy or not draft.may_move():
         draft.waiting = True
     else:
-        coming, leaving = list(chosen.nodes), need.leaving[: len(chosen.nodes)]
+        coming = list(chosen.nodes)
+        leaving = need.leaving[: len(chosen.nodes)]
         kept = [coming.pop(0) if node_id in leaving else node_id for node_id in shard.members]
         nodes = (*kept, *coming)
         if draft.view.margin(nodes) >= 0:
@@ -73,7 +74,8 @@ def place_replicas(draft: PlanDraft, shard: ShardView, need: Need) -> bool:
 def _reason(draft: PlanDraft, shard: ShardView, need: Need, coming: tuple[str, ...]) -> str:
     where = " and ".join(draft.where(node_id) for node_id in coming)
     if need.purpose is Purpose.MISSING:
-        have, more = count(len(shard.members), "replica"), f"{len(coming)} more"
+        have = count(len(shard.members), "replica")
+        more = f"{len(coming)} more"
         return f"{shard.shard_id} has {have}, the replication factor is {shard.wanted}: it gets {more}, on {where}"
     leaving = need.leaving[: len(coming)]
     who = " and ".join(draft.where(node_id) for node_id in leaving)
@@ -112,7 +114,8 @@ def remove_surplus(draft: PlanDraft, shard: ShardView) -> None:
     if not draft.may_move():
         draft.waiting = True
     elif draft.view.margin(tuple(staying)) >= 0:
-        have, who = count(len(shard.members), "replica"), " and ".join(leaving)
+        have = count(len(shard.members), "replica")
+        who = " and ".join(leaving)
         gone = f"the one on {who} is removed" if len(leaving) == 1 else f"those on {who} are removed"
         reason = f"{shard.shard_id} has {have}, the replication factor is {shard.wanted}: {gone}"
         draft.move(shard, staying, Purpose.SURPLUS, reason)

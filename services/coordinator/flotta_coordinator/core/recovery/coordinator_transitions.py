@@ -87,7 +87,8 @@ def replace_coordinator(draft: Draft, command: ReplaceCoordinator) -> Applied:
     """Give up the data directory of one coordinator. A repeat changes nothing."""
     checks.check_id("node_id", command.node_id)
     checks.check_range("place", command.place, 1, PLACES)
-    name, recoveries = command.node_id, draft.recoveries
+    name = command.node_id
+    recoveries = draft.recoveries
     holder = holder_of(recoveries, name, command.place)
     if not holder or command.node_num in recoveries.replaced:
         return draft.finish(f"{name} is already marked as lost: start it with an empty data directory")

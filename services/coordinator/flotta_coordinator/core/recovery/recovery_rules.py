@@ -47,7 +47,8 @@ def why_shard_keeps_waiting(
         return ""
     reasons = []
     for node_id in left:
-        status, limit = state.nodes[node_id].status, seconds(command.lost_after_ms)
+        status = state.nodes[node_id].status
+        limit = seconds(command.lost_after_ms)
         reasons.append(f"{node_id} is {status.name}" + (f" for less than {limit}" if status is NodeStatus.DEAD else ""))
     return (
         f"{shard.shard_id} needs {quorum(len(members))} of its {count(len(members), 'replica')} and can still have "
@@ -66,7 +67,8 @@ def is_given_up(recoveries: Recoveries, cluster_id: str, directory: CoordinatorI
         return False
     if any((seat.node_num, seat.store_id) == (directory.node_num, directory.store_id) for seat in recoveries.seats):
         return False
-    mine, theirs = (recoveries.generation, recoveries.recovered_ms), (directory.generation, directory.recovered_ms)
+    mine = (recoveries.generation, recoveries.recovered_ms)
+    theirs = (directory.generation, directory.recovered_ms)
     return mine > theirs or (mine == theirs and directory.node_num in recoveries.replaced)
 
 

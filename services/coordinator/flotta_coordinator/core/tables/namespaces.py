@@ -27,7 +27,8 @@ def create_namespace(draft: Draft, command: CreateNamespace) -> Applied:
     owner = draft.credential(command.owner) if command.owner else draft.anonymous()
     if owner is None:
         raise checks.not_found("owner", f"there is no credential {checks.shown(command.owner)}")
-    known, anonymous = draft.base.table_named(name), draft.anonymous()
+    known = draft.base.table_named(name)
+    anonymous = draft.anonymous()
 
     def permission_on(scope: str) -> int:
         return max(owner.permission_on(scope), anonymous.permission_on(scope))

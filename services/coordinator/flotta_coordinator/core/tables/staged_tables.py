@@ -61,7 +61,8 @@ def stage_table(draft: Draft, command: StageTable) -> Applied:
         begin_drop(draft, known, "table-dropped/replaced", name)
     check_free(draft.base, [name])
     check_table_limit(draft)
-    number, old = draft.new_table_number(), draft.base.table_named(name)
+    number = draft.new_table_number()
+    old = draft.base.table_named(name)
     if old is not None:
         check_can_seal(draft.base, old)
     table = Table(

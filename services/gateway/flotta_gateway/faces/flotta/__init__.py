@@ -36,8 +36,10 @@ from flotta_gateway.mirrors.source.service import SourcesService
 
 
 def face(gateway: FaceContext) -> Face:
-    kv, table_kv = KvHandlers(gateway), TableKvHandlers(gateway)
-    transactions, functions = TransactionHandlers(gateway), FunctionHandlers(gateway)
+    kv = KvHandlers(gateway)
+    table_kv = TableKvHandlers(gateway)
+    transactions = TransactionHandlers(gateway)
+    functions = FunctionHandlers(gateway)
     queues = QueueHandlers(gateway)
     return Face(
         services=(

@@ -48,7 +48,9 @@ class CrossShardService(CrossShardServicer):
         except ServiceError as error:
             return CrossShardResponse(status=status_after(error))
         except RequestFailed as error:
-            status, untimely, time_ms = status_after(error), error.failure.untimely, error.failure.time_ms
+            status = status_after(error)
+            untimely = error.failure.untimely
+            time_ms = error.failure.time_ms
             if is_duplicate(error.failure):
                 # After PRECONDITION_FAILED, `put_many` of SDKs up to 0.5 would write each shard's keys separately.
                 status.code = status.INVALID_ARGUMENT

@@ -139,7 +139,8 @@ class FunctionBatch:
 
     def _by_shard(self) -> list[Sequence[int]]:
         """The places of the calls in the request, for each shard."""
-        every, settings = range(len(self._request.calls)), self._gateway.settings
+        every = range(len(self._request.calls))
+        settings = self._gateway.settings
         if settings.tenant_rate_max or settings.principal_rate_max:
             return [(place,) for place in every]  # together they might never fit into a rate
         table = self._gateway.scanner.maps.current.table(self._table)

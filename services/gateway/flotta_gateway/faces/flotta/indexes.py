@@ -39,7 +39,8 @@ class FlottaIndexesService(CoordinatorProxy, IndexesServicer):
         listed = await self._authorize_change(request, context)
         ids = {status.index.name: status.index.id for status in (*listed.indexes, *listed.extended_indexes)}
         request.index_id = request.index_id or ids.get(request.name, 0)  # the call below may be retried
-        response, scanner = await self._ask("Drop", request, context), self._gateway.scanner
+        response = await self._ask("Drop", request, context)
+        scanner = self._gateway.scanner
         deadline_ms = self._gateway.deadline_ms(context)
         # With an older map, the caller's next query would wait for shards to build the index.
         while scanner.maps.current.version < response.map_version:
@@ -64,7 +65,8 @@ class FlottaIndexesService(CoordinatorProxy, IndexesServicer):
         return listed
 
     async def _list(self, table: str, right: Right, context: Any) -> pb.ListIndexesResponse:
-        caller, request = self._gateway.permissions.caller(), pb.ListIndexesRequest(table=checked(table))
+        caller = self._gateway.permissions.caller()
+        request = pb.ListIndexesRequest(table=checked(table))
         try:
             listed: pb.ListIndexesResponse = await self._ask("List", request, context)
         except NotFound:
@@ -80,7 +82,8 @@ class IndexQueriesService(IndexQueriesServicer):
         self._snapshots = TableSnapshots(gateway.scanner)
 
     async def Query(self, request: pb.QueryRequest, context: Any) -> ScanResponse:
-        table, scan = checked(request.table or DEFAULT_TABLE), request.scan
+        table = checked(request.table or DEFAULT_TABLE)
+        scan = request.scan
         try:
             if scan.prefix or scan.start or scan.end:
                 raise InvalidArgument("scan must have no prefix, start or end: use those of the query")
@@ -103,7 +106,9 @@ class IndexQueriesService(IndexQueriesServicer):
     async def _ready_index(self, table: str, name: str, deadline_ms: float) -> IndexDefinition:
         """A query is refused only by a map that is newer than the query."""
         check_index_name(name)
-        scanner, began_ms, pauses = self._gateway.scanner, self._gateway.clock.monotonic_ms(), 0
+        scanner = self._gateway.scanner
+        began_ms = self._gateway.clock.monotonic_ms()
+        pauses = 0
         while True:
             await scanner.shards(table, deadline_ms)
             routes = scanner.maps.current.others.get(table, scanner.maps.current)

@@ -92,11 +92,13 @@ class TakeCall(RequestCall):
 
     def end_wait(self) -> None:
         """Make the node answer now, by superseding this take with one for no jobs."""
-        gateway, request = self._gateway, self._request
+        gateway = self._gateway
+        request = self._request
         nothing = TakeRequest(table=request.table, queue=request.queue, consumer=request.consumer)
         call = TakeCall(gateway, self._memory, nothing, gateway.clock.monotonic_ms() + CANCEL_MS, lambda _: None)
         # A take that was sent had the permission, but may have lost it since.
-        call.presented, call.is_counted = self.presented if self.attempt is None else ALL_ALLOWED, False
+        call.presented = self.presented if self.attempt is None else ALL_ALLOWED
+        call.is_counted = False
         gateway.dispatcher.submit([call], self.table)
 
     def _response(self, _key: bytes, reply: Reply, shard_count: int) -> bytes:

@@ -51,7 +51,8 @@ async def page(
     index. `tag`: as in `PagePlan`."""
     deadline_ms = gateway.deadline_ms(context)
     try:
-        plan, template = plan_of(request, gateway.settings), _node_request(request)
+        plan = plan_of(request, gateway.settings)
+        template = _node_request(request)
         if index_id:
             plan, template.kind, template.scan.index_id = replace(plan, tag=tag), SCAN_INDEX, index_id
         caller = (request.ctx.tenant_id, request.ctx.principal)

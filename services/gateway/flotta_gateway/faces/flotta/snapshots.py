@@ -48,11 +48,13 @@ class SnapshotsService(SnapshotsServicer):
         return OpenResponse(status=Status(code=Status.OK), snapshot=snapshot)
 
     async def OpenTables(self, request: OpenTablesRequest, context: Any) -> OpenTablesResponse:
-        gateway, deadline_ms = self._gateway, self._gateway.deadline_ms(context)
+        gateway = self._gateway
+        deadline_ms = self._gateway.deadline_ms(context)
         try:
             if not 0 < len(request.tables) <= TABLES_MAX:
                 raise InvalidArgument(f"tables has {len(request.tables)} entries; it must have 1 to {TABLES_MAX}")
-            tables, shard_count = [checked(name or DEFAULT_TABLE) for name in request.tables], 0
+            tables = [checked(name or DEFAULT_TABLE) for name in request.tables]
+            shard_count = 0
             for name in tables:  # before any table is paused
                 shard_count += await gateway.scanner.shards(name, deadline_ms)
                 if (routes := gateway.scanner.maps.current.table(name)) is not None:

@@ -14,7 +14,8 @@ from flotta_gateway.faces.primatomic.rows import NamespaceRows
 
 def face(gateway: FaceContext) -> Face:
     """The services check credentials themselves, because Primatomic's clients expect another code for a wrong one."""
-    brokers, rows = LockBrokers(gateway), NamespaceRows(gateway)
+    brokers = LockBrokers(gateway)
+    rows = NamespaceRows(gateway)
     servicers = (
         KeyValueService(gateway, rows),
         LockService(gateway, brokers),

@@ -42,9 +42,11 @@ class KeyValueService(KeyValueServiceServicer):
         self._rows = rows
 
     async def CreateNamespace(self, request: pb.CreateNamespaceRequest, context: Any) -> pb.CreateNamespaceResponse:
-        gateway, deadline_ms = self._gateway, self._gateway.deadline_ms(context)
+        gateway = self._gateway
+        deadline_ms = self._gateway.deadline_ms(context)
         async with namespace_table(gateway, context, request.namespace):
-            owner, table = gateway.permissions.caller().name, table_of_namespace(request.namespace)
+            owner = gateway.permissions.caller().name
+            table = table_of_namespace(request.namespace)
             is_new = gateway.scanner.maps.current.table(table) is None
             if is_new and gateway.settings.mirror_source and gateway.settings.mirrors_table(table):
                 raise PreconditionFailed(CREATE_AT_SOURCE.format(request.namespace))

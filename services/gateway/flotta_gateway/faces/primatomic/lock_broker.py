@@ -58,7 +58,8 @@ class ClientClaim:
 
     def settle(self, token: int, ttl_ms: int = 0) -> None:
         """The client has its lock, or will never have it."""
-        self.token, self.ttl_ms = max(token, 0), ttl_ms
+        self.token = max(token, 0)
+        self.ttl_ms = ttl_ms
         if self.outcome is not None and not self.outcome.done():
             self.outcome.set_result(token)
 
@@ -118,7 +119,8 @@ class LockBroker:
         if claim.outcome is not None:
             _settle(claim.outcome, LOST)  # the client has sent the request again: the new one gets the answer
         outcome = claim.outcome = asyncio.get_running_loop().create_future()
-        keeps_place, timer = False, None
+        keeps_place = False
+        timer = None
         try:
             answer = await self._sent(request, deadline_ms)
             code = answer.code
@@ -258,7 +260,8 @@ class LockBroker:
                 self._missed(found)
                 return
             if sends_all:
-                self._sent_all_ms, self._must_notify_waiting = now_ms, False
+                self._sent_all_ms = now_ms
+                self._must_notify_waiting = False
             self._take(LockAnswer.FromString(found.value), settled)
             self._listen()
 
@@ -268,7 +271,8 @@ class LockBroker:
         """The requests of the clients that wait here now."""
         for claim in self._claims.values():
             if claim.waits and claim.outcome is not None:
-                claim.request.acquire.place, claim.request.acquire.waits = claim.place, True
+                claim.request.acquire.place = claim.place
+                claim.request.acquire.waits = True
                 yield claim.request
 
     def _missed(self, failure: Failure) -> None:
@@ -285,7 +289,8 @@ class LockBroker:
     def _take(self, answer: LockAnswer, settled: set[str]) -> None:
         if answer.keeper != self._keeper:
             self._must_notify_waiting = self._must_notify_waiting or bool(self._keeper)
-            self._keeper, self._newest_grant = answer.keeper, 0
+            self._keeper = answer.keeper
+            self._newest_grant = 0
         for grant in answer.grants:
             self._newest_grant = max(self._newest_grant, grant.number)
             claim = self._claims.get(grant.claim)

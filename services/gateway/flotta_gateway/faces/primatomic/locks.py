@@ -117,7 +117,8 @@ class LockService(LockServiceServicer):
             reads = read_write and not request.write
             acquire = LockRequest.Acquire(reads=reads, ttl_ms=request.ttl_ms, transient=transient)
             acquisition = LockRequest(lock=checked_name(request.key), read_write=read_write, acquire=acquire)
-            broker, client = self._brokers.get(table), self._brokers.client(context)
+            broker = self._brokers.get(table)
+            client = self._brokers.client(context)
             self._brokers.waiting += 1
             try:
                 code, claim = await broker.acquire(client, acquisition, self._gateway.deadline_ms(context), wait_ms)
@@ -131,7 +132,8 @@ class LockService(LockServiceServicer):
         self, request: pb.ReleaseLockRequest, context: Any, *, read_write: bool
     ) -> pb.ReleaseLockResponse:
         async with namespace_table(self._gateway, context, request.namespace) as table:
-            broker, client = self._brokers.get(table), self._brokers.client(context)
+            broker = self._brokers.get(table)
+            client = self._brokers.client(context)
             lock = checked_name(request.key)
             try:
                 answer = await broker.ask(
@@ -152,7 +154,8 @@ class LockService(LockServiceServicer):
 
     async def _ask(self, request: Any, context: Any, *, read_write: bool, **fields: Any) -> LockAnswer:
         async with namespace_table(self._gateway, context, request.namespace) as table:
-            broker, lock = self._brokers.get(table), checked_name(request.key)
+            broker = self._brokers.get(table)
+            lock = checked_name(request.key)
             answer = await broker.ask(self._gateway.deadline_ms(context), lock, read_write=read_write, **fields)
             _check_code(answer.code, request.key, request.namespace)
         return answer
@@ -187,7 +190,8 @@ class HolderService(HolderServiceServicer):
         if len(request.held) > HELD_MAX:
             raise InvalidArgument(f"held has {len(request.held)} entries; the limit is {HELD_MAX}")
         async with namespace_table(self._gateway, context, request.namespace) as table:
-            broker, client = self._brokers.get(table), self._brokers.client(context)
+            broker = self._brokers.get(table)
+            client = self._brokers.client(context)
             for one in request.held:
                 broker.keep(client.session, one.claim, checked_name(one.key), read_write=one.read_write)
             renew = LockRequest.Renew(
@@ -227,7 +231,8 @@ class HolderService(HolderServiceServicer):
         async with namespace_table(self._gateway, context, namespace) as table:
             key = held_key(checked_name(guard.lock), guard.token, read_write=guard.read_write)
             txn = Txn(compares=[Compare(key=key, target=Compare.EXISTS)], success=[step()])
-            deadline_ms, request_id = self._gateway.deadline_ms(context), request_id_of(context)
+            deadline_ms = self._gateway.deadline_ms(context)
+            request_id = request_id_of(context)
             done = await self._rows.commit(table, key, txn, deadline_ms, request_id)
         if not done.succeeded:
             raise LockLost(f"lock {guard.lock!r} no longer has the {LOST_TOKEN_WORDS.format(guard.token)}")

@@ -93,7 +93,8 @@ class MemoryService(MemoryServiceServicer):
                 stored = region.stored
                 cut = size < stored.length
                 changed = region.put(size=size, length=min(size, stored.length), cut=cut, cuts=stored.cuts + cut)
-                compares, steps = [region.unchanged()], [changed]
+                compares = [region.unchanged()]
+                steps = [changed]
                 if cut and size % PIECE_BYTES:
                     last = piece_key(stored.region_id, size // PIECE_BYTES)
                     row = await self._rows.get(table, last, deadline_ms)
@@ -125,7 +126,8 @@ class MemoryService(MemoryServiceServicer):
 
     async def WriteMemory(self, request: pb.WriteMemoryRequest, context: Any) -> pb.WriteMemoryResponse:
         """A write beyond the end makes the region larger."""
-        deadline_ms, size = self._gateway.deadline_ms(context), len(request.data)
+        deadline_ms = self._gateway.deadline_ms(context)
+        size = len(request.data)
         if request.timeout_ms:
             deadline_ms = min(deadline_ms, self._gateway.clock.monotonic_ms() + request.timeout_ms)
         check_size("data", size, VALUE_BYTES_MAX, PayloadTooLarge)
@@ -137,7 +139,8 @@ class MemoryService(MemoryServiceServicer):
 
     async def ReadMemory(self, request: pb.ReadMemoryRequest, context: Any) -> pb.ReadMemoryResponse:
         """Read the region's row before and after its pieces, so that all bytes are of one region."""
-        deadline_ms, offset = self._gateway.deadline_ms(context), request.offset
+        deadline_ms = self._gateway.deadline_ms(context)
+        offset = request.offset
         async with namespace_table(self._gateway, context, request.namespace) as table:
             region = await self._region(table, request, deadline_ms)
             while True:
@@ -197,12 +200,15 @@ class MemoryService(MemoryServiceServicer):
     async def _write(self, table: str, request: pb.WriteMemoryRequest, deadline_ms: float) -> bool:
         """Write once. Returns False if another client was faster."""
         region = await self._region(table, request, deadline_ms)
-        offset, data, stored = request.offset, request.data, region.stored
+        offset = request.offset
+        data = request.data
+        stored = region.stored
         end = offset + len(data)
         if end > stored.size and stored.cut:
             region = await self._trimmed(table, request, deadline_ms)
             stored = region.stored
-        compares, steps = [region.unchanged()], []
+        compares = [region.unchanged()]
+        steps = []
         if end > stored.length or end > stored.size:
             steps.append(region.put(size=max(end, stored.size), length=max(end, stored.length)))
         for number in range(offset // PIECE_BYTES, -(-end // PIECE_BYTES)):

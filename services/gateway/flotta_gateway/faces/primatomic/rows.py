@@ -102,14 +102,16 @@ class NamespaceRows:
         start, end = bounds
         rows = min(limit, PAGE_ROWS) if limit else PAGE_ROWS
         plan = PagePlan(start, end, keys_only=keys_only, rows=rows, page_bytes=PAGE_BYTES)
-        scan, scanner = Operation(kind=SCAN, consistency=kv.STRONG), self._gateway.scanner
+        scan = Operation(kind=SCAN, consistency=kv.STRONG)
+        scanner = self._gateway.scanner
         async with scanner.page(plan, scan, UNNAMED_CALLER, deadline_ms, table) as page:
             found = list(page.rows)
             if not page.rest or (limit and len(found) >= limit):
                 return found
         snapshot = await self._snapshots.open(table, deadline_ms)
         async with self._snapshots.keep_open(snapshot) as source:
-            found, size = list[tuple[bytes, bytes]](), 0
+            found = list[tuple[bytes, bytes]]()
+            size = 0
             while True:
                 async with scanner.page(plan, scan, UNNAMED_CALLER, deadline_ms, table, source) as page:
                     found += page.rows

@@ -63,7 +63,8 @@ def shorten(response: TxnResponse) -> bool:
             over -= _bytes_of(found.kvs[kept])
         if kept < len(found.kvs):
             del found.kvs[kept:]
-            found.count, found.more = kept, True
+            found.count = kept
+            found.more = True
     return response.ByteSize() <= MESSAGE_BYTES_MAX
 
 

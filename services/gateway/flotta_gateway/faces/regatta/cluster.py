@@ -45,7 +45,8 @@ class RegattaClusterService(ClusterServicer):
         that the backup fails for it."""
         permissions = self._gateway.permissions
         permissions.caller().require_cluster(Right.READ)
-        current, now_ms = self._gateway.scanner.maps.current, self._gateway.clock.monotonic_ms()
+        current = self._gateway.scanner.maps.current
+        now_ms = self._gateway.clock.monotonic_ms()
         deadline_ms = min(self._gateway.deadline_ms(context), now_ms + self._gateway.settings.deadline_default_ms)
         shown = {
             name: table

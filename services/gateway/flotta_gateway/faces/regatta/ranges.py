@@ -99,7 +99,8 @@ class RangeReader:
         return response
 
     async def _count(self, query: RangeQuery) -> RangeResponse:
-        limit, count = query.request.limit, 0
+        limit = query.request.limit
+        count = 0
         async with aclosing(self.pages(query)) as pages:
             async for page in pages:
                 count += page.count
@@ -107,13 +108,15 @@ class RangeReader:
                     break
         response = RangeResponse(header=self._access.header(query.table), count=count)
         if limit and count > limit:
-            response.count, response.more = limit, True
+            response.count = limit
+            response.more = True
         return response
 
     async def _rows(self, query: RangeQuery) -> AsyncGenerator[list[bytes], None]:
         """The serialised rows of each page, until they are more than `limit`, so that the caller sees whether there are
         more."""
-        limit, count = query.request.limit, 0
+        limit = query.request.limit
+        count = 0
         async with aclosing(self.pages(query)) as pages:
             async for page in pages:
                 yield _rows_of(page)
@@ -123,7 +126,8 @@ class RangeReader:
 
     async def pages(self, query: RangeQuery) -> AsyncGenerator[ScanPage, None]:
         """Pages that show one moment of each shard."""
-        page_bytes, limit = SMALL_PAGE_BYTES, query.request.limit
+        page_bytes = SMALL_PAGE_BYTES
+        limit = query.request.limit
         while True:
             plan = self._plan(query.request, page_bytes)
             page = await self._begin(query, partial(self._access.page, query.table, plan))

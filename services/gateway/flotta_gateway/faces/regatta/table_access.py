@@ -52,7 +52,8 @@ class TableAccess:
     async def table_of(self, request: Any, context: Any) -> tuple[str, float]:
         """The name of the table in a request, and the deadline. Raises NotFound for a table that no client of Armada
         sees, and otherwise as `Scanner.shards` does. The client's permissions are checked later."""
-        name, deadline_ms = request.table.decode("utf-8", "replace"), self.gateway.deadline_ms(context)
+        name = request.table.decode("utf-8", "replace")
+        deadline_ms = self.gateway.deadline_ms(context)
         if not self.is_shown(name) or "\ufffd" in name:
             raise NotFound(NO_TABLE)
         with armada_errors():
@@ -70,7 +71,8 @@ class TableAccess:
             made.presented = by
             return made
 
-        dispatcher, make = self.gateway.dispatcher, [partial(call, one) for one in requests]
+        dispatcher = self.gateway.dispatcher
+        make = [partial(call, one) for one in requests]
         answers = await answers_to(dispatcher, make, partial(dispatcher.submit, table=table), failures=True)
         return {place: answer for place, answer in enumerate(answers) if isinstance(answer, Failure)}
 
@@ -88,7 +90,8 @@ class TableAccess:
         with RATE_LIMITED. `step_ms` is the time for one step; 0: as long as a request without a deadline may take.
         `until_ms` is the deadline for all tries together; without one, no try begins later than `step_ms` after the
         first."""
-        clock, pauses = self.gateway.clock, 0
+        clock = self.gateway.clock
+        pauses = 0
         step_ms = step_ms or self.gateway.settings.deadline_default_ms
         give_up_ms = until_ms if until_ms is not None else clock.monotonic_ms() + step_ms
         while True:

@@ -89,7 +89,8 @@ class TableRestore:
                         size += len(key) + len(value)
                         if len(batch) >= BATCH_ROWS or size >= BATCH_BYTES:
                             await self._put(table, list(batch.items()))
-                            batch, size = {}, 0
+                            batch = {}
+                            size = 0
             unpacker.finish()
         except ValueError as error:
             raise InvalidArgument(f"the backup cannot be restored: {error}; nothing was changed") from error
@@ -99,11 +100,13 @@ class TableRestore:
         """Write rows. If nodes are busy or out of reach, rows are written again, until none succeeds for a while.
         Writing a row twice does no harm."""
         requests = [Operation(kind=PUT, key=key, value=value) for key, value in rows]
-        give_up_ms, pauses = self._step_deadline_ms(), 0
+        give_up_ms = self._step_deadline_ms()
+        pauses = 0
         while requests:
             failed = await self._access.failures(table, requests, self._step_deadline_ms(), _OWNER)
             if len(failed) < len(requests):
-                give_up_ms, pauses = self._step_deadline_ms(), 0
+                give_up_ms = self._step_deadline_ms()
+                pauses = 0
             for failure in failed.values():
                 if failure.code not in _TRY_AGAIN or self._gateway.clock.monotonic_ms() >= give_up_ms:
                     raise from_failure(failure)

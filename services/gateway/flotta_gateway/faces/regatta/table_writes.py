@@ -67,7 +67,8 @@ class TableWriter:
         txn = flotta.Txn(success=[flotta.Step(delete=delete)])
         try:
             reply, answer = await self._commit(table, delete.key, txn, deadline_ms)
-            revision, results = reply.revision, answer.results
+            revision = reply.revision
+            results = answer.results
         except RequestFailed as failed:
             is_too_large = failed.failure.code in (KvCode.PRECONDITION_FAILED, KvCode.INVALID_ARGUMENT)
             if not request.range_end or not is_too_large:
@@ -170,7 +171,8 @@ def _compare(given: Compare) -> flotta.Compare:
     if given.range_end:
         made.key, made.range_end = bounds(given.key, given.range_end)
     if given.WhichOneof("target_union") == "value":
-        made.target, made.value = flotta.Compare.VALUE, given.value
+        made.target = flotta.Compare.VALUE
+        made.value = given.value
         made.relation = _RELATIONS[given.result]
     return made
 
@@ -210,7 +212,8 @@ def _delete_step(request: pb.DeleteRangeRequest | RequestOp.DeleteRange) -> flot
 
 
 def _response(request: RequestOp, result: flotta.StepResult) -> ResponseOp:
-    name, rows = request.WhichOneof("request"), [_armada_row(row) for row in result.rows]
+    name = request.WhichOneof("request")
+    rows = [_armada_row(row) for row in result.rows]
     if name == "request_range":
         return ResponseOp(response_range=ResponseOp.Range(kvs=rows, more=result.more, count=result.count))
     if name == "request_put":

@@ -105,7 +105,8 @@ class ArmadaChange:
         if step.HasField("request_put"):
             self.doubtful.keys.add(step.request_put.key)
         elif step.HasField("request_delete_range"):
-            key, end = step.request_delete_range.key, step.request_delete_range.range_end
+            key = step.request_delete_range.key
+            end = step.request_delete_range.range_end
             if end:
                 self.doubtful.ranges.add((key, b"" if end == NO_END else end))
             else:

@@ -102,7 +102,9 @@ class ArmadaClient:
     async def newest(self, table: str, known: int) -> int:
         """The newest index of the table, which covers all writes that were acknowledged before. It is asked for with an
         index near it, such as `known`: a log returns it only together with entries that it has."""
-        low, high, probe = 1, INDEX_MAX, known + 1
+        low = 1
+        high = INDEX_MAX
+        probe = known + 1
         while low < high:
             try:
                 return (await self.log(table, probe, 1)).newest
@@ -160,7 +162,8 @@ class ArmadaClient:
 
     async def rows(self, table: str, keys: Iterable[bytes]) -> list[ArmadaRow]:
         """Those of the rows that exist now."""
-        wanted, found = sorted(keys), []
+        wanted = sorted(keys)
+        found = []
         for at in range(0, len(wanted), KEYS_AT_ONCE):
             steps = [RequestOp(request_range=RequestOp.Range(key=key)) for key in wanted[at : at + KEYS_AT_ONCE]]
             request = TxnRequest(table=table.encode(), success=steps)
@@ -175,8 +178,10 @@ class ArmadaClient:
     async def range(self, table: str, bounds: Bounds) -> list[ArmadaRow]:
         """The rows in a range, page by page: later pages may be newer. Raises SourceHistoryGone if they cannot be read
         like this, for example because they are too many."""
-        (start, end), found = bounds, list[ArmadaRow]()
-        size, is_all = 0, False
+        (start, end) = bounds
+        found = list[ArmadaRow]()
+        size = 0
+        is_all = False
         while not is_all:
             # A page begins with the last row of the previous one: some releases take no key with a zero byte.
             page = await self._page(table, (found[-1][0] if found else start, end))
@@ -241,7 +246,8 @@ def _rank(failure: MirrorFailure) -> int:
 
 
 def _failure(address: str, error: grpc.aio.AioRpcError) -> MirrorFailure:
-    code, text = error.code(), error.details()
+    code = error.code()
+    text = error.details()
     if code is grpc.StatusCode.UNIMPLEMENTED:
         return SourceLost(False, f"{address} is not the replication address of an Armada leader")
     if code in (grpc.StatusCode.NOT_FOUND, grpc.StatusCode.INVALID_ARGUMENT):

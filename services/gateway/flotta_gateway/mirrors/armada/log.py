@@ -139,7 +139,8 @@ class ArmadaLog:
             entry_bytes = entry.ByteSize()
             if some and size + entry_bytes > PART_BYTES:
                 self._write(some)
-                some, size = [], 0
+                some = []
+                size = 0
             some.append(entry)
             size += entry_bytes
         if some:

@@ -144,7 +144,9 @@ class ArmadaShard:
         """This ends the request for the snapshot."""
         if self._coming is not None:
             self._coming[1].cancel()
-        self._pages, self._coming, self._recent = None, None, []
+        self._pages = None
+        self._coming = None
+        self._recent = []
 
     def _turn(self, after: int) -> None:
         """The shard here has this revision once the previous turn has landed."""
@@ -173,7 +175,8 @@ class ArmadaShard:
         self._end_copy()
         self._turn(after)
         self._keep()
-        until_ms, polls = self._clock.monotonic_ms() + wait_ms, 0
+        until_ms = self._clock.monotonic_ms() + wait_ms
+        polls = 0
         self._unasked.clear()
         try:
             while not (entries := await self._after(after, few=False)):
@@ -200,7 +203,9 @@ class ArmadaShard:
 
     async def _changes_of(self, entries: Sequence[ReplicateCommand]) -> tuple[list[Change], int]:
         """What the first entries have written, and the index of the last of these."""
-        now_ms, size, upto = self._clock.wall_ms(), 0, 0
+        now_ms = self._clock.wall_ms()
+        size = 0
+        upto = 0
         collected: list[Change] = []
         some: list[ArmadaChange] = []
         for entry in entries:

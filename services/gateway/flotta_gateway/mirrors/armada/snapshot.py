@@ -30,7 +30,8 @@ async def snapshot_pages(
     """All rows from `start` on. `index`: one that the table had before."""
     unpacker = Unpacker()
     page: list[Row] = []
-    size, last = 0, b""
+    size = 0
+    last = b""
     try:
         async with aclosing(client.snapshot(table)) as pieces:
             async for piece in pieces:
@@ -44,7 +45,8 @@ async def snapshot_pages(
                             continue
                         if page and (len(page) >= PAGE_ROWS or size + len(key) + len(value) > PAGE_BYTES):
                             yield CopiedPage(page, key, index)
-                            page, size = [], 0
+                            page = []
+                            size = 0
                         page.append(armada_row(key, value, index, now_ms))
                         size += len(key) + len(value)
         unpacker.finish()

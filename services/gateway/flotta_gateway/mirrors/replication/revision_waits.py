@@ -38,7 +38,8 @@ class ReachedRevisions:
         """The shard was found to be so far."""
         if self._landed is not None and landed.revision < self._landed.revision:
             return  # an answer that came late
-        known, progress = self._landed, landed.progress
+        known = self._landed
+        progress = landed.progress
         if known is None or known.progress != progress:
             self.moved_ms = self._clock.monotonic_ms()
         is_same_copy = known is not None and known.progress.copy == progress.copy

@@ -219,7 +219,10 @@ class ShardCopier:
             raise MirrorFailure("this gateway does not know yet that a new copy was requested")
         if at.copy < self._copy:
             at = Progress(copy=self._copy)
-        self.at, self._is_settled, self._has_caught_up, self._split = at, False, False, None
+        self.at = at
+        self._is_settled = False
+        self._has_caught_up = False
+        self._split = None
         if at.key:
             self.rows = max(self.rows, 1)  # another gateway has copied some
         try:
@@ -290,9 +293,11 @@ class ShardCopier:
                 raise MovedOn("another gateway has moved the shard")
             self.at = landed.progress
         self.rows += turn.rows
-        self._problem, self.has_other_keys = "", False
+        self._problem = ""
+        self.has_other_keys = False
         if turn.is_last and self.at.whole:
-            self._behind_ms, self._was_current = 0, True
+            self._behind_ms = 0
+            self._was_current = True
 
     async def _follow(self, at: Progress) -> _MirrorTurn:
         """Wait for the next changes."""
@@ -345,7 +350,9 @@ class ShardCopier:
         page = await self._source.page(at.key, at.revision)
         _check_revision(at, page.revision)
         changes = [] if at.key else await self._last_change(page.revision)
-        size, upto, began_ms = 0, at.revision, self._clock.monotonic_ms()
+        size = 0
+        upto = at.revision
+        began_ms = self._clock.monotonic_ms()
         while at.key and upto < page.revision:
             found = await self._source.changes(upto, at_once=True)
             if found.upto <= upto:

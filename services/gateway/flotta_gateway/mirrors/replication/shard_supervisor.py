@@ -36,9 +36,11 @@ LINGER_MS: Final = 10_000  # and it stops this long after the last write
 class MirrorShard:
     def __init__(self, parts: MirrorContext, mirror: LocalMirror, index: int) -> None:
         self._parts = parts
-        self._copy, self._is_guarded = mirror.of.copy, mirror.of.guarded
+        self._copy = mirror.of.copy
+        self._is_guarded = mirror.of.guarded
         self._name = f"mirror {mirror.table.table_id}-{index}"
-        of, residue = mirror.of, (index, mirror.num_shards)
+        of = mirror.of
+        residue = (index, mirror.num_shards)
         self.source = parts.source.shard(of.cluster_id, of.table_id, mirror.name, residue)
         self.local = LocalShard(parts.dispatcher, mirror.table, index, parts.clock, of.first_copy)
         self.reached = ReachedRevisions(parts.clock)
@@ -77,7 +79,9 @@ class MirrorShard:
         revision keep waiting."""
         is_followed = self.following is not None
         self.leave()
-        self._copy, self._is_guarded, self._stopped = copy, is_guarded, None
+        self._copy = copy
+        self._is_guarded = is_guarded
+        self._stopped = None
         if is_followed:
             self.follow()
 
@@ -139,7 +143,8 @@ class MirrorShard:
 
     async def _help(self) -> None:
         """Find out how far the shard is, as long as a caller waits."""
-        pause_ms, idle_ms = HELP_AFTER_MS, 0
+        pause_ms = HELP_AFTER_MS
+        idle_ms = 0
         while self.reached.lowest_wanted or (self._only_helps and idle_ms < LINGER_MS):
             await asyncio.sleep(pause_ms / 1000)
             pause_ms = int(backoff(1, pause_ms, HELP_EVERY_MS_MAX))

@@ -89,7 +89,8 @@ class SourceClient:
     async def file_bytes(self, cluster_id: str, table_id: str) -> int:
         """The estimated files of one copy of a table; 0: unknown. A source can be copied even if its coordinators are
         down, or its release reports no sizes."""
-        request, deadline_ms = ReadSizesRequest(table_id=table_id), self._clock.monotonic_ms() + REACH_MS
+        request = ReadSizesRequest(table_id=table_id)
+        deadline_ms = self._clock.monotonic_ms() + REACH_MS
         try:
             return int((await self._call(TableSizesStub, "Read", request, cluster_id, deadline_ms)).file_bytes)
         except (SourceLost, ServiceError) as error:

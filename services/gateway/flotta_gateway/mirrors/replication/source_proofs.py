@@ -35,7 +35,8 @@ async def check_newest_row(source: FollowedShard, local: LocalShard, at: Progres
 async def prove_rows(source: FollowedShard, local: LocalShard, at: Progress, end: bytes = b"") -> None:
     """Raise SourceDoubtful unless the source once had all rows of the shard here, which is at `at`. Only then a new
     copy loses nothing. `end`: only the keys before it count; empty: all."""
-    log, revision = await source.terms(), newest_change(at)
+    log = await source.terms()
+    revision = newest_change(at)
     lineage = lineage_of(Witness(revision, at.changed_ms), log) if revision else Lineage.UNKNOWN
     if lineage is Lineage.PROVEN or await check_history(source, at):
         return

@@ -90,7 +90,8 @@ class _Folding:
                 rows = [row for row in rows if row.key < self._key]
                 cleared = [(start, min(end or self._key, self._key)) for start, end in cleared if start < self._key]
             self._add(cleared, rows, change.revision)
-            self.revision, self._changed = change.revision, (change.revision, change.time_ms)
+            self.revision = change.revision
+            self._changed = (change.revision, change.time_ms)
 
     def add_page(self, page: CopiedPage) -> None:
         """Replace the range of the page, in as many steps as its rows need."""
@@ -99,13 +100,15 @@ class _Folding:
             row_bytes = _bytes_of(row)
             if position > first and size + row_bytes > self._step_bytes:
                 self._replace(page.rows[first:position], row.key)
-                first, size = position, 0
+                first = position
+                size = 0
             size += row_bytes
         self._replace(page.rows[first:], page.end)
 
     def _replace(self, rows: Sequence[Row], end: bytes) -> None:
         self._add([(self._key, end)], rows, 0)
-        self._key, self._whole = end, not end
+        self._key = end
+        self._whole = not end
 
     def end(self) -> list[Step]:
         if self._state() != self._before:
@@ -125,7 +128,8 @@ class _Folding:
                 self._cut(self._part_of(revision))
             self._clear(bounds)
         if not self._rows and size <= self._step_bytes:  # as for most pages
-            self._rows, self._bytes = {row.key: row for row in rows}, size
+            self._rows = {row.key: row for row in rows}
+            self._bytes = size
             return
         for row in rows:
             if self._rows and self._bytes + _bytes_of(row) > self._step_bytes:
@@ -138,7 +142,8 @@ class _Folding:
         """Whether the step can delete this range together with the one that it deletes already."""
         if self._cleared is None:
             return True
-        (start, end), (other_start, other_end) = self._cleared, bounds
+        (start, end) = self._cleared
+        (other_start, other_end) = bounds
         return (not end or other_start <= end) and (not other_end or start <= other_end)
 
     def _clear(self, bounds: Bounds) -> None:
@@ -170,7 +175,8 @@ class _Folding:
     def _part_of(self, revision: int) -> Progress:
         """The state after a piece of the change with this revision."""
         state = self._state()
-        state.changed, state.changed_ms = revision, self._mark
+        state.changed = revision
+        state.changed_ms = self._mark
         self._mark += 1
         return state
 
@@ -180,7 +186,10 @@ class _Folding:
         if self._cleared is not None:
             step.cleared.CopyFrom(Range(start=self._cleared[0], end=self._cleared[1]))
         self._steps.append(step)
-        self._before, self._cleared, self._rows, self._bytes = after, None, {}, 0
+        self._before = after
+        self._cleared = None
+        self._rows = {}
+        self._bytes = 0
 
 
 def _bytes_of(row: Row) -> int:

@@ -79,7 +79,9 @@ class TableListPoller:
             if self.is_lost:
                 self.problem = failure.message
             return None
-        self._state, self._misses, self.refusal = described.state, 0, None
+        self._state = described.state
+        self._misses = 0
+        self.refusal = None
         self._heard_ms = self._clock.monotonic_ms()
         self.problem = OWN if described.cluster_id == own_id else ""
         return None if self.problem else SourceTables.of(described)

@@ -36,7 +36,8 @@ class TableMirror:
 
     def is_same(self, mirror: LocalMirror) -> bool:
         """Whether the mirror still has the same shards and the same source."""
-        known, now = self.mirror, mirror
+        known = self.mirror
+        now = mirror
         sources = [(one.num_shards, one.of.cluster_id, one.of.table_id, one.of.first_copy) for one in (known, now)]
         return sources[0] == sources[1]
 

@@ -44,9 +44,11 @@ def mirrors_of(current: ShardMap) -> dict[str, LocalMirror]:
     found = {}
     for name, table in tables:
         if table.options is not None and table.options.HasField("mirror"):
-            of, count = table.options.mirror, table.num_shards
+            of = table.options.mirror
+            count = table.num_shards
             is_changing = len(table.routes) != count or shard_name(table.table_id, count) in current.shards
-            known, indexes = PinnedTable(name, table.table_id), tuple(definitions_of(table.options))
+            known = PinnedTable(name, table.table_id)
+            indexes = tuple(definitions_of(table.options))
             found[table.table_id] = LocalMirror(known, of.name or name, count, is_changing, of, indexes)
     return found
 
@@ -78,7 +80,8 @@ class Missing(NamedTuple):
 
 def unmirrored(there: SourceTables, known: Iterable[LocalMirror]) -> list[SourceTable]:
     """The tables of the source of which none of the `known` mirrors has the rows or the name."""
-    names, sources = set(), set()
+    names = set()
+    sources = set()
     for mirror in known:
         names.add(mirror.name)
         if mirror.of.cluster_id == there.cluster_id:

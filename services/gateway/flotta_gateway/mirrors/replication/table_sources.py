@@ -44,7 +44,8 @@ class SourceToken:
         if self._settings.mirror_token_file is not None and now_ms - self._looked_ms >= LOOK_MS:
             self._looked_ms = now_ms
             try:
-                self._token, self._trouble = self._settings.source_token(), ""
+                self._token = self._settings.source_token()
+                self._trouble = ""
             except ValueError as error:
                 if str(error) != self._trouble:
                     log = get_logger("gateway.mirrors")

@@ -63,7 +63,8 @@ class SourceRequests:
     async def reply_to(self, wanted: AskRequest, deadline_ms: float) -> Reply:
         """The reply of the shard, or the failure that the request came to. Raises a ServiceError for a request that is
         not taken."""
-        request, table = wanted.request, self._table_of(wanted)
+        request = wanted.request
+        table = self._table_of(wanted)
         for name in _OWN_FIELDS:
             request.ClearField(name)
         request.DiscardUnknownFields()  # a newer node might act on what this gateway cannot check
@@ -96,7 +97,8 @@ class SourceRequests:
 
     def _table_of(self, wanted: AskRequest) -> PinnedTable:
         """The table of a request that may be made."""
-        kind, current = wanted.request.kind, self._gateway.scanner.maps.current
+        kind = wanted.request.kind
+        current = self._gateway.scanner.maps.current
         if kind not in TAKEN:
             raise InvalidArgument(f"request.kind {kind} is not allowed from other clusters")
         found = current.table_by_id(wanted.table_id)
@@ -123,7 +125,9 @@ class SourceRequests:
         def make(done: Callable[[Any], None]) -> PinnedCall:
             kind = _KeyedSourceCall if request.kind in WITH_KEY else PinnedCall
             call = kind(table, index, deepcopy(request), deadline_ms, done)  # the dispatcher changes the request
-            call.key, call.address, call.weight = request.key, address, weight
+            call.key = request.key
+            call.address = address
+            call.weight = weight
             call.is_patient = request.kind == pb.CHANGES
             return call
 
@@ -139,7 +143,8 @@ class SourceRequests:
         address, reply = first
         if _knows_changes(reply) or not request.changes.HasField("after"):
             return _short_enough(reply)
-        route, clock = table.route_at(self._gateway.scanner.maps.current, index), self._gateway.clock
+        route = table.route_at(self._gateway.scanner.maps.current, index)
+        clock = self._gateway.clock
         if route is not None:
             for other in route.candidates():
                 until_ms = min(deadline_ms, clock.monotonic_ms() + OTHER_REPLICA_WAIT_MS)

@@ -35,19 +35,24 @@ class SourcesService(SourcesServicer):
     async def Describe(self, request: pb.DescribeRequest, context: Any) -> pb.DescribeResponse:
         if len(request.table_ids) > ASKED_MAX:
             raise InvalidArgument(f"table_ids has {len(request.table_ids)} ids; the limit is {ASKED_MAX}")
-        seen, clock, permissions = self._known_map(), self._gateway.clock, self._gateway.permissions
+        seen = self._known_map()
+        clock = self._gateway.clock
+        permissions = self._gateway.permissions
         anonymous = permissions.anonymous()
         answer = self._description(seen, request)
         if answer.state != request.known:
             return answer
-        now_ms, deadline_ms = clock.monotonic_ms(), self._gateway.deadline_ms(context)
+        now_ms = clock.monotonic_ms()
+        deadline_ms = self._gateway.deadline_ms(context)
         until_ms = deadline_ms - min(EARLY_MS, (deadline_ms - now_ms) / 4)
         while answer.state == request.known and (left_ms := until_ms - clock.monotonic_ms()) > 0:
             await asyncio.sleep(min(LOOK_MS, left_ms) / 1000)
             current = self._known_map()
             # Permissions change without the map.
             if current is not seen or permissions.anonymous() is not anonymous or left_ms <= LOOK_MS:
-                seen, anonymous, answer = current, permissions.anonymous(), self._description(current, request)
+                seen = current
+                anonymous = permissions.anonymous()
+                answer = self._description(current, request)
         return answer
 
     async def Ask(self, request: pb.AskRequest, context: Any) -> pb.AskResponse:
@@ -130,7 +135,8 @@ def _is_dropped(current: ShardMap, table_id: str) -> bool:
     record = current.tables.get(table_id)
     if record is not None:
         return record.dropping
-    kind, number = table_id[:1], table_id[1:]
+    kind = table_id[:1]
+    number = table_id[1:]
     if kind not in ("t", "g") or not (number.isascii() and number.isdecimal() and len(number) < 20):
         return False
     group = int(number) - TABLE_NUMBER_MIN

@@ -45,7 +45,8 @@ class Command(BaseCommand):  # type: ignore[misc]
             raise CommandError(str(error)) from error
 
     def _serve(self, backend: TaskBackend, names: list[str], threads: int, idle_ms: int | None) -> None:
-        worker, queues = TaskWorker(backend), [backend.queue(name) for name in names] * threads
+        worker = TaskWorker(backend)
+        queues = [backend.queue(name) for name in names] * threads
         consumers = [(queue.name, queue.consume(lease_ms=backend.lease_ms, idle_ms=idle_ms)) for queue in queues]
         errors: list[BaseException] = []
 
