@@ -86,3 +86,20 @@ async def test_a_pickle_with_the_module_names_of_earlier_builds_loads(gateway, t
         assert (await client.get("k")).value == b"1"
         assert (await numbers.get("k")).value == 1
     assert files == TlsFiles(ca_file="ca.pem")
+
+
+@pytest.mark.parametrize(("kind", "side"), [(Client, b"_sync"), (AsyncClient, b"_async")])
+def test_queues_and_indexes_of_earlier_releases_load(kind, side, gateway):
+    client = kind(gateway.address)
+    handles = (client.queue("mail"), client.table("users", dict).index("by_name"))
+    data = pickle.dumps(handles, protocol=2)  # it names modules as lines, without a length
+    for now, earlier in (
+        (side + b".queues.queues\n", side + b".queues\n"),
+        (side + b".indexes.indexes\n", side + b".indexes\n"),
+        (b"_core.queues.queue_spec\n", b"_core.queue_spec\n"),
+    ):
+        assert now in data
+        data = data.replace(now, earlier)
+    loaded = pickle.loads(data)
+    assert [type(handle) for handle in loaded] == [type(handle) for handle in handles]
+    assert [handle.name for handle in loaded] == ["mail", "by_name"]
