@@ -2,10 +2,10 @@
 
 import pytest
 from flotta import Entry
-from flotta._core.queues.job_lease import LEASE_MS_MAX, AckBatch, ConsumerLease, JobLedger, extended_lease_ms
+from flotta._core.queues.job_lease import AckBatch, ConsumerLease, JobLedger, extended_lease_ms
 from flotta._core.queues.queue_spec import QueueSpec
 from flotta._core.queues.queue_state import SharedQueueState
-from flotta_cluster.queue_rows import QueueKeys
+from flotta_cluster.queue_rows import LEASE_MS_MAX, QueueKeys
 from flotta_proto.flotta.queues_pb2 import Marker, TakenJob
 
 KEYS, LEASE = QueueKeys("mail"), ConsumerLease("worker", 10.0)

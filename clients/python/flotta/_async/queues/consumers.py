@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any, Generic, Self
 
 from flotta_cluster.backoff import backoff
-from flotta_cluster.queue_rows import TAKE_JOBS_MAX
+from flotta_cluster.queue_rows import LEASE_MS_MAX, LEASE_MS_MIN, TAKE_JOBS_MAX
 from flotta_cluster.queue_txns import FINISHED, NextMarker
 from flotta_proto.flotta import queues_pb2 as pb
 
@@ -28,7 +28,7 @@ from flotta._core import arguments
 from flotta._core.attempts import Attempts, jitter
 from flotta._core.lock_lease import now_s
 from flotta._core.messages import raise_unless_ok
-from flotta._core.queues.job_lease import LEASE_MS_MAX, LEASE_MS_MIN, AckBatch, ConsumerLease, JobHold
+from flotta._core.queues.job_lease import AckBatch, ConsumerLease, JobHold
 from flotta._core.queues.queue_spec import QueueSpec
 from flotta._core.retries import CLUSTER_FAILURES
 from flotta.errors import DecodeError, FlottaError, InvalidArgumentError, NoTableError, UnavailableError

@@ -13,14 +13,12 @@ import math
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
-from flotta_cluster.queue_rows import QueueKeys, job_id_of
+from flotta_cluster.queue_rows import LEASE_MS_MAX, QueueKeys, job_id_of
 from flotta_cluster.queue_txns import FINISHED, NextMarker, QueueRow, marker_in, released
 from flotta_proto.flotta.queues_pb2 import Marker, TakenJob
 
 ACKS_TOGETHER = 5  # the most that fit into a simple transaction, which servers apply in native code
 QUICK_JOBS_S = 0.05
-LEASE_MS_MIN = 500
-LEASE_MS_MAX = 86_400_000
 LEASE_GROWTH = 4  # with each attempt of a recovered job
 LEASE_GROWTH_STEPS_MAX = 3
 

@@ -17,7 +17,6 @@ from flotta._core.values import values_of
 from flotta.errors import InvalidArgumentError, PayloadTooLargeError
 from flotta.models import Data, Duration
 
-ATTEMPTS_DEFAULT = 25  # with the default backoff, they outlast an outage of well over an hour
 ATTEMPTS_WITH_OWN_BACKOFF = 5  # programs that set only the backoff have tuned it to this number
 BACKOFF_MS = 1_000
 BACKOFF_MS_MAX = 600_000
@@ -39,7 +38,7 @@ class QueueSpec:
         self._values = values_of(values)
         if attempts_max is None:
             has_own_backoff = backoff_ms is not None or backoff_ms_max is not None
-            attempts_max = ATTEMPTS_WITH_OWN_BACKOFF if has_own_backoff else ATTEMPTS_DEFAULT
+            attempts_max = ATTEMPTS_WITH_OWN_BACKOFF if has_own_backoff else layout.ATTEMPTS_DEFAULT
         if backoff_ms is None:
             backoff_ms = BACKOFF_MS
         if backoff_ms_max is None:

@@ -20,7 +20,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from flotta_cluster.queue_rows import DELAY_MS_MAX
+from flotta_cluster.queue_rows import DELAY_MS_MAX, LEASE_MS_MIN
 from flotta_cluster.queue_txns import NextMarker, failed, move_txn, released, snoozed
 from flotta_proto.flotta import txn_pb2 as pb
 
@@ -28,7 +28,6 @@ from flotta._core import arguments
 from flotta._core.attempts import jitter
 from flotta._core.lock_lease import TRUSTED_SHARE, now_s
 from flotta._core.queues.job_lease import (
-    LEASE_MS_MIN,
     ConsumerLease,
     JobHold,
     JobLedger,

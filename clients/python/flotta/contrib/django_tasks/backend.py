@@ -20,11 +20,17 @@ from django.tasks.exceptions import InvalidTask, InvalidTaskBackend, TaskResultD
 from django.tasks.signals import task_enqueued
 from django.utils.json import normalize_json
 from django.utils.module_loading import import_string
-from flotta_cluster.queue_rows import ATTEMPTS_MAX, JOB_ID, QueueKeys, queue_name_fault
+from flotta_cluster.queue_rows import (
+    ATTEMPTS_DEFAULT,
+    ATTEMPTS_MAX,
+    JOB_ID,
+    LEASE_MS_MAX,
+    LEASE_MS_MIN,
+    QueueKeys,
+    queue_name_fault,
+)
 
 from flotta import Queue
-from flotta._core.queues.job_lease import LEASE_MS_MAX, LEASE_MS_MIN
-from flotta._core.queues.queue_spec import ATTEMPTS_DEFAULT
 from flotta.contrib._tables import shared_table, warn_of_unknown_options
 
 Record = dict[str, Any]
