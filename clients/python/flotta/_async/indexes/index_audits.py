@@ -21,7 +21,13 @@ from flotta._async.calls import AsyncCalls
 from flotta._async.indexes.index_calls import get_status, send_query
 from flotta._core.attempts import Attempts
 from flotta._core.indexes.index_checks import misplaced_field
-from flotta._core.indexes.index_warnings import Finding, indexes_of, invalid_rows_message, misplaced_row_message, warn
+from flotta._core.indexes.index_warnings import (
+    AuditFinding,
+    indexes_of,
+    invalid_rows_message,
+    misplaced_row_message,
+    warn,
+)
 from flotta._core.messages import raise_unless_ok
 from flotta._core.values import Values
 from flotta.errors import FlottaError, IndexWarning, InvalidArgumentError
@@ -36,7 +42,7 @@ FOREIGN_LOOKUP_S: Final = 0.2  # if the lookup needs shards or coordinators that
 SAMPLE_ROWS: Final = 100
 SAMPLE_BYTES: Final = 256 << 10
 
-Lookup = Callable[[Attempts], Awaitable[Finding]]
+Lookup = Callable[[Attempts], Awaitable[AuditFinding]]
 
 
 class AsyncIndexAudit:
@@ -84,7 +90,7 @@ class AsyncIndexAudit:
             if choice not in self._known.chosen_defaults:
                 raise InvalidArgumentError(conflict.message)
         for message in review.warnings:
-            self._warn(Finding(message=message))
+            self._warn(AuditFinding(message=message))
         if not review.suspects:
             return
         finding = self._find_misplaced_row(review.suspects, values, entries)
@@ -93,7 +99,7 @@ class AsyncIndexAudit:
             finding = await self._cached(values.json, definition, lookup)
         self._warn(finding)
 
-    async def _cached(self, subject: object, definition: bytes, lookup: Lookup) -> Finding:
+    async def _cached(self, subject: object, definition: bytes, lookup: Lookup) -> AuditFinding:
         """The latest finding. One query at a time refreshes it, and the others do not wait."""
         is_snapshot = self._query.HasField("snapshot")
         slot = (subject, self._calls.table, self._query.index, definition, is_snapshot)
@@ -116,15 +122,15 @@ class AsyncIndexAudit:
         fixed = IndexDefinition.FromString(definition).fields[: len(self._query.values)]
         return FOREIGN_LOOKUP_S if any(field.path == TAG for field in fixed) else LOOKUP_S
 
-    async def _look_up_status(self, attempts: Attempts) -> Finding:
+    async def _look_up_status(self, attempts: Attempts) -> AuditFinding:
         try:
             status = await get_status(self._calls, self._query.index, attempts)
         except FlottaError:
-            return Finding(_after(INTERVAL_S))
+            return AuditFinding(_after(INTERVAL_S))
         definition = status.index.SerializeToString()
-        return Finding(_after(INTERVAL_S), invalid_rows=status.invalid_rows, definition=definition)
+        return AuditFinding(_after(INTERVAL_S), invalid_rows=status.invalid_rows, definition=definition)
 
-    async def _look_up_invalid_rows(self, is_expected: bool, attempts: Attempts) -> Finding:
+    async def _look_up_invalid_rows(self, is_expected: bool, attempts: Attempts) -> AuditFinding:
         """Reads one key, and one page of the count."""
         key = b""
         count = 0
@@ -132,7 +138,7 @@ class AsyncIndexAudit:
         try:
             first = await self._read(attempts, invalid=True, keys_only=True, limit=1)
             if not first.entries and not first.next_page_token:
-                return Finding(_after(NO_ROWS_INTERVAL_S))
+                return AuditFinding(_after(NO_ROWS_INTERVAL_S))
             if first.entries:
                 key = first.entries[0].key
                 count = 1
@@ -141,28 +147,30 @@ class AsyncIndexAudit:
                 is_complete = not counted.next_page_token
         except FlottaError:
             if not is_expected and not key:
-                return Finding(_after(NO_ROWS_INTERVAL_S))
+                return AuditFinding(_after(NO_ROWS_INTERVAL_S))
         message = invalid_rows_message(self._query.index, self._calls.table, count, is_complete, key)
-        return Finding(_after(INTERVAL_S), message, key, count)
+        return AuditFinding(_after(INTERVAL_S), message, key, count)
 
-    async def _look_up_sample(self, suspects: Sequence[SuspectField], values: Values, attempts: Attempts) -> Finding:
+    async def _look_up_sample(
+        self, suspects: Sequence[SuspectField], values: Values, attempts: Attempts
+    ) -> AuditFinding:
         """A query does not return the rows that it misses, so this reads the first of the index. Nulls are there."""
         try:
             page = await self._read(attempts, invalid=False, limit=SAMPLE_ROWS, limit_bytes=SAMPLE_BYTES)
         except FlottaError:
-            return Finding(_after(INTERVAL_S))
+            return AuditFinding(_after(INTERVAL_S))
         finding = self._find_misplaced_row(suspects, values, page.entries)
         finding.due_s = _after(INTERVAL_S if page.entries else NO_ROWS_INTERVAL_S)
         return finding
 
     def _find_misplaced_row(
         self, suspects: Sequence[SuspectField], values: Values, entries: Sequence[KeyValue]
-    ) -> Finding:
+    ) -> AuditFinding:
         for entry in entries:
             if path := misplaced_field(suspects, values, entry.value):
                 message = misplaced_row_message(self._query.index, values.name, path, entry.key)
-                return Finding(message=message, key=entry.key)
-        return Finding()
+                return AuditFinding(message=message, key=entry.key)
+        return AuditFinding()
 
     async def _read(self, attempts: Attempts, *, invalid: bool, **options: int) -> ScanResponse:
         """Reads with the consistency and the snapshot of the query."""
@@ -176,7 +184,7 @@ class AsyncIndexAudit:
         raise_unless_ok(page.status)
         return page
 
-    def _warn(self, finding: Finding) -> None:
+    def _warn(self, finding: AuditFinding) -> None:
         if finding.message:
             index = self._query.index
             warn(IndexWarning(finding.message, index=index, key=finding.key, invalid_rows=finding.invalid_rows))

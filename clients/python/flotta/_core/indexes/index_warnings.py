@@ -18,7 +18,7 @@ _ENTRIES_MAX: Final = 1_024
 
 
 @dataclass
-class Finding:
+class AuditFinding:
     """The result of a lookup, which queries repeat until the next one is due."""
 
     due_s: float = 0
@@ -30,13 +30,13 @@ class Finding:
 
 @dataclass
 class ClientIndexes:
-    findings: dict[tuple[object, ...], Finding] = field(default_factory=dict)
+    findings: dict[tuple[object, ...], AuditFinding] = field(default_factory=dict)
     chosen_defaults: set[tuple[object, ...]] = field(default_factory=set)  # those passed to `create_index`
 
-    def finding(self, *subject: object) -> Finding:
+    def finding(self, *subject: object) -> AuditFinding:
         if subject not in self.findings and len(self.findings) >= _ENTRIES_MAX:
             self.findings = {}
-        return self.findings.setdefault(subject, Finding())
+        return self.findings.setdefault(subject, AuditFinding())
 
 
 _CLIENTS: Final[WeakKeyDictionary[object, ClientIndexes]] = WeakKeyDictionary()

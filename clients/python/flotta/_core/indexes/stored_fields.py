@@ -33,11 +33,11 @@ _TIME: Final = re.compile(
 
 
 @dataclass(frozen=True, slots=True)
-class _Number:
+class _JsonNumber:
     text: str
 
 
-_DECODER: Final = json.JSONDecoder(parse_int=_Number, parse_float=_Number, parse_constant=_Number)
+_DECODER: Final = json.JSONDecoder(parse_int=_JsonNumber, parse_float=_JsonNumber, parse_constant=_JsonNumber)
 
 
 def parse_row(data: bytes) -> dict[str, Any]:
@@ -95,12 +95,12 @@ def _part(field: IndexField, member: Any, name: str) -> bytes:
 
 def _describe(member: Any) -> str:
     """Never the value, which may be secret."""
-    names = {_Number: "a number", str: "a string", bool: "a boolean", list: "a list", dict: "an object"}
+    names = {_JsonNumber: "a number", str: "a string", bool: "a boolean", list: "a list", dict: "an object"}
     return names[type(member)]
 
 
 def _read_int(member: Any) -> int | None:
-    if not isinstance(member, _Number):
+    if not isinstance(member, _JsonNumber):
         return None
     if member.text.lstrip("-").isdigit():
         return int(member.text)
@@ -109,7 +109,7 @@ def _read_int(member: Any) -> int | None:
 
 
 def _read_decimal(member: Any) -> Decimal | None:
-    text = member.text if isinstance(member, _Number) else member
+    text = member.text if isinstance(member, _JsonNumber) else member
     return Decimal(text) if isinstance(text, str) and _DECIMAL.fullmatch(text) else None
 
 
@@ -130,7 +130,7 @@ def _read_date(member: Any) -> date | None:
 _READERS: Final[dict[str, Callable[[Any], Any]]] = {
     "str": lambda member: member if isinstance(member, str) else None,
     "int": _read_int,
-    "float": lambda member: float(member.text) if isinstance(member, _Number) else None,
+    "float": lambda member: float(member.text) if isinstance(member, _JsonNumber) else None,
     "bool": lambda member: member if isinstance(member, bool) else None,
     "date": _read_date,
     "datetime": _read_time,
