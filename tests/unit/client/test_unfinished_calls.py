@@ -3,19 +3,23 @@
 import asyncio
 import inspect
 from contextlib import suppress
+from itertools import product
 from unittest import mock
 
 import pytest
 from fake_shard import FakeShard, async_table
 from flotta import AsyncJob, AsyncTransaction, InvalidArgumentError
 
-CALLS = {
+READS = {
     "get": lambda t: t.get("k"),
     "get_many": lambda t: t.get_many(["k"]),
     "scan": lambda t: t.scan(),
+}
+WRITES = {
     "increment": lambda t: t.increment("k"),
     "update": lambda t: t.table("default").update("k", bytes.upper),
 }
+CALLS = READS | WRITES
 
 
 class SlowShard:
@@ -52,8 +56,37 @@ async def cancelled(t, call, _tasks):
         await asyncio.wait_for(call(t), 0.001)
 
 
-@pytest.mark.parametrize("name", CALLS)
-@pytest.mark.parametrize("misuse", [never_awaited, in_a_task, in_a_task_of_a_helper, cancelled])
+async def cancelled_by_a_sibling(t, call, _tasks):
+    async def fail():
+        raise KeyError
+
+    with suppress(ExceptionGroup):
+        async with asyncio.TaskGroup() as group:
+            group.create_task(call(t))
+            group.create_task(fail())
+
+
+async def cancelled_and_left(t, call, tasks):
+    await in_a_task(t, call, tasks)
+    await asyncio.sleep(0)
+    tasks[0].cancel()
+
+
+async def garbage_collected(t, call, _tasks):
+    running = call(t)
+    running.send(None)
+    running.close()
+
+
+CANCELLATIONS = [cancelled, cancelled_by_a_sibling, cancelled_and_left]
+MISUSES = [
+    *product(CALLS, [never_awaited, in_a_task, in_a_task_of_a_helper]),
+    *product(WRITES, CANCELLATIONS),
+    ("get", garbage_collected),
+]
+
+
+@pytest.mark.parametrize(("name", "misuse"), MISUSES)
 @pytest.mark.parametrize("commits_itself", [False, True])
 async def test_unfinished_call_prevents_the_commit(name, misuse, commits_itself):
     shard = SlowShard()
@@ -72,6 +105,20 @@ async def test_unfinished_call_prevents_the_commit(name, misuse, commits_itself)
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
+
+
+@pytest.mark.parametrize("name", READS)
+@pytest.mark.parametrize("cancel", CANCELLATIONS)
+async def test_function_may_give_up_on_a_read(name, cancel):
+    shard = SlowShard()
+    tasks = []
+
+    async def function(t):
+        await cancel(t, READS[name], tasks)
+        t.put("other", "1")
+
+    await shard.table.transact(function)
+    assert [step.put.key for step in shard.writes] == [b"other"]
 
 
 async def test_call_that_raised_has_finished():

@@ -17,18 +17,25 @@ OpenCalls = dict[object, str]  # the name of each call's method
 def tracked(method: F) -> F:
     """List each call in its object's `_open_calls` until it returns or raises an Exception. A call that never starts,
     is cancelled or is interrupted stays listed."""
-    return cast("F", _TrackedMethod(method))
+    return cast("F", _TrackedMethod(method, Exception))
+
+
+def tracked_read(method: F) -> F:
+    """Like `tracked`, but a call that is cancelled or interrupted has finished: it had no effect to lose."""
+    return cast("F", _TrackedMethod(method, BaseException))
 
 
 class _TrackedMethod:
     """A descriptor, so that the class still shows the plain method to `inspect` and `mock`."""
 
-    def __init__(self, method: Callable[..., Any]) -> None:
-        @wraps(method)  # Python's warning about a missing await then names the method
+    def __init__(self, method: Callable[..., Any], finishing_errors: type[BaseException]) -> None:
+        @wraps(method)  # Python's warning about a coroutine that never ran then names the method
         async def run(owner: Any, call: object, arguments: tuple[Any, ...], options: dict[str, Any]) -> Any:
             try:
                 result = await method(owner, *arguments, **options)
-            except Exception:
+            except GeneratorExit:  # its task was garbage-collected, so the program never learns of it
+                raise
+            except finishing_errors:
                 del owner._open_calls[call]
                 raise
             del owner._open_calls[call]

@@ -30,7 +30,7 @@ from flotta_proto.flotta import txn_pb2 as pb
 from flotta._async.calls import AsyncCalls
 from flotta._async.commits import cross_shard, transactions
 from flotta._async.commits.reservations import AsyncReservation
-from flotta._async.open_calls import OpenCalls, tracked
+from flotta._async.open_calls import OpenCalls, tracked, tracked_read
 from flotta._async.primitives import cancellations, returned_by
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._async.tables import AsyncTable
@@ -149,14 +149,14 @@ class AsyncTransaction(Generic[V]):
             self._check_open()
             return AsyncTransaction(calls, self._attempts, self._turn, self._state)
 
-    @tracked
+    @tracked_read
     async def get(self, key: Data) -> Entry[V] | None:
         """Return the entry for `key`, or None. An entry written by this transaction has version 0."""
         with KeyErrors(self._table, key) as name:
             keys = [name]
         return (await self._get_all(keys))[0]
 
-    @tracked
+    @tracked_read
     async def get_many(self, keys: Iterable[Data]) -> list[Entry[V] | None]:
         """Return the entry, or None, for each key, in the order given."""
         try:
@@ -210,7 +210,7 @@ class AsyncTransaction(Generic[V]):
     def _left_ms(self) -> float:
         return self._new_attempts().left_s() * 1000
 
-    @tracked
+    @tracked_read
     async def scan(
         self, prefix: Data = b"", *, start: Data = b"", end: Data = b"", limit: int = 0, reverse: bool = False
     ) -> list[Entry[V]]:

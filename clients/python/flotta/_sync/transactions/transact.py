@@ -40,7 +40,7 @@ from flotta._interruptions import is_interruption
 from flotta._sync.calls import Calls
 from flotta._sync.commits import cross_shard, transactions
 from flotta._sync.commits.reservations import Reservation
-from flotta._sync.open_calls import OpenCalls, tracked
+from flotta._sync.open_calls import OpenCalls, tracked, tracked_read
 from flotta._sync.primitives import cancellations, returned_by
 from flotta._sync.scans import Pager, Scan
 from flotta._sync.tables import Table
@@ -148,14 +148,14 @@ class Transaction(Generic[V]):
             self._check_open()
             return Transaction(calls, self._attempts, self._turn, self._state)
 
-    @tracked
+    @tracked_read
     def get(self, key: Data) -> Entry[V] | None:
         """Return the entry for `key`, or None. An entry written by this transaction has version 0."""
         with KeyErrors(self._table, key) as name:
             keys = [name]
         return (self._get_all(keys))[0]
 
-    @tracked
+    @tracked_read
     def get_many(self, keys: Iterable[Data]) -> list[Entry[V] | None]:
         """Return the entry, or None, for each key, in the order given."""
         try:
@@ -207,7 +207,7 @@ class Transaction(Generic[V]):
     def _left_ms(self) -> float:
         return self._new_attempts().left_s() * 1000
 
-    @tracked
+    @tracked_read
     def scan(
         self, prefix: Data = b"", *, start: Data = b"", end: Data = b"", limit: int = 0, reverse: bool = False
     ) -> list[Entry[V]]:
