@@ -4,7 +4,8 @@ import os
 import time
 from pathlib import Path
 
-from celery import Celery
+from celery import Celery, Task, signals
+from celery.worker.request import Request
 
 app = Celery(broker=os.environ["BROKER_URL"], broker_transport="flotta.contrib.kombu:Transport")
 app.conf.broker_transport_options = {"lease_ms": int(os.environ["LEASE_MS"])}
@@ -26,3 +27,20 @@ def work(name, gated=False, crash=False):
     while gated and not (FOLDER / name).exists():
         time.sleep(0.05)
     record(f"end {name}")
+
+
+class SelfDispatchingTask(Task):
+    """Gives its work to the pool without its request, as the tasks of celery-batches do."""
+
+    def Strategy(self, task, app, consumer):
+        def on_message(message, _body, ack, _reject, _callbacks):
+            request = Request(message, on_ack=ack, app=app, task=task)
+            signals.task_received.send(sender=consumer, request=request)
+            consumer.pool.apply_async(work.run, request.args, callback=lambda _: request.acknowledge())
+
+        return on_message
+
+
+@app.task(name="self_dispatching", base=SelfDispatchingTask)
+def self_dispatching():
+    raise AssertionError("its strategy runs `work`")

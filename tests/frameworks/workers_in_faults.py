@@ -169,6 +169,18 @@ def warm_shutdown_returns_prefetched_tasks_at_once(fleet: Fleet, pool: str) -> N
     assert [job.attempts for job in fleet.queue.peek()] == [0, 0]
 
 
+def task_with_its_own_strategy_finishes_in_a_warm_shutdown(fleet: Fleet) -> None:
+    worker = fleet.start("a", "--pool", "threads")
+    fleet.app.send_task("self_dispatching", ("long", True), queue=fleet.queue.name)
+    wait_until(lambda: fleet.records()["start long"], "the task starts")
+    worker.terminate()
+    wait_until(lambda: not fleet.app.control.ping(), "the worker stops listening")
+    assert fleet.queue.stats().running == 1
+    (fleet.folder / "long").touch()
+    assert worker.wait(60) == 0
+    fleet.expect("long")
+
+
 def prefetched_tasks_do_not_start_after_a_lost_lease(fleet: Fleet, pool: str) -> None:
     _, finish = start_busy_worker(fleet, pool, SHORT_LEASE_MS)
     fleet.client.table("jobs").delete_range(QueueKeys(fleet.queue.name).lease())
@@ -215,6 +227,7 @@ SCENARIOS = [
     *(partial(pool_works_and_shuts_down_warm, pool=pool) for pool in POOLS),
     *(partial(warm_shutdown_returns_prefetched_tasks_at_once, pool=pool) for pool in POOLS),
     *(partial(prefetched_tasks_do_not_start_after_a_lost_lease, pool=pool) for pool in POOLS),
+    task_with_its_own_strategy_finishes_in_a_warm_shutdown,
     cold_shutdown_returns_tasks_at_once,
     long_task_runs_once_until_its_worker_is_killed,
     task_that_kills_its_process_becomes_a_dead_letter,

@@ -1,6 +1,7 @@
 """Connects the kombu transport to a Celery worker, which keeps prefetched tasks in queues of its own.
 
 Invariants: a task starts only while its job is held. A task that has used up its deliveries is marked as failed.
+Neither holds for a task with a strategy of its own, which can reach the pool without its request.
 """
 
 from __future__ import annotations
@@ -8,7 +9,7 @@ from __future__ import annotations
 from typing import Any
 from weakref import WeakSet
 
-from celery import signals
+from celery import Task, signals
 from celery.exceptions import TaskRevokedError, WorkerLostError
 from celery.worker import state
 
@@ -37,6 +38,8 @@ def _on_task_received(sender: Any, request: Any, **_: Any) -> None:
     if not isinstance(message, JobMessage):
         return
     _inboxes.add(message.inbox)
+    if request.task.Strategy != Task.Strategy:  # its start is invisible, so it must count as running
+        return
     if message.is_exhausted:
         _guard(request, "execute_using_pool", TaskRevokedError)
         _fail(request)
