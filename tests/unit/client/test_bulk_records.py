@@ -183,6 +183,11 @@ def test_declared_numbers_can_be_ambiguous_too() -> None:
         column(["+1,234"], types={"x": ColumnType("float")})
 
 
+@pytest.mark.parametrize("cells", [["a", "b;c"], ["a", "b|c", "d", "e|f", "g"]])
+def test_cell_with_a_separator_is_not_the_header_of_a_single_column(cells: list[str]) -> None:
+    assert list(load("\n".join(["name", *cells]), "$row").values()) == [{"name": cell} for cell in cells]
+
+
 def test_file_without_a_header_gets_a_warning() -> None:
     _, records = read("Ann,31\nBo,45\n", "$row")
     assert records.warnings == ["line 1: read as the header, although '31' looks like a value"]

@@ -156,11 +156,16 @@ def _first_full_row(rows: Sequence[CsvHeader]) -> CsvHeader:
         return rows[0]
     usual_length = lengths.most_common(1)[0][0]
     widest = max(row.width for row in rows if len(row.cells) == usual_length)
-    for row in rows:
+    for position, row in enumerate(rows):
         is_pandas_header = len(row.cells) == 2 and not row.cells[0]
         if 2 * row.width > widest or is_pandas_header:
-            return row
+            return row if _has_columns(rows[position + 1 :]) else rows[0]
     return rows[0]
+
+
+def _has_columns(rows: Sequence[CsvHeader]) -> bool:
+    """False for a single column of which a few cells contain the separator."""
+    return 2 * sum(len(row.cells) > 1 for row in rows) > len(rows)
 
 
 def _regularity(rows: Sequence[CsvHeader], header: CsvHeader) -> float:
