@@ -116,6 +116,16 @@ def test_async_query_warns_at_the_callers_line(address, name, recent):
     assert caught[0].filename == __file__
 
 
+def test_concurrent_first_queries_all_warn(address, name, recent):
+    async def query():
+        async with flotta.AsyncClient(address, timeout_ms=20_000) as client:
+            index = client.table(name).index("recent")
+            return await asyncio.gather(*(index.count("ann") for _ in range(4)), return_exceptions=True)
+
+    with warnings.catch_warnings(action="error", category=IndexWarning):
+        assert [type(result) for result in asyncio.run(query())] == [IndexWarning] * 4
+
+
 def test_snapshot_reports_its_own_invalid_rows(client, name, recent):
     table = client.table(name)
     with table.snapshot() as view:

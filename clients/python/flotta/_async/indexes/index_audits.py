@@ -41,6 +41,8 @@ LOOKUP_S: Final = 2
 FOREIGN_LOOKUP_S: Final = 0.2  # if the lookup needs shards or coordinators that the query does not
 SAMPLE_ROWS: Final = 100
 SAMPLE_BYTES: Final = 256 << 10
+_INVALID_ROWS: Final = "invalid rows"
+_STATUS: Final = "status"
 
 Lookup = Callable[[Attempts], Awaitable[AuditFinding]]
 
@@ -60,7 +62,7 @@ class AsyncIndexAudit:
         definition = page.index_definition
         has_invalid_rows = page.has_invalid_rows
         if not definition:  # from an older gateway
-            listed = await self._cached("status", b"", self._look_up_status)
+            listed = await self._cached(_STATUS, b"", self._look_up_status)
             definition = listed.definition
             has_invalid_rows = listed.invalid_rows > 0
         if not definition:
@@ -68,7 +70,7 @@ class AsyncIndexAudit:
         entries = () if self._query.scan.keys_only else page.entries
         await self._check_class(definition, entries)
         if has_invalid_rows:
-            self._warn(await self._cached("invalid", definition, partial(self._look_up_invalid_rows, True)))
+            self._warn(await self._cached(_INVALID_ROWS, definition, partial(self._look_up_invalid_rows, True)))
 
     async def check_index(self, status: pb.IndexStatus) -> None:
         """Like `check_page`, but always with fresh lookups, because the status is a few seconds old."""
@@ -76,7 +78,7 @@ class AsyncIndexAudit:
         definition = status.index.SerializeToString()
         await self._check_class(definition, ())
         lookup = partial(self._look_up_invalid_rows, status.invalid_rows > 0)
-        self._warn(await self._cached("invalid", definition, lookup))
+        self._warn(await self._cached(_INVALID_ROWS, definition, lookup))
 
     async def _check_class(self, definition: bytes, entries: Sequence[KeyValue]) -> None:
         values = self._calls.values
@@ -100,7 +102,8 @@ class AsyncIndexAudit:
         self._warn(finding)
 
     async def _cached(self, subject: object, definition: bytes, lookup: Lookup) -> AuditFinding:
-        """The latest finding. One query at a time refreshes it, and the others do not wait."""
+        """The latest finding. One query at a time refreshes it, and the others do not wait. They make their own lookup
+        only if they would otherwise stay silent about invalid rows, or know no definition."""
         is_snapshot = self._query.HasField("snapshot")
         slot = (subject, self._calls.table, self._query.index, definition, is_snapshot)
         finding = self._known.finding(*slot)
@@ -108,7 +111,9 @@ class AsyncIndexAudit:
         if now_s < finding.due_s and not self._is_forced:
             return finding
         timeout_s = min(self._lookup_s(definition), (self._deadline_s - now_s) / 2)
-        finding.due_s = now_s + timeout_s
+        is_sample = subject not in (_INVALID_ROWS, _STATUS)
+        if is_sample or finding.message or finding.definition:
+            finding.due_s = now_s + timeout_s
         finding = await lookup(Attempts(max(timeout_s * 1000, 1)))
         if not self._is_forced:
             self._known.findings[slot] = finding

@@ -42,6 +42,8 @@ LOOKUP_S: Final = 2
 FOREIGN_LOOKUP_S: Final = 0.2  # if the lookup needs shards or coordinators that the query does not
 SAMPLE_ROWS: Final = 100
 SAMPLE_BYTES: Final = 256 << 10
+_INVALID_ROWS: Final = "invalid rows"
+_STATUS: Final = "status"
 
 Lookup = Callable[[Attempts], AuditFinding]
 
@@ -61,7 +63,7 @@ class IndexAudit:
         definition = page.index_definition
         has_invalid_rows = page.has_invalid_rows
         if not definition:  # from an older gateway
-            listed = self._cached("status", b"", self._look_up_status)
+            listed = self._cached(_STATUS, b"", self._look_up_status)
             definition = listed.definition
             has_invalid_rows = listed.invalid_rows > 0
         if not definition:
@@ -69,7 +71,7 @@ class IndexAudit:
         entries = () if self._query.scan.keys_only else page.entries
         self._check_class(definition, entries)
         if has_invalid_rows:
-            self._warn(self._cached("invalid", definition, partial(self._look_up_invalid_rows, True)))
+            self._warn(self._cached(_INVALID_ROWS, definition, partial(self._look_up_invalid_rows, True)))
 
     def check_index(self, status: pb.IndexStatus) -> None:
         """Like `check_page`, but always with fresh lookups, because the status is a few seconds old."""
@@ -77,7 +79,7 @@ class IndexAudit:
         definition = status.index.SerializeToString()
         self._check_class(definition, ())
         lookup = partial(self._look_up_invalid_rows, status.invalid_rows > 0)
-        self._warn(self._cached("invalid", definition, lookup))
+        self._warn(self._cached(_INVALID_ROWS, definition, lookup))
 
     def _check_class(self, definition: bytes, entries: Sequence[KeyValue]) -> None:
         values = self._calls.values
@@ -101,7 +103,8 @@ class IndexAudit:
         self._warn(finding)
 
     def _cached(self, subject: object, definition: bytes, lookup: Lookup) -> AuditFinding:
-        """The latest finding. One query at a time refreshes it, and the others do not wait."""
+        """The latest finding. One query at a time refreshes it, and the others do not wait. They make their own lookup
+        only if they would otherwise stay silent about invalid rows, or know no definition."""
         is_snapshot = self._query.HasField("snapshot")
         slot = (subject, self._calls.table, self._query.index, definition, is_snapshot)
         finding = self._known.finding(*slot)
@@ -109,7 +112,9 @@ class IndexAudit:
         if now_s < finding.due_s and not self._is_forced:
             return finding
         timeout_s = min(self._lookup_s(definition), (self._deadline_s - now_s) / 2)
-        finding.due_s = now_s + timeout_s
+        is_sample = subject not in (_INVALID_ROWS, _STATUS)
+        if is_sample or finding.message or finding.definition:
+            finding.due_s = now_s + timeout_s
         finding = lookup(Attempts(max(timeout_s * 1000, 1)))
         if not self._is_forced:
             self._known.findings[slot] = finding
