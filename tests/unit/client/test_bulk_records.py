@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from flotta import Entry, key
+from flotta import Entry, IndexField, IndexInfo, key
 from flotta.bulk.fields import BadInput
 from flotta.bulk.records import csv_records, json_records, json_stream
 from flotta.bulk.records.options import ColumnType, RecordOptions
@@ -186,6 +186,23 @@ def test_declared_numbers_can_be_ambiguous_too() -> None:
 @pytest.mark.parametrize("cells", [["a", "b;c"], ["a", "b|c", "d", "e|f", "g"]])
 def test_cell_with_a_separator_is_not_the_header_of_a_single_column(cells: list[str]) -> None:
     assert list(load("\n".join(["name", *cells]), "$row").values()) == [{"name": cell} for cell in cells]
+
+
+@pytest.mark.parametrize(
+    ("cell", "field", "problem"),
+    [
+        ("?", IndexField("n", "int"), "as int, but the column is str"),
+        ("1.5", IndexField("n", "int"), "as int, but the column is float"),
+        ("7", IndexField("n", "str"), "as str, but the column is int"),
+        ("a", IndexField("n", "str", is_list=True), "as a list, but the column is str"),
+        ("7", IndexField("n", "decimal"), ""),
+        ("", IndexField("n", "int"), ""),
+    ],
+)
+def test_column_that_an_index_does_not_read_gets_a_warning(cell: str, field: IndexField, problem: str) -> None:
+    index = IndexInfo("i", (field,), unique=False, state="ready", shards=1, shards_ready=1, rows=0, error="")
+    expected = [f"index i reads 'n' {problem}, so queries can miss records; see --type and --null"] if problem else []
+    assert read(f"id,n\n1,{cell}\n", indexes=[index])[1].warnings == expected
 
 
 def test_file_without_a_header_gets_a_warning() -> None:

@@ -7,10 +7,11 @@ import json
 import shlex
 from collections.abc import Iterator
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from fake_gateway import FakeGateway
-from flotta import key
+from flotta import IndexField, IndexInfo, Table, UnavailableError, key
 from flotta.bulk import plan
 from flotta.bulk.records.spool import ChunkSpool
 from flotta_proto.kvdb import gateway_pb2 as gw
@@ -54,6 +55,20 @@ def test_load_prints_the_types_and_creates_the_table(shell: Shell, gateway: Fake
     again = shell.run("load", "-", "--table", "cities", "--key", "country,id", "--json", stdin=CITIES.encode())
     assert again.stderr == ""
     assert json.loads(again.stdout)["columns"][3] == {"name": "people", "type": "int", "nulls": 1, "note": ""}
+
+
+ZIP_INDEX = IndexInfo("by_zip", (IndexField("zip", "int"),), False, "ready", shards=1, shards_ready=1, rows=0, error="")
+
+
+@pytest.mark.parametrize(
+    ("listing", "warning"),
+    [([ZIP_INDEX], "index by_zip reads 'zip' as int"), (UnavailableError("down"), "were not compared")],
+)
+def test_columns_are_compared_with_the_indexes_if_possible(shell: Shell, listing: object, warning: str) -> None:
+    with mock.patch.object(Table, "indexes", side_effect=[listing]):
+        result = shell.run("load", "cities.csv", "--key", "id")
+    assert warning in result.stderr
+    assert result.stdout.endswith("3 rows\n")
 
 
 def test_skipped_lines_are_reported_also_with_as_is(shell: Shell) -> None:

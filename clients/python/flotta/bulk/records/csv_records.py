@@ -18,6 +18,7 @@ from flotta.bulk.mangled_cells import is_mangled
 from flotta.bulk.records.cells import MISSING, PLAIN_FLOAT, PLAIN_INT, json_encoder, shape_of
 from flotta.bulk.records.chunks import CHUNK_CHARS, CHUNK_RECORDS, Chunk, ScannedFile
 from flotta.bulk.records.csv_layout import CsvHeader, csv_reader, field_name, field_names, find_header, titles_above
+from flotta.bulk.records.index_fit import index_warnings
 from flotta.bulk.records.inference import Column, ColumnProfile, infer_columns
 from flotta.bulk.records.options import ROW_NUMBER, TIME_TYPES, RecordOptions
 from flotta.bulk.records.spool import ChunkSpool
@@ -79,7 +80,7 @@ def scan_csv(
         columns=list(stored.values()),
         key_columns=[columns[position] for position in key_positions],
         chunks=_convert(spool, stored, key_positions, options.nulls),
-        warnings=warnings.lines(),
+        warnings=[*warnings.lines(), *index_warnings(columns, profiles[0].cells, options.indexes)],
     )
 
 

@@ -1,10 +1,12 @@
-"""What the user says about a file of records. Pure."""
+"""What is known about a file of records before it is read. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
+
+from flotta.models import IndexInfo
 
 ROW_NUMBER: Final = "$row"
 """A key column that every file has: the position of the record, from 1."""
@@ -38,6 +40,8 @@ class RecordOptions:
     """Accept short rows, and keys that a spreadsheet seems to have changed."""
     no_quotes: bool = False
     """A quote is an ordinary character, as in many files with tabs."""
+    indexes: Sequence[IndexInfo] = ()
+    """Those of the table. A column that does not fit one gets a warning."""
 
     @property
     def key_columns(self) -> tuple[str, ...]:

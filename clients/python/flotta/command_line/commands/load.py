@@ -8,6 +8,7 @@ import json
 import sys
 import time
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -33,9 +34,11 @@ from flotta.command_line.commands.key_commands import client_of
 from flotta.command_line.commands.keys import Gateway, Json, Table, Timeout
 from flotta.command_line.record_flags import DecimalMark, HeaderLine, Key, NoQuotes, Nulls, Separator, Tag, Types
 from flotta.command_line.support import Exit, duration_ms, explained, fail, find, gateway_hint
-from flotta.errors import FlottaError
+from flotta.errors import FlottaError, InvalidArgumentError, RateLimitedError, UnavailableError
+from flotta.models import IndexInfo
 
 PIPE = Path("-")
+INDEXES_TIMEOUT_MS = 5_000
 _Source = Annotated[
     Path, Argument(metavar="FILE", help="CSV or JSON, which may be gzipped or zipped; - is standard input.")
 ]
@@ -131,6 +134,8 @@ def load(
             rows: Iterable[Row] = _collect_warnings(read_rows(content, encoding, as_is=as_is), warnings)
         else:
             needs_table = not check and _needs_table(client, table, tags=bool(tag))
+            if not check and not needs_table:
+                options = replace(options, indexes=_indexes_of(client, table, timeout_ms, warnings))
             with _before_loading(progress):
                 records = stack.enter_context(read_records(content, options, progress.update))
             rows = records.rows
@@ -187,6 +192,17 @@ def _needs_table(client: Client, name: str, *, tags: bool) -> bool:
     if info is not None and tags and not info.tags:
         fail(f"--tag needs a table with tags, but {name} has none", Exit.USAGE, "omit --tag, or name a new table")
     return info is None
+
+
+def _indexes_of(client: Client, table: str, timeout_ms: int, warnings: WarningSummary) -> list[IndexInfo]:
+    """This needs the coordinators, without which a load must still work."""
+    try:
+        return client.table(table).indexes(timeout_ms=min(timeout_ms, INDEXES_TIMEOUT_MS))
+    except (RateLimitedError, UnavailableError) as error:
+        warnings.extend([f"the columns were not compared with the table's indexes: {error}"])
+        return []
+    except InvalidArgumentError:  # the gateway's release has no indexes
+        return []
 
 
 def _print_result(loading: Loading, report: dict[str, Any], if_absent: bool, json_: bool) -> None:
