@@ -254,7 +254,7 @@ class IndexQuery(NamedTuple):
         if bounded is None or bounded is MISFIT:
             return False
         if self.prefix is not None:
-            return bounded.startswith(self.prefix)
+            return bool(bounded.startswith(self.prefix))
         return (self.start is None or bounded >= self.start) and (self.end is None or bounded < self.end)
 
 

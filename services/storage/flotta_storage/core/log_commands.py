@@ -16,9 +16,7 @@ class Effect(enum.Flag):
     `CHANGES_SHARD` is always safe, but each such entry takes its shard off the fast path until it is applied."""
 
     NONE = 0
-    CHANGES_SHARD = (
-        enum.auto()
-    )  # such as its epoch or indexes; includes the next two
+    CHANGES_SHARD = enum.auto()  # such as its epoch or indexes; includes the next two
     RECORDS_IDS = enum.auto()  # request ids, which `native/src/kv/effects.rs` must find in the entry
     LOCKS_KEYS = enum.auto()  # its arguments are a `Prepare`
     PASSES_LOCKS = enum.auto()  # a step of a two-phase commit, which never waits for a lock
