@@ -120,6 +120,24 @@ class Checks(unittest.TestCase):
         self.assertEqual((status(fails), len(logs.records)), ("FAILED", 1))
         self.assertEqual([error.traceback.split()[-1] for error in fails.errors], ["1", "2", "3"])
 
+    def test_deliveries_that_did_not_run_the_task_spend_no_retries(self):
+        self.enterContext(configured(RETRIES=1))
+        self.enterContext(mock.patch.object(queue_spec, "BACKOFF_MS", 0))
+        result = tasks.fail_at_first.enqueue(1)
+        with backend.queue("default").consume() as consumer:
+            consumer.take()[0].retry(error="cannot import the task")
+        with self.assertLogs(worker.logger):
+            burst()
+        self.assertEqual((status(result), result.attempts), ("SUCCESSFUL", 2))
+
+    def test_retries_are_counted_also_if_results_expire_at_once(self):
+        self.enterContext(configured(RETRIES=1, RESULT_TTL_MS=1))
+        self.enterContext(mock.patch.object(queue_spec, "BACKOFF_MS", 0))
+        tasks.fail_at_first.enqueue(9)
+        with self.assertLogs(worker.logger) as retries, self.assertLogs("django.tasks", "ERROR"):
+            burst()
+        self.assertEqual(len(retries.records), 1)
+
     def test_task_does_not_start_without_its_lease(self):
         result = tasks.fail_at_first.enqueue(0)
         job = self.enterContext(backend.queue("default").consume()).take()[0]

@@ -28,6 +28,7 @@ TRACEBACK_CHARACTERS_MAX = 100_000
 EARLIER_ERRORS_MAX = 10  # of a retried task
 EARLIER_TRACEBACK_CHARACTERS_MAX = 10_000
 SHARED_ATTEMPTS_MAX = 2  # after these, an interrupted task runs apart from other such tasks
+UNFINISHED_TTL_MS_MIN = 86_400_000  # a record counts its task's runs, so it must outlast the backoff
 BACKOFF_S = 1.0
 
 
@@ -39,6 +40,7 @@ class TaskWorker:
         self._table = backend.shared.table
         self.id = f"{socket.gethostname()}:{os.getpid()}"
         self._retrying = threading.Lock()
+        self._unfinished_ttl_ms = max(backend.result_ttl_ms, UNFINISHED_TTL_MS_MIN)
 
     def serve(self, queue_name: str, consumer: Consumer[bytes]) -> None:
         """Run the consumer's jobs one at a time, until it stops."""
@@ -90,7 +92,8 @@ class TaskWorker:
         except BaseException as error:  # signals go to the main thread, so even SystemExit is the task's own
             path = f"{type(error).__module__}.{type(error).__qualname__}"
             traceback = "".join(format_exception(error))[:TRACEBACK_CHARACTERS_MAX]
-            if job.attempt <= self._backend.retries and job.attempt < job.attempts_max:
+            # Django's `attempts` counts runs; the job's also count deliveries to workers that lack the task's code.
+            if result.attempts <= self._backend.retries and job.attempt < job.attempts_max:
                 logger.warning("job %s of queue %s failed, and will be retried", job.id, queue_name, exc_info=True)
                 self._retry(queue_name, job, path, traceback)
             else:
@@ -110,7 +113,7 @@ class TaskWorker:
             if "status" in record:
                 raise LeaseLostError("another worker has finished the task")
             record |= {"last_attempted_at": now, "worker_ids": [*record["worker_ids"], self.id]}
-            t.put(key, json.dumps(record), ttl_ms=self._backend.result_ttl_ms)
+            t.put(key, json.dumps(record), ttl_ms=self._unfinished_ttl_ms)
             return record
 
         return self._table.transact(start)
@@ -124,7 +127,7 @@ class TaskWorker:
             record: Record = json.loads(entry.value) if entry else {}
             if record and "status" not in record:  # otherwise it has expired, or another worker has finished the task
                 record["errors"] = [*record.get("errors", ()), error][-EARLIER_ERRORS_MAX:]
-                t.put(key, json.dumps(record), ttl_ms=self._backend.result_ttl_ms)
+                t.put(key, json.dumps(record), ttl_ms=self._unfinished_ttl_ms)
 
         try:
             self._table.transact(record_error)
