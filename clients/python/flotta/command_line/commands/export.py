@@ -40,7 +40,7 @@ def export(
     start: Start = "",
     end: End = "",
     csv: Annotated[bool, Option("--csv", help="Write CSV; the default for names that end in .csv.")] = False,
-    records: Annotated[bool, Option("--records", help="Write only the JSON values, as records (preview).")] = False,
+    records: Annotated[bool, Option("--records", help="Write only the JSON values, as records.")] = False,
     eventual: Annotated[bool, Option("--eventual", help="Read from any replica; may be stale.")] = False,
     table: Table = DEFAULT_TABLE,
     gateway: Gateway = None,

@@ -79,7 +79,7 @@ def load(
 ) -> None:
     """Import rows or records from a CSV or JSON file.
 
-    With --key (preview), the file has records: CSV with any columns, JSON Lines, or a JSON array. Each record is stored
+    With --key, the file has records: CSV with any columns, JSON Lines, or a JSON array. Each record is stored
     as a JSON object. The whole file is checked first, and the column types are printed. A missing table is created.
 
     Without --key, the file is JSON Lines or CSV, as `flotta export` writes it. Each row needs key and value, or
