@@ -67,3 +67,15 @@ def test_unique_index_refuses_jobs(client):
     client.table(name).create_index("n", NUMBER, unique=True)
     with pytest.raises(InvalidArgumentError, match="the unique index 'n' cannot hold queues"):
         client.queue("jobs", dict, table=name).put({"n": 1})
+
+
+@pytest.mark.parametrize(
+    ("value", "field"), [('{"a": 1, "b": [1, "x"], "c": 1}', "b"), ('{"a": 1, "c": "x"}', "c"), ("text", "a")]
+)
+def test_strict_index_names_the_row_and_the_field(client, value, field):
+    rows = client.table(client.create_table("strict", shards=2, exist_ok=True).name)
+    fields = [IndexField("a", int), IndexField("b", int, is_list=True), IndexField("c", int)]
+    rows.create_index("abc", fields, strict=True, exist_ok=True)
+    with pytest.raises(InvalidArgumentError, match=f"row b'bad' does not fit index 'abc' at the field '{field}'"):
+        rows.put_many({**dict.fromkeys("defgh", "{}"), "bad": value})
+    assert rows.count() == 0

@@ -25,12 +25,14 @@ from flotta_storage.indexes.catalog import INVALID, POSITION_AT, IndexSpec, Rows
 from flotta_storage.txns.txn_steps import StepFailure, UncachedView
 
 _QUEUE_ROWS: Final = keys.data_key(QUEUE_PREFIX)
+_MISFIT: Final = b"!:"  # the part of a field that does not fit, without its terminator
+_KEY_BYTES_SHOWN: Final = 200
 
 
 class WriteObstacle(NamedTuple):
     """Either a violation, or an open part to wait for."""
 
-    violation: bytes = b""  # a `StepFailure`, then the name of the index
+    violation: bytes = b""  # a `StepFailure`, then the name of the index; see `_invalid_row` for INVALID_ROW
     vote: int = 0
 
 
@@ -45,7 +47,7 @@ def find_obstacle(
             return _violation(StepFailure.QUEUE_ROW, spec)
         for value, count in _claims(view, spec, rows, now_ms):
             if value.startswith(INVALID, POSITION_AT):
-                return _violation(StepFailure.UNINDEXABLE, spec)
+                return _invalid_row(spec, rows)
             others = (entry for entry in _entries(view, value) if keys.data_key(spec.key_of(entry)) not in proposed)
             pending = _entries(view, value, keys.PENDING_ENTRY_PREFIX) if has_parts else ()
             for entry in chain(pending, others):
@@ -77,7 +79,7 @@ def is_held(view: View, spec: IndexSpec, entry: bytes, now_ms: int) -> bool:
 def is_exempt(value: bytes) -> bool:
     """Whether a field is null or does not fit, so that rows may share the value."""
     parts = value[POSITION_AT:].split(b"#")
-    return b"-:" in parts or b"!:" in parts
+    return b"-:" in parts or _MISFIT in parts
 
 
 def value_end(value: bytes) -> bytes:
@@ -117,6 +119,22 @@ def _live_rows(view: View, row_keys: Sequence[bytes], now_ms: int) -> Rows:
 def _entries(view: View, value: bytes, prefix: bytes = b"") -> Iterator[bytes]:
     """Lazy: until the index is verified, any number of rows may share the value."""
     return (key[len(prefix) :] for key, _ in view.scan(prefix + value, prefix + value_end(value)))
+
+
+def _invalid_row(spec: IndexSpec, rows: Rows) -> WriteObstacle:
+    """With the second extraction, the index's name is followed by the field and the key, each after a zero byte."""
+    if spec.rules is None:
+        return _violation(StepFailure.UNINDEXABLE, spec)
+    entries = spec.entries(rows)
+    key = min(spec.key_of(entry) for entry in entries if entry.startswith(INVALID, POSITION_AT))
+    places = []
+    for entry in entries:
+        parts = spec.value_of(entry)[POSITION_AT:].split(b"#")
+        if spec.key_of(entry) == key and _MISFIT in parts:
+            places.append(parts.index(_MISFIT))
+    path = spec.fields[min(places, default=0)][0]  # a row whose first field does not fit has no other entry
+    details = [spec.name.encode(), path.encode(), key[:_KEY_BYTES_SHOWN]]
+    return WriteObstacle(bytes((StepFailure.INVALID_ROW,)) + b"\x00".join(details))
 
 
 def _violation(failure: StepFailure, spec: IndexSpec) -> WriteObstacle:

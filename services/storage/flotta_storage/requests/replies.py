@@ -62,6 +62,11 @@ _WRITE_CODES: Final = {
 
 # Indexed by `ReadConsistency`, because a dictionary of enums takes longer.
 GUARANTEES: Final = (READ_GUARANTEE_UNSPECIFIED, LINEARIZABLE, SESSION, BOUNDED, ANY)
+_FITTING_ROWS: Final = (
+    "its value must be a JSON object whose indexed fields have their declared types and at most "
+    f"{PARTS_BYTES_MAX} encoded bytes, with up to {LIST_ITEMS_MAX} items in a list; "
+    "in a unique index, `$tag` needs a key with a tag"
+)
 
 
 def _reply(request: Operation, code: Status.Code.ValueType, message: str, **fields: Any) -> Reply:
@@ -101,12 +106,11 @@ def violated(request: Operation, violation: bytes, revision: int) -> Reply:
         duplicate_index = name
     elif violation[0] == StepFailure.QUEUE_ROW:
         text = f"a table with the unique index '{name}' cannot hold queues: use another table"
+    elif violation[0] == StepFailure.INVALID_ROW:
+        index, path, key = violation[1:].split(b"\x00", 2)
+        text = f"row {key!r} does not fit index '{index.decode()}' at the field {path.decode()!r}: {_FITTING_ROWS}"
     else:
-        text = (
-            f"a row does not fit index '{name}': its value must be a JSON object whose indexed fields have their "
-            f"declared types and at most {PARTS_BYTES_MAX} encoded bytes, with up to {LIST_ITEMS_MAX} items in a list; "
-            "in a unique index, `$tag` needs a key with a tag"
-        )
+        text = f"a row does not fit index '{name}': {_FITTING_ROWS}"
     is_logged = bool(request.request_id)
     return _reply(request, code, text, revision=revision, decided=is_logged, duplicate_index=duplicate_index)
 

@@ -39,12 +39,13 @@ class StepFailure(enum.IntEnum):
     TOO_GREAT = 2
     TOO_MUCH_READ = 3
     ANSWER_TOO_LARGE = 4
-    DUPLICATE = 5  # these three are followed by the name of an index, not by a key
+    DUPLICATE = 5  # these four are followed by the name of an index, not by a key
     UNINDEXABLE = 6
     QUEUE_ROW = 7
+    INVALID_ROW = 8  # like UNINDEXABLE, but also with the field and the key
 
 
-INDEX_FAILURES: Final = (StepFailure.DUPLICATE, StepFailure.UNINDEXABLE, StepFailure.QUEUE_ROW)
+INDEX_FAILURES: Final = (StepFailure.DUPLICATE, StepFailure.UNINDEXABLE, StepFailure.QUEUE_ROW, StepFailure.INVALID_ROW)
 
 
 class StepRefused(Exception):
