@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+from collections.abc import Iterator
 from pathlib import Path
 
 import flotta_coordinator
@@ -12,10 +13,11 @@ from flotta_coordinator.api.wire import decision_message
 from flotta_coordinator.core import codec
 from flotta_coordinator.core.commands import with_coded_decisions
 from flotta_coordinator.core.commands.node_commands import RegisterNode
-from flotta_coordinator.core.decisions.arguments import arguments_of
+from flotta_coordinator.core.decisions.arguments import Argument, arguments_of
 from flotta_coordinator.core.decisions.older_wording import STORED_SENTENCES
 from flotta_coordinator.core.decisions.templates import field_names, fill
 from flotta_coordinator.core.decisions.wording import SENTENCES
+from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.state import ClusterState, Decision
 from flotta_coordinator.core.transitions import apply
 
@@ -50,14 +52,33 @@ def test_sentences_use_only_arguments_that_are_stored() -> None:
         assert field_names(SENTENCES[code]) <= field_names(stored) | {"subject"}, code
 
 
-def test_every_code_in_a_call_has_a_sentence() -> None:
-    codes = set()
+def test_new_decision_needs_no_sentence_for_older_releases(monkeypatch) -> None:
+    """Services try a command before the pipeline marks it as `coded`."""
+    monkeypatch.setitem(SENTENCES, "node-touched", "{subject} was touched {times:count time}")
+    draft = Draft(ClusterState(), 5)
+    draft.decide("node-touched", "node-1", times=2)
+    assert draft.last_decision() == "node-1 was touched 2 times"
+    with pytest.raises(KeyError):
+        draft.decide("node-misspelt", "node-1")
+
+
+def recording_calls() -> Iterator[tuple[str, ast.Call]]:
+    """Each code that a transition names in a call, with that call."""
     for path in Path(flotta_coordinator.__file__).parent.glob("core/**/*.py"):
         for node in ast.walk(ast.parse(path.read_text())):
             if isinstance(node, ast.Call) and getattr(node.func, "attr", "") in ("decide", "log_access"):
-                codes |= {part.value for part in ast.walk(node.args[0]) if isinstance(part, ast.Constant)}
-    assert "node-dead/stuck" in codes
-    assert codes <= SENTENCES.keys()
+                for part in ast.walk(node.args[0]):
+                    if isinstance(part, ast.Constant):
+                        yield part.value, node
+
+
+def test_every_call_has_a_sentence_and_its_arguments() -> None:
+    """A coded decision is stored without being worded, so a missing argument would fail only when it is shown."""
+    calls = list(recording_calls())
+    assert "node-dead/stuck" in dict(calls)
+    for code, call in calls:
+        names = {keyword.arg for keyword in call.keywords} | {"subject"}
+        fill(SENTENCES[code], {name: Argument(name, "1") for name in names})
 
 
 @pytest.mark.parametrize(

@@ -21,7 +21,10 @@ def sentence_of(decision: Decision) -> str:
 
 
 def as_older_releases_store(decision: Decision) -> Decision:
-    """The decision with a sentence in place of its code and arguments."""
+    """The decision with a sentence in place of its code and arguments. One that no older release makes keeps those:
+    its command has a later level, and services try commands before they are marked as `coded`."""
+    if decision.code in SENTENCES and decision.code not in STORED_SENTENCES:
+        return decision
     return replace(decision, reason=_worded(decision, STORED_SENTENCES), code="", arguments=())
 
 
