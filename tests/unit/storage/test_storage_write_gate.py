@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -21,9 +22,11 @@ from flotta_proto.kvdb.coordinator_pb2 import TableOptions
 from flotta_storage.command_registry import COMMANDS
 from flotta_storage.core.key_locks import Footprint
 from flotta_storage.cross_shard.holds import RESHAPING
+from flotta_storage.cross_shard.recovery import PartRecovery
 from flotta_storage.indexes.build_commands import define_payload
 from flotta_storage.indexes.catalog import IndexSpec
 from handler_setup import Setup, put
+from waiting import until
 
 GROUP = 100
 LINK = 3
@@ -214,6 +217,25 @@ async def test_comparison_finds_a_missing_notification(name: str) -> None:
     with pytest.raises(AssertionError):
         for _ in range(5):
             shard.compare()
+
+
+async def test_hold_narrows_the_lane_once_no_part_is_stuck() -> None:
+    shard = Shard(seed=1)
+    node = SimpleNamespace(replicas=shard.replicas, model=None, asker=SimpleNamespace(nodes=None), stamps=shard.stamps)
+    recovery = PartRecovery(node, shard.groups)
+    part = Prepare(attempt=shard.attempt(), group=GROUP, epoch=1, txn=Txn(success=[{"put": {"key": b"k"}}]))
+    shard.run(pb.Operation(kind=pb.PREPARE, value=part.SerializeToString()))
+    shard.replicas.ledger_changed(GROUP)
+    shard.replica.holds.is_stuck = True
+    shard.run(pb.Operation(kind=pb.FINISH, value=Finish(attempt_id=part.attempt.id).SerializeToString()))
+    shard.hold()
+    shard.open_lane()
+    assert set(shard.compare()) == ALL, "a hold does not count while a part is stuck"
+
+    task = asyncio.create_task(recovery.run())
+    await until(lambda: not shard.replica.holds.is_stuck)
+    task.cancel()
+    assert {pb.PUT, pb.DELETE} <= set(shard.compare()) <= NO_PARTS
 
 
 @pytest.mark.parametrize(

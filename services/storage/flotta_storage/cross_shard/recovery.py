@@ -88,9 +88,8 @@ class PartRecovery:
             for part in ledger.parts:
                 seen_ms = before[part.vote] + stalled_ms if part.vote in before else now_ms
                 watched.seen_ms[part.vote] = max(seen_ms, replica.renewed_ms.pop(part.attempt_id, seen_ms))
-            replica.holds.is_stuck = now_ms - min(watched.seen_ms.values(), default=now_ms) >= STUCK_AFTER_MS
-            stuck = (vote for vote, seen_ms in watched.seen_ms.items() if now_ms - seen_ms >= STUCK_AFTER_MS)
-            replica.holds.stuck_vote = max(stuck, default=0)
+            stuck_votes = [vote for vote, seen_ms in watched.seen_ms.items() if now_ms - seen_ms >= STUCK_AFTER_MS]
+            self._note_stuck_parts(replica, stuck_votes)
             if ledger.is_drained or self._replicas.of_group(replica.group) is not replica:
                 del self._watched[replica]
             elif role is not None and role.is_leader:
@@ -100,6 +99,13 @@ class PartRecovery:
                     continue  # the node reports the corruption, and another replica will lead
         if not self._watched:
             self._has_work.clear()
+
+    def _note_stuck_parts(self, replica: Replica, votes: list[int]) -> None:
+        was_stuck = replica.holds.is_stuck
+        replica.holds.is_stuck = bool(votes)
+        replica.holds.stuck_vote = max(votes, default=0)
+        if was_stuck and not votes:  # its holds count again
+            self._replicas.gate_changed(replica)
 
     def _lead(self, replica: Replica, watched: _Watched, now_ms: int, tasks: asyncio.TaskGroup) -> None:
         view = replica.machine.view()
