@@ -38,7 +38,7 @@ class GateFacts:
     has_reservations: bool
     has_claims: bool  # of waiting requests, to which new parts must yield
     has_locked_retries: bool  # see `LeaderHolds.note_locked_decide`
-    has_logged_parts: bool  # and a group time: without one, a finish must have no stamp
+    has_logged_parts: bool  # and has a group time; until then a finish must have no stamp, but a lane gives it one
 
 
 class LaneRule(NamedTuple):
@@ -57,7 +57,7 @@ class WriteGate(NamedTuple):
     limits: Limits
     read_only: Refusal | None  # of all writes of clients
     no_space: Refusal | None  # of writes that add rows
-    no_takes: Refusal | None  # not for lack of space, because consumers free it
+    no_takes: Refusal | None  # of takes from queues; never for lack of space, because consumers free it
     is_held: bool  # it declines new attempts of transactions across shards
     lane: LaneRule | None  # None: all writes must come to Python
 

@@ -4,7 +4,8 @@ A waiter can *claim* its keys. New prepares and decides yield to claims, a reser
 a write waits for earlier reservations. So none of them starves.
 
 Invariants:
-- Each waiter is called back once, outside of a turn: when it is free, at its deadline, or when its replica is gone.
+- Each waiter is called back once: when it is free, at its deadline, or when its replica is gone. If the queue is full,
+  that happens before the call that adds it returns.
 - A waiter behind a stuck part claims nothing, so that it does not pass the fault on to other keys.
 - Reservations delay a write for at most `HOLD_MS_MAX`, and never make it fail.
 """
