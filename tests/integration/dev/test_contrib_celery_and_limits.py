@@ -20,7 +20,9 @@ import limits
 import pytest
 from celery.app.task import Context
 from dev_process import Dev, dev
+from flotta.contrib import _rows
 from flotta.contrib.celery import Scheduler
+from flotta.contrib.django import Cache
 from flotta.contrib.limits import Storage
 from waiting import wait_until
 
@@ -116,6 +118,68 @@ def test_one_of_several_beats_sends_a_due_task(gateway: str) -> None:
         with mock.patch.object(Scheduler, "send_task") as send, ThreadPoolExecutor(3) as pool:
             list(pool.map(Scheduler.tick, beats))
         assert send.call_count == sends
+
+
+def site(url: str, **settings: object) -> celery.Celery:
+    return application(url, broker_url=url, broker_transport="flotta.contrib.kombu:Transport", **settings)
+
+
+@pytest.mark.parametrize("first", ["cache", "limits"])
+def test_a_table_that_another_adapter_created_holds_queues(gateway: str, first: str) -> None:
+    url = f"flotta://{gateway}/first-{first}{PATIENT}"
+    if first == "cache":
+        Cache(url, {}).set("menu", "soup")
+    else:
+        Storage(url).incr("visits", 60)
+    with site(url) as app, flotta.Client(gateway, timeout_ms=30_000) as client:
+        app.send_task("index", ignore_result=True)
+        assert client.queue("celery", table=f"first-{first}").stats().ready == 1
+
+
+def test_a_table_without_tags_serves_the_cache_and_tells_celery_what_to_change(gateway: str) -> None:
+    url = f"flotta://{gateway}/untagged{PATIENT}"
+    with flotta.Client(gateway, timeout_ms=30_000) as client:
+        client.create_table("untagged")
+    assert Cache(url, {}).get_or_set("menu", "soup") == "soup"
+    with site(url) as app, pytest.raises(flotta.InvalidArgumentError, match="path of Celery's broker URL"):
+        app.send_task("index", ignore_result=True)
+
+
+def test_clearing_one_adapter_spares_the_others(gateway: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_rows, "KEYS_PER_PAGE", 2)
+    url = f"flotta://{gateway}/shared{PATIENT}"
+    client = flotta.Client(gateway, timeout_ms=30_000)
+    app = site(url, beat_schedule={"hourly": {"task": "t", "schedule": 3_600}})
+    with client, app:
+        client.create_table("shared", shards=2, tags=True)
+        app.send_task("index", ignore_result=True)
+        app.backend.set_chord_size("group", 3)
+        Scheduler(app).tick()
+        for prefix in ("", "site"):
+            backend = application(url, result_backend_transport_options={"global_keyprefix": prefix}).backend
+            backend.save_group("group", app.GroupResult("group", []))
+            for number in range(3):
+                backend.mark_as_done(f"task-{number}", number)
+        storage = Storage(url)
+        storage.incr("visits", 3_600)
+        storage.acquire_entry("visits", 5, 3_600)
+        table = client.table("shared")
+        others = [row.key for row in table.scan()]
+        settings = [{}, {"KEY_PREFIX": "limits"}, {"KEY_PREFIX": "{site}"}, {"KEY_FUNCTION": lambda key, *_: key}]
+        caches = [Cache(url, params) for params in settings]
+        for clearing in caches:
+            for cache in caches:
+                cache.set_many({"a": 1, "celery": 2, "{x}y": 3, "zebra": 4})
+            clearing.clear()
+            assert [row.key for row in table.scan()] == others
+        caches[1].set("menu", "soup")
+        assert storage.reset() == 2
+        assert caches[1].get("menu") == "soup"
+
+
+def test_rate_limits_refuse_a_key_prefix(gateway: str) -> None:
+    with pytest.raises(flotta.InvalidArgumentError, match="key_prefix"):
+        Storage(f"flotta://{gateway}/limits", key_prefix="site")
 
 
 def test_rate_limits_page_examples_work(gateway: str) -> None:

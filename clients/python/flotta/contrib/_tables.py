@@ -8,14 +8,15 @@ from __future__ import annotations
 import copy
 import hashlib
 import warnings
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
 from functools import cache, cached_property
 from typing import TypeVar
 
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 
 import flotta
-from flotta import InvalidArgumentError, NoTableError, split_url
+from flotta import AlreadyExistsError, InvalidArgumentError, NoTableError, split_url
 from flotta.urls import parse_url
 
 R = TypeVar("R")
@@ -26,12 +27,11 @@ OUTAGE_ERRORS = (flotta.UnavailableError, flotta.OutcomeUnknownError, flotta.Rat
 class SharedTable:
     """Get one from `shared_table`. Threads, event loops and forked processes may share it."""
 
-    def __init__(self, url: str, timeout_ms: int, tags: bool) -> None:
+    def __init__(self, url: str, timeout_ms: int) -> None:
         self._url, self.name = split_url(url)
         if not self.name:
             raise InvalidArgumentError("the URL has no path; it must name a table, as in flotta://localhost:7000/name")
         self.timeout_ms = parse_url(url).timeout_ms or timeout_ms
-        self._tags = tags
         self.client = flotta.Client(self._url, timeout_ms=self.timeout_ms)
         self.table = self.client.table(self.name)
 
@@ -54,7 +54,8 @@ class SharedTable:
         try:
             return call(self.table)
         except NoTableError:
-            self.client.create_table(self.name, tags=self._tags, exist_ok=True, timeout_ms=CREATE_TIMEOUT_MS)
+            with suppress(AlreadyExistsError):  # someone has just created it without tags, which only queues need
+                self.client.create_table(self.name, tags=True, exist_ok=True, timeout_ms=CREATE_TIMEOUT_MS)
         self.table.get("ready", timeout_ms=CREATE_TIMEOUT_MS)  # another process may still be creating it
         return call(self.table)
 
@@ -64,9 +65,8 @@ class SharedTable:
         try:
             return await call(table)
         except NoTableError:
-            await self.async_client.create_table(
-                self.name, tags=self._tags, exist_ok=True, timeout_ms=CREATE_TIMEOUT_MS
-            )
+            with suppress(AlreadyExistsError):
+                await self.async_client.create_table(self.name, tags=True, exist_ok=True, timeout_ms=CREATE_TIMEOUT_MS)
         await table.get("ready", timeout_ms=CREATE_TIMEOUT_MS)
         return await call(table)
 
@@ -75,18 +75,28 @@ class SharedTable:
 
 
 @cache
-def shared_table(url: str, *, timeout_ms: int = 5_000, tags: bool = False) -> SharedTable:
+def shared_table(url: str, *, timeout_ms: int = 5_000) -> SharedTable:
     """One object for each URL, since frameworks make an adapter for each thread or request.
 
-    `timeout_ms` applies unless the URL has its own. A table that has to be created gets one shard, and `tags`.
+    `timeout_ms` applies unless the URL has its own. A table that has to be created gets one shard and tags,
+    so that it can also hold queues, whichever adapter comes first.
     """
-    return SharedTable(url, timeout_ms, tags)
+    return SharedTable(url, timeout_ms)
 
 
 def warn_of_unknown_options(setting: str, names: Iterable[str], *known: str) -> None:
     """Settings often remain from another backend. Their values may be passwords, so only names are shown."""
     if unknown := sorted(set(names) - set(known)):
         warnings.warn(f"Flotta ignores {', '.join(unknown)} in {setting}; it supports {', '.join(known)}", stacklevel=3)
+
+
+def refuse_tenant_options(setting: str, options: Mapping[str, object], *names: str) -> None:
+    """`names` keep applications apart on another backend, so ignoring one would mix their data."""
+    for name in names:
+        if options.get(name):
+            raise InvalidArgumentError(
+                f"{name} in {setting} is not supported; remove it, and give each application its own table in the URL"
+            )
 
 
 def fit_key(key: str | bytes, bytes_max: int = KEY_BYTES_MAX) -> bytes:

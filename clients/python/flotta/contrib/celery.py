@@ -38,7 +38,7 @@ Hook = Callable[..., object] | None
 
 
 def _table(url: str) -> SharedTable:
-    return shared_table(url, timeout_ms=TIMEOUT_MS, tags=True)
+    return shared_table(url, timeout_ms=TIMEOUT_MS)
 
 
 def _masked(url: str) -> str:

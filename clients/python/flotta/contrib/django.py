@@ -17,10 +17,11 @@ from typing import Any, TypeVar
 from asgiref.sync import sync_to_async
 from django.contrib.sessions.backends import cache as cache_sessions
 from django.contrib.sessions.backends.base import UpdateError
-from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
+from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache, default_key_func
 
 from flotta import AlreadyExistsError, FlottaError, InvalidArgumentError, PreconditionFailedError, Table
-from flotta.contrib._tables import OUTAGE_ERRORS, fit_key, shared_table, warn_of_unknown_options
+from flotta.contrib._rows import delete_cache_rows
+from flotta.contrib._tables import OUTAGE_ERRORS, fit_key, refuse_tenant_options, shared_table, warn_of_unknown_options
 
 __all__ = ["Cache", "SessionStore"]
 
@@ -41,6 +42,7 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
         if len(urls) != 1:
             raise InvalidArgumentError("LOCATION must be one URL; list gateways in it: flotta://a:7000,b:7000/cache")
         options = params.get("OPTIONS", {})
+        refuse_tenant_options("the cache's OPTIONS", options, "db", "DB")
         warn_of_unknown_options("the cache's OPTIONS", options, "IGNORE_EXCEPTIONS")
         self._ignores_outages = bool(options.get("IGNORE_EXCEPTIONS"))
         self._table = shared_table(urls[0], timeout_ms=TIMEOUT_MS)
@@ -128,7 +130,14 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
         self._run(lambda table: table.delete_many(names))
 
     def clear(self) -> None:
-        self._run(lambda table: table.delete_range(count=False))
+        """Deletes the keys of every prefix and version, as Django's backends do, but no rows of other adapters."""
+
+        def delete_all(table: Table[bytes]) -> None:
+            if self.key_func is default_key_func:  # most keys then go at once, however many they are
+                table.delete_range(fit_key(self.make_key("")), count=False)
+            delete_cache_rows(table)
+
+        self._run(delete_all)
 
     # Django 5's own versions of these make a request for each key, and its `aincr` is not atomic.
 

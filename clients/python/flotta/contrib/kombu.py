@@ -345,7 +345,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         if self.client.ssl:
             raise flotta.InvalidArgumentError("broker_use_ssl is not supported; begin the URL with flottas:// for TLS")
         warn_of_unknown_options("broker_transport_options", self.options, *OPTIONS, *KOMBU_OPTIONS)
-        self._jobs = shared_table(url, timeout_ms=TIMEOUT_MS, tags=True)
+        self._jobs = shared_table(url, timeout_ms=TIMEOUT_MS)
         self.exchanges = self._jobs.sibling(f"{self._jobs.name}-exchanges")
         self._jobs.run(lambda table: table.get("ready"))
         return super().establish_connection()

@@ -47,7 +47,7 @@ class Saver(BaseCheckpointSaver[int]):
         super().__init__(serde=serde)
         self._ttl_ms = arguments.ttl_ms(ttl_ms)
         self._writes_ttl_ms = self._ttl_ms and self._ttl_ms + WRITES_MARGIN_MS
-        self._table = shared_table(url, timeout_ms=10_000, tags=True)  # a run should outlast a failover
+        self._table = shared_table(url, timeout_ms=10_000)  # a run should outlast a failover
 
     def put(
         self, config: Config, checkpoint: Checkpoint, metadata: CheckpointMetadata, new_versions: ChannelVersions

@@ -16,11 +16,12 @@ from limits.aio import storage as aio
 from limits.storage.base import TimestampedSlidingWindow
 
 import flotta
-from flotta.contrib._tables import fit_key, shared_table, warn_of_unknown_options
+from flotta.contrib._tables import fit_key, refuse_tenant_options, shared_table, warn_of_unknown_options
 
 TIMEOUT_MS = 500  # a limiter is on the path of every request
 LONG_TIMEOUT_MS = 10_000  # for work that takes long on a healthy cluster
 PREFIX = "limits:"
+ROWS_START = "limits:a"  # after the keys of a Django cache with the prefix "limits", which continue with a digit
 _HIT = struct.Struct("<dq")  # seconds since 1970, cost
 Row = flotta.Entry[bytes] | None
 
@@ -83,6 +84,7 @@ class Storage(
 
     def __init__(self, uri: str, wrap_exceptions: bool = False, **options: object) -> None:
         super().__init__(uri, wrap_exceptions)
+        refuse_tenant_options("the storage options", options, "key_prefix")
         warn_of_unknown_options("the storage options", options, "wrap_exceptions")
         table = shared_table(uri, timeout_ms=TIMEOUT_MS)
         self._run = table.run
@@ -105,8 +107,8 @@ class Storage(
         return True
 
     def reset(self) -> int | None:
-        count = self._run(lambda table: table.count(PREFIX, timeout_ms=self._long_ms))
-        self._run(lambda table: table.delete_range(PREFIX, count=False, timeout_ms=self._long_ms))
+        count = self._run(lambda table: table.count(PREFIX, start=ROWS_START, timeout_ms=self._long_ms))
+        self._run(lambda table: table.delete_range(PREFIX, start=ROWS_START, count=False, timeout_ms=self._long_ms))
         return count
 
     def clear(self, key: str) -> None:
@@ -153,6 +155,7 @@ class AsyncStorage(aio.Storage, aio.MovingWindowSupport, aio.SlidingWindowCounte
 
     def __init__(self, uri: str, wrap_exceptions: bool = False, **options: object) -> None:
         super().__init__(uri, wrap_exceptions)
+        refuse_tenant_options("the storage options", options, "key_prefix")
         warn_of_unknown_options("the storage options", options, "wrap_exceptions")
         table = shared_table(uri.removeprefix("async+"), timeout_ms=TIMEOUT_MS)
         self._run = table.arun
@@ -175,8 +178,10 @@ class AsyncStorage(aio.Storage, aio.MovingWindowSupport, aio.SlidingWindowCounte
         return True
 
     async def reset(self) -> int | None:
-        count = await self._run(lambda table: table.count(PREFIX, timeout_ms=self._long_ms))
-        await self._run(lambda table: table.delete_range(PREFIX, count=False, timeout_ms=self._long_ms))
+        count = await self._run(lambda table: table.count(PREFIX, start=ROWS_START, timeout_ms=self._long_ms))
+        await self._run(
+            lambda table: table.delete_range(PREFIX, start=ROWS_START, count=False, timeout_ms=self._long_ms)
+        )
         return count
 
     async def clear(self, key: str) -> None:

@@ -98,7 +98,10 @@ def commit_new_rows(calls: Calls, txn: Txn, attempts: Attempts) -> bool:
 
 
 def _without_tags(table: str) -> InvalidArgumentError:
-    return InvalidArgumentError(f"table {table} has no tags, so it cannot hold queues; choose another with table=")
+    return InvalidArgumentError(
+        f"table {table} has no tags, so it cannot hold queues; name a new table instead: in the `table` argument, or "
+        "as the path of Celery's broker URL or of Django's LOCATION"
+    )
 
 
 def scan_rows(

@@ -59,7 +59,7 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no type 
         self.attempts_max = max(self._option("ATTEMPTS_MAX"), self.retries + 1)
         self.lease_ms = self._option("LEASE_MS")
         self.result_ttl_ms = self._option("RESULT_TTL_MS")
-        self.shared = shared_table(params["LOCATION"], timeout_ms=10_000, tags=True)
+        self.shared = shared_table(params["LOCATION"], timeout_ms=10_000)
 
     def validate_task(self, task: Task) -> None:
         super().validate_task(task)
