@@ -6,6 +6,7 @@ import sys
 import unittest
 import warnings
 from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
 
 import comparison
 import pages
@@ -15,7 +16,7 @@ from django.contrib.sessions.backends.base import UpdateError
 from django.core.cache import CacheKeyWarning, cache
 from django.test import override_settings
 from django_subjects import SETTINGS
-from flotta import Client, InvalidArgumentError, UnavailableError
+from flotta import Client, InvalidArgumentError, LockLostError, LockTimeoutError, UnavailableError
 from flotta.contrib import django as adapter
 from flotta.contrib.django import Cache, SessionStore
 
@@ -113,6 +114,8 @@ class Checks(unittest.TestCase):
             self.assertEqual([cache.add("a", 1), cache.touch("a"), cache.delete("a"), "a" in cache], [False] * 4)
             self.assertEqual([cache.set("a", 1), cache.incr("a"), cache.delete_many("a"), cache.clear()], [None] * 4)
             self.assertEqual(cache.set_many({"a": 1, "b": 2}), ["a", "b"])
+            self.assertEqual([cache.ttl("a"), cache.keys("*"), cache.delete_pattern("*")], [0, [], 0])
+            self.assertRaises(UnavailableError, cache.lock("a").acquire)
 
     def test_set_many_has_no_total_size_limit(self) -> None:
         values = {f"large-{number}": bytes(1_500_000 if number % 2 else 400_000) for number in range(20)}
@@ -122,6 +125,64 @@ class Checks(unittest.TestCase):
     def test_option_that_separates_applications_is_refused(self) -> None:
         with self.assertRaisesRegex(InvalidArgumentError, "db in the cache's OPTIONS .* its own table"):
             Cache(f"{URL}/cache", {"OPTIONS": {"db": 2}})
+
+    def test_ttl_expire_and_persist(self) -> None:
+        self.assertEqual([cache.ttl("ttl"), cache.expire("ttl", 5), cache.persist("ttl")], [0, False, False])
+        cache.set("ttl", "value", timeout=None)
+        self.assertEqual([cache.ttl("ttl"), cache.persist("ttl")], [None, False])
+        self.assertTrue(cache.expire("ttl", timedelta(hours=10)))
+        self.assertEqual(round(cache.ttl("ttl") / 3600), 10)
+        self.assertEqual([cache.persist("ttl"), cache.ttl("ttl"), cache.get("ttl")], [True, None, "value"])
+        self.assertEqual([cache.expire("ttl", 0), cache.get("ttl")], [True, None])
+
+    def test_patterns_match_only_own_keys(self) -> None:
+        own = Cache(f"{URL}/cache", {"KEY_PREFIX": "[g]*"})
+        other = Cache(f"{URL}/cache", {"KEY_PREFIX": "g"})
+        own.set_many(dict.fromkeys(["a", "a*", "ab", "b{c}", "a" * 200], 1))
+        own.set("a", 2, version=2)
+        other.set("a", 3)
+        expected = {"a": ["a"], "a?": ["a*", "ab"], r"a\*": ["a*"], "[^a]*": ["b{c}"], "?[a-c]": ["ab"], "[]": []}
+        expected["*a" * 30 + "b"] = []
+        self.assertEqual({pattern: own.keys(pattern) for pattern in expected}, expected)
+        self.assertEqual([own.delete_pattern("*"), own.keys("*"), own.keys("*", version=2)], [5, [], ["a"]])
+        self.assertEqual([other.get("a"), own.delete_pattern("*", prefix="g"), other.get("a")], [3, 1, None])
+
+    def test_patterns_need_a_key_function_with_a_prefix(self) -> None:
+        for function in (lambda key, *_: key, lambda key, *_: f"hashed:{hash(key)}"):
+            custom = Cache(f"{URL}/cache", {"KEY_FUNCTION": function})
+            self.assertRaisesRegex(InvalidArgumentError, "KEY_FUNCTION", custom.delete_pattern, "*")
+
+    def test_patterns_do_not_miss_long_keys(self) -> None:
+        key = "long:" + "x" * 2000 + ":end"
+        for pattern in ("long:*:end", key):
+            with warnings.catch_warnings(action="ignore", category=CacheKeyWarning):
+                cache.set(key, 1)
+            self.assertRaisesRegex(InvalidArgumentError, "over 1024 bytes", cache.keys, pattern)
+            self.assertEqual(cache.delete_pattern(pattern), 1)
+
+    def test_lock_excludes_other_threads(self) -> None:
+        lock = cache.lock("mutex", sleep=0.01)
+
+        def add_one(_: int) -> None:
+            with lock:
+                cache.set("guarded", cache.get("guarded", 0) + 1)
+
+        with ThreadPoolExecutor(4) as pool:
+            list(pool.map(add_one, range(8)))
+        self.assertEqual([cache.get("guarded"), lock.locked()], [8, False])
+
+    def test_expired_lock_cannot_affect_its_successor(self) -> None:
+        expired = cache.lock("lease", timeout=0.05)
+        self.assertTrue(expired.acquire())
+        with cache.lock("lease", timeout=3600, sleep=0.01) as successor:
+            self.assertEqual([expired.owned(), successor.owned()], [False, True])
+            self.assertRaises(LockLostError, expired.reacquire)
+            self.assertRaises(LockLostError, expired.release)
+            self.assertRaises(LockTimeoutError, cache.lock("lease", blocking_timeout=0.01).__enter__)
+            successor.extend(7200)
+            self.assertEqual(round(cache.ttl("lease") / 3600), 3)
+            successor.reacquire()
+            self.assertEqual(round(cache.ttl("lease") / 3600), 1)
 
     def test_unknown_option_warns(self) -> None:
         with self.assertWarnsRegex(UserWarning, "ignores PASSWORD in") as caught:

@@ -21,6 +21,7 @@ from flotta.urls import parse_url
 
 R = TypeVar("R")
 CREATE_TIMEOUT_MS = 10_000  # a new table has to elect its leaders, which an adapter's short timeout does not allow for
+KEPT_KEY_BYTES = KEY_BYTES_MAX - 65  # of a key that `fit_key` shortens; 0xff and a SHA-256 in hex follow
 OUTAGE_ERRORS = (flotta.UnavailableError, flotta.OutcomeUnknownError, flotta.RateLimitedError)
 
 
@@ -106,3 +107,8 @@ def fit_key(key: str | bytes, bytes_max: int = KEY_BYTES_MAX) -> bytes:
         return data
     suffix = b"\xff" + hashlib.sha256(data).hexdigest().encode()  # no text has 0xff, so no short key equals the result
     return data[: bytes_max - len(suffix)] + suffix
+
+
+def is_shortened(key: bytes) -> bool:
+    """Whether `fit_key` has shortened the text that `key` came from."""
+    return b"\xff" in key

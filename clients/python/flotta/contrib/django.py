@@ -10,18 +10,32 @@ import copy
 import logging
 import math
 import pickle
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from datetime import timedelta
+from itertools import islice
 from typing import Any, TypeVar
 
 from asgiref.sync import sync_to_async
 from django.contrib.sessions.backends import cache as cache_sessions
 from django.contrib.sessions.backends.base import UpdateError
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache, default_key_func
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 
-from flotta import AlreadyExistsError, FlottaError, InvalidArgumentError, PreconditionFailedError, Table
+from flotta import AlreadyExistsError, FlottaError, InvalidArgumentError, PreconditionFailedError, Table, Transaction
+from flotta.contrib._django_lock import CacheLock
+from flotta.contrib._globs import Glob
 from flotta.contrib._rows import delete_cache_rows
-from flotta.contrib._tables import OUTAGE_ERRORS, fit_key, refuse_tenant_options, shared_table, warn_of_unknown_options
+from flotta.contrib._tables import (
+    KEPT_KEY_BYTES,
+    OUTAGE_ERRORS,
+    fit_key,
+    is_shortened,
+    refuse_tenant_options,
+    shared_table,
+    warn_of_unknown_options,
+)
 
 __all__ = ["Cache", "SessionStore"]
 
@@ -139,6 +153,83 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
 
         self._run(delete_all)
 
+    # The additions of django-redis.
+
+    def ttl(self, key: Any, version: int | None = None) -> int | None:
+        """Preview. The seconds until the key expires: 0 if it is missing, and None if it never expires."""
+        name = self._key(key, version)
+        entry = self._run(lambda table: table.get(name, head_only=True))
+        if entry is None:
+            return 0
+        if not entry.expire_time_ms:
+            return None
+        return max(0, round(entry.expire_time_ms / 1000 - time.time()))
+
+    def expire(self, key: Any, timeout: Any, version: int | None = None) -> bool:
+        """Preview. Like `touch`, but also takes a timedelta."""
+        if isinstance(timeout, timedelta):
+            timeout = timeout.total_seconds()
+        return self.touch(key, timeout, version)
+
+    def persist(self, key: Any, version: int | None = None) -> bool:
+        """Preview. Remove the key's TTL. Returns whether it had one."""
+        name = self._key(key, version)
+
+        def remove_ttl(t: Transaction[bytes]) -> bool:
+            entry = t.get(name)
+            if entry is None or not entry.expire_time_ms:
+                return False
+            t.put(name, entry.value)
+            return True
+
+        return bool(self._run(lambda table: table.transact(remove_ttl)))
+
+    def keys(self, search: str, version: int | None = None) -> list[str]:
+        """Preview. The keys that match a Redis glob pattern."""
+        glob = Glob(search.encode(errors="surrogatepass"))
+        head = self._key_head(version, self.key_prefix)
+        names = self._run(lambda table: list(_scan_matches(table, head, glob))) or []
+        if any(map(is_shortened, names)):
+            raise InvalidArgumentError(f"keys cannot list {search!r}: a key over {KEY_BYTES_MAX} bytes may match it")
+        return [name.removeprefix(head).decode(errors="surrogatepass") for name in names]
+
+    def delete_pattern(
+        self, pattern: str, version: int | None = None, prefix: str | None = None, itersize: int | None = None
+    ) -> int:
+        """Preview. Delete the keys that match a Redis glob pattern, and return their number. `itersize` is ignored."""
+        glob = Glob(pattern.encode(errors="surrogatepass"))
+        head = self._key_head(version, self.key_prefix if prefix is None else prefix)
+
+        def delete(table: Table[bytes]) -> int:
+            names = _scan_matches(table, head, glob)
+            deleted = 0
+            while chunk := list(islice(names, KEYS_PER_WRITE)):
+                deleted += table.delete_many(chunk)
+            return deleted
+
+        return self._run(delete) or 0
+
+    def lock(
+        self,
+        key: Any,
+        version: int | None = None,
+        timeout: float | None = None,
+        sleep: float = 0.1,
+        blocking: bool = True,
+        blocking_timeout: float | None = None,
+        thread_local: bool = True,
+    ) -> CacheLock:
+        """Preview. A lock that expires `timeout` seconds after it is acquired. IGNORE_EXCEPTIONS does not apply."""
+        return CacheLock(
+            self._table,
+            self._key(key, version),
+            timeout=timeout,
+            sleep=sleep,
+            blocking=blocking,
+            blocking_timeout=blocking_timeout,
+            thread_local=thread_local,
+        )
+
     # Django 5's own versions of these make a request for each key, and its `aincr` is not atomic.
 
     async def aincr(self, *arguments: Any, **options: Any) -> Any:
@@ -173,6 +264,14 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
 
     def _key(self, key: Any, version: int | None) -> bytes:
         return fit_key(self.make_and_validate_key(key, version))
+
+    def _key_head(self, version: int | None, prefix: str) -> bytes:
+        """What KEY_FUNCTION puts before each key. Without it, a pattern would match the rows of other adapters."""
+        sample = "Sample key"
+        name: str = self.key_func(sample, prefix, self.version if version is None else version)
+        if name == sample or not name.endswith(sample):
+            raise InvalidArgumentError("patterns need a KEY_FUNCTION that returns a prefix followed by the key")
+        return name.removesuffix(sample).encode()
 
     def _ttl_ms(self, timeout: Any) -> int | None:
         """None if the value expires at once. Django writes that as 0, which to Flotta means never."""
@@ -229,6 +328,14 @@ def _chunks(rows: list[tuple[bytes, bytes]]) -> Iterator[list[tuple[bytes, bytes
             size = 0
         size += len(key) + len(value)
     yield rows[start:]
+
+
+def _scan_matches(table: Table[bytes], head: bytes, glob: Glob) -> Iterator[bytes]:
+    """The rows whose key matches after `head`. A shortened key has lost its end, so its beginning decides."""
+    prefix = head + glob.prefix
+    for entry in table.scan(prefix[:KEPT_KEY_BYTES], keys_only=True):
+        if is_shortened(entry.key) or glob.matches(entry.key.removeprefix(head)):
+            yield entry.key
 
 
 def _is_int64(value: object) -> bool:
