@@ -8,7 +8,9 @@ import shlex
 import httpx
 import pytest
 from built_command_line import command_line
-from flotta import Client, QueueStats
+from flotta import Client, QueueStats, UnavailableError
+from flotta.command_line.queue_search import find_queues
+from flotta.command_line.support import Exit
 from typer.testing import CliRunner
 
 TABLE = "jobs"
@@ -27,8 +29,10 @@ def client(cluster):
 
 @pytest.fixture
 def command(cluster, client):
-    def run(line, code=0):
-        words = ["queue", *shlex.split(line), "--table", TABLE, "--gateway", cluster.endpoints()["gateway"]]
+    def run(line, code=0, table=TABLE):
+        words = ["queue", *shlex.split(line), "--gateway", cluster.endpoints()["gateway"]]
+        if table:
+            words += ["--table", table]
         result = CliRunner(env={"COLUMNS": "200"}).invoke(command_line(), words, catch_exceptions=False)
         assert result.exit_code == code, result.stderr
         return result.stderr if code else result.stdout
@@ -67,6 +71,43 @@ def test_command_and_console_mark_a_partial_count(client, command, signed_in, mo
     monkeypatch.setattr(type(queue), "stats", lambda _: QueueStats("long", ready=256, partial=True))
     assert re.search(r"long \(partly counted\) +256\+ ", command("stats long"))
     assert json.loads(command("stats long --json"))["partial"] is True
+
+
+@pytest.fixture
+def second_table(client):
+    client.create_table("celery", tags=True)
+    yield "celery"
+    client.drop_table("celery")
+
+
+def test_queues_are_found_in_all_tables(client, command, signed_in, second_table, monkeypatch):
+    client.queue("both", table=TABLE).put(b"")
+    client.queue("both", table=second_table).put_many([b"", b""])
+    client.queue("tasks", table=second_table).put(b"")
+    listed = json.loads(command("list --json", table=None))
+    assert [(one["table"], one["ready"]) for one in listed if one["name"] == "both"] == [("celery", 2), (TABLE, 1)]
+    assert re.search(r"tasks +1 .* celery", command("list", table=None))
+    assert re.search(r"both +2 .* celery *\nboth +1 .* jobs", command("stats both", table=None))
+    assert json.loads(command("stats tasks --json", table=None))["table"] == "celery"
+    assert json.loads(command("stats unused --json", table=None))["ready"] == 0
+    assert "celery, jobs" in command("stats both --json", 2, table=None)
+    assert "braces" in command("stats {a}", 2, table=None)
+    page = signed_in.get("queues").text
+    assert "table=celery&amp;name=tasks" in page and "table=jobs&amp;name=both" in page
+    page = signed_in.get("queues", params={"name": "both", "after": "celery"}).text
+    assert "table=jobs&amp;name=both" in page and "table=celery" not in page
+
+    list_queues = Client.list_queues
+
+    def fail_in_second_table(self, *, table):
+        if table == second_table:
+            raise UnavailableError("no leader")
+        return list_queues(self, table=table)
+
+    monkeypatch.setattr(Client, "list_queues", fail_in_second_table)
+    found = find_queues(client, None)
+    assert "both" in [queue.stats.name for queue in found.queues]
+    assert "tables are missing: celery" in command("list", Exit.UNAVAILABLE, table=None)
 
 
 def test_commands_show_redrive_and_purge_dead_jobs(client, command):
@@ -108,18 +149,25 @@ def test_console_escapes_and_redrives_a_dead_job(client, signed_in):
 
 @pytest.mark.parametrize(
     ("query", "status", "text"),
-    [("", 200, "No jobs"), ("table=absent", 404, "absent"), ("name={", 400, "braces"), ("state=lost", 400, "state")],
+    [
+        ("name=unused", 200, "No jobs"),
+        ("table=queues", 200, "No jobs"),
+        ("table=absent", 404, "absent"),
+        ("name={", 400, "braces"),
+        ("state=lost", 400, "state"),
+    ],
 )
 def test_console_explains_empty_and_bad_queries(signed_in, query, status, text):
     page = signed_in.get(f"queues?{query}")
     assert page.status_code == status and text in page.text
 
 
-def test_sdk_and_admin_api_list_all_pages(cluster, client):
+def test_sdk_and_admin_api_list_all_pages(cluster, client, signed_in):
     names = [f"tenant-{number:03}" for number in range(210)]
     client.transact(lambda t: [t.enqueue(client.queue(name, table=TABLE), b"") for name in names])
     listed = [(queue.name, queue.ready) for queue in client.list_queues(table=TABLE)]
     assert listed[-210:] == [(name, 1) for name in names]
+    assert "Table <bdi>jobs</bdi> has more queues" in signed_in.get("queues").text
     assert client.list_queues(table="absent") == client.list_queues(table="default") == []
     headers = {"x-admin-api-key": (cluster.data / "admin-api-key").read_text().strip()}
     with httpx.Client(base_url=cluster.endpoints()["admin"], headers=headers, timeout=60) as web:

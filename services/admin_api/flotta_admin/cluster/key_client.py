@@ -19,6 +19,7 @@ import grpc.aio
 from flotta_cluster import errors
 from flotta_cluster.errors import ServiceError, Timeout, Unavailable, VersionMismatch
 from flotta_cluster.grpc_errors import from_rpc_error
+from flotta_cluster.hashing import has_tags
 from flotta_cluster.tables.table_names import table_name_fault
 from flotta_proto.flotta import indexes_pb2, kv_pb2, kv_tables_pb2, tables_pb2, txn_pb2
 from flotta_proto.flotta.indexes_pb2_grpc import IndexesStub, IndexQueriesStub
@@ -72,9 +73,16 @@ class KeyClient:
 
     async def tables(self, token: str) -> list[str]:
         """The names of the tables that the holder of the token may read, without those of namespaces."""
+        return [table.name for table in await self._readable_tables(token)]
+
+    async def queue_tables(self, token: str) -> list[str]:
+        """Those of `tables` that can hold queues."""
+        return [table.name for table in await self._readable_tables(token) if has_tags(table.table_id)]
+
+    async def _readable_tables(self, token: str) -> list[tables_pb2.Table]:
         request = tables_pb2.ListTablesRequest()
         found: tables_pb2.ListTablesResponse = await self._send(token, TablesStub, "List", request)
-        return [one.name for one in found.tables if not table_name_fault(one.name)]
+        return [one for one in found.tables if not table_name_fault(one.name)]
 
     async def page(
         self, token: str, table: str, prefix: bytes, rows: int, page_token: bytes, *, keys_only: bool = True

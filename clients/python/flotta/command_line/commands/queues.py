@@ -21,8 +21,8 @@ from flotta.command_line.commands.key_commands import client_of
 from flotta.command_line.commands.keys import Gateway, Json, Table, Timeout
 from flotta.command_line.commands.tables import is_terminal
 from flotta.command_line.help_pages import GroupWithHelp
+from flotta.command_line.queue_search import FoundQueues, TableQueue, find_queue, find_queues
 from flotta.command_line.support import Exit, as_json, duration_ms, explained, fail, find, gateway_hint, value_bytes
-from flotta.models import QueueStats
 
 group = typer.Typer(
     cls=GroupWithHelp,
@@ -34,51 +34,56 @@ group = typer.Typer(
     """,
 )
 Name = Annotated[str, Argument(metavar="QUEUE", help="Queue name.")]
+AnyTable = Annotated[
+    str | None, Option("--table", metavar="NAME", help="Table to use. Default: all that you may read.")
+]
 Limit = Annotated[int, Option("--limit", min=1, metavar="N", help="Show at most this many jobs.")]
 BODY_BYTES_SHOWN: Final = 200
 JOBS_HINT: Final = "`flotta queue peek QUEUE --state STATE` lists the jobs"
 
 
 @group.command("list")
-def list_(
-    table: Table = DEFAULT_QUEUE_TABLE, gateway: Gateway = None, timeout: Timeout = "30s", json_: Json = False
-) -> None:
+def list_(table: AnyTable = None, gateway: Gateway = None, timeout: Timeout = "30s", json_: Json = False) -> None:
     """List the queues that have jobs or consumers.
 
     Examples:
         flotta queue list --table celery
     """
     with _connect(gateway, timeout) as client:
-        queues = client.list_queues(table=table)
-    if json_:
-        print(json.dumps([asdict(queue) for queue in queues], indent=2))
-    else:
-        _print_stats(queues)
-    _warn_if_partial(queues)
+        found = find_queues(client, table)
+        if json_:
+            print(json.dumps([_as_fields(queue, with_table=table is None) for queue in found.queues], indent=2))
+        else:
+            _print_stats(found.queues, with_table=table is None)
+        _warn_if_partial(found.queues)
+        _fail_if_incomplete(found)
 
 
 @group.command()
 def stats(
     name: Name,
-    table: Table = DEFAULT_QUEUE_TABLE,
+    table: AnyTable = None,
     gateway: Gateway = None,
     timeout: Timeout = "30s",
     json_: Json = False,
 ) -> None:
     """Count the jobs and consumers of a queue.
 
-    If --timeout is too short for a long queue, the numbers are lower bounds, and are marked as partial.
+    If --timeout is too short for a long queue, the numbers are lower bounds, and are marked as partial. If several
+    tables have the queue, --json prints the one in the table `queues`, or else needs --table.
 
     Examples:
         flotta queue stats mail --json
     """
     with _connect(gateway, timeout) as client:
-        queue = client.queue(name, table=table).stats()
-    if json_:
-        print(json.dumps(asdict(queue), indent=2))
-    else:
-        _print_stats([queue])
-    _warn_if_partial([queue])
+        found = find_queue(client, name, table)
+        if json_:
+            _fail_if_incomplete(found)
+            print(json.dumps(_as_fields(_single(found.queues), with_table=table is None), indent=2))
+        else:
+            _print_stats(found.queues, with_table=table is None)
+        _warn_if_partial(found.queues)
+        _fail_if_incomplete(found)
 
 
 @group.command()
@@ -235,19 +240,50 @@ def _connect(gateway: str | None, timeout: str, *, in_parts: bool = False) -> It
         yield client
 
 
-def _print_stats(queues: Sequence[QueueStats]) -> None:
-    listing = tables.table("queue", "ready", "delayed", "running", "dead", "consumers", "oldest ready")
+def _single(queues: Sequence[TableQueue]) -> TableQueue:
+    if len(queues) == 1:
+        return queues[0]
+    names = ", ".join(queue.table for queue in queues)
+    default = next((queue for queue in queues if queue.table == DEFAULT_QUEUE_TABLE), None)
+    if default is None:
+        fail(f"the tables {names} have this queue", Exit.USAGE, "choose one with --table")
+    typer.echo(f"warning: the tables {names} have this queue; showing that of {default.table}", err=True)
+    return default
+
+
+def _as_fields(queue: TableQueue, *, with_table: bool) -> dict[str, Any]:
+    fields = asdict(queue.stats)
+    if with_table:
+        fields["table"] = queue.table
+    return fields
+
+
+def _print_stats(queues: Sequence[TableQueue], *, with_table: bool) -> None:
+    headings = ["queue", "ready", "delayed", "running", "dead", "consumers", "oldest ready"]
+    if with_table:
+        headings.append("table")
+    listing = tables.table(*headings)
     listing.columns[0].overflow = "fold"
-    for queue in queues:
+    listing.columns[-1].overflow = "fold"
+    for table, queue in queues:
         numbers = (queue.ready, queue.delayed, queue.running, queue.dead, queue.consumers)
         name = f"{queue.name} (partly counted)" if queue.partial else queue.name
         suffix = "+" if queue.partial else ""
         oldest = duration(queue.oldest_ready_ms) if queue.ready else "-"
-        listing.add_row(name, *(f"{number:,}{suffix}" for number in numbers), oldest)
+        cells = [name, *(f"{number:,}{suffix}" for number in numbers), oldest]
+        if with_table:
+            cells.append(table)
+        listing.add_row(*cells)
     tables.console().print(listing)
 
 
-def _warn_if_partial(queues: Sequence[QueueStats]) -> None:
-    if partial := sum(queue.partial for queue in queues):
+def _warn_if_partial(queues: Sequence[TableQueue]) -> None:
+    if partial := sum(queue.stats.partial for queue in queues):
         text = f"the numbers of {count(partial, 'queue')} are lower bounds; a longer --timeout counts more jobs"
         typer.echo(f"warning: {text}", err=True)
+
+
+def _fail_if_incomplete(found: FoundQueues) -> None:
+    if found.errors:
+        typer.echo(f"warning: the queues of these tables are missing: {', '.join(found.errors)}", err=True)
+        raise next(iter(found.errors.values()))

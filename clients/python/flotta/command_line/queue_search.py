@@ -1,0 +1,59 @@
+"""Finds queues in one table, or in all that the client may read. An unavailable table does not hide the others."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from flotta_cluster.queue_rows import DEFAULT_QUEUE_TABLE
+
+from flotta._sync.client import Client
+from flotta.errors import UnavailableError
+from flotta.models import QueueStats
+
+
+class TableQueue(NamedTuple):
+    table: str
+    stats: QueueStats
+
+
+@dataclass
+class FoundQueues:
+    queues: list[TableQueue] = field(default_factory=list)
+    errors: dict[str, UnavailableError] = field(default_factory=dict)  # by the table that could not be read
+
+
+def find_queues(client: Client, table: str | None) -> FoundQueues:
+    """The queues that have jobs or consumers."""
+    if table is not None:
+        return FoundQueues([TableQueue(table, stats) for stats in client.list_queues(table=table)])
+    return _search(client, lambda table: client.list_queues(table=table))
+
+
+def find_queue(client: Client, name: str, table: str | None) -> FoundQueues:
+    """The queues with this name. If no table has one, the empty queue of the default table."""
+    if table is not None:
+        return FoundQueues([TableQueue(table, client.queue(name, table=table).stats())])
+    empty = QueueStats(client.queue(name).name)  # refuses an invalid name
+
+    def read(table: str) -> list[QueueStats]:
+        stats = client.queue(name, table=table).stats()
+        return [] if stats == empty else [stats]
+
+    found = _search(client, read)
+    if not found.queues and not found.errors:
+        found.queues.append(TableQueue(DEFAULT_QUEUE_TABLE, empty))
+    return found
+
+
+def _search(client: Client, read: Callable[[str], list[QueueStats]]) -> FoundQueues:
+    found = FoundQueues()
+    for table in client.tables():
+        if not table.tags:
+            continue
+        try:
+            found.queues += [TableQueue(table.name, stats) for stats in read(table.name)]
+        except UnavailableError as error:
+            found.errors[table.name] = error
+    return found
