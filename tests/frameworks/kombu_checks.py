@@ -7,6 +7,7 @@ import unittest
 import uuid
 import warnings
 from datetime import UTC, datetime, timedelta
+from unittest import mock
 
 import flotta
 from celery import Celery
@@ -214,6 +215,38 @@ class Checks(unittest.TestCase):
         self.assertNotIn("s3cret", f"{connection} {stats} {self.app.bugreport()}")
         self.assertEqual(connection.as_uri(include_password=True), f"flotta://:s3cret%2F@{gateways}/broker")
 
+    def test_declaration_counts_only_when_its_length_is_read(self):
+        self.publish(1, 2, 3)
+        channel = self.connection.default_channel
+        with mock.patch.object(flotta.Queue, "stats") as stats:
+            self.assertTrue(Queue("", channel=channel).queue_declare().queue)
+            self.publish(4, declare=[Queue(self.name)])
+        stats.assert_not_called()
+        declared = channel.queue_declare(self.name, durable=True, auto_delete=False)
+        self.assertEqual(declared.message_count, 4)
+        self.assertEqual(declared, (self.name, 4, 0))
+
+    def test_prefixes_keep_applications_apart(self):
+        sites = {
+            "plain": self.connect(global_keyprefix=""),
+            "redis": self.connect(global_keyprefix="redis:"),
+            "sqs": self.connect(queue_name_prefix="sqs-"),
+        }
+        received = {site: [] for site in sites}
+        for site, connection in sites.items():
+            queues = [Queue(self.name, Exchange(self.name), "key"), Broadcast(f"{self.name}-all")]
+            connection.Consumer(queues, on_message=received[site].append, no_ack=True).consume()
+        for site, connection in sites.items():
+            producer = connection.Producer()
+            producer.publish(f"{site} direct", routing_key=self.name)
+            producer.publish(f"{site} routed", exchange=self.name, routing_key="key")
+            producer.publish(f"{site} broadcast", exchange=f"{self.name}-all")
+        for site, connection in sites.items():
+            while len(received[site]) < 3:
+                connection.drain_events(timeout=30)
+            payloads = [message.payload for message in received[site]]
+            self.assertCountEqual(payloads, [f"{site} direct", f"{site} routed", f"{site} broadcast"])
+
     def test_bad_settings_are_named(self):
         for connection, text in (
             (self.connect(URL), "must name a table"),
@@ -221,6 +254,12 @@ class Checks(unittest.TestCase):
             (self.connect().clone(ssl=True), "flottas://"),
             (self.connect(lease_ms=1), "lease_ms"),
             (self.connect(attempts_max=0), "attempts_max"),
+            (self.connect(global_keyprefix=7), "global_keyprefix"),
+            (self.connect(queue_order_strategy="priority"), "queue_order_strategy"),
+            (self.connect(priority_steps=[0, 9]), "priority_steps"),
+            (self.connect(fanout_prefix="site"), "fanout_prefix"),
+            (self.connect(ack_emulation=False), "ack_emulation"),
+            (self.connect(deadletter_queue="lost"), "deadletter_queue"),
         ):
             with self.assertRaisesRegex(flotta.InvalidArgumentError, text):
                 connection.default_channel.basic_get(self.name)

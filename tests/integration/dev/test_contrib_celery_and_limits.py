@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import doctest
+import os
 import pickle
 import re
 import subprocess
@@ -73,7 +74,9 @@ def test_celery_page_examples_work(gateway: str, tmp_path: Path) -> None:
 @pytest.mark.parametrize("framework", ["celery", "kombu", "limits"])
 def test_the_adapter_passes_its_checks(framework: str, gateway: str) -> None:
     checks = DOCS.parent / "tests" / "frameworks" / f"{framework}_checks.py"
-    subprocess.run([sys.executable, "-W", "error", checks, f"flotta://{gateway}"], check=True, timeout=100)
+    variables = os.environ | {"PYTHONPATH": str(DOCS.parent / "tests" / "harness")}
+    command = [sys.executable, "-W", "error", checks, f"flotta://{gateway}"]
+    subprocess.run(command, env=variables, check=True, timeout=100)
 
 
 def test_a_result_wakes_its_waiter_without_polling(gateway: str) -> None:
@@ -120,8 +123,19 @@ def test_one_of_several_beats_sends_a_due_task(gateway: str) -> None:
         assert send.call_count == sends
 
 
+def test_celery_knows_the_schemes_without_loading_the_client() -> None:
+    program = """
+import sys
+from celery import Celery
+from kombu.transport import TRANSPORT_ALIASES
+assert {"flotta", "flottas"} <= set(TRANSPORT_ALIASES)
+assert not {"flotta.contrib.kombu", "flotta._sync", "google.protobuf"} & set(sys.modules)
+"""
+    subprocess.run([sys.executable, "-W", "error", "-c", program], check=True, timeout=100)
+
+
 def site(url: str, **settings: object) -> celery.Celery:
-    return application(url, broker_url=url, broker_transport="flotta.contrib.kombu:Transport", **settings)
+    return application(url, broker_url=url, **settings)
 
 
 @pytest.mark.parametrize("first", ["cache", "limits"])

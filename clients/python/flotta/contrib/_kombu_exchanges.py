@@ -45,10 +45,10 @@ def _matches(pattern: str, routing_key: str) -> bool:
 class StoredExchange:
     """Publishers need not know its type, because each binding is a pattern."""
 
-    def __init__(self, table: SharedTable, name: str) -> None:
+    def __init__(self, table: SharedTable, name: str, name_prefix: str) -> None:
         self.name = name
         self._table = table
-        tag = f"{{{hashlib.sha256(fit_key(name)).hexdigest()[:32]}}}"
+        tag = f"{{{hashlib.sha256(fit_key(name_prefix + name)).hexdigest()[:32]}}}"
         self._bindings = tag + "bindings"
         self._subscribed = tag + "subscribed"
         self._messages = tag + "m/"

@@ -27,26 +27,24 @@ from urllib.parse import quote
 
 from amqp.protocol import queue_declare_ok_t
 from flotta_cluster.queue_rows import ATTEMPTS_MAX, PRIORITY_MAX, queue_name_fault
-from kombu.transport import TRANSPORT_ALIASES, virtual
+from kombu.transport import virtual
 from kombu.utils import json
 
 import flotta
 from flotta._threads import new_waiter, wake
+from flotta.contrib import _kombu_plugin  # noqa: F401  # registers the schemes, also where no entry point is loaded
+from flotta.contrib._kombu_declarations import Declaration
 from flotta.contrib._kombu_exchanges import EventBatcher, ExchangeSubscription, StoredExchange, logger
 from flotta.contrib._kombu_inbox import BATCH_MAX, JobInbox, JobMessage
-from flotta.contrib._tables import OUTAGE_ERRORS, fit_key, shared_table, warn_of_unknown_options
+from flotta.contrib._kombu_options import DEFAULTS, check_options, name_prefix
+from flotta.contrib._tables import OUTAGE_ERRORS, fit_key, shared_table
 from flotta.urls import parse_url
 
 TIMEOUT_MS = 10_000  # outlasts a failover
-OPTIONS = {"lease_ms": 30_000, "attempts_max": 20}  # a crash costs each prefetched task an attempt
-KOMBU_OPTIONS = ("max_retries", "interval_start", "interval_step", "interval_max", "connect_retries_timeout")
 EVENTS = "celeryev"  # Celery's exchange
 EARLIEST_ZONE = timezone(timedelta(hours=14))
 GENERATED_NAME = re.compile(r"^amq\.gen-|\.[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$")  # by us, kombu or Celery
 Inbox = JobInbox | ExchangeSubscription
-
-# `celery report` and `inspect conf` resolve the URL without `broker_transport`.
-TRANSPORT_ALIASES.update(dict.fromkeys(("flotta", "flottas"), f"{__name__}:Transport"))
 
 
 def _queue_name(name: str) -> str:
@@ -88,12 +86,13 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
         self._receivers: OrderedDict[str, tuple[Inbox, bool, Callable[[Any], object]]] = OrderedDict()
 
     def queue_declare(self, queue: str | None = None, passive: bool = False, **options: Any) -> Any:
-        """Only a passive declaration counts the messages, since each producer declares its queues."""
         queue = queue or f"amq.gen-{os.urandom(16).hex()}"
         if options.get("auto_delete"):
             is_private = bool(options.get("exclusive") or GENERATED_NAME.search(queue))
             self._auto_delete[queue] = AutoDeleteQueue(bool(options.get("durable")), is_private)
-        return queue_declare_ok_t(queue, self._size(queue) if passive else 0, 0)
+        if passive:
+            return queue_declare_ok_t(queue, self._size(queue), 0)
+        return Declaration(queue, partial(self._size, queue))
 
     def _size(self, queue: str) -> int:
         stats = self._transport.queue(queue).stats()
@@ -132,7 +131,7 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
         return bool(kind == "fanout")  # as with kombu's Redis transport, each consumer gets every message
 
     def queue_bind(self, queue: str, exchange: str, routing_key: str = "", arguments: Any = None, **_: Any) -> None:
-        stored = StoredExchange(self._transport.exchanges, exchange)
+        stored = self._transport.exchange(exchange)
         pattern, prefix = self._pattern(exchange, routing_key)
         if self._is_temporary(queue, exchange):
             subscription = self._subscriptions.setdefault(queue, ExchangeSubscription(self._transport.notify))
@@ -146,7 +145,7 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
         if queue in self._subscriptions:
             self._subscriptions[queue].unbind(exchange, pattern)
         else:
-            StoredExchange(self._transport.exchanges, exchange).set_binding(pattern, queue, is_bound=False)
+            self._transport.exchange(exchange).set_binding(pattern, queue, is_bound=False)
             self.state.binding_delete(queue, exchange, routing_key)
 
     def _next_delivery_tag(self) -> str:
@@ -175,7 +174,7 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
             self._transport.send_event(routing_key, body)
             return
         if exchange:
-            stored = StoredExchange(self._transport.exchanges, exchange)
+            stored = self._transport.exchange(exchange)
             queues, was_sent = stored.route(routing_key, body if transaction is None else None)
         if not queues and not was_sent and "task" in headers:
             raise flotta.InvalidArgumentError(f"no queue is bound to exchange {exchange!r} for key {routing_key!r}")
@@ -296,7 +295,7 @@ class BrokerChannel(virtual.Channel):  # type: ignore[misc]
 
 
 class Transport(virtual.Transport):  # type: ignore[misc]
-    """Set `broker_transport` to `flotta.contrib.kombu:Transport`, and `broker_url` to `flotta://host:7000/table`."""
+    """The transport of a `broker_url` such as `flotta://host:7000/table`."""
 
     Channel = BrokerChannel
     can_parse_url = True
@@ -318,7 +317,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]
             )
         if (token := parse_url(client.hostname).token) is not None:  # `inspect stats` shows all but the password
             client.hostname, client.password = re.sub(r"://[^?]*@", "://", client.hostname, count=1), token
-        self.options = OPTIONS | client.transport_options
+        self.options = DEFAULTS | client.transport_options
         self._waiter = new_waiter()
         self._turn = 0
         self._loop_wakeup: LoopWakeup | None = None
@@ -344,20 +343,26 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         url = self.as_uri(self.client.hostname, include_password=True)
         if self.client.ssl:
             raise flotta.InvalidArgumentError("broker_use_ssl is not supported; begin the URL with flottas:// for TLS")
-        warn_of_unknown_options("broker_transport_options", self.options, *OPTIONS, *KOMBU_OPTIONS)
+        check_options(self.options)
+        self._prefix = name_prefix(self.options)
         self._jobs = shared_table(url, timeout_ms=TIMEOUT_MS)
-        self.exchanges = self._jobs.sibling(f"{self._jobs.name}-exchanges")
+        self._exchanges = self._jobs.sibling(f"{self._jobs.name}-exchanges")
         self._jobs.run(lambda table: table.get("ready"))
         return super().establish_connection()
 
     def queue(self, name: str, attempts_max: int | None = None) -> flotta.Queue[bytes]:
         if attempts_max is None:
             attempts_max = self.options["attempts_max"]
-        return self._jobs.client.queue(_queue_name(name), table=self._jobs.name, attempts_max=attempts_max)
+        return self._jobs.client.queue(
+            _queue_name(self._prefix + name), table=self._jobs.name, attempts_max=attempts_max
+        )
+
+    def exchange(self, name: str) -> StoredExchange:
+        return StoredExchange(self._exchanges, name, self._prefix)
 
     def send_event(self, routing_key: str, message: str) -> None:
         if self._events is None or self._events.process != os.getpid():
-            self._events = EventBatcher(StoredExchange(self.exchanges, EVENTS))
+            self._events = EventBatcher(self.exchange(EVENTS))
         self._events.add(routing_key, message)
 
     def notify(self) -> None:
