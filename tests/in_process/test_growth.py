@@ -3,8 +3,8 @@
 import grpc
 import pytest
 from calm_cluster import small_cluster
+from flotta_cluster.features import Feature
 from flotta_cluster.health.findings import findings_of_notes
-from flotta_cluster.tables.table_options import OPTIONS
 from flotta_coordinator.api import split_switch
 from flotta_coordinator.core import capacity_advice
 from flotta_proto.flotta import cluster_pb2, kv_pb2, kv_tables_pb2, operator_pb2
@@ -162,7 +162,7 @@ def test_the_option_is_refused_by_name_until_the_cluster_is_upgraded(calm, monke
         monkeypatch.setattr("flotta_storage.cluster.heartbeat.LEVEL", 16)
         calm.wait(3_000)
     else:
-        monkeypatch.setitem(OPTIONS, "grow", OPTIONS["grow"]._replace(level=1_000))
+        monkeypatch.setattr(Feature.GROWING_TABLES, "level", 1_000)
     for call in (lambda: create(calm, "early"), lambda: set_grow(calm, "default")):
         with pytest.raises(grpc.aio.AioRpcError) as caught:
             call()

@@ -1,5 +1,6 @@
 """Limits of requests, transactions, functions and watches."""
 
+import json
 import os
 import time
 from contextlib import AsyncExitStack
@@ -81,6 +82,40 @@ async def indexed_bytes(target, size):
     assert await index.count(text) == 1
     with refused(size):
         await table.put("k", f'{{"text": "{text}x"}}')
+    return "as stated"
+
+
+@check("list fields per index")
+async def list_fields(target, count):
+    table = await target.new_table()
+    fields = [IndexField(f"f{number}", int, is_list=True) for number in range(count + 1)]
+    await table.create_index("lists", fields[:count])
+    with refused("several lists"):
+        await table.create_index("more", fields)
+    return "as stated"
+
+
+@check("distinct items in a row's list field")
+async def list_items(target, count):
+    table = await target.new_table()
+    index = await table.create_index("items", [IndexField("items", int, is_list=True)], strict=True)
+    await table.put("k", json.dumps({"items": list(range(count))}))
+    assert await index.count() == count
+    with refused("does not fit index 'items'"):
+        await table.put("k", json.dumps({"items": list(range(count + 1))}))
+    return "as stated"
+
+
+@check("a row's entries in one index: its key and fields, once for each item")
+async def entry_bytes(target, size):
+    table = await target.new_table()
+    index = await table.create_index("items", [IndexField("items", int, is_list=True)], strict=True)
+    key = "k" * (1_024 - len("i:c100#"))
+    items = list(range(100, 100 + size // 1_024))
+    await table.put(key, json.dumps({"items": items}))
+    assert await index.count() == len(items)
+    with refused("does not fit index 'items'"):
+        await table.put(key, json.dumps({"items": [*items, 999]}))
     return "as stated"
 
 

@@ -1,5 +1,6 @@
 """The backend for Django's tasks, and its worker."""
 
+import os
 import subprocess
 from pathlib import Path
 
@@ -19,4 +20,5 @@ def test_the_task_backend_passes_its_checks(tmp_path_factory: pytest.TempPathFac
             ROOT / "tests/frameworks/django_tasks_checks.py",
             f"flotta://{server.endpoints()['gateway']}",
         ]
-        assert subprocess.run(command, timeout=240).returncode == 0
+        environ = os.environ | {"PYTHONPATH": str(ROOT / "tests" / "harness")}
+        assert subprocess.run(command, env=environ, timeout=240).returncode == 0
