@@ -8,7 +8,9 @@ import uuid
 from contextlib import ExitStack
 from functools import cache
 
+import cachelib
 import flotta
+from cachelib_subjects import CachelibCaches
 from comparison import CALLERS, Subject
 from django.conf import settings
 from django_redis.cache import RedisCache
@@ -81,4 +83,9 @@ class DjangoRedis(Subject):
         return self._cache.get_many(KEYS), [self.ttl(key) for key in KEYS], owners, self.ttl("lock", 2)
 
 
-SUBJECTS = [DjangoRedis]
+class CachelibRedis(CachelibCaches):
+    def make_reference(self):
+        return cachelib.RedisCache("127.0.0.1", redis_port(), key_prefix=uuid.uuid4().hex)
+
+
+SUBJECTS = [DjangoRedis, CachelibRedis]

@@ -1,4 +1,4 @@
-"""The adapters for Django and LangGraph, with the examples of their pages. `make test-frameworks` has the long tests.
+"""The adapters for web frameworks and LangGraph, with their pages' examples. `make test-frameworks` has the long tests.
 
 Each runs in a process of its own, so that no other test pays for the framework's import or sees its global settings.
 """
@@ -23,7 +23,7 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield f"flotta://{server.endpoints()['gateway']}"
 
 
-@pytest.mark.parametrize("framework", ["django", "langgraph"])
+@pytest.mark.parametrize("framework", ["cachelib", "django", "langgraph"])
 def test_the_adapter_passes_its_checks(framework: str, url: str) -> None:
     command = [sys.executable, "-W", "error", CHECKS / f"{framework}_checks.py", url]
     done = subprocess.run(command, capture_output=True, text=True, timeout=100)

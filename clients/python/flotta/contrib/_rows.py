@@ -14,6 +14,7 @@ import flotta
 KEYS_PER_PAGE = 1_000  # few enough for a cache's short timeout
 ADAPTER_PREFIXES = (
     QUEUE_PREFIX,  # Celery's broker and Django's tasks
+    b"cachelib/",
     b"celery-beat-",
     b"celery-chord-{",
     b"celery-timezone",

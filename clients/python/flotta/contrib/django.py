@@ -24,6 +24,7 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache, default_
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 
 from flotta import AlreadyExistsError, FlottaError, InvalidArgumentError, PreconditionFailedError, Table, Transaction
+from flotta.contrib._chunks import KEYS_PER_WRITE, chunk_rows
 from flotta.contrib._django_lock import CacheLock
 from flotta.contrib._globs import Glob
 from flotta.contrib._rows import delete_cache_rows
@@ -42,7 +43,6 @@ __all__ = ["Cache", "SessionStore"]
 logger = logging.getLogger(__name__)
 R = TypeVar("R")
 TIMEOUT_MS = 500
-KEYS_PER_WRITE, BYTES_PER_WRITE = 1_000, 1 << 20  # few enough for the short timeout
 _TTL_S_MAX = 4 * 10**9  # 126 years, which is within the limit of a TTL
 _INT64 = range(-(2**63), 2**63)
 
@@ -131,7 +131,7 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
 
         def store(table: Table[bytes]) -> None:
             nonlocal stored
-            for chunk in _chunks(rows[stored:]):
+            for chunk in chunk_rows(rows[stored:]):
                 # Workers that refill the same keys would queue for each other's locks, and time out.
                 table.put_many(dict(chunk), ttl_ms=ttl_ms, atomic=False)
                 stored += len(chunk)
@@ -317,17 +317,6 @@ class SessionStore(cache_sessions.SessionStore):  # type: ignore[misc]
 
     async def aload(self) -> Any:
         return await sync_to_async(self.load)()
-
-
-def _chunks(rows: list[tuple[bytes, bytes]]) -> Iterator[list[tuple[bytes, bytes]]]:
-    start = size = 0
-    for end, (key, value) in enumerate(rows):
-        if end - start == KEYS_PER_WRITE or (size and size + len(key) + len(value) > BYTES_PER_WRITE):
-            yield rows[start:end]
-            start = end
-            size = 0
-        size += len(key) + len(value)
-    yield rows[start:]
 
 
 def _scan_matches(table: Table[bytes], head: bytes, glob: Glob) -> Iterator[bytes]:

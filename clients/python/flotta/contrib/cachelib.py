@@ -1,0 +1,108 @@
+"""Preview: a cachelib backend, which serves Flask-Caching and Flask-Session. docs/flask.md has the settings.
+
+A row's key is `cachelib/<quoted key_prefix>:<key>`. Integers are stored as digits, so that the cluster can add to them.
+
+Flask-Caching passes CACHE_OPTIONS directly to a class only if its import path contains "cachelib".
+"""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any
+from urllib.parse import quote
+
+from cachelib import BaseCache
+from cachelib.serializers import RedisSerializer
+
+from flotta import AlreadyExistsError, Entry, Table
+from flotta.contrib._chunks import chunk_rows
+from flotta.contrib._tables import fit_key, shared_table
+
+__all__ = ["FlottaCache"]
+
+_TTL_S_MAX = 4 * 10**9  # 126 years, which is within the limit of a TTL
+
+
+class FlottaCache(BaseCache):
+    """Preview. The path of `url` names the table. Caches with different values of `key_prefix` share no keys.
+
+    `ignore_delete_many_errors`, which Flask-Caching passes, has no effect: a failed call always raises a FlottaError.
+    """
+
+    serializer = RedisSerializer()
+
+    def __init__(
+        self,
+        url: str,
+        default_timeout: int | timedelta = 300,
+        key_prefix: str = "",
+        ignore_delete_many_errors: bool = True,
+    ) -> None:
+        super().__init__(default_timeout)
+        self._table = shared_table(url)
+        self._prefix = f"cachelib/{quote(key_prefix)}:"
+
+    def get(self, key: str) -> Any:
+        return self._decode(self._table.run(lambda table: table.get(self._key(key))))
+
+    def get_many(self, *keys: str) -> list[Any]:
+        names = [self._key(key) for key in keys]
+        return [self._decode(entry) for entry in self._table.run(lambda table: table.get_many(names))]
+
+    def has(self, key: str) -> bool:
+        return self._table.run(lambda table: table.get(self._key(key), head_only=True)) is not None
+
+    def set(self, key: str, value: Any, timeout: int | timedelta | None = None) -> bool:
+        data = self.serializer.dumps(value)
+        self._table.run(lambda table: table.put(self._key(key), data, ttl_ms=self._ttl_ms(timeout)))
+        return True
+
+    def add(self, key: str, value: Any, timeout: int | timedelta | None = None) -> bool:
+        data = self.serializer.dumps(value)
+        try:
+            self._table.run(lambda table: table.put(self._key(key), data, ttl_ms=self._ttl_ms(timeout), if_absent=True))
+        except AlreadyExistsError:
+            return False
+        return True
+
+    def set_many(self, mapping: dict[str, Any], timeout: int | timedelta | None = None) -> list[Any]:
+        rows = [(self._key(key), self.serializer.dumps(value)) for key, value in mapping.items()]
+
+        def store(table: Table[bytes]) -> None:
+            for chunk in chunk_rows(rows):
+                table.put_many(dict(chunk), ttl_ms=self._ttl_ms(timeout), atomic=False)
+
+        self._table.run(store)
+        return list(mapping)
+
+    def delete(self, key: str) -> bool:
+        return self._table.run(lambda table: table.delete(self._key(key))) is not None
+
+    def delete_many(self, *keys: str) -> list[Any]:
+        """Returns all keys, because cachelib counts a missing key as deleted."""
+        names = [self._key(key) for key in keys]
+        self._table.run(lambda table: table.delete_many(names))
+        return list(keys)
+
+    def clear(self) -> bool:
+        self._table.run(lambda table: table.delete_range(self._prefix, count=False))
+        return True
+
+    def inc(self, key: str, delta: int = 1) -> int:
+        """Atomic, and keeps the TTL. A key that it creates never expires, as in Redis."""
+        return self._table.run(lambda table: table.increment(self._key(key), delta))
+
+    def dec(self, key: str, delta: int = 1) -> int:
+        return self.inc(key, -delta)
+
+    def _key(self, key: str) -> bytes:
+        return fit_key(f"{self._prefix}{key}")
+
+    def _decode(self, entry: Entry[bytes] | None) -> Any:
+        return None if entry is None else self.serializer.loads(entry.value)
+
+    def _ttl_ms(self, timeout: int | timedelta | None) -> int:
+        seconds = self._normalize_timeout(timeout)
+        if seconds == -1:  # like 0, it means "never" to cachelib's Redis backend
+            return 0
+        return min(seconds, _TTL_S_MAX) * 1000
