@@ -1,4 +1,4 @@
-"""For comparison.py: adapters against their Redis counterparts. CI does not run these.
+"""For comparison.py: adapters against their Redis counterparts: comparison.py redis URL FIRST_SEED SEEDS.
 
 They need `redis-server`, the packages django-redis and channels-redis, and the repository's root in PYTHONPATH.
 """
@@ -11,6 +11,8 @@ from functools import cache
 import cachelib
 import flotta
 from cachelib_subjects import CachelibCaches
+from channels_redis.core import RedisChannelLayer
+from channels_subjects import OPTIONS, ChannelLayers
 from comparison import CALLERS, Subject
 from django.conf import settings
 from django_redis.cache import RedisCache
@@ -88,4 +90,16 @@ class CachelibRedis(CachelibCaches):
         return cachelib.RedisCache("127.0.0.1", redis_port(), key_prefix=uuid.uuid4().hex)
 
 
-SUBJECTS = [DjangoRedis, CachelibRedis]
+class ChannelsRedis(ChannelLayers):
+    def make_reference(self):
+        layer = RedisChannelLayer([("127.0.0.1", redis_port())], prefix=uuid.uuid4().hex, **OPTIONS)
+        layer.client_prefix = "process"  # it receives only from channels with this name
+        return layer
+
+    async def shut_down(self):
+        if isinstance(self._layer, RedisChannelLayer):
+            await self._layer.close_pools()
+        await super().shut_down()
+
+
+SUBJECTS = [DjangoRedis, CachelibRedis, ChannelsRedis]

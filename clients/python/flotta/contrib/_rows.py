@@ -18,6 +18,7 @@ ADAPTER_PREFIXES = (
     b"celery-beat-",
     b"celery-chord-{",
     b"celery-timezone",
+    b"channels/",
     b"limits:count:",
     b"limits:hits:",
     b"c/{",  # LangGraph's checkpoints
