@@ -95,7 +95,7 @@ def load(
     resumable.
 
     Examples:
-        flotta load flights.csv --table flights --key time_hour,carrier,flight
+        flotta load trips.csv --table trips --key day,driver
         flotta load users.csv --check
         flotta load users.csv --table users --if-absent
     """
