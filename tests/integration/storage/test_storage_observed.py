@@ -109,9 +109,7 @@ async def test_unreachable_collector_fails_no_request(cluster: Cluster) -> None:
     traceparent = f"00-{TRACE}-{CLIENT}-01"
     (written,) = await cluster.settle(put(b"k", b"v", traceparent=traceparent))
     assert written.code == Status.OK
-    await cluster.until(
-        lambda: (node.metrics.registry.get_sample_value("flotta_trace_spans_dropped") or 0) > 0, timeout_s=60
-    )
+    await cluster.until(lambda: (node.metrics.registry.get_sample_value("flotta_trace_spans_dropped") or 0) > 0)
 
 
 async def test_compaction_frees_the_space_of_deleted_rows(cluster: Cluster) -> None:

@@ -328,6 +328,8 @@ def test_exception_at_any_line_of_async_code_corrupts_nothing(gateway, loop, wha
                 with lines.armed():
                     contained(lambda: own.run_until_complete(asyncio.wait([task], timeout=20)))  # noqa: B023
             except KeyboardInterrupt:
+                own.call_soon(own.stop)
+                own.run_forever()  # the interrupted run may have scheduled its stop, which would end the next one
                 own.run_until_complete(asyncio.wait([task], timeout=20))
             assert task.done(), lines.place
             task.result()

@@ -92,7 +92,7 @@ async def test_every_heartbeat_carries_the_current_notices() -> None:
     link, problems = Link(), ["the disk is nearly full"]
     notices = Notices("node-1")
     notices.add("disk", lambda: problems[0])
-    settings = SimpleNamespace(heartbeat_ms=1, report_ms=1_000, zone="", machine="")
+    settings = SimpleNamespace(heartbeat_ms=1, report_ms=1_000, zone="", machine="", tls_mode="")
     directory = SimpleNamespace(
         identity=SimpleNamespace(node_id="node-1", store_id="s"), start=StartFile(Path("unused"), Start(1, "a"), None)
     )
