@@ -86,6 +86,11 @@ class Nemesis:
         self._world.network.pause()
         for _, node in sorted(self._world.nodes.items()):
             self._repair(node)
+        self.disarm_native_failpoints()
+
+    def disarm_native_failpoints(self) -> None:
+        """`stop` leaves them armed, so a rarely passed one can still kill its process long afterwards."""
+        for _, node in sorted(self._world.nodes.items()):
             if node.alive:
                 for name in flotta_native.FAILPOINTS:
                     node.arm_native(name, NEVER)

@@ -71,9 +71,26 @@ class EntryObserver:
             after, _, header, _ = machine._execute(entries[:number])
             for name in self._checkers if entry.index > seen else ():
                 if all(read_state(view).owns(_prefix(name)) for view in (before, after)):
+                    if self.groups.get(name, group) != group:
+                        self._follow_merged_times(name, before, header.group_time_ms)
                     self.groups[name] = group
                     self._check(name, entry, before, after, header.group_time_ms)
             before = after
+
+    def _follow_merged_times(self, name: str, view: View, now_ms: int) -> None:
+        """After a clock jump, a merge moves the times of rows into the target's group time, and drops those that are
+        then expired."""
+        checker = self._checkers[name]
+        known = checker.state.rows
+        merged = _rows(view, name)
+        moved = {
+            key: row
+            for key, row in merged.items()
+            if key in known and row != known[key] and (row.value, row.version) == known[key][:2]
+        }
+        if moved:
+            kept = {key: row for key, row in known.items() if key in merged or not row.expire_ms}
+            checker.state = QueueState(kept | moved, now_ms, checker.state.locked)
 
     def _check(self, name: str, entry: LogEntry, before: View, after: View, now_ms: int) -> None:
         checker, old, new = self._checkers[name], _rows(before, name), _rows(after, name)

@@ -118,6 +118,7 @@ class QueueWorld:
         await self._wait("jobs", lambda: [key for queue in workload.checkers.values() for key in queue.unfinished()])
         workload.stop_consumers()
         await self._wait("the workers", lambda: len(self._workers))
+        cluster.nemesis.disarm_native_failpoints()
         await self._wait("the cluster", lambda: shards_unsettled(cluster))
         if has_clock_jumps(cluster.world.seed):
             await asyncio.sleep(CLOCKS_SETTLE_S)
