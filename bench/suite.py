@@ -1,4 +1,4 @@
-"""Flotta versus etcd and Redis: same machine, same run. Each part can run alone.
+"""Flotta versus PostgreSQL, etcd and Redis: same machine, same run. Each part can run alone.
 
     python -m bench run                                     what `make bench` runs: the Performance page
     python -m bench run --brief                             the same records from shorter, noisier rounds
@@ -30,6 +30,7 @@ from bench.clients import everyday, locks, sdk, sharded, watches
 from bench.cluster import failover, idle, mirrors, scale_out, startup
 from bench.commands import command_parser
 from bench.embedded import comparison
+from bench.postgres import run as postgres
 from bench.queues import run as queues
 from bench.reporting import headline
 from bench.reporting.charts import draw
@@ -41,6 +42,7 @@ from bench.throughput import batches, core, cross_shard, kvdb, regatta, request_
 
 PARTS: dict[str, Callable[[argparse.Namespace, Path], Result]] = {
     "everyday": everyday.run,
+    "postgres": postgres.run,
     "sharded": sharded.run,
     "gets": kvdb.gets,
     "requests": request_costs.writes,
@@ -69,7 +71,18 @@ PARTS: dict[str, Callable[[argparse.Namespace, Path], Result]] = {
     "watches": watches.run,
     "mirrors": mirrors.run,
 }
-BENCH = ("everyday", "sharded", "gets", "requests", "sizes", "cross-shard", "queue", "scale-out", "failover")
+BENCH = (
+    "everyday",
+    "postgres",
+    "sharded",
+    "gets",
+    "requests",
+    "sizes",
+    "cross-shard",
+    "queue",
+    "scale-out",
+    "failover",
+)
 
 
 def make_parser() -> argparse.ArgumentParser:

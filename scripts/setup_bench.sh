@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Installs what the benchmark compares with and drives load with: etcd, Redis, h2load (Debian) and ghz (go install);
-# PySyncObj and redis-py (into the virtual environment); and what bench/request_path/profiles.py looks with: perf (Debian), py-spy (a wheel, into the
-# virtual environment).
+# Installs what the benchmark compares with: PostgreSQL, etcd and Redis (Debian), and asyncpg, redis-py and PySyncObj;
+# its load generators: h2load (Debian) and ghz (go install); and its profilers: perf (Debian) and py-spy. Python
+# packages go into the virtual environment.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 packages=()
@@ -10,6 +10,7 @@ want etcd etcd-server
 want redis-server redis-server
 want h2load nghttp2-client
 want perf linux-perf
+compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || want postgres postgresql
 if [ ${#packages[@]} -gt 0 ]; then
     if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null 2>&1; then
         echo "the benchmark needs these Debian packages: ${packages[*]}" >&2
@@ -20,5 +21,5 @@ if [ ${#packages[@]} -gt 0 ]; then
 fi
 scripts/go_tools.sh ghz
 if [ -x .venv/bin/python ]; then
-    .venv/bin/python -m pip install --quiet --disable-pip-version-check py-spy==0.4.3 pysyncobj==0.3.17 redis==8.2.1
+    .venv/bin/python -m pip install --quiet --disable-pip-version-check asyncpg==0.32.0 py-spy==0.4.3 pysyncobj==0.3.17 redis==8.2.1
 fi

@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from bench.harness.stats import Spread
+from bench.postgres import run as postgres
 from bench.queues import run as queues
 from bench.reporting.records import Table
 from bench.throughput import cross_shard
@@ -142,6 +143,7 @@ GOALS = [
     Goal("idle cluster with 64 shards: CPU of a storage node", "idle storage CPU percent", 2, 1, False, "% of a core"),
     Goal("kill -9 of a shard's leader: time until writes succeed again, p99", "fail-over p99 s", 1.5, 0.8, False, "s"),
     Goal("idle cluster with 64 shards: memory of a storage node", "idle storage MB", 120, 70, False, "MB"),
+    *(Goal(row.fact, row.fact, row.rate_min, row.rate_aim, True) for row in postgres.ROWS),
     *SCAN_CPU.values(),
     *VERSUS_REDIS.values(),
 ]

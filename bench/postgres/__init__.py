@@ -1,0 +1,1 @@
+"""Flotta compared with a replicated PostgreSQL."""

@@ -1,0 +1,163 @@
+"""A PostgreSQL primary with standbys, as real processes. A commit waits until one standby has it on disk."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import signal
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from bench.harness.machine import TICKS_PER_S
+from bench.harness.systems import Target
+from scripts.free_ports import free_base_port
+
+USER = "postgres"
+START_S_MAX = 60
+SETTINGS = {
+    "listen_addresses": "'127.0.0.1'",
+    "unix_socket_directories": "''",
+    "max_connections": "200",
+    "shared_buffers": "512MB",
+    "max_wal_size": "8GB",  # no checkpoint during a run
+    "checkpoint_timeout": "1h",
+    "jit": "off",
+    "wal_sender_timeout": "0",  # the processes are paused between rounds
+    "wal_receiver_timeout": "0",
+    "synchronous_standby_names": "'ANY 1 (*)'",
+}
+
+
+class Postgres(Target):
+    """`pids` has the postmasters. Each forks a process for every connection and background task."""
+
+    name = "postgres"
+
+    def __init__(self, pids: dict[str, int], port: int) -> None:
+        super().__init__(pids)
+        self.port = port
+
+    @property
+    def address(self) -> str:
+        return f"127.0.0.1:{self.port}"
+
+    @property
+    def url(self) -> str:
+        return f"postgresql://{USER}@{self.address}/postgres"
+
+    def cpu_s(self) -> dict[str, float]:
+        return {name: sum(map(_cpu_s, _family(pid))) for name, pid in self.pids.items()}
+
+    def pause(self) -> None:
+        super().pause()  # first, so that no further process is forked
+        self._signal_all(signal.SIGSTOP)
+
+    def resume(self) -> None:
+        self._signal_all(signal.SIGCONT)
+        super().resume()
+
+    def _signal_all(self, number: int) -> None:
+        for postmaster in self.pids.values():
+            _signal_family(postmaster, number)
+
+
+@contextlib.contextmanager
+def postgres(folder: Path, *, standbys: int = 2) -> Iterator[Postgres]:
+    """`folder` gets the logs. The data is in a temporary directory, which the server's user can reach."""
+    folder.mkdir(parents=True, exist_ok=True)
+    port = free_base_port()
+    with contextlib.ExitStack() as stack:
+        data = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="flotta-postgres-")))
+        if os.geteuid() == 0:
+            shutil.chown(data, USER)
+        primary = data / "primary"
+        _run("initdb", f"--pgdata={primary}", f"--username={USER}", "--auth=trust", "--locale=C", "--encoding=UTF8")
+        with (primary / "postgresql.conf").open("a") as settings:
+            settings.writelines(f"{name} = {value}\n" for name, value in SETTINGS.items())
+        pids = {"primary": stack.enter_context(_server(primary, port, folder))}
+        _wait_for_answer(port, "SELECT 1", "1")
+        for number in range(1, standbys + 1):
+            standby = data / f"standby-{number}"
+            _run("pg_basebackup", *_login(port), f"--pgdata={standby}", "--write-recovery-conf", "--checkpoint=fast")
+            pids[standby.name] = stack.enter_context(_server(standby, port + number, folder))
+        in_quorum = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum' AND state = 'streaming'"
+        _wait_for_answer(port, in_quorum, str(standbys))
+        yield Postgres(pids, port)
+
+
+@contextlib.contextmanager
+def _server(data: Path, port: int, logs: Path) -> Iterator[int]:
+    command = [_program("postgres"), "-D", str(data), "-p", str(port)]
+    with (logs / f"{data.name}.log").open("wb") as log:
+        server = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, **_as_server())
+    try:
+        yield server.pid
+    finally:
+        _signal_family(server.pid, signal.SIGCONT)
+        server.send_signal(signal.SIGQUIT)  # an immediate shutdown, which also ends its children
+        server.wait(START_S_MAX)
+
+
+def _wait_for_answer(port: int, query: str, wanted: str) -> None:
+    command = [_program("psql"), *_login(port), "--no-psqlrc", "--tuples-only", "--no-align", "--command", query]
+    deadline = time.monotonic() + START_S_MAX
+    while True:
+        done = subprocess.run(command, capture_output=True, text=True, timeout=START_S_MAX, check=False)
+        if done.stdout.strip() == wanted:
+            return
+        if time.monotonic() > deadline:
+            raise SystemExit(f"error: PostgreSQL is not ready after {START_S_MAX} s: {done.stdout}{done.stderr}")
+        time.sleep(0.1)
+
+
+def _run(name: str, *arguments: str) -> None:
+    command = [_program(name), *arguments]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=START_S_MAX, check=False, **_as_server())
+    if done.returncode != 0:
+        raise SystemExit(f"error: {name}: {done.stdout}{done.stderr}")
+
+
+def _login(port: int) -> list[str]:
+    return ["--host=127.0.0.1", f"--port={port}", f"--username={USER}"]
+
+
+def _as_server() -> dict[str, Any]:
+    """Arguments for `subprocess`. PostgreSQL refuses to run as root."""
+    if os.geteuid() != 0:
+        return {}
+    return {"user": USER, "group": USER, "extra_groups": [], "cwd": "/"}
+
+
+def _program(name: str) -> str:
+    """Debian keeps the server's programs in a directory for each major version, outside PATH."""
+    installed = sorted(Path("/usr/lib/postgresql").glob("*/bin/postgres"), key=lambda path: float(path.parts[-3]))
+    if installed:
+        return str(installed[-1].with_name(name))
+    if found := shutil.which(name):
+        return found
+    raise SystemExit("error: PostgreSQL is not installed; run `make bench-tools`")
+
+
+def _family(postmaster: int) -> list[int]:
+    children = Path(f"/proc/{postmaster}/task/{postmaster}/children").read_text().split()
+    return [postmaster, *map(int, children)]
+
+
+def _signal_family(postmaster: int, number: int) -> None:
+    for pid in _family(postmaster):
+        with contextlib.suppress(ProcessLookupError):  # its connection has ended
+            os.kill(pid, number)
+
+
+def _cpu_s(pid: int) -> float:
+    """With the time of its ended children."""
+    try:
+        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    except (FileNotFoundError, ProcessLookupError):
+        return 0.0  # it has ended, so its time counts for the postmaster
+    return sum(map(int, fields[11:15])) / TICKS_PER_S

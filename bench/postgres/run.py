@@ -1,0 +1,90 @@
+"""The part `postgres`: rows, an index and jobs from a Python program, compared with PostgreSQL.
+
+Both keep three copies, and commit when two are on disk.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+from argparse import Namespace
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from bench.clients.locks import WithClient, by_program, program_table
+from bench.harness.machine import cpu_s
+from bench.harness.programs import Call, running
+from bench.harness.rounds import Bench, Cell, Plan
+from bench.harness.stats import ratios
+from bench.harness.systems import Target, flotta
+from bench.postgres.cluster import postgres
+from bench.reporting.records import Result
+from bench.reporting.tables import by_cell, failures
+
+PROGRAMS = "bench.postgres.programs"
+SMOKE_CALLS = 64
+
+
+class Row(NamedTuple):
+    """A workload, and its goals as ratios to PostgreSQL's rate."""
+
+    operation: str
+    cell: Call
+    rate_min: float
+    rate_aim: float
+
+    @property
+    def label(self) -> str:
+        return f"{self.operation}, {self.cell.concurrency}"
+
+    @property
+    def fact(self) -> str:
+        return f"{self.label}: rate ÷ PostgreSQL's"
+
+
+ROWS = [
+    Row("get", Call("read", 1), 0.3, 1),
+    Row("get", Call("read", 32), 1.5, 2),
+    Row("put", Call("put", 1), 0.8, 1),
+    Row("put", Call("put", 32), 1.5, 2),
+    Row("indexed insert", Call("insert", 1), 0.7, 1),
+    Row("indexed insert", Call("insert", 32), 1.3, 2),
+    Row("index page of 20", Call("page", 1), 0.4, 1),
+    Row("index page of 20", Call("page", 32), 0.8, 1.2),
+    Row("order and job", Call("order_and_job", 1), 0.5, 1),
+    Row("order and job", Call("order_and_job", 32), 1.0, 1.5),
+    Row("a job's life", Call("job", 1), 0.6, 1),
+    Row("a job's life", Call("job", 32), 1.0, 2),
+]
+
+
+class ServiceWithClient(WithClient):
+    """Lets the service count and pause its own processes, since PostgreSQL's come and go."""
+
+    def cpu_s(self) -> dict[str, float]:
+        return {"program": cpu_s(self.pids["program"]), **self._service.cpu_s()}
+
+    def pause(self) -> None:
+        os.kill(self.pids["program"], signal.SIGSTOP)
+        self._service.pause()
+
+
+def run(given: Namespace, folder: Path) -> Result:
+    plan = Plan(given.rounds, given.seconds, SMOKE_CALLS if given.smoke else given.calls)
+    with contextlib.ExitStack() as stack:
+        ours = flotta(folder / "cluster", shards=1, coordinators=given.coordinators, transport=given.transport)
+        services: list[Target] = [stack.enter_context(ours), stack.enter_context(postgres(folder / "postgres"))]
+        cells: dict[str, tuple[Target, Sequence[Cell]]] = {}
+        for service in services:
+            client = ServiceWithClient(folder / f"{service.name}-client", service, PROGRAMS)
+            cells[service.name] = (stack.enter_context(running(client)), [row.cell for row in ROWS])
+        measures = Bench(folder, plan, {"program": by_program}).run(cells)
+    facts = {}
+    for row in ROWS:
+        systems = by_cell(measures)[row.cell.name]
+        if ratio := ratios(systems["flotta"], systems["postgres"], "rate"):
+            facts[row.fact] = ratio
+    table = program_table("A program in Python, with Flotta and with PostgreSQL", measures)
+    return Result("postgres", [table], facts, measures, failures(measures))
