@@ -265,7 +265,7 @@ bench-tools:
 tool-%:
 	@scripts/go_tools.sh $*
 
-bench: bench-tools build-release ## compare with etcd, and measure scale-out and failover (about 30 minutes); PARTS=a,b selects parts
+bench: bench-tools build-release ## compare with PostgreSQL and etcd, and measure scale-out and failover (about 35 minutes); PARTS=a,b selects parts
 	scripts/setup_bench.sh  # PySyncObj is installed into the built environment
 	$(PYTHON) -m bench run $(if $(PARTS),--parts $(PARTS))
 

@@ -17,7 +17,7 @@ from bench.clients.locks import WithClient, by_program, program_table
 from bench.harness.machine import cpu_s
 from bench.harness.programs import Call, running
 from bench.harness.rounds import Bench, Cell, Plan
-from bench.harness.stats import ratios
+from bench.harness.stats import Measure, ratios
 from bench.harness.systems import Target, flotta
 from bench.postgres.cluster import postgres
 from bench.reporting.records import Result
@@ -81,6 +81,10 @@ def run(given: Namespace, folder: Path) -> Result:
             client = ServiceWithClient(folder / f"{service.name}-client", service, PROGRAMS)
             cells[service.name] = (stack.enter_context(running(client)), [row.cell for row in ROWS])
         measures = Bench(folder, plan, {"program": by_program}).run(cells)
+    return result_of(measures)
+
+
+def result_of(measures: list[Measure]) -> Result:
     facts = {}
     for row in ROWS:
         systems = by_cell(measures)[row.cell.name]

@@ -10,6 +10,7 @@ from statistics import median
 from bench.clients.everyday import ROWS
 from bench.harness.rounds import Cell
 from bench.harness.stats import Measure, ratios
+from bench.postgres import run as postgres
 from bench.reporting.charts import CHART
 from bench.reporting.records import Result, Table
 from bench.reporting.tables import by_cell, quietness
@@ -44,11 +45,11 @@ def of_suite(results: Mapping[str, Result]) -> dict[str, str]:
     return {
         "readme": f"{_summary(everyday)} {measured}",
         "run": " ".join([measured, quietness(measures), *(f"Error: {error}." for error in errors)]),
-        "programs": f"{plot}\n\n{_versus_etcd(programs)}",
+        "programs": f"{plot}\n\n{_versus(programs, 'etcd', 'etcd')}",
         "scale-out": replace(scale_out, note="").markdown() if scale_out.rows else scale_out.note,
         "fail-over": _failover(failover),
         "requests": _columns(requests, "client", "request", "rate ÷ plain", "CPU ÷ plain"),
-        "ghz": _versus_etcd(by_ghz),
+        "ghz": _versus(by_ghz, "etcd", "etcd"),
         "cross-shard": "\n\n".join(_untitled(results["cross-shard"])),
         **dict(zip(("scans", "redis"), _untitled(results["sharded"]), strict=True)),
     }
@@ -58,18 +59,32 @@ def _untitled(result: Result) -> list[str]:
     return [replace(table, title="").markdown() for table in result.tables]
 
 
-def of_queue(result: Result) -> str:
-    return "\n\n".join([*_untitled(result), _measured([result])])
+def of_postgres(result: Result) -> dict[str, str]:
+    table = _versus([(row.label, result, row.cell) for row in postgres.ROWS], "postgres", "PostgreSQL")
+    measured = f"{_measured([result])} {quietness(result.measures)}"
+    ranges = {}
+    for callers in (1, 32):
+        rates = [result.facts[row.fact].middle for row in postgres.ROWS if row.cell.concurrency == callers]
+        ranges[callers] = f"{min(rates):.1f} to {max(rates):.1f}"
+    summary = (
+        f"On rows, index queries and jobs, it reaches {ranges[32]} times the rate of a replicated PostgreSQL with 32 "
+        f"concurrent requests,\nand {ranges[1]} times with one request at a time."
+    )
+    return {"postgres": f"{table}\n\n{measured}", "readme-postgres": summary}
 
 
-def of_soak(result: Result) -> str:
+def of_queue(result: Result) -> dict[str, str]:
+    return {"queue": "\n\n".join([*_untitled(result), _measured([result])])}
+
+
+def of_soak(result: Result) -> dict[str, str]:
     (minutes,) = (table for table in result.tables if table.header == HEADER)
     rows = [[label, f"{result.facts[fact].middle:.2f}"] for fact, label in OF_SOAK.items()]
     outcome = "No call failed, no write was lost, and no process exceeded its allowed growth."
     if result.errors:
         outcome = f"The run failed: {'; '.join(result.errors)}."
     table = Table("", [f"{len(minutes.rows)} minutes", "ratio"], rows)
-    return f"{table.markdown()}\n\n{outcome} {_measured([result])}"
+    return {"soak": f"{table.markdown()}\n\n{outcome} {_measured([result])}"}
 
 
 def _summary(everyday: Result) -> str:
@@ -91,10 +106,12 @@ def _rate_ratio(ours: Sequence[Measure], theirs: Sequence[Measure]) -> str:
     return f"{ratio.middle:.2f}" if ratio else "–"
 
 
-def _versus_etcd(workloads: Sequence[tuple[str, Result, Cell]]) -> str:
+def _versus(workloads: Sequence[tuple[str, Result, Cell]], peer: str, title: str) -> str:
     rows = []
     for label, result, cell in workloads:
-        ours, theirs = (by_cell(result.measures)[cell.name][system] for system in ("flotta", "etcd"))
+        systems = by_cell(result.measures)[cell.name]
+        ours = systems["flotta"]
+        theirs = systems[peer]
         cpu = ratios(ours, theirs, "servers_cpu_us")
         rows.append(
             [
@@ -107,7 +124,7 @@ def _versus_etcd(workloads: Sequence[tuple[str, Result, Cell]]) -> str:
                 f"{cpu.middle:.2f}" if cpu else "–",
             ]
         )
-    header = ["per second", "rate ÷ etcd", "latency, ms", "etcd's latency", "server CPU, µs", "CPU ÷ etcd"]
+    header = ["per second", f"rate ÷ {title}", "latency, ms", f"{title}'s latency", "server CPU, µs", f"CPU ÷ {title}"]
     return Table("", ["operation, callers", *header], rows).markdown()
 
 

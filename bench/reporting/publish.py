@@ -15,13 +15,13 @@ from pathlib import Path
 
 from bench import ROOT
 from bench.commands import command_parser
-from bench.reporting.blocks import of_queue, of_soak, of_suite
+from bench.reporting.blocks import of_postgres, of_queue, of_soak, of_suite
 from bench.reporting.charts import CHART, everyday_chart
 from bench.reporting.records import RESULTS, Result, load_all
 from bench.suite import BENCH
 
 PAGES = ("docs/performance.md", "README.md", "bench/README.md")
-DATED_BLOCKS = {"queue": of_queue, "soak": of_soak}
+DATED_BLOCKS = {"postgres": of_postgres, "queue": of_queue, "soak": of_soak}
 MARKED = re.compile(r"(<!-- results: ([\w-]+) -->\n).*?(<!-- end of results -->)", re.DOTALL)
 
 
@@ -32,7 +32,10 @@ def publish(results: Mapping[str, Result], root: Path) -> list[str]:
     suite = {part: results[part] for part in BENCH}
     if len({(result.machine["cores"], result.machine["model"]) for result in suite.values()}) > 1:
         raise SystemExit("error: the records come from different machines; run `make bench`")
-    blocks = of_suite(suite) | {part: block(results[part]) for part, block in DATED_BLOCKS.items() if part in results}
+    blocks = of_suite(suite)
+    for part, blocks_of in DATED_BLOCKS.items():
+        if part in results:
+            blocks |= blocks_of(results[part])
     (root / "bench" / CHART).write_text(everyday_chart(results["everyday"]), "utf-8")
     return [*_fill_pages(blocks, root), f"bench/{CHART}"]
 
@@ -40,7 +43,7 @@ def publish(results: Mapping[str, Result], root: Path) -> list[str]:
 def publish_part(part: str, results: Mapping[str, Result], root: Path) -> list[str]:
     if part not in results or not results[part].tables:
         raise SystemExit(f"error: part {part} has no results")
-    return _fill_pages({part: DATED_BLOCKS[part](results[part])}, root)
+    return _fill_pages(DATED_BLOCKS[part](results[part]), root)
 
 
 def _fill_pages(blocks: Mapping[str, str], root: Path) -> list[str]:

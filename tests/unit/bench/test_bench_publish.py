@@ -9,6 +9,7 @@ from bench.clients import sharded
 from bench.clients.everyday import ROWS
 from bench.cluster import failover, scale_out
 from bench.harness.stats import Measure
+from bench.postgres import run as postgres
 from bench.queues import run as queues
 from bench.queues.workloads import Round
 from bench.reporting.blocks import OF_SOAK, milliseconds, rounded
@@ -51,7 +52,10 @@ def results(monkeypatch):
         programs += [measure("flotta", cell, 1100.0, 1), measure("redis", cell, 1000.0, 1)]
     jobs = {ours: [Round(1500, 2.5, 400, 200)] for ours, _, _ in queues.RATIOS.values()}
     jobs |= {base: [Round(5000, 2, 100, 50)] for _, base, _ in queues.RATIOS.values()}
+    shop = [measure("flotta", row.cell, 400.0 + 50 * row.cell.concurrency, 300.0) for row in postgres.ROWS]
+    shop += [measure("postgres", row.cell, 1500.0, 100.0) for row in postgres.ROWS]
     parts = [
+        replace(postgres.result_of(shop), **STAMP),
         replace(queues.result_of(jobs, 1, 1000, 900), **STAMP),
         replace(sharded.result_of(programs), **STAMP),
         versus_etcd("everyday", [row.cell for row in ROWS]),
@@ -134,6 +138,20 @@ def test_the_queue_is_judged_and_published_alone(results, root):
         assert expected in pages(root)
     with pytest.raises(SystemExit, match="no results"):
         publish_part("queue", {}, root)
+
+
+def test_losses_to_postgresql_are_judged_and_published(results, root):
+    facts = results["postgres"].facts
+    verdicts = {goal.what: goal.verdict(facts[goal.fact].middle) for goal in GOALS if goal.fact in facts}
+    assert len(verdicts) == 12
+    assert verdicts["put, 1: rate ÷ PostgreSQL's"] == "NOT MET"
+    assert verdicts["index page of 20, 32: rate ÷ PostgreSQL's"] == "aim met"
+    (root / PAGES[0]).write_text("<!-- results: postgres -->\n<!-- end of results -->")
+    (root / PAGES[1]).write_text("<!-- results: readme-postgres -->\n<!-- end of results -->")
+    publish_part("postgres", results, root)
+    assert "| put, 1 | 450 | 0.30 | 0.9 / 13 | 0.9 / 13 | 300 | 3.00 |" in pages(root)
+    assert "1.3 to 1.3 times the rate of a replicated PostgreSQL" in pages(root)
+    assert "0.3 to 0.3 times with one request at a time" in pages(root)
 
 
 def test_errors_of_a_run_are_published(results, root):
