@@ -5,7 +5,9 @@ import itertools
 
 import pytest
 from calm_cluster import small_cluster
+from flotta_cluster.features import Feature
 from flotta_cluster.queue_rows import QueueKeys, new_job_id
+from flotta_consensus.levels import NOT_HEARD
 from flotta_gateway.faces.flotta import queue_stats as gateway_stats
 from flotta_proto.flotta import cluster_pb2, kv_tables_pb2, tables_pb2
 from flotta_proto.flotta.cluster_pb2_grpc import ClusterStub
@@ -18,6 +20,7 @@ from flotta_proto.flotta.queues_pb2 import Marker
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_storage.queues import job_counts, led_queues, monitor, queue_progress, stats_requests
+from flotta_storage.replicas.replica_table import Replica
 from mutual_mirrors import (
     paris_fixture,  # noqa: F401 - a fixture
     rome_fixture,  # noqa: F401 - a fixture
@@ -114,6 +117,17 @@ def test_node_of_an_earlier_release_asks_for_an_upgrade(calm, monkeypatch):
     monkeypatch.setattr("flotta_storage.requests.request_handler.KINDS", {})
     status = calm.call(QueueStatisticsStub, "List", ListQueuesRequest()).status
     assert status.code == Status.PRECONDITION_FAILED and "upgrade the storage nodes" in status.message
+
+
+def test_probe_reports_the_lowest_level_of_the_shard(calm, monkeypatch):
+    def level():
+        request = ListQueuesRequest(queue="mail", time_only=True)
+        return calm.call(QueueStatisticsStub, "List", request).level
+
+    assert level() >= Feature.QUEUE_CONTROLS.level
+    for lowest in (24, NOT_HEARD):
+        monkeypatch.setattr(Replica, "level", lambda *_, lowest=lowest: lowest)
+        assert level() == lowest
 
 
 def test_troubled_queues_get_series_and_notes_until_they_vanish(calm, monkeypatch):

@@ -36,6 +36,7 @@ from flotta.errors import (
     PreconditionFailedError,
     RateLimitedError,
     UnavailableError,
+    UpgradeRequiredError,
     VersionMismatchError,
 )
 from flotta.models import (
@@ -161,6 +162,7 @@ __all__ = [
     "TlsFiles",
     "Transaction",
     "UnavailableError",
+    "UpgradeRequiredError",
     "VersionMismatchError",
     "Watch",
     "key",

@@ -74,6 +74,10 @@ class DuplicateError(PreconditionFailedError):
         self.index = index
 
 
+class UpgradeRequiredError(PreconditionFailedError):
+    """A gateway or storage node runs a release that would ignore the request. Nothing was written."""
+
+
 class IndexWarning(UserWarning):
     """Queries of the index named by `index` can miss or misplace rows. `key` is one such row, if any is known.
     `invalid_rows` is the number of invalid rows that were counted, and 0 for other causes."""

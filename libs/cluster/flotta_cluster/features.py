@@ -61,6 +61,8 @@ class Feature(enum.Enum):
     # the second extraction and `strict` in index definitions; `error_kind` of finish_index
     EXTENDED_INDEXES = 24, "strict indexes and the newer kinds of field"
     CODED_DECISIONS = 24, "decisions with arguments"  # the field `coded` of all commands
+    # rows of a queue that an older leader would ignore
+    QUEUE_CONTROLS = 25, "groups, schedules and limits of queues"
 
     def __init__(self, level: int, label: str) -> None:
         self.level = level

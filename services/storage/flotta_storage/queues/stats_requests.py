@@ -121,7 +121,8 @@ class _PageCount:
 
 def _report_time(request: LeaderRequest) -> None:
     def reply(_: object) -> None:
-        page = ListQueuesResponse(time_ms=queue_time_ms(request.shards, request.replica))
+        time_ms = queue_time_ms(request.shards, request.replica)
+        page = ListQueuesResponse(time_ms=time_ms, level=request.replica.level(request.shards.levels))
         request.reply(replies.done(request.operation, page.SerializeToString()))
 
     if request.take_budget():

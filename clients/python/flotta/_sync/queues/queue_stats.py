@@ -8,6 +8,7 @@ from functools import partial
 from flotta_proto.flotta import queue_stats_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
 
+from flotta._core.attempts import Attempts
 from flotta._core.messages import raise_unless_ok
 from flotta._core.request_ids import WriteIds
 from flotta._sync.calls import Calls
@@ -36,9 +37,14 @@ def read_queue_stats(calls: Calls, name: str, timeout_ms: Duration | None) -> li
 
 def read_queue_time_ms(calls: Calls, name: str, timeout_ms: Duration | None) -> int:
     """The time by which a queue's jobs are due. If the cluster is too old to report it, the client's estimate."""
-    request = pb.ListQueuesRequest(table=calls.table, queue=name, count_max=1, time_only=True)
-    attempts = calls.attempts(timeout_ms)
-    send = partial(calls.cluster.exchange, _LIST, request, attempts, table=calls.table)
-    page = calls.retry_on_overload(send, attempts)
-    raise_unless_ok(page.status)
+    page = probe_queue_shard(calls, name, calls.attempts(timeout_ms))
     return int(page.time_ms) or (calls.ids or WriteIds()).now_ms()
+
+
+def probe_queue_shard(calls: Calls, name: str, attempts: Attempts) -> pb.ListQueuesResponse:
+    """Ask for the time and the release level of a queue's shard. An older release counts one job instead."""
+    request = pb.ListQueuesRequest(table=calls.table, queue=name, count_max=1, time_only=True)
+    send = partial(calls.cluster.exchange, _LIST, request, attempts, table=calls.table)
+    page: pb.ListQueuesResponse = calls.retry_on_overload(send, attempts)
+    raise_unless_ok(page.status)
+    return page
