@@ -10,7 +10,7 @@ RUN apt-get update \
     && rm -rf /var/lib/apt/lists/*
 RUN python3 -m venv /build/venv
 WORKDIR /build/source
-COPY constraints.txt pyproject.toml hatch_build.py version.py README.md LICENSE ./
+COPY constraints.txt pyproject.toml hatch_build.py hatch_metadata.py version.py README.md LICENSE ./
 RUN /build/venv/bin/pip install --quiet maturin==1.16.0
 COPY native native
 RUN PATH=/build/venv/bin:$PATH pip wheel --no-build-isolation --wheel-dir /build/native ./native
