@@ -15,7 +15,7 @@ def test_first_readme_command_serves_the_python_example(tmp_path: Path) -> None:
     (command,), (program,) = (
         re.findall(rf"^```{kind}\n(.*?)^```", page, re.MULTILINE | re.DOTALL) for kind in ("sh", "pycon")
     )
-    assert "Invoice(total=30, paid=False)" in program
+    assert "[Order(customer='ann', total=30)]" in program
     (tmp_path / "program").write_text(program)
     environ = {name: value for name, value in os.environ.items() if not name.startswith(("FLOTTA_", "KVDB_", "MAKE"))}
     environ |= {
