@@ -8,7 +8,7 @@ LARGE = 256 << 10
 
 
 class Case(NamedTuple):
-    operation: Literal["get", "put", "scan", "transact"]
+    operation: Literal["get", "put", "scan", "transact", "page", "insert", "order-and-job", "job"]
     calls: int  # of each caller, spread over the counted time
     tasks: int = 0  # 0: the blocking client
     threads: int = 1
@@ -19,8 +19,17 @@ class Case(NamedTuple):
     def callers(self) -> int:
         return self.tasks or self.threads
 
+    @property
+    def is_shop(self) -> bool:
+        """Whether it uses the tables of `shop.py`."""
+        return self.operation in ("page", "insert", "order-and-job", "job")
 
-# Cases with the same number of shards share a cluster. Reads come first, so that they always find the same rows.
+    @property
+    def cluster(self) -> str:
+        return "shop" if self.is_shop else f"{self.shards}-shards"
+
+
+# Consecutive cases can share a cluster. Reads come first, so that they always find the same rows.
 CASES = {
     "get": Case("get", 100),
     "get-tasks": Case("get", 10, tasks=50),
@@ -36,4 +45,12 @@ CASES = {
     "put-8": Case("put", 20, tasks=50, shards=8),
     "scan-64": Case("scan", 25, shards=64),
     "put-64": Case("put", 20, tasks=50, shards=64),
+    "page": Case("page", 25, tasks=1),
+    "page-tasks": Case("page", 4, tasks=32),
+    "insert": Case("insert", 25, tasks=1),
+    "insert-tasks": Case("insert", 10, tasks=32),
+    "order-and-job": Case("order-and-job", 25, tasks=1),
+    "order-and-job-tasks": Case("order-and-job", 5, tasks=32),
+    "job": Case("job", 25, tasks=1),
+    "job-tasks": Case("job", 5, tasks=32),
 }

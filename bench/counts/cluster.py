@@ -29,7 +29,7 @@ from flotta_runtime.process import run
 from flotta_runtime.security.method_access import TOKEN_HEADER
 from flotta_storage.settings import StorageSettings
 
-from bench.counts import lockstep, workload
+from bench.counts import lockstep, shop, workload
 from bench.counts.cases import CASES
 from scripts.free_ports import free_base_port
 
@@ -70,11 +70,16 @@ def bootstrap(addresses: dict[str, str], shards: int) -> None:
 
 def drive(folder: Path, addresses: dict[str, str], names: list[str]) -> None:
     bootstrap(addresses, CASES[names[0]].shards)
-    workload.fill(addresses["gateway"], workload.KEYS, 256)
+    if CASES[names[0]].is_shop:
+        shop.fill(addresses["gateway"])
+        run_case = shop.run
+    else:
+        workload.fill(addresses["gateway"], workload.KEYS, 256)
+        run_case = workload.run
     lockstep.skip(SETTLE_S)
     lockstep.order(lockstep.INSTRUMENT)
     for name in names:
-        workload.run(CASES[name], addresses["gateway"])
+        run_case(CASES[name], addresses["gateway"])
         print(f"counted {name}", flush=True)
         tallies = {process: lockstep.tally(PROCESSES.index(process)) for process in COUNTED}
         (folder / f"{name}.json").write_text(json.dumps(tallies))
@@ -82,10 +87,11 @@ def drive(folder: Path, addresses: dict[str, str], names: list[str]) -> None:
 
 def main(folder: Path, cases: list[str]) -> None:
     gc.freeze()
-    for shards, group in groupby(cases, lambda name: CASES[name].shards):
-        names, base = list(group), free_base_port()
+    for cluster, group in groupby(cases, lambda name: CASES[name].cluster):
+        names = list(group)
+        base = free_base_port()
         addresses = {name: f"127.0.0.1:{base + number}" for number, name in enumerate(PROCESSES)}
-        programs = services(folder / f"data-{shards}", addresses) | {"sdk": partial(drive, folder, addresses, names)}
+        programs = services(folder / cluster, addresses) | {"sdk": partial(drive, folder, addresses, names)}
         pids = lockstep.run_together(programs, COUNTED)
         for number, name in enumerate(names, 1):  # odd dumps have the warm-ups
             for process in COUNTED:

@@ -113,10 +113,14 @@ def run(case: Case, address: str) -> None:
         callers = Callers(case, client)
         call(callers.prepare(case.calls * WARM_UP_US // COUNTED_US))
         works = callers.prepare(case.calls)
-        gc.collect()
-        lockstep.order(lockstep.BEGIN)
-        began_s = time.monotonic()
-        call(works)
-        lockstep.order(lockstep.END)
-        if (took_us := (time.monotonic() - began_s) * 1e6) > 1.5 * COUNTED_US:
-            raise RuntimeError(f"{case} waited for timers: it took {took_us:.0f} virtual µs instead of {COUNTED_US}")
+        count(case, partial(call, works))
+
+
+def count(case: Case, work: Callable[[], object]) -> None:
+    gc.collect()
+    lockstep.order(lockstep.BEGIN)
+    began_s = time.monotonic()
+    work()
+    lockstep.order(lockstep.END)
+    if (took_us := (time.monotonic() - began_s) * 1e6) > 1.5 * COUNTED_US:
+        raise RuntimeError(f"{case} waited for timers: it took {took_us:.0f} virtual µs instead of {COUNTED_US}")

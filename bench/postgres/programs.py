@@ -9,7 +9,7 @@ import asyncio
 import random
 import sys
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from itertools import count
 from typing import Any
@@ -127,6 +127,20 @@ async def _repeat(operation: Callable[[int], Awaitable[object]], calls: int, in_
     return await put_all(call, [b""] * calls, b"", in_flight)
 
 
+async def fill(address: str, numbers: Sequence[int]) -> None:
+    """Create Flotta's tables, with these orders."""
+    async with AsyncClient(address) as client:
+        for name in ("rows", "orders"):
+            await client.create_table(name, shards=1)
+        for name in ("outbox", "jobs"):
+            await client.create_table(name, shards=1, tags=True)
+        await client.table("orders", Order).create_index("by_customer", ["customer", "number"])
+        for start in range(0, len(numbers), FILL_ROWS):
+            orders = {key_of(number): order_of(number) for number in numbers[start : start + FILL_ROWS]}
+            for name in ("rows", "orders"):
+                await client.table(name, Order).put_many(orders, atomic=False)
+
+
 class OnFlotta(Shop):
     """The SDK with its defaults. Each table has one shard."""
 
@@ -136,29 +150,24 @@ class OnFlotta(Shop):
         self._consumers: dict[int, AsyncConsumer[Order]] = {}
 
     async def connect(self, address: str) -> None:
-        is_first = self._client is None
-        if self._client is not None:
-            await self._client.close()
-        client = self._client = AsyncClient(address)
-        self._consumers.clear()
+        if self._client is None:
+            await fill(address, range(ROWS))
+        await self.close()
+        self.open(address)
+
+    def open(self, address: str) -> None:
+        client = AsyncClient(address)
+        self._client = client
         self._rows = client.table("rows", Order)
         self._orders = client.table("orders", Order)
         self._outbox = client.queue("outbox", Order, table="outbox")
         self._jobs = client.queue("jobs", Order, table="jobs")
-        if is_first:
-            await self._create(client)
         self._by_customer = self._orders.index("by_customer")
 
-    async def _create(self, client: AsyncClient) -> None:
-        for name in ("rows", "orders"):
-            await client.create_table(name, shards=1)
-        for name in ("outbox", "jobs"):
-            await client.create_table(name, shards=1, tags=True)
-        await self._orders.create_index("by_customer", ["customer", "number"])
-        for start in range(0, ROWS, FILL_ROWS):
-            orders = {key_of(number): order_of(number) for number in range(start, start + FILL_ROWS)}
-            await self._rows.put_many(orders, atomic=False)
-            await self._orders.put_many(orders, atomic=False)
+    async def close(self) -> None:
+        self._consumers.clear()
+        if self._client is not None:
+            await self._client.close()
 
     async def get_row(self, caller: int, key: str) -> Order:
         entry = await self._rows.get(key)
