@@ -41,6 +41,8 @@ async def grpc_request(cluster: MatrixCluster, row: Row, caller: str) -> GrpcReq
         request = {}
     elif service.endswith("QueueStatistics"):
         request = {"table": await cluster.table_with_dead_job(VALUE.decode()), "queue": "mail" if variant else ""}
+    elif service.endswith("JobGroups"):
+        request = {"table": await cluster.table_with_dead_job(VALUE.decode()), "queue": "mail"}
     elif service == "flotta.tables.v1.Tables":
         request = await _tables(cluster, method, variant)
     elif service.startswith("flotta.indexes"):

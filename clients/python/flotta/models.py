@@ -233,7 +233,7 @@ class Delete(AnyRequest):
     request_id: str = ""
 
 
-JobState = Literal["ready", "delayed", "running", "dead"]
+JobState = Literal["ready", "delayed", "blocked", "running", "dead"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -251,13 +251,14 @@ class JobInfo(Generic[V]):
     enqueued_ms: int
     due_ms: int
     error: str
+    group: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class QueueStats:
     """The numbers of a queue's jobs and live consumers. `ready` includes delayed jobs that are due, and the jobs of
     expired consumers. `oldest_ready_ms` is the longest that one of them has waited. With `partial`, the numbers are
-    lower bounds: the count did not finish within its timeout."""
+    lower bounds: the count did not finish within its timeout. `blocked` jobs wait for an earlier job of their group."""
 
     name: str
     ready: int = 0
@@ -267,6 +268,7 @@ class QueueStats:
     consumers: int = 0
     oldest_ready_ms: int = 0
     partial: bool = False
+    blocked: int = 0
 
 
 class Call:

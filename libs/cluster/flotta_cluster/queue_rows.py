@@ -12,8 +12,12 @@ A queue's name is the tag of its keys, so all of them are in one shard. Servers 
 | `x/<id>` | marker: dead |
 | `c/<consumer>` | empty, with a TTL: a consumer's lease |
 | `k/<key>` | the id of the job that has this deduplication key |
+| `g/<group>/<position>/<id>` | marker: blocked, until the leader promotes the job to the owner of its group |
+| `o/<group>` | a key that ends in the id of the group's owner, the only job of the group that may run |
+| `j/<id>` | the job's *place* in its group: the key of its blocked marker, from `g/` on |
 
 Invariant: a job has one body and exactly one marker. Ids sort by descending priority, then by time.
+A `<group>` is the name's length in two hexadecimal digits, and the name.
 """
 
 from __future__ import annotations
@@ -30,6 +34,7 @@ QUEUE_PREFIX: Final = b"!q{"  # of all rows of all queues
 DEFAULT_QUEUE_TABLE: Final = "queues"
 QUEUE_NAME_BYTES_MAX: Final = 200
 DEDUP_BYTES_MAX: Final = 512
+GROUP_BYTES_MAX: Final = 255
 PRIORITY_MAX: Final = 100  # the lowest is its negative
 ATTEMPTS_MAX: Final = 1_000_000
 ATTEMPTS_DEFAULT: Final = 25  # with the default backoff, they outlast an outage of well over an hour
@@ -46,7 +51,8 @@ LEASE_ENDED: Final = "its consumer's lease ended"  # the error of an abandoned j
 JOB_ID_CHARS: Final = 32
 JOB_ID: Final = re.compile(r"[0-9a-f]{32}")
 CONSUMER: Final = re.compile(r"[0-9A-Za-z_.:@-]{1,100}")
-_KEY: Final = re.compile(re.escape(QUEUE_PREFIX) + rb"([^{}]+)\}([brwdhxck])/(.*)", re.DOTALL)
+_GROUP: Final = re.compile(rb"[go]/([0-9a-f]{2})")
+_KEY: Final = re.compile(re.escape(QUEUE_PREFIX) + rb"([^{}]+)\}([brwdhxckgoj])/(.*)", re.DOTALL)
 
 
 def queue_name_fault(name: str) -> str:
@@ -91,6 +97,29 @@ def split_queue_key(key: bytes) -> tuple[bytes, bytes, bytes] | None:
     return (match[1], match[2], match[3]) if match else None
 
 
+def group_prefix_of(key: bytes) -> bytes:
+    """`g/<group>/` of a blocked marker's key, both without the queue's prefix. A malformed key is returned whole."""
+    name = _group_in(key)
+    return key[: len(b"g/00/") + len(name.encode())] if name else key
+
+
+def _group_in(key: bytes) -> str:
+    match = _GROUP.match(key)
+    if match is None:
+        return ""
+    end = match.end() + int(match[1], 16)
+    is_whole = key[end : end + 1] == b"/" if key.startswith(b"g/") else len(key) == end
+    try:
+        return key[match.end() : end].decode() if is_whole else ""
+    except UnicodeDecodeError:
+        return ""
+
+
+def _encode_group(group: str) -> bytes:
+    name = group.encode()
+    return b"%02x%b" % (len(name), name)
+
+
 class QueueKeys:
     """The keys of one queue. Without arguments, a method returns the prefix of all such keys."""
 
@@ -122,6 +151,23 @@ class QueueKeys:
 
     def dedup(self, key: bytes = b"") -> bytes:
         return self.prefix + b"k/" + key
+
+    def blocked(self, group: str = "") -> bytes:
+        return self.prefix + (b"g/%b/" % _encode_group(group) if group else b"g/")
+
+    def blocked_job(self, group: str, position: int, index: int, job_id: str) -> bytes:
+        """`index` is below 65,536 and orders the jobs of one commit."""
+        return self.blocked(group) + f"{position:016x}{index:04x}/{job_id}".encode()
+
+    def owner(self, group: str = "") -> bytes:
+        return self.prefix + (b"o/" + _encode_group(group) if group else b"o/")
+
+    def place(self, job_id: str = "") -> bytes:
+        return self.prefix + b"j/" + job_id.encode()
+
+    def group_of(self, key: bytes) -> str:
+        """The group in the key of a blocked marker or an owner row; empty for any other key."""
+        return _group_in(key[len(self.prefix) :])
 
     def due_ms_of(self, waiting_key: bytes) -> int | None:
         """0 if no take has set the due time yet; None for a malformed key."""

@@ -6,7 +6,7 @@ marker, and a consumer with a stale token changes nothing.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from flotta_proto.flotta.queues_pb2 import Marker
@@ -39,6 +39,14 @@ class UnmergedJob(NamedTuple):
     dedup_row: bytes
 
 
+class GroupRows(NamedTuple):
+    """The rows that tie some jobs to their groups, read after the jobs' markers."""
+
+    places: Mapping[str, QueueRow]  # by job id
+    owners: Sequence[QueueRow]  # those that name one of the jobs
+
+
+NO_GROUPS = GroupRows({}, ())
 FINISHED = NextMarker(b"", b"")  # the job is deleted
 
 
@@ -54,13 +62,29 @@ def enqueue_txn(keys: QueueKeys, bodies: dict[str, bytes], marker: Marker, dedup
     return txn
 
 
+def grouped_txn(keys: QueueKeys, enqueue: Txn, group: str, position: int, first_index: int = 0) -> Txn:
+    """The `enqueue_txn` with its jobs in a group. It writes no row that other producers of the group write."""
+    txn = Txn(compares=enqueue.compares)
+    index = first_index
+    for step in enqueue.success:
+        if not step.put.key.startswith((keys.ready(), keys.waiting())):
+            txn.success.append(step)
+            continue
+        job_id = job_id_of(step.put.key)
+        blocked_key = keys.blocked_job(group, position, index, job_id)
+        _put(txn, blocked_key, step.put.value)
+        _put(txn, keys.place(job_id), blocked_key.removeprefix(keys.prefix))
+        index += 1
+    return txn
+
+
 def duplicate_txn(enqueue: Txn) -> Txn:
     """Replaces the `enqueue_txn` of one job if another has its key. It holds while any job has the key.
 
     Deleting the absent body changes nothing, but lets the queue's shard decide a transaction across shards. That shard
     takes no locks, so neither takes nor other producers wait for the key.
     """
-    body, _, dedup = enqueue.success
+    body, *_, dedup = enqueue.success
     txn = Txn()
     _delete_unchanged(txn, body.put.key, 0)
     txn.compares.add(key=dedup.put.key, target=Compare.EXISTS)
@@ -131,17 +155,25 @@ def move_txn(keys: QueueKeys, moves: Iterable[tuple[bytes, int, NextMarker]]) ->
     return txn
 
 
-def redrive_txn(keys: QueueKeys, rows: Sequence[QueueRow]) -> Txn:
-    """Make the jobs of these dead markers ready, with all their attempts."""
+def redrive_txn(keys: QueueKeys, rows: Sequence[QueueRow], groups: GroupRows = NO_GROUPS) -> Txn:
+    """Make the jobs of these dead markers ready, with all their attempts. One with a group returns to its place."""
     moves = []
     for row in rows:
         dead = marker_in(row)
         marker = Marker(attempts_max=dead.attempts_max, dedup=dead.dedup)
-        moves.append((row.key, row.version, _queued(keys, job_id_of(row.key), marker)))
-    return move_txn(keys, moves)
+        after = _queued(keys, job_id_of(row.key), marker)
+        if (place := groups.places.get(job_id_of(row.key))) is not None:
+            after = NextMarker(keys.prefix + place.value, after.value)
+        moves.append((row.key, row.version, after))
+    txn = move_txn(keys, moves)
+    for owner in groups.owners:
+        _delete_unchanged(txn, owner.key, owner.version)
+    return txn
 
 
-def cancel_txn(keys: QueueKeys, rows: Sequence[QueueRow], dedup_rows: Iterable[QueueRow] = ()) -> Txn:
+def cancel_txn(
+    keys: QueueKeys, rows: Sequence[QueueRow], dedup_rows: Iterable[QueueRow] = (), groups: GroupRows = NO_GROUPS
+) -> Txn:
     """Delete the jobs of these markers, and those of the `dedup_rows` that name one of them."""
     txn = move_txn(keys, ((row.key, row.version, FINISHED) for row in rows))
     for row in rows:
@@ -151,6 +183,10 @@ def cancel_txn(keys: QueueKeys, rows: Sequence[QueueRow], dedup_rows: Iterable[Q
     for row in dedup_rows:
         if row.value in job_ids:
             _delete_unchanged(txn, row.key, row.version)
+    for place in groups.places.values():
+        txn.success.add().delete.key = place.key
+    for owner in groups.owners:
+        _delete_unchanged(txn, owner.key, owner.version)
     return txn
 
 

@@ -36,7 +36,7 @@ def only_consumes(steps: Sequence[Step]) -> bool:
             continue
         _, letter, _ = split_queue_key(step.put.key or step.touch.key) or (b"", b"", b"")
         is_lease = letter == b"c" and not step.put.value and (step.put.ttl_ms or step.touch.ttl_ms)
-        is_marker = letter in (b"r", b"w", b"x") and len(step.put.value) <= MARKER_BYTES_MAX
+        is_marker = letter in (b"r", b"w", b"x", b"g") and len(step.put.value) <= MARKER_BYTES_MAX
         if not (is_lease or (is_marker and job_id_of(step.put.key) in deleted_ids)):
             return False
     return True

@@ -1,8 +1,8 @@
 """Finds a shard's queues and counts their jobs, in short steps. Pure.
 
 Only a take moves due jobs and those of expired consumers, and a stalled queue has no takes. So both count as ready
-wherever their markers are, or as dead if no attempt is left. Bodies are never scanned, but finding a queue reads its
-first row.
+wherever their markers are, or as dead if no attempt is left. Likewise, the first job of a group that is free does not
+count as blocked. Bodies are never scanned, but finding a queue reads its first row.
 
 Invariant: the counts of a queue are those of one moment, however long counting takes. So each job counts once, and a
 count ends even if producers are faster than it.
@@ -14,7 +14,7 @@ from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, closing
 from typing import Final, NamedTuple
 
-from flotta_cluster.queue_rows import QUEUE_PREFIX, QueueKeys, decode_marker, queue_name_fault
+from flotta_cluster.queue_rows import QUEUE_PREFIX, QueueKeys, decode_marker, job_id_of, queue_name_fault
 from flotta_cluster.ranges import after_prefix
 from flotta_proto.flotta.queue_stats_pb2 import QueueCounts
 from flotta_replica.api import Row, View
@@ -48,6 +48,8 @@ class QueueCount:
         self.counts = QueueCounts(name=name)
         self.lower_bounds: set[str] = set()  # the fields of `counts` that were not counted to the end
         self.oldest_consumer_ms = 0
+        self._held_ids: set[str] | None = None  # of the held jobs that are not dead; None: no marker is blocked
+        self._last_group = ""  # of the last blocked marker that was counted
 
     @property
     def is_empty(self) -> bool:
@@ -61,6 +63,9 @@ class QueueCount:
                 return stack.enter_context(closing(self._machine.freeze_below(data_key(end))))
 
             ranges = self._ranges(leases=freeze(after_prefix(self._keys.lease())))
+            if read_rows(self._machine.view(), self._keys.blocked(), after_prefix(self._keys.blocked()), 1):
+                self._held_ids = set()
+                ranges.append(self._blocked_range(owners=freeze(after_prefix(self._keys.waiting()))))
             # Each range has its own view, so that a scan does not pass the tombstones that follow its range.
             views = [freeze(markers.end) for markers in ranges]
             for markers, view in zip(ranges, views, strict=True):
@@ -90,6 +95,15 @@ class QueueCount:
             _Range(first_later, after_prefix(keys.waiting()), self._add_delayed, ("delayed",)),
             _Range(keys.dead(), after_prefix(keys.dead()), self._add_dead, ("dead",)),
         ]
+
+    def _blocked_range(self, owners: View) -> _Range:
+        """It must be counted after the held markers."""
+
+        def add(rows: list[Row]) -> None:
+            self._add_blocked(rows, owners)
+
+        blocked = self._keys.blocked()
+        return _Range(blocked, after_prefix(blocked), add, ("blocked", "ready", "delayed", "oldest_ready_ms"))
 
     def _scan(self, view: View, markers: _Range) -> Generator[None, None, bytes | None]:
         """Returns the first key that was not counted, if there is one."""
@@ -136,6 +150,40 @@ class QueueCount:
         retried = [(key, row) for key, row in abandoned if _has_attempts(row)]
         self.counts.dead += len(abandoned) - len(retried)
         self._add_ready(retried)
+        if self._held_ids is not None:
+            dead_keys = {key for key, _ in abandoned} - {key for key, _ in retried}
+            self._held_ids.update(job_id_of(key) for key, _ in rows if key not in dead_keys)
+
+    def _add_blocked(self, rows: list[Row], view: View) -> None:
+        """It is unknown when an owner has finished, so the next job has waited since that one was promoted."""
+        keys = self._keys
+        firsts: dict[str, Row] = {}
+        for key, row in rows:
+            group = keys.group_of(key)
+            if group != self._last_group:
+                firsts[group] = (key, row)
+                self._last_group = group
+        self.counts.blocked += len(rows) - len(firsts)
+        owners = view.multi_get([data_key(keys.owner(group)) for group in firsts])
+        for (key, row), owner in zip(firsts.values(), owners, strict=True):
+            due_ms = self._due_ms(key, row)
+            if owner is not None and self._is_live(job_id_of(value_of(owner)), view):
+                self.counts.blocked += 1
+            elif owner is not None and "running" in self.lower_bounds:  # the owner may be among those not counted
+                continue
+            elif due_ms > self._now_ms:
+                self.counts.delayed += 1
+            else:
+                promoted_ms = 0 if owner is None else header_of(owner).update_ms
+                self._add_ready_since([max(due_ms, promoted_ms)])
+
+    def _is_live(self, job_id: str, view: View) -> bool:
+        """Whether a job is ready, delayed or running. Its body would tell less, and may be large."""
+        if self._held_ids is not None and job_id in self._held_ids:
+            return True
+        keys = self._keys
+        places = keys.ready(job_id), keys.waiting(job_id), keys.pointer(job_id)
+        return any(view.multi_get([data_key(key) for key in places]))
 
     def _add_waiting(self, rows: list[Row]) -> None:
         due_times_ms = (self._due_ms(key, row) for key, row in rows)

@@ -85,7 +85,7 @@ FINDINGS: Final[dict[str, tuple[Callable[[LedQueue], bool], str]]] = {
 def metrics_of(queues: Sequence[LedQueue]) -> Iterator[Metric]:
     """`queues`: by rank."""
     jobs = GaugeMetricFamily(
-        "flotta_storage_queue_jobs", "Ready, delayed, running and dead jobs.", labels=(*_LABELS, "state")
+        "flotta_storage_queue_jobs", "Ready, delayed, blocked, running and dead jobs.", labels=(*_LABELS, "state")
     )
     consumers = GaugeMetricFamily("flotta_storage_queue_consumers", "Consumers with a lease.", labels=_LABELS)
     oldest = GaugeMetricFamily(
@@ -106,7 +106,7 @@ def metrics_of(queues: Sequence[LedQueue]) -> Iterator[Metric]:
         labels = (queue.table, queue.name) if position < NAMED_QUEUES_MAX else (OTHERS, OTHERS)
         series.setdefault(labels, []).append(queue)
     for labels, members in series.items():
-        for state in ("ready", "delayed", "running", "dead"):
+        for state in ("ready", "delayed", "blocked", "running", "dead"):
             jobs.add_metric((*labels, state), sum(getattr(queue.counts, state) for queue in members))
         consumers.add_metric(labels, sum(queue.counts.consumers for queue in members))
         oldest.add_metric(labels, max(queue.counts.oldest_ready_ms for queue in members) / 1000)

@@ -92,6 +92,8 @@ class QueueRounds:
 
     def row_changed(self, key: bytes, row: bytes | None) -> None:
         """`key`: without the queue's prefix."""
+        if self._alarms.groups.row_changed(key, row) and self.parked:  # otherwise the next take's entry has the moves
+            self._wake(self)
         if self._alarms.backlog is not None and key.startswith(b"w/"):
             self._alarms.backlog.row_changed(self.keys.prefix + key, row)
         if key.startswith(b"c/"):
@@ -137,20 +139,23 @@ class QueueRounds:
             self._end_waits(now_ms, is_settled=False)
             return PAUSED_MS
         if self.is_blocked:
-            self._alarms = QueueAlarms(backlog=self._alarms.backlog)
+            self._alarms = QueueAlarms(backlog=self._alarms.backlog, groups=self._alarms.groups)
         stamp_ms = queue_time_ms(shards, self.replica)
         alarms = self._alarms
+        self._has_news |= alarms.groups.has_work
         has_proposed = (self._has_news or min(alarms.waiting_ms, alarms.held_ms) <= stamp_ms) and self._plan(stamp_ms)
         if now_ms >= self._expires_ms:
             self._end_waits(now_ms, is_settled=not has_proposed and not self._awaits_enqueue(stamp_ms))
         if has_proposed:
             return math.inf
+        if alarms.groups.has_work:
+            return 0
         ends_in_ms = self._expires_ms - now_ms if self._expires_ms > now_ms else PAUSED_MS
         return min(ends_in_ms, alarms.waiting_ms - stamp_ms, alarms.held_ms - stamp_ms)
 
     def _has_backlog(self) -> bool:
         """A backlog keeps moving without takes, so that it is gone when a busy consumer returns."""
-        return self._alarms.backlog is not None or self._behind_since_ms is not None
+        return self._alarms.backlog is not None or self._behind_since_ms is not None or self._alarms.groups.has_work
 
     def _park(self, take: ParkedTake, table: str) -> None:
         request = take.request
@@ -259,13 +264,14 @@ class QueueRounds:
     def _awaits_enqueue(self, stamp_ms: int) -> bool:
         """A transaction across shards is acknowledged before all its rows are written."""
         view = self.replica.machine.view()
-        ready = self.keys.ready()
-        locked = first_unreadable(view, self.replica.ledger(), ready, after_prefix(ready), stamp_ms, reverse=False)
-        return locked is not None or self.is_blocked
+        for prefix in (self.keys.ready(), self.keys.blocked()):
+            if first_unreadable(view, self.replica.ledger(), prefix, after_prefix(prefix), stamp_ms, reverse=False):
+                return True
+        return self.is_blocked
 
     def _end_waits(self, now_ms: int, *, is_settled: bool) -> None:
         for take in list(self.parked.values()):
-            if self._behind_since_ms is not None:
+            if self._behind_since_ms is not None or self._alarms.groups.is_behind:
                 if now_ms >= take.deadline_ms:  # the client sends it again
                     self._reply(self.parked.pop(take.consumer), replies.rate_limited(take.request))
             elif now_ms >= (take.until_ms if is_settled else take.latest_ms):

@@ -22,6 +22,7 @@ from google.protobuf.message import DecodeError
 
 from flotta_storage.core.limits import Refusal
 from flotta_storage.cross_shard.waiters import Blocked
+from flotta_storage.queues.group_positions import report_position
 from flotta_storage.queues.job_counts import NO_LIMIT, STEP_ROWS, QueueCount, find_queues
 from flotta_storage.queues.queue_rounds import queue_time_ms
 from flotta_storage.requests import replies
@@ -143,6 +144,9 @@ class QueueStatsRequests:
             asked = ListQueuesRequest.FromString(operation.value)
         except DecodeError:
             request.reply(replies.refused(operation, Refusal("value", "value is not a ListQueuesRequest")))
+            return
+        if asked.with_position:
+            report_position(request)
             return
         if asked.time_only:
             _report_time(request)

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Generator, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from hashlib import blake2b
 from heapq import merge
 from typing import Final, NamedTuple
@@ -38,11 +38,14 @@ from flotta_storage.core.keys import DATA_PREFIX, data_bounds, data_key
 from flotta_storage.core.ledger import Ledger
 from flotta_storage.core.rows import HEADER_BYTES, RowHeader, header_of, value_of
 from flotta_storage.queues.delay_backlog import DelayBacklog
+from flotta_storage.queues.group_checks import GroupChecks
+from flotta_storage.queues.group_plan import GroupPlan
 from flotta_storage.queues.take_command import move_footprint
 
 UPKEEP_MOVES_MAX: Final = 256  # in one entry, for each of: held, due, newly delayed and undeliverable markers
 SKIPPED_MAX: Final = 2_000  # locked or expired markers that one scan passes
 READ_BYTES_MAX: Final = 4 << 20  # of the markers of one scan, and of the bodies of one plan; the last may exceed it
+_WRITTEN_BY_ENTRY: Final = RowHeader(0, 0, 0, 0)  # version 0 stands for an earlier move of the same entry
 
 
 @dataclass(slots=True)
@@ -52,6 +55,7 @@ class QueueAlarms:
     waiting_ms: float = 0
     held_ms: float = 0
     backlog: DelayBacklog | None = None  # while there are more newly delayed jobs than one plan moves
+    groups: GroupChecks = field(default_factory=GroupChecks)
 
 
 class _MarkerRow(NamedTuple):
@@ -110,13 +114,14 @@ class TakePlan:
             self._recover_held()
         if alarms.waiting_ms <= now_ms:
             self._release_waiting()
+        self._groups = self._promote_in_groups()
         self._ready = self._ready_jobs()
         self._next = next(self._ready, None)
 
     @property
     def has_skipped(self) -> bool:
         """Whether a later plan may find more, even if no row of the queue is written."""
-        return self._skipped > 0
+        return self._skipped > 0 or self._alarms.groups.waits_for_lock
 
     @property
     def has_jobs(self) -> bool:
@@ -228,6 +233,33 @@ class TakePlan:
                 self._move(job_id, row, target, marker)
         return len(self.entry.upkeep) > moves_before
 
+    def _promote_in_groups(self) -> GroupPlan | None:
+        """None if the queue has no groups."""
+        checks = self._alarms.groups
+        names = checks.begin_plan(self._view, self._ledger, self._keys)
+        if not checks.has_groups:
+            return None
+        groups = GroupPlan(self._view, self._ledger, self._keys, self._now_ms)
+        groups.run(checks, names)
+        self.entry.upkeep.extend(groups.moves)
+        for move in groups.moves:
+            if move.target.startswith(self._keys.ready()):
+                self._released.append(_MarkerRow(move.target, _WRITTEN_BY_ENTRY, move.marker))
+        for key, row in groups.malformed:
+            self._bury_malformed(_MarkerRow(key, header_of(row), value_of(row)), job_id_of(key))
+        return groups
+
+    def _may_run(self, job_id: str, row: _MarkerRow, marker: Marker) -> bool:
+        """Sets the marker's group. An older client's redrive makes a job ready out of turn, so it is blocked again."""
+        membership = None if self._groups is None else self._groups.membership(job_id)
+        if membership is None:
+            return True
+        if not membership.is_owner:
+            self._move(job_id, row, membership.blocked_key, marker)
+            return False
+        marker.group = membership.group
+        return True
+
     def _ready_jobs(self) -> Generator[_ReadyJob]:
         keys = self._keys
         rows = self._scan(keys.ready(), after_prefix(keys.ready()))
@@ -235,6 +267,8 @@ class TakePlan:
             job_id = job_id_of(row.key)
             marker = self._decode(row, job_id if row.key == keys.ready(job_id) else "")
             if marker is None or (self._ledger.parts and self._skips(Footprint(writes=[row.key]))):
+                continue
+            if not self._may_run(job_id, row, marker):
                 continue
             body = live_row(self._view, keys.body(job_id), self._now_ms)
             if body is None:
@@ -270,10 +304,13 @@ class TakePlan:
         """The row's marker, or None after making it a dead letter. `job_id` is empty if its key is malformed."""
         marker = decode_marker(row.value) if job_id else None
         if marker is None:
-            job_id = job_id or new_job_id(0, self._now_ms, 0, blake2b(row.key, digest_size=7).hexdigest())
-            error = f"its marker is malformed: {row.key[len(self._keys.prefix) :][:200]!r} was {row.value[:200]!r}"
-            self._move(job_id, row, self._keys.dead(job_id), Marker(attempts_max=1, error=error))
+            self._bury_malformed(row, job_id)
         return marker
+
+    def _bury_malformed(self, row: _MarkerRow, job_id: str) -> None:
+        job_id = job_id or new_job_id(0, self._now_ms, 0, blake2b(row.key, digest_size=7).hexdigest())
+        error = f"its marker is malformed: {row.key[len(self._keys.prefix) :][:200]!r} was {row.value[:200]!r}"
+        self._move(job_id, row, self._keys.dead(job_id), Marker(attempts_max=1, error=error))
 
     def _move(self, job_id: str, row: _MarkerRow, target: bytes, marker: Marker, ended_lease: bytes = b"") -> None:
         keys = self._keys
@@ -285,7 +322,7 @@ class TakePlan:
         if not (self._ledger.parts and self._skips(move_footprint(move))):
             self.entry.upkeep.append(move)
             if target == keys.ready(job_id):
-                self._released.append(_MarkerRow(target, row.header._replace(version=0), move.marker))
+                self._released.append(_MarkerRow(target, _WRITTEN_BY_ENTRY, move.marker))
 
     def _new_move(self, job_id: str, row: _MarkerRow, to: bytes, marker: Marker, *, frees_dedup: bool) -> MarkerMove:
         value = marker.SerializeToString()

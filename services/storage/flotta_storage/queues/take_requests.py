@@ -43,7 +43,7 @@ EARLY_MS: Final = 1_000  # how long before its deadline a take returns, but at m
 SETTLE_MS: Final = 1_000  # even a poll waits this long for jobs that may be about to become ready
 UNUSED_MS: Final = 10_000  # a queue keeps its alarms this long after its last take
 _ROW_PREFIX: Final = DATA_PREFIX + QUEUE_PREFIX
-_MARKER_OR_LEASE: Final = re.compile(re.escape(QUEUE_PREFIX) + rb"[^{}]+\}[rwhc]/")
+_MARKER_OR_LEASE: Final = re.compile(re.escape(QUEUE_PREFIX) + rb"[^{}]+\}[gorwhc]/")
 
 
 @dataclass(slots=True)

@@ -24,9 +24,9 @@ _LOG = logging.getLogger("flotta")
 
 
 class AsyncJob(Generic[V]):
-    """One delivery of a job, with its `id`, `value` and `priority`. `attempt` counts from 1 to `attempts_max`. `token`
-    is a fencing token: it is greater than that of every earlier delivery. `is_recovered` is True if the job's last
-    consumer lost its lease, perhaps because this job crashed it.
+    """One delivery of a job, with its `id`, `value`, `priority` and `group`, which is empty if it has none. `attempt`
+    counts from 1 to `attempts_max`. `token` is a fencing token: it is greater than that of every earlier delivery.
+    `is_recovered` is True if the job's last consumer lost its lease, perhaps because this job crashed it.
 
     `async with job` acknowledges the job when the block ends. If the block raises an Exception, that is logged and
     suppressed, and the job is retried with backoff. After an interrupt or a cancellation, which propagates, the job is
@@ -46,6 +46,7 @@ class AsyncJob(Generic[V]):
         self.id = hold.id
         self.token = hold.version
         self.priority = priority_of(hold.id)
+        self.group = hold.marker.group
         self.attempt = hold.marker.attempts
         self.attempts_max = hold.marker.attempts_max
         self.is_recovered = hold.marker.recovered

@@ -9,7 +9,7 @@ from typing import Protocol, TypeVar
 
 from flotta_cluster.hashing import has_tags, table_of
 from flotta_cluster.queue_rows import QUEUE_PREFIX
-from flotta_proto.flotta.txn_pb2 import DeleteStep, Step, Txn
+from flotta_proto.flotta.txn_pb2 import CommitResponse, DeleteStep, Step, Txn
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._async import table_admin
@@ -75,13 +75,25 @@ async def ensure_table(calls: AsyncCalls, attempts: Attempts) -> None:
     calls.cluster.job_queues.note_checked(name, began_s)
 
 
-async def commit_new_rows(calls: AsyncCalls, txn: Txn, attempts: Attempts) -> bool:
+async def commit_new_rows(
+    calls: AsyncCalls, txn: Txn, attempts: Attempts, complete: Callable[[], Awaitable[Txn]] | None = None
+) -> bool:
     """Commit a transaction that only adds rows of a queue, and return whether its compares held. Creates the table if
-    necessary. If the table has been replaced by one without tags, removes the rows again and raises an error."""
+    necessary. If the table has been replaced by one without tags, removes the rows again and raises an error.
+
+    `complete` returns the transaction to send instead, if that depends on the table.
+    """
+
+    async def send() -> CommitResponse:
+        nonlocal txn
+        if complete is not None:
+            txn = await complete()
+        return await commit(calls, txn, attempts)
+
     checked_tables = calls.cluster.job_queues.checked_tables
     was_checked = calls.table in checked_tables
     try:
-        response = await with_table(calls, attempts, partial(commit, calls, txn, attempts))
+        response = await with_table(calls, attempts, send)
     except InvalidArgumentError:
         if was_checked:  # without tags, the rows may be in several shards
             checked_tables.discard(calls.table)
@@ -115,9 +127,11 @@ def scan_rows(
     return AsyncScan(AsyncPager(calls, timeout_ms), request, limit, JOBS_PER_COMMIT)
 
 
-async def read_rows(calls: AsyncCalls, keys: Iterable[bytes], attempts: Attempts) -> dict[bytes, Entry]:
+async def read_rows(
+    calls: AsyncCalls, keys: Iterable[bytes], attempts: Attempts, *, head_only: bool = False
+) -> dict[bytes, Entry]:
     with nothing_written():
-        entries = await calls.each([Get(key) for key in keys], partial(_left_ms, attempts))
+        entries = await calls.each([Get(key, head_only=head_only) for key in keys], partial(_left_ms, attempts))
     return {entry.key: entry for entry in entries if entry is not None}
 
 

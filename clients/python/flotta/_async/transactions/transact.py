@@ -313,6 +313,7 @@ class AsyncTransaction(Generic[V]):
         priority: int = 0,
         dedup: Data = "",
         dedup_ms: Duration = 0,
+        group: str = "",
         any_client: bool = False,
     ) -> str:
         """Like `AsyncQueue.put`, when the transaction commits. Returns the job's id, which differs in each run. A
@@ -324,7 +325,7 @@ class AsyncTransaction(Generic[V]):
         if arguments.flag("any_client", any_client):
             queue = self._own_handle(queue)
         with self._lock:
-            return self._jobs().enqueue(self._state, queue, value, delay_ms, priority, dedup, dedup_ms)
+            return self._jobs().enqueue(self._state, queue, value, group, delay_ms, priority, dedup, dedup_ms)
 
     def ack(self, job: AsyncJob[Any]) -> None:
         """Acknowledge `job` when the transaction commits, so that its writes happen once however often the job runs.
@@ -352,8 +353,9 @@ class AsyncTransaction(Generic[V]):
             duplicates = await self._state.jobs.prepare(self._new_attempts())
             with self._lock:
                 self._check_open()
-                for name, txn in duplicates:
-                    self._state.jobs.drop(self._state, name, txn)
+                self._state.jobs.place_in_groups(self._state)
+                for name, row in duplicates:
+                    self._state.jobs.drop(self._state, name, row)
         for name, table in list(self._state.tables.items()):
             if not self._state.closed_by and (keys := list(table.absent)):
                 for key, entry in zip(keys, await self._get_stored(name, keys), strict=True):

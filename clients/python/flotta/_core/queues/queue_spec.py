@@ -22,6 +22,16 @@ BACKOFF_MS = 1_000
 BACKOFF_MS_MAX = 600_000
 
 
+def checked_group(group: str, priority: object) -> str:
+    """Empty for a job without a group."""
+    name = arguments.text("group", group)
+    if (size := len(name.encode())) > layout.GROUP_BYTES_MAX:
+        raise InvalidArgumentError(f"group is {size} bytes long; the limit is {layout.GROUP_BYTES_MAX}")
+    if name and priority:
+        raise InvalidArgumentError("priority cannot be used with group, because the jobs of a group run in order")
+    return name
+
+
 class QueueSpec:
     def __init__(
         self,

@@ -38,7 +38,8 @@ class SharedQueueState:
         self.consumers: dict[object, Any] = {}  # by heartbeat; the client closes them
         self.contended = ContendedDedup()
         self._position = 0
-        self._lock = threading.RLock()
+        self.position_reads: dict[tuple[str, str], Any] = {}  # those in flight, by table and queue
+        self.lock = threading.RLock()
 
     def note_checked(self, table: str, began_s: float) -> None:
         self.checked_tables.add(table)
@@ -50,7 +51,7 @@ class SharedQueueState:
 
     def next_position(self, now_ms: int) -> tuple[int, int]:
         """The time and counter of a job id. They increase, unless the clock was far ahead and has been corrected."""
-        with self._lock:
+        with self.lock:
             if not now_ms <= self._position // _JOBS_PER_MS <= now_ms + APART_MS:
                 self._position = now_ms * _JOBS_PER_MS
             self._position += 1

@@ -21,6 +21,7 @@ from flotta._core.attempts import Attempts
 from flotta._core.messages import entry_in, scan_request
 from flotta._sync.calls import Calls
 from flotta._sync.commits.transactions import commit
+from flotta._sync.queues.group_heads import first_of_each_group, free_groups, key_after_group
 from flotta._sync.queues.queue_calls import JOBS_PER_COMMIT, read_rows
 from flotta._sync.queues.queue_stats import read_queue_time_ms
 from flotta._sync.scans import Pager, Scan
@@ -45,6 +46,7 @@ class JobMarkers:
         self._keys = QueueKeys(name)
         self._timeout_ms = timeout_ms
         self._now_ms: int | None = None  # the shard's time, which is read once
+        self._abandoned_dead: set[str] | None = None  # job ids, likewise
 
     def find(self, job_id: str, attempts: Attempts) -> Entry | None:
         """A job's marker, or None if there is no such job."""
@@ -58,7 +60,10 @@ class JobMarkers:
         return row
 
     def state_of(self, row: Entry) -> JobState:
-        if row.key.startswith(self._keys.waiting()) and due_ms_of(self._keys, row) > self._time_ms():
+        keys = self._keys
+        if row.key.startswith(keys.blocked()) and not self._is_head(row):
+            return "blocked"
+        if row.key.startswith((keys.waiting(), keys.blocked())) and self._is_delayed(row):
             return "delayed"
         return self.state_when_due(row)
 
@@ -70,6 +75,12 @@ class JobMarkers:
     def first(self, state: JobState, limit: int) -> list[Entry]:
         """Ready and dead jobs come by id, which is the order of takes."""
         by_id: dict[str, Entry] = {}
+        if state == "blocked":
+            return self._first_blocked(limit)
+        if state in ("ready", "delayed"):
+            for rows in self._heads():
+                matching = [row for row in rows if self._is_delayed(row) == (state == "delayed")]
+                by_id = _first_by_id(by_id, matching, limit)
         if state != "delayed":
             for rows in self.held(state):
                 by_id = _first_by_id(by_id, rows, limit)
@@ -91,8 +102,10 @@ class JobMarkers:
             yield [marker.row for marker in self._held_states(rows) if marker.state == state]
 
     def queued(self) -> Iterator[list[Entry]]:
-        """The markers of all ready and delayed jobs."""
+        """The markers of all ready, delayed and blocked jobs."""
         keys = self._keys
+        for rows in self._pages(keys.blocked()):
+            yield rows
         for rows in self.held("ready"):
             yield rows
         first_sorted = keys.waiting(due_ms=1)
@@ -108,6 +121,47 @@ class JobMarkers:
             yield rows
         for rows in self._pages(self._keys.dead()):
             yield rows
+
+    def _first_blocked(self, limit: int) -> list[Entry]:
+        blocked: list[Entry] = []
+        last_group = ""
+        for rows in self._pages(self._keys.blocked()):
+            heads = self._heads_among(first_of_each_group(self._keys, rows, last_group))
+            head_keys = {row.key for row in heads}
+            blocked += [row for row in rows if row.key not in head_keys]
+            if len(blocked) >= limit:
+                break
+            last_group = self._keys.group_of(rows[-1].key)
+        return blocked[:limit]
+
+    def _heads(self) -> Iterator[list[Entry]]:
+        """The first markers of all free groups. A long group costs one page."""
+        keys = self._keys
+        start = keys.blocked()
+        while rows := self._first_rows(start, after_prefix(keys.blocked()), JOBS_PER_COMMIT):
+            yield self._heads_among(first_of_each_group(keys, rows))
+            start = key_after_group(keys, rows[-1])
+
+    def _is_head(self, row: Entry) -> bool:
+        group = self._keys.group_of(row.key)
+        if not group or self._first_rows(self._keys.blocked(group), row.key, 1):
+            return False
+        return bool(self._heads_among({group: row}))
+
+    def _heads_among(self, firsts: dict[str, Entry]) -> list[Entry]:
+        if self._abandoned_dead is None:
+            self._abandoned_dead = {job_id_of(row.key) for rows in self.held("dead") for row in rows}
+        attempts = self._calls.attempts(self._timeout_ms)
+        groups = free_groups(self._calls, self._keys, firsts, self._abandoned_dead, attempts)
+        return [firsts[group] for group in groups]
+
+    def _is_delayed(self, row: Entry) -> bool:
+        """For a waiting or blocked marker. The times of rows may be ahead of the shard's after a merge."""
+        is_timed = row.key.startswith(self._keys.waiting()) or marker_in(row).delay_ms > 0
+        return is_timed and due_ms_of(self._keys, row) > self._time_ms()
+
+    def _first_rows(self, start: bytes, end: bytes, limit: int) -> list[Entry]:
+        return [row for rows in self._pages(start, end, limit) for row in rows]
 
     def _waiting(self, state: JobState, limit: int) -> Iterator[list[Entry]]:
         """The waiting markers that may be among the first `limit` of this state."""
@@ -146,13 +200,16 @@ class JobMarkers:
     def _find_unheld(self, job_id: str, attempts: Attempts) -> Entry | None:
         """All places are read at one moment, because the job may be moving."""
         keys = self._keys
-        places = keys.ready(job_id), keys.waiting(job_id), keys.dead(job_id), keys.pointer(job_id)
+        places = keys.ready(job_id), keys.waiting(job_id), keys.dead(job_id), keys.pointer(job_id), keys.place(job_id)
         txn = Txn(success=[Step(get=GetStep(key=key)) for key in places])
         while True:
-            *markers, pointer = (commit(self._calls, txn, attempts)).results
+            *markers, pointer, place = (commit(self._calls, txn, attempts)).results
             for result in markers:
                 if result.rows:
                     return entry_in(result.rows[0], None)
+            if not pointer.rows and place.rows:
+                blocked_key = keys.prefix + place.rows[0].value
+                return (read_rows(self._calls, [blocked_key], attempts)).get(blocked_key)
             if not pointer.rows:
                 return None
             sorted_key = pointer.rows[0].value

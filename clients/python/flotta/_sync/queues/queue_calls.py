@@ -10,7 +10,7 @@ from typing import Protocol, TypeVar
 
 from flotta_cluster.hashing import has_tags, table_of
 from flotta_cluster.queue_rows import QUEUE_PREFIX
-from flotta_proto.flotta.txn_pb2 import DeleteStep, Step, Txn
+from flotta_proto.flotta.txn_pb2 import CommitResponse, DeleteStep, Step, Txn
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._core.attempts import Attempts
@@ -76,13 +76,23 @@ def ensure_table(calls: Calls, attempts: Attempts) -> None:
     calls.cluster.job_queues.note_checked(name, began_s)
 
 
-def commit_new_rows(calls: Calls, txn: Txn, attempts: Attempts) -> bool:
+def commit_new_rows(calls: Calls, txn: Txn, attempts: Attempts, complete: Callable[[], Txn] | None = None) -> bool:
     """Commit a transaction that only adds rows of a queue, and return whether its compares held. Creates the table if
-    necessary. If the table has been replaced by one without tags, removes the rows again and raises an error."""
+    necessary. If the table has been replaced by one without tags, removes the rows again and raises an error.
+
+    `complete` returns the transaction to send instead, if that depends on the table.
+    """
+
+    def send() -> CommitResponse:
+        nonlocal txn
+        if complete is not None:
+            txn = complete()
+        return commit(calls, txn, attempts)
+
     checked_tables = calls.cluster.job_queues.checked_tables
     was_checked = calls.table in checked_tables
     try:
-        response = with_table(calls, attempts, partial(commit, calls, txn, attempts))
+        response = with_table(calls, attempts, send)
     except InvalidArgumentError:
         if was_checked:  # without tags, the rows may be in several shards
             checked_tables.discard(calls.table)
@@ -116,9 +126,11 @@ def scan_rows(
     return Scan(Pager(calls, timeout_ms), request, limit, JOBS_PER_COMMIT)
 
 
-def read_rows(calls: Calls, keys: Iterable[bytes], attempts: Attempts) -> dict[bytes, Entry]:
+def read_rows(
+    calls: Calls, keys: Iterable[bytes], attempts: Attempts, *, head_only: bool = False
+) -> dict[bytes, Entry]:
     with nothing_written():
-        entries = calls.each([Get(key) for key in keys], partial(_left_ms, attempts))
+        entries = calls.each([Get(key, head_only=head_only) for key in keys], partial(_left_ms, attempts))
     return {entry.key: entry for entry in entries if entry is not None}
 
 

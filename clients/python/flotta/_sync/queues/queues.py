@@ -9,17 +9,18 @@ from functools import partial
 from typing import Any, Generic
 
 from flotta_cluster import queue_rows as layout
-from flotta_cluster.queue_txns import cancel_txn, marker_in, redrive_txn
+from flotta_cluster.queue_txns import GroupRows, cancel_txn, grouped_txn, marker_in, redrive_txn
 from flotta_cluster.requests.txn_checks import STEPS_MAX
 from flotta_proto.flotta.txn_pb2 import Txn
 
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.messages import PAGE_ROWS_MAX
-from flotta._core.queues.queue_spec import QueueSpec
+from flotta._core.queues.queue_spec import QueueSpec, checked_group
 from flotta._core.request_ids import WriteIds
 from flotta._sync.calls import Calls
 from flotta._sync.queues.consumers import Consumer
+from flotta._sync.queues.group_positions import read_position
 from flotta._sync.queues.job_markers import JobMarkers, due_ms_of
 from flotta._sync.queues.queue_calls import commit_new_rows, commit_unchanged, in_commits, read_rows
 from flotta._sync.queues.queue_stats import read_queue_stats
@@ -27,7 +28,8 @@ from flotta.errors import DecodeError, InvalidArgumentError, NoTableError
 from flotta.models import Data, Duration, Entry, JobInfo, JobState, QueueStats, V
 
 PUT_JOBS_MAX = STEPS_MAX // 2
-_STATES: tuple[JobState, ...] = ("ready", "delayed", "running", "dead")
+PUT_GROUP_JOBS_MAX = 3_000  # each has three rows
+_STATES: tuple[JobState, ...] = ("ready", "delayed", "blocked", "running", "dead")
 _TxnBuilder = Callable[[list[Entry]], Txn]
 
 
@@ -52,6 +54,7 @@ class Queue(Generic[V]):
         priority: int = 0,
         dedup: Data = "",
         dedup_ms: Duration = 0,
+        group: str = "",
         timeout_ms: Duration | None = None,
     ) -> str | None:
         """Add a job and return its id. It becomes ready after `delay_ms`. Jobs with a higher `priority`, from -100 to
@@ -59,9 +62,12 @@ class Queue(Generic[V]):
 
         If an earlier job has the same `dedup` key, nothing is added and None is returned. A job keeps its key until it
         is first taken, or for `dedup_ms` if that is set.
+
+        Jobs with the same `group` run one at a time, in the order in which they were added. They have no `priority`.
         """
+        group = checked_group(group, priority)
         (job_id,), txn = self._enqueue_txn([value], delay_ms, priority, dedup, dedup_ms)
-        return job_id if self._add(txn, timeout_ms) else None
+        return job_id if self._add(txn, group, timeout_ms) else None
 
     def put_many(
         self,
@@ -69,16 +75,19 @@ class Queue(Generic[V]):
         *,
         delay_ms: Duration = 0,
         priority: int = 0,
+        group: str = "",
         timeout_ms: Duration | None = None,
     ) -> list[str]:
-        """Add up to 5,000 jobs and 16 MiB atomically, in order. Returns their ids."""
+        """Add up to 5,000 jobs and 16 MiB atomically, in order; 3,000 with a `group`. Returns their ids."""
+        group = checked_group(group, priority)
+        jobs_max = PUT_GROUP_JOBS_MAX if group else PUT_JOBS_MAX
         if isinstance(values, Data | Mapping) or not isinstance(values, Iterable):
             raise InvalidArgumentError(f"values is of type {type(values).__name__}; it must be a list")
-        if len(listed := list(values)) > PUT_JOBS_MAX:
-            raise InvalidArgumentError(f"values has {len(listed)} items; the limit is {PUT_JOBS_MAX}")
+        if len(listed := list(values)) > jobs_max:
+            raise InvalidArgumentError(f"values has {len(listed)} items; the limit is {jobs_max}")
         job_ids, txn = self._enqueue_txn(listed, delay_ms, priority, "", 0)
         if job_ids:
-            self._add(txn, timeout_ms)
+            self._add(txn, group, timeout_ms)
         return job_ids
 
     def consume(
@@ -117,8 +126,9 @@ class Queue(Generic[V]):
     def peek(
         self, limit: int = 10, *, state: JobState = "ready", timeout_ms: Duration | None = None
     ) -> list[JobInfo[V]]:
-        """List the first jobs that are `ready`, `delayed`, `running` or `dead`, without taking them. Ready jobs come in
-        the order in which consumers get them. `timeout_ms` applies to each step of 500 jobs."""
+        """List the first jobs that are `ready`, `delayed`, `blocked`, `running` or `dead`, without taking them. Ready
+        jobs come in the order in which consumers get them, and blocked ones group by group. `timeout_ms` applies to
+        each step of 500 jobs."""
         if state not in _STATES:
             raise InvalidArgumentError(f"state is {state!r:.80}; it must be one of {', '.join(_STATES)}")
         limit = arguments.within("limit", limit, 1, PAGE_ROWS_MAX)
@@ -132,24 +142,25 @@ class Queue(Generic[V]):
         return self.peek(limit, state="dead", timeout_ms=timeout_ms)
 
     def redrive(self, job_id: str | None = None, *, timeout_ms: Duration | None = None) -> int:
-        """Make one dead job ready again, or all of them, with their attempts reset. Returns how many. `timeout_ms`
-        applies to each step of 500 jobs."""
+        """Make one dead job ready again, or all of them, with their attempts reset. Returns how many. A job
+        with a group runs before the later jobs that are still blocked. `timeout_ms` applies to each step of 500
+        jobs."""
 
         def build(rows: list[Entry]) -> Txn:
-            return redrive_txn(self._keys, rows)
+            return redrive_txn(self._keys, rows, self._group_rows(rows, self._calls.attempts(timeout_ms)))
 
         if job_id is not None:
             return int(self._change_one(_checked(job_id), ("dead",), build, timeout_ms))
         return self._change_all(self._markers(timeout_ms).dead(), build, timeout_ms)
 
     def cancel(self, job_id: str, *, timeout_ms: Duration | None = None) -> bool:
-        """Delete a ready, delayed or dead job, and free its `dedup` key. Returns False for any other job."""
+        """Delete a job that is not running, and free its `dedup` key and its group. Returns whether it did."""
         build = partial(self._cancel_txn, timeout_ms)
         return self._change_one(_checked(job_id), ("ready", "dead"), build, timeout_ms)
 
     def purge(self, *, dead: bool = False, timeout_ms: Duration | None = None) -> int:
-        """Cancel all ready and delayed jobs or, with `dead`, all dead ones. Returns how many. `timeout_ms` applies to
-        each step of 500 jobs."""
+        """Cancel all ready, delayed and blocked jobs or, with `dead`, all dead ones. Returns how many. `timeout_ms`
+        applies to each step of 500 jobs."""
         markers = self._markers(timeout_ms)
         pages = markers.dead() if arguments.flag("dead", dead) else markers.queued()
         return self._change_all(pages, partial(self._cancel_txn, timeout_ms), timeout_ms)
@@ -162,16 +173,32 @@ class Queue(Generic[V]):
         now_ms = (self._calls.ids or WriteIds()).now_ms()
         return self._spec.enqueue_txn(partial(shared.next_position, now_ms), values, *options)
 
-    def _add(self, txn: Txn, timeout_ms: Duration | None) -> bool:
+    def _add(self, txn: Txn, group: str, timeout_ms: Duration | None) -> bool:
         attempts = self._calls.attempts(timeout_ms)
-        return commit_new_rows(self._calls, txn, attempts)
+
+        def in_group() -> Txn:
+            return grouped_txn(self._keys, txn, group, read_position(self._calls, self.name, attempts))
+
+        return commit_new_rows(self._calls, txn, attempts, in_group if group else None)
+
+    def _group_rows(self, markers: list[Entry], attempts: Attempts) -> GroupRows:
+        keys = self._keys
+        place_rows = read_rows(self._calls, [keys.place(layout.job_id_of(row.key)) for row in markers], attempts)
+        places = {layout.job_id_of(key): row for key, row in place_rows.items()}
+        groups = dict.fromkeys(self._group_at(place) for place in places.values())
+        owners = read_rows(self._calls, map(keys.owner, groups), attempts)
+        return GroupRows(places, [row for row in owners.values() if layout.job_id_of(row.value) in places])
+
+    def _group_at(self, place: Entry | None) -> str:
+        return "" if place is None else self._keys.group_of(self._keys.prefix + place.value)
 
     def _describe(self, rows: list[Entry], state: JobState, attempts: Attempts) -> list[JobInfo[V]]:
         by_id = {job_id: row for row in rows if (job_id := layout.job_id_of(row.key))}
-        bodies = read_rows(self._calls, map(self._keys.body, by_id), attempts)
+        wanted = [*map(self._keys.body, by_id), *map(self._keys.place, by_id)]
+        stored = read_rows(self._calls, wanted, attempts)
         jobs: list[JobInfo[V]] = []
         for job_id, row in by_id.items():
-            body = bodies.get(self._keys.body(job_id))
+            body = stored.get(self._keys.body(job_id))
             value = None
             if body is not None:
                 with suppress(DecodeError):
@@ -193,19 +220,22 @@ class Queue(Generic[V]):
                     enqueued_ms=(row if body is None else body).create_time_ms,
                     due_ms=due_ms_of(self._keys, row) if state == "delayed" else 0,
                     error=marker.error,
+                    group=self._group_at(stored.get(self._keys.place(job_id))),
                 )
             )
         return jobs
 
     def _cancel_txn(self, timeout_ms: Duration | None, rows: list[Entry]) -> Txn:
         dedup_keys = [self._keys.dedup(dedup) for row in rows if (dedup := marker_in(row).dedup)]
-        dedup_rows = read_rows(self._calls, dedup_keys, self._calls.attempts(timeout_ms))
-        return cancel_txn(self._keys, rows, dedup_rows.values())
+        attempts = self._calls.attempts(timeout_ms)
+        dedup_rows = read_rows(self._calls, dedup_keys, attempts)
+        return cancel_txn(self._keys, rows, dedup_rows.values(), self._group_rows(rows, attempts))
 
     def _change_one(
         self, job_id: str, states: tuple[JobState, ...], build: _TxnBuilder, timeout_ms: Duration | None
     ) -> bool:
-        """Commit the transaction for a job's marker, if the job has one of these states. Delays are ignored."""
+        """Commit the transaction for a job's marker, if the job has one of these states. Delays and groups are
+        ignored."""
         attempts = self._calls.attempts(timeout_ms)
         markers = self._markers(timeout_ms)
         with suppress(NoTableError):

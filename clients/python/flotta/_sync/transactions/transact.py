@@ -310,6 +310,7 @@ class Transaction(Generic[V]):
         priority: int = 0,
         dedup: Data = "",
         dedup_ms: Duration = 0,
+        group: str = "",
         any_client: bool = False,
     ) -> str:
         """Like `Queue.put`, when the transaction commits. Returns the job's id, which differs in each run. A
@@ -321,7 +322,7 @@ class Transaction(Generic[V]):
         if arguments.flag("any_client", any_client):
             queue = self._own_handle(queue)
         with self._lock:
-            return self._jobs().enqueue(self._state, queue, value, delay_ms, priority, dedup, dedup_ms)
+            return self._jobs().enqueue(self._state, queue, value, group, delay_ms, priority, dedup, dedup_ms)
 
     def ack(self, job: Job[Any]) -> None:
         """Acknowledge `job` when the transaction commits, so that its writes happen once however often the job runs.
@@ -349,8 +350,9 @@ class Transaction(Generic[V]):
             duplicates = self._state.jobs.prepare(self._new_attempts())
             with self._lock:
                 self._check_open()
-                for name, txn in duplicates:
-                    self._state.jobs.drop(self._state, name, txn)
+                self._state.jobs.place_in_groups(self._state)
+                for name, row in duplicates:
+                    self._state.jobs.drop(self._state, name, row)
         for name, table in list(self._state.tables.items()):
             if not self._state.closed_by and (keys := list(table.absent)):
                 for key, entry in zip(keys, self._get_stored(name, keys), strict=True):

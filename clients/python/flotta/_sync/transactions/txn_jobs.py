@@ -6,6 +6,10 @@ Their writes join the transaction at once, each with its condition, so an acknow
 A deduplication key is normally read, and compared at the commit. Transactions that share one would then lose to each
 other and to every take. So after a conflict, the client leaves that key out for a while, and merges its jobs after
 their commits (`job_merges.py`). A key with a TTL is always compared: takes leave it alone, and it must survive a crash.
+So is the key of a job with a group.
+
+Jobs with a group get their position after the function's last read. So they follow the jobs of every transaction whose
+writes it has seen.
 """
 
 from __future__ import annotations
@@ -13,15 +17,18 @@ from __future__ import annotations
 import copy
 import logging
 import time
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from flotta_cluster.queue_txns import FINISHED, UnmergedJob, duplicate_txn, move_txn, postpone_dedup
+from flotta_cluster.queue_txns import FINISHED, UnmergedJob, duplicate_txn, grouped_txn, move_txn, postpone_dedup
 from flotta_proto.flotta.txn_pb2 import Txn
 
 from flotta._core.attempts import Attempts
+from flotta._core.queues.queue_spec import checked_group
 from flotta._core.transactions.txn_accesses import Place, RunAccesses
 from flotta._sync.calls import Calls
+from flotta._sync.queues.group_positions import read_position
 from flotta._sync.queues.job_merges import merge_jobs
 from flotta._sync.queues.jobs import Job
 from flotta._sync.queues.queue_calls import ensure_table, read_rows, unchanged, with_table
@@ -31,8 +38,16 @@ from flotta.errors import FlottaError, InternalError, InvalidArgumentError, Outc
 _LOG = logging.getLogger("flotta")
 
 
+@dataclass(slots=True)
+class _GroupedJob:
+    queue: Queue[Any]
+    group: str
+    enqueue: Txn  # as for a job without a group
+    position: int = 0  # until it has been read
+
+
 class TxnJobs:
-    """`enqueue`, `drop` and `ack` need the transaction's lock."""
+    """`enqueue`, `place_in_groups`, `drop` and `ack` need the transaction's lock."""
 
     def __init__(self, calls: Calls) -> None:
         self._calls = calls
@@ -44,21 +59,29 @@ class TxnJobs:
         self._to_merge: list[tuple[Place, list[UnmergedJob]]] = []  # also jobs of other transactions
         self._joined: list[Place] = []
         self._acknowledged: list[Job[Any]] = []
+        self._unplaced: list[_GroupedJob] = []
+        self._placed_count = 0
 
-    def enqueue(self, run: RunAccesses, queue: object, value: object, *options: Any) -> str:
+    def enqueue(
+        self, run: RunAccesses, queue: object, value: object, group: str, delay_ms: Any, priority: int, *dedup: Any
+    ) -> str:
         if not isinstance(queue, Queue) or queue._calls.connections is not self._calls.connections:
             raise InvalidArgumentError("queue must be a result of this client's queue()")
-        (job_id,), txn = queue._enqueue_txn([value], *options)
+        group = checked_group(group, priority)
+        (job_id,), txn = queue._enqueue_txn([value], delay_ms, priority, *dedup)
         self._tables.setdefault(queue.table, False)
         if txn.compares:
             dedup_row = txn.compares[0].key
             if dedup_row in self._deduplicated.get(queue.table, ()) or (queue.table, dedup_row) in self._unmerged:
                 return job_id
-            if self._contended.is_contended((queue.table, dedup_row), time.monotonic()) and not _has_ttl(txn):
+            may_postpone = not group and not _has_ttl(txn)
+            if self._contended.is_contended((queue.table, dedup_row), time.monotonic()) and may_postpone:
                 txn, job = postpone_dedup(queue._keys, txn)
                 self._unmerged[queue.table, dedup_row] = job
             else:
                 self._deduplicated.setdefault(queue.table, {})[dedup_row] = txn
+        if group:
+            self._unplaced.append(_GroupedJob(queue, group, txn))
         run.add(queue.table, txn)
         return job_id
 
@@ -72,12 +95,13 @@ class TxnJobs:
         run.add(job._keeper.calls.table, move_txn(queue.keys, [(hold.key, hold.version, FINISHED)]))
         self._acknowledged.append(job)
 
-    def prepare(self, attempts: Attempts) -> list[tuple[str, Txn]]:
-        """Create missing tables, and return the duplicates that the transaction has to `drop`."""
+    def prepare(self, attempts: Attempts) -> list[Place]:
+        """Create missing tables, and read positions. Returns the deduplication rows that the caller has to `drop`."""
         for name in list(self._tables):
             if not self._calls.cluster.job_queues.was_just_checked(name, time.monotonic()):
                 ensure_table(self._calls.of_table(name), attempts)
                 self._tables[name] = True
+        self._read_positions(attempts)
         duplicates = []
         for name, txns in list(self._deduplicated.items()):
             calls = self._calls.of_table(name)
@@ -85,11 +109,36 @@ class TxnJobs:
             stored = with_table(calls, attempts, partial(read_rows, calls, unread, attempts))
             for row in unread:
                 self._versions[name, row] = stored[row].version if row in stored else 0
-            duplicates += [(name, txns[row]) for row in stored]
+            duplicates += [(name, row) for row in stored]
         return duplicates
 
-    def drop(self, run: RunAccesses, name: str, enqueue: Txn) -> None:
+    def _read_positions(self, attempts: Attempts) -> None:
+        positions: dict[tuple[str, str], int] = {}  # by table and queue
+        for job in list(self._unplaced):
+            queue = job.queue
+            if (queue.table, queue.name) not in positions:
+                calls = self._calls.of_table(queue.table)
+                read = partial(read_position, calls, queue.name, attempts)
+                positions[queue.table, queue.name] = with_table(calls, attempts, read)
+            job.position = positions[queue.table, queue.name]
+
+    def place_in_groups(self, run: RunAccesses) -> None:
+        """After `prepare`. A job that another task has enqueued meanwhile stays unplaced."""
+        for job in self._unplaced:
+            if not job.position:
+                continue
+            table = job.queue.table
+            txn = grouped_txn(job.queue._keys, job.enqueue, job.group, job.position, self._placed_count)
+            self._placed_count += 1
+            run.remove(table, job.enqueue)
+            run.add(table, txn)
+            if txn.compares:
+                self._deduplicated[table][txn.compares[0].key] = txn
+        self._unplaced = [job for job in self._unplaced if not job.position]
+
+    def drop(self, run: RunAccesses, name: str, dedup_row: bytes) -> None:
         """The key must still be there at the commit, so that a job that is taken later sees the writes."""
+        enqueue = self._deduplicated[name][dedup_row]
         run.remove(name, enqueue)
         run.add(name, duplicate_txn(enqueue))
 
@@ -101,6 +150,8 @@ class TxnJobs:
     def begin_commit(self, txns: dict[str, Txn]) -> dict[str, Txn]:
         """Returns the tables in the best order. The first decides and takes no locks, so it should have the key for
         which transactions may race. `note_outcome` must follow."""
+        if self._unplaced:
+            raise InvalidArgumentError("a job with a group was enqueued after the commit began; nothing was written")
         for place in self._unmerged:
             self._contended.join(place)
             self._joined.append(place)

@@ -5,7 +5,7 @@
 - `flotta.tables.v1.Tables`: creating, listing and dropping tables.
 - `flotta.sizes.v1.TableSizes`: their sizes and request rates.
 - `flotta.indexes.v1`: their secondary indexes, and queries.
-- `flotta.queues.v1.Queues`: taking jobs from queues.
+- `flotta.queues.v1.Queues`: taking jobs from queues; `flotta.queues.v1.JobGroups`: the order of new jobs.
 - `flotta.watch.v1.Watches`: the changes of a table, as they happen.
 - `flotta.mirror.v1.Sources`: what gateways of other clusters need to mirror tables.
 """
@@ -13,6 +13,7 @@
 from __future__ import annotations
 
 from flotta_proto.flotta import txn_pb2_grpc as txn_grpc
+from flotta_proto.flotta.job_groups_pb2_grpc import add_JobGroupsServicer_to_server
 from flotta_proto.flotta.kv_pb2_grpc import add_KvServicer_to_server
 from flotta_proto.flotta.kv_tables_pb2_grpc import add_KvServicer_to_server as add_TableKvServicer_to_server
 from flotta_proto.flotta.queues_pb2_grpc import add_QueuesServicer_to_server
@@ -22,6 +23,7 @@ from flotta_gateway.face_context import Face, FaceContext
 from flotta_gateway.faces.flotta.cross_shard import CrossShardService
 from flotta_gateway.faces.flotta.functions import FunctionHandlers
 from flotta_gateway.faces.flotta.indexes import FlottaIndexesService, IndexQueriesService
+from flotta_gateway.faces.flotta.job_groups import JobGroupHandlers
 from flotta_gateway.faces.flotta.kv_handlers import KvHandlers, TableKvHandlers
 from flotta_gateway.faces.flotta.named_tables import FlottaTablesService
 from flotta_gateway.faces.flotta.queue_stats import QueueStatisticsService
@@ -41,6 +43,7 @@ def face(gateway: FaceContext) -> Face:
     transactions = TransactionHandlers(gateway)
     functions = FunctionHandlers(gateway)
     queues = QueueHandlers(gateway)
+    job_groups = JobGroupHandlers(gateway)
     return Face(
         services=(
             (add_KvServicer_to_server, kv, "flotta.kv.v1.Kv"),
@@ -56,9 +59,10 @@ def face(gateway: FaceContext) -> Face:
             service_of(RangesService(gateway)),
             (txn_grpc.add_FunctionsServicer_to_server, functions, "flotta.txn.v1.Functions"),
             (add_QueuesServicer_to_server, queues, "flotta.queues.v1.Queues"),
+            (add_JobGroupsServicer_to_server, job_groups, "flotta.queues.v1.JobGroups"),
             (add_to_server, WatchesService(gateway), WATCHES),
             service_of(SourcesService(gateway)),
         ),
-        native_handlers=(kv, table_kv, transactions, functions, queues),
+        native_handlers=(kv, table_kv, transactions, functions, queues, job_groups),
         stop=queues.stop,
     )

@@ -1,0 +1,208 @@
+"""Chooses the moves that free groups, and that *promote* the first job of a free group to its owner. Pure.
+
+An owner has an ordinary marker, so consumers, retries and leases know nothing of groups. `kv.take@1` checks each move
+again, because other entries may precede the plan's, even an earlier plan's that has timed out:
+
+| move | source | must be absent (`ended_lease`) | `pointer` |
+|---|---|---|---|
+| promote a job | its blocked marker | the owner row | the owner row, which gets the new marker's key |
+| free the group of a finished job | the owner row | the job's body | its place row, which is deleted |
+| free the group of a dead job | the owner row | the ready marker of a redrive | the owner row, which is deleted |
+
+A move whose `target` is its `pointer`, and whose job does not wait, only deletes rows.
+
+Invariants:
+- Only the owner of a group is granted.
+- No job is promoted past an earlier one whose rows are locked, because that one may be confirmed already.
+- A check is repeated until it finds nothing to move.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from flotta_cluster.queue_rows import QueueKeys, decode_marker, job_id_of
+from flotta_cluster.ranges import after_prefix
+from flotta_proto.flotta.take_entry_pb2 import MarkerMove
+from flotta_replica.api import View
+
+from flotta_storage.core.key_locks import Footprint, blocker
+from flotta_storage.core.keys import DATA_PREFIX, data_bounds, data_key
+from flotta_storage.core.ledger import Ledger
+from flotta_storage.core.rows import header_of, value_of
+from flotta_storage.queues.group_checks import GroupChecks
+from flotta_storage.queues.take_command import move_footprint
+
+BODY_BYTES_PER_PLAN: Final = 4 << 20  # of owners, which are read to see whether they exist; the last may exceed it
+
+
+class StoredRow(NamedTuple):
+    key: bytes
+    row: bytes
+
+
+class Membership(NamedTuple):
+    group: str
+    blocked_key: bytes  # where the job's marker belongs if it is not the owner
+    is_owner: bool
+
+
+class _Locked(Exception):
+    def __init__(self, vote: int) -> None:
+        self.vote = vote
+
+
+class GroupPlan:
+    """The part of one `TakePlan` that concerns groups."""
+
+    def __init__(self, view: View, ledger: Ledger, keys: QueueKeys, now_ms: int) -> None:
+        self._view = view
+        self._ledger = ledger
+        self._keys = keys
+        self._now_ms = now_ms
+        self._body_bytes = 0
+        self._changed_groups: set[str] = set()  # the view is outdated for these
+        self._promoted: dict[str, Membership] = {}  # by job id
+        self.moves: list[MarkerMove] = []
+        self.malformed: list[StoredRow] = []  # blocked markers that must become dead letters
+
+    def run(self, checks: GroupChecks, names: list[bytes]) -> None:
+        for name in names:
+            if self._body_bytes >= BODY_BYTES_PER_PLAN:
+                checks.add(name)
+                checks.is_behind = True
+                continue
+            try:
+                if self._check(self._keys.prefix + name):
+                    checks.add(name)
+            except _Locked as locked:
+                checks.postpone(name, locked.vote)
+
+    def membership(self, job_id: str) -> Membership | None:
+        """None if the job has no group. Its marker cannot tell, because older clients drop that field."""
+        if job_id in self._promoted:
+            return self._promoted[job_id]
+        place = self._get(self._keys.place(job_id))
+        if place is None:
+            return None
+        blocked_key = self._keys.prefix + value_of(place)
+        group = self._keys.group_of(blocked_key)
+        if not group or job_id_of(blocked_key) != job_id:
+            return None
+        owner = self._get(self._keys.owner(group))
+        is_owner = owner is not None and job_id_of(value_of(owner)) == job_id
+        return Membership(group, blocked_key, is_owner)
+
+    def _check(self, key: bytes) -> bool:
+        """Returns whether it must be repeated after this plan's entry."""
+        keys = self._keys
+        if key.startswith(keys.place()):
+            return self._check_job(key)
+        if key.startswith(keys.owner()):
+            return self._check_owner(key)
+        group = keys.group_of(key)
+        if not group:
+            return self._reject(key)
+        if group in self._changed_groups:
+            return True
+        return self._get(keys.owner(group)) is None and self._promote(group)
+
+    def _check_job(self, place_key: bytes) -> bool:
+        keys = self._keys
+        place = self._get(place_key)
+        if place is None:
+            return False
+        job_id = job_id_of(place_key)
+        owner_key = keys.owner(keys.group_of(keys.prefix + value_of(place)))
+        owner = self._get(owner_key)
+        if owner is not None and job_id_of(value_of(owner)) == job_id:
+            return self._free(job_id, StoredRow(owner_key, owner))
+        if self._has_body(job_id):
+            return False
+        self._delete(job_id, StoredRow(place_key, place), place_key, keys.body(job_id))  # an older client cancelled it
+        return True
+
+    def _check_owner(self, owner_key: bytes) -> bool:
+        owner = self._get(owner_key)
+        return owner is not None and self._free(job_id_of(value_of(owner)), StoredRow(owner_key, owner))
+
+    def _free(self, job_id: str, owner: StoredRow) -> bool:
+        """If the owner is finished or dead, give its group to the next job."""
+        keys = self._keys
+        group = keys.group_of(owner.key)
+        if group in self._changed_groups:
+            return True
+        if not self._has_body(job_id):
+            self._delete(job_id, owner, keys.place(job_id), keys.body(job_id))
+        elif self._get(keys.dead(job_id)) is not None and self._get(keys.ready(job_id)) is None:
+            self._delete(job_id, owner, owner.key, keys.ready(job_id))
+        else:
+            return False
+        if group:
+            self._changed_groups.add(group)
+            self._promote(group)
+        return True
+
+    def _promote(self, group: str) -> bool:
+        keys = self._keys
+        head = self._first_row(keys.blocked(group))
+        if head is None:
+            return False
+        self._require_unlocked(Footprint(scans=[(keys.blocked(group), head.key)]))
+        job_id = job_id_of(head.key)
+        marker = decode_marker(value_of(head.row))
+        if marker is None or not job_id:
+            return self._reject(head.key)
+        header = header_of(head.row)
+        marker.delay_ms = max(0, min(marker.delay_ms, header.update_ms + marker.delay_ms - self._now_ms))
+        move = MarkerMove(job_id=job_id.encode(), source=head.key, version=header.version)
+        move.target = keys.waiting(job_id) if marker.delay_ms else keys.ready(job_id)
+        move.marker = marker.SerializeToString()
+        move.ended_lease = keys.owner(group)
+        move.pointer = keys.owner(group)
+        move.waits = True
+        self._add(move)
+        self._changed_groups.add(group)
+        self._promoted[job_id] = Membership(group, head.key, is_owner=True)
+        return True
+
+    def _reject(self, key: bytes) -> bool:
+        row = self._get(key)
+        if row is None:
+            return False
+        self._require_unlocked(Footprint(writes=[key]))
+        self.malformed.append(StoredRow(key, row))
+        return True
+
+    def _delete(self, job_id: str, source: StoredRow, other_key: bytes, absent_key: bytes) -> None:
+        """Delete two rows, if the first is unchanged and there is no row at `absent_key`."""
+        move = MarkerMove(job_id=job_id.encode(), source=source.key, version=header_of(source.row).version)
+        move.target = other_key
+        move.pointer = other_key
+        move.ended_lease = absent_key
+        self._add(move)
+
+    def _add(self, move: MarkerMove) -> None:
+        if self._ledger.parts:
+            self._require_unlocked(move_footprint(move))
+        self.moves.append(move)
+
+    def _require_unlocked(self, wanted: Footprint) -> None:
+        if vote := blocker(self._view, self._ledger, wanted, self._now_ms):
+            raise _Locked(vote)
+
+    def _has_body(self, job_id: str) -> bool:
+        body = self._get(self._keys.body(job_id))
+        self._body_bytes += len(body or b"")
+        return body is not None
+
+    def _first_row(self, prefix: bytes) -> StoredRow | None:
+        """An expired row hides those after it, until its deletion causes the next check."""
+        for key, row in self._view.scan(*data_bounds(prefix, after_prefix(prefix)), limit=1):
+            if not header_of(row).expired(self._now_ms):
+                return StoredRow(key[len(DATA_PREFIX) :], row)
+        return None
+
+    def _get(self, key: bytes) -> bytes | None:
+        row = self._view.get(data_key(key))
+        return None if row is None or header_of(row).expired(self._now_ms) else row
