@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from flotta_sim.checkers import SafetyViolation
 
-from worlds.queues.state import DEAD, HELD, READY, WAITING, QueueState, StoredJob
+from worlds.queues.state import BLOCKED, DEAD, HELD, READY, WAITING, QueueState, StoredJob
 
 ACK, TXN_ACK, RETRY, RELEASE, BURY = "ack", "t.ack", "retry", "release", "bury"
 SNOOZE = "snooze"
@@ -57,6 +57,7 @@ class JobRecord:
     priority: int = 0
     dedup: str = ""
     dedup_ms: int = 0
+    group: str = ""
     is_in_transaction: bool = False
     is_committed: bool | None = None  # None: its producer does not know
     may_be_cancelled: bool = False
@@ -133,7 +134,7 @@ class QueueChecker:
 
     def _check_enqueue(self, job_id: str, job: StoredJob) -> None:
         record, written_ms = self.records.get(job.body), job.row.update_ms
-        require(record and job.place in (READY, WAITING), f"no client has enqueued {job.key}")
+        require(record and job.place in (READY, WAITING, BLOCKED), f"no client has enqueued {job.key}")
         require(not record.job_id, f"{job.body!r} was stored twice")
         record.job_id, record.due_ms = job_id, written_ms + record.delay_ms
         if record.dedup and record.is_in_transaction and not record.dedup_ms:
@@ -202,7 +203,7 @@ class QueueChecker:
         state = self.state.state_of(old, self.state.now_ms)
         if new is None:
             return state != "running" and self._may_be_cancelled(self.records[old.body])
-        return state == "dead" and new.place == READY and not new.marker.attempts
+        return state == "dead" and new.place in (READY, BLOCKED) and not new.marker.attempts
 
     def _check_removal_from_holder(self, old: StoredJob, new: StoredJob | None) -> None:
         record = self.records[old.body]
@@ -246,7 +247,7 @@ class QueueChecker:
             require(self._may_be_cancelled(record), f"{old.body!r} disappeared from {old.key}")
             record.removed_by, record.dedup_until_ms = "cancel", 0
         else:
-            require((old.place, new.place) == (DEAD, READY), f"a client moved {old.key} to {new.key}")
+            require(old.place == DEAD and new.place in (READY, BLOCKED), f"a client moved {old.key} to {new.key}")
             record.attempts = 0
         self._count("jobs_redriven" if new else "jobs_cancelled")
 

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from campaign import Simulator
+from sim.result import RunResult
 
 from worlds.queues.front import CALL_FAULTS
+from worlds.queues.group_world import GROUP_EVENTS, UNGROUPED_EVENTS, GroupWorld, has_groups
 from worlds.queues.ready_scenarios import READY_SCENARIOS
 from worlds.queues.scenarios import SCENARIOS
 from worlds.queues.world import has_clock_jumps, lasting_fault_of, run_queues
@@ -17,16 +21,24 @@ _DEMANDED = (
     "workers_paused", "children_compared", "merges", "move_ordered", "crashes", "partitions", "lasting_faults",
     "jobs_for_tomorrow", "full_plans", "purges", "abandoned_jobs_removed", "stats_compared", "clock_jumps",
     "jobs_stored_unmerged", "keys_claimed", "duplicates_merged", "settled_by_snooze",
-    *CALL_FAULTS, *SCENARIOS, *READY_SCENARIOS,
+    *CALL_FAULTS, *SCENARIOS, *READY_SCENARIOS, *GROUP_EVENTS,
 )  # fmt: skip
+
+
+def _run(seed: int, echo: Callable[[str], None] | None = None) -> RunResult:
+    if has_groups(seed):
+        return run_queues(seed, echo, GroupWorld)
+    return run_queues(seed, echo)
+
 
 SIMULATOR = Simulator(
     "queues",
-    run_queues,
+    _run,
     {name: name.replace("_", " ") for name in _DEMANDED},
     ("jobs_past_lasting_locks",),
     {
-        "lasting-fault": (lasting_fault_of, (*SCENARIOS, *READY_SCENARIOS, "clock_jumps")),
+        "lasting-fault": (lasting_fault_of, (*SCENARIOS, *READY_SCENARIOS, "clock_jumps", *GROUP_EVENTS)),
         "clock-jumps": (has_clock_jumps, ("lasting_faults",)),
+        "groups": (has_groups, (*SCENARIOS, *READY_SCENARIOS, *UNGROUPED_EVENTS)),
     },
 )

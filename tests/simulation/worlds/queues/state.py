@@ -8,7 +8,7 @@ from typing import NamedTuple
 from flotta_proto.flotta.queues_pb2 import Marker
 from flotta_sim.checkers import SafetyViolation
 
-MARKERS = READY, WAITING, HELD, DEAD = "r", "w", "h", "x"
+MARKERS = READY, WAITING, HELD, DEAD, BLOCKED = "r", "w", "h", "x", "g"
 
 
 class QueueRow(NamedTuple):
@@ -36,9 +36,14 @@ class StoredJob(NamedTuple):
         return Marker.FromString(self.row.value)
 
     @property
+    def has_delay(self) -> bool:
+        return self.place == WAITING or (self.place == BLOCKED and self.marker.delay_ms > 0)
+
+    @property
     def due_ms(self) -> int:
-        """Of a waiting job."""
-        return int(self.key.split("/")[1], 16) or self.row.update_ms + self.marker.delay_ms
+        """Of a waiting or blocked job."""
+        sorted_ms = int(self.key.split("/")[1], 16) if self.place == WAITING else 0
+        return sorted_ms or self.row.update_ms + self.marker.delay_ms
 
 
 class QueueState:
@@ -71,7 +76,9 @@ class QueueState:
 
     def state_of(self, job: StoredJob, now_ms: int) -> str:
         """As users see it."""
-        if job.place == WAITING and job.due_ms > now_ms:
+        if job.place == BLOCKED and self._is_blocked(job, now_ms):
+            return "blocked"
+        if job.has_delay and job.due_ms > now_ms:
             return "delayed"
         if job.place == HELD:
             lease = self.rows.get(f"c/{job.consumer}")
@@ -79,6 +86,22 @@ class QueueState:
                 return "running"
             return "ready" if job.marker.attempts < job.marker.attempts_max else "dead"
         return "dead" if job.place == DEAD else "ready"
+
+    def group_of(self, job: StoredJob) -> str:
+        """As it is written in keys; empty if the job has none."""
+        place = self.rows.get(f"j/{job.key.rpartition('/')[2]}")
+        return "" if place is None else place.value.decode()[2:].rsplit("/", 2)[0]
+
+    def owner_of(self, group: str) -> StoredJob | None:
+        row = self.rows.get(f"o/{group}")
+        return None if row is None else self.jobs.get(row.value.decode().rpartition("/")[2])
+
+    def _is_blocked(self, job: StoredJob, now_ms: int) -> bool:
+        group = self.group_of(job)
+        owner = self.owner_of(group)
+        if owner is not None and self.state_of(owner, now_ms) != "dead":
+            return True
+        return any(f"g/{group}/" < other.key < job.key for other in self.jobs.values())
 
     def key_owner(self, dedup: str) -> str:
         """The id of the job that has this deduplication key; empty if it is free."""

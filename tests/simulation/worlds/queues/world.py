@@ -66,10 +66,12 @@ def _draw_profile(seed: int) -> ClusterProfile:
 
 
 class QueueWorld:
+    workload_type = QueueWorkload
+
     def __init__(self, cluster: ClusterWorld) -> None:
         self._cluster, self._transcript = cluster, cluster.world.transcript
         self._rng = stream(cluster.world.seed, "queues/faults")
-        self._workload = QueueWorkload(cluster.world, clocks_jump=has_clock_jumps(cluster.world.seed))
+        self._workload = self.workload_type(cluster.world, clocks_jump=has_clock_jumps(cluster.world.seed))
         self._faults = CallFaults()
         self._entries = EntryObserver(cluster, self._workload.checkers)
         self._fronts = [QueueFront(gateway, self._faults, self._workload.checkers) for gateway in cluster.gateways]
@@ -126,14 +128,20 @@ class QueueWorld:
         if cluster.profile.lasting_fault:
             await QueueLiveness(cluster, self._main, workload).run()
         else:
-            client, name = self._new_client(), list(SCENARIOS)[cluster.world.seed % len(SCENARIOS)]
-            await QueueScenarios(cluster, workload, self._entries, self._faults, client).run(name)
-            name = list(READY_SCENARIOS)[cluster.world.seed % len(READY_SCENARIOS)]
-            await READY_SCENARIOS[name](ReadyScenarios(workload, self._faults, client))
-            self._transcript.count(name)
-            await workload.check_end(client)
-            await client.close()  # not after a violation, which the return of held jobs would mask
+            await self._run_scenarios()
         self._waits_for = ""
+
+    async def _run_scenarios(self) -> None:
+        cluster = self._cluster
+        workload = self._workload
+        client = self._new_client()
+        name = list(SCENARIOS)[cluster.world.seed % len(SCENARIOS)]
+        await QueueScenarios(cluster, workload, self._entries, self._faults, client).run(name)
+        name = list(READY_SCENARIOS)[cluster.world.seed % len(READY_SCENARIOS)]
+        await READY_SCENARIOS[name](ReadyScenarios(workload, self._faults, client))
+        self._transcript.count(name)
+        await workload.check_end(client)
+        await client.close()  # not after a violation, which the return of held jobs would mask
 
     async def _wait(self, what: str, trouble: Callable[[], object]) -> None:
         for _ in range(DRAIN_S * 10):
@@ -212,7 +220,7 @@ class QueueWorld:
         self._transcript.note("queues", f"reshard: {outcome.message}")
 
 
-def run_queues(seed: int, echo: Callable[[str], None] | None = None) -> RunResult:
+def run_queues(seed: int, echo: Callable[[str], None] | None = None, world: type[QueueWorld] = QueueWorld) -> RunResult:
     """Run one seed to its end, or to the step that broke something."""
     with (
         muted_logs(),
@@ -222,7 +230,7 @@ def run_queues(seed: int, echo: Callable[[str], None] | None = None) -> RunResul
         slow_pruning(),
     ):
         cluster = ClusterWorld(_draw_profile(seed), echo)
-        result = cluster.run_to_result(QueueWorld(cluster).run)
+        result = cluster.run_to_result(world(cluster).run)
         # A killed worker's async generators await when they are finalized, which Python would report in a later run.
         with patch("sys.unraisablehook", lambda report: None):
             del cluster
