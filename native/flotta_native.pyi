@@ -143,12 +143,14 @@ def take_rows(
     is_empty: bool,
     keys_only: bool,
     count_only: bool,
+    positions: Sequence[bytes],
 ) -> tuple[bytes, int, int, int, bool]:
     """The next rows of a scan, from (stored key, stored value) pairs.
 
     - Rows that have expired at `group_ms` are left out, and so are those that the shard does not own. `owned` has a
       flag for each row; empty: the shard owns all.
     - A user's key begins at position `key_at` of the stored key.
+    - `positions` has each row's position in an index, which replaces its key in `ScanPart.keys`; empty: key order.
     - At most `rows_left` rows and `bytes_left` bytes are taken. With `bytes_left` None one row of any length is taken,
       if the page `is_empty` so far.
 
@@ -173,6 +175,8 @@ class IndexEncoder:
         """An encoder with the second extraction. `list_at`: the place of the list field."""
     def entries(self, rows: Sequence[tuple[bytes, bytes | None]]) -> list[bytes]:
         """The prefix and each position of each (stored key, stored value) pair. Skips absent rows and non-data keys."""
+    def row_key_of(self, entry: bytes) -> bytes:
+        """The stored key of the row that an entry of this index belongs to."""
     def has_entry(self, row_key: bytes, row: bytes, entry: bytes) -> bool:
         """Whether `entry` is one of the row's entries."""
 

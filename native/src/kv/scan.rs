@@ -35,11 +35,13 @@ pub struct Taken {
 }
 
 /// `key_at`: where the user's key begins in a stored key. `owned`: for each row whether the shard has it; empty: it has
-/// all. Returns `None` if a row has another format.
+/// all. `positions`: for each row its place in the order of an index; empty: the order is that of the keys. Returns
+/// `None` if a row has another format.
 pub fn take<'a>(
     rows: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone,
     key_at: usize,
     owned: &[bool],
+    positions: &[&[u8]],
     wanted: Wanted,
     mut room: Capacity,
 ) -> Option<Taken> {
@@ -72,8 +74,9 @@ pub fn take<'a>(
                 None => {}
             }
             taken.bytes += size;
-            put_head(&mut taken.block, scan_part::KEYS, key.len());
-            taken.block.extend_from_slice(key);
+            let position = if positions.is_empty() { key } else { positions.get(place)? };
+            put_head(&mut taken.block, scan_part::KEYS, position.len());
+            taken.block.extend_from_slice(position);
             let omitted = wanted.keys_only.then(|| row.len() - ROW_HEAD);
             put_key_value(&mut taken.block, scan_part::ENTRIES, key, value, &head, omitted);
         }
@@ -129,7 +132,7 @@ mod tests {
 
     fn taken(wanted: Wanted, owned: &[bool], room: Capacity) -> Taken {
         let rows = [row(0, b"a"), row(50, b"b"), row(60, b"c"), row(0, &[b'd'; 100])];
-        take(rows.iter().map(|row| (&b"dkey"[..], &row[..])), 1, owned, wanted, room).unwrap()
+        take(rows.iter().map(|row| (&b"dkey"[..], &row[..])), 1, owned, &[], wanted, room).unwrap()
     }
 
     fn room(rows: usize, bytes: Option<usize>) -> Capacity {

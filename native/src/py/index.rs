@@ -1,7 +1,7 @@
 //! `IndexEncoder`: the entries of rows in a secondary index.
 
-use crate::kv::index::{Encoder, SecondEncoder};
-use crate::kv::stored::user_key;
+use crate::kv::index::{Encoder, SecondEncoder, INVALID};
+use crate::kv::stored::{data_key, user_key};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -16,6 +16,7 @@ enum Extraction {
 #[pyclass(frozen, module = "flotta_native")]
 pub struct IndexEncoder {
     prefix: Vec<u8>,
+    field_count: usize,
     extraction: Extraction,
 }
 
@@ -23,8 +24,9 @@ pub struct IndexEncoder {
 impl IndexEncoder {
     #[new]
     fn new(prefix: Vec<u8>, fields: Fields, is_unique: bool) -> PyResult<Self> {
+        let field_count = fields.len();
         let encoder = Encoder::new(fields, is_unique).ok_or_else(unsupported)?;
-        Ok(IndexEncoder { prefix, extraction: Extraction::First(encoder) })
+        Ok(IndexEncoder { prefix, field_count, extraction: Extraction::First(encoder) })
     }
 
     #[staticmethod]
@@ -35,8 +37,9 @@ impl IndexEncoder {
         list_at: Option<usize>,
         skips_queues: bool,
     ) -> PyResult<Self> {
+        let field_count = fields.len();
         let encoder = SecondEncoder::new(fields, is_unique, list_at, skips_queues).ok_or_else(unsupported)?;
-        Ok(IndexEncoder { prefix, extraction: Extraction::Second(encoder) })
+        Ok(IndexEncoder { prefix, field_count, extraction: Extraction::Second(encoder) })
     }
 
     fn entries<'py>(&self, py: Python<'py>, rows: super::writes::Written<'py>) -> Vec<Bound<'py, PyBytes>> {
@@ -51,9 +54,20 @@ impl IndexEncoder {
         entries
     }
 
+    fn row_key_of<'py>(&self, py: Python<'py>, entry: &[u8]) -> Bound<'py, PyBytes> {
+        let position = entry.get(self.prefix.len()..).unwrap_or_default();
+        let key = match position.split_first() {
+            Some((&INVALID, key)) => key,
+            _ => position.splitn(self.field_count + 1, |byte| *byte == b'#').last().unwrap_or_default(),
+        };
+        PyBytes::new(py, &data_key(key))
+    }
+
     fn has_entry(&self, row_key: &[u8], row: &[u8], entry: &[u8]) -> bool {
         let mut is_found = false;
-        self.visit_entries(&mut self.prefix.clone(), row_key, row, |own| is_found |= own == entry);
+        let mut buffer = Vec::with_capacity(entry.len());
+        buffer.extend_from_slice(&self.prefix);
+        self.visit_entries(&mut buffer, row_key, row, |own| is_found |= own == entry);
         is_found
     }
 }

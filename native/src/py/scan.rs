@@ -25,11 +25,13 @@ pub fn take_rows<'py>(
     is_empty: bool,
     keys_only: bool,
     count_only: bool,
+    positions: Vec<Bound<'py, PyBytes>>,
 ) -> PyResult<Taken<'py>> {
+    let positions: Vec<&[u8]> = positions.iter().map(|position| position.as_bytes()).collect();
     let wanted = Wanted { group_ms, wall_ms, keys_only, count_only };
     let room = Capacity { rows: rows_left, bytes: bytes_left, is_empty };
     let slices = rows.iter().map(|(key, row)| (key.as_bytes(), row.as_bytes()));
-    let taken = take(slices, key_at, &owned, wanted, room)
+    let taken = take(slices, key_at, &owned, &positions, wanted, room)
         .ok_or_else(|| PyValueError::new_err("a stored row has another format"))?;
     Ok((PyBytes::new(py, &taken.block), taken.count, taken.bytes, taken.end, taken.overdue))
 }

@@ -45,6 +45,29 @@ fn unescape(escape: &[u8]) -> Option<(u16, usize)> {
     Some((b"\"\\/\x08\x0c\n\r\t"[place].into(), 1))
 }
 
+/// The number of leading bytes that stand for themselves in a string. Strings are most of a row, so this tests eight
+/// bytes at a time.
+fn plain_len(text: &[u8]) -> usize {
+    const ONES: u64 = u64::from_le_bytes([1; 8]);
+    // Sets the top bit of each byte below `bound`. A borrow can set more, but only after the first such byte.
+    let below = |word: u64, bound: u8| word.wrapping_sub(ONES * u64::from(bound)) & !word & (ONES << 7);
+    let equal = |word: u64, byte: u8| below(word ^ (ONES * u64::from(byte)), 1);
+    let mut rest = text;
+    while let Some((bytes, after)) = rest.split_first_chunk() {
+        let word = u64::from_le_bytes(*bytes);
+        let special = below(word, b' ') | equal(word, b'"') | equal(word, b'\\');
+        if special != 0 {
+            return text.len() - rest.len() + special.trailing_zeros() as usize / 8;
+        }
+        rest = after;
+    }
+    text.len() - rest.len() + rest.iter().take_while(|byte| is_plain(**byte)).count()
+}
+
+fn is_plain(byte: u8) -> bool {
+    byte >= b' ' && byte != b'"' && byte != b'\\'
+}
+
 struct Scanner<'a> {
     text: &'a str,
     at: usize,
@@ -120,7 +143,7 @@ impl<'a> Scanner<'a> {
     fn string(&mut self) -> Option<()> {
         self.expect("\"")?;
         loop {
-            self.skip(|byte| byte >= b' ' && byte != b'"' && byte != b'\\');
+            self.at += plain_len(self.rest());
             if !self.eat("\\") {
                 return self.expect("\"");
             }
@@ -150,5 +173,24 @@ impl<'a> Scanner<'a> {
 
     fn digits(&mut self) -> Option<()> {
         (self.skip(|byte| byte.is_ascii_digit()) > 0).then_some(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn words_are_scanned_like_single_bytes() {
+        for place in 0..18 {
+            for byte in 0..=u8::MAX {
+                for other in [b'a', b' ', b'!', b'#', b']', 0x80, 0xa2, 0xff] {
+                    let mut text = [other; 19];
+                    text[place] = byte;
+                    let expected = if is_plain(byte) { text.len() } else { place };
+                    assert_eq!(plain_len(&text), expected, "{byte} at {place} among {other}");
+                }
+            }
+        }
     }
 }

@@ -52,6 +52,11 @@ impl SecondEncoder {
         let Some((mut parts, items)) = self.read(key, row) else {
             return vec![[&[INVALID], key].concat()];
         };
+        if self.list_at.is_none() {
+            if let Some(position) = fitting_position(&parts, key) {
+                return vec![position];
+            }
+        }
         let mut positions = BTreeSet::new();
         let Some(list_at) = self.list_at else {
             add_positions(&mut positions, &parts, key);
@@ -98,6 +103,20 @@ impl SecondEncoder {
         }
         Some((parts, items))
     }
+}
+
+/// The only position of a row whose parts all fit, which is the usual case of `add_positions`.
+fn fitting_position(parts: &[Part], key: &[u8]) -> Option<Vec<u8>> {
+    let size = parts.iter().map(|part| part.as_ref().map(Vec::len)).sum::<Option<usize>>()?;
+    if size > PARTS_BYTES_MAX {
+        return None;
+    }
+    let mut position = Vec::with_capacity(size + key.len());
+    for part in parts.iter().flatten() {
+        position.extend_from_slice(part);
+    }
+    position.extend_from_slice(key);
+    Some(position)
 }
 
 /// Adds the positions for one combination of parts, and returns the bytes of those that are new.

@@ -6,11 +6,8 @@ read, or changes one there, so a stuck transaction does not block every query.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Final
-
 from flotta_cluster.queue_rows import QUEUE_PREFIX
-from flotta_proto.flotta.storage_pb2 import ScanPart, ScanRange
+from flotta_proto.flotta.storage_pb2 import ScanRange
 from flotta_replica.api import View
 from flotta_replica.view import Row
 
@@ -31,8 +28,6 @@ from flotta_storage.indexes.catalog import (
 from flotta_storage.indexes.invalid_rows import has_queue_entries
 from flotta_storage.scans.scan_cursor import STEP_BYTES, STEP_ROWS, Cursor
 
-_KEY_AT: Final = len(keys.DATA_PREFIX)
-
 
 def readable_index(catalog: IndexCatalog, scan: ScanRange) -> IndexSpec | None:
     index = catalog.by_id.get(scan.index_id)
@@ -42,18 +37,6 @@ def readable_index(catalog: IndexCatalog, scan: ScanRange) -> IndexSpec | None:
 def entry_bounds(index_id: int, start: bytes, end: bytes) -> tuple[bytes, bytes]:
     prefix = entry_prefix(index_id)
     return prefix + (start or FIRST_VALID), prefix + (end or POSITIONS_END)
-
-
-def with_positions(block: bytes, rows: Sequence[Row], positions: Sequence[bytes]) -> bytes:
-    """Replace the `keys` of a serialised `ScanPart` by their positions. The block has the first of those `rows` that
-    are visible, and `positions` has one for each of `rows`: with a list field, a row can occur several times."""
-    if not block:
-        return block
-    part = ScanPart.FromString(block)
-    taken = set(part.keys)
-    visible = [position for (row_key, _), position in zip(rows, positions, strict=True) if row_key[_KEY_AT:] in taken]
-    part.keys[:] = visible[: len(part.keys)]
-    return part.SerializeToString()
 
 
 class IndexCursor(Cursor):
@@ -75,7 +58,6 @@ class IndexCursor(Cursor):
         self._checks_locks = checks_locks
         self._low, self._high = entry_bounds(spec.id, scan.start, scan.end)
         self._skips_queues = has_queue_entries(spec, state.table)
-        self._positions: list[bytes] = []  # of the rows of the present step
         self._last_entry = b""
         self._locked: list[bytes] = []  # entries
 
@@ -122,12 +104,6 @@ class IndexCursor(Cursor):
             votes = writers_of(self._view, user_keys, self._group_time_ms)
             self._locked += [entry for entry, vote in zip(entries, votes, strict=True) if vote]
         return rows
-
-    def _positioned(self, block: bytes, rows: list[Row]) -> bytes:
-        return with_positions(block, rows, self._positions)
-
-    def _position_of(self, rows: list[Row], place: int) -> bytes:
-        return self._positions[place]
 
     def _advance(self, rows: list[Row]) -> None:
         super()._advance([(self._last_entry, b"")])

@@ -9,7 +9,7 @@ It handles only the common case, and `scan_cursor.py` defines the right rows. In
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import chain, islice
 from typing import Final
 
@@ -25,7 +25,7 @@ from flotta_storage.core.keys import DATA_PREFIX
 from flotta_storage.core.rows import header_of
 from flotta_storage.core.shard_state import ShardState, Stage
 from flotta_storage.indexes.catalog import POSITION_AT, IndexSpec, encoder_of
-from flotta_storage.indexes.index_cursor import entry_bounds, readable_index, with_positions
+from flotta_storage.indexes.index_cursor import entry_bounds, readable_index
 from flotta_storage.indexes.invalid_rows import has_queue_entries
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.scans.scan_cursor import SCAN_BYTES_MAX, STEP_BYTES, STEP_ROWS, end_of
@@ -120,12 +120,13 @@ class MergedCursor:
             rows.append(row)
             if (size := size + len(row[1])) > STEP_BYTES:
                 break
-        limits = scan.rows_max - part.count, self._bytes_left, not part.count, scan.keys_only, scan.count_only
+        rows_left = scan.rows_max - part.count
+        limits = rows_left, self._bytes_left, not part.count, scan.keys_only, scan.count_only, self._positions
         # Most rows never expire, so their shards and clocks are looked up only if one may.
         block, count, taken_bytes, end, has_ttl = take_rows(rows, _KEY_AT, (), 0, _END_OF_TIME_MS, *limits)
         if has_ttl:
             block, count, taken_bytes, end, _ = take_rows(rows, _KEY_AT, self._are_live(rows), 0, None, *limits)
-        self.blocks.append(with_positions(block, rows, self._positions) if self._positions else block)
+        self.blocks.append(block)
         part.count += count
         self._bytes_left -= taken_bytes
         rest = b""
@@ -178,20 +179,34 @@ def _rows_of_entries(
     positions: list[bytes],
 ) -> Iterator[Row]:
     """Adds the position of each row to `positions`."""
-    has_entry = encoder_of(spec).has_entry
-    count = first.shard_count
+    encoder = encoder_of(spec)
+    has_entry = encoder.has_entry
+    row_key_of = encoder.row_key_of
     may_meet_jobs = has_queue_entries(spec, first.table)
+    get = _row_reader(shards, first)
     for entry, _ in entries:
-        key = spec.key_of(entry)
-        if may_meet_jobs and key.startswith(QUEUE_PREFIX):
+        row_key = row_key_of(entry)
+        if may_meet_jobs and row_key.startswith(QUEUE_PREFIX, _KEY_AT):
             raise MergeDeclined("the rows of a queue have to be skipped")
-        index = key_hashes(hashed_parts(first.table, (key,)))[0] % count if len(shards) > 1 else first.shard_index
-        row_key = DATA_PREFIX + key
-        row = shards[index][0].machine.view().get(row_key) if index in shards else None
+        row = get(row_key)
         if row is None or not has_entry(row_key, row, entry):
             raise MergeDeclined("an entry is stale")
         positions.append(entry[POSITION_AT:])
         yield row_key, row
+
+
+def _row_reader(shards: dict[int, tuple[Replica, int]], first: ShardState) -> Callable[[bytes], bytes | None]:
+    """Reads a stored key from the shard that owns it."""
+    if len(shards) == 1:
+        replica, _ = shards[first.shard_index]
+        return replica.machine.view().get
+
+    def get(row_key: bytes) -> bytes | None:
+        (key_hash,) = key_hashes(hashed_parts(first.table, (row_key[_KEY_AT:],)))
+        shard = shards.get(key_hash % first.shard_count)
+        return None if shard is None else shard[0].machine.view().get(row_key)
+
+    return get
 
 
 def _limit_count(stream: Iterator[Row]) -> Iterator[Row]:

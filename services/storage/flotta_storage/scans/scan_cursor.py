@@ -67,6 +67,7 @@ class Cursor:
             shard_id=state.shard_id, shard_index=state.shard_index, shard_count=state.shard_count, count=0
         )
         self._blocks: list[bytes] = []
+        self._positions: list[bytes] = []  # in the order of an index: of the rows of the present step
         self.ended = False
         self.overdue = False
 
@@ -87,8 +88,9 @@ class Cursor:
             not part.count,
             scan.keys_only,
             scan.count_only,
+            self._positions,
         )
-        self._blocks.append(self._positioned(block, rows))
+        self._blocks.append(block)
         part.count += count
         self._bytes_left -= size
         if self.overdue:
@@ -135,12 +137,8 @@ class Cursor:
                 return rows, False
         return rows, len(rows) < wanted
 
-    def _positioned(self, block: bytes, rows: list[Row]) -> bytes:
-        """The block with the positions of its rows, which in this order are their keys."""
-        return block
-
     def _position_of(self, rows: list[Row], place: int) -> bytes:
-        return rows[place][0][_KEY_AT:]
+        return self._positions[place] if self._positions else rows[place][0][_KEY_AT:]
 
     def _advance(self, rows: list[Row]) -> None:
         if rows and self._scan.reverse:
