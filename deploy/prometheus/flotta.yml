@@ -356,6 +356,7 @@ groups:
             unless max_over_time(flotta_storage_queue_progressing[3m]) == 0
         )
         unless on (namespace, flotta_cluster, table, queue) max_over_time(flotta_storage_queue_progressing[3m]) > 0
+        unless on (namespace, flotta_cluster, table, queue) max_over_time(flotta_storage_queue_paused[3m]) > 0
     for: 5m
     labels: {severity: critical}
     annotations:
@@ -366,11 +367,12 @@ groups:
     expr: |-
       max by (namespace, flotta_cluster, table, queue)
         (max_over_time(flotta_storage_queue_oldest_ready_seconds[3m])) > 3600
+        unless on (namespace, flotta_cluster, table, queue) max_over_time(flotta_storage_queue_paused[3m]) > 0
     for: 15m
     labels: {severity: warning}
     annotations:
       summary: 'A job of {{ $labels.queue }} in {{ $labels.table }} has been ready for {{ $value | humanizeDuration }}.'
-      description: Add workers, or restart those that hang. See "Queues" in docs/operations.md.
+      description: Add workers, restart those that hang, or raise the limits. See "Queues" in docs/operations.md.
 
   - alert: FlottaQueueDeadJobs
     expr: |-

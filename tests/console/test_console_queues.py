@@ -61,6 +61,28 @@ def test_commands_add_count_and_delete_jobs(command):
     assert QueueStats(**json.loads(command("stats mail --json"))) == QueueStats("mail")
 
 
+def test_commands_pause_and_limit_the_queue_in_its_own_table(command):
+    command("put slow ann")
+    assert command("pause slow", table="") == f"slow (table {TABLE}): paused\n"
+    assert command("limit slow --rate 5/10m --running 3").endswith(": paused, 5/10m, 3 at once\n")
+    assert re.search(r"slow +1 .* paused, 5/10m, 3 at once", command("list"))
+    for options, message in (("--rate 0/s", "at least 1 job"), ("--running x", "whole number"), ("", "both missing")):
+        assert message in command(f"limit slow {options}", 2)
+    settings = {"name": "slow", "paused": False, "rate_jobs": 5, "rate_ms": 600_000, "running_max": 3, "table": TABLE}
+    assert json.loads(command("resume slow --json")) == settings
+    assert command("limit slow --rate off --running off").endswith(": not paused, no limits\n")
+    command("purge slow --yes")
+
+
+def test_commands_show_jobs_that_wait_for_their_group(command):
+    for body in ("first", "second"):
+        command(f"put ordered {body} --group ann")
+    assert re.search(r"(?is)delayed +blocked .*ordered +1 +0 +1 +0 ", command("stats ordered"))
+    blocked = json.loads(command("peek ordered --state blocked --json"))
+    assert (blocked["body"], blocked["group"]) == ("second", "ann")
+    assert command("purge ordered --yes") == "deleted 2 jobs\n"
+
+
 def test_command_and_console_mark_a_partial_count(client, command, signed_in, monkeypatch):
     queue = client.queue("long", table=TABLE)
     for size in (5_000, 5_000, 1):
@@ -123,7 +145,7 @@ def test_commands_show_redrive_and_purge_dead_jobs(client, command):
     ("line", "code", "message"),
     [
         ("stats {a}", 2, "braces"),
-        ("peek mail --state lost", 2, "ready, delayed, running, dead"),
+        ("peek mail --state lost", 2, "ready, delayed, blocked, running, dead"),
         ("put mail ann --priority 101", 2, "100"),
         ("redrive mail ''", 2, "32 hexadecimal digits"),
         (f"redrive mail {NO_JOB}", 1, "no dead job"),

@@ -7,6 +7,10 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import NamedTuple
 
+import grpc.aio
+from flotta_proto.flotta.mirror_pb2 import ListMirrorsRequest, PromoteMirrorRequest
+from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
+from flotta_runtime.security.method_access import token_metadata
 from waiting import until
 from whole_cluster import WholeCluster, running
 
@@ -25,6 +29,17 @@ class Sites(NamedTuple):
             return table in found and gateway.core.maps.current.table(table) is not None
 
         await until(is_whole)
+
+    async def promote(self, table: str) -> None:
+        async with grpc.aio.insecure_channel(self.paris.coordinator) as channel:
+            mirrors, metadata = MirrorsStub(channel), token_metadata("token")
+
+            async def is_reported_whole() -> bool:
+                listed = await mirrors.List(ListMirrorsRequest(), metadata=metadata)
+                return any(status.name == table and status.whole for status in listed.mirrors)
+
+            await until(is_reported_whole)
+            await mirrors.Promote(PromoteMirrorRequest(name=table), metadata=metadata)
 
 
 def address_of(cluster: WholeCluster) -> str:

@@ -7,6 +7,7 @@ import pytest
 from calm_cluster import small_cluster
 from flotta_cluster.features import Feature
 from flotta_cluster.queue_rows import QueueKeys, new_job_id
+from flotta_cluster.queues.limits import limit_txn, parse_change
 from flotta_consensus.levels import NOT_HEARD
 from flotta_gateway.faces.flotta import queue_stats as gateway_stats
 from flotta_proto.flotta import cluster_pb2, kv_tables_pb2, tables_pb2
@@ -18,6 +19,8 @@ from flotta_proto.flotta.queue_stats_pb2 import ListQueuesRequest
 from flotta_proto.flotta.queue_stats_pb2_grpc import QueueStatisticsStub
 from flotta_proto.flotta.queues_pb2 import Marker
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
+from flotta_proto.flotta.txn_pb2 import CommitRequest
+from flotta_proto.flotta.txn_pb2_grpc import TransactionsStub
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_storage.queues import job_counts, led_queues, monitor, queue_progress, stats_requests
 from flotta_storage.replicas.replica_table import Replica
@@ -154,6 +157,22 @@ def test_troubled_queues_get_series_and_notes_until_they_vanish(calm, monkeypatc
     list(steps)
     assert node.backend.notices.advice() == []
     assert list(queues.count_all()) == []  # a table without tags takes no step
+
+
+def test_paused_queue_is_noted_but_neither_stalled_nor_behind(calm, monkeypatch):
+    for name, value in {"NAMED_QUEUES_MAX": 1, "STALLED_MS": 500, "BEHIND_MS": 500}.items():
+        monkeypatch.setattr(led_queues, name, value)
+    for keys in (MAIL, QueueKeys("sms")):
+        txn = limit_txn(keys, parse_change(paused=True, rate="30/m", running=4))
+        assert calm.call(TransactionsStub, "Commit", CommitRequest(table="queues", txn=txn)).status.code == Status.OK
+        put(calm, keys.ready(job()))
+    calm.wait(2_000)
+    put(calm, QueueKeys("new").ready(job()))
+    queues = monitor_of(calm.world.storages[0])
+    assert [kind for kind, text in queues._advice.items() if text] == ["queue-paused"]
+    assert gauge(queues, "paused") == {"mail": 1, "(others)": 0}
+    assert gauge(queues, "oldest_ready_seconds")["(others)"] < 2 <= gauge(queues, "oldest_ready_seconds")["mail"]
+    assert (gauge(queues, "rate_limit"), gauge(queues, "running_limit")) == ({"mail": 0.5}, {"mail": 4})
 
 
 def test_series_move_with_the_leadership():

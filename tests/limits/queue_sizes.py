@@ -93,6 +93,35 @@ async def job_take(target, count, size):
     return "as stated"
 
 
+@check("rate limit (preview)", gap="the limit is stored, but not reached")
+async def queue_rate(target, jobs, days):
+    queue = target.client.queue("rate")
+    await queue.limit(rate=f"{jobs}/{days}d")
+    for limit, rate in ((jobs, f"{jobs + 1}/s"), (days, f"1/{days + 1}d")):
+        with refused(limit):
+            await queue.limit(rate=rate)
+    await queue.put("job")
+    assert await drain(queue) == [b"job"]
+    return "as stated"
+
+
+@check("running limit (preview)")
+async def queue_running(target, jobs):
+    queue = target.client.queue("running")
+    with refused(jobs):
+        await queue.limit(running=jobs + 1)
+    async with queue.consume() as consumer:
+        for _ in range(jobs // 1_000):
+            await queue.put_many([b""] * 1_000)
+            held = await consumer.take(1_000)
+        await queue.limit(running=jobs)
+        await queue.put("waiting")
+        assert await drain(queue) == []
+        await held[0].ack()
+        assert await drain(queue) == [b"waiting"]
+    return "as stated"
+
+
 @check("consumer lease")
 async def job_lease(target, shortest_ms, hours):
     queue = target.client.queue("lease")

@@ -25,6 +25,9 @@ async def http_request(cluster: MatrixCluster, row: Row) -> HttpRequest:
     method, path = row.name.split()
     if row.name == "POST /console/edit-key":
         return HttpRequest(path, {"params": {"table": TABLE}, "data": {"key": cluster.unique(), "value": "1"}})
+    if row.name == "PATCH /admin/queues":
+        table = await cluster.table_with_dead_job("mail")
+        return HttpRequest(path, {"params": {"table": table, "name": "mail"}, "json": {"paused": True}})
     if path in ("/admin/queues", "/console/queues", "/console/redrive-job"):
         table = await cluster.table_with_dead_job("mail")
         return HttpRequest(path, {"params": {"table": table, "name": "mail", "state": "dead", "job": DEAD_JOB}})

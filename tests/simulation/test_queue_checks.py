@@ -2,18 +2,20 @@
 
 import pytest
 from flotta import QueueStats
+from flotta_proto.flotta.queue_limits_pb2 import QueueLimits
 from flotta_proto.flotta.queues_pb2 import Marker
 from flotta_sim.checkers import SafetyViolation
 from worlds.queues.checker import ACK, RELEASE, RETRY, TXN_ACK, JobRecord, PlannedTake, QueueChecker
 from worlds.queues.inspections import check_purge, check_stats
+from worlds.queues.limit_checker import LimitChecker
 from worlds.queues.state import QueueRow, QueueState
 
 
 class QueueLog:
     """Each entry takes a millisecond, and its time is its revision. A job's body is its id."""
 
-    def __init__(self):
-        self.checker, self.now_ms, self.locked = QueueChecker(attempts_max=2), 0, ()
+    def __init__(self, checker=QueueChecker):
+        self.checker, self.now_ms, self.locked = checker(attempts_max=2), 0, ()
         self.write({"c/ann": b""}, expire_ms=100)
         self.write({"c/bob": b""}, expire_ms=10_000)
 
@@ -51,6 +53,27 @@ def log():
 
 def rejected(problem):
     return pytest.raises(SafetyViolation, match=problem)
+
+
+@pytest.mark.parametrize(
+    ("fields", "problem"),
+    [
+        ({"paused": True}, "a paused queue"),
+        ({"running_max": 1}, "3 jobs are running"),
+        ({"rate_jobs": 1, "rate_ms": 50}, "2 jobs were granted in 50 ms"),
+    ],
+)
+def test_settings_bind_once_they_are_confirmed(fields, problem):
+    log = QueueLog(LimitChecker)
+    for job in "1234":
+        log.put(job)
+    log.take("1")
+    log.write({"l/setting": QueueLimits(**fields).SerializeToString(), "m/": None if "paused" in fields else b""})
+    log.take("2")
+    log.checker.confirm(0, **fields)
+    with rejected(problem):
+        log.take("3")
+        log.take("4")
 
 
 def test_correct_history_is_accepted(log):

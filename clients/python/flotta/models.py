@@ -258,7 +258,9 @@ class JobInfo(Generic[V]):
 class QueueStats:
     """The numbers of a queue's jobs and live consumers. `ready` includes delayed jobs that are due, and the jobs of
     expired consumers. `oldest_ready_ms` is the longest that one of them has waited. With `partial`, the numbers are
-    lower bounds: the count did not finish within its timeout. `blocked` jobs wait for an earlier job of their group."""
+    lower bounds: the count did not finish within its timeout. `blocked` jobs wait for an earlier job of their group.
+
+    `paused`, `running_max` and the rate of `rate_jobs` in `rate_ms` are the queue's settings; 0 means no limit."""
 
     name: str
     ready: int = 0
@@ -269,6 +271,10 @@ class QueueStats:
     oldest_ready_ms: int = 0
     partial: bool = False
     blocked: int = 0
+    paused: bool = False
+    rate_jobs: int = 0
+    rate_ms: int = 0
+    running_max: int = 0
 
 
 class Call:

@@ -15,6 +15,7 @@ A queue's name is the tag of its keys, so all of them are in one shard. Servers 
 | `g/<group>/<position>/<id>` | marker: blocked, until the leader promotes the job to the owner of its group |
 | `o/<group>` | a key that ends in the id of the group's owner, the only job of the group that may run |
 | `j/<id>` | the job's *place* in its group: the key of its blocked marker, from `g/` on |
+| `l/<setting>`, `m/` | its pause and limits (`queues/limits.py`) |
 
 Invariant: a job has one body and exactly one marker. Ids sort by descending priority, then by time.
 A `<group>` is the name's length in two hexadecimal digits, and the name.
@@ -52,7 +53,7 @@ JOB_ID_CHARS: Final = 32
 JOB_ID: Final = re.compile(r"[0-9a-f]{32}")
 CONSUMER: Final = re.compile(r"[0-9A-Za-z_.:@-]{1,100}")
 _GROUP: Final = re.compile(rb"[go]/([0-9a-f]{2})")
-_KEY: Final = re.compile(re.escape(QUEUE_PREFIX) + rb"([^{}]+)\}([brwdhxckgoj])/(.*)", re.DOTALL)
+_KEY: Final = re.compile(re.escape(QUEUE_PREFIX) + rb"([^{}]+)\}([brwdhxckgojlm])/(.*)", re.DOTALL)
 
 
 def queue_name_fault(name: str) -> str:

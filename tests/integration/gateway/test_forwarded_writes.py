@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
-import grpc.aio
 import pytest
 from flotta import (
     AsyncClient,
@@ -21,11 +20,8 @@ from flotta import (
 from flotta_gateway.cross_shard.commit import CrossShardCommits
 from flotta_gateway.mirrors.mirrors import Mirrors
 from flotta_gateway.mirrors.replication.local_shard import LocalShard
-from flotta_proto.flotta.mirror_pb2 import ListMirrorsRequest, PromoteMirrorRequest
-from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
-from flotta_runtime.security.method_access import token_metadata
 from load import key_of_each_shard
-from two_sites import Sites, address_of, two_sites
+from two_sites import address_of, two_sites
 from waiting import until
 
 
@@ -104,18 +100,6 @@ async def test_stepwise_range_delete_includes_keys_the_mirror_lacks(tmp_path: Pa
             await paris.delete_range("old:", timeout_ms=500)
 
 
-async def promote(sites: Sites, table: str) -> None:
-    async with grpc.aio.insecure_channel(sites.paris.coordinator) as channel:
-        mirrors, metadata = MirrorsStub(channel), token_metadata("token")
-
-        async def is_reported_whole() -> bool:
-            listed = await mirrors.List(ListMirrorsRequest(), metadata=metadata)
-            return any(status.name == table and status.whole for status in listed.mirrors)
-
-        await until(is_reported_whole)
-        await mirrors.Promote(PromoteMirrorRequest(name=table), metadata=metadata)
-
-
 async def test_clients_that_write_during_a_promotion_only_wait(tmp_path: Path) -> None:
     async with two_sites(tmp_path) as sites:
         await sites.shown("default")
@@ -149,7 +133,7 @@ async def test_clients_that_write_during_a_promotion_only_wait(tmp_path: Path) -
             return options is None or not options.HasField("mirror")
 
         await until(have_begun)
-        await promote(sites, "default")
+        await sites.promote("default")
         await until(is_ordinary)
         is_over.set()
         assert await asyncio.gather(*writers) == [0] * len(writers)
@@ -187,7 +171,7 @@ async def test_a_promotion_keeps_exactly_the_acknowledged_transactions_of_the_fa
                 for name in acknowledged:
                     writers.create_task(count_up(name))
                 await until(use_the_fast_path)
-                await promote(sites, "default")
+                await sites.promote("default")
                 await until(is_promoted)
             for name, count in acknowledged.items():
                 for site in (sites.rome, sites.paris):

@@ -9,6 +9,7 @@ from typing import NamedTuple
 from flotta_cluster.queue_rows import DEFAULT_QUEUE_TABLE
 
 from flotta._sync.client import Client
+from flotta._sync.queues.queue_stats import read_queue_stats
 from flotta.errors import UnavailableError
 from flotta.models import QueueStats
 
@@ -25,7 +26,7 @@ class FoundQueues:
 
 
 def find_queues(client: Client, table: str | None) -> FoundQueues:
-    """The queues that have jobs or consumers."""
+    """The queues that have jobs, consumers or limits."""
     if table is not None:
         return FoundQueues([TableQueue(table, stats) for stats in client.list_queues(table=table)])
     return _search(client, lambda table: client.list_queues(table=table))
@@ -45,6 +46,17 @@ def find_queue(client: Client, name: str, table: str | None) -> FoundQueues:
     if not found.queues and not found.errors:
         found.queues.append(TableQueue(DEFAULT_QUEUE_TABLE, empty))
     return found
+
+
+def locate_queue(client: Client, name: str) -> FoundQueues:
+    """The queues with this name. It is quick, because their jobs are hardly counted."""
+    return _search(client, lambda table: read_settings(client, name, table))
+
+
+def read_settings(client: Client, name: str, table: str) -> list[QueueStats]:
+    """Nothing if the queue has no jobs, consumers or limits."""
+    queue = client.queue(name, table=table)
+    return read_queue_stats(queue._calls, name, None, count_max=1)
 
 
 def _search(client: Client, read: Callable[[str], list[QueueStats]]) -> FoundQueues:

@@ -16,6 +16,7 @@ from flotta_cluster.queue_rows import (
     queue_name_fault,
     split_queue_key,
 )
+from flotta_cluster.queues.limits import SETTING_BYTES_MAX
 
 
 def check_take(take: TakeRequest) -> None:
@@ -28,8 +29,8 @@ def check_take(take: TakeRequest) -> None:
 
 
 def only_consumes(steps: Sequence[Step]) -> bool:
-    """Whether the steps write no rows except leases, and markers that replace others. A nearly full disk accepts them,
-    so that consumers can empty it."""
+    """Whether the steps write no rows except leases, limits, and markers that replace others. A nearly full disk
+    accepts them, so that consumers can empty it."""
     deleted_ids = {job_id_of(step.delete.key) for step in steps} - {""}
     for step in steps:
         if step.WhichOneof("step") in ("get", "delete"):
@@ -37,6 +38,7 @@ def only_consumes(steps: Sequence[Step]) -> bool:
         _, letter, _ = split_queue_key(step.put.key or step.touch.key) or (b"", b"", b"")
         is_lease = letter == b"c" and not step.put.value and (step.put.ttl_ms or step.touch.ttl_ms)
         is_marker = letter in (b"r", b"w", b"x", b"g") and len(step.put.value) <= MARKER_BYTES_MAX
-        if not (is_lease or (is_marker and job_id_of(step.put.key) in deleted_ids)):
+        is_limit = letter in (b"l", b"m") and len(step.put.value) <= SETTING_BYTES_MAX
+        if not (is_lease or is_limit or (is_marker and job_id_of(step.put.key) in deleted_ids)):
             return False
     return True

@@ -15,12 +15,14 @@ from contextlib import ExitStack, closing
 from typing import Final, NamedTuple
 
 from flotta_cluster.queue_rows import QUEUE_PREFIX, QueueKeys, decode_marker, job_id_of, queue_name_fault
+from flotta_cluster.queues.limits import LimitKeys
 from flotta_cluster.ranges import after_prefix
 from flotta_proto.flotta.queue_stats_pb2 import QueueCounts
 from flotta_replica.api import Row, View
 
 from flotta_storage.core.keys import DATA_PREFIX, data_bounds, data_key
 from flotta_storage.core.rows import header_of, value_of
+from flotta_storage.queues.stored_limits import read_limits
 from flotta_storage.replicas.replica_table import Replica
 
 NO_LIMIT: Final = 1 << 63
@@ -57,6 +59,8 @@ class QueueCount:
 
     def steps(self) -> Generator[None]:
         """Must be closed, because it holds frozen views. StateCorrupt if rows cannot be read."""
+        for field, value in read_limits(self._machine.view(), LimitKeys(self._keys)).limits.ListFields():
+            setattr(self.counts, field.name, value)
         with ExitStack() as stack:
 
             def freeze(end: bytes) -> View:

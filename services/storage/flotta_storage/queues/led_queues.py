@@ -40,14 +40,19 @@ class LedQueue:
         self._combine()
 
     def is_stalled(self) -> bool:
+        if self.is_paused():
+            return False
         is_crashing = self.progress.without_progress_ms > STALLED_MS
         return self.counts.oldest_ready_ms > STALLED_MS and (is_crashing or not self.counts.consumers)
 
     def is_behind(self) -> bool:
-        return self.counts.oldest_ready_ms > BEHIND_MS and not self.is_stalled()
+        return self.counts.oldest_ready_ms > BEHIND_MS and not (self.is_stalled() or self.is_paused())
 
     def has_dead_jobs(self) -> bool:
         return self.counts.dead > 0
+
+    def is_paused(self) -> bool:
+        return bool(self.counts.paused)
 
     def rank(self) -> tuple[list[bool], str, str]:
         """Queues that need attention come first. Otherwise the order is stable, because alerts need unbroken series."""
@@ -73,11 +78,15 @@ FINDINGS: Final[dict[str, tuple[Callable[[LedQueue], bool], str]]] = {
     ),
     "queue-behind": (
         LedQueue.is_behind,
-        "jobs have waited for over an hour in: {}; add workers, or restart those that hang",
+        "jobs have waited for over an hour in: {}; add workers, restart those that hang, or raise the limits",
     ),
     "queue-dead-jobs": (
         LedQueue.has_dead_jobs,
         "queues have dead jobs: {}; `flotta queue dead` shows their errors",
+    ),
+    "queue-paused": (
+        LedQueue.is_paused,
+        "paused queues accept jobs, but hand out none: {}; `flotta queue resume` ends a pause",
     ),
 }
 
@@ -101,6 +110,7 @@ def metrics_of(queues: Sequence[LedQueue]) -> Iterator[Metric]:
         "1 if a job was seen to finish since the previous count, or a consumer has kept its lease for 5 minutes.",
         labels=_LABELS,
     )
+    paused = GaugeMetricFamily("flotta_storage_queue_paused", "1 while the queue is paused.", labels=_LABELS)
     series: dict[tuple[str, str], list[LedQueue]] = {}
     for position, queue in enumerate(queues):
         labels = (queue.table, queue.name) if position < NAMED_QUEUES_MAX else (OTHERS, OTHERS)
@@ -109,7 +119,26 @@ def metrics_of(queues: Sequence[LedQueue]) -> Iterator[Metric]:
         for state in ("ready", "delayed", "blocked", "running", "dead"):
             jobs.add_metric((*labels, state), sum(getattr(queue.counts, state) for queue in members))
         consumers.add_metric(labels, sum(queue.counts.consumers for queue in members))
-        oldest.add_metric(labels, max(queue.counts.oldest_ready_ms for queue in members) / 1000)
+        active = [queue for queue in members if not queue.is_paused()]  # a paused one must not fire the others' alerts
+        paused.add_metric(labels, not active)
+        oldest.add_metric(labels, max(queue.counts.oldest_ready_ms for queue in active or members) / 1000)
         partial.add_metric(labels, any(queue.counts.partial for queue in members))
         progressing.add_metric(labels, any(queue.progress.is_progressing for queue in members))
-    yield from (jobs, consumers, oldest, partial, progressing)
+    yield from (jobs, consumers, oldest, partial, progressing, paused)
+    yield from _limit_metrics(queues[:NAMED_QUEUES_MAX])
+
+
+def _limit_metrics(queues: Sequence[LedQueue]) -> Iterator[Metric]:
+    rate = GaugeMetricFamily(
+        "flotta_storage_queue_rate_limit", "The rate limit in jobs per second, if the queue has one.", labels=_LABELS
+    )
+    running = GaugeMetricFamily(
+        "flotta_storage_queue_running_limit", "The limit on running jobs, if the queue has one.", labels=_LABELS
+    )
+    for queue in queues:
+        counts = queue.counts
+        if counts.rate_jobs:
+            rate.add_metric((queue.table, queue.name), counts.rate_jobs * 1000 / counts.rate_ms)
+        if counts.running_max:
+            running.add_metric((queue.table, queue.name), counts.running_max)
+    yield from (rate, running)

@@ -6,6 +6,7 @@ Invariants:
   It never does while plans are *behind*, that is, while due jobs may be unmoved.
 - Grants wait until plans have caught up, so that due jobs keep their priority, but for `CATCH_UP_MS` at most.
 - A round that finds nothing to move logs nothing.
+- A take that a pause or a limit holds back (`throttle.py`) waits as if the queue were empty.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from flotta_storage.core.rows import header_of
 from flotta_storage.cross_shard.waiters import Blocked
 from flotta_storage.queues.take_command import TAKE_FINGERPRINT, take_payload
 from flotta_storage.queues.take_plan import QueueAlarms, TakePlan, held_jobs, live_row
+from flotta_storage.queues.throttle import QueueThrottle
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.connection import Answer, is_backlogged, is_disconnected
@@ -81,6 +83,7 @@ class QueueRounds:
         self._has_claim = False
         self.replica = replica
         self.keys = QueueKeys(name)
+        self._throttle = QueueThrottle(self.keys)
         self.parked: dict[str, ParkedTake] = {}  # by consumer
         self.is_proposing = False
         self.is_blocked = False  # by locks, which can end without a write to the queue
@@ -108,10 +111,14 @@ class QueueRounds:
                 self._alarms.waiting_ms = 0
             self._has_news = True
             self._wake(self)
+        elif key.startswith((b"h/", b"l/")) and self._throttle.row_changed(key, row):
+            self._has_news = True
+            self._wake(self)
 
     def reset(self) -> None:
         """Any row may have changed."""
         self._alarms = QueueAlarms()
+        self._throttle.reset()
         self._arrived[:0] = self.parked.values()
         self.parked.clear()
         self._wake(self)
@@ -132,7 +139,7 @@ class QueueRounds:
         while self._arrived:  # a take stays listed while its rows are read, which may fail
             self._park(self._arrived[0], table)
             del self._arrived[0]
-        if not self.parked and not self._has_backlog():
+        if not (self.parked or self._has_backlog() or self._throttle.has_window):
             return math.inf
         self.used_ms = now_ms
         if self.replica.holds.pause is not None or shards.budget.full:
@@ -143,7 +150,8 @@ class QueueRounds:
         stamp_ms = queue_time_ms(shards, self.replica)
         alarms = self._alarms
         self._has_news |= alarms.groups.has_work
-        has_proposed = (self._has_news or min(alarms.waiting_ms, alarms.held_ms) <= stamp_ms) and self._plan(stamp_ms)
+        is_due = min(alarms.waiting_ms, alarms.held_ms) <= stamp_ms or self._throttle.due_ms <= now_ms
+        has_proposed = (self._has_news or is_due) and self._plan(stamp_ms)
         if now_ms >= self._expires_ms:
             self._end_waits(now_ms, is_settled=not has_proposed and not self._awaits_enqueue(stamp_ms))
         if has_proposed:
@@ -151,7 +159,7 @@ class QueueRounds:
         if alarms.groups.has_work:
             return 0
         ends_in_ms = self._expires_ms - now_ms if self._expires_ms > now_ms else PAUSED_MS
-        return min(ends_in_ms, alarms.waiting_ms - stamp_ms, alarms.held_ms - stamp_ms)
+        return min(ends_in_ms, alarms.waiting_ms - stamp_ms, alarms.held_ms - stamp_ms, self._throttle.due_ms - now_ms)
 
     def _has_backlog(self) -> bool:
         """A backlog keeps moving without takes, so that it is gone when a busy consumer returns."""
@@ -188,11 +196,11 @@ class QueueRounds:
             self._behind_since_ms = None
         elif self._behind_since_ms is None:
             self._behind_since_ms = shards.groups.now_ms()
-        granted = self._grant(plan)
+        granted = self._grant(plan, stamp_ms)
         plan.close()
         if plan.locked_dedup and not self._has_claim:
             self._claim(plan.locked_dedup)
-        self.is_blocked = plan.has_skipped
+        self.is_blocked = plan.has_skipped or self._throttle.is_blocked
         self._has_news = self.is_proposing = bool(plan.entry.upkeep or granted)
         if not self.is_proposing:
             return False
@@ -203,17 +211,20 @@ class QueueRounds:
         shards.groups.propose_many_with(replica.group, [payload], done, shards.deadlines.default_ms)
         return True
 
-    def _grant(self, plan: TakePlan) -> list[ParkedTake]:
+    def _grant(self, plan: TakePlan, stamp_ms: int) -> list[ParkedTake]:
         now_ms = self._shards.groups.now_ms()
         is_catching_up = self._behind_since_ms is not None and now_ms < self._behind_since_ms + CATCH_UP_MS
-        granted = []
+        allowance = self._throttle.allow(self.replica.machine.view(), self.replica.ledger(), stamp_ms, now_ms)
+        granted: list[ParkedTake] = []
         for take in self.parked.values():
-            if not plan.has_jobs:
+            if not plan.has_jobs or len(granted) >= allowance.takes:
                 break
             if is_disconnected(take.answer) or (is_catching_up and now_ms < take.deadline_ms):
                 continue
-            if plan.grant(take.consumer, take.request.request_id.encode(), take.jobs_max):
+            jobs_max = min(take.jobs_max, allowance.jobs_per_take)
+            if plan.grant(take.consumer, take.request.request_id.encode(), jobs_max):
                 granted.append(take)
+        self._throttle.guard(plan.entry, now_ms)
         return granted
 
     def _claim(self, dedup_row: bytes) -> None:
@@ -235,7 +246,8 @@ class QueueRounds:
         if isinstance(outcome, Committed):
             now_ms = shards.stamps.now_ms()
             unserved = []
-            for take, result in zip(granted, outcome.result, strict=True):
+            results = self._throttle.committed(outcome.result, shards.groups.now_ms())
+            for take, result in zip(granted, results, strict=True):
                 if result is None:
                     unserved.append(take)
                 else:
@@ -246,6 +258,7 @@ class QueueRounds:
                 self._reply(take, replies.without_result(take.request, outcome, shards.hints))
             self.parked.clear()
             self._alarms = QueueAlarms()
+            self._throttle = QueueThrottle(self.keys)
             self._behind_since_ms = None
         self._wake(self)
 

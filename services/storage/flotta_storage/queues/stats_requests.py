@@ -24,6 +24,7 @@ from flotta_storage.core.limits import Refusal
 from flotta_storage.cross_shard.waiters import Blocked
 from flotta_storage.queues.group_positions import report_position
 from flotta_storage.queues.job_counts import NO_LIMIT, STEP_ROWS, QueueCount, find_queues
+from flotta_storage.queues.older_nodes import lowest_level
 from flotta_storage.queues.queue_rounds import queue_time_ms
 from flotta_storage.requests import replies
 from flotta_storage.requests.shard_access import LeaderRequest
@@ -123,7 +124,8 @@ class _PageCount:
 def _report_time(request: LeaderRequest) -> None:
     def reply(_: object) -> None:
         time_ms = queue_time_ms(request.shards, request.replica)
-        page = ListQueuesResponse(time_ms=time_ms, level=request.replica.level(request.shards.levels))
+        level = lowest_level(request.replica, request.shards.levels, request.shards.hints.nodes)
+        page = ListQueuesResponse(time_ms=time_ms, level=level, is_mirror=request.gate.rule.is_mirror)
         request.reply(replies.done(request.operation, page.SerializeToString()))
 
     if request.take_budget():

@@ -43,7 +43,7 @@ EARLY_MS: Final = 1_000  # how long before its deadline a take returns, but at m
 SETTLE_MS: Final = 1_000  # even a poll waits this long for jobs that may be about to become ready
 UNUSED_MS: Final = 10_000  # a queue keeps its alarms this long after its last take
 _ROW_PREFIX: Final = DATA_PREFIX + QUEUE_PREFIX
-_MARKER_OR_LEASE: Final = re.compile(re.escape(QUEUE_PREFIX) + rb"[^{}]+\}[gorwhc]/")
+_WATCHED_ROW: Final = re.compile(re.escape(QUEUE_PREFIX) + rb"[^{}]+\}[gorwhcl]/")
 
 
 @dataclass(slots=True)
@@ -55,7 +55,7 @@ class _ShardQueues:
     def report(self, record: Record) -> bool:
         """Pass changed rows to their queues. False: it is unknown which have changed."""
         if not isinstance(record, NoteRecord):  # plain writes, which the SDK does not use for these rows
-            return not any(map(_MARKER_OR_LEASE.search, record[4]))
+            return not any(map(_WATCHED_ROW.search, record[4]))
         for key, row in record.change.rows:
             if key.startswith(_ROW_PREFIX):
                 end = key.find(b"}") + 1

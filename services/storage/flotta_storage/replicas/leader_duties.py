@@ -44,6 +44,7 @@ from flotta_storage.deletion.sweep_schedule import SweepSchedule
 from flotta_storage.merge.merge_leader import AskPage, MergeLeader
 from flotta_storage.mirrors.term_requests import due_term_payload
 from flotta_storage.node_parts import NodeParts
+from flotta_storage.queues.older_nodes import promotion_obstacle
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.split.split_leader import SplitLeader
 
@@ -233,6 +234,10 @@ class LeaderDuties:
             step = Wait("the shard is splitting, and its voters stay until that is done")
         elif early := second_replicas(view.members, intent.targets):
             step = Wait(f"the map does not know yet that other replicas vote where {early} are to be")
+        elif isinstance(step, ChangeMembers) and (
+            obstacle := await promotion_obstacle(self._replicas, replica, self._levels, step)
+        ):
+            step = Wait(obstacle)
         progress = progress_of(view, intent, step)
         if progress is None:
             self._progress.pop(replica.group, None)

@@ -9,6 +9,7 @@ from sim.result import RunResult
 
 from worlds.queues.front import CALL_FAULTS
 from worlds.queues.group_world import GROUP_EVENTS, UNGROUPED_EVENTS, GroupWorld, has_groups
+from worlds.queues.limit_world import LIMIT_EVENTS, LimitWorld, has_limits
 from worlds.queues.ready_scenarios import READY_SCENARIOS
 from worlds.queues.scenarios import SCENARIOS
 from worlds.queues.world import has_clock_jumps, lasting_fault_of, run_queues
@@ -21,13 +22,15 @@ _DEMANDED = (
     "workers_paused", "children_compared", "merges", "move_ordered", "crashes", "partitions", "lasting_faults",
     "jobs_for_tomorrow", "full_plans", "purges", "abandoned_jobs_removed", "stats_compared", "clock_jumps",
     "jobs_stored_unmerged", "keys_claimed", "duplicates_merged", "settled_by_snooze",
-    *CALL_FAULTS, *SCENARIOS, *READY_SCENARIOS, *GROUP_EVENTS,
+    *CALL_FAULTS, *SCENARIOS, *READY_SCENARIOS, *GROUP_EVENTS, *LIMIT_EVENTS,
 )  # fmt: skip
 
 
 def _run(seed: int, echo: Callable[[str], None] | None = None) -> RunResult:
     if has_groups(seed):
         return run_queues(seed, echo, GroupWorld)
+    if has_limits(seed):
+        return run_queues(seed, echo, LimitWorld)
     return run_queues(seed, echo)
 
 
@@ -37,8 +40,12 @@ SIMULATOR = Simulator(
     {name: name.replace("_", " ") for name in _DEMANDED},
     ("jobs_past_lasting_locks",),
     {
-        "lasting-fault": (lasting_fault_of, (*SCENARIOS, *READY_SCENARIOS, "clock_jumps", *GROUP_EVENTS)),
+        "lasting-fault": (
+            lasting_fault_of,
+            (*SCENARIOS, *READY_SCENARIOS, "clock_jumps", *GROUP_EVENTS, *LIMIT_EVENTS),
+        ),
         "clock-jumps": (has_clock_jumps, ("lasting_faults",)),
-        "groups": (has_groups, (*SCENARIOS, *READY_SCENARIOS, *UNGROUPED_EVENTS)),
+        "groups": (has_groups, (*SCENARIOS, *READY_SCENARIOS, *UNGROUPED_EVENTS, *LIMIT_EVENTS)),
+        "limits": (has_limits, GROUP_EVENTS),
     },
 )

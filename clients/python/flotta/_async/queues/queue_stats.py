@@ -17,9 +17,11 @@ from flotta.transport.methods import service
 _LIST = service(pb, "QueueStatistics", "queues")["List"]
 
 
-async def read_queue_stats(calls: AsyncCalls, name: str, timeout_ms: Duration | None) -> list[QueueStats]:
-    """Without a name, of all queues. The timeout applies to each page."""
-    request = pb.ListQueuesRequest(table=calls.table, queue=name)
+async def read_queue_stats(
+    calls: AsyncCalls, name: str, timeout_ms: Duration | None, count_max: int = 0
+) -> list[QueueStats]:
+    """Without a name, of all queues. The timeout applies to each page. `count_max`: of each state; 0: all jobs."""
+    request = pb.ListQueuesRequest(table=calls.table, queue=name, count_max=count_max)
     queues: list[QueueStats] = []
     while True:
         attempts = calls.attempts(timeout_ms)

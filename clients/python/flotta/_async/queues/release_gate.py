@@ -1,6 +1,7 @@
-"""Refuses groups, schedules and limits while a replica of the queue's shard could ignore them.
+"""Refuses groups, schedules and limits while a storage node could ignore them.
 
-They are ordinary rows, which a leader of any release would store.
+They are ordinary rows, which a leader of any release would store. A mirror is refused too: it would forward them to
+its source, whose release is unknown here.
 """
 
 from __future__ import annotations
@@ -9,13 +10,14 @@ import time
 from functools import partial
 
 from flotta_cluster.features import Feature
+from flotta_proto.flotta.queue_stats_pb2 import ListQueuesResponse
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.queues.queue_calls import with_table
 from flotta._async.queues.queue_stats import probe_queue_shard
 from flotta._core.attempts import Attempts
 from flotta._core.retries import nothing_written
-from flotta.errors import UnavailableError, UpgradeRequiredError
+from flotta.errors import PreconditionFailedError, UnavailableError, UpgradeRequiredError
 
 
 async def require_queue_controls(calls: AsyncCalls, queue: str, attempts: Attempts) -> None:
@@ -23,20 +25,26 @@ async def require_queue_controls(calls: AsyncCalls, queue: str, attempts: Attemp
     upgraded = calls.cluster.job_queues.upgraded
     if upgraded.includes(calls.table, queue, time.monotonic()):
         return
-    with nothing_written():
-        level = await _read_level(calls, queue, attempts)
+    while (level := (await _probe_source(calls, queue, attempts)).level) < 0:
+        if not await calls.cluster.rest(attempts):
+            raise UnavailableError(f"nothing was done: a storage node of queue {queue} has not reported its release")
     if level < Feature.QUEUE_CONTROLS.level:
         raise UpgradeRequiredError(
-            f"the gateway or a storage node of queue {queue} runs a release without {Feature.QUEUE_CONTROLS.label}: "
-            "upgrade it first"
+            f"the gateway or a storage node runs a release without {Feature.QUEUE_CONTROLS.label}: upgrade it first"
         )
     upgraded.note(calls.table, queue, time.monotonic())
 
 
-async def _read_level(calls: AsyncCalls, queue: str, attempts: Attempts) -> int:
-    while True:
+async def refuse_mirror(calls: AsyncCalls, queue: str, attempts: Attempts) -> None:
+    """Call this instead before removing such rows. It also creates the table if necessary."""
+    await _probe_source(calls, queue, attempts)
+
+
+async def _probe_source(calls: AsyncCalls, queue: str, attempts: Attempts) -> ListQueuesResponse:
+    with nothing_written():
         page = await with_table(calls, attempts, partial(probe_queue_shard, calls, queue, attempts))
-        if page.level >= 0:
-            return int(page.level)
-        if not await calls.cluster.rest(attempts):
-            raise UnavailableError(f"nothing was done: a storage node of queue {queue} has not reported its release")
+    if page.is_mirror:
+        raise PreconditionFailedError(
+            f"table {calls.table} is a mirror: use {Feature.QUEUE_CONTROLS.label} at its source, or promote it"
+        )
+    return page

@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
+from types import EllipsisType
 from typing import Any, Generic
 
 from flotta_cluster import queue_rows as layout
@@ -23,6 +24,7 @@ from flotta._sync.queues.consumers import Consumer
 from flotta._sync.queues.group_positions import read_position
 from flotta._sync.queues.job_markers import JobMarkers, due_ms_of
 from flotta._sync.queues.queue_calls import commit_new_rows, commit_unchanged, in_commits, read_rows
+from flotta._sync.queues.queue_limits import change_limits
 from flotta._sync.queues.queue_stats import read_queue_stats
 from flotta.errors import DecodeError, InvalidArgumentError, NoTableError
 from flotta.models import Data, Duration, Entry, JobInfo, JobState, QueueStats, V
@@ -107,6 +109,29 @@ class Queue(Generic[V]):
         `idle_ms` without a job: 0 ends it when none is ready, and None never does.
         """
         return Consumer(self._calls, self._spec, lease_ms, prefetch, run_ms_max, idle_ms)
+
+    def pause(self, *, timeout_ms: Duration | None = None) -> None:
+        """Hand out no more jobs until `resume`. The queue still accepts jobs, and those that consumers have already
+        taken still run. Preview."""
+        change_limits(self._calls, self.name, self._calls.attempts(timeout_ms), paused=True)
+
+    def resume(self, *, timeout_ms: Duration | None = None) -> None:
+        """End a pause. The limits stay. Preview."""
+        change_limits(self._calls, self.name, self._calls.attempts(timeout_ms), paused=False)
+
+    def limit(
+        self,
+        *,
+        rate: str | EllipsisType | None = ...,
+        running: int | EllipsisType | None = ...,
+        timeout_ms: Duration | None = None,
+    ) -> None:
+        """Limit all consumers together. None removes a limit, and one that you omit stays as it is. Preview.
+
+        `rate` is the most jobs that they get in any period, such as "10/s", "100/m", "5/10s", "500/h" or "1000/d".
+        `running` is the most that they hold at once. With either limit, each take returns one job.
+        """
+        change_limits(self._calls, self.name, self._calls.attempts(timeout_ms), rate=rate, running=running)
 
     def stats(self, *, timeout_ms: Duration | None = None) -> QueueStats:
         """Count the jobs and consumers as of one moment. The cost grows with their number. Shortly before the timeout,

@@ -1,4 +1,4 @@
-"""`flotta queue`: inspects queues, and adds, redrives and deletes jobs."""
+"""`flotta queue`: inspects, pauses and limits queues, and adds, redrives and deletes jobs."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from typing import Annotated, Any, Final, cast
 
 import typer
 from flotta_cluster.queue_rows import DEFAULT_QUEUE_TABLE
+from flotta_cluster.queues.limits import describe_limits
 from flotta_cluster.text_format import count, duration
 from typer import Argument, Option
 
@@ -21,12 +22,30 @@ from flotta.command_line.commands.key_commands import client_of
 from flotta.command_line.commands.keys import Gateway, Json, Table, Timeout
 from flotta.command_line.commands.tables import is_terminal
 from flotta.command_line.help_pages import GroupWithHelp
-from flotta.command_line.queue_search import FoundQueues, TableQueue, find_queue, find_queues
-from flotta.command_line.support import Exit, as_json, duration_ms, explained, fail, find, gateway_hint, value_bytes
+from flotta.command_line.queue_search import (
+    FoundQueues,
+    TableQueue,
+    find_queue,
+    find_queues,
+    locate_queue,
+    read_settings,
+)
+from flotta.command_line.support import (
+    USAGE_HINT,
+    Exit,
+    as_json,
+    duration_ms,
+    explained,
+    fail,
+    find,
+    gateway_hint,
+    value_bytes,
+)
+from flotta.models import QueueStats
 
 group = typer.Typer(
     cls=GroupWithHelp,
-    help="""Inspect queues, and add, redrive or delete jobs.
+    help="""Inspect, pause or limit queues, and manage their jobs.
 
     Examples:
         flotta queue list
@@ -37,14 +56,18 @@ Name = Annotated[str, Argument(metavar="QUEUE", help="Queue name.")]
 AnyTable = Annotated[
     str | None, Option("--table", metavar="NAME", help="Table to use. Default: all that you may read.")
 ]
+OwnTable = Annotated[
+    str | None, Option("--table", metavar="NAME", help="Table to use. Default: the one that has the queue.")
+]
 Limit = Annotated[int, Option("--limit", min=1, metavar="N", help="Show at most this many jobs.")]
 BODY_BYTES_SHOWN: Final = 200
 JOBS_HINT: Final = "`flotta queue peek QUEUE --state STATE` lists the jobs"
+LIMITS_HINT: Final = "`flotta queue stats QUEUE` shows the limits"
 
 
 @group.command("list")
 def list_(table: AnyTable = None, gateway: Gateway = None, timeout: Timeout = "30s", json_: Json = False) -> None:
-    """List the queues that have jobs or consumers.
+    """List the queues that have jobs, consumers or limits.
 
     Examples:
         flotta queue list --table celery
@@ -94,6 +117,9 @@ def put(
     delay: Annotated[str | None, Option("--delay", metavar="TIME", help="Run it no sooner, e.g. 15m.")] = None,
     priority: Annotated[int, Option("--priority", metavar="N", help="From -100 to 100; higher runs first.")] = 0,
     dedup: Annotated[str, Option("--dedup", metavar="KEY", help="Only if no waiting job has this key.")] = "",
+    job_group: Annotated[
+        str, Option("--group", metavar="NAME", help="Run it after the earlier jobs of this group (preview).")
+    ] = "",
     table: Table = DEFAULT_QUEUE_TABLE,
     gateway: Gateway = None,
     timeout: Timeout = "30s",
@@ -109,7 +135,8 @@ def put(
     with _connect(gateway, timeout) as client:
         body = value_bytes(value, file)
         delay_ms = duration_ms(delay, "--delay") if delay else 0
-        job_id = client.queue(name, table=table).put(body, delay_ms=delay_ms, priority=priority, dedup=dedup)
+        queue = client.queue(name, table=table)
+        job_id = queue.put(body, delay_ms=delay_ms, priority=priority, dedup=dedup, group=job_group)
     if job_id is None:
         fail(f"another job has the key {dedup!r}, so none was added", Exit.CONDITION, JOBS_HINT)
     print(json.dumps({"id": job_id}) if json_ else job_id)
@@ -118,7 +145,9 @@ def put(
 @group.command()
 def peek(
     name: Name,
-    state: Annotated[str, Option("--state", metavar="STATE", help="ready, delayed, running or dead.")] = "ready",
+    state: Annotated[
+        str, Option("--state", metavar="STATE", help="ready, delayed, blocked (by its group), running or dead.")
+    ] = "ready",
     limit: Limit = 10,
     table: Table = DEFAULT_QUEUE_TABLE,
     gateway: Gateway = None,
@@ -128,7 +157,7 @@ def peek(
     """Show the first jobs without taking them.
 
     Prints a line for each job: its id, attempts, the start of its body, and its last error, separated by tabs. --json
-    prints whole bodies. Ready jobs come in the order in which consumers get them.
+    prints whole bodies, and groups. Ready jobs come in the order in which consumers get them.
 
     Examples:
         flotta queue peek mail --state delayed
@@ -194,7 +223,7 @@ def cancel(
     timeout: Timeout = "30s",
     json_: Json = False,
 ) -> None:
-    """Delete a ready, delayed or dead job.
+    """Delete a job that is not running.
 
     Examples:
         flotta queue cancel mail "$JOB_ID"
@@ -215,7 +244,7 @@ def purge(
     timeout: Timeout = "30s",
     json_: Json = False,
 ) -> None:
-    """Delete all ready and delayed jobs.
+    """Delete all ready, delayed and blocked jobs.
 
     Examples:
         flotta queue purge mail --dead
@@ -227,16 +256,111 @@ def purge(
                 fail(
                     "cannot confirm without a terminal, so nothing was done", Exit.USAGE, "add --yes to skip the prompt"
                 )
-            which = "dead" if dead else "ready and delayed"
+            which = "dead" if dead else "ready, delayed and blocked"
             typer.confirm(f"Permanently delete all {which} jobs of {printable(name)}?", abort=True, err=True)
         deleted = queue.purge(dead=dead)
     print(json.dumps({"deleted": deleted}) if json_ else f"deleted {count(deleted, 'job')}")
 
 
+@group.command()
+def pause(
+    name: Name, table: OwnTable = None, gateway: Gateway = None, timeout: Timeout = "30s", json_: Json = False
+) -> None:
+    """Hand out no more jobs until `resume` (preview).
+
+    The queue still accepts jobs, and those that consumers have already taken still run.
+
+    Examples:
+        flotta queue pause mail
+    """
+    with _connect(gateway, timeout, LIMITS_HINT) as client:
+        table = _table_of(client, name) if table is None else table
+        client.queue(name, table=table).pause()
+        _print_settings(client, name, table, json_=json_)
+
+
+@group.command()
+def resume(
+    name: Name, table: OwnTable = None, gateway: Gateway = None, timeout: Timeout = "30s", json_: Json = False
+) -> None:
+    """End the pause of a queue (preview).
+
+    Examples:
+        flotta queue resume mail
+    """
+    with _connect(gateway, timeout, LIMITS_HINT) as client:
+        table = _table_of(client, name) if table is None else table
+        client.queue(name, table=table).resume()
+        _print_settings(client, name, table, json_=json_)
+
+
+@group.command("limit")
+def limit_(
+    name: Name,
+    rate: Annotated[
+        str | None, Option("--rate", metavar="N/TIME", help="Most jobs in any period, e.g. 10/s or 5/10m; or off.")
+    ] = None,
+    running: Annotated[str | None, Option("--running", metavar="N", help="Most jobs at once; or off.")] = None,
+    table: OwnTable = None,
+    gateway: Gateway = None,
+    timeout: Timeout = "30s",
+    json_: Json = False,
+) -> None:
+    """Limit all consumers of a queue together (preview).
+
+    A limit that you omit stays as it is. With either limit, each take returns one job.
+
+    Examples:
+        flotta queue limit mail --rate 10/s --running 5
+        flotta queue limit mail --rate off
+    """
+    limits: dict[str, Any] = {}
+    if rate is not None:
+        limits["rate"] = None if rate == "off" else rate
+    if running is not None:
+        limits["running"] = None if running == "off" else _running_limit(running)
+    with _connect(gateway, timeout, LIMITS_HINT) as client:
+        table = _table_of(client, name) if table is None else table
+        client.queue(name, table=table).limit(**limits)
+        _print_settings(client, name, table, json_=json_)
+
+
+def _running_limit(text: str) -> int:
+    try:
+        return int(text)
+    except ValueError:
+        fail(f"--running is {text!r:.80}; it must be a whole number, or off", Exit.USAGE, USAGE_HINT)
+
+
+def _table_of(client: Client, name: str) -> str:
+    """A setting in another table than the queue's would silently do nothing."""
+    found = locate_queue(client, client.queue(name).name)
+    _fail_if_incomplete(found)
+    names = [queue.table for queue in found.queues]
+    if len(names) > 1:
+        fail(f"the tables {', '.join(names)} have this queue", Exit.USAGE, "choose one with --table")
+    if names:
+        return names[0]
+    text = f"no table has jobs, consumers or limits of {printable(name)}; using the table {DEFAULT_QUEUE_TABLE}"
+    typer.echo(f"warning: {text}", err=True)
+    return DEFAULT_QUEUE_TABLE
+
+
+def _print_settings(client: Client, name: str, table: str, *, json_: bool) -> None:
+    queue = next(iter(read_settings(client, name, table)), QueueStats(name))
+    if json_:
+        settings = {field: getattr(queue, field) for field in ("name", "paused", "rate_jobs", "rate_ms", "running_max")}
+        print(json.dumps(settings | {"table": table}))
+    else:
+        print(f"{printable(name)} (table {printable(table)}): {describe_limits(queue) or 'not paused, no limits'}")
+
+
 @contextmanager
-def _connect(gateway: str | None, timeout: str, *, in_parts: bool = False) -> Iterator[Client]:
+def _connect(
+    gateway: str | None, timeout: str, unknown_hint: str = JOBS_HINT, *, in_parts: bool = False
+) -> Iterator[Client]:
     where = find(gateway=gateway)
-    with explained(gateway_hint(where), JOBS_HINT, in_parts=in_parts), client_of(where, timeout) as client:
+    with explained(gateway_hint(where), unknown_hint, in_parts=in_parts), client_of(where, timeout) as client:
         yield client
 
 
@@ -259,18 +383,26 @@ def _as_fields(queue: TableQueue, *, with_table: bool) -> dict[str, Any]:
 
 
 def _print_stats(queues: Sequence[TableQueue], *, with_table: bool) -> None:
-    headings = ["queue", "ready", "delayed", "running", "dead", "consumers", "oldest ready"]
+    counted = ["ready", "delayed", "blocked", "running", "dead", "consumers"]
+    if not any(queue.stats.blocked for queue in queues):
+        counted.remove("blocked")
+    headings = ["queue", *counted, "oldest ready"]
+    with_limits = any(describe_limits(queue.stats) for queue in queues)
+    if with_limits:
+        headings.append("limits")
     if with_table:
         headings.append("table")
     listing = tables.table(*headings)
     listing.columns[0].overflow = "fold"
     listing.columns[-1].overflow = "fold"
     for table, queue in queues:
-        numbers = (queue.ready, queue.delayed, queue.running, queue.dead, queue.consumers)
+        numbers = [getattr(queue, field) for field in counted]
         name = f"{queue.name} (partly counted)" if queue.partial else queue.name
         suffix = "+" if queue.partial else ""
         oldest = duration(queue.oldest_ready_ms) if queue.ready else "-"
         cells = [name, *(f"{number:,}{suffix}" for number in numbers), oldest]
+        if with_limits:
+            cells.append(describe_limits(queue) or "-")
         if with_table:
             cells.append(table)
         listing.add_row(*cells)

@@ -83,7 +83,7 @@ class QueueStatisticsService(QueueStatisticsServicer):
         make_call = partial(_CountCall, operation, deadline_ms)
         (reply,) = await answers_to(dispatcher, [make_call], partial(dispatcher.submit, table=table))
         page = ListQueuesResponse.FromString(reply.value)
-        return ListQueuesResponse(queues=page.queues, time_ms=page.time_ms, level=page.level)
+        return ListQueuesResponse(queues=page.queues, time_ms=page.time_ms, level=page.level, is_mirror=page.is_mirror)
 
     async def _ask_shards(self, table: str, asked: ListQueuesRequest, deadline_ms: float) -> list[ListQueuesResponse]:
         scanner = self._gateway.scanner

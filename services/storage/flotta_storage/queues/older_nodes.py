@@ -1,0 +1,44 @@
+"""Keeps groups, schedules and limits away from nodes whose release would ignore them as a queue's leader."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from typing import Final
+
+from flotta_cluster.features import Feature
+from flotta_cluster.hashing import has_tags, table_of
+from flotta_cluster.queue_rows import QueueKeys
+from flotta_cluster.ranges import after_prefix
+from flotta_consensus.api import node_of
+
+from flotta_storage.core.moves import ChangeMembers
+from flotta_storage.queues.job_counts import find_queues, read_rows
+from flotta_storage.replicas.replica_table import Levels, Replica, ReplicaTable
+
+CONTROL_PREFIXES: Final = (b"g/", b"l/", b"o/", b"s/")  # after a queue's prefix
+
+
+def lowest_level(replica: Replica, levels: Levels, nodes: Iterable[int]) -> int:
+    """Of the shard's replicas, and of other nodes that have reported one: a move or merge may take a queue there."""
+    return replica.level(levels, [node for node in nodes if levels((node,)) >= 0])
+
+
+async def promotion_obstacle(replicas: ReplicaTable, replica: Replica, levels: Levels, step: ChangeMembers) -> str:
+    """Why the step must wait; empty if it need not. StateCorrupt if rows cannot be read."""
+    promoted = [node_of(member) for kind, member in step.changes if kind == "voter"]
+    if not has_tags(table_of(replica.shard_id)) or levels(promoted) >= Feature.QUEUE_CONTROLS.level:
+        return ""
+    for name, _ in find_queues(replica):
+        if name is not None and _has_controls(replica, name):
+            return f"a new replica's node runs a release without {Feature.QUEUE_CONTROLS.label}: upgrade it"
+        await asyncio.sleep(0)
+        if replicas.of_group(replica.group) is not replica:
+            return "the replica was removed"
+    return ""
+
+
+def _has_controls(replica: Replica, name: str) -> bool:
+    view = replica.machine.view()
+    prefixes = (QueueKeys(name).prefix + prefix for prefix in CONTROL_PREFIXES)
+    return any(read_rows(view, prefix, after_prefix(prefix), 1) for prefix in prefixes)
