@@ -51,8 +51,8 @@ SDK = Reference(
     intro="""Every public name of the package `flotta`. [Python SDK](sdk.md) explains them with examples.
 
 `AsyncClient`, `AsyncTable`, `AsyncIndex`, `AsyncScan`, `AsyncSession`, `AsyncSnapshot`, `AsyncTransaction`,
-`AsyncWatch`, `AsyncConditional`, `AsyncLive`, `AsyncQueue`, `AsyncConsumer`, `AsyncJob` and `AsyncHeldLock`
-have the same members as the classes without `Async`.
+`AsyncTransactionIndex`, `AsyncWatch`, `AsyncConditional`, `AsyncLive`, `AsyncQueue`, `AsyncConsumer`, `AsyncJob` and
+`AsyncHeldLock` have the same members as the classes without `Async`.
 Their calls are awaited, and their iterators and context managers are asynchronous.""",
     modules=("flotta", "flotta.primatomic"),
     first=("Client", "Table", "Transaction", "Scan", "Session", "Snapshot", "Watch", "Change", "Live", "Entry"),
@@ -71,6 +71,7 @@ Their calls are awaited, and their iterators and context managers are asynchrono
             "LockInfo",
             "Table",
             "Transaction",
+            "TransactionIndex",
             "Scan",
             "Session",
             "Snapshot",

@@ -302,6 +302,7 @@ pub mod piped_requests {
 pub mod prepare {
     pub const GROUP: u64 = 2;
     pub const TXN: u64 = 4;
+    pub const QUERIES: u64 = 5;
 }
 /// kvdb.gateway.PutRequest
 pub mod put_request {
@@ -521,6 +522,7 @@ pub enum IdCommand {
     Take1,
     Decide1,
     Decide2,
+    Decide3,
 }
 /// See `Effect` in `flotta_storage/core/log_commands.py`.
 pub struct Effects {
@@ -538,8 +540,10 @@ pub fn effects_of(name: &[u8]) -> Option<Effects> {
         b"kv.clear@1" => (None, false, false),
         b"kv.prepare@1" => (None, true, true),
         b"kv.prepare@2" => (None, true, true),
+        b"kv.prepare@3" => (None, true, true),
         b"kv.decide@1" => (Some(IdCommand::Decide1), false, true),
         b"kv.decide@2" => (Some(IdCommand::Decide2), false, true),
+        b"kv.decide@3" => (Some(IdCommand::Decide3), false, true),
         b"kv.finish@1" => (None, false, true),
         b"kv.fence@1" => (None, false, false),
         b"kv.expire@1" => (None, false, false),

@@ -99,6 +99,8 @@ def request_at(node, kind, key):
     if kind in (pb.SCAN_INDEX, pb.SCAN_INDEX_VIEW):
         scan |= {"index_id": 1, "start": b"-:#" + key, "end": b"-:#" + key + b"\0"}
         node.set_indexes(IndexSpec(1, "tag", False, (("$tag", 1, b""),)))
+    if kind in (pb.PREPARE_QUERIED, pb.DECIDE_QUERIED):
+        node.set_indexes(IndexSpec(1, "tag", False, (("$tag", 1, b""),)))
     if kind in (pb.SCAN_VIEW, pb.SCAN_INDEX_VIEW, pb.CLOSE_VIEW, pb.CONFIRM_VIEW):
         return {"scan": scan, "view": pb.ViewOpened.FromString(node.ask(pb.OPEN_VIEW).value).view}
     at_home = cross.Attempt(id=bytes(16), home_group=node.replica().group, fence=node.replica().ledger().fence)
@@ -114,9 +116,17 @@ def request_at(node, kind, key):
         pb.PREPARE: {"message": node.prepare_of(node.attempt(), puts(key))},
         pb.DECIDE: {"message": node.decide_of(at_home, key, index=1)},
         pb.DECIDE_KEYED: {"message": node.decide_of(at_home, key, index=1, is_keyed=True)},
+        pb.PREPARE_QUERIED: {"message": with_query(node.prepare_of(node.attempt(), puts(key)))},
+        pb.DECIDE_QUERIED: {"message": with_query(node.decide_of(at_home, key, index=1))},
         pb.RESERVE: {"message": puts(key), "ticket": 1, "hold_ms": 1},
         pb.FINISH: {"message": cross.Finish(attempt_id=bytes(16))},
     }.get(kind, {"key": key})
+
+
+def with_query(step):
+    """Add a query that finds no rows to a prepare or decide."""
+    step.queries.add(index_id=1, start=b"s:none#", end=b"s:none$", digest=digest_of_rows([]))
+    return step
 
 
 def commit(node, *tables, **context):

@@ -63,6 +63,8 @@ async def grpc_request(cluster: MatrixCluster, row: Row, caller: str) -> GrpcReq
         request = await _cross_shard(cluster, *kind, only_reads=bool(variant))
         if method == "Reserve":
             request |= {"ticket": 1, "hold_ms": 1}
+        elif method == "CommitQueried":
+            await _add_query(cluster, request["tables"][1], only_queries=bool(variant))
         elif method == "CommitKeyed":  # the key belongs to the first table
             request = {"tables": request["tables"][::-1], "idempotency_key": cluster.unique(), "answer": b"1"}
     else:
@@ -103,6 +105,13 @@ async def _cross_shard(cluster: MatrixCluster, branch: str, step: str, *, only_r
     del txn[branch][0 : 2 if only_reads else 1]
     deciding = {"success": [{"put": {"key": cluster.unique().encode(), "value": VALUE}}]}
     return {"tables": [{"name": OPEN_TABLE, "txn": deciding}, {"name": TABLE, "txn": txn}]}
+
+
+async def _add_query(cluster: MatrixCluster, table: Fields, *, only_queries: bool) -> None:
+    """Its range is empty, so it holds."""
+    table["queries"] = [{"index_id": await cluster.index_id(TABLE), "index": INDEX["name"], "start": b"z", "end": b"z"}]
+    if only_queries:
+        del table["txn"]
 
 
 def _invocation(cluster: MatrixCluster) -> Fields:
@@ -158,12 +167,15 @@ async def _operation(cluster: MatrixCluster, name: str, *step: str) -> tuple[str
             table = await cluster.protect((await cluster.new_mirror())[0])
         case "RESERVE":
             fields = {"ticket": 1}
-        case "PREPARE" | "DECIDE" | "DECIDE_KEYED":  # of an epoch that is over, so that nothing stays locked
+        case "PREPARE" | "PREPARE_QUERIED" | "DECIDE" | "DECIDE_KEYED" | "DECIDE_QUERIED":
+            # Of an epoch that is over, so that nothing stays locked.
             group = cluster.state.shards[cluster.shard(table)].group_id
-            message = cross_shard_pb2.Prepare if name == "PREPARE" else cross_shard_pb2.Decide
+            message = cross_shard_pb2.Prepare if name.startswith("PREPARE") else cross_shard_pb2.Decide
             asked = message(attempt={"id": bytes(16), "home_group": group}, txn={"compares": [{"key": ROW}]})
             if name == "DECIDE_KEYED":
                 asked.is_keyed = True
+            if name.endswith("QUERIED"):
+                asked.queries.add(index_id=1, digest=bytes(16))
             fields = {"value": asked.SerializeToString()}
     if name in ("SCAN_VIEW", "SCAN_INDEX_VIEW", "CONFIRM_VIEW", "CLOSE_VIEW"):
         fields["view"] = storage_pb2.ViewOpened.FromString((await cluster.execute(table, kind="OPEN_VIEW")).value).view

@@ -74,6 +74,7 @@ if TYPE_CHECKING:
     from flotta._async.snapshots import AsyncSnapshot
     from flotta._async.tables import AsyncTable
     from flotta._async.transactions.transact import AsyncTransaction
+    from flotta._async.transactions.txn_indexes import AsyncTransactionIndex
     from flotta._async.watches.live import AsyncLive
     from flotta._async.watches.watches import AsyncWatch
     from flotta._sync.client import Client
@@ -88,6 +89,7 @@ if TYPE_CHECKING:
     from flotta._sync.snapshots import Snapshot
     from flotta._sync.tables import Table
     from flotta._sync.transactions.transact import Transaction
+    from flotta._sync.transactions.txn_indexes import TransactionIndex
     from flotta._sync.watches.live import Live
     from flotta._sync.watches.watches import Watch
     from flotta.keys import key, split_key
@@ -110,6 +112,7 @@ __all__ = [
     "AsyncSnapshot",
     "AsyncTable",
     "AsyncTransaction",
+    "AsyncTransactionIndex",
     "AsyncWatch",
     "Call",
     "Change",
@@ -161,6 +164,7 @@ __all__ = [
     "TableInfo",
     "TlsFiles",
     "Transaction",
+    "TransactionIndex",
     "UnavailableError",
     "UpgradeRequiredError",
     "VersionMismatchError",
@@ -185,6 +189,7 @@ _MODULES = {
     "Snapshot": "snapshots",
     "Table": "tables",
     "Transaction": "transactions.transact",
+    "TransactionIndex": "transactions.txn_indexes",
     "Watch": "watches.watches",
 }
 """The module of each class in `flotta._sync`, and with `Async` before its name in `flotta._async`."""

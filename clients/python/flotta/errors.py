@@ -79,8 +79,9 @@ class UpgradeRequiredError(PreconditionFailedError):
 
 
 class IndexWarning(UserWarning):
-    """Queries of the index named by `index` can miss or misplace rows. `key` is one such row, if any is known.
-    `invalid_rows` is the number of invalid rows that were counted, and 0 for other causes."""
+    """Queries of the index named by `index` can miss or misplace rows, or are not protected by the transaction in
+    which they run. `key` is one such row, if any is known. `invalid_rows` is the number of invalid rows that were
+    counted, and 0 for other causes."""
 
     def __init__(self, message: str, *, index: str = "", key: bytes = b"", invalid_rows: int = 0) -> None:
         super().__init__(message)

@@ -63,6 +63,7 @@ class Feature(enum.Enum):
     CODED_DECISIONS = 24, "decisions with arguments"  # the field `coded` of all commands
     # rows of a queue that an older leader would ignore
     QUEUE_CONTROLS = 25, "groups, schedules and limits of queues"
+    TRANSACTION_QUERIES = 25, "queries in transactions"
 
     def __init__(self, level: int, label: str) -> None:
         self.level = level

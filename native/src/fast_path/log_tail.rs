@@ -264,6 +264,17 @@ mod tests {
     }
 
     #[test]
+    fn prepare_with_a_query_locks_all_keys() {
+        let write = encode(&put(5, b"b", b""));
+        let mut tail = tail();
+        tail.append(&[&named(b"kv.prepare@3")[..], b"\x2a\x02\x08\x01"].concat(), None);
+        assert!(!tail.admit(&write, &asked(7).plan) && !tail.admit_undecided(&write, &asked(7).plan));
+        assert!(tail.append(&write, Some(&asked(7))).is_none());
+        tail.append(&named(b"kv.finish@1"), None);
+        assert!(tail.admit(&write, &asked(10).plan));
+    }
+
+    #[test]
     fn prepare_locks_its_keys_from_admission() {
         let (locked, free) = (encode(&put(5, b"a", b"")), encode(&put(5, b"b", b"")));
         let prepare = [&named(b"kv.prepare@1")[..], b"\x22\x05\x0a\x03\x0a\x01a"].concat();

@@ -26,7 +26,7 @@ pub fn keeps_shard_state(entry: &[u8], mut note: impl FnMut(&[u8], &[u8])) -> bo
         Some(IdCommand::Write1) => Write::of(entry).map(|write| note(write.key, write.request_id)),
         Some(IdCommand::Txn1) => txn_id(args).map(|(key, request_id)| note(key, request_id)),
         Some(IdCommand::Calls1) => note_calls(args, note),
-        Some(IdCommand::Decide1 | IdCommand::Decide2) => {
+        Some(IdCommand::Decide1 | IdCommand::Decide2 | IdCommand::Decide3) => {
             note(bytes_in(args, decide::KEY), bytes_in(args, decide::REQUEST_ID));
             Some(())
         }
@@ -44,6 +44,9 @@ pub fn keeps_shard_state(entry: &[u8], mut note: impl FnMut(&[u8], &[u8])) -> bo
 /// checked the entry, so it is well formed.
 pub fn note_locks(entry: &[u8], mut note: impl FnMut(Option<&[u8]>)) {
     let Some((Effects { locks_keys: true, .. }, args)) = effects_and_args(entry) else { return };
+    if bytes_of(args, prepare::QUERIES).next().is_some() {
+        note(None); // a write to any key could change the result of a query
+    }
     for txn in bytes_of(args, prepare::TXN) {
         for compare in bytes_of(txn, txn::COMPARES) {
             note(

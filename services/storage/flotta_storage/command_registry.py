@@ -87,8 +87,10 @@ COMMANDS: Final = (
     # Transactions across shards
     LogCommand(PREPARE, 1, Feature.CROSS_SHARD, _PREPARE_EFFECTS, _prepares(1)),
     LogCommand(PREPARE, 2, Feature.WAITING_PARTS, _PREPARE_EFFECTS, _prepares(2)),
+    LogCommand(PREPARE, 3, Feature.TRANSACTION_QUERIES, _PREPARE_EFFECTS | Effect.READS_INDEXES, _prepares(3)),
     LogCommand(DECIDE, 1, Feature.CROSS_SHARD, _DECIDE_EFFECTS, _decides(1)),
     LogCommand(DECIDE, 2, Feature.WAITING_PARTS, _DECIDE_EFFECTS, _decides(2)),
+    LogCommand(DECIDE, 3, Feature.TRANSACTION_QUERIES, _DECIDE_EFFECTS | Effect.READS_INDEXES, _decides(3)),
     LogCommand(FINISH, 1, Feature.CROSS_SHARD, Effect.PASSES_LOCKS, partial(apply_parts, FINISH, finish)),
     LogCommand(FENCE, 1, Feature.CROSS_SHARD, Effect.NONE, one_by_one(fence)),
     # Expiry

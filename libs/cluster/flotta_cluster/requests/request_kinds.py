@@ -73,6 +73,10 @@ KINDS: Final[dict[int, RequestKind]] = {
     pb.PREPARE: RequestKind("parts", Right.WRITE, AtLock.REPORTS, feature=Feature.CROSS_SHARD),
     pb.DECIDE: RequestKind("parts", Right.WRITE, AtLock.REPORTS, is_write=True, feature=Feature.CROSS_SHARD),
     pb.DECIDE_KEYED: RequestKind("parts", Right.WRITE, AtLock.REPORTS, is_write=True, feature=Feature.WAITING_PARTS),
+    pb.PREPARE_QUERIED: RequestKind("parts", Right.WRITE, AtLock.REPORTS, feature=Feature.TRANSACTION_QUERIES),
+    pb.DECIDE_QUERIED: RequestKind(
+        "parts", Right.WRITE, AtLock.REPORTS, is_write=True, feature=Feature.TRANSACTION_QUERIES
+    ),
     pb.RESERVE: RequestKind("reservations", Right.WRITE, AtLock.WAITS, waits_for_turn=True),
     pb.FINISH: RequestKind("parts", Right.WRITE, AtLock.PASSES, feature=Feature.CROSS_SHARD),
     pb.CONFIRM_VIEW: RequestKind("views", Right.READ, AtLock.IS_REFUSED),

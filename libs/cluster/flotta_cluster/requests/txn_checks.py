@@ -69,8 +69,10 @@ def check_txn(txn: Txn, limits: RequestLimits) -> TxnEffects:
     return TxnEffects(writes, makes_rows)
 
 
-def check_part(txn: Txn, limits: RequestLimits) -> TxnEffects:
+def check_part(txn: Txn, limits: RequestLimits, *, has_queries: bool = False) -> TxnEffects:
     """Like `check_txn`, for one table's or one shard's part of a transaction across shards."""
+    if has_queries and not txn.ByteSize():
+        return TxnEffects(writes=False, makes_rows=False)
     effects = check_txn(txn, limits)
     if txn.failure or txn.answer:
         raise InvalidArgument("txn.failure and txn.answer must be empty in a transaction across shards")

@@ -20,6 +20,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+import enum
 import itertools
 from collections.abc import Callable, Sequence
 from copy import deepcopy
@@ -52,6 +53,7 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.security.credentials import ALL_ALLOWED
 from google.protobuf.message import Message
 
+from flotta_gateway.cross_shard.outdated_queries import has_outdated_query
 from flotta_gateway.cross_shard.part_calls import (
     NO_LEADER,
     UNREACHED,
@@ -70,7 +72,9 @@ from flotta_gateway.cross_shard.parts import (
     check_table,
     divide,
     fingerprint_of,
+    item_count,
     needs_no_locks,
+    reserved_txn,
     writes_to,
 )
 from flotta_gateway.dispatch.node_call import RequestFailed, answers_to
@@ -83,6 +87,14 @@ EXTRA_MS_PER_ITEM: Final = 5  # a step may take this much longer for each compar
 FENCES_MAX: Final = 10_000
 _REFUSALS: Final = (KvCode.INVALID_ARGUMENT, KvCode.PRECONDITION_FAILED)  # a retry of the decide would get the same
 _CHANGING: Final = "nothing was written: the shards of the transaction are being changed, or wait for another shard"
+
+
+class _Turn(enum.Enum):
+    """What a request that has met a lock gets for queueing."""
+
+    GRANTED = enum.auto()
+    LOST = enum.auto()  # it has to begin again
+    OUTDATED = enum.auto()  # it has given up its turn, because it would conflict
 
 
 class CrossShardCommits:
@@ -144,7 +156,7 @@ class _Commit:
         self._time_ms = 0
         self._home_table_id = request.retry_table_id
         self.in_doubt = False  # an attempt may have committed
-        items = sum(len(table.txn.compares) + len(table.txn.success) for table in request.tables)
+        items = sum(map(item_count, request.tables))
         self._extra_ms = EXTRA_MS_PER_ITEM * (items + request.ByteSize() // 1024)
         self._grace_ms = self._extra_ms // 10  # large transactions also stall this gateway, and so its renewals
         self._renewal: asyncio.TimerHandle | None = None
@@ -171,11 +183,14 @@ class _Commit:
             needs_locks = not needs_no_locks(self._request)
             if needs_locks and not await self._wait_until_up(parts):
                 continue
-            if has_met_lock and not await self._queue(parts, retries):
+            turn = await self._take_turn(parts, retries) if has_met_lock else _Turn.GRANTED
+            if turn is _Turn.LOST:
                 continue
-            self._reserved = parts if self._ticket else ()
+            self._reserved = parts if self._ticket and turn is _Turn.GRANTED else ()
             began_ms = self._gateway.clock.monotonic_ms()
-            if needs_locks:
+            if turn is _Turn.OUTDATED:
+                verdict = await self._attempt(parts[:1], map_version, is_outdated=True)
+            elif needs_locks:
                 verdict = await self._attempt(parts, map_version)
             else:
                 verdict = await self._confirm(parts)
@@ -208,10 +223,23 @@ class _Commit:
     async def _raise_duplicate(self, home: ShardPart) -> None:
         """A duplicate at a prepare is decided as a conflict, so the home recognises a retry of a committed request. It
         remains a conflict if the home's compares fail, because the value may then come from a stale read."""
-        if self._duplicate is not None:
-            reads = [replace(home, txn=Txn(compares=home.txn.compares))] if home.txn.compares else []
-            if (await self._confirm(reads)).kind != Verdict.CONFLICT:
-                raise RequestFailed(self._duplicate)
+        if self._duplicate is None:
+            return
+        reads = replace(home, txn=Txn(compares=home.txn.compares))
+        if home.queries:
+            is_current = await self._confirm_queries(reads)
+        else:
+            verdict = await self._confirm([reads] if home.txn.compares else [])
+            is_current = verdict.kind != Verdict.CONFLICT
+        if is_current:
+            raise RequestFailed(self._duplicate)
+
+    async def _confirm_queries(self, part: ShardPart) -> bool:
+        """Whether the home finds that the queries and compares of a part without steps hold."""
+        attempt = self._new_attempt(part, self._gateway.scanner.maps.current.version)
+        decide = pb.Decide(attempt=attempt, epoch=part.route.epoch, txn=part.txn, queries=part.queries)
+        (answer,) = await self._ask(DECIDE, [(part, decide)])
+        return isinstance(answer, Reply) and Verdict.FromString(answer.value).kind == Verdict.COMMITTED
 
     async def reserve(self) -> CrossShardResponse:
         retries = 0
@@ -226,12 +254,25 @@ class _Commit:
             retries += 1
         return self._response(Verdict(kind=Verdict.COMMITTED), parts)
 
+    async def _take_turn(self, parts: Sequence[ShardPart], retries: int) -> _Turn:
+        """Of those who queue for one range of an index, all but the first are outdated when their turn comes. They find
+        that out at the first queried shard."""
+        queried_groups = [part.group for part in parts if part.queries]
+        if len(queried_groups) > 1:
+            if not await self._queue([part for part in parts if part.group <= min(queried_groups)], retries):
+                return _Turn.LOST
+            until_ms = min(self._deadline_ms, self._gateway.clock.monotonic_ms() + self._hold_ms)
+            if self._has_queued and await has_outdated_query(self._gateway.scanner, self._request, until_ms):
+                self.release()
+                return _Turn.OUTDATED
+        return _Turn.GRANTED if await self._queue(parts, retries) else _Turn.LOST
+
     async def _queue(self, parts: Sequence[ShardPart], retries: int) -> bool:
         """Reserve the keys of all parts. Returns False, after a backoff, if that has to begin again."""
         ordered = sorted(parts, key=lambda part: part.group)
         for count, part in enumerate(ordered, 1):
             self._reserved = ordered[:count]
-            (answer,) = await self._ask(RESERVE, [(part, part.txn)])
+            (answer,) = await self._ask(RESERVE, [(part, reserved_txn(self._request, part))])
             if isinstance(answer, Reply):
                 self._has_queued |= bool(answer.value)
             elif not answer.unknown_kind:
@@ -314,8 +355,8 @@ class _Commit:
         """Count all tables against the caller's limits at once. If the steps were counted, the prepares of a large
         transaction would always have its decide refused."""
         amounts = [
-            Usage(table_id, 1, txn.ByteSize() if txn.success else 0, len(txn.compares) + len(txn.success))
-            for table_id, txn in zip(table_ids, (table.txn for table in self._request.tables), strict=True)
+            Usage(table_id, 1, table.txn.ByteSize() if table.txn.success else 0, item_count(table))
+            for table_id, table in zip(table_ids, self._request.tables, strict=True)
         ]
         self._gateway.permissions.spend_together(amounts, self._gateway.clock.monotonic_ms())
 
@@ -344,11 +385,16 @@ class _Commit:
                 raise RequestFailed(not_written(answer))
         return Verdict(kind=Verdict.COMMITTED)
 
-    async def _attempt(self, parts: Sequence[ShardPart], map_version: int) -> Verdict:
-        home, *others = parts
+    def _new_attempt(self, home: ShardPart, map_version: int) -> pb.Attempt:
         attempt_id = self._gateway.clock.wall_ms().to_bytes(8, "big") + self._random()
         fence = self._fences.get(home.group, 0)
-        attempt = pb.Attempt(id=attempt_id, home_group=home.group, fence=fence, map_version=map_version)
+        return pb.Attempt(id=attempt_id, home_group=home.group, fence=fence, map_version=map_version)
+
+    async def _attempt(self, parts: Sequence[ShardPart], map_version: int, *, is_outdated: bool = False) -> Verdict:
+        """`is_outdated`: the request must not commit, so it needs no part but the home's."""
+        home, *others = parts
+        attempt = self._new_attempt(home, map_version)
+        attempt_id = attempt.id
         if others and home.group not in self._fences:
             first = await self._decline(home, attempt)
             if isinstance(first, Failure):
@@ -362,7 +408,7 @@ class _Commit:
                 return max(stale, key=lambda verdict: (verdict.HasField("refusal"), verdict.is_locked))
             finish = pb.Finish(attempt_id=attempt_id)
             others = [part for part, verdict in zip(others, verdicts, strict=True) if verdict.HasField("vote")]
-            has_conflict = len(others) < len(verdicts)
+            has_conflict = is_outdated or len(others) < len(verdicts)
             if has_conflict and not self._request_id:
                 return Verdict(kind=Verdict.CONFLICT)
             decide = pb.Decide(
@@ -370,6 +416,7 @@ class _Commit:
                 key=home.key,
                 epoch=home.route.epoch,
                 txn=home.txn,
+                queries=home.queries,
                 request_id=self._request_id.encode(),
                 fingerprint=fingerprint_of(self._request),
                 votes=[verdict.vote for verdict in verdicts if verdict.HasField("vote")],
@@ -425,7 +472,8 @@ class _Commit:
 
     async def _prepare(self, attempt: pb.Attempt, parts: Sequence[ShardPart]) -> list[Verdict]:
         asked = [
-            (one, pb.Prepare(attempt=attempt, group=one.group, epoch=one.route.epoch, txn=one.txn)) for one in parts
+            (one, pb.Prepare(attempt=attempt, group=one.group, epoch=one.route.epoch, txn=one.txn, queries=one.queries))
+            for one in parts
         ]
         answers = await self._ask(PREPARE, asked, holds_locks=True)
         verdicts: list[Verdict] = []
@@ -439,7 +487,7 @@ class _Commit:
             elif self._is_gone(part) or (answer.code in UNREACHED and self._has_time()):
                 verdicts.append(Verdict(kind=Verdict.STALE))
             else:
-                raise RequestFailed(not_written(answer))
+                raise RequestFailed(not_written(answer, has_queries=bool(part.queries)))
         conflicts = sum(verdict.kind == Verdict.CONFLICT for verdict in verdicts)
         self._duplicate = duplicates[0] if 0 < len(duplicates) == conflicts else None
         return verdicts
@@ -487,7 +535,7 @@ class _Commit:
         retryable_codes = NO_LEADER if writes else UNREACHED
         if self._is_gone(home) or (failure.code in retryable_codes and self._has_time()):
             return Verdict(kind=Verdict.STALE)
-        raise RequestFailed(failure if self.in_doubt else not_written(failure))
+        raise RequestFailed(failure if self.in_doubt else not_written(failure, has_queries=bool(home.queries)))
 
     def _is_gone(self, part: ShardPart) -> bool:
         record = self._gateway.scanner.maps.current.shards.get(part.route.shard_id)
@@ -511,6 +559,7 @@ class _Commit:
                 request.ticket = self._ticket
             if kind == RESERVE:
                 request.hold_ms = self._hold_ms
+                request.queries.extend(part.queries)
             call = PartCall(dispatcher, part, request, self._request.ctx, until_ms or self._deadline_ms, done)
             call.holds_locks = holds_locks
             call.extra_ms = self._extra_ms if kind in (PREPARE, DECIDE) else 0

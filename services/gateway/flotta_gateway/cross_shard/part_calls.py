@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from flotta_cluster import older_peers
 from flotta_cluster.errors import KvCode
+from flotta_cluster.features import Feature
 from flotta_cluster.permissions import Right
 from flotta_cluster.requests.node_requests import add_trace
 from flotta_cluster.retry import Failure, Fate
@@ -18,8 +19,10 @@ from flotta_proto.flotta.cross_shard_pb2 import Verdict
 from flotta_proto.flotta.storage_pb2 import (
     DECIDE,
     DECIDE_KEYED,
+    DECIDE_QUERIED,
     FINISH,
     PREPARE,
+    PREPARE_QUERIED,
     READ_TXN,
     Operation,
     OperationKind,
@@ -34,7 +37,8 @@ from flotta_gateway.cross_shard.parts import (
 from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.node_call import NodeCall
 
-_STEPS: Final = (PREPARE, DECIDE, DECIDE_KEYED, FINISH)  # they wait for no lock, so a shard that is up answers them
+# They wait for no lock, so a shard that is up answers them.
+_STEPS: Final = (PREPARE, PREPARE_QUERIED, DECIDE, DECIDE_KEYED, DECIDE_QUERIED, FINISH)
 NO_LEADER: Final = (KvCode.UNAVAILABLE, KvCode.NOT_LEADER, KvCode.SHARD_MOVED)
 UNREACHED: Final = (*NO_LEADER, KvCode.TIMEOUT)
 
@@ -93,8 +97,19 @@ class PartCall(NodeCall):
 
 def operation_of(kind: OperationKind.ValueType, part: ShardPart, message: Message) -> Operation:
     request_id = message.request_id.decode() if isinstance(message, pb.Decide) else ""
-    kind = DECIDE_KEYED if isinstance(message, pb.Decide) and message.is_keyed else kind
+    kind = _exact_kind(kind, message)
     return Operation(kind=kind, key=part.key, value=message.SerializeToString(), request_id=request_id)
+
+
+def _exact_kind(kind: OperationKind.ValueType, message: Message) -> OperationKind.ValueType:
+    """A node refuses a kind that it does not know, but would drop a field."""
+    if isinstance(message, pb.Prepare) and message.queries:
+        return PREPARE_QUERIED
+    if isinstance(message, pb.Decide) and message.queries:
+        return DECIDE_QUERIED
+    if isinstance(message, pb.Decide) and message.is_keyed:
+        return DECIDE_KEYED
+    return kind
 
 
 def ordered_abort(attempt_id: bytes) -> pb.Finish:
@@ -110,12 +125,11 @@ def is_duplicate(failure: Failure) -> bool:
     return failure.code is KvCode.PRECONDITION_FAILED and bool(failure.duplicate_index)
 
 
-def not_written(failure: Failure) -> Failure:
+def not_written(failure: Failure, *, has_queries: bool = False) -> Failure:
     """Return the failure of a step that cannot commit anything, as the client gets it."""
     if failure.unknown_kind:
-        text = (
-            f"storage node {failure.address} runs a release without such transactions across shards: upgrade it first"
-        )
+        feature = Feature.TRANSACTION_QUERIES.label if has_queries else "such transactions across shards"
+        text = f"storage node {failure.address} runs a release without {feature}: upgrade it first"
         return replace(failure, code=KvCode.PRECONDITION_FAILED, message=text)
     if failure.code in (KvCode.TIMEOUT, KvCode.INTERNAL):
         reason = failure.message.removesuffix("; the write may have happened")

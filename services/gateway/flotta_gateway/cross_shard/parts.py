@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from typing import Final
 
 from flotta_cluster.errors import InvalidArgument, PayloadTooLarge, PreconditionFailed
 from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, hashed_parts, is_within_one_tag
+from flotta_cluster.requests.query_checks import check_index_reads
 from flotta_cluster.requests.request_checks import RequestLimits, check_context, check_size
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_cluster.requests.row_digest import digest_of_rows
@@ -23,13 +24,17 @@ from flotta_cluster.requests.txn_checks import (
 from flotta_cluster.shard_map import Route, ShardMap, TableRoutes
 from flotta_cluster.tables.table_names import table_name_fault
 from flotta_native import key_hashes
-from flotta_proto.flotta.txn_pb2 import Compare, CrossShardRequest, Txn
+from flotta_proto.flotta.cross_shard_pb2 import IndexCompare
+from flotta_proto.flotta.txn_pb2 import Compare, CrossShardRequest, IndexRead, Txn
 
 SHARDS_MAX: Final = 64
 BYTES_MAX: Final = 4 << 20
 FINGERPRINT_BYTES: Final = 16
 IDEMPOTENCY_KEY_BYTES_MAX: Final = 256
 _NO_VERSION: Final = (1 << 64) - 1
+_NO_INDEX: Final = 0  # no shard has an index with this id, so its compare fails
+_ANY_KEY: Final = b"!"
+_TURN_KEY: Final = b""  # no row has it
 # A shard refuses such an id once it may have forgotten it, so a very late decide cannot commit a second time.
 _TIMED_ID: Final = re.compile(r"flotta:[0-9]{1,16}:")
 
@@ -45,6 +50,7 @@ class ShardPart:
     route: Route
     group: int
     txn: Txn = field(default_factory=Txn)
+    queries: list[IndexCompare] = field(default_factory=list)
 
 
 def check_request(request: CrossShardRequest, limits: RequestLimits) -> None:
@@ -57,6 +63,7 @@ def check_request(request: CrossShardRequest, limits: RequestLimits) -> None:
     if not 0 < len(request.tables) <= SHARDS_MAX:
         raise InvalidArgument(f"tables has {len(request.tables)} entries; it must have 1 to {SHARDS_MAX}")
     _check_options(request)
+    check_index_reads([query for table in request.tables for query in table.queries])
     if key := request.idempotency_key.encode():  # a compare that always holds makes the key's shard the home
         always = Compare(key=key, target=Compare.VERSION, relation=Compare.NOT_EQUAL, version=_NO_VERSION)
         request.tables[0].txn.compares.insert(0, always)
@@ -74,7 +81,7 @@ def check_request(request: CrossShardRequest, limits: RequestLimits) -> None:
         if table.name in names:
             raise InvalidArgument(f"tables has {table.name} twice")
         names.add(table.name)
-        check_part(table.txn, limits)
+        check_part(table.txn, limits, has_queries=bool(table.queries))
 
 
 def _check_options(request: CrossShardRequest) -> None:
@@ -90,6 +97,10 @@ def _check_options(request: CrossShardRequest) -> None:
         check_size("a key in scanned", max(map(len, rows.keys), default=0), KEY_BYTES_MAX)
         if len(rows.keys) != len(rows.versions):
             raise InvalidArgument("scanned must have one version for each key")
+
+
+def item_count(table: CrossShardRequest.Table) -> int:
+    return len(table.txn.compares) + len(table.txn.success) + len(table.queries)
 
 
 def writes_to(request: CrossShardRequest, table: CrossShardRequest.Table) -> bool:
@@ -120,7 +131,7 @@ def needs_no_locks(request: CrossShardRequest) -> bool:
     """Whether the request only confirms versions of existing rows. A version never comes back, so each row was the same
     from its read to its confirmation. An absent key may have come and gone in between."""
     compares = (compare for table in request.tables for compare in table.txn.compares)
-    return not any(table.txn.success for table in request.tables) and all(
+    return not any(table.txn.success or table.queries for table in request.tables) and all(
         (one.target, one.relation) == (Compare.VERSION, Compare.EQUAL) and one.version for one in compares
     )
 
@@ -131,20 +142,23 @@ def divide(request: CrossShardRequest, current: ShardMap) -> list[ShardPart]:
     scanned = {digest_of_rows(zip(rows.keys, rows.versions, strict=True)): rows for rows in request.scanned}
     rows_left = SCANNED_ROWS_MAX
 
-    def part_of(name: str, route: Route | None, key: bytes) -> Txn:
+    def part_of(name: str, route: Route | None, key: bytes) -> ShardPart:
         if route is None:
             raise NoRoute(f"a shard of table {name} is not in the shard map")
         if route.shard_id not in parts:
             parts[route.shard_id] = ShardPart(name, key, route, current.shards[route.shard_id].detail.group_id)
-        return parts[route.shard_id].txn
+        return parts[route.shard_id]
 
     for table in request.tables:
         name = table.name
         routes = current.table(table.name)
         if routes is None:
             raise NoRoute(f"table {name} is not in the shard map")
+        if table.queries and not parts and not request.idempotency_key:
+            home_key = _queried_key(table)
+            part_of(name, routes.route_of(home_key), home_key)
         for compare in table.txn.compares:
-            first = part_of(name, routes.route_of(compare.key), compare.key)
+            first = part_of(name, routes.route_of(compare.key), compare.key).txn
             if not compare.HasField("range_end") or _is_in_one_shard(routes, compare):
                 first.compares.append(compare)
                 continue
@@ -155,23 +169,73 @@ def divide(request: CrossShardRequest, current: ShardMap) -> list[ShardPart]:
                     f"{SHARDS_MAX} shards and {SCANNED_ROWS_MAX} scanned rows, which its request must list: "
                     "use a snapshot, or a table with tags and a prefix such as {ann}:"
                 )
-            for route, digest in _digests_by_shard(routes, rows):
+            for route, digest in _digests_by_shard(routes, zip(rows.keys, rows.versions, strict=True)):
                 bounds = {"key": compare.key, "range_end": compare.range_end}
-                part_of(name, route, compare.key).compares.add(**bounds, target=Compare.ROWS, value=digest)
+                part_of(name, route, compare.key).txn.compares.add(**bounds, target=Compare.ROWS, value=digest)
         for step in table.txn.success:
             key = step.put.key or step.delete.key
-            part_of(name, routes.route_of(key), key).success.append(step)
+            part_of(name, routes.route_of(key), key).txn.success.append(step)
+        for query in table.queries:
+            for route, index_compare in _index_compares(name, routes, query):
+                part_of(name, route, _ANY_KEY).queries.append(index_compare)
     if len(parts) > SHARDS_MAX:
         raise InvalidArgument(f"the keys of the transaction are in {len(parts)} shards; the limit is {SHARDS_MAX}")
     return list(parts.values())
 
 
-def _digests_by_shard(routes: TableRoutes, rows: CrossShardRequest.Rows) -> Iterator[tuple[Route | None, bytes]]:
-    """For every shard of the table, because one without rows must stay so."""
+def reserved_txn(request: CrossShardRequest, part: ShardPart) -> Txn:
+    """What a part reserves besides its queries. Transactions that query and write one table all conflict, but each in
+    other shards. So they also reserve a common key, and queue at the first shard while they hold nothing."""
+    writes_table = any(table.name == part.table and table.txn.success for table in request.tables)
+    if not part.queries or not writes_table:
+        return part.txn
+    txn = Txn(compares=part.txn.compares, success=part.txn.success)
+    txn.success.add().delete.key = _TURN_KEY
+    return txn
+
+
+def _queried_key(table: CrossShardRequest.Table) -> bytes:
+    """A key in a shard that the first query covers, by every map. That shard decides, and so needs no lock."""
+    if tag := table.queries[0].tag:
+        return _key_with_tag(tag)
+    for step in table.txn.success:
+        return step.put.key or step.delete.key
+    return _ANY_KEY
+
+
+def _key_with_tag(tag: bytes) -> bytes:
+    """A key without a tag counts as its own, and only such a tag can have a closing brace."""
+    return tag if b"}" in tag else b"{" + tag + b"}"
+
+
+def _index_compares(name: str, routes: TableRoutes, query: IndexRead) -> Iterator[tuple[Route | None, IndexCompare]]:
+    """The compare of each shard that can have rows of the query."""
+    indexes = () if routes.options is None else routes.options.indexes
+    # Shards may learn of a drop later than its caller.
+    is_known = any(index.id == query.index_id and index.name == query.index for index in indexes)
+    index_id = query.index_id if is_known else _NO_INDEX
+    rows = sorted(zip(query.keys, query.versions, strict=True))
+    digests: Iterable[tuple[Route | None, bytes]]
+    if query.tag:
+        digests = [(routes.route_of(_key_with_tag(query.tag)), digest_of_rows(rows))]
+    elif routes.num_shards > SHARDS_MAX:
+        raise InvalidArgument(
+            f"a query covers all {routes.num_shards} shards of table {name}, and a transaction can have {SHARDS_MAX}: "
+            "use an index with $tag, and give the tag"
+        )
+    else:
+        digests = _digests_by_shard(routes, rows)
+    for route, digest in digests:
+        yield route, IndexCompare(index_id=index_id, start=query.start, end=query.end, digest=digest)
+
+
+def _digests_by_shard(routes: TableRoutes, rows: Iterable[tuple[bytes, int]]) -> Iterator[tuple[Route | None, bytes]]:
+    """For every shard of the table, because one without rows must stay so. `rows` has keys and versions."""
+    listed = list(rows)
     by_id = {route.shard_id if route else "": (route, list[tuple[bytes, int]]()) for route in routes.routes}
-    owners = routes.routes_by(key_hashes(hashed_parts(routes.table_id, list(rows.keys))))
-    for route, key, version in zip(owners, rows.keys, rows.versions, strict=True):
-        by_id[route.shard_id if route else ""][1].append((key, version))
+    owners = routes.routes_by(key_hashes(hashed_parts(routes.table_id, [key for key, _ in listed])))
+    for route, row in zip(owners, listed, strict=True):
+        by_id[route.shard_id if route else ""][1].append(row)
     return ((route, digest_of_rows(own)) for route, own in by_id.values())
 
 

@@ -16,6 +16,7 @@ from bisect import bisect_left
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from flotta_proto.flotta.cross_shard_pb2 import IndexCompare
 from flotta_proto.flotta.txn_pb2 import Txn
 from flotta_replica.api import Overlay, View
 from flotta_replica.codec import decode_value, encode_value
@@ -25,6 +26,7 @@ from flotta_storage.core.ledger import Ledger
 
 Range = tuple[bytes, bytes]
 """The keys from the first to before the second; an empty second: all from there on."""
+ALL_KEYS: Final[Range] = (b"", b"")
 
 _EXCLUSIVE: Final = b"x"
 _SHARED: Final = b"s"
@@ -40,6 +42,7 @@ class Footprint(NamedTuple):
     writes: Collection[bytes] = ()
     scans: Sequence[Range] = ()
     clears: Sequence[Range] = ()
+    queries: Sequence[IndexCompare] = ()  # only in claims; a write to any key may change their results
 
     def conflicts(self, other: Footprint) -> bool:
         """Whether one of the two may write a key that the other uses."""
@@ -51,6 +54,7 @@ class Footprint(NamedTuple):
             or _intersect(self.writes, other.reads)
             or _hits([*other.scans, *other.clears], self.writes, self.clears)
             or _hits(self.clears, other.reads, ())
+            or bool(other.queries and (self.writes or self.clears))
         )
 
 

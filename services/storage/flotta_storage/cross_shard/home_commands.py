@@ -24,6 +24,7 @@ from flotta_storage.core import dedup, keys
 from flotta_storage.core.key_locks import blocker, footprint_of
 from flotta_storage.core.ledger import Ledger, read_ledger, write_ledger
 from flotta_storage.core.shard_state import ShardState, read_state
+from flotta_storage.cross_shard.index_compares import compare_queries, query_blocker
 from flotta_storage.cross_shard.part_commands import (
     VERSION,
     VERSIONS,
@@ -35,6 +36,7 @@ from flotta_storage.cross_shard.part_commands import (
     vote_of,
 )
 from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, earlier_outcome, kept_outcome
+from flotta_storage.txns.txn_steps import UncachedView
 
 DECIDE: Final = "kv.decide"
 FENCE: Final = "kv.fence"
@@ -70,8 +72,8 @@ def decide(overlay: Overlay, command: Command, version: int) -> Verdict | TxnOut
     if key_guard and (earlier := earlier_outcome(run, key_guard, _ANY_REQUEST, _KEYED_ID, command)) is not None:
         found = earlier
     elif not asked.has_conflict:
-        if not blocker(overlay, ledger, footprint_of(asked.txn), command.now_ms):
-            found = changes_of(rows_below(overlay, state, version), command, asked.txn)
+        if not _meets_lock(overlay, state, ledger, asked, command.now_ms):
+            found = _changes(overlay, command, state, asked, version)
         elif version > 1:
             return TxnOutcome(TxnKind.LOCKED, command.revision)
     if isinstance(found, list):
@@ -86,6 +88,23 @@ def decide(overlay: Overlay, command: Command, version: int) -> Verdict | TxnOut
     if guard:
         run.record(guard, asked.fingerprint, kept_outcome(outcome), command.now_ms)
     return verdict if isinstance(found, list) else _verdict_of(outcome, ledger)
+
+
+def _meets_lock(overlay: Overlay, state: ShardState, ledger: Ledger, asked: Decide, now_ms: int) -> bool:
+    if blocker(overlay, ledger, footprint_of(asked.txn), now_ms):
+        return True
+    return bool(asked.queries and query_blocker(UncachedView(overlay), state, ledger, asked.queries, now_ms))
+
+
+def _changes(
+    overlay: Overlay, command: Command, state: ShardState, asked: Decide, version: int
+) -> Changes | Verdict | TxnOutcome:
+    """The home checks its queries and writes its rows in one entry, so the queries need no lock."""
+    if asked.queries:
+        queried = compare_queries(UncachedView(overlay), state, command, asked.queries)
+        if not isinstance(queried, dict):
+            return queried
+    return changes_of(rows_below(overlay, state, version), command, asked.txn)
 
 
 def _commit(

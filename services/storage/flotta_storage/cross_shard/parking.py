@@ -20,6 +20,7 @@ from typing import Final
 from flotta_cluster.requests.txn_checks import HOLD_MS_MAX, HOLD_MS_MIN
 
 from flotta_storage.core.key_locks import Footprint, blocker
+from flotta_storage.cross_shard.index_compares import query_blocker
 from flotta_storage.cross_shard.waiters import Blocked, Done, Waiter, WaitState
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
 
@@ -29,7 +30,13 @@ POLL_MS: Final = 50
 
 
 def blocking_vote(replica: Replica, wanted: Footprint) -> int:
-    return blocker(replica.machine.view(), replica.ledger(), wanted, replica.machine.group_time_ms())
+    view = replica.machine.view()
+    ledger = replica.ledger()
+    now_ms = replica.machine.group_time_ms()
+    vote = blocker(view, ledger, wanted, now_ms)
+    if not vote and wanted.queries and (state := replica.state()) is not None:
+        return query_blocker(view, state, ledger, wanted.queries, now_ms)
+    return vote
 
 
 class Parking:
@@ -101,10 +108,11 @@ class Parking:
 
     def hand_over(self, replica: Replica, ticket: int) -> None:
         """Grant the next reservation while this one's write is being replicated. Until `release`, gets of its keys wait
-        for that write. Scans do not, so a reservation with a range would read outdated rows."""
+        for that write. Scans and queries do not, so a reservation with one of those would read outdated rows."""
         own = self.reservation(replica, ticket)
         queue = self.reservations.get(replica, {}).values()
-        if own is None or own.claim is None or any(other.claim and other.claim.scans for other in queue):
+        reads_ranges = any(other.claim and (other.claim.scans or other.claim.queries) for other in queue)
+        if own is None or own.claim is None or reads_ranges:
             return
         if any(other.ahead is own for other in queue):
             replica.holds.committing[ticket] = own.claim.writes

@@ -1,7 +1,8 @@
 """The commands `kv.prepare` and `kv.finish`: a shard's part of a transaction that another shard decides. Pure.
 
 Version 1 of prepares and decides reports a lock as a conflict, locks rows with a TTL exclusively, and needs all keys of
-a range in the shard. In version 2, a range stands for those of its keys that the shard owns.
+a range in the shard. In version 2, a range stands for those of its keys that the shard owns. Version 3 adds index
+compares (`index_compares.py`). Any write could change their results, so their part locks all keys, shared.
 
 Invariants:
 - From its prepare to its finish, nothing that a part has read or will write changes, or is seen to change.
@@ -22,18 +23,19 @@ from flotta_replica.codec import command_encoder
 from flotta_replica.overlay import Layer
 
 from flotta_storage.core import keys
-from flotta_storage.core.key_locks import Footprint, blocker, footprint_of, lock, unlock
+from flotta_storage.core.key_locks import ALL_KEYS, Footprint, blocker, footprint_of, lock, unlock
 from flotta_storage.core.ledger import OpenPart, read_ledger, write_ledger
 from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import header_of, headers_of
 from flotta_storage.core.shard_state import ShardState, Stage, read_state
+from flotta_storage.cross_shard.index_compares import compare_queries, query_blocker
 from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, add_to_history, owns_all, run_steps
 from flotta_storage.txns.txn_steps import KEPT_ANSWER_BYTES_MAX, TxnRows, UncachedView
 
 PREPARE: Final = "kv.prepare"
 FINISH: Final = "kv.finish"
 VERSION: Final = 1  # of finishes and fences
-VERSIONS: Final = (1, 2)  # of prepares and decides
+VERSIONS: Final = (1, 2, 3)  # of prepares and decides
 PARTS_MAX: Final = 1_000  # open ones of a shard
 PARTS_BYTES_MAX: Final = 64 << 20
 
@@ -59,11 +61,18 @@ def prepare(overlay: Overlay, command: Command, version: int) -> Verdict | TxnOu
     rows = rows_below(overlay, state, version)
     if version > 1 and blocker(overlay, ledger, wanted, command.now_ms):
         return Verdict(kind=Verdict.STALE, is_locked=True)
+    if asked.queries and query_blocker(UncachedView(overlay), state, ledger, asked.queries, command.now_ms):
+        return Verdict(kind=Verdict.STALE, is_locked=True)
+    queried = compare_queries(UncachedView(overlay), state, command, asked.queries) if asked.queries else {}
+    if not isinstance(queried, dict):
+        return queried
     changes = changes_of(rows, command, asked.txn)
     if not isinstance(changes, list):
         return changes
     expiry_ms = _expiry_times(overlay, rows, wanted, command.now_ms)
-    held = Footprint({*wanted.reads, *expiry_ms}, wanted.writes, wanted.scans)
+    expiry_ms.update((key, time_ms) for key, time_ms in queried.items() if key not in wanted.writes)
+    locked_ranges = [ALL_KEYS] if asked.queries else wanted.scans
+    held = Footprint({*wanted.reads, *expiry_ms}, wanted.writes, locked_ranges)
     if version == 1:
         held = Footprint({*wanted.reads} - {*expiry_ms}, {*wanted.writes, *expiry_ms}, wanted.scans)
         if blocker(overlay, ledger, held):

@@ -13,18 +13,28 @@ from typing import Final, NamedTuple
 
 from flotta_cluster.errors import InvalidArgument, PayloadTooLarge
 from flotta_cluster.features import Feature
+from flotta_cluster.requests.query_checks import check_index_compares
 from flotta_cluster.requests.request_checks import RequestLimits
 from flotta_cluster.requests.txn_checks import KEYED_ANSWER_BYTES_MAX, check_part, writes_rows
 from flotta_consensus.api import Committed, Outcome
 from flotta_proto.flotta.cross_shard_pb2 import Decide, Finish, Prepare, Verdict
-from flotta_proto.flotta.storage_pb2 import DECIDE, DECIDE_KEYED, FINISH, PREPARE, RENEW_PART, Operation, Reply
-from flotta_proto.flotta.txn_pb2 import Txn
+from flotta_proto.flotta.storage_pb2 import (
+    DECIDE,
+    DECIDE_KEYED,
+    DECIDE_QUERIED,
+    FINISH,
+    PREPARE,
+    PREPARE_QUERIED,
+    RENEW_PART,
+    Operation,
+    Reply,
+)
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_replica.dedup import FINGERPRINT_BYTES, REQUEST_ID_BYTES_MAX
 from google.protobuf.message import DecodeError
 
 from flotta_storage.cluster.stamps import upkeep_stamp_ms
-from flotta_storage.core.key_locks import footprint_of
+from flotta_storage.core.key_locks import Footprint, footprint_of
 from flotta_storage.core.ledger import ATTEMPT_ID_BYTES
 from flotta_storage.core.limits import Refusal, check_key
 from flotta_storage.core.timed_ids import attempt_ms
@@ -43,8 +53,11 @@ _MESSAGES: Final[dict[int, type[Prepare | Decide | Finish]]] = {
     PREPARE: Prepare,
     DECIDE: Decide,
     DECIDE_KEYED: Decide,
+    PREPARE_QUERIED: Prepare,
+    DECIDE_QUERIED: Decide,
     FINISH: Finish,
 }
+_QUERIED: Final = (PREPARE_QUERIED, DECIDE_QUERIED)  # admitted only if all replicas know version 3 of the commands
 
 
 class _Entry(NamedTuple):
@@ -99,8 +112,8 @@ class PartRequests:
             return _Entry(request, finish_payload(upkeep_stamp_ms(stamps.of, replica), asked.SerializeToString()))
         if refusal := _malformed(request, asked):
             return replies.refused(request, refusal)
-        declined = _declined(request, gate, asked.txn)
-        version = 2 if gate.knows(Feature.WAITING_PARTS) else 1
+        declined = _declined(request, gate, asked)
+        version = _version_of(asked, gate)
         state = replica.state()
         if version == 1 and state and state.admits(asked.epoch, b"") and not owns_all(state, asked.txn):
             declined = _refusal(replies.needs_upgrade(request, Feature.WAITING_PARTS.label))
@@ -108,7 +121,7 @@ class PartRequests:
             declined = Verdict(kind=Verdict.STALE, is_locked=True)
         parking = self._shards.parking
         may_yield = declined is None and parking.has_claims(replica)
-        yields = may_yield and parking.is_claimed(replica, footprint_of(asked.txn), request.ticket)
+        yields = may_yield and parking.is_claimed(replica, _claim_of(asked), request.ticket)
         if isinstance(asked, Decide):
             if asked.attempt.home_group != replica.group:  # the home has merged, and a later shard has its name
                 return replies.moved(request, self._shards.hints)
@@ -157,14 +170,29 @@ class PartRequests:
         answer(found, sum(entry.size for entry in entries))
 
 
-def _declined(request: Operation, gate: WriteGate, txn: Txn) -> Verdict | None:
+def _version_of(asked: Prepare | Decide, gate: WriteGate) -> int:
+    if asked.queries:
+        return 3
+    return 2 if gate.knows(Feature.WAITING_PARTS) else 1
+
+
+def _claim_of(asked: Prepare | Decide) -> Footprint:
+    """The queries of a decide lock nothing, so they delay no waiting write."""
+    footprint = footprint_of(asked.txn)
+    return footprint._replace(queries=asked.queries) if isinstance(asked, Prepare) else footprint
+
+
+def _declined(request: Operation, gate: WriteGate, asked: Prepare | Decide) -> Verdict | None:
     """The verdict if the shard takes no part in the attempt. Gateways end an attempt with an empty `txn`."""
     try:
-        effects = check_part(txn, RequestLimits(gate.limits.value_bytes_max))
+        effects = check_part(asked.txn, RequestLimits(gate.limits.value_bytes_max), has_queries=bool(asked.queries))
+        check_index_compares(asked.queries)
     except (InvalidArgument, PayloadTooLarge) as error:
         invalid = Refusal("txn", error.message, too_large=isinstance(error, PayloadTooLarge))
         return _refusal(replies.refused(request, invalid))
-    if gate.read_only is not None and (effects.writes or gate.rule.is_copying):
+    # A queried table may decide without being written. Once it moves, the new cluster would lack the request id.
+    would_lose_id = gate.rule.moved and isinstance(asked, Decide) and bool(asked.queries and asked.request_id)
+    if gate.read_only is not None and (effects.writes or gate.rule.is_copying or would_lose_id):
         return _refusal(replies.refused(request, gate.read_only))
     if gate.no_space is not None and effects.makes_rows:
         return _refusal(replies.refused(request, gate.no_space))
@@ -183,9 +211,12 @@ def _malformed(request: Operation, asked: Prepare | Decide) -> Refusal | None:
     """Refuse fields with which the entry could not be applied."""
     if len(asked.attempt.id) != ATTEMPT_ID_BYTES or asked.attempt.fence >= 1 << 63:
         return Refusal("attempt", f"attempt needs an id of {ATTEMPT_ID_BYTES} bytes, and a fence of at most 63 bits")
+    if bool(asked.queries) != (request.kind in _QUERIED):
+        return Refusal("queries", "a PREPARE_QUERIED or DECIDE_QUERIED must have queries, and no other kind may")
     if isinstance(asked, Prepare):
         return None
-    if asked.is_keyed != (request.kind == DECIDE_KEYED) or len(asked.answer) > KEYED_ANSWER_BYTES_MAX * asked.is_keyed:
+    has_right_kind = request.kind == DECIDE_QUERIED or asked.is_keyed == (request.kind == DECIDE_KEYED)
+    if not has_right_kind or len(asked.answer) > KEYED_ANSWER_BYTES_MAX * asked.is_keyed:
         return Refusal(
             "answer", f"only a DECIDE_KEYED has is_keyed, and up to {KEYED_ANSWER_BYTES_MAX} bytes of answer"
         )

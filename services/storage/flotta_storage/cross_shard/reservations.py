@@ -12,7 +12,7 @@ from typing import Final
 
 from flotta_cluster.requests.txn_checks import HOLD_MS_MAX, RESERVE_MARGIN_MS
 from flotta_consensus.api import Outcome
-from flotta_proto.flotta.storage_pb2 import CLEAR, DELETE, PREPARE, PUT, RESERVE, TXN, Operation, Reply
+from flotta_proto.flotta.storage_pb2 import CLEAR, DELETE, PREPARE, PREPARE_QUERIED, PUT, RESERVE, TXN, Operation, Reply
 from flotta_proto.flotta.txn_pb2 import Txn
 from google.protobuf.message import DecodeError
 
@@ -28,6 +28,7 @@ from flotta_storage.requests.connection import Answer, is_disconnected
 from flotta_storage.requests.shard_access import ShardAccess
 
 QUEUED: Final = b"queued"
+_PREPARES: Final = (PREPARE, PREPARE_QUERIED)
 
 
 class Reservations:
@@ -50,7 +51,7 @@ class Reservations:
         if (own := parking.reservation(replica, request.ticket)) is not None:
             own.until_ms = shards.groups.now_ms() + HOLD_MS_MAX
             shards.resubmit([request], partial(self._release_and_answer, replica, request.ticket, answer))
-            if request.kind != PREPARE and replica.holds.pause is None:  # otherwise, its rows are not in the log yet
+            if request.kind not in _PREPARES and replica.holds.pause is None:  # otherwise, its rows are not logged yet
                 parking.hand_over(replica, request.ticket)
             return True
         wanted = _footprint(request)
@@ -118,7 +119,8 @@ class Reservations:
 
 
 def _size(request: Operation) -> int:
-    return len(request.key) + len(request.value) + OVERHEAD_BYTES
+    query_bytes = sum(query.ByteSize() for query in request.queries)
+    return len(request.key) + len(request.value) + query_bytes + OVERHEAD_BYTES
 
 
 def _footprint(request: Operation) -> Footprint | None:
@@ -127,7 +129,10 @@ def _footprint(request: Operation) -> Footprint | None:
         return Footprint(writes=(request.key,))
     if request.kind == CLEAR:
         return Footprint(clears=[(request.scan.start, request.scan.end)])
+    if request.kind not in (TXN, RESERVE):
+        return None
     try:
-        return footprint_of(Txn.FromString(request.value)) if request.kind in (TXN, RESERVE) else None
+        footprint = footprint_of(Txn.FromString(request.value))
     except DecodeError:
         return None
+    return footprint._replace(queries=request.queries)

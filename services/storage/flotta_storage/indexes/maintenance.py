@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from flotta_proto.flotta.cross_shard_pb2 import Part
 from flotta_replica.api import BulkHandler, BulkResult, Command, LiveView, Overlay, VectorHandler
@@ -29,6 +29,7 @@ from flotta_storage.merge.merge_target import MERGE
 
 Writes = Mapping[bytes, bytes | None]
 ReadRows = Callable[[Sequence[bytes]], list[bytes | None]]
+_NEEDS_OWN_LAYER: Final = Effect.CLEARS_RANGES | Effect.READS_INDEXES
 
 
 def with_indexes(declared: LogCommand) -> VectorHandler:
@@ -48,7 +49,7 @@ def _apply(declared: LogCommand, overlay: Overlay, commands: Sequence[Command]) 
     row = overlay.get(keys.INDEXES_KEY)
     if row is None or not (catalog := decode_catalog(row)).indexes:
         return declared.handler(overlay, commands)
-    if catalog.checking or Effect.CLEARS_RANGES in declared.effects:
+    if catalog.checking or declared.effects & _NEEDS_OWN_LAYER:
         return [_apply_run(declared, overlay, [command])[0] for command in commands]
     return _apply_run(declared, overlay, commands)
 

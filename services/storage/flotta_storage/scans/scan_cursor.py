@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, POSITION_BYTES_MAX
 from flotta_native import take_rows
 from flotta_proto.flotta.storage_pb2 import ScanPart, ScanRange
 from flotta_replica.api import View
@@ -26,7 +26,6 @@ STEP_ROWS: Final = 128  # about half a millisecond
 STEP_BYTES: Final = 256 << 10
 SCAN_ROWS_MAX: Final = 1 << 16
 SCAN_BYTES_MAX: Final = 8 << 20  # except for a single row; a reply is one message, and has each key twice
-POSITION_BYTES_MAX: Final = 2_048  # of a bound in a secondary index
 
 _KEY_AT: Final = len(keys.DATA_PREFIX)
 

@@ -6,8 +6,6 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, Final, Generic
 
-from flotta_cluster.indexes.queries import set_prefix
-from flotta_cluster.indexes.values import NULL
 from flotta_proto.flotta import indexes_pb2 as pb
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
 from flotta_proto.flotta.txn_pb2 import Snapshot
@@ -22,9 +20,11 @@ from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.indexes.index_checks import write_check
-from flotta._core.indexes.index_fields import WantedIndex, client_errors, index_name, info_of, part_of
-from flotta._core.indexes.index_warnings import indexes_of
+from flotta._core.indexes.index_fields import WantedIndex, index_name, info_of
+from flotta._core.indexes.index_queries import only_entry, query_of
+from flotta._core.indexes.index_warnings import indexes_of, warn_unprotected
 from flotta._core.messages import page_token, scan_request, sizes
+from flotta._core.transactions.running_functions import running_function
 from flotta.errors import AlreadyExistsError, DecodeError, DuplicateError, InvalidArgumentError, UnavailableError
 from flotta.models import Consistency, Duration, Entry, IndexField, IndexInfo, V
 
@@ -33,13 +33,15 @@ POLL_S_MAX: Final = 0.5
 STALL_S: Final = 300
 
 
-class _IndexPager(AsyncPager):
-    def __init__(self, calls: AsyncCalls, timeout_ms: Duration | None, query: pb.QueryRequest) -> None:
-        super().__init__(calls, timeout_ms)
+class AsyncIndexPager(AsyncPager):
+    def __init__(
+        self, calls: AsyncCalls, timeout_ms: Duration | None, query: pb.QueryRequest, attempts: Attempts | None = None
+    ) -> None:
+        super().__init__(calls, timeout_ms, attempts)
         self._query = query
 
     async def ask(self, request: ScanRequest) -> ScanResponse:
-        deadline_s = self._calls.attempts(self._timeout_ms).deadline_s
+        deadline_s = (self._attempts or self._calls.attempts(self._timeout_ms)).deadline_s
         page = await super().ask(request)
         if page.status.code == Status.OK and not self._query.invalid:
             audit = AsyncIndexAudit(self._calls, self._with_scan(request), deadline_s - time.monotonic())
@@ -58,7 +60,8 @@ class _IndexPager(AsyncPager):
 class AsyncIndex(Generic[V]):
     """A secondary index, returned by a table's `index` and `create_index`. Queries raise NoIndexError if it does not
     exist, PreconditionFailedError until it is ready, and InvalidArgumentError if the table's class has another default
-    for a field. They give an IndexWarning if they may miss rows."""
+    for a field. They give an IndexWarning if they may miss rows, or run inside `transact`, which protects only
+    those of its own `index`."""
 
     def __init__(self, calls: AsyncCalls, name: str, snapshot: Snapshot | None = None) -> None:
         self._calls = calls
@@ -95,7 +98,7 @@ class AsyncIndex(Generic[V]):
         request.reverse = bool(reverse)
         request.keys_only = bool(keys_only)
         request.page_token = page_token(token)
-        pager = _IndexPager(self._calls, timeout_ms, self._query(values, start, end, prefix))
+        pager = AsyncIndexPager(self._calls, timeout_ms, self._query(values, start, end, prefix))
         return AsyncScan(pager, request, *sizes(limit, page_size), on_decode_error)
 
     async def count(
@@ -111,7 +114,7 @@ class AsyncIndex(Generic[V]):
         """The number of entries that `scan` would return."""
         request = scan_request(b"", b"", b"", consistency=consistency, max_staleness_ms=max_staleness_ms)
         request.count_only = True
-        return await _IndexPager(self._calls, timeout_ms, self._query(values, start, end, prefix)).count(request)
+        return await AsyncIndexPager(self._calls, timeout_ms, self._query(values, start, end, prefix)).count(request)
 
     async def get(
         self,
@@ -127,14 +130,9 @@ class AsyncIndex(Generic[V]):
         request = scan_request(b"", b"", b"", consistency=consistency, max_staleness_ms=max_staleness_ms)
         query = self._query(values)
         query.all_fields = True
-        scan: AsyncScan[V] = AsyncScan(_IndexPager(self._calls, timeout_ms, query), request, 2, 0)
+        scan: AsyncScan[V] = AsyncScan(AsyncIndexPager(self._calls, timeout_ms, query), request, 2, 0)
         entries = [entry async for entry in scan]
-        if entries and NULL in query.values:
-            raise InvalidArgumentError(f"get cannot look up None in index {self.name}; use scan for rows with a null")
-        if len(entries) > 1 and entries[0].key != entries[1].key:
-            keys = f"{entries[0].key!r} and {entries[1].key!r}"
-            raise DuplicateError(f"the rows {keys} both match in index {self.name}; use scan", index=self.name)
-        return entries[0] if entries else None
+        return only_entry(query, entries)
 
     def invalid(
         self,
@@ -152,7 +150,7 @@ class AsyncIndex(Generic[V]):
         request.keys_only = bool(keys_only)
         request.page_token = page_token(token)
         query.invalid = True
-        pager = _IndexPager(self._calls.of_table(self._calls.table), timeout_ms, query)
+        pager = AsyncIndexPager(self._calls.of_table(self._calls.table), timeout_ms, query)
         return AsyncScan(pager, request, *sizes(limit, page_size))
 
     async def info(self, *, timeout_ms: Duration | None = None) -> IndexInfo:
@@ -203,19 +201,11 @@ class AsyncIndex(Generic[V]):
     def _query(
         self, values: Sequence[object], start: object = None, end: object = None, prefix: str | None = None
     ) -> pb.QueryRequest:
-        query = pb.QueryRequest(
-            table=self._calls.table,
-            index=self.name,
-            values=[part_of(f"values[{at}]", value) for at, value in enumerate(values)],
-            start=b"" if start is None else part_of("start", start),
-            end=b"" if end is None else part_of("end", end),
-            snapshot=self._snapshot,
-        )
-        if prefix is not None:
-            if start is not None or end is not None:
-                raise InvalidArgumentError("prefix cannot be combined with start or end")
-            with client_errors():
-                set_prefix(query, arguments.text("prefix", prefix))
+        query = query_of(self._calls.table, self.name, values, start, end, prefix)
+        if self._snapshot is not None:
+            query.snapshot.CopyFrom(self._snapshot)
+        if running_function() is not None:
+            warn_unprotected(self._calls.connections, self._calls.table, self.name)
         return query
 
     async def _create(
@@ -259,7 +249,7 @@ class AsyncIndex(Generic[V]):
         attempts = self._calls.attempts(timeout_ms)
         status = await self._wait(on_progress, timeout_ms)
         left_s = self._calls.timeout_ms / 1000 if timeout_ms is None else attempts.deadline_s - time.monotonic()
-        await AsyncIndexAudit(self._calls, self._query(()), left_s).check_index(status)
+        await AsyncIndexAudit(self._calls, query_of(self._calls.table, self.name, ()), left_s).check_index(status)
 
     async def _drop(self, attempts: Attempts) -> None:
         if (values := self._calls.values) is not None:

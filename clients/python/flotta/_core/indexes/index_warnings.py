@@ -32,6 +32,7 @@ class AuditFinding:
 class ClientIndexes:
     findings: dict[tuple[object, ...], AuditFinding] = field(default_factory=dict)
     chosen_defaults: set[tuple[object, ...]] = field(default_factory=set)  # those passed to `create_index`
+    unprotected: set[tuple[str, str]] = field(default_factory=set)  # tables and indexes that have had that warning
 
     def finding(self, *subject: object) -> AuditFinding:
         if subject not in self.findings and len(self.findings) >= _ENTRIES_MAX:
@@ -65,6 +66,19 @@ def misplaced_row_message(index: str, owner: str, path: str, key: bytes) -> str:
         "misplace such rows. Indexes read the stored JSON with all its digits, and run no validator, alias or "
         "default_factory"
     )
+
+
+def warn_unprotected(connections: object, table: str, index: str) -> None:
+    """Warn once for each client and index about a query that runs inside a transaction without being part of it."""
+    warned = indexes_of(connections).unprotected
+    if (table, index) in warned or len(warned) >= _ENTRIES_MAX:
+        return
+    warned.add((table, index))
+    message = (
+        f"index {index} of {table} was queried inside a transaction, but not through it. The transaction can commit "
+        f"although the result has changed. Use t.index({index!r}), where t is the argument of the function"
+    )
+    warn(IndexWarning(message, index=index))
 
 
 def warn(warning: IndexWarning) -> None:

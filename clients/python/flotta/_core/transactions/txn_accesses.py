@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
+from flotta_cluster.queue_rows import QUEUE_PREFIX
 from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._core.transactions.txn_fields import describe
@@ -12,6 +14,8 @@ from flotta.models import Entry
 
 Place = tuple[str, bytes]
 """Table and key."""
+TableQueries = Mapping[str, Sequence[pb.IndexRead]]
+"""By the name of their table, which has at least one."""
 _VERSION = pb.Compare.VERSION
 
 
@@ -24,6 +28,15 @@ class TableAccesses:
     written: dict[bytes, pb.Step] = field(default_factory=dict)
     absent: dict[bytes, bool] = field(default_factory=dict)  # keys put with `if_absent`; False: after its own put
     guards: dict[bytes, pb.Compare] = field(default_factory=dict)  # conditions of writes to queues
+    queries: list[pb.IndexRead] = field(default_factory=list)
+    has_queues: bool = False
+
+    def has_reads(self) -> bool:
+        return bool(self.read or self.ranges or self.queries)
+
+    def has_indexed_writes(self) -> bool:
+        """Whether a query could miss one of the writes. Queries never return the rows of queues."""
+        return any(not (self.has_queues and key.startswith(QUEUE_PREFIX)) for key in self.written)
 
     def txn(self, *, write: bool) -> pb.Txn:
         txn = pb.Txn()
@@ -54,8 +67,9 @@ class RunAccesses:
         self.tables: dict[str, TableAccesses] = {}
 
     def add(self, name: str, txn: pb.Txn) -> None:
-        """Include the writes and conditions of `txn`, in the table called `name`."""
+        """Include the writes and conditions of a queue's `txn`, in the table called `name`."""
         table = self.tables.setdefault(name, TableAccesses())
+        table.has_queues = True
         table.guards.update((compare.key, compare) for compare in txn.compares)
         table.written.update((step_key(step), step) for step in txn.success)
 
@@ -64,6 +78,12 @@ class RunAccesses:
         for key in map(step_key, txn.success):
             self.tables[name].written.pop(key, None)
             self.tables[name].guards.pop(key, None)
+
+    def queries(self) -> list[pb.IndexRead]:
+        return [query for table in self.tables.values() for query in table.queries]
+
+    def queries_by_table(self) -> TableQueries:
+        return {name: list(table.queries) for name, table in self.tables.items() if table.queries}
 
     def only_reads(self) -> bool:
         return not any(table.written for table in self.tables.values())
@@ -86,7 +106,7 @@ class RunAccesses:
 
     def describe_conflicts(self, before: RunAccesses, conflicts: int) -> str:
         places = [describe(*place) for place in self.contended(before, only_written=False)]
-        places = places or [f"table {name}" for name, table in self.tables.items() if table.read or table.ranges]
+        places = places or [f"table {name}" for name, table in self.tables.items() if table.has_reads()]
         return f"others changed what was read, {conflicts} times in a row ({'; '.join(places[:3] or self.tables)})"
 
 

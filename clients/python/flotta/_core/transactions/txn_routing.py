@@ -19,6 +19,17 @@ def begins_with_written_key(txn: pb.Txn) -> bool:
     return not txn.compares or txn.compares[0].key in map(step_key, txn.success)
 
 
+def home_rank(table: pb.CrossShardRequest.Table) -> tuple[bool, ...]:
+    """The table with the least rank should decide. The deciding shard takes no lock, and that of a query would cover a
+    whole shard."""
+    return not table.queries, not begins_with_written_key(table.txn), not table.txn.success
+
+
+def any_key(txn: pb.Txn) -> bytes:
+    """A valid key, if possible one that the transaction writes: it needs that key's shard anyway."""
+    return step_key(txn.success[0]) if txn.success else b"!"
+
+
 def step_key(step: pb.Step) -> bytes:
     return step.put.key or step.delete.key or step.get.key
 

@@ -19,12 +19,13 @@ from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, GetRequest, Status
 from flotta._core.attempts import Attempts
 from flotta._core.messages import raise_unless_ok
 from flotta._core.retries import nothing_written
+from flotta._core.transactions.txn_accesses import TableQueries
 from flotta._core.transactions.txn_routing import (
-    begins_with_written_key,
+    any_key,
+    home_rank,
     is_refused_as_spread,
     participant_txn,
     spans_shards,
-    step_key,
 )
 from flotta._sync.calls import Calls
 from flotta._sync.commits.transactions import COMMIT, until_known
@@ -35,12 +36,14 @@ from flotta.errors import (
     OutcomeUnknownError,
     PreconditionFailedError,
 )
-from flotta.transport.methods import service
+from flotta.transport.methods import Method, service
 from flotta.transport.status import Code, RpcError
 
 _COMMIT_ACROSS = service(pb, "CrossShard", "transactions across shards")["Commit"]
 _COMMIT_KEYED = service(pb, "CrossShard", "transactions with a request_id")["CommitKeyed"]
+_COMMIT_QUERIED = service(pb, "CrossShard", "queries in transactions")["CommitQueried"]
 _NO_OPTIONS = pb.CrossShardRequest()
+_NO_QUERIES: TableQueries = {}
 LAYOUTS_MAX = 1_000
 
 
@@ -49,14 +52,19 @@ class _TurnedOffError(InvalidArgumentError):
 
 
 def answer_to(
-    calls: Calls, txns: Mapping[str, pb.Txn], attempts: Attempts, options: pb.CrossShardRequest = _NO_OPTIONS
+    calls: Calls,
+    txns: Mapping[str, pb.Txn],
+    attempts: Attempts,
+    options: pb.CrossShardRequest = _NO_OPTIONS,
+    queries: TableQueries = _NO_QUERIES,
 ) -> pb.CommitResponse | pb.CrossShardResponse:
     """Commit a transaction, given by table. A refusal may be returned or raised. Get steps run only if the transaction
-    is in one shard. `options`: further fields of the request."""
+    is in one shard, and has no queries. `options`: further fields of the request. Each table of `queries` must be in
+    `txns`."""
     if options.idempotency_key:  # it belongs to the first table
-        return _across_shards(calls, {calls.table or DEFAULT_TABLE: pb.Txn(), **txns}, attempts, options)
-    if len(txns) > 1:
-        return _across_shards(calls, txns, attempts, options)
+        return _across_shards(calls, {calls.table or DEFAULT_TABLE: pb.Txn(), **txns}, attempts, options, queries)
+    if len(txns) > 1 or queries:
+        return _across_shards(calls, txns, attempts, options, queries)
     ((table, txn),) = txns.items()
     layouts = calls.cluster.layouts
     if (layout := layouts.get(table)) is not None and spans_shards(txn, *layout):
@@ -66,7 +74,7 @@ def answer_to(
             raise
         except (InvalidArgumentError, PreconditionFailedError):
             layouts.pop(table, None)  # the keys may be in one shard by now, where fewer limits apply
-    request = pb.CommitRequest(table=table, ticket=options.ticket)
+    request = pb.CommitRequest(table=table, ticket=options.ticket if txn.success else 0)
     request.txn.CopyFrom(txn)
     is_spread = partial(is_refused_as_spread, txn)
     response: pb.CommitResponse = until_known(
@@ -75,7 +83,7 @@ def answer_to(
     if not is_spread(response):
         return response
     if attempts.in_doubt:  # a delayed attempt could still be applied, if the shards merge
-        return _across_shards(calls, txns, attempts, options, request.ctx.request_id)
+        return _across_shards(calls, txns, attempts, options, id_in_doubt=request.ctx.request_id)
     try:
         return _across_shards(calls, txns, attempts, options)
     except InvalidArgumentError as refusal:
@@ -93,6 +101,7 @@ def _across_shards(
     txns: Mapping[str, pb.Txn],
     attempts: Attempts,
     options: pb.CrossShardRequest,
+    queries: TableQueries = _NO_QUERIES,
     id_in_doubt: str = "",
 ) -> pb.CrossShardResponse:
     """Commit across shards, and return the response. Raises an error unless its status is OK."""
@@ -101,18 +110,18 @@ def _across_shards(
     request.MergeFrom(options)
     request.ctx.request_id, tables = id_in_doubt, request.tables
     for name, txn in txns.items():
-        tables.add(name=name, txn=participant_txn(txn, reorder=not id_in_doubt))
+        tables.add(name=name, txn=participant_txn(txn, reorder=not id_in_doubt), queries=queries.get(name))
     writes = bool(options.answer) or any(table.txn.success for table in tables)
     if writes and len(tables) > 1:
         if not options.idempotency_key:
-            tables.sort(key=lambda table: (not begins_with_written_key(table.txn), not table.txn.success))
-        home_key = options.idempotency_key.encode() or step_key(tables[0].txn.success[0])
+            tables.sort(key=home_rank)
+        home_key = options.idempotency_key.encode() or any_key(tables[0].txn)
         home_id = _table_id(calls, tables[0], home_key, attempts)
         retry_fields = pb.CrossShardRequest(retry_table_id=home_id).SerializeToString()
     try:
         response: pb.CrossShardResponse = until_known(
             calls,
-            _COMMIT_KEYED if options.idempotency_key else _COMMIT_ACROSS,
+            _method_of(options, queries),
             request,
             attempts,
             writes=writes,
@@ -134,8 +143,15 @@ def _across_shards(
     return response
 
 
+def _method_of(options: pb.CrossShardRequest, queries: TableQueries) -> Method:
+    """An older gateway refuses a method that it does not know, but would drop a field."""
+    if queries:
+        return _COMMIT_QUERIED
+    return _COMMIT_KEYED if options.idempotency_key else _COMMIT_ACROSS
+
+
 def _table_id(calls: Calls, table: pb.CrossShardRequest.Table, key: bytes, attempts: Attempts) -> str:
-    """The id of a table that is written to. An outdated one is safe: a retry then ends with an unknown outcome."""
+    """The id of the table that decides. An outdated one is safe: a retry then ends with an unknown outcome."""
     if table.name == DEFAULT_TABLE:
         return DEFAULT_TABLE
     if (layout := calls.cluster.layouts.get(table.name)) is not None:

@@ -18,7 +18,7 @@ from flotta_proto.flotta import txn_pb2 as pb
 from flotta._core.attempts import Attempts
 from flotta._core.messages import raise_unless_ok
 from flotta._core.retries import nothing_written
-from flotta._core.transactions.txn_accesses import Place
+from flotta._core.transactions.txn_accesses import Place, TableQueries
 from flotta._sync.calls import Calls
 from flotta.errors import FlottaError, UnavailableError
 from flotta.transport.methods import service
@@ -49,12 +49,19 @@ class Reservation:
     def ticket(self) -> int:
         return 0 if self._held is None else self._held.ticket
 
-    def take(self, txns: Mapping[str, pb.Txn], scanned: Sequence[pb.CrossShardRequest.Rows], run_s: float) -> None:
+    def take(
+        self,
+        txns: Mapping[str, pb.Txn],
+        scanned: Sequence[pb.CrossShardRequest.Rows],
+        queries: TableQueries,
+        run_s: float,
+    ) -> None:
         """Reserve what a lost run has used, for twice as long as it took, or as the last reservation lasted."""
         request = pb.CrossShardRequest(scanned=scanned)
         for name, txn in txns.items():
             request.tables.add(name=name, txn=_writing([step.put.key or step.delete.key for step in txn.success]))
             request.tables[-1].txn.compares.extend(txn.compares)
+            request.tables[-1].queries.extend(queries.get(name, ()))
         self._reserve(request, max(HOLD_MS_MIN + int(2_000 * run_s), 2 * self._hold_ms))
 
     def take_if_hot(self, table: str, keys: Sequence[bytes]) -> None:
@@ -104,7 +111,7 @@ class Reservation:
     def note_commit(self, txns: Mapping[str, pb.Txn], response: pb.CommitResponse | pb.CrossShardResponse) -> None:
         """A commit ends the reservation in the shards that it reaches."""
         self.has_queued = isinstance(response, pb.CrossShardResponse) and response.queued
-        if self._held is not None and not self._held.scanned:
+        if self._held is not None and not _has_ranges(self._held):
             reserved = ((table.name, {*point_keys(table.txn)}) for table in self._held.tables)
             if all(name in txns and keys <= {*point_keys(txns[name])} for name, keys in reserved):
                 self._held = None
@@ -115,6 +122,10 @@ class Reservation:
             request.hold_ms = 0
             with suppress(FlottaError):  # it expires by itself, and the outcome of the call must not be hidden
                 self._cluster.exchange(_RESERVE, request, Attempts(RELEASE_MS))
+
+
+def _has_ranges(request: pb.CrossShardRequest) -> bool:
+    return bool(request.scanned) or any(table.queries for table in request.tables)
 
 
 def _writing(keys: Sequence[bytes]) -> pb.Txn:

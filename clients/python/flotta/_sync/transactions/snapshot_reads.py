@@ -8,7 +8,7 @@ validation. Whatever the snapshot cannot serve is read from the live table, and 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 
 from flotta_cluster.hashing import DEFAULT_TABLE
@@ -26,6 +26,8 @@ from flotta.models import Entry
 QUICK_RUN_S = 0.05  # a quicker first run is retried once without a snapshot, which delays no writer
 CLOSE_MS = 250
 REQUEST_SHARE = 0.4  # of the time left, so that the live tables can still be read if a view's node has died
+
+Entries = list[Entry]
 
 
 class SnapshotReads:
@@ -71,11 +73,19 @@ class SnapshotReads:
 
     def scan(self, calls: Calls, request: ScanRequest, rows_max: int, keys: Sequence[bytes] = ()) -> list[Entry] | None:
         """The entries of a range. None: read them from the live table."""
+
+        def read_range(snapshot: pb.Snapshot, attempts: Attempts) -> list[Entry]:
+            pager = SnapshotPager(calls, None, pb.ScanRequest(snapshot=snapshot, keys=keys), attempts)
+            return [entry for entry in Scan[bytes](pager, request, rows_max, 0)]
+
+        return self.read(calls, read_range)
+
+    def read(self, calls: Calls, read_entries: Callable[[pb.Snapshot, Attempts], Entries]) -> list[Entry] | None:
+        """What the function reads from the snapshot of the table. None: read it from the live table."""
         if self.is_consistent and (snapshot := self._snapshots.get(calls.table or DEFAULT_TABLE)) is not None:
-            pager = SnapshotPager(calls, None, pb.ScanRequest(snapshot=snapshot, keys=keys), self._share())
             expired_ms = max(part.expired_ms for part in snapshot.parts)
             with suppress(FlottaError):
-                entries = [entry for entry in Scan[bytes](pager, request, rows_max, 0)]
+                entries = read_entries(snapshot, self._share())
                 if not any(0 < entry.expire_time_ms <= expired_ms for entry in entries):
                     return entries
         self.is_consistent = False

@@ -33,6 +33,7 @@ from flotta._core.attempts import Attempts
 from flotta._core.messages import entry_in, get_request, raise_unless_ok, scan_request, sizes
 from flotta._core.retries import CLUSTER_FAILURES, nothing_written
 from flotta._core.transactions.kept_results import NO_RESULT, AlreadyCommitted, decode_result, encode_result
+from flotta._core.transactions.running_functions import RunningFunction
 from flotta._core.transactions.txn_accesses import RunAccesses, TableAccesses, put_step, step_count, written_entry
 from flotta._core.transactions.txn_fields import KeyErrors, describe, incremented, name_large_value
 from flotta._core.values import values_of
@@ -59,6 +60,7 @@ from flotta.models import Codec, Consistency, Data, Duration, Entry, Get, V
 if TYPE_CHECKING:
     from flotta._sync.queues.jobs import Job
     from flotta._sync.queues.queues import Queue
+    from flotta._sync.transactions.txn_indexes import TransactionIndex
     from flotta._sync.transactions.txn_jobs import TxnJobs
 
 R = TypeVar("R")
@@ -240,6 +242,12 @@ class Transaction(Generic[V]):
         ordered = [entry for key in sorted(merged, reverse=reverse) if (entry := merged[key]) is not None]
         return [self._decoded(entry) for entry in (ordered[:limit] if limit else ordered)]
 
+    def index(self, name: str) -> TransactionIndex[V]:
+        """Return a secondary index of the table, whose queries are part of this transaction."""
+        from flotta._sync.transactions.txn_indexes import TransactionIndex  # most programs have none
+
+        return TransactionIndex(self, self._calls.of_table(self._calls.table, self._values), name)
+
     def put(self, key: Data, value: V | Data, *, ttl_ms: Duration = 0, if_absent: bool = False) -> None:
         """Store `value` under `key` when the transaction commits. With `if_absent`, if the key exists, the commit
         raises AlreadyExistsError and writes nothing."""
@@ -409,6 +417,7 @@ class Transaction(Generic[V]):
     def _run(self, function: Callable[[Transaction[Any]], R]) -> R:
         """The result of the function. Calls that are still in flight afterwards raise an error."""
         began_s = time.monotonic()
+        running = RunningFunction()
         try:
             result = arguments.finished(returned_by(function, self), self)
             self._check_calls_finished()
@@ -420,6 +429,7 @@ class Transaction(Generic[V]):
                 self._state.closed_by = self._state.closed_by or _RETURNED
             return result
         finally:
+            running.is_running = False
             self._state.took_s = time.monotonic() - began_s
             with self._lock:
                 self._state.closed_by = self._state.closed_by or _RETURNED
@@ -450,7 +460,8 @@ class Transaction(Generic[V]):
             try:
                 response = self._exchange(txns, attempts)
             except UnavailableError as unreached:
-                if step_count(txns) > 1 or self._state.scanned or self._state.request_id:
+                has_ranges = self._state.scanned or self._state.queries()
+                if step_count(txns) > 1 or has_ranges or self._state.request_id:
                     raise
                 # No gateway is left to ask, and a single get shows one moment.
                 unknown = "it is unknown whether other clients changed what the function read"
@@ -482,14 +493,16 @@ class Transaction(Generic[V]):
         return succeeded
 
     def _txns(self, *, write: bool) -> dict[str, pb.Txn]:
-        """The compares and steps of each table that has any."""
+        """The compares and steps of each table that has any, or a query."""
         with self._lock:
             txns = {name: table.txn(write=write) for name, table in self._state.tables.items()}
         if (count := step_count(txns)) > STEPS_MAX:
             raise InvalidArgumentError(
                 f"the function reads and writes {count} keys and ranges; the limit is {STEPS_MAX}"
             )
-        return {name: txn for name, txn in txns.items() if txn.compares or txn.success}
+        return {
+            name: txn for name, txn in txns.items() if txn.compares or txn.success or self._state.tables[name].queries
+        }
 
     def _send(self, txns: dict[str, pb.Txn], kept_result: bytes = b"") -> bool:
         if not txns and not kept_result:
@@ -503,8 +516,7 @@ class Transaction(Generic[V]):
                 put = step.put
                 txns[place[0]].success.add(get=pb.GetStep(key=put.key, keys_only=True))
         with nullcontext() if writes or kept_result else nothing_written():
-            ticket = self._state.reservation.ticket if writes else 0
-            response = self._exchange(txns, self._new_attempts(), ticket, kept_result)
+            response = self._exchange(txns, self._new_attempts(), kept_result)
             raise_unless_ok(response.status)
         if writes:
             self._state.reservation.note_commit(txns, response)
@@ -514,14 +526,16 @@ class Transaction(Generic[V]):
         return response.succeeded
 
     def _exchange(
-        self, txns: dict[str, pb.Txn], attempts: Attempts, ticket: int = 0, kept_result: bytes = b""
+        self, txns: dict[str, pb.Txn], attempts: Attempts, kept_result: bytes = b""
     ) -> pb.CommitResponse | pb.CrossShardResponse:
         state = self._state
         options = pb.CrossShardRequest(scanned=state.listed_rows()) if state.scanned else pb.CrossShardRequest()
-        options.ticket = ticket
+        options.ticket = state.reservation.ticket  # a check across shards locks too, and must not wait for its own turn
         options.idempotency_key = state.request_id
         options.answer = kept_result
-        response = cross_shard.answer_to(state.calls, state.reservation.with_hot_key_first(txns), attempts, options)
+        ordered = state.reservation.with_hot_key_first(txns)
+        queries = state.queries_by_table() if txns else {}
+        response = cross_shard.answer_to(state.calls, ordered, attempts, options, queries)
         if response.answer:
             earlier = AlreadyCommitted("a transaction with this request_id has already committed")
             earlier.kept_result = response.answer
@@ -531,6 +545,12 @@ class Transaction(Generic[V]):
 
 def _is_within(key: bytes, low: bytes, high: bytes) -> bool:
     return low <= key and (not high or key < high)
+
+
+def _needs_reservation(lost: _RunState, conflicts: int) -> bool:
+    """A queue at the commit shows contention at once. But those who have lost a race for an empty range mostly write
+    nothing in their next run, and turns in all shards of a query are slow."""
+    return conflicts >= CONFLICTS_TO_RESERVE or (lost.reservation.has_queued and not lost.queries())
 
 
 def transact(
@@ -582,9 +602,11 @@ def transact(
             for place in state.contended(before)[:1]:
                 turn.take(place, attempts.deadline_s, only_if_queued=False)
             if state.only_reads():
-                snapshot.open(name for name, table in state.tables.items() if table.read or table.ranges)
-            elif conflicts >= CONFLICTS_TO_RESERVE or reservation.has_queued:
-                reservation.take(transaction._txns(write=True), state.listed_rows(), state.took_s)
+                snapshot.open(name for name, table in state.tables.items() if table.has_reads())
+            elif _needs_reservation(state, conflicts):
+                reservation.take(
+                    transaction._txns(write=True), state.listed_rows(), state.queries_by_table(), state.took_s
+                )
     except AlreadyCommitted as earlier:
         return cast("R", decode_result(earlier.kept_result))
     except UnavailableError as error:

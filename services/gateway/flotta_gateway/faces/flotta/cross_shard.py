@@ -18,6 +18,9 @@ from flotta_gateway.face_context import FaceContext
 DISABLED: Final = (
     "the keys of a transaction must be in one shard, because this gateway has `cross_shard_transactions` turned off"
 )
+QUERIES_DISABLED: Final = (
+    "a transaction cannot query an index, because this gateway has `cross_shard_transactions` turned off"
+)
 
 
 class CrossShardService(CrossShardServicer):
@@ -29,6 +32,11 @@ class CrossShardService(CrossShardServicer):
         return await self._serve(request, context)
 
     async def CommitKeyed(self, request: CrossShardRequest, context: Any) -> CrossShardResponse:
+        return await self._serve(request, context)
+
+    async def CommitQueried(self, request: CrossShardRequest, context: Any) -> CrossShardResponse:
+        if not self._gateway.settings.cross_shard_transactions:
+            return CrossShardResponse(status=status_after(InvalidArgument(QUERIES_DISABLED)), turned_off=True)
         return await self._serve(request, context)
 
     async def Reserve(self, request: CrossShardRequest, context: Any) -> CrossShardResponse:

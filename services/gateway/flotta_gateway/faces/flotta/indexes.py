@@ -96,7 +96,16 @@ class IndexQueriesService(IndexQueriesServicer):
         except ServiceError as error:
             return ScanResponse(status=status_after(error))
         scan.page_token = scan.page_token.removeprefix(token_head)
-        response = await page(self._gateway, scan, context, table, source, index_id=index.id, tag=tag)
+        response = await page(
+            self._gateway,
+            scan,
+            context,
+            table,
+            source,
+            index_id=index.id,
+            tag=tag,
+            wants_position=request.wants_position,
+        )
         if response.status.code == Status.OK:
             response.index_definition = index.SerializeToString()
         if response.next_page_token:

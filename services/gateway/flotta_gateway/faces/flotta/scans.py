@@ -46,9 +46,10 @@ async def page(
     *,
     index_id: int = 0,
     tag: bytes = b"",
+    wants_position: bool = False,
 ) -> ScanResponse:
     """One page. Errors are in the status of the response. With `index_id`, the range is one of positions in that
-    index. `tag`: as in `PagePlan`."""
+    index. `tag`: as in `PagePlan`. `wants_position`: as in a `QueryRequest`."""
     deadline_ms = gateway.deadline_ms(context)
     try:
         plan = plan_of(request, gateway.settings)
@@ -58,7 +59,10 @@ async def page(
         caller = (request.ctx.tenant_id, request.ctx.principal)
         async with gateway.scanner.page(plan, template, caller, deadline_ms, table, source) as found:
             _check_same_table(request, found)
-            return await _response(request, found)
+            response = await _response(request, found)
+            if wants_position and found.rows:
+                response.last_position, _ = found.rows[-1]
+            return response
     except (ServiceError, RequestFailed) as error:
         return ScanResponse(status=status_after(error))
 

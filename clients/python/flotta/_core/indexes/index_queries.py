@@ -1,0 +1,47 @@
+"""The request and the result of a query, in or outside a transaction. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from flotta_cluster.indexes.queries import set_prefix
+from flotta_cluster.indexes.values import NULL
+from flotta_proto.flotta.indexes_pb2 import QueryRequest
+
+from flotta._core import arguments
+from flotta._core.indexes.index_fields import client_errors, part_of
+from flotta.errors import DuplicateError, InvalidArgumentError
+from flotta.models import Entry, V
+
+
+def query_of(
+    table: str,
+    index: str,
+    values: Sequence[object],
+    start: object = None,
+    end: object = None,
+    prefix: str | None = None,
+) -> QueryRequest:
+    query = QueryRequest(
+        table=table,
+        index=index,
+        values=[part_of(f"values[{at}]", value) for at, value in enumerate(values)],
+        start=b"" if start is None else part_of("start", start),
+        end=b"" if end is None else part_of("end", end),
+    )
+    if prefix is not None:
+        if start is not None or end is not None:
+            raise InvalidArgumentError("prefix cannot be combined with start or end")
+        with client_errors():
+            set_prefix(query, arguments.text("prefix", prefix))
+    return query
+
+
+def only_entry(query: QueryRequest, entries: Sequence[Entry[V]]) -> Entry[V] | None:
+    """The result of a `get`, from the first two entries of its query."""
+    if entries and NULL in query.values:
+        raise InvalidArgumentError(f"get cannot look up None in index {query.index}; use scan for rows with a null")
+    if len(entries) > 1 and entries[0].key != entries[1].key:
+        keys = f"{entries[0].key!r} and {entries[1].key!r}"
+        raise DuplicateError(f"the rows {keys} both match in index {query.index}; use scan", index=query.index)
+    return entries[0] if entries else None

@@ -1,0 +1,49 @@
+"""Refuses the index queries of a transaction if they have invalid fields. Gateways check those of a request, and
+storage nodes those of a part before it is logged."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from flotta_proto.flotta.cross_shard_pb2 import IndexCompare
+from flotta_proto.flotta.txn_pb2 import IndexRead
+
+from flotta_cluster.errors import InvalidArgument
+from flotta_cluster.requests.request_checks import check_size
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, POSITION_BYTES_MAX
+from flotta_cluster.requests.row_digest import DIGEST_BYTES
+
+QUERIES_MAX: Final = 1_000
+QUERIED_ROWS_MAX: Final = 10_000  # in all queries of a transaction
+_TAG_BYTES_MAX: Final = KEY_BYTES_MAX - len(b"{}")
+
+
+def check_index_reads(queries: Sequence[IndexRead]) -> None:
+    """`queries`: those of all tables. Raises InvalidArgument."""
+    _check_ranges(queries)
+    row_count = sum(len(query.keys) for query in queries)
+    if row_count > QUERIED_ROWS_MAX:
+        raise InvalidArgument(f"queries have {row_count} rows; the limit is {QUERIED_ROWS_MAX}")
+    for query in queries:
+        check_size("a tag in queries", len(query.tag), _TAG_BYTES_MAX)
+        check_size("a key in queries", max(map(len, query.keys), default=0), KEY_BYTES_MAX)
+        if len(query.keys) != len(query.versions):
+            raise InvalidArgument("queries must have one version for each key")
+
+
+def check_index_compares(queries: Sequence[IndexCompare]) -> None:
+    """Raises InvalidArgument."""
+    _check_ranges(queries)
+    if any(len(query.digest) != DIGEST_BYTES for query in queries):
+        raise InvalidArgument(f"a digest in queries must have {DIGEST_BYTES} bytes")
+
+
+def _check_ranges(queries: Sequence[IndexRead | IndexCompare]) -> None:
+    if len(queries) > QUERIES_MAX:
+        raise InvalidArgument(f"the transaction has {len(queries)} queries; the limit is {QUERIES_MAX}")
+    for query in queries:
+        check_size("a start in queries", len(query.start), POSITION_BYTES_MAX)
+        check_size("an end in queries", len(query.end), POSITION_BYTES_MAX)
+        if query.end and query.start > query.end:
+            raise InvalidArgument("a start in queries comes after its end")

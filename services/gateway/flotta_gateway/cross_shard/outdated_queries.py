@@ -1,0 +1,34 @@
+"""A quick test of whether a commit with queries will conflict anyway, so that it need not take its turn in every shard.
+
+It serves progress only: a wrong answer costs a turn or a run of the function, and the shards check every commit.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from flotta_cluster.errors import ServiceError
+from flotta_proto.flotta.storage_pb2 import SCAN_INDEX, Operation, ScanRange
+from flotta_proto.flotta.txn_pb2 import CrossShardRequest
+
+from flotta_gateway.core.scans import PagePlan
+from flotta_gateway.dispatch.node_call import RequestFailed
+from flotta_gateway.scanner import Scanner
+
+RECOUNTED_MAX: Final = 3  # queries of one request
+
+
+async def has_outdated_query(scanner: Scanner, request: CrossShardRequest, deadline_ms: float) -> bool:
+    """Whether one of the first queries matches another number of rows now. False if that cannot be counted in time."""
+    caller = (request.ctx.tenant_id, request.ctx.principal)
+    queries = [(table.name, query) for table in request.tables for query in table.queries]
+    for table, query in queries[:RECOUNTED_MAX]:
+        plan = PagePlan(query.start, query.end, rows=1, page_bytes=1, count_only=True, tag=query.tag)
+        template = Operation(kind=SCAN_INDEX, scan=ScanRange(index_id=query.index_id))
+        try:
+            async with scanner.page(plan, template, caller, deadline_ms, table, counts_keys=False) as page:
+                if not page.rest and page.count != len(query.keys):
+                    return True
+        except (ServiceError, RequestFailed):
+            return False  # the attempt reports any lasting problem
+    return False
