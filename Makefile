@@ -194,6 +194,7 @@ kvdb-sequences: build ## replay the requests of KvDB's scripts and load tools; T
 mixed-releases: build ## test a cluster that mixes this release with the built checkout OTHER=/path (six minutes)
 	$(PYTHON) tests/releases/mixed_queue.py $(OTHER)
 	$(PYTHON) tests/releases/mixed_queue_limits.py $(OTHER)
+	$(PYTHON) tests/releases/mixed_groups.py $(OTHER)
 	$(PYTHON) tests/releases/mixed_cluster.py $(OTHER)
 
 mixed-full-disk: build ## test full disks in such a cluster (two minutes; needs root)

@@ -31,6 +31,7 @@ from bench.cluster import failover, idle, mirrors, scale_out, startup
 from bench.commands import command_parser
 from bench.embedded import comparison
 from bench.postgres import run as postgres
+from bench.queues import groups
 from bench.queues import run as queues
 from bench.reporting import headline
 from bench.reporting.charts import draw
@@ -49,6 +50,7 @@ PARTS: dict[str, Callable[[argparse.Namespace, Path], Result]] = {
     "sizes": kvdb.sizes,
     "cross-shard": cross_shard.run,
     "queue": queues.run,
+    "groups": groups.run,
     "scale-out": scale_out.run,
     "failover": failover.run,
     "core": core.run,
@@ -102,7 +104,7 @@ def make_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--startup-keys", type=int, default=1_000_000, help="part startup: how many keys the cluster has"
     )
-    parser.add_argument("--backlog", type=int, default=1_000_000, help="part queue: the jobs in its long queue")
+    parser.add_argument("--backlog", type=int, default=1_000_000, help="parts queue and groups: the waiting jobs")
     parser.add_argument("--coordinators", type=int, default=3)
     narrow = parser.add_argument_group("core only")
     narrow.add_argument("--only", default="put,get", help="operations: put, get or both")

@@ -77,7 +77,7 @@ def _medians(rounds: list[Round]) -> Round:
     return Round(*map(median, zip(*rounds, strict=True)))
 
 
-async def _alternate(loads: Mapping[str, Callable[[float], Awaitable[Round]]], count: int, seconds: float) -> Rounds:
+async def alternate(loads: Mapping[str, Callable[[float], Awaitable[Round]]], count: int, seconds: float) -> Rounds:
     rounds: Rounds = {name: [] for name in loads}
     for load in loads.values():
         await load(seconds / 3)  # warm-up
@@ -111,7 +111,7 @@ async def _measure_sdk(target: Flotta, given: Namespace) -> tuple[Rounds, int, l
                 takes = {
                     name: partial(workloads.lone_takes, target, queue) for name, queue in ((ours, long), (base, short))
                 }
-                rounds |= await _alternate(takes, given.rounds, given.seconds / 2)
+                rounds |= await alternate(takes, given.rounds, given.seconds / 2)
         await client.drop_table("long")  # or its sweeps and statistics would run during the other workloads
         latencies = {
             "lone put": partial(workloads.repeat, target, put, callers=1, pause_s=PAUSE_S),
@@ -122,8 +122,8 @@ async def _measure_sdk(target: Flotta, given: Namespace) -> tuple[Rounds, int, l
             "jobs, singly": partial(workloads.single_jobs, target, jobs),
             "jobs, in batches": partial(workloads.batched_jobs, target, jobs),
         }
-        rounds |= await _alternate(latencies, given.rounds, given.seconds / 2)
-        return rounds | await _alternate(rates, given.rounds, given.seconds), entries.result(), counts[1:]
+        rounds |= await alternate(latencies, given.rounds, given.seconds / 2)
+        return rounds | await alternate(rates, given.rounds, given.seconds), entries.result(), counts[1:]
 
 
 def _measure_celery(target: Flotta, given: Namespace, folder: Path) -> Rounds:
@@ -135,4 +135,4 @@ def _measure_celery(target: Flotta, given: Namespace, folder: Path) -> Rounds:
         celery_load(server, f"redis://{server.address}", folder / "on-redis") as theirs,
     ):
         loads = {"Celery on Flotta": ours.measure, "Celery on Redis": theirs.measure}
-        return asyncio.run(_alternate(loads, given.rounds, given.seconds))
+        return asyncio.run(alternate(loads, given.rounds, given.seconds))

@@ -80,28 +80,36 @@ async def repeat(target: Target, work: Work, seconds: float, callers: int = CALL
     return watch.stop(len(times_s), times_s)
 
 
-async def single_jobs(target: Target, queue: AsyncQueue[bytes], seconds: float) -> Round:
+def no_group() -> str:
+    return ""
+
+
+async def single_jobs(
+    target: Target, queue: AsyncQueue[bytes], seconds: float, group: Callable[[], str] = no_group
+) -> Round:
     """Each caller enqueues a job, takes one and acknowledges it, in three requests."""
     async with _consumers(queue, CALLERS) as consumers:
         await asyncio.gather(*(consumer.take(timeout_ms=0) for consumer in consumers))  # starts their leases
         free = deque(consumers)
 
         async def cycle() -> None:
-            await queue.put(VALUE)
+            await queue.put(VALUE, group=group())
             await _finish(consumer := free.popleft(), 1)
             free.append(consumer)
 
         return await repeat(target, cycle, seconds)
 
 
-async def batched_jobs(target: Target, queue: AsyncQueue[bytes], seconds: float) -> Round:
+async def batched_jobs(
+    target: Target, queue: AsyncQueue[bytes], seconds: float, group: Callable[[], str] = no_group
+) -> Round:
     """The callers enqueue single jobs. One consumer takes and acknowledges batches, until none is left."""
     watch, sent, finished = Stopwatch(target), 0, 0
 
     def put() -> Awaitable[object]:
         nonlocal sent
         sent += 1
-        return queue.put(VALUE)
+        return queue.put(VALUE, group=group())
 
     async with queue.consume() as consumer, asyncio.TaskGroup() as tasks:
         producers = tasks.create_task(repeat(target, put, seconds))

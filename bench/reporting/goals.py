@@ -13,6 +13,7 @@ from dataclasses import dataclass
 
 from bench.harness.stats import Spread
 from bench.postgres import run as postgres
+from bench.queues import groups
 from bench.queues import run as queues
 from bench.reporting.records import Table
 from bench.throughput import cross_shard
@@ -140,6 +141,8 @@ GOALS = [
     Goal(queues.WAITING, queues.WAITING, 1.3, 1.1, False),
     Goal(queues.FINISHED, queues.FINISHED, 1.3, 1.1, False),
     Goal(queues.IDLE, queues.IDLE, 0, 0, False),
+    Goal(groups.RATE, groups.RATE, 0.6, 0.9, True),
+    Goal(groups.LONG, groups.LONG, 1.3, 1.1, False),
     Goal("idle cluster with 64 shards: CPU of a storage node", "idle storage CPU percent", 2, 1, False, "% of a core"),
     Goal("kill -9 of a shard's leader: time until writes succeed again, p99", "fail-over p99 s", 1.5, 0.8, False, "s"),
     Goal("idle cluster with 64 shards: memory of a storage node", "idle storage MB", 120, 70, False, "MB"),

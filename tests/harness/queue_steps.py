@@ -30,5 +30,17 @@ def enqueue(*job_ids: str, body: bytes = b"body", keys: QueueKeys = MAIL, **fiel
     return [step for one in job_ids for step in (put(keys.body(one), body), put(place(one), marker(**fields)))]
 
 
+def enqueue_in_group(
+    group: str, position: int, *job_ids: str, keys: QueueKeys = MAIL, **fields: Any
+) -> list[StepFields]:
+    steps = []
+    for index, job_id in enumerate(job_ids):
+        blocked = keys.blocked_job(group, position, index, job_id)
+        steps.append(put(keys.body(job_id), b"body"))
+        steps.append(put(blocked, marker(**fields)))
+        steps.append(put(keys.place(job_id), blocked.removeprefix(keys.prefix)))
+    return steps
+
+
 def lease(consumer: str, ttl_ms: int = 600_000, keys: QueueKeys = MAIL) -> StepFields:
     return put(keys.lease(consumer), ttl_ms=ttl_ms)

@@ -81,6 +81,27 @@ async def job_batch(target, count, size):
     return "as stated"
 
 
+@check("group name")
+async def job_group(target, size):
+    queue = target.client.queue("g" * 200)
+    await queue.put_many(["first", "second"], group="g" * size)
+    with refused(size):
+        await queue.put("job", group="g" * (size + 1))
+    assert await drain(queue) == [b"first", b"second"]
+    return "as stated"
+
+
+@check("jobs per put_many with a group")
+async def job_group_batch(target, count):
+    queue = target.client.queue("group-batch")
+    bodies = [b"%d" % number for number in range(count)]
+    await queue.put_many(bodies, group="g" * 255)
+    with refused(count):
+        await queue.put_many(["job"] * (count + 1), group="g")
+    assert await drain(queue) == bodies
+    return "as stated"
+
+
 @check("jobs per take")
 async def job_take(target, count, size):
     queue = target.client.queue("take")

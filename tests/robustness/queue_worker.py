@@ -21,8 +21,21 @@ def report(event):
 
 
 def complete(job, t):
-    t.table(job.value["table"]).increment(job.value["key"])
+    table = t.table(job.value["table"])
+    if job.group:
+        append_turn(table, job.value["key"], job.value["turn"])
+    else:
+        table.increment(job.value["key"])
     t.ack(job)
+
+
+def append_turn(table, key, turn):
+    """The row lists the jobs of a group in the order of their effects."""
+    row = table.get(key)
+    turns = row.value.split() if row else []
+    if len(turns) < turn:
+        report("overlap")
+    table.put(key, b" ".join([*turns, b"%d" % turn]))
 
 
 def work(client, name):

@@ -16,17 +16,20 @@ from random import Random
 import pytest
 import queue_worker
 from flotta import AsyncClient
+from flotta._core.queues.queue_state import SharedQueueState
 from process_cluster import QUICK_PLANS, check_agrees, operation_ends, running, until
 from queue_worker import LEASE_MS, TIMEOUT_MS
 
 JOBS = int(os.environ.get("QUEUES_JOBS", "20000"))
+GROUP_JOBS = int(os.environ.get("QUEUES_GROUP_JOBS", "20000"))
+JOBS_PER_GROUP = 10
 SEED = int(os.environ.get("QUEUES_SEED", "7"))
 SETTINGS = {**QUICK_PLANS, "FLOTTA_COORDINATOR_DISK_PERCENT_MAX": "95"}  # whatever else fills this machine's disk
 QUEUES = ("mail", "invoices", "images", "reports")
 SHARD_COUNTS = (2, 4, 1, 2)  # after each round of faults
 WORKERS = 3
 JOBS_PER_ORDER = 10
-DRAIN_S = 120 + JOBS // 50
+DRAIN_S = 120 + max(JOBS, GROUP_JOBS) // 25
 
 pytestmark = pytest.mark.timeout(600 + DRAIN_S)
 
@@ -164,6 +167,50 @@ async def test_each_effect_happens_once_through_kills_and_splits(tmp_path):
     events = workers.events()
     redelivered, stale = events["redelivery"], events["stale acknowledgement"]
     print(f"{JOBS} jobs took effect once: {len(faults)} faults, {redelivered} redeliveries, {stale} stale acks")
+    assert redelivered
+
+
+def grouped_jobs(random):
+    """Each commit has one job for each of ten groups, and the next commit has their next jobs."""
+    jobs = []
+    for first in range(0, GROUP_JOBS // JOBS_PER_GROUP, JOBS_PER_ORDER):
+        groups = [(random.choice(QUEUES), random.choice(("queues", "default"))) for _ in range(JOBS_PER_ORDER)]
+        for turn in range(JOBS_PER_GROUP):
+            for number, (name, table) in enumerate(groups, first):
+                value = {"table": table, "key": f"effect/{{{name}}}{number}", "turn": turn}
+                jobs.append((name, value, {"group": f"customer-{number}"}))
+    return jobs
+
+
+async def test_groups_keep_their_order_through_kills_and_splits(tmp_path, monkeypatch):
+    random = Random(SEED)
+    jobs = grouped_jobs(random)
+    monkeypatch.setattr(SharedQueueState, "next_position", lambda *_: (random.randrange(1 << 41), 0))  # wrong clocks
+    effects = {}
+    async with cluster_with_workers(tmp_path) as (cluster, client, workers):
+        faults = list(QueueFaults(cluster, workers).schedule())
+        halves = 2 * len(faults)
+        shares = [jobs[len(jobs) * part // halves : len(jobs) * (part + 1) // halves] for part in range(halves)]
+        for number, fault in enumerate(faults):
+            await produce(client, shares[2 * number])
+            await asyncio.gather(produce(client, shares[2 * number + 1]), fault())
+        await drain(client, workers)
+
+        async def has_only_leases():
+            return not [row.key async for row in client.table("queues").scan("!q{") if b"}c/" not in row.key]
+
+        await until(has_only_leases, "the rows of the groups are gone")
+        workers.close()
+        for table in ("queues", "default"):
+            effects |= {row.key.decode(): row.value.split() async for row in client.table(table).scan("effect/")}
+        await check_agrees(cluster)
+    in_order = [b"%d" % turn for turn in range(JOBS_PER_GROUP)]
+    events = workers.events()
+    assert effects.keys() == {value["key"] for _, value, _ in jobs}
+    assert not {key: turns for key, turns in effects.items() if turns != in_order}
+    assert not events["overlap"]
+    redelivered = events["redelivery"]
+    print(f"{len(jobs)} jobs in {len(effects)} groups ran in order: {len(faults)} faults, {redelivered} redeliveries")
     assert redelivered
 
 
