@@ -119,7 +119,12 @@ def test_there_is_no_position_while_a_node_could_ignore_groups(cluster, monkeypa
     monkeypatch.setattr(Replica, "level", lambda *_: Feature.QUEUE_CONTROLS.level - 1)
     assert (client.position().status.code, client.position().position) == (Status.OK, 0)
     monkeypatch.setattr(Replica, "level", lambda *_: NOT_HEARD)
-    assert client.position().status.code in (Status.UNAVAILABLE, Status.TIMEOUT)
+    waiting = cluster.begin(JobGroupsStub(cluster.channel()).Position(PositionRequest(queue="mail"), timeout=5))
+    cluster.wait(500)
+    assert not waiting.done()
+    monkeypatch.undo()
+    cluster.wait(1_500)
+    assert waiting.result().position
 
 
 def test_queue_is_stalled_only_if_a_group_is_free(cluster, monkeypatch):

@@ -29,8 +29,35 @@ from flotta_storage.core.ledger import Ledger
 CHECKS_PER_PLAN: Final = 256
 SURVEYED_PER_PLAN: Final = 128
 CHECKS_MAX: Final = 50_000  # further ones are left to another survey
+SHORT_GROUPS_MAX: Final = 16_384
 _OWNERS: Final = b"o/"
 _BLOCKED: Final = b"g/"
+
+
+class ShortGroups:
+    """Caches which groups have one blocked marker or none, as most do, because a seek costs as much as ten reads. A
+    group is named by its prefix `g/<group>/`, and all keys lack the queue's prefix."""
+
+    def __init__(self) -> None:
+        self._markers: dict[bytes, tuple[bytes, ...]] = {}
+
+    def markers_of(self, group: bytes) -> tuple[bytes, ...] | None:
+        """The keys of all its blocked markers; None if they are unknown."""
+        return self._markers.get(group)
+
+    def remember(self, group: bytes, markers: tuple[bytes, ...]) -> None:
+        if len(self._markers) >= SHORT_GROUPS_MAX:
+            self._markers.clear()
+        self._markers[group] = markers
+
+    def marker_changed(self, group: bytes, key: bytes, row: bytes | None) -> None:
+        known = self._markers.get(group)
+        if known is None:
+            return
+        if known not in ((), (key,)):
+            del self._markers[group]
+        else:
+            self._markers[group] = () if row is None else (key,)
 
 
 class GroupChecks:
@@ -39,6 +66,7 @@ class GroupChecks:
     def __init__(self) -> None:
         self.has_groups = False  # a job of the queue has had a group; known from the first call of `begin_plan`
         self.is_behind = False  # the last plan has left checks, so a job may be ready without a ready marker
+        self.short_groups = ShortGroups()
         self._is_probed = False
         self._pending: dict[bytes, None] = {}
         self._locked: dict[int, set[bytes]] = {}  # by the vote of the part that they wait for
@@ -58,7 +86,9 @@ class GroupChecks:
         letter = key[:2]
         if letter == _BLOCKED:
             self.has_groups = True
-            self.add(group_prefix_of(key))
+            group = group_prefix_of(key)
+            self.short_groups.marker_changed(group, key, row)
+            self.add(group)
         elif not self.has_groups:
             return False
         elif letter == _OWNERS and row is None:

@@ -55,10 +55,11 @@ class _Locked(Exception):
 class GroupPlan:
     """The part of one `TakePlan` that concerns groups."""
 
-    def __init__(self, view: View, ledger: Ledger, keys: QueueKeys, now_ms: int) -> None:
+    def __init__(self, view: View, ledger: Ledger, keys: QueueKeys, checks: GroupChecks, now_ms: int) -> None:
         self._view = view
         self._ledger = ledger
         self._keys = keys
+        self._checks = checks
         self._now_ms = now_ms
         self._body_bytes = 0
         self._changed_groups: set[str] = set()  # the view is outdated for these
@@ -66,7 +67,8 @@ class GroupPlan:
         self.moves: list[MarkerMove] = []
         self.malformed: list[StoredRow] = []  # blocked markers that must become dead letters
 
-    def run(self, checks: GroupChecks, names: list[bytes]) -> None:
+    def run(self, names: list[bytes]) -> None:
+        checks = self._checks
         for name in names:
             if self._body_bytes >= BODY_BYTES_PER_PLAN:
                 checks.add(name)
@@ -198,10 +200,19 @@ class GroupPlan:
 
     def _first_row(self, prefix: bytes) -> StoredRow | None:
         """An expired row hides those after it, until its deletion causes the next check."""
-        for key, row in self._view.scan(*data_bounds(prefix, after_prefix(prefix)), limit=1):
-            if not header_of(row).expired(self._now_ms):
-                return StoredRow(key[len(DATA_PREFIX) :], row)
-        return None
+        queue_prefix = self._keys.prefix
+        group = prefix.removeprefix(queue_prefix)
+        markers = self._checks.short_groups.markers_of(group)
+        if markers is None:
+            rows = self._view.scan(*data_bounds(prefix, after_prefix(prefix)), limit=2)
+            markers = tuple(key.removeprefix(DATA_PREFIX + queue_prefix) for key, _ in rows)
+            if len(markers) < 2:
+                self._checks.short_groups.remember(group, markers)
+        if not markers:
+            return None
+        key = queue_prefix + markers[0]
+        row = self._get(key)
+        return None if row is None else StoredRow(key, row)
 
     def _get(self, key: bytes) -> bytes | None:
         row = self._view.get(data_key(key))

@@ -239,8 +239,8 @@ class TakePlan:
         names = checks.begin_plan(self._view, self._ledger, self._keys)
         if not checks.has_groups:
             return None
-        groups = GroupPlan(self._view, self._ledger, self._keys, self._now_ms)
-        groups.run(checks, names)
+        groups = GroupPlan(self._view, self._ledger, self._keys, checks, self._now_ms)
+        groups.run(names)
         self.entry.upkeep.extend(groups.moves)
         for move in groups.moves:
             if move.target.startswith(self._keys.ready()):

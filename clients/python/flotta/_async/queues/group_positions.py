@@ -19,7 +19,7 @@ from flotta.errors import UpgradeRequiredError
 from flotta.transport.methods import service
 
 _POSITION = service(pb, "JobGroups", "groups of jobs")["Position"]
-SHARE_S_MAX = 0.1  # how long a caller waits for others' reads, which may have longer timeouts, or be interrupted
+SHARE_S_MAX = 1.0  # how long a caller waits for others' reads, which may have longer timeouts, or be interrupted
 
 
 class _SharedRead:
@@ -47,6 +47,9 @@ async def read_position(calls: AsyncCalls, queue: str, attempts: Attempts) -> in
         earlier = reads.sent
     if not is_sender:
         await read.ended.wait(min(2 * SHARE_S_MAX, attempts.left_s() / 2))
+        with state.lock:
+            if reads.next is read:  # an interrupt may have stopped its sender
+                reads.next = None
         return read.position or await _send(calls, queue, attempts)
     try:
         if earlier is not None:
