@@ -1,7 +1,7 @@
 """The world of queues, with most jobs in groups. `group_checker.py` lists the invariants.
 
 Plans check only a few groups, and leaders soon forget idle queues, so surveys are frequent and take several plans. A
-run without a lasting fault ends with one of `group_scenarios.py`.
+run without a lasting fault ends with `group_scenarios.py`.
 """
 
 from __future__ import annotations
@@ -36,10 +36,11 @@ class GroupWorld(QueueWorld):
 
     async def _run_scenarios(self) -> None:
         client = self._new_client()
-        name = self._rng.choice(list(GROUP_SCENARIOS))
-        self._transcript.note("scenario", name)
-        await GROUP_SCENARIOS[name](GroupScenarios(self._workload, client))
-        self._transcript.count(name)
+        scenarios = GroupScenarios(self._workload, client)
+        for name, run in GROUP_SCENARIOS.items():
+            self._transcript.note("scenario", name)
+            await run(scenarios)
+            self._transcript.count(name)
         for queue, checker in self._workload.checkers.items():
             async with self._workload.queue(client, queue).consume() as consumer:
                 await consumer.take(timeout_ms=0)
