@@ -41,7 +41,7 @@ _OPTIONS = {  # default, min, max
     "LEASE_MS": (30_000, LEASE_MS_MIN, LEASE_MS_MAX),
     "RESULT_TTL_MS": (86_400_000, 1, 4 * 10**12),
 }
-_STATUSES = {"ready": "READY", "delayed": "READY", "running": "RUNNING", "dead": "FAILED"}
+_STATUSES = {"ready": "READY", "delayed": "READY", "blocked": "READY", "running": "RUNNING", "dead": "FAILED"}
 _TIMES = ("enqueued_at", "started_at", "last_attempted_at", "finished_at")
 
 
