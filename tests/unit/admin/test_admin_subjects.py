@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import pytest
 from flotta_admin.cluster.counted_map import CountedMap
-from flotta_admin.console.subjects import Place, place_of
+from flotta_admin.console.cluster_summary import headline
+from flotta_admin.console.subjects import Place, place_of, place_of_finding
+from flotta_cluster.health.findings import ClusterFinding
 from flotta_proto.kvdb import coordinator_pb2 as pb
+from flotta_storage.queues.led_queues import FINDINGS
 
 
 @pytest.fixture
@@ -30,9 +33,41 @@ def view() -> CountedMap:
         ("a b&c", "quorum-lost", Place("table?name=a%20b%26c", "Table a b&c")),
         ("7", "operation-waits", Place("operation?number=7", "Operation 7")),
         ("monday", "restore-interrupted", Place("backups", "Backups")),
+        ("node-1", "queue-dead-jobs", Place("queues?having=dead", "Queues with dead jobs")),
+        ("node-1", "queue-stalled", Place("queues?having=ready", "Queues with ready jobs")),
+        ("node-1", "table-large", Place("table?name=node-1", "Table node-1")),
+        ("a b&c", "index-invalid-rows", Place("indexes?table=a%20b%26c", "Indexes of a b&c")),
+        ("a b&c", "mirror-stopped", Place("table?name=a%20b%26c", "Table a b&c")),
+        ("", "mirror-stopped", Place("tables", "Tables")),
+        ("", "link-broken", Place("nodes", "Nodes")),
         ("node-9", "node-away", None),
         ("", "no-shards", None),
     ],
 )
 def test_subject_links_to_its_page(view: CountedMap, subject: str, kind: str, place: Place | None) -> None:
     assert place_of(view, subject, kind) == place
+
+
+@pytest.mark.parametrize("kind", FINDINGS)
+def test_queue_warning_links_to_queues_and_not_to_the_reporting_node(view: CountedMap, kind: str) -> None:
+    place = place_of(view, "node-1", kind)
+    assert place is not None and place.link.startswith("queues")
+
+
+def test_finding_about_a_listed_process_links_to_the_list(view: CountedMap) -> None:
+    finding = ClusterFinding("gateway-down", "db1:7000", "node-1 and a b&c are only in the text")
+    assert place_of_finding(view, finding, {"db1:7000"}) == Place("#processes", "Processes")
+    assert place_of_finding(view, finding, set()) is None
+
+
+@pytest.mark.parametrize(
+    ("problems", "warnings", "text", "kind"),
+    [
+        (0, 0, "No problems", "good"),
+        (0, 1, "No problems, 1 warning", "warn"),
+        (1, 0, "1 problem", "bad"),
+        (2, 3, "2 problems, 3 warnings", "bad"),
+    ],
+)
+def test_headline_counts_problems_and_warnings(problems: int, warnings: int, text: str, kind: str) -> None:
+    assert headline(problems, warnings) == (text, kind)

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from flotta_cluster.health.map_survey import QUORUM_LOST_STATE
 from flotta_cluster.health.overview import Overview
+from flotta_cluster.text_format import count
 
 from flotta_admin.cluster.cluster_status import ProcessAnswers
 from flotta_admin.cluster.counted_map import CountedMap
@@ -34,6 +35,15 @@ class SummaryTile(NamedTuple):
     link: str
     total: int
     parts: Sequence[StateCount]
+
+
+def headline(problems: int, warnings: int) -> StateCount:
+    text = count(problems, "problem") if problems else "No problems"
+    if warnings:
+        text += f", {count(warnings, 'warning')}"
+    if problems:
+        return StateCount(text, BAD)
+    return StateCount(text, WARN if warnings else GOOD)
 
 
 def summary_tiles(overview: Overview, view: CountedMap) -> list[SummaryTile]:

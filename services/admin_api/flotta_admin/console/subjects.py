@@ -2,19 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import NamedTuple
 from urllib.parse import quote
 
 from flotta_cluster.hashing import table_of
-from flotta_cluster.health.findings import QUORUM_LOST, REPLICAS_MISSING, RESTORE_KINDS
+from flotta_cluster.health.findings import (
+    BACKUP_INCOMPLETE,
+    GROWTH_BLOCKED,
+    GROWTH_WAITS,
+    INDEX_INVALID_ROWS,
+    LINK_BROKEN,
+    MIRROR_LEFT_OUT,
+    MIRROR_STOPPED,
+    QUORUM_LOST,
+    REPLICAS_MISSING,
+    RESTORE_KINDS,
+    TABLE_LARGE,
+    ClusterFinding,
+)
 from flotta_proto.flotta.cluster_pb2 import Decision
-from flotta_runtime.notice_kinds import ARCHIVE_FAILING
+from flotta_runtime.notice_kinds import ARCHIVE_FAILING, MIRROR_OPEN
 
 from flotta_admin.cluster.counted_map import CountedMap
-
-ABOUT_TABLES = (QUORUM_LOST, REPLICAS_MISSING, "quorum-in-doubt")
-ABOUT_OPERATIONS = ("operation-waits",)
 
 
 class Place(NamedTuple):
@@ -22,13 +32,56 @@ class Place(NamedTuple):
     text: str
 
 
+ABOUT_TABLES = (
+    QUORUM_LOST,
+    REPLICAS_MISSING,
+    GROWTH_BLOCKED,
+    GROWTH_WAITS,
+    TABLE_LARGE,
+    "quorum-in-doubt",
+    "leader-zone-unmet",
+    "many-shards",
+)
+ABOUT_INDEXES = (INDEX_INVALID_ROWS, "index-duplicates", "index-stalled")  # the subject is their table
+ABOUT_MIRRORS = (MIRROR_STOPPED, MIRROR_LEFT_OUT, MIRROR_OPEN)  # the subject is a table only if one is affected
+ABOUT_OPERATIONS = ("operation-waits",)
+
+_BACKUPS = Place("backups", "Backups")
+_NODES = Place("nodes", "Nodes")
+_TABLES = Place("tables", "Tables")
+_WAITING_QUEUES = Place("queues?having=ready", "Queues with ready jobs")
+_PROCESSES = Place("#processes", "Processes")
+PLACES_BY_KIND = {
+    **dict.fromkeys((*RESTORE_KINDS, ARCHIVE_FAILING, BACKUP_INCOMPLETE), _BACKUPS),
+    **dict.fromkeys((LINK_BROKEN, "majority-on-one-machine", "nodes-unheard"), _NODES),
+    "limit-near": _TABLES,
+    "queue-stalled": _WAITING_QUEUES,
+    "queue-behind": _WAITING_QUEUES,
+    "queue-dead-jobs": Place("queues?having=dead", "Queues with dead jobs"),
+    "no-coordinator-leads": _PROCESSES,
+}
+"""Kinds whose subject is empty, has no page, or is only the process that reports them."""
+
+
+def place_of_finding(view: CountedMap, finding: ClusterFinding, addresses: Container[str]) -> Place | None:
+    """For the Cluster page, which lists the processes with these addresses."""
+    place = place_of(view, finding.subject, finding.kind)
+    if place is None and finding.subject in addresses:
+        return _PROCESSES
+    return place
+
+
 def place_of(view: CountedMap, subject: str, kind: str = "") -> Place | None:
     """None if no page is about the subject, or if it no longer exists. Only the kind distinguishes a node from a table
     with the same name."""
+    if kind in PLACES_BY_KIND:
+        return PLACES_BY_KIND[kind]
     if kind in ABOUT_OPERATIONS and subject.isdecimal():
         return Place(f"operation?number={subject}", f"Operation {subject}")
-    if kind in (*RESTORE_KINDS, ARCHIVE_FAILING):
-        return Place("backups", "Backups")
+    if kind in ABOUT_INDEXES and subject in view.tables_by_name:
+        return Place(f"indexes?table={quote(subject, '')}", f"Indexes of {subject}")
+    if kind in ABOUT_MIRRORS and subject not in view.tables_by_name:
+        return _TABLES
     shard = subject in view.state.shards
     table = view.tables_by_name.get(subject) or view.tables_by_id.get(table_of(subject) if shard else subject)
     if subject in view.state.nodes and not (table and kind in ABOUT_TABLES):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from typing import Final, NamedTuple
 
 from fastapi import APIRouter
@@ -12,8 +12,8 @@ from flotta_cluster.text_format import sentence
 from starlette.responses import Response
 
 from flotta_admin.cluster.counted_map import CountedMap
-from flotta_admin.console.cluster_summary import still_works, summary_tiles
-from flotta_admin.console.subjects import Place, place_of, with_places
+from flotta_admin.console.cluster_summary import headline, still_works, summary_tiles
+from flotta_admin.console.subjects import Place, place_of_finding, with_places
 from flotta_admin.console.visits import ConsoleContext, MayRead
 
 ROWS_MAX: Final = 20
@@ -50,11 +50,15 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
             for peer in peers[:ROWS_MAX]
         ]
         every = len(overview.coordinators) + len(overview.gateways) + len(overview.admins)
+        addresses = {peer.address for _, peer in processes}
+        problems = _shown_findings(view, (one for one in overview.findings if one.is_problem), addresses)
+        remarks = _shown_findings(view, (one for one in overview.findings if not one.is_problem), addresses)
         return visit.show(
             "cluster.html",
             overview=overview,
-            problems=_shown_findings(view, (one for one in overview.findings if one.is_problem)),
-            remarks=_shown_findings(view, (one for one in overview.findings if not one.is_problem)),
+            headline=headline(len(problems), len(remarks)),
+            problems=problems,
+            remarks=remarks,
             confirmed_ms=known.confirmed_ms,
             availability="" if found.answers.has_leader else still_works(found.answers),
             tiles=summary_tiles(overview, view) if known.confirmed_ms else (),
@@ -66,5 +70,7 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         )
 
 
-def _shown_findings(view: CountedMap, findings: Iterable[ClusterFinding]) -> list[ShownFinding]:
-    return [ShownFinding(sentence(one.text), place_of(view, one.subject, one.kind)) for one in findings]
+def _shown_findings(
+    view: CountedMap, findings: Iterable[ClusterFinding], addresses: Container[str]
+) -> list[ShownFinding]:
+    return [ShownFinding(sentence(one.text), place_of_finding(view, one, addresses)) for one in findings]
