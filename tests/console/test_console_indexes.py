@@ -72,6 +72,17 @@ def test_next_page_keeps_the_query(signed_in, index):
     assert json.loads(index(f"scan city Oslo --token={token} --json").stdout)["key"] == "p104"
 
 
+@pytest.mark.parametrize(
+    ("form", "cells"),
+    [("value0=Oslo&value1=7", ['"Oslo"', "7"]), ("value0=%5CN", ["missing", "-1"]), ("invalid=1", ["5", "missing"])],
+)
+def test_results_show_the_indexed_fields(signed_in, form, cells):
+    page = signed_in.get(f"{PAGE}&{form}").text
+    shown = re.findall(r'<td class="field">(.*?)</td>', page)
+    assert [html.unescape(re.sub("<.*?>", "", cell)).strip() for cell in shown] == cells
+    assert '<th scope="col"><bdi>city</bdi></th><th scope="col"><bdi>age</bdi></th>' in page
+
+
 def test_values_are_escaped_and_not_cached(signed_in):
     page = signed_in.get(f'{PAGE}&value0="><b>')
     assert keys_on(page) == ["<i>"] and "<b>" not in page.text and "<i>" not in page.text

@@ -27,6 +27,13 @@ def prose(text: str) -> Markup:
     return Markup("").join(shown)
 
 
+def shorten(text: str, chars_max: int) -> str:
+    """JSON can contain lone surrogates, which a page cannot, so they are escaped."""
+    if len(text) > chars_max:
+        text = text[: chars_max - 1] + "…"
+    return text.encode(errors="backslashreplace").decode()
+
+
 def figure(value: float | None, unit: str) -> str:
     """A value of a plot. `unit`: "bytes", "ms", "%", or what follows the number."""
     if value is None:

@@ -3,20 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Final
 
 from fastapi import APIRouter
 from flotta_cluster.errors import InvalidArgument, NotFound, ServiceError
 from flotta_cluster.indexes.definitions import is_strict, type_name
 from flotta_cluster.indexes.queries import set_prefix
 from flotta_cluster.indexes.values import NULL, NULL_TEXT, encode_field_part, parse_value
+from flotta_cluster.text_format import byte_size
 from flotta_proto.flotta.indexes_pb2 import QueryRequest
 from flotta_proto.kvdb.coordinator_pb2 import IndexDefinition, IndexField
+from flotta_proto.kvdb.gateway_pb2 import KeyValue
 from starlette.responses import Response
 
+from flotta_admin.console.indexed_fields import indexed_fields
 from flotta_admin.console.key_display import link, needs_token, sentence
 from flotta_admin.console.views.keys import ROWS, describe_row, next_page_link, parse_page_token
 from flotta_admin.console.visits import ConsoleContext, SignedIn
+
+PAGE_BYTES: Final = 2 << 20  # of the values, which hold the indexed fields
 
 
 def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
@@ -38,7 +43,7 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
                 query = _parse_query(table, selected.index, form)
                 query.scan.page_token = parse_page_token(page)
                 result = await client.query(visit.viewer.token, query)
-                content["rows"] = [describe_row(table, row) for row in result.entries]
+                content["rows"] = [_describe_match(table, selected.index, row) for row in result.entries]
                 content["following"] = next_page_link(link("indexes", **form), result.next_page_token)
                 content["invalid_rows"] = selected.invalid_rows
                 content["has_invalid_rows"] = result.has_invalid_rows
@@ -51,10 +56,14 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
         )
 
 
+def _describe_match(table: str, index: IndexDefinition, row: KeyValue) -> dict[str, Any]:
+    return describe_row(table, row) | {"size": byte_size(len(row.value)), "fields": indexed_fields(index, row)}
+
+
 def _parse_query(table: str, index: IndexDefinition, form: Mapping[str, str]) -> QueryRequest:
     query = QueryRequest(table=table, index=index.name, invalid="invalid" in form)
     query.scan.limit = ROWS
-    query.scan.keys_only = True
+    query.scan.limit_bytes = PAGE_BYTES
     query.scan.reverse = form.get("order") == "descending"
     if query.invalid:
         return query
