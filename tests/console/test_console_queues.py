@@ -4,6 +4,7 @@ import html
 import json
 import re
 import shlex
+from contextlib import ExitStack
 
 import httpx
 import pytest
@@ -196,4 +197,22 @@ def test_sdk_and_admin_api_list_all_pages(cluster, client, signed_in):
         first = web.get(f"/admin/queues?table={TABLE}").json()
         last = web.get(f"/admin/queues?table={TABLE}&page={first['next_page']}").json()
         assert [(queue["name"], queue["ready"]) for queue in first["queues"] + last["queues"]] == listed
-        assert [web.get(f"/admin/queues?{query}").status_code for query in ("page=x", "table=absent")] == [400, 404]
+        bad_queries = ("page=x", "table=absent", f"table={TABLE}&all_tables=true")
+        assert [web.get(f"/admin/queues?{query}").status_code for query in bad_queries] == [400, 404, 400]
+
+
+def test_admin_api_lists_all_tables_only_on_request(cluster, client, second_table):
+    client.transact(lambda t: [t.enqueue(client.queue(f"q{n:03}", table=second_table), b"") for n in range(210)])
+    client.queue("other", table=TABLE).put(b"")
+    client.queue("usual").put(b"")
+    headers = {"x-admin-api-key": (cluster.data / "admin-api-key").read_text().strip()}
+    with ExitStack() as stack:
+        stack.callback(client.drop_table, "queues")
+        web = stack.enter_context(httpx.Client(base_url=cluster.endpoints()["admin"], headers=headers, timeout=60))
+        assert [queue["name"] for queue in web.get("/admin/queues").json()["queues"]] == ["usual"]
+        pages = [web.get("/admin/queues?all_tables=true").json()]
+        while pages[-1]["next_page"]:
+            pages.append(web.get(f"/admin/queues?all_tables=true&page={pages[-1]['next_page']}").json())
+        listed = [(queue["table"], queue["name"]) for page in pages for queue in page["queues"]]
+        tables = (second_table, TABLE, "queues")
+        assert listed == [(table, queue.name) for table in tables for queue in client.list_queues(table=table)]

@@ -6,6 +6,7 @@ import re
 from dataclasses import dataclass, field
 from typing import Any
 
+from flotta_cluster.queue_rows import QueueKeys
 from matrix_cluster import DEAD_JOB, NOT_HERE, ROW, TABLE, VALUE, MatrixCluster
 from matrix_table import Row
 
@@ -31,6 +32,11 @@ async def http_request(cluster: MatrixCluster, row: Row) -> HttpRequest:
     if path in ("/admin/queues", "/console/queues", "/console/redrive-job"):
         table = await cluster.table_with_dead_job("mail")
         return HttpRequest(path, {"params": {"table": table, "name": "mail", "state": "dead", "job": DEAD_JOB}})
+    if path in ("/console/redrive-jobs", "/console/purge-jobs", "/console/purge-dead-jobs"):
+        table = await cluster.table_with_dead_job("mail")
+        await cluster.execute(cluster.shard(table), kind="PUT", key=QueueKeys("mail").ready("1" * 32), value=b"")
+        form = {"data": {"typed": "mail"}} if method == "POST" else {}
+        return HttpRequest(path, {"params": {"table": table, "name": "mail"}, **form})
     if path.startswith("/console/") and "<" not in path:
         query, form = await _console(cluster, path.removeprefix("/console/"))
         await cluster.console_is_current()

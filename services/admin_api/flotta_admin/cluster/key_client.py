@@ -10,7 +10,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
 from typing import Any, Final
 from uuid import uuid4
@@ -102,6 +102,29 @@ class KeyClient:
             page_token = answer.next_page_token
             if not page_token or len(found) >= rows or loop.time() >= until_s:
                 return found, page_token
+
+    async def rows_between(
+        self, token: str, table: str, start: bytes, end: bytes, rows: int
+    ) -> tuple[list[pb.KeyValue], bool]:
+        """Up to `rows` rows of a range within one tag, and whether more follow."""
+        step = txn_pb2.GetStep(key=start, range_end=end, limit=rows)
+        (result,) = await self._read(token, table, [step])
+        return list(result.rows), result.more
+
+    async def rows_at(self, token: str, table: str, keys: Iterable[bytes]) -> dict[bytes, pb.KeyValue]:
+        """The rows that exist, by key. The keys must have one tag, and small values."""
+        steps = [txn_pb2.GetStep(key=key) for key in dict.fromkeys(keys)]
+        if not steps:
+            return {}
+        results = await self._read(token, table, steps)
+        return {row.key: row for result in results for row in result.rows}
+
+    async def _read(self, token: str, table: str, gets: list[txn_pb2.GetStep]) -> Sequence[txn_pb2.StepResult]:
+        txn = txn_pb2.Txn(success=[txn_pb2.Step(get=get) for get in gets])
+        request = txn_pb2.CommitRequest(table=table, txn=txn)
+        answer: txn_pb2.CommitResponse = await self._send(token, TransactionsStub, "Commit", request)
+        _raise_unless_ok(answer.status)
+        return answer.results
 
     async def indexes(self, token: str, table: str) -> list[indexes_pb2.IndexStatus]:
         """In the order of their names."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import unicodedata
 from typing import Final
 
 from flotta_cluster.errors import InvalidArgument
@@ -57,3 +58,8 @@ def field_and_reason(message: str) -> tuple[str, str]:
     """
     field, _, reason = message.partition(": ")
     return (field, reason) if field in FIELDS and reason else ("", message)
+
+
+def same_text(typed: str, wanted: str) -> bool:
+    """Whether both read the same. A keyboard may write `é` as one character where the name has two."""
+    return unicodedata.normalize("NFC", typed.strip()) == unicodedata.normalize("NFC", wanted)

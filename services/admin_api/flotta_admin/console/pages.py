@@ -20,7 +20,15 @@ from flotta_admin.operations.seals import Seals
 
 STATIC: Final = resources.files("flotta_admin.console") / "static"
 NOTICE_S: Final = 60
-SECRET: Final = ("keys.html", "key.html", "edit_key.html", "indexes.html", "index_query.html", "queues.html")
+SECRET: Final = (
+    "keys.html",
+    "key.html",
+    "edit_key.html",
+    "indexes.html",
+    "index_query.html",
+    "queues.html",
+    "queue.html",
+)
 """Pages with users' data. Browsers must not keep them, or the next user of the machine could go back to them."""
 NOTICE_CHARS_MAX: Final = 700  # of up to four bytes: a browser drops cookies of more than 4,096
 

@@ -36,10 +36,11 @@ class QueueSummary(QueueSettings):
     consumers: int = Field(description="Consumers with a lease.")
     oldest_ready_ms: int = Field(description="How long the oldest ready job has waited; 0 without one.")
     partial: bool = Field(description="Whether the numbers are lower bounds, because counting stopped early.")
+    table: str = Field(description="The table that has the queue.")
 
 
 class QueuePage(Answer):
-    """One page of a table's queues."""
+    """One page of queues."""
 
     queues: list[QueueSummary] = Field(description="Queues that have jobs, consumers or limits.")
     next_page: str = Field(description="Pass this as `page` to continue; empty on the last page.")

@@ -3,6 +3,7 @@
 
 const REFRESH_MS = 2000;
 htmx.config.noSwap = [204, 304, "4xx", "5xx"]; // a page without an answer stays as it is, and `showAge` says since when
+htmx.config.morphIgnore.push("open"); // a refresh does not close the details that the viewer is reading
 
 function refresh() {
   const live = document.getElementById("live");

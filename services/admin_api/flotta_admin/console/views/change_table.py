@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import unicodedata
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -21,7 +20,7 @@ from starlette.responses import Response
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.cluster.row_counts import count_rows
 from flotta_admin.console import table_effects
-from flotta_admin.console.forms import field_and_reason, whole_number
+from flotta_admin.console.forms import field_and_reason, same_text, whole_number
 from flotta_admin.console.views.create_table import REPLICAS_MAX, SHARDS_MAX
 from flotta_admin.console.views.tables import find_table, link_to
 from flotta_admin.console.visits import ConsoleContext, MayAdminister, Visit, form_of
@@ -214,8 +213,3 @@ def _add_drop(routes: APIRouter, parts: ConsoleContext) -> None:
         except ServiceError as error:
             return await confirm(visit, name, table_id, field_and_reason(error.message)[1])
         return visit.redirect("tables", f"{name} was dropped.")
-
-
-def same_text(typed: str, wanted: str) -> bool:
-    """Whether both read the same. A keyboard may write `é` as one character where the name has two."""
-    return unicodedata.normalize("NFC", typed.strip()) == unicodedata.normalize("NFC", wanted)

@@ -9,8 +9,7 @@ from flotta_cluster.errors import PreconditionFailed, ServiceError
 from flotta_cluster.health.mirror_reports import MirrorReport, behind, reports_of_list
 from starlette.responses import Response
 
-from flotta_admin.console.forms import field_and_reason
-from flotta_admin.console.views.change_table import same_text
+from flotta_admin.console.forms import field_and_reason, same_text
 from flotta_admin.console.views.tables import find_table, link_to
 from flotta_admin.console.visits import ConsoleContext, MayAdminister, Visit, form_of
 from flotta_admin.operations import mirror_commands

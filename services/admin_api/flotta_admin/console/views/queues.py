@@ -3,41 +3,93 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any, Final
+from dataclasses import dataclass, field
+from typing import Final, Literal, NamedTuple
 
 from fastapi import APIRouter
 from flotta.models import JobState
-from flotta_cluster.errors import InvalidArgument, NotFound, ServiceError
-from flotta_cluster.queue_rows import DEFAULT_QUEUE_TABLE, JOB_ID, QueueKeys, job_id_of, priority_of, queue_name_fault
-from flotta_cluster.queue_txns import marker_in, redrive_txn
-from flotta_proto.kvdb.gateway_pb2 import KeyValue
+from flotta_cluster.errors import NotFound, ServiceError
+from flotta_cluster.queue_rows import DEFAULT_QUEUE_TABLE, priority_of
+from flotta_proto.flotta.queue_stats_pb2 import ListQueuesResponse, QueueCounts
+from flotta_proto.flotta.queues_pb2 import Marker
 from starlette.responses import Response
 
+from flotta_admin.cluster.queues.job_pages import read_job_page
+from flotta_admin.cluster.queues.markers import MarkedJob, OpenQueue, check_queue_name, open_queue
+from flotta_admin.console.job_display import short_error
 from flotta_admin.console.key_display import link, needs_token, sentence
+from flotta_admin.console.task_names import TaskNames
 from flotta_admin.console.views.keys import next_page_link, parse_page_token
-from flotta_admin.console.visits import ConsoleContext, SignedIn
+from flotta_admin.console.views.queue_actions import COUNT_MAX, why_read_only
+from flotta_admin.console.visits import ConsoleContext, SignedIn, Visit
 
 JOBS: Final = 50
 TABLES: Final = 20  # whose queues one page counts
-COUNT_MAX: Final = 10_000  # low, because an open page counts every two seconds
+
+Having = Literal["", "ready", "dead"]
+
+
+class ShownJob(NamedTuple):
+    id: str
+    task: str | None  # empty: the job is no task; None: its body was not read yet
+    body_link: str
+    priority: int
+    marker: Marker
+    short_error: str
+    since_ms: int
+    due_in_ms: int
+
+
+@dataclass
+class _Listing:
+    """What both pages show. `longer`: tables with more queues than are listed. `following`: the next page's link."""
+
+    table: str
+    name: str
+    having: Having = ""
+    queues: list[tuple[str, QueueCounts]] = field(default_factory=list)  # each with its table
+    longer: list[str] = field(default_factory=list)
+    following: str = ""
+    problem: str = ""
+    needs_token: bool = False
+    status: int = 200
+
+    def add(self, table: str, listed: ListQueuesResponse) -> None:
+        """A count that stopped early may have missed the jobs that the filter asks for."""
+        for queue in listed.queues:
+            if not self.having or queue.partial or getattr(queue, self.having):
+                self.queues.append((table, queue))
+
+    def fail(self, visit: Visit, error: ServiceError) -> None:
+        if isinstance(error, NotFound) and self.table == DEFAULT_QUEUE_TABLE:  # the first job creates that table
+            return
+        self.problem = sentence(error)
+        self.needs_token = needs_token(visit.viewer, error)
+        self.status = error.http_status
+
+
+@dataclass
+class _Jobs:
+    """`read_only`: why the jobs cannot be changed here, if so."""
+
+    state: JobState
+    jobs: list[ShownJob] = field(default_factory=list)
+    is_partial: bool = False
+    read_only: str = ""
 
 
 def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
     client = parts.context.keys
+    task_names = TaskNames()
 
-    async def all_tables(visit: SignedIn, name: str, after: str) -> Response:
+    async def list_all_tables(visit: Visit, listing: _Listing, after: str) -> None:
         """The first queues of each table whose name follows `after`. A table that fails does not hide the others."""
         token = visit.viewer.token
-        content: dict[str, Any] = {"queues": [], "longer": [], "problem": "", "needs_token": False, "following": ""}
-        try:
-            if name and (fault := queue_name_fault(name)):
-                raise InvalidArgument(f"queue {fault}")
-            tables = sorted(table for table in await client.queue_tables(token) if table > after)
-        except ServiceError as error:
-            content |= {"problem": sentence(error), "needs_token": needs_token(visit.viewer, error)}
-            return visit.show("queues.html", error.http_status, table="", name=name, link=link, **content)
+        if listing.name:
+            check_queue_name(listing.name)
+        tables = sorted(table for table in await client.queue_tables(token) if table > after)
         shown = tables[:TABLES]
-        counts = [client.queues(token, table, name, count_max=COUNT_MAX) for table in shown]
+        counts = [client.queues(token, table, listing.name, count_max=COUNT_MAX) for table in shown]
         problems = []
         for table, listed in zip(shown, await asyncio.gather(*counts, return_exceptions=True), strict=True):
             if isinstance(listed, ServiceError):
@@ -45,64 +97,70 @@ def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
             elif isinstance(listed, BaseException):
                 raise listed
             else:
-                content["queues"] += [(table, queue) for queue in listed.queues]
+                listing.add(table, listed)
                 if listed.next_page_token:
-                    content["longer"].append(table)
-        content["problem"] = " ".join(problems)
-        content["needs_token"] = visit.viewer.has_key and not token and not tables
+                    listing.longer.append(table)
+        listing.problem = " ".join(problems)
+        listing.needs_token = visit.viewer.has_key and not token and not tables
         if len(tables) > TABLES:
-            content["following"] = link("queues", name=name, after=shown[-1])
-        return visit.show("queues.html", 200, table="", name=name, link=link, **content)
+            listing.following = link("queues", name=listing.name, having=listing.having, after=shown[-1])
+
+    async def list_table(visit: Visit, listing: _Listing, page: str) -> None:
+        listed = await client.queues(visit.viewer.token, listing.table, "", parse_page_token(page), COUNT_MAX)
+        listing.add(listing.table, listed)
+        first_page = link("queues", table=listing.table, having=listing.having)
+        listing.following = next_page_link(first_page, listed.next_page_token)
+
+    async def list_jobs(visit: Visit, listing: _Listing, shown: _Jobs, page: str) -> None:
+        token = visit.viewer.token
+        after = parse_page_token(page)
+        queue = await open_queue(client, token, listing.table, listing.name, parts.context.clock.wall_ms())
+        listing.add(listing.table, await client.queues(token, listing.table, listing.name, count_max=COUNT_MAX))
+        if not listing.queues:
+            return
+        shown.read_only = await why_read_only(parts, listing.table)
+        job_page = await read_job_page(queue, shown.state, after, JOBS)
+        names = await task_names.read(queue, [job.id for job in job_page.jobs])
+        shown.jobs = [_describe_job(queue, job, names.get(job.id)) for job in job_page.jobs]
+        shown.is_partial = job_page.is_partial
+        first_page = link("queues", table=listing.table, name=listing.name, state=shown.state)
+        listing.following = next_page_link(first_page, job_page.next_position)
 
     @routes.get("/queues")
     async def queues(
-        visit: SignedIn, table: str = "", name: str = "", state: JobState = "ready", page: str = "", after: str = ""
+        visit: SignedIn,
+        table: str = "",
+        name: str = "",
+        state: JobState = "ready",
+        having: Having = "",
+        page: str = "",
+        after: str = "",
     ) -> Response:
         """With a table and a name, the page lists that queue's jobs in one state."""
-        if not table:
-            return await all_tables(visit, name, after)
-        content: dict[str, Any] = {"queues": [], "longer": [], "jobs": [], "problem": "", "needs_token": False}
-        status = 200
-        token = visit.viewer.token
-        next_token = b""
+        is_one_queue = bool(table and name)
+        listing = _Listing(table, name, "" if is_one_queue else having)
+        shown = _Jobs(state)
         try:
-            page_token = parse_page_token(page)
-            listed = await client.queues(token, table, name, b"" if name else page_token, COUNT_MAX)
-            content["queues"] = [(table, queue) for queue in listed.queues]
-            next_token = listed.next_page_token
-            if name:
-                keys = QueueKeys(name)
-                prefix = {"ready": keys.ready(), "delayed": keys.waiting(), "running": keys.held(), "dead": keys.dead()}
-                rows, next_token = await client.page(token, table, prefix[state], JOBS, page_token, keys_only=False)
-                content["jobs"] = [_describe_job(table, keys, state, row) for row in rows if job_id_of(row.key)]
+            if is_one_queue:
+                await list_jobs(visit, listing, shown, page)
+            elif table:
+                await list_table(visit, listing, page)
+            else:
+                await list_all_tables(visit, listing, after)
         except ServiceError as error:
-            if not (isinstance(error, NotFound) and table == DEFAULT_QUEUE_TABLE):  # the first job creates that table
-                content |= {"problem": sentence(error), "needs_token": needs_token(visit.viewer, error)}
-                status = error.http_status
-        content["following"] = next_page_link(link("queues", table=table, name=name, state=state), next_token)
-        return visit.show("queues.html", status, table=table, name=name, state=state, link=link, **content)
-
-    @routes.post("/redrive-job")
-    async def redrive_job(visit: SignedIn, table: str, name: str, job: str) -> Response:
-        if not JOB_ID.fullmatch(job):
-            raise InvalidArgument("job must be an id of 32 hexadecimal digits")
-        keys = QueueKeys(name)
-        token = visit.viewer.token
-        row = await client.get(token, table, keys.dead(job))
-        is_redriven = row is not None and await client.commit(token, table, redrive_txn(keys, [row]))
-        notice = f"Job {job} is ready again." if is_redriven else f"Job {job} was already redriven or deleted."
-        return visit.redirect(link("queues", table=table, name=name, state="dead"), notice)
+            listing.fail(visit, error)
+        template = "queue.html" if is_one_queue else "queues.html"
+        return visit.show(template, link=link, **vars(listing), **vars(shown))
 
 
-def _describe_job(table: str, keys: QueueKeys, state: JobState, row: KeyValue) -> dict[str, Any]:
-    job_id = job_id_of(row.key)
-    time_ms = row.update_time_ms
-    marker = marker_in(row)
-    return {
-        "id": job_id,
-        "body": link("key", table=table, key=keys.body(job_id)),
-        "priority": priority_of(job_id),
-        "marker": marker,
-        "time_ms": time_ms,
-        "due_ms": (keys.due_ms_of(row.key) or time_ms + marker.delay_ms) if state == "delayed" else 0,
-    }
+def _describe_job(queue: OpenQueue, job: MarkedJob, task: str | None) -> ShownJob:
+    return ShownJob(
+        id=job.id,
+        task=task,
+        body_link=link("key", table=queue.table, key=queue.keys.body(job.id)),
+        priority=priority_of(job.id),
+        marker=job.marker,
+        short_error=short_error(job.marker.error),
+        since_ms=job.due_ms or job.row.update_time_ms,
+        due_in_ms=job.due_ms - queue.now_ms,
+    )

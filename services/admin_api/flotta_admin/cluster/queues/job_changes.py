@@ -1,0 +1,111 @@
+"""Redrives and deletes the same jobs as the SDK would. A change of many jobs runs in steps, until a deadline.
+
+Invariants: each step is one transaction, which holds only while its markers are unchanged. So stopping is safe at any
+point, and running again continues the work. A change is finished only once every range was read to its end.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Final, NamedTuple
+
+from flotta.models import JobState
+from flotta_cluster.errors import PreconditionFailed, ServiceError
+from flotta_cluster.queue_txns import cancel_txn, redrive_txn
+from flotta_proto.flotta.txn_pb2 import Txn
+
+from flotta_admin.cluster.queues.markers import KeyRange, MarkedJob, OpenQueue, with_prefix
+
+LARGE_JOBS_PER_COMMIT: Final = 7  # a transaction may read 64 MiB, including the bodies that it deletes
+
+_TxnBuilder = Callable[[list[MarkedJob]], Awaitable[Txn]]
+
+
+class BulkResult(NamedTuple):
+    changed: int  # jobs
+    is_finished: bool
+    error: ServiceError | None = None  # that stopped it; after a Timeout, one more step may have been applied
+
+
+class _OutOfTime(Exception):
+    """The deadline has passed, and jobs are left to look at."""
+
+
+class BulkChange:
+    """For one call. `is_late` says whether the deadline has passed."""
+
+    def __init__(self, queue: OpenQueue, is_late: Callable[[], bool]) -> None:
+        self._queue = queue
+        self._is_late = is_late
+        self._changed = 0
+
+    async def redrive(self) -> BulkResult:
+        return await self._run(self._dead_ranges(), ("dead",), self._redrive_txn)
+
+    async def purge_dead(self) -> BulkResult:
+        return await self._run(self._dead_ranges(), ("dead",), self._cancel_txn)
+
+    async def purge_queued(self) -> BulkResult:
+        keys = self._queue.keys
+        ranges = [with_prefix(prefix) for prefix in (keys.held(), keys.waiting(), keys.ready())]
+        return await self._run(ranges, ("ready", "delayed"), self._cancel_txn)
+
+    def _dead_ranges(self) -> list[KeyRange]:
+        keys = self._queue.keys
+        return [with_prefix(keys.held()), with_prefix(keys.dead())]
+
+    async def _run(self, ranges: list[KeyRange], states: tuple[JobState, ...], build: _TxnBuilder) -> BulkResult:
+        try:
+            for markers in ranges:
+                async for page in self._queue.pages(markers):
+                    await self._change([job for job in page.jobs if job.state in states], build)
+                    if page.has_more:
+                        self._check_time()
+        except _OutOfTime:
+            return BulkResult(self._changed, is_finished=False)
+        except ServiceError as error:
+            return BulkResult(self._changed, is_finished=False, error=error)
+        return BulkResult(self._changed, is_finished=True)
+
+    async def _change(self, jobs: list[MarkedJob], build: _TxnBuilder) -> None:
+        """Only the shard knows the sizes of the bodies, so smaller steps follow its refusal."""
+        try:
+            await self._commit_unchanged(jobs, build)
+        except PreconditionFailed:
+            if len(jobs) <= LARGE_JOBS_PER_COMMIT:
+                raise
+            for start in range(0, len(jobs), LARGE_JOBS_PER_COMMIT):
+                await self._commit_unchanged(jobs[start : start + LARGE_JOBS_PER_COMMIT], build)
+
+    async def _commit_unchanged(self, jobs: list[MarkedJob], build: _TxnBuilder) -> None:
+        while jobs:
+            self._check_time()
+            if await self._queue.commit(await build(jobs)):
+                self._changed += len(jobs)
+                return
+            stored = await self._queue.read(job.row.key for job in jobs)
+            versions = {key: row.version for key, row in stored.items()}
+            jobs = [job for job in jobs if versions.get(job.row.key) == job.row.version]
+
+    def _check_time(self) -> None:
+        if self._is_late():
+            raise _OutOfTime
+
+    async def _redrive_txn(self, jobs: list[MarkedJob]) -> Txn:
+        return redrive_txn(self._queue.keys, [job.row for job in jobs])
+
+    async def _cancel_txn(self, jobs: list[MarkedJob]) -> Txn:
+        keys = self._queue.keys
+        dedup_rows = await self._queue.read(keys.dedup(job.marker.dedup) for job in jobs if job.marker.dedup)
+        return cancel_txn(keys, [job.row for job in jobs], dedup_rows.values())
+
+
+async def redrive_job(queue: OpenQueue, job_id: str) -> bool:
+    """Whether the job was dead, and is now ready."""
+    keys = queue.keys
+    for markers in (with_prefix(keys.held()), with_prefix(keys.dead(job_id))):
+        async for page in queue.pages(markers):
+            rows = [job.row for job in page.jobs if job.id == job_id and job.state == "dead"]
+            if rows and await queue.commit(redrive_txn(keys, rows)):
+                return True
+    return False

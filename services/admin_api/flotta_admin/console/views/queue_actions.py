@@ -1,0 +1,166 @@
+"""The forms that change jobs: redrive one, and redrive or purge all after a confirmation.
+
+Gateways authorise each step by the viewer's token.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Final, NamedTuple
+
+from fastapi import APIRouter
+from flotta.models import JobState
+from flotta_cluster.errors import InvalidArgument, PreconditionFailed, Timeout
+from flotta_cluster.queue_rows import JOB_ID
+from flotta_proto.flotta.queue_stats_pb2 import QueueCounts
+from starlette.responses import Response
+
+from flotta_admin.cluster.queues.job_changes import BulkChange, BulkResult, redrive_job
+from flotta_admin.cluster.queues.markers import OpenQueue, check_queue_name, open_queue
+from flotta_admin.console.forms import same_text
+from flotta_admin.console.key_display import link, sentence
+from flotta_admin.console.visits import ConsoleContext, SignedIn, Visit, form_of
+
+COUNT_MAX: Final = 10_000  # low, because an open page counts every two seconds
+CHANGE_MS: Final = 10_000  # no step begins later, so that the response comes before a proxy gives up
+
+
+class _Action(NamedTuple):
+    page: str
+    verb: str
+    past_tense: str
+    states: tuple[JobState, ...]
+    effect: str
+    loses_jobs: bool
+    run: Callable[[BulkChange], Awaitable[BulkResult]]
+
+
+_ACTIONS: Final = (
+    _Action(
+        page="redrive-jobs",
+        verb="Redrive",
+        past_tense="redriven",
+        states=("dead",),
+        effect="They become ready again, with their attempts reset and their errors cleared.",
+        loses_jobs=False,
+        run=BulkChange.redrive,
+    ),
+    _Action(
+        page="purge-dead-jobs",
+        verb="Purge",
+        past_tense="deleted",
+        states=("dead",),
+        effect="They are deleted permanently, with their errors.",
+        loses_jobs=True,
+        run=BulkChange.purge_dead,
+    ),
+    _Action(
+        page="purge-jobs",
+        verb="Purge",
+        past_tense="deleted",
+        states=("ready", "delayed"),
+        effect="They are deleted permanently, and never run. Running and dead jobs stay.",
+        loses_jobs=True,
+        run=BulkChange.purge_queued,
+    ),
+)
+
+
+async def why_read_only(parts: ConsoleContext, table: str) -> str:
+    """A sentence; empty if jobs can be changed here. Call it only once a gateway has let the viewer read the table.
+
+    A mirror may lag, so a purge that read its markers could miss jobs of the source and still report success.
+    """
+    known = await parts.context.known_map.latest()
+    record = known.view.tables_by_name.get(table)
+    if record is None or not record.options.read_only:
+        return ""
+    if record.options.HasField("mirror"):
+        return f"Table {table} is a mirror. Redrive or purge its jobs in the source cluster."
+    return f"Table {table} is read-only, so its jobs cannot be redriven or purged."
+
+
+def add_routes(routes: APIRouter, parts: ConsoleContext) -> None:
+    for action in _ACTIONS:
+        _add_bulk_routes(routes, parts, action)
+
+    @routes.post("/redrive-job")
+    async def redrive_one(visit: SignedIn, table: str, name: str, job: str) -> Response:
+        if not JOB_ID.fullmatch(job):
+            raise InvalidArgument("job must be an id of 32 hexadecimal digits")
+        queue = await _open_for_change(parts, visit, table, name)
+        is_redriven = await redrive_job(queue, job)
+        notice = f"Job {job} is ready again." if is_redriven else f"Job {job} was already redriven or deleted."
+        return visit.redirect(link("queues", table=table, name=name, state="dead"), notice)
+
+
+def _add_bulk_routes(routes: APIRouter, parts: ConsoleContext, action: _Action) -> None:
+    clock = parts.context.clock
+    kind = " and ".join(action.states)
+
+    def confirm(visit: Visit, table: str, name: str, scope: str, problem: str = "", status: int = 200) -> Response:
+        return visit.show(
+            "confirm.html",
+            status,
+            title=f"{action.verb} all {kind} jobs?",
+            effects=[scope, action.effect],
+            button=f"{action.verb} {kind} jobs",
+            action=link(action.page, table=table, name=name),
+            back=link("queues", table=table, name=name, state=action.states[0]),
+            fields={},
+            name=name if action.loses_jobs else "",
+            problem=problem,
+        )
+
+    @routes.get(f"/{action.page}")
+    async def ask(visit: SignedIn, table: str, name: str) -> Response:
+        check_queue_name(name)
+        listed = await parts.context.keys.queues(visit.viewer.token, table, name, count_max=COUNT_MAX)
+        await _check_writable(parts, table)
+        counts = listed.queues[0] if listed.queues else QueueCounts()
+        number = sum(getattr(counts, state) for state in action.states)
+        at_least = "at least " if counts.partial else ""
+        scope = f"Queue {name} in table {table} has {at_least}{_jobs(number, kind)} now. Later ones are included too."
+        return confirm(visit, table, name, scope)
+
+    @routes.post(f"/{action.page}")
+    async def change(visit: SignedIn, table: str, name: str) -> Response:
+        form = await form_of(visit.request)
+        queue = await _open_for_change(parts, visit, table, name)
+        scope = f"This applies to all {kind} jobs that queue {name} in table {table} still has."
+        if action.loses_jobs and not same_text(form.get("typed", ""), name):
+            return confirm(visit, table, name, scope, "The name does not match. Nothing was changed.", 400)
+        deadline_ms = clock.monotonic_ms() + CHANGE_MS
+        result = await action.run(BulkChange(queue, lambda: clock.monotonic_ms() >= deadline_ms))
+        if result.is_finished:
+            notice = f"{_jobs(result.changed)} {action.past_tense}."
+            return visit.redirect(link("queues", table=table, name=name, state=action.states[0]), notice)
+        status = 200 if result.error is None else result.error.http_status
+        return confirm(visit, table, name, scope, _describe_unfinished(action, result), status)
+
+
+async def _open_for_change(parts: ConsoleContext, visit: Visit, table: str, name: str) -> OpenQueue:
+    queue = await open_queue(parts.context.keys, visit.viewer.token, table, name, parts.context.clock.wall_ms())
+    await _check_writable(parts, table)
+    return queue
+
+
+async def _check_writable(parts: ConsoleContext, table: str) -> None:
+    if reason := await why_read_only(parts, table):
+        raise PreconditionFailed(reason)
+
+
+def _describe_unfinished(action: _Action, result: BulkResult) -> str:
+    done = f"{_jobs(result.changed)} {action.past_tense}"
+    if result.error is None:
+        return f"Not finished: {done} in {CHANGE_MS // 1000} s. Confirm again to continue."
+    if isinstance(result.error, Timeout):
+        return f"Not finished: at least {done}, and then a request timed out. Confirm again to continue."
+    if result.changed:
+        return f"Not finished: {done}. {sentence(result.error)}"
+    return f"{sentence(result.error)} Nothing was changed."
+
+
+def _jobs(number: int, kind: str = "") -> str:
+    noun = "job" if number == 1 else "jobs"
+    return " ".join(filter(None, (f"{number:,}", kind, noun)))
